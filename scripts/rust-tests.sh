@@ -25,6 +25,7 @@ slow=(
   sim::deployment::tests::close_does_not_wait_for_a_stuck_job
   sim::deployment::tests::deployment_is_live_after_a_quiet_hour
   sim::deployment::tests::leadership_reaches_the_only_member_with_space
+  sim::deployment::tests::outages::outages_
   sim::deployment::tests::random_faults_leave_the_core_live
   sim::deployment::tests::replicas_return_while_the_disks_are_full
   sim::liveness::cluster_tolerates_1200_ms_syncs
@@ -34,6 +35,7 @@ slow=(
   sim::runs::single_member_restarts_faster_than_leases_expire
   sim::runs::three_members
   sim::runs::unbounded_clock_drift
+  sim::shards::failsafe::outage_of_a_day
   sim::shards::migrations_complete_or_roll_back_at_every_crash_point
   sim::shards::stalled_migration_aborts_after_an_hour
   sim::shards::three_hour_copy_is_not_aborted

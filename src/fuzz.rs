@@ -15,10 +15,14 @@ use bytes::{Bytes, BytesMut};
 use crate::base::codec::{self, Encode, EnvelopeKind};
 use crate::base::{Config, Key, SeededRng, SessionId, Token};
 use crate::gossip;
+use crate::ledger::replication::{GroupId, LogPosition, ReplicaId};
 use crate::ledger::{
     Ledger, LockMode, LogEntry, LogId, Op, Params, RenewalMode, Request, Restore, Spec, Stamp,
 };
 use crate::net::{ConnectionRejection, DatagramSealer, Hello, frame};
+use crate::replication::exchange::{
+    PrimaryStanding, Promise, PromiseRequest, PromiseResponse, RequestNonce, WantedPromise,
+};
 use crate::store::crash_disk::CrashDisk;
 use crate::store::disk::Disk;
 use crate::store::{LogStore, Wal};
@@ -40,6 +44,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "message", run: message, seeds: message_seeds },
     FuzzTarget { name: "client", run: client, seeds: client_seeds },
     FuzzTarget { name: "datagram", run: datagram, seeds: datagram_seeds },
+    FuzzTarget { name: "promise", run: promise, seeds: promise_seeds },
     FuzzTarget { name: "themis", run: themis, seeds: themis_seeds },
     FuzzTarget { name: "entry", run: entry, seeds: entry_seeds },
     FuzzTarget { name: "program", run: program, seeds: program_seeds },
@@ -63,6 +68,37 @@ fn sealed(kind: EnvelopeKind, body: &[u8]) -> Vec<u8> {
 
 fn body<T: Encode>(kind: EnvelopeKind, value: &T) -> Vec<u8> {
     codec::encode(kind, value).unwrap()[codec::HEADER..].to_vec()
+}
+
+/// Decodes both messages of failsafe. Whatever decodes must survive a round trip.
+fn promise(data: &[u8]) {
+    drop(PromiseRequest::from_bytes(data));
+    drop(PromiseResponse::from_bytes(data));
+    if let Ok(request) = PromiseRequest::from_bytes(&sealed(EnvelopeKind::PromiseRequest, data)) {
+        assert_eq!(PromiseRequest::from_bytes(&request.to_bytes().unwrap()).unwrap(), request);
+    }
+    if let Ok(response) = PromiseResponse::from_bytes(&sealed(EnvelopeKind::PromiseResponse, data))
+    {
+        assert_eq!(PromiseResponse::from_bytes(&response.to_bytes().unwrap()).unwrap(), response);
+    }
+}
+
+fn promise_seeds() -> Vec<Vec<u8>> {
+    promise_samples().iter().map(|message| message[codec::HEADER..].to_vec()).collect()
+}
+
+pub(crate) fn promise_samples() -> Vec<Vec<u8>> {
+    let nonce = RequestNonce { process: u64::MAX, call: 7 };
+    let group = GroupId(1);
+    let epoch = Token(300);
+    let wanted = vec![WantedPromise { group, epoch, standing: PrimaryStanding::Promised }];
+    let position = Some(LogPosition { epoch: epoch.0, offset: 1 << 40 });
+    let promises = vec![Promise { group, epoch, replica_id: ReplicaId(9), position }];
+    let messages = [
+        PromiseRequest { nonce, wanted }.to_bytes(),
+        PromiseResponse { nonce, promises }.to_bytes(),
+    ];
+    messages.map(|message| message.unwrap()).to_vec()
 }
 
 /// Decodes frames from a stream that arrives in two chunks. Tries the input both raw and wrapped in

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use tenure::base::{LedgerTime, SessionId, Token};
 use tenure::ledger::replication::{
-    GroupConfig, GroupId, GroupReplica, GroupRow, GroupSettings, NodeRow, NodeSpec,
+    GroupConfig, GroupId, GroupReplica, GroupRow, GroupSettings, HostSpec, NodeRow, NodeSpec,
     ReplicationMode, RouteRow, RouteSettings, RouteTable, ShardRange,
 };
 use tenure::replication::{Balancer, GroupPrimary, LoadReport, ShardLoad, ShardOptions};
@@ -30,8 +30,11 @@ pub fn run() {
             session: Some(SessionId(u64::from(node) + 1)),
             spec: NodeSpec {
                 weight: 1_000,
-                priority: 1,
-                modes: ReplicationMode::ALL.to_vec(),
+                hosts: vec![HostSpec {
+                    priority: 1,
+                    modes: ReplicationMode::ALL.to_vec(),
+                    ..HostSpec::default()
+                }],
                 session_ttl: std::time::Duration::MAX,
                 ..NodeSpec::default()
             },

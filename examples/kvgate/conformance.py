@@ -42,6 +42,7 @@ class Kvgate(Adapter):
             *("--bind", server.host, "--port", server.port, "--dir", server.directory),
             *("--advertise-address", server.advertised),
             *("--tenure", f"node_id={server.name}", "--tenure", f"connect={server.cluster}"),
+            *("--tenure", f"failsafe_listen={server.failsafe_listen}"),
         )
 
     def write(self, server, key, value):

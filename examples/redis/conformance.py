@@ -35,6 +35,7 @@ class RedisModule(Adapter):
             *self.persistence,
             *("--loadmodule", MODULE, "group", server.group, "address", server.advertised),
             *("node_id", server.name, "connect", server.cluster),
+            *("failsafe_listen", server.failsafe_listen),
         )
 
     def write(self, server, key, value):

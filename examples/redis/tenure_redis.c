@@ -3,7 +3,8 @@
 //   loadmodule tenure_redis.so group NAME address HOST:PORT [SETTING VALUE]...
 //
 // Tenure elects the primary. This module reports the server's log position, changes its role on
-// request, and keeps it from acknowledging writes without the lease.
+// request, and keeps it from acknowledging writes without the lease. With the setting
+// failsafe_listen on every server, the primary keeps serving while Tenure is down.
 //
 // Position. The offset is Redis's replication offset. The epoch is a record in the replication
 // stream (TENURE.EPOCH) and an auxiliary field of the RDB file, so it follows the data through

@@ -140,8 +140,9 @@ class Store:
 def main(kind: type[Store], name: str, directory: str, listen: str, advertised: str = "") -> None:
     """Runs a server until it is killed."""
     host, port = listen.rsplit(":", 1)
-    with socket.create_server((host, int(port))) as listener, tenure.connect(node_id=name) as node:
-        store = kind(directory)
+    store, listener = kind(directory), socket.create_server((host, int(port)))
+    # With `failsafe_listen`, the primary keeps serving while Tenure is down. Port 0 picks any port.
+    with listener, tenure.connect(node_id=name, failsafe_listen=f"{host}:0") as node:
         store.join(node, advertised or listen)
         while True:
             threading.Thread(target=store.serve, args=listener.accept()[:1], daemon=True).start()

@@ -112,6 +112,10 @@ int32_t tenure_groups_alter(tenure_node node,
 /**
  * Deletes a group. Shard hosts delete its data; replica hosts keep theirs.
  *
+ * Once a group's failsafe has been armed, its primary may be serving without a lease. Unless that
+ * primary has closed, the call needs TENURE_GROUPS_FORCE. It then waits until a server confirms
+ * that the primary has stopped, or until none of the group's servers has a session.
+ *
  * @param node Node handle.
  * @param group Group name.
  * @param flags 0 or TENURE_GROUPS_FORCE.

@@ -75,7 +75,7 @@ class Groups {
     return detail::call(tenure_groups_alter, node_, group, pairs.data(), pairs.size());
   }
   /// Deletes a group. Shard hosts delete its data; replica hosts keep theirs. A group that has a
-  /// primary needs `force`.
+  /// primary, or whose primary may be serving on promises, needs `force`. See tenure_groups_drop().
   Result<void> drop(std::string_view group, bool force = false) const {
     return detail::call(tenure_groups_drop, node_, group, flags(force));
   }

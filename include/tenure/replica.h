@@ -20,6 +20,10 @@
  *   else report_unknown_outcome(client);
  * @endcode
  *
+ * Set the node setting `failsafe_listen` on every server. The replicas then extend their primary's
+ * lease with promises, so that it keeps serving while the cluster is unavailable. Without them,
+ * the gate closes until the cluster is back. A closed gate is not a demotion: only `follow` is.
+ *
  * tenure/groups.h creates and administers groups.
  *
  * @warning Experimental: this API may change in any release.
@@ -181,8 +185,9 @@ typedef struct tenure_upstream {
    */
   tenure_bytes address;
   /**
-   * Identifies this replica's process. In `sync` mode, the replica sends this ID to the primary,
-   * and the primary passes the ID to tenure_replica_confirmed().
+   * Identifies this replica until it is closed, even if its session expires. A random number
+   * below 2^53. In `sync` mode, the replica sends this ID to the primary, and the primary passes
+   * the ID to tenure_replica_confirmed().
    */
   uint64_t replica_id;
 } tenure_upstream;
@@ -381,6 +386,10 @@ extern "C" {
 /**
  * Opens this node's replica of a group. No callback runs before tenure_replica_start().
  *
+ * A node can have replicas of up to 256 groups, which share its session and its threads. Each has
+ * its own host, address, priority and health, and is started and closed on its own. Callbacks for
+ * different groups may run concurrently.
+ *
  * @param node Node handle.
  * @param group Group name, with the same syntax as a node ID. The group need not exist yet.
  * @param host The callbacks. On success the library owns `host->user` until it calls `host->free`.
@@ -388,8 +397,10 @@ extern "C" {
  * @param out_replica Receives the handle. Call tenure_replica_close() and then
  *   tenure_replica_free() on it.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the node uses an external lock service, or if the node already has
- *   a replica host or a shard host. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_MISUSE if the node uses an external lock service, or already has a replica
+ *   of this group or a shard host; #TENURE_ERR_INVALID_ARGUMENT if `labels`, `callback_timeout_ms`
+ *   or `unreachable_ms` differs from that of the node's other replicas. Otherwise #TENURE_OK or a
+ *   common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_replica_open(tenure_node node,
@@ -472,6 +483,7 @@ int32_t tenure_replica_peers(struct tenure_replica replica,
 
 /**
  * Reports the group's status as a JSON object, with each replica's position, lag and errors.
+ * Without a quorum, the result is what this server knows locally.
  *
  * @param replica Replica handle.
  * @param out_text Receives the NUL-terminated result. Free it with tenure_free().

@@ -163,6 +163,9 @@ struct ReplicaHostCalls {
 
 /// This node's replica of one group. Destroy it before its node.
 ///
+/// A node can have replicas of up to 256 groups, which share its threads. See
+/// tenure_replica_open().
+///
 /// No callback runs before start(). The destructor calls close(), waits for running callbacks and
 /// releases the host. No callback runs after the destructor returns. See tenure_replica_free().
 class Replica {
@@ -228,7 +231,7 @@ class Replica {
     return detail::get_list<std::vector<RouteReplica>, tenure_route_replica>(
         detail::route_replica_from_c, tenure_replica_peers, get());
   }
-  /// Reports the group's status as JSON, with each replica's position and lag.
+  /// Reports the group's status as JSON, with each replica's position and lag. Needs no quorum.
   Result<std::string> status() const { return detail::get_text(tenure_replica_status, get()); }
   /// Switches over to `to`, or to any in-sync replica. Returns the new primary.
   Result<std::string> resign(std::optional<std::string_view> to, milliseconds timeout) {

@@ -93,6 +93,13 @@ class NodeOptions(TypedDict, total=False):
     """
     etcd_prefix: str | None
     """Prefix of the lock keys in etcd."""
+    failsafe_listen: str | None
+    """TCP address on which the other servers of this node's replica groups reach it. If all
+    servers of a group have one, the primary keeps serving without a quorum for as long as it
+    reaches every replica. Port 0 picks a free port. With a wildcard host, the others connect
+    to the host in the replica's address. Secured like the connections to the cluster.
+    Requires `listen` or `connect`.
+    """
     first_token: int | None
     """For disaster recovery: the last known fencing token of a cluster that has lost all its
     data directories. The newly bootstrapped cluster issues tokens from this value plus
@@ -290,7 +297,8 @@ class NodeOptions(TypedDict, total=False):
     snapshot_bytes: int | None
     """Log growth, in bytes, after which a durable node writes a snapshot and truncates its log.
     If the previous snapshot is larger than this value, the snapshot's size is the threshold
-    instead. A node that is low on disk space writes a snapshot earlier.
+    instead. A node that is low on disk space writes a snapshot earlier, and so does one with
+    many small log entries.
     """
     take_over: Literal["off", "release", "keep"] | None
     """What a durable node does with the session left by its crashed predecessor, provided that

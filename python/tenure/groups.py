@@ -44,13 +44,19 @@ __all__ = [
 
 
 class ServerStatus(TypedDict):
-    """The state of a *server*: a node that has registered to store replicas."""
+    """The state of a *server*: a node that has registered to store replicas.
+
+    If the node has several replica hosts, ``address``, ``modes``, ``priority`` and ``position`` are
+    those of the first, and ``unhealthy`` and ``has_data`` are set if they apply to any.
+    """
 
     name: str
     rev: int
     """Revision of the routing table at which the server last changed."""
     address: str
     """Address at which the application's clients reach the server."""
+    failsafe_address: str | None
+    """Address at which other servers request promises; ``None`` without ``failsafe_listen``."""
     state: Literal["active", "evacuating", "decommissioning", "decommissioned"]
     alive: bool
     """Whether the node has a session."""
@@ -126,6 +132,10 @@ class Groups(NonCopyable):
 
         Raises ``UnsafeError`` if the group has shards or a migration. Dropping a group that has a
         primary needs ``force``.
+
+        Once a group's failsafe has been armed, its primary may be serving without a lease. Unless
+        that primary has closed, the call needs ``force``. It then waits until a server confirms
+        that the primary has stopped, or until none of the group's servers has a session.
         """
         self._core.drop(group, force)
 

@@ -461,8 +461,12 @@ class Node(LocksAndElections, BaseNode):
         Nothing happens until ``start()`` is called or the replica's ``with`` block is entered. The
         node then registers under its node ID, and an operator can create the group or add the node.
 
-        Raises ``MisuseError`` if the node already has a replica host or a shard host, or if it uses
-        a lock service.
+        A node can have replicas of up to 256 groups, which share its session and its threads. Each
+        has its own host, address, priority and health, and is started and closed on its own.
+
+        Raises ``MisuseError`` if the node already has a replica of ``group`` or a shard host, or if
+        it uses a lock service. Raises ``InvalidArgumentError`` if ``labels``, ``callback_timeout``
+        or ``unreachable`` differs from that of the node's other replicas.
         """
         return tenure.replica.open_replica(self, group, host, **options)
 
@@ -609,9 +613,11 @@ class Node(LocksAndElections, BaseNode):
             inbox().flush(1.0)
         self._listeners.clear()
         self._peer_subscriptions.clear()
-        for service in services:
-            if join := getattr(service, "_join_callbacks", None):
-                join(timeout)
+        # The stack stops every host, even if another one times out.
+        with contextlib.ExitStack() as stack:
+            for service in services:
+                if join := getattr(service, "_join_callbacks", None):
+                    stack.callback(join, timeout)
 
     def __enter__(self) -> Self:
         return self

@@ -21,6 +21,10 @@ An operator creates the group once its replicas are running: ``tenure group crea
 A ``sync`` group loses no acknowledged write. An ``async`` group loses none in a *switchover* (a
 planned change of primary), but a failover can lose the writes of the last ``max_loss_ms``
 milliseconds; see :class:`GroupStatus`.
+
+Give every server's node the setting ``failsafe_listen``. The replicas then extend their primary's
+lease with *promises*, so that it keeps serving while the Tenure cluster is unavailable. Without
+them, writes are rejected until the cluster is back. That is not a demotion: only ``follow`` is.
 """
 
 from __future__ import annotations
@@ -107,7 +111,7 @@ class Upstream(NamedTuple):
     address: str
     """The primary's address."""
     replica_id: int
-    """Identifies this replica's process.
+    """Identifies this replica until it is closed, even if its session expires. It is below 2**53.
 
     In a ``sync`` group, send this ID to the primary, which passes it to :meth:`Replica.confirmed`.
     """
@@ -186,6 +190,9 @@ class Problem(TypedDict):
         "decommissioning",
         "registration_rejected",
         "migrating",
+        "failsafe_unarmed",
+        "failsafe_in_use",
+        "dropping",
     ]
     """The kind of problem, for programs. Later releases may add codes."""
     message: str
@@ -237,7 +244,7 @@ class LossStatus(TypedDict):
 class GroupStatus(GroupSettings):
     """The state of a group. It also has one key for each group setting, such as ``mode``.
 
-    Each position comes from the replica's last report, and is by default up to 250 ms old.
+    Each position comes from the replica's last report, and is by default up to 1.25 s old.
     """
 
     name: str
@@ -248,10 +255,17 @@ class GroupStatus(GroupSettings):
     operator confirms the routing table after a forced recovery.
     """
     primary: str | None
-    """The primary, if one has been promoted and holds the lease."""
+    """The primary, if one has been promoted and holds the lease or serves on promises."""
     epoch: int | None
     primary_lease_ttl_ms: int | None
     """TTL of the primary's lease. It differs from the setting if that was altered since."""
+    failsafe: Literal["off", "unarmed", "armed", "in_use"]
+    """Whether the primary can serve without the Tenure cluster.
+
+    It is ``off`` if the group has one replica or a server lacks ``failsafe_listen``, ``unarmed`` if
+    a promise is missing or there is no primary, and ``in_use`` while the primary serves on promises
+    alone.
+    """
     floor: PositionStatus | None
     """No replica behind this position is elected automatically."""
     max_loss_ms: int | None
@@ -344,7 +358,7 @@ REPLICA_METHODS = ("position", "follow", "promote")
 
 
 class ReplicaRunner(HostRunner):
-    """Thread pool that calls a :class:`ReplicaHost`."""
+    """Calls a :class:`ReplicaHost`."""
 
     def _dispatch(self, number: int, method: str, arguments: list[Any]) -> None:
         if method == "follow" and arguments[1] is not None:
@@ -458,7 +472,8 @@ class Replica(NonCopyable):
     def status(self) -> GroupStatus:
         """Returns the group's status, with each replica's position, lag and callback errors.
 
-        Raises ``NotFoundError`` if the group has not been created.
+        Without a quorum, the result is what this server knows locally. Raises ``NotFoundError`` if
+        the group has not been created.
         """
         status: GroupStatus = json.loads(self._core.status())
         return status
@@ -516,7 +531,7 @@ def open_replica(
     node: BaseNode, group: str, host: object, **options: Unpack[ReplicaOptions]
 ) -> Replica:
     """Implements ``Node.replica``."""
-    runner = ReplicaRunner(host, REPLICA_METHODS)
+    runner = ReplicaRunner(node, host, REPLICA_METHODS)
     with runner.opening() as plug:
         core = node._open.replica(group, plug, encode_options(options, ReplicaOptions))
     return Replica(node, core, runner)

@@ -295,7 +295,7 @@ def _ranges(pairs: list[list[int]]) -> tuple[range, ...]:
 
 
 class _ShardRunner(ReplicaRunner):
-    """Thread pool that calls a :class:`ShardHost`."""
+    """Calls a :class:`ShardHost`."""
 
     def _dispatch(self, number: int, method: str, arguments: list[Any]) -> None:
         if method.startswith("copy_"):
@@ -649,7 +649,7 @@ def open_shards(node: BaseNode, host: object | None, **options: Unpack[ShardOpti
     encoded = encode_options(options, ShardOptions)
     if host is None:
         return Shards(node, node._open.shards(None, encoded), None)
-    runner = _ShardRunner(host, SHARD_METHODS)
+    runner = _ShardRunner(node, host, SHARD_METHODS)
     with runner.opening() as plug:
         return Shards(node, node._open.shards(plug, encoded), runner)
 

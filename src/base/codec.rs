@@ -57,6 +57,10 @@ pub enum EnvelopeKind {
     ShardReads = 9,
     /// An RPC request or response between nodes.
     NodeCall = 10,
+    /// A primary's request for promises.
+    PromiseRequest = 11,
+    /// A replica's promises.
+    PromiseResponse = 12,
 
     // 32..=63 are network frames, documented in `crate::net`.
     /// Handshake from the connecting process.

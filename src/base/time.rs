@@ -3,7 +3,7 @@
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-use super::clock::Clock;
+use super::clock::{Clock, Moment};
 use super::tagged::{Decode, Encode};
 
 /// A reading of this node's monotonic clock: the time since the clock's origin. The default is the
@@ -13,9 +13,9 @@ use super::tagged::{Decode, Encode};
 pub struct LocalTime(pub Duration);
 
 impl LocalTime {
-    /// Reads `clock`.
+    /// Reads `clock`. NTP cannot speed up the raw clock, so a wait never ends early.
     pub fn now(clock: &dyn Clock) -> LocalTime {
-        LocalTime(Duration::from_nanos(clock.monotonic_ns()))
+        LocalTime(Duration::from_nanos(clock.raw_ns()))
     }
 
     /// Returns the time that is `micros` microseconds after the origin.
@@ -23,9 +23,21 @@ impl LocalTime {
         LocalTime(Duration::from_micros(micros))
     }
 
+    /// Returns the next multiple of `interval`. Timers that are aligned in this way fire together.
+    pub fn next_multiple(self, interval: Duration) -> LocalTime {
+        let interval = micros(interval).max(1);
+        LocalTime::from_micros((self.as_micros() / interval + 1) * interval)
+    }
+
     /// Returns the microseconds since the origin.
     pub fn as_micros(self) -> u64 {
         micros(self.0)
+    }
+}
+
+impl From<Moment> for LocalTime {
+    fn from(moment: Moment) -> LocalTime {
+        LocalTime(Duration::from_nanos(moment.raw_ns))
     }
 }
 

@@ -119,6 +119,10 @@ pub unsafe extern "C" fn tenure_groups_alter(
 
 /// Deletes a group. Shard hosts delete its data; replica hosts keep theirs.
 ///
+/// Once a group's failsafe has been armed, its primary may be serving without a lease. Unless that
+/// primary has closed, the call needs TENURE_GROUPS_FORCE. It then waits until a server confirms
+/// that the primary has stopped, or until none of the group's servers has a session.
+///
 /// @param node Node handle.
 /// @param group Group name.
 /// @param flags 0 or TENURE_GROUPS_FORCE.

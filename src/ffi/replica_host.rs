@@ -92,8 +92,9 @@ pub struct tenure_upstream {
     pub node: tenure_bytes,
     /// The primary's address.
     pub address: tenure_bytes,
-    /// Identifies this replica's process. In `sync` mode, the replica sends this ID to the primary,
-    /// and the primary passes the ID to tenure_replica_confirmed().
+    /// Identifies this replica until it is closed, even if its session expires. A random number
+    /// below 2^53. In `sync` mode, the replica sends this ID to the primary, and the primary passes
+    /// the ID to tenure_replica_confirmed().
     pub replica_id: u64,
 }
 

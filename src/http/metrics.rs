@@ -459,6 +459,13 @@ fn add_group_metrics(table: &mut MetricTable, cluster: &StatusView) {
         "1 for the group's replication mode.",
         cluster.known_groups().map(mode).collect(),
     );
+    let failsafe =
+        |g: &GroupStatus| (vec![name(g), ("state", g.failsafe.as_str().to_owned())], 1.0);
+    table.gauges(
+        "group_failsafe",
+        "1 for the state of the group's failsafe: off, unarmed, armed or in_use.",
+        cluster.known_groups().map(failsafe).collect(),
+    );
     table.gauges(
         "group_has_primary",
         "1 if the group has a primary.",
@@ -672,6 +679,7 @@ mod tests {
         assert_eq!(samples("tenure_replica_lag_seconds"), [r#"{group="g",node="a"} 1.5"#]);
         assert_eq!(samples("tenure_replica_in_sync").len(), 2);
         assert_eq!(samples("tenure_group_has_primary"), [r#"{group="g"} 0.0"#]);
+        assert_eq!(samples("tenure_group_failsafe"), [r#"{group="g",state="off"} 1.0"#]);
         assert!(!text.contains("group_floor") && !text.contains("group_max_loss"), "{text}");
     }
 

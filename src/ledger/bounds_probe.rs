@@ -17,10 +17,10 @@ use super::gates::{GateOp, HANDOVER_RECORD_MAX, SWITCHOVER_FAILURE_MAX, Switchov
 use super::gossip::{GOSSIP_ADDRESS_MAX, GossipOp, GossipSecret};
 use super::issued_leases::{IssuedLeaseOp, RequiredLock};
 use super::replication::{
-    CALLBACK_ERRORS_MAX, COMMAND_NODES_MAX, CallbackError, GROUP_NAME_MAX, GroupConfig, GroupId,
-    GroupSpec, MigrationOp, NODE_LABELS_MAX, NODE_TEXT_MAX, NOTE_MAX, NodeSpec, PositionReport,
-    PrimaryOp, RANGES_MAX, REPLICAS_MAX, REPORTS_MAX, ReplicaChange, ReplicaPosition, RouteCommand,
-    RouteOp, ShardRange,
+    CALLBACK_ERRORS_MAX, COMMAND_NODES_MAX, CallbackError, FailsafeEndpoint, GROUP_NAME_MAX,
+    GroupConfig, GroupId, GroupSpec, HostSpec, MigrationOp, NODE_LABELS_MAX, NODE_TEXT_MAX,
+    NOTE_MAX, NodeSpec, PositionReport, PrimaryOp, RANGES_MAX, REPLICA_HOSTS_MAX, REPLICAS_MAX,
+    REPORTS_MAX, ReplicaChange, ReplicaPosition, RouteCommand, RouteOp, ShardRange,
 };
 use super::schedules::{
     AttemptOutcome, CHECKPOINT_MAX, Claim, NAME_MAX, OrchOp, PARAMS_MAX, RunScope, Schedule,
@@ -163,9 +163,23 @@ pub(super) fn routes(op: RouteOp) -> Op {
     Op::Component(ComponentOp::Routes(op))
 }
 
-pub(super) fn join_routes(spec: NodeSpec) -> Op {
-    let spec = NodeSpec { modes: ReplicationMode::ALL.to_vec(), ..spec };
+pub(super) fn join_routes(mut spec: NodeSpec) -> Op {
+    if spec.hosts.is_empty() {
+        spec.hosts.push(HostSpec::default());
+    }
+    spec.hosts.iter_mut().for_each(|host| host.modes = ReplicationMode::ALL.to_vec());
     routes(RouteOp::Join { spec: Box::new(spec), exited: None })
+}
+
+fn join_with_host(host: HostSpec) -> Op {
+    join_routes(NodeSpec { hosts: vec![host], ..NodeSpec::default() })
+}
+
+fn join_with_endpoint(address: String, identity: String) -> Op {
+    join_routes(NodeSpec {
+        failsafe: Some(FailsafeEndpoint { address, identity }),
+        ..NodeSpec::default()
+    })
 }
 
 fn join_with_error(error: CallbackError) -> Op {
@@ -308,7 +322,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "address",
         max: NODE_TEXT_MAX,
-        op: |n| join_routes(NodeSpec { address: text(n), ..NodeSpec::default() }),
+        op: |n| join_with_host(HostSpec { address: text(n), ..HostSpec::default() }),
     },
     BoundedField {
         name: "labels",
@@ -328,7 +342,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "group",
         max: GROUP_NAME_MAX,
-        op: |n| join_routes(NodeSpec { only_group: Some(text(n)), ..NodeSpec::default() }),
+        op: |n| join_with_host(HostSpec { group: Some(text(n)), ..HostSpec::default() }),
     },
     BoundedField {
         name: "errors",
@@ -387,9 +401,40 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         op: |n| primary_op(PrimaryOp::SetFault { fault: Some(text(n)), has_served: false }),
     },
     BoundedField {
+        name: "hosts",
+        max: REPLICA_HOSTS_MAX,
+        op: |n| {
+            let hosts = (0..n).map(|index| HostSpec {
+                group: Some(format!("g{index:06}")),
+                ..HostSpec::default()
+            });
+            join_routes(NodeSpec { hosts: hosts.collect(), ..NodeSpec::default() })
+        },
+    },
+    BoundedField {
+        name: "failsafe_listen",
+        max: NODE_TEXT_MAX,
+        op: |n| join_with_endpoint(text(n), text(1)),
+    },
+    BoundedField {
+        name: "identity",
+        max: NODE_TEXT_MAX,
+        op: |n| join_with_endpoint(text(1), text(n)),
+    },
+    BoundedField {
+        name: "promisers",
+        max: REPLICAS_MAX,
+        op: |n| primary_op(PrimaryOp::SetPromisers { promisers: names(n).collect(), rev: 1 }),
+    },
+    BoundedField {
+        name: "promisers",
+        max: NODE_ID_MAX,
+        op: |n| primary_op(PrimaryOp::SetPromisers { promisers: vec![text(n)], rev: 1 }),
+    },
+    BoundedField {
         name: "reason",
         max: NOTE_MAX,
-        op: |n| join_routes(NodeSpec { unhealthy: Some(text(n)), ..NodeSpec::default() }),
+        op: |n| join_with_host(HostSpec { unhealthy: Some(text(n)), ..HostSpec::default() }),
     },
     BoundedField {
         name: "node",

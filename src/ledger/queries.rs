@@ -13,7 +13,7 @@ use super::catalog::{
 use super::gates::{CampaignedLease, GateQuery, GateQueryResult, SwitchoverCommand};
 use super::reads::{Query, QueryResult};
 use super::replication::{
-    GroupId, PageCursor, ProgressPage, RoutePage, RouteQuery, RouteQueryResult,
+    GroupId, PageCursor, ProgressPage, RoutePage, RouteQuery, RouteQueryResult, RouteScope,
 };
 
 /// A query with a known result type.
@@ -187,6 +187,13 @@ pub struct RouteChanges(pub u64);
 
 typed_query!(|query: RouteChanges| -> Option<RoutePage> {
     RouteQuery::Changes(query.0);
+    RouteQueryResult::Rows(page) => Some(page),
+    RouteQueryResult::Compacted => None,
+});
+
+// `None` if the caller must read the whole table.
+typed_query!(|scope: RouteScope| -> Option<RoutePage> {
+    RouteQuery::Scope(scope);
     RouteQueryResult::Rows(page) => Some(page),
     RouteQueryResult::Compacted => None,
 });

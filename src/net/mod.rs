@@ -248,7 +248,7 @@ pub(crate) struct NetCore {
 
 /// Reads tokio's clock, which is virtual in simulations.
 #[expect(clippy::disallowed_methods, reason = "the layer's only clock")]
-fn now() -> Instant {
+pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
@@ -757,4 +757,4 @@ fn start_handshake(
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
-mod tests;
+pub(crate) mod tests;

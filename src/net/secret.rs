@@ -54,7 +54,7 @@ impl Secret {
         secret_file::read(path).map(|bytes| Secret::new(&bytes))
     }
 
-    pub(super) fn new(bytes: &[u8]) -> Secret {
+    pub(crate) fn new(bytes: &[u8]) -> Secret {
         Secret(hmac::Key::new(hmac::HMAC_SHA256, bytes))
     }
 

@@ -56,6 +56,8 @@ pub(crate) struct NodeContext {
     pub(super) releases_in_flight: AtomicUsize,
     /// Set while a shard host, the component that serves this node's shards, is running.
     pub(crate) has_shard_host: AtomicBool,
+    /// Set when the machine is restored or cloned, until the hosts have registered as new ones.
+    pub(crate) has_restored_hosts: AtomicBool,
     /// The last version issued in a `RoutingChanged` event.
     pub(crate) routing_version: std::sync::atomic::AtomicU64,
     /// Set from the start of `Node::drain` until `Node::undrain`, and while the node is closing.
@@ -115,6 +117,7 @@ impl NodeContext {
             releases_in_flight: AtomicUsize::new(0),
             urgent_sessions: Mutex::default(),
             has_shard_host: AtomicBool::new(false),
+            has_restored_hosts: AtomicBool::new(false),
             routing_version: Default::default(),
             draining: AtomicBool::new(false),
             ops_listen_error: OnceLock::new(),

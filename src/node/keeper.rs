@@ -5,7 +5,7 @@
 //! threads, so a stalled disk cannot prevent it from closing a gate.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -119,6 +119,7 @@ fn check_clocks(core: &NodeCore) {
              sessions"
         );
         core.gates.invalidate_leases(DenialReason::Restored, None);
+        core.context.has_restored_hosts.store(true, SeqCst);
         for session in core.session_list() {
             session.handle_termination(session.id(), LossReason::Restored);
         }

@@ -19,7 +19,8 @@ pub enum NotReady {
     Decommissioned,
     /// The member is still catching up and cannot vote yet.
     Learner,
-    /// The node knows of no leader with a quorum, or the cluster is not responding.
+    /// The node knows of no leader with a quorum, or the cluster is not responding. This does not
+    /// apply while failsafe keeps one of the node's groups serving.
     NoQuorum,
 }
 
@@ -43,6 +44,7 @@ impl Node {
         let is_draining =
             context.draining.load(SeqCst) || shard_state == Some(NodeState::Evacuating);
         let is_responding = !context.engine.needs_quorum() || self.0.session.state.is_responding();
+        let has_quorum = has_leader && is_responding;
         let reasons = [
             (is_draining, NotReady::Draining),
             (
@@ -50,7 +52,7 @@ impl Node {
                 NotReady::Decommissioned,
             ),
             (is_learner, NotReady::Learner),
-            (!has_leader || !is_responding, NotReady::NoQuorum),
+            (!has_quorum && !context.subsystems.serve_without_quorum(), NotReady::NoQuorum),
         ];
         reasons.into_iter().filter_map(|(applies, reason)| applies.then_some(reason)).collect()
     }

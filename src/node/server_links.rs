@@ -101,7 +101,7 @@ struct Target {
     identity: String,
 }
 
-struct Link {
+struct ServerLink {
     peer: Peer,
     /// Whether there has been a call since the last sweep.
     is_used: bool,
@@ -113,7 +113,7 @@ pub(crate) struct ServerLinks {
     runtime: Handle,
     bound: String,
     responder: Arc<Responder>,
-    links: Mutex<BTreeMap<Target, Link>>,
+    links: Mutex<BTreeMap<Target, ServerLink>>,
     closing: Notify,
 }
 
@@ -229,7 +229,7 @@ impl ServerLinks {
 
     fn peer(&self, target: &Target) -> Peer {
         let mut links = lock(&self.links);
-        let link = links.entry(target.clone()).or_insert_with(|| Link {
+        let link = links.entry(target.clone()).or_insert_with(|| ServerLink {
             peer: self.net.peer(None, vec![target.address.clone()]),
             is_used: true,
         });

@@ -30,6 +30,11 @@ pub(crate) trait NodeSubsystem: Send + Sync {
         false
     }
 
+    /// Returns whether the subsystem serves its clients even if the cluster has no quorum.
+    fn serves_without_quorum(&self) -> bool {
+        false
+    }
+
     /// Waits until the subsystem has transferred its responsibilities to other nodes. The transfer
     /// happens while the node is draining. Returns a message for each responsibility that remains.
     fn drain(&self, _deadline: &Deadline) -> Vec<String> {
@@ -101,6 +106,12 @@ impl SubsystemRegistry {
             result = result.and(subsystem.close(timeout));
         }
         result
+    }
+
+    /// Returns whether [`NodeSubsystem::serves_without_quorum`] holds for any subsystem.
+    pub(super) fn serve_without_quorum(&self) -> bool {
+        let open = lock(&self.open).clone();
+        open.iter().filter_map(Weak::upgrade).any(|subsystem| subsystem.serves_without_quorum())
     }
 
     /// Calls [`NodeSubsystem::drain`] on every subsystem.

@@ -1,5 +1,4 @@
-//! Keeps a node's local copies of ledger data current by reading the changes. The copied data is
-//! the routing table, and the locks that the primaries of replica groups hold.
+//! Keeps a node's local copy of the routing table current by reading the changes.
 
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::{Error, Result, Status};

@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use super::command::{CallId, CallResult, HostCall};
 use crate::base::text::truncated;
-use crate::base::{Error, LocalTime, Status};
-use crate::ledger::replication::{CallbackError, NOTE_MAX, RouteOutcome, RouteRejection};
+use crate::base::{Error, LocalTime, Rng, SeededRng, Status};
+use crate::ledger::replication::{
+    CALLBACK_ERRORS_MAX, CallbackError, NOTE_MAX, RouteOutcome, RouteRejection,
+};
 
 /// Backoff after a failed call.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -20,11 +22,19 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 const AGAIN_BACKOFF_MIN: Duration = Duration::from_micros(500);
 const AGAIN_BACKOFF_MAX: Duration = Duration::from_millis(50);
 
+/// Returns when to retry a call that has failed at `now`. All servers fail together in an outage,
+/// so the delay has jitter. Their clocks differ, and serve as the seed.
+pub(super) fn retry_time(now: LocalTime) -> LocalTime {
+    now + SeededRng::new(now.as_micros()).jitter(RETRY_DELAY)
+}
+
 /// The lane of a call, which identifies the part of the driver that issued it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CallLane {
     /// The node's registration, position reports and progress reads.
     Node,
+    /// The `position` callback of a host that belongs to no group.
+    Probe(Option<String>),
     /// The `load` callback.
     Load,
     Group(String),
@@ -87,7 +97,7 @@ impl<K> CallPacer<K> {
                 | RouteOutcome::Rejected(RouteRejection::Changed { rev }),
             ) => self.rev = Some(rev),
             CallResult::Submitted(RouteOutcome::Rejected(_)) | CallResult::Failed(_) => {
-                self.retry_at = now + RETRY_DELAY;
+                self.retry_at = retry_time(now);
             }
             _ => {}
         }
@@ -252,6 +262,13 @@ impl CallTable {
         self.waiting.remove(lane);
     }
 
+    /// Discards the lanes and the errors of a group whose replica has gone.
+    pub(super) fn forget_group(&mut self, group: &str) {
+        self.forget(&CallLane::Group(group.to_owned()));
+        self.forget(&CallLane::Cleanup(group.to_owned()));
+        self.resolve_errors(|error| error.group.as_deref() == Some(group));
+    }
+
     /// Records and logs a callback's error. A repeated error is logged only once.
     pub(super) fn record_error(
         &mut self,
@@ -283,6 +300,20 @@ impl CallTable {
     /// needs to call its callback.
     pub(super) fn resolve_errors(&mut self, is_obsolete: impl Fn(&CallbackError) -> bool) {
         self.errors.values_mut().for_each(|errors| resolve(errors, &is_obsolete));
+    }
+
+    /// Like [`CallTable::errors`], followed by as many errors of other groups as a registration
+    /// holds.
+    pub(super) fn errors_by_group(&self) -> Vec<CallbackError> {
+        let others = self.errors.values().flat_map(|errors| errors.iter().rev().skip(1));
+        self.errors().into_iter().chain(others.cloned()).take(CALLBACK_ERRORS_MAX).collect()
+    }
+
+    /// Stops waiting for the callbacks of a host that has closed, so that they cannot block its
+    /// successor.
+    pub(super) fn abandon_callbacks(&mut self, group: &str) {
+        self.callbacks.retain(|_, running| running.call.name_and_group().1 != Some(group));
+        self.busy_lanes.retain(|_, call| self.callbacks.contains_key(call));
     }
 
     /// Returns the last error of each callback, preferring an unresolved error to a resolved one.
@@ -400,11 +431,20 @@ mod tests {
     }
 
     #[test]
+    fn retries_are_spread_over_half_the_delay() {
+        let delays = (0..100).map(LocalTime::from_micros).map(|now| retry_time(now) - now);
+        let delays = std::collections::BTreeSet::from_iter(delays);
+        assert!(
+            delays.len() > 90 && delays.iter().all(|d| (RETRY_DELAY / 2..=RETRY_DELAY).contains(d))
+        );
+    }
+
+    #[test]
     fn pacer_backs_off_after_a_rejection_but_only_waits_for_the_table_after_a_conflict() {
         for (outcome, expected) in [
             (RouteOutcome::Done { rev: 7 }, (Some(7), START)),
             (RouteOutcome::Rejected(RouteRejection::Changed { rev: 7 }), (Some(7), START)),
-            (RouteOutcome::Rejected(RouteRejection::Stale), (None, LATER + RETRY_DELAY)),
+            (RouteOutcome::Rejected(RouteRejection::Stale), (None, retry_time(LATER))),
         ] {
             let mut pacer = CallPacer { call: Some((1, ())), ..CallPacer::default() };
             let completion = || CallCompletion::Finished(CallResult::Submitted(outcome));

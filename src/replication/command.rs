@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::base::{Error, Token};
+use crate::base::{Error, Moment, Token};
 use crate::ledger::replication::{
-    AbortReason, GroupId, MigrationStep, ProgressPage, ReplicaPosition, RouteOp, RouteOutcome,
-    ShardRange,
+    AbortReason, FailsafeEndpoint, GroupId, MigrationStep, ProgressPage, ReplicaPosition, RouteOp,
+    RouteOutcome, ShardRange,
 };
 
 /// ID of a command that expects a result.
@@ -76,9 +76,9 @@ pub struct Upstream {
     pub node: String,
     /// The primary's address.
     pub address: String,
-    /// Identifies this replica's process. In `sync` mode, the replica sends this ID to the primary,
-    /// whose host passes the ID to `confirmed` when it records the replica's confirmations. The
-    /// node name is not sufficient, because a cloned server has the same name.
+    /// Identifies this replica until it is closed. In `sync` mode, the replica sends this ID to the
+    /// primary, whose host passes the ID to `confirmed` when it records the replica's
+    /// confirmations. The node name is not sufficient, because a cloned server has the same name.
     pub replica_id: u64,
 }
 
@@ -219,9 +219,36 @@ pub enum DriverCommand {
         call: CallId,
         /// The group.
         group: String,
-        /// Epoch of the lease.
+        /// The primary's epoch.
         epoch: Token,
+        /// Token of the lease. It is higher than `epoch` if the primary resumes, in which case a
+        /// drained gate stays closed.
+        token: Token,
     },
+    /// Keep a group's gate open on promises, unless it is drained.
+    Extend {
+        /// The group.
+        group: String,
+        /// The primary's epoch.
+        epoch: Token,
+        /// TTL of the promises.
+        ttl: Duration,
+        /// When the request for the oldest promise was sent.
+        sent: Moment,
+    },
+    /// Send a request to another server's [`super::ReplicationDriver::answer`].
+    RequestPromises {
+        /// Call ID.
+        call: CallId,
+        /// The server. The call must fail if the peer has another identity.
+        to: FailsafeEndpoint,
+        /// The message.
+        request: Vec<u8>,
+        /// Timeout.
+        timeout: Duration,
+    },
+    /// Make a linearizable read, to learn whether the ledger responds.
+    Ping(CallId),
     /// Stop admitting writes at a group's gate, and wait for the writes in flight. The lease stays
     /// valid, and the gate stays closed whatever the result.
     Drain {
@@ -275,6 +302,13 @@ pub enum CallResult {
     Submitted(RouteOutcome),
     /// Result of [`DriverCommand::ReadProgress`].
     Progress(ProgressPage),
+    /// Result of [`DriverCommand::RequestPromises`].
+    Promises {
+        /// A time before the request was sent.
+        sent: Moment,
+        /// The message.
+        response: Vec<u8>,
+    },
     /// The command failed. For a host call, `Status::Again` means that the host has not finished
     /// yet.
     Failed(Error),

@@ -5,23 +5,44 @@ use std::time::Duration;
 
 use super::calls::{CallLane, CallPacer, CallTable};
 use super::command::{CallId, DriverCommand, HostCall};
+use super::exchange::{PromiseExchange, ReceivedPromise, RequestBatch};
 use super::group::acks::WritePath;
+use super::group::registration::LocalHost;
+use super::latency::LedgerLatency;
 use super::options::ShardOptions;
+use crate::base::mutant::mutant;
 use crate::base::text::truncated;
 use crate::base::{LedgerTime, LocalTime, SessionId, Token};
 use crate::ledger::RequiredLock;
 use crate::ledger::replication::{
-    GroupId, GroupProgress, GroupRow, NOTE_MAX, PrimaryOp, RouteOp, RouteTable, ShardRange,
-    group_lock_key,
+    GroupId, GroupProgress, GroupReplica, GroupRow, HostStage, NOTE_MAX, NodeRow, PrimaryOp,
+    PromiseUse, Promotion, ReplicaId, RouteOp, RouteTable, ShardRange, group_lock_key,
 };
 
-/// A group's primary, or the holder of its lock.
+/// A group's primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupPrimary {
     /// Name of the node.
     pub node: String,
-    /// The epoch, which is the lock's fencing token.
+    /// The epoch.
     pub epoch: Token,
+}
+
+impl GroupPrimary {
+    /// Returns [`GroupRow::primary`] of each group, by name.
+    pub fn all(table: &RouteTable) -> BTreeMap<String, GroupPrimary> {
+        table
+            .groups
+            .values()
+            .filter_map(|group| Some((group.name.clone(), group.primary()?.into())))
+            .collect()
+    }
+}
+
+impl From<&Promotion> for GroupPrimary {
+    fn from(promotion: &Promotion) -> GroupPrimary {
+        GroupPrimary { node: promotion.node.clone(), epoch: promotion.epoch }
+    }
 }
 
 /// A batch of copied data that the host is writing.
@@ -31,7 +52,7 @@ pub(super) struct ImportBatch {
     pub(super) ranges: Vec<ShardRange>,
 }
 
-/// The deadlines of a node's graceful shutdown.
+/// The deadlines of a host's graceful shutdown.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CloseDeadlines {
     /// Until this time, a primary waits for the writes in flight.
@@ -45,14 +66,20 @@ pub(super) struct CloseDeadlines {
 /// Context of one *poll*, which runs each of the driver's state machines once.
 pub(super) struct PollContext<'a> {
     pub(super) name: &'a str,
-    /// The session under which this process is registered.
+    /// The session under which the current host is registered.
     pub(super) session: Option<SessionId>,
+    /// The current host's ID, unless the table shows another host. It outlasts the session.
+    pub(super) replica_id: Option<ReplicaId>,
     pub(super) session_ttl: Duration,
     pub(super) options: &'a ShardOptions,
     pub(super) table: &'a RouteTable,
-    /// The holders of the groups' locks, by group name.
-    pub(super) holders: &'a BTreeMap<String, GroupPrimary>,
-    /// The lock holders that have been promoted to primary, by group name.
+    pub(super) latency: &'a LedgerLatency,
+    /// The shortest interval at which a state machine needs to know that the ledger responds.
+    pub(super) ping_interval: Option<Duration>,
+    pub(super) exchange: &'a PromiseExchange,
+    /// The promises to request, by node name.
+    pub(super) promise_requests: BTreeMap<String, RequestBatch>,
+    /// The primaries, by group name.
     pub(super) primaries: &'a BTreeMap<String, GroupPrimary>,
     /// The positions that each group's replicas have reported, as last read from the ledger, with
     /// the table revision of that read.
@@ -60,7 +87,7 @@ pub(super) struct PollContext<'a> {
     pub(super) wanted_progress: &'a mut BTreeSet<GroupId>,
     pub(super) writes: &'a dyn WritePath,
     /// Why the host has reported itself unhealthy.
-    pub(super) unhealthy: Option<&'a str>,
+    pub(super) unhealthy: Option<String>,
     pub(super) imports: &'a BTreeMap<u64, ImportBatch>,
     pub(super) closing: Option<CloseDeadlines>,
     pub(super) now: LocalTime,
@@ -77,6 +104,53 @@ pub(super) struct PollContext<'a> {
 }
 
 impl<'a> PollContext<'a> {
+    /// Makes `host` the current host. `row` is the node's row, if it is that of this process, and
+    /// `session` is the session under which the node is registered.
+    pub(super) fn select_host(
+        &mut self,
+        host: &LocalHost,
+        row: Option<&NodeRow>,
+        session: Option<SessionId>,
+    ) {
+        let registered = row.and_then(|row| host.registered_in(row));
+        self.replica_id = registered.map(|spec| spec.id);
+        self.session =
+            session.filter(|_| registered.is_some_and(|spec| spec.stage != HostStage::Closed));
+        self.unhealthy.clone_from(&host.spec.unhealthy);
+        self.closing = host.closing;
+    }
+
+    /// Returns the latest promise of a replica's registered host in the group's epoch.
+    pub(super) fn promise(
+        &self,
+        group: &GroupRow,
+        replica: &GroupReplica,
+    ) -> Option<&'a ReceivedPromise> {
+        let latest = self.exchange.latest(group.id, &replica.node)?;
+        let host = self.table.host(group, &replica.node)?;
+        let is_registered = latest.promise.replica_id == host.id && host.stage != HostStage::Closed
+            || mutant!("promise-before-registration");
+        (is_registered && group.is_serving_in(latest.promise.epoch)).then_some(latest)
+    }
+
+    /// Returns whether a replica's latest promise is still valid.
+    pub(super) fn has_promised(&self, group: &GroupRow, replica: &GroupReplica) -> bool {
+        let promise = self.promise(group, replica).zip(group.serving());
+        promise
+            .is_some_and(|(promise, promotion)| self.now < promise.sent_at() + promotion.lease_ttl)
+    }
+
+    /// Returns whether the primary judges a replica by its promises, instead of by its contact with
+    /// the ledger. That can stop the floor, so the ledger must know that it is possible.
+    pub(super) fn relies_on_promises(&self, group: &GroupRow, replica: &GroupReplica) -> bool {
+        group.promise_use() == PromiseUse::Possible && self.has_promised(group, replica)
+    }
+
+    /// Returns whether the primary has a sign of life from a replica.
+    pub(super) fn is_running(&self, group: &GroupRow, replica: &GroupReplica) -> bool {
+        replica.session.is_some() || self.relies_on_promises(group, replica)
+    }
+
     /// Requests a poll no later than `at`.
     pub(super) fn wake_at(&mut self, at: LocalTime) {
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
@@ -158,7 +232,7 @@ impl<'a> PollContext<'a> {
         self.call(pacer, kind, |call| DriverCommand::Submit(call, op));
     }
 
-    /// Submits a change as the holder of a group's lock.
+    /// Submits a change as a group's primary. Does nothing until the host has a session again.
     pub(super) fn propose<K>(
         &mut self,
         pacer: &mut CallPacer<K>,
@@ -167,7 +241,9 @@ impl<'a> PollContext<'a> {
         epoch: Token,
         step: PrimaryOp,
     ) {
-        if let Some(key) = group_lock_key(group) {
+        if let Some(key) = group_lock_key(group)
+            && self.session.is_some()
+        {
             let lock = RequiredLock { key, token: epoch };
             self.submit(pacer, kind, RouteOp::Primary { lock, step });
         }

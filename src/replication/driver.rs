@@ -17,19 +17,25 @@ use super::command::{CallId, CallResult, DriverCommand, HostCall};
 use super::context::{
     CloseDeadlines, GroupPrimary, ImportBatch, PollContext, overlap, truncate_note,
 };
+use super::exchange::{
+    MESSAGE_GROUPS_MAX, PrimaryStanding, Promise, PromiseExchange, PromiseRequest, PromiseResponse,
+    RequestBatch, RequestNonce, WantedPromise,
+};
 use super::group::acks::{AckRule, WritePath};
 use super::group::failover::ReplicaMachine;
 use super::group::registration::NodeRegistration;
-use super::group::sampler::SentReport;
+use super::latency::LedgerLatency;
 use super::options::ShardOptions;
+use super::reports::ReportSender;
 use super::shard::cleanup::ShardCleanup;
 use super::shard::migration::MigrationMachine;
 use super::status::ReplicaRole;
 use crate::base::mutant::mutant;
 use crate::base::{Error, LedgerTime, LocalTime, Result, SessionId, Status, Token};
 use crate::ledger::replication::{
-    GroupId, GroupProgress, GroupSettings, Migration, MigrationKind, NodeSpec, ProcessIdentity,
-    REPORTS_MAX, ReplicationMode, RouteOp, RoutePage, RouteRejection, RouteRow, RouteTable,
+    GroupId, GroupProgress, GroupRow, GroupSettings, HostSpec, Migration, MigrationKind, NodeSpec,
+    ProcessIdentity, ReplicaId, ReplicaPosition, ReplicationMode, RouteOutcome, RoutePage,
+    RouteRejection, RouteRow, RouteScope, RouteTable,
 };
 
 /// The exclusive right to write one batch of a migration, from [`ReplicationDriver::begin_import`].
@@ -49,9 +55,7 @@ pub struct ReplicationDriver {
     table: RouteTable,
     /// Both clocks at the last table read; `None` until the first read.
     clock: Option<(LedgerTime, LocalTime)>,
-    /// The holders of the groups' locks, by group name.
-    holders: BTreeMap<String, GroupPrimary>,
-    /// The lock holders that have been promoted to primary, by group name.
+    /// The primaries, by group name.
     primaries: BTreeMap<String, GroupPrimary>,
     registration: NodeRegistration,
     groups: BTreeMap<String, ReplicaMachine>,
@@ -59,11 +63,10 @@ pub struct ReplicationDriver {
     /// One for each group whose primary is this node.
     cleanups: BTreeMap<String, ShardCleanup>,
     calls: CallTable,
-    /// Limits the node to one batch of position reports in flight. The pacer stores those reports,
-    /// each with its group name.
-    report_pacer: CallPacer<Vec<(String, SentReport)>>,
-    /// The last group in the previous batch of reports. The next batch starts after this group.
-    report_cursor: Option<String>,
+    reports: ReportSender,
+    exchange: PromiseExchange,
+    latency: LedgerLatency,
+    ping_pacer: CallPacer<Duration>,
     /// The progress of each group whose primary is this node, as last read from the ledger, with
     /// the table revision of that read.
     progress: BTreeMap<GroupId, (u64, GroupProgress)>,
@@ -73,27 +76,37 @@ pub struct ReplicationDriver {
     /// The batches that the host is writing, by ticket ID.
     imports: BTreeMap<u64, ImportBatch>,
     last_ticket: u64,
+    /// See [`ReplicationDriver::take_wanted_rev`].
+    wanted_rev: Option<u64>,
     /// Highest source epoch seen for each incoming migration.
     source_epochs: BTreeMap<u64, Token>,
-    closing: Option<CloseDeadlines>,
 }
 
 impl ShardOptions {
-    /// Returns what a node with these options declares when it registers.
-    pub fn node_spec(
+    /// Returns what a node declares about a host with these options. See [`HostSpec::group`].
+    pub fn host_spec(
         &self,
-        process: ProcessIdentity,
+        group: Option<&str>,
+        id: ReplicaId,
         modes: Vec<ReplicationMode>,
-        session_ttl: Duration,
-    ) -> NodeSpec {
-        NodeSpec {
+    ) -> HostSpec {
+        HostSpec {
+            group: group.map(str::to_owned),
+            id,
             address: self.address.clone(),
+            modes,
+            priority: self.priority,
+            ..HostSpec::default()
+        }
+    }
+
+    /// Returns what a node with these options declares when it registers.
+    pub fn node_spec(&self, process: ProcessIdentity, session_ttl: Duration) -> NodeSpec {
+        NodeSpec {
             labels: self.labels.clone(),
             weight: self.weight.max(1),
             max_groups: self.max_groups,
             max_ranges: self.max_ranges,
-            modes,
-            priority: self.priority,
             callback_timeout: self.callback_timeout,
             session_ttl,
             process,
@@ -114,6 +127,30 @@ impl ReplicationDriver {
         }
     }
 
+    /// Adds a host. The methods that take a `host` identify it by [`HostSpec::group`].
+    pub fn add_host(&mut self, spec: HostSpec) {
+        self.registration.add_host(spec);
+    }
+
+    /// Forgets the replica host of `group`, whose gate has been shut down.
+    pub fn remove_host(&mut self, group: &str) {
+        self.registration.hosts.retain(|host| host.spec.group.as_deref() != Some(group));
+        self.groups.remove(group);
+        self.calls.forget_group(group);
+        self.calls.abandon_callbacks(group);
+    }
+
+    /// Makes all hosts register as if they had restarted. A restored machine has forgotten its
+    /// latest promises and records.
+    pub fn restart_hosts(&mut self, mut new_id: impl FnMut() -> ReplicaId) {
+        self.registration.hosts.iter_mut().for_each(|host| host.spec.id = new_id());
+    }
+
+    /// Sets the latency of the last renewal of the node's session.
+    pub fn set_renewal_latency(&mut self, latency: Duration) {
+        self.latency.renewal = latency;
+    }
+
     /// Sets the node's current session.
     pub fn set_session(&mut self, session: Option<SessionId>) {
         self.registration.session = session;
@@ -122,18 +159,14 @@ impl ReplicationDriver {
     /// Sets whether the node is draining. A draining node hands its primary roles to other
     /// replicas.
     pub fn set_draining(&mut self, is_draining: bool) {
-        self.registration.spec.is_draining = is_draining;
+        self.registration.is_draining = is_draining;
     }
 
-    /// Sets why the host is unhealthy; `None` if it is healthy. Returns whether that has changed.
-    pub fn set_unhealthy(&mut self, reason: Option<&str>) -> bool {
-        // A reason may differ in each call, and each change would cost a ledger operation.
-        let unhealthy = &mut self.registration.spec.unhealthy;
-        if unhealthy.is_some() == reason.is_some() {
-            return false;
+    /// Sets why a host is unhealthy; `None` if it is healthy.
+    pub fn set_unhealthy(&mut self, host: Option<&str>, reason: Option<&str>) {
+        if let Some(host) = self.registration.host_mut(host) {
+            host.spec.unhealthy = reason.map(|reason| truncate_note(reason.to_owned()));
         }
-        *unhealthy = reason.map(|reason| truncate_note(reason.to_owned()));
-        true
     }
 
     /// Sets whether the host can reach the primary that it follows. Returns whether that has
@@ -158,16 +191,21 @@ impl ReplicationDriver {
         self.registration.rejection
     }
 
-    /// Starts a graceful shutdown of the node (the node is then *closing*), which should be
-    /// complete by `now + timeout`. The node transfers its primary roles and then unregisters. If a
+    /// Starts a graceful shutdown of a host (which is then *closing*), which should be
+    /// complete by `now + timeout`. The host transfers its primary roles and then unregisters. If a
     /// role cannot be transferred, the node makes sure that no replica is elected without this
     /// node's last writes (see the `switchover` module).
-    pub fn close(&mut self, now: LocalTime, timeout: Duration) {
+    pub fn close(&mut self, host: Option<&str>, now: LocalTime, timeout: Duration) {
         // A timeout may be infinite, but a replica or a write that takes longer than this is stuck.
         let patience = |s: &GroupSettings| s.switchover_timeout + s.lag_limit + s.failure_timeout;
-        let limit = self.table.groups_of(&self.name).map(|group| patience(&group.settings)).max();
+        let groups = self
+            .table
+            .groups_of(&self.name)
+            .filter(|group| host.is_none_or(|name| name == group.name));
+        let limit = groups.map(|group| patience(&group.settings)).max();
         let at = |percent: u32| now + timeout.min(limit.unwrap_or_default()) / 100 * percent;
-        self.closing.get_or_insert(CloseDeadlines {
+        let Some(host) = self.registration.host_mut(host) else { return };
+        host.closing.get_or_insert(CloseDeadlines {
             drain: at(75),
             switchover: at(85),
             detach: at(95),
@@ -183,13 +221,21 @@ impl ReplicationDriver {
     }
 
     /// Returns whether the shutdown that [`ReplicationDriver::close`] started is complete.
-    pub fn is_closed(&self) -> bool {
-        self.registration.has_left || self.closing.is_some() && self.clock.is_none()
+    pub fn is_closed(&self, host: Option<&str>) -> bool {
+        self.registration
+            .host(host)
+            .is_none_or(|host| host.has_left || host.closing.is_some() && self.clock.is_none())
     }
 
     /// Returns this node's copy of the table.
     pub fn table(&self) -> &RouteTable {
         &self.table
+    }
+
+    /// Returns the revision that the table must reach to show this node's latest changes, if it has
+    /// not reached it yet.
+    pub fn take_wanted_rev(&mut self) -> Option<u64> {
+        self.wanted_rev.take().filter(|rev| *rev > self.table.rev)
     }
 
     /// Estimates the ledger clock at local time `now`.
@@ -224,46 +270,96 @@ impl ReplicationDriver {
         }
     }
 
-    /// Sets the holder of a group's lock; `None` if the lock is free.
-    pub fn set_holder(&mut self, group: &str, holder: Option<GroupPrimary>) {
-        self.holders.remove(group);
-        self.primaries.remove(group);
-        if let Some(holder) = holder {
-            if is_promoted(&self.table, group, &holder) {
-                self.primaries.insert(group.to_owned(), holder.clone());
-            }
-            self.holders.insert(group.to_owned(), holder);
+    /// Applies the answer to `scope`. Ignores a page that is older than the local table.
+    pub fn update_scope(&mut self, scope: &RouteScope, page: RoutePage, now: LocalTime) {
+        if page.rev >= self.table.rev {
+            self.table.put_scope(scope, page.rows);
+            self.table.rev = page.rev;
+            self.clock = Some((page.clock, now));
+            self.update_primaries();
         }
     }
 
-    /// Sets the holders of all group locks, by group name.
-    pub fn set_holders(&mut self, holders: BTreeMap<String, GroupPrimary>) {
-        self.holders = holders;
-        self.update_primaries();
-    }
-
     fn update_primaries(&mut self) {
-        self.primaries.clone_from(&self.holders);
-        self.primaries.retain(|group, holder| is_promoted(&self.table, group, holder));
+        self.primaries = GroupPrimary::all(&self.table);
+        // This node knows that it is running, even while it has no session.
+        for group in self.table.groups_of(&self.name).filter(|group| group.is_armed()) {
+            self.primaries
+                .extend(group.serving().map(|promotion| (group.name.clone(), promotion.into())));
+        }
     }
 
-    /// Returns the primaries known to this node, by group name. Each has been promoted and holds
-    /// its lease.
+    /// Answers another server's request for promises. `caller` is its authenticated identity. The
+    /// driver need not be polled afterwards.
+    ///
+    /// # Errors
+    /// Fails if the request is malformed.
+    pub fn answer(&mut self, caller: &str, request: &[u8], now: LocalTime) -> Result<Vec<u8>> {
+        let PromiseRequest { nonce, wanted } = PromiseRequest::from_bytes(request)?;
+        let promises =
+            wanted.iter().filter_map(|wanted| self.promise(caller, wanted, now)).collect();
+        PromiseResponse { nonce, promises }.to_bytes()
+    }
+
+    fn promise(&mut self, caller: &str, wanted: &WantedPromise, now: LocalTime) -> Option<Promise> {
+        let promise = |replica_id, position| Promise {
+            group: wanted.group,
+            epoch: wanted.epoch,
+            replica_id,
+            position,
+        };
+        if mutant!("promise-before-registration") && self.groups.is_empty() {
+            return Some(promise(ReplicaId::default(), None));
+        }
+        let group = self.table.groups.get(&wanted.group)?;
+        let promotion = if mutant!("promise-after-report")
+            && group.serving().is_none()
+            && self.groups.get(&group.name)?.role() == ReplicaRole::Detached
+        {
+            group.last_promotion.as_ref()?
+        } else {
+            group.incumbent()?
+        };
+        let is_primary = self.table.endpoint(&promotion.node)?.identity == caller
+            || mutant!("promise-to-anyone");
+        // A closing host may be succeeded at any time.
+        let host =
+            self.registration.host(Some(&group.name)).filter(|host| host.closing.is_none())?;
+        let registered = host.registered_in(self.registration.own_row(&self.name, &self.table)?)?;
+        if !is_primary || promotion.epoch != wanted.epoch || group.replica(&self.name).is_none() {
+            return None;
+        }
+        let machine = self.groups.get_mut(&group.name)?;
+        machine.promiser.record(wanted, promotion.lease_ttl, now);
+        Some(promise(registered.id, machine.sampler.position().and_then(ReplicaPosition::log)))
+    }
+
+    /// Returns the standing of a group's primary, as far as this node knows it without the ledger.
+    pub(crate) fn standing(&self, group: &GroupRow, now: LocalTime) -> Option<PrimaryStanding> {
+        self.groups.get(&group.name)?.standing(group, now)
+    }
+
+    /// Returns whether this node is a group's primary, but has neither a lease nor enough promises.
+    pub(crate) fn is_suspended(&self, group: &str) -> bool {
+        self.groups.get(group).is_some_and(ReplicaMachine::is_suspended)
+    }
+
+    /// Returns the primaries known to this node, by group name; see [`GroupRow::primary`].
     pub fn primaries(&self) -> &BTreeMap<String, GroupPrimary> {
         &self.primaries
     }
 
     /// Records that this node has acquired a group's lease. The gate is still closed.
-    pub fn on_elected(&mut self, group: &str, epoch: Token, now: LocalTime) {
+    pub fn on_elected(&mut self, group: &str, token: Token, now: LocalTime) {
         if let Some(machine) = self.groups.get_mut(group) {
-            machine.on_elected(epoch, now);
+            machine.on_elected(token, now);
         }
     }
 
     /// Records that this node has lost a group's lease.
-    pub fn on_lease_lost(&mut self, group: &str, epoch: Token) {
+    pub fn on_lease_lost(&mut self, group: &str, token: Token) {
         if let Some(machine) = self.groups.get_mut(group) {
-            machine.on_lease_lost(epoch);
+            machine.on_lease_lost(token);
         }
     }
 
@@ -291,7 +387,7 @@ impl ReplicationDriver {
         let row = self.table.group(group)?;
         let primary = self.groups.get(group)?.primary()?;
         let floor = self.progress.get(&row.id).and_then(|(_, progress)| progress.floor);
-        Some(primary.ack_rule(row, floor))
+        Some(primary.ack_rule(row, &self.table, floor))
     }
 
     /// Admits a batch of copied data for migration `id`. This node must be the target group's
@@ -314,9 +410,9 @@ impl ReplicationDriver {
             }
             None => return error(Status::Again, "this node has not seen the migration yet"),
         };
-        let source = self.holders.get(table.group_name(row.group()));
+        let source = table.groups.get(&row.group()).and_then(GroupRow::epoch);
         let latest = self.source_epochs.entry(id).or_default();
-        *latest = epoch.max(*latest).max(source.map_or(epoch, |holder| holder.epoch));
+        *latest = epoch.max(*latest).max(source.unwrap_or(epoch));
         if epoch < *latest && !mutant!("deposed-source-copies") {
             return error(Status::Fenced, "the source group has a newer primary");
         }
@@ -353,6 +449,15 @@ impl ReplicationDriver {
 
     /// Delivers the result of a call.
     pub fn on_result(&mut self, call: CallId, result: CallResult, now: LocalTime) {
+        if self.exchange.awaits(call) {
+            return self.exchange.on_result(call, result, now);
+        }
+        if let CallResult::Submitted(RouteOutcome::Done { rev }) = result
+            && !self.reports.pacer.awaits(call)
+        {
+            self.wanted_rev = self.wanted_rev.max(Some(rev));
+        }
+        self.latency.finish(call, !matches!(result, CallResult::Failed(_)), now);
         let timeout = self.options.callback_timeout;
         if let Some((lane, completion)) = self.calls.finish(call, result, now, timeout) {
             self.deliver(call, &lane, completion, now);
@@ -382,17 +487,29 @@ impl ReplicationDriver {
                     machine.on_result(call, completion, now);
                 }
             }
+            CallLane::Probe(host) => {
+                if let Some(host) = self.registration.host_mut(host.as_deref()) {
+                    host.on_probed(call, completion, now);
+                }
+            }
+            CallLane::Node if self.ping_pacer.awaits(call) => {
+                if let Some((interval, CallResult::Done)) =
+                    self.ping_pacer.complete(call, completion, now)
+                {
+                    self.ping_pacer.retry_at = now + interval;
+                }
+            }
             CallLane::Load => {
                 if self.load_pacer.complete(call, completion, now).is_some() {
                     self.load_pacer.retry_at = now + self.options.balance_interval;
                 }
             }
-            CallLane::Node if self.report_pacer.awaits(call) => {
-                let completed = self.report_pacer.complete(call, completion, now);
+            CallLane::Node if self.reports.pacer.awaits(call) => {
+                let completed = self.reports.pacer.complete(call, completion, now);
                 let recorded = completed.filter(|(_, result)| result.is_success());
                 // Reports do not depend on the routing table, so the next batch need not wait for
                 // the local table to catch up.
-                self.report_pacer.rev = None;
+                self.reports.pacer.rev = None;
                 for (name, sent) in recorded.into_iter().flat_map(|(reports, _)| reports) {
                     if let Some(machine) = self.groups.get_mut(&name) {
                         machine.sampler.on_recorded(sent);
@@ -416,9 +533,7 @@ impl ReplicationDriver {
         let calls = &mut self.calls;
         self.groups.retain(|name, machine| {
             if machine.is_done {
-                calls.forget(&CallLane::Group(name.clone()));
-                calls.forget(&CallLane::Cleanup(name.clone()));
-                calls.resolve_errors(|error| error.group.as_ref() == Some(name));
+                calls.forget_group(name);
             }
             !machine.is_done
         });
@@ -437,13 +552,13 @@ impl ReplicationDriver {
             groups.get(table.group_name(group))?.primary_epoch()
         };
         self.progress.retain(|group, _| epoch_of(&self.groups, *group).is_some());
-        let spec = &self.registration.spec;
+        self.exchange.retain(|group| epoch_of(&self.groups, group).is_some());
         if self.is_registered()
             && let Some(node) = table.nodes.get(&self.name)
         {
             let names = table.groups_of(&self.name).map(|group| &group.name).chain(&node.drops);
-            for name in names.filter(|name| spec.stores_shards() || spec.is_only_for(name)) {
-                if !self.groups.contains_key(name) {
+            for name in names {
+                if !self.groups.contains_key(name) && self.registration.host(Some(name)).is_some() {
                     self.groups.insert(name.clone(), ReplicaMachine::new(name));
                 }
             }
@@ -475,7 +590,7 @@ impl ReplicationDriver {
         }
         self.update_machines();
         let table = &self.table;
-        let unhealthy = self.registration.spec.unhealthy.clone();
+        let row = self.registration.own_row(&self.name, table);
         let session = self.registration.registered_session(&self.name, table);
         let is_switching = |machine: &&ReplicaMachine| {
             machine.primary().is_some_and(|primary| primary.switchover.is_active())
@@ -486,13 +601,17 @@ impl ReplicationDriver {
             session_ttl: self.registration.spec.session_ttl,
             options: &self.options,
             table,
-            holders: &self.holders,
+            replica_id: None,
+            latency: &self.latency,
+            ping_interval: None,
+            exchange: &self.exchange,
+            promise_requests: BTreeMap::new(),
             primaries: &self.primaries,
             progress: &self.progress,
             writes,
-            unhealthy: unhealthy.as_deref(),
+            unhealthy: None,
             imports: &self.imports,
-            closing: self.closing,
+            closing: None,
             now,
             clock: self.clock(now),
             switchovers: self.groups.values().filter(is_switching).count(),
@@ -502,9 +621,16 @@ impl ReplicationDriver {
             calls: &mut self.calls,
             wake: None,
         };
+        let can_report = context.can_call(&self.reports.pacer);
+        let mut reports = Vec::new();
         for (name, machine) in &mut self.groups {
+            let Some(host) = self.registration.host(Some(name)) else { continue };
+            context.select_host(host, row, session);
             context.lane = CallLane::Group(name.clone());
             machine.step(&mut context);
+            if can_report && let Some(report) = machine.next_report(&mut context) {
+                reports.push((name.clone(), report));
+            }
             step_cleanup(&mut self.cleanups, name, machine.primary_epoch(), &mut context);
         }
         for (id, machine) in &mut self.migrations {
@@ -514,17 +640,30 @@ impl ReplicationDriver {
                 machine.step(source.and_then(ReplicaMachine::primary_epoch), &mut context);
             }
         }
-        context.lane = CallLane::Node;
-        let has_stopped = self.groups.values().all(|machine| machine.has_stopped);
-        self.registration.step(has_stopped && self.migrations.is_empty(), &mut context);
+        for host in self.registration.hosts.iter_mut().filter(|host| host.closing.is_some()) {
+            host.has_stopped |= match &host.spec.group {
+                Some(group) => self.groups.get(group).is_none_or(|machine| machine.has_stopped),
+                None => {
+                    self.groups.values().all(|machine| machine.has_stopped)
+                        && self.migrations.is_empty()
+                }
+            };
+        }
+        self.registration.step(&mut context);
+        for group in self.reports.send(reports, self.registration.spec.process.id, &mut context) {
+            if let Some(machine) = self.groups.get_mut(&group) {
+                machine.sampler.on_sent();
+            }
+        }
+        if let Some(interval) = context.ping_interval
+            && context.can_call(&self.ping_pacer)
+        {
+            context.call(&mut self.ping_pacer, interval, DriverCommand::Ping);
+        }
         if session.is_some() {
-            let process = self.registration.spec.process.id;
-            let pacer = &mut self.report_pacer;
-            let cursor = &mut self.report_cursor;
-            send_reports(&mut self.groups, pacer, cursor, process, &mut context);
             read_progress(&mut self.progress_pacer, &mut context);
             context.lane = CallLane::Load;
-            if self.registration.spec.stores_shards() && context.can_call(&self.load_pacer) {
+            if self.registration.host(None).is_some() && context.can_call(&self.load_pacer) {
                 context.call_host(&mut self.load_pacer, (), HostCall::Load);
             }
         }
@@ -537,12 +676,41 @@ impl ReplicationDriver {
         if let Some(deadline) = context.calls.next_deadline() {
             context.wake_at(deadline);
         }
-        (context.commands, context.wake)
+        let PollContext { mut commands, promise_requests, wake, .. } = context;
+        for command in &commands {
+            if let DriverCommand::Submit(call, _)
+            | DriverCommand::ReadProgress(call, _)
+            | DriverCommand::Ping(call) = command
+            {
+                self.latency.start(*call, now);
+            }
+        }
+        for (node, batch) in promise_requests {
+            self.request_promises(&node, &batch, &mut commands);
+        }
+        (commands, wake)
     }
-}
 
-fn is_promoted(table: &RouteTable, group: &str, holder: &GroupPrimary) -> bool {
-    table.group(group).is_some_and(|group| group.is_serving_in(holder.epoch))
+    fn request_promises(
+        &mut self,
+        node: &str,
+        batch: &RequestBatch,
+        commands: &mut Vec<DriverCommand>,
+    ) {
+        let Some(to) = self.table.endpoint(node) else { return };
+        for wanted in batch.wanted.chunks(MESSAGE_GROUPS_MAX) {
+            self.calls.last_call += 1;
+            let nonce = RequestNonce {
+                process: self.registration.spec.process.id,
+                call: self.calls.last_call,
+            };
+            let request = PromiseRequest { nonce, wanted: wanted.to_vec() };
+            match self.exchange.send((node, to), request, self.table.rev, batch.timeout) {
+                Ok(command) => commands.push(command),
+                Err(error) => tracing::error!(node, %error, "cannot request promises"),
+            }
+        }
+    }
 }
 
 /// Runs a group's [`ShardCleanup`], which lasts for one epoch of this node as the group's primary.
@@ -562,33 +730,6 @@ fn step_cleanup(
         let new = || ShardCleanup::new(group, epoch);
         cleanups.entry(name.to_owned()).or_insert_with(new).step(group, context);
     }
-}
-
-/// Submits the pending position reports in one operation. If they do not all fit, the next
-/// operation continues after the group `cursor`, so that no group starves.
-fn send_reports(
-    groups: &mut BTreeMap<String, ReplicaMachine>,
-    pacer: &mut CallPacer<Vec<(String, SentReport)>>,
-    cursor: &mut Option<String>,
-    process: u64,
-    context: &mut PollContext<'_>,
-) {
-    if !context.can_call(pacer) {
-        return;
-    }
-    let mut machines: Vec<_> = groups.iter_mut().collect();
-    let first = machines.partition_point(|(name, _)| Some(*name) <= cursor.as_ref());
-    machines.rotate_left(first);
-    let pending = machines.into_iter().filter_map(|(name, machine)| {
-        machine.next_report(context).map(|sent| (name.clone(), sent))
-    });
-    let sent: Vec<(String, SentReport)> = pending.take(REPORTS_MAX).collect();
-    let Some((last, _)) = sent.last() else { return };
-    *cursor = Some(last.clone());
-    let reports = sent.iter().map(|(_, sent)| sent.report).collect();
-    let seq = context.calls.last_call + 1;
-    let seen_rev = context.table.rev;
-    context.submit(pacer, sent, RouteOp::Report { process, seq, seen_rev, reports });
 }
 
 /// Reads the reported positions that state machines have requested.

@@ -37,15 +37,6 @@ impl ExplainSubject<'_> {
             .contains(&self)
     }
 
-    /// Returns whether the subject depends on who the primary of `group` is.
-    pub(super) fn involves(self, table: &RouteTable, group: &GroupRow) -> bool {
-        if let ExplainSubject::Migration(id) = self {
-            let row = table.migrations.get(&id);
-            return row.is_some_and(|row| [row.group(), row.target()].contains(&group.id));
-        }
-        self.covers_group(&group.name) || group.replicas.iter().any(|r| self.covers_server(&r.node))
-    }
-
     /// Returns the groups whose positions the explanation needs.
     pub(super) fn groups(self, table: &RouteTable) -> Vec<GroupId> {
         table.groups.values().filter(|g| self.covers_group(&g.name)).map(|g| g.id).collect()
@@ -132,6 +123,11 @@ impl TableView<'_> {
     pub(crate) fn group_problems(&self, group: &GroupRow, page: &ProgressPage) -> Vec<Problem> {
         let no_progress = GroupProgress::default();
         let progress = page.group(group.id).unwrap_or(&no_progress);
+        if group.is_dropping {
+            let message = "being dropped: waiting until a server confirms that the primary has \
+                           stopped, or until all servers have stopped";
+            return vec![ProblemCode::Dropping.with(message)];
+        }
         let mut problems = Vec::new();
         if let Some(primary) = self.primaries.get(&group.name) {
             problems.extend(primary_problem(self.table, group, page.clock));
@@ -140,12 +136,13 @@ impl TableView<'_> {
                     .or_else(|| lag_problem(group, replica, progress, page.clock))
             };
             problems.extend(group.replicas.iter().filter_map(problem));
+            problems.extend(failsafe_problem(self.table, group, &primary.node));
         } else {
             problems.push(why_no_primary(self.table, group, progress));
         }
         for replica in group.replicas.iter().filter(|replica| replica.session.is_some()) {
             let node = &replica.node;
-            if let Some(reason) = self.table.unhealthy(node) {
+            if let Some(reason) = self.table.unhealthy(group, node) {
                 problems.push(
                     ProblemCode::ReplicaUnhealthy.with(format!("{node} is unhealthy: {reason}")),
                 );
@@ -182,17 +179,16 @@ impl TableView<'_> {
             let message = format!("callback {} fails: {}", error.callback, error.message);
             problems.push(ProblemCode::CallbackFailing.with(message));
         }
-        if node.spec.has_data {
+        if node.spec.hosts.iter().any(|host| host.has_data) {
             let message = "has data but no group, so it is never assigned automatically";
             problems.push(ProblemCode::UnassignedData.with(message));
         }
-        if table.is_available(&node.name) {
-            return problems;
-        }
-        for group in table.groups_of(&node.name) {
+        for group in
+            table.groups_of(&node.name).filter(|group| !table.is_available(group, &node.name))
+        {
             let name = &group.name;
             if self.is_primary(group, &node.name) {
-                if group.others().any(|replica| table.is_primary_candidate(replica)) {
+                if group.others().any(|replica| table.is_primary_candidate(group, replica)) {
                     problems.push(
                         ProblemCode::SwitchingOver.with(format!("switching over group {name}")),
                     );
@@ -244,6 +240,30 @@ impl TableView<'_> {
     }
 }
 
+fn failsafe_problem(table: &RouteTable, group: &GroupRow, primary: &str) -> Option<Problem> {
+    if group.lease.is_none() && group.is_armed() {
+        let message =
+            format!("{primary} cannot renew its lease, and serves only while all replicas promise");
+        return Some(ProblemCode::FailsafeInUse.with(message));
+    }
+    let (listening, others): (Vec<_>, Vec<_>) =
+        group.members().into_iter().partition(|node| table.endpoint(node).is_some());
+    if listening.is_empty() {
+        return None;
+    }
+    let message = if others.is_empty() {
+        // A replica that is down or catching up has its own problem.
+        let is_settled = |r: &GroupReplica| r.session.is_some() && r.in_sync && r.is_proven();
+        let silent =
+            &group.others().find(|replica| is_settled(replica) && !replica.is_promising)?.node;
+        let address = &table.endpoint(silent)?.address;
+        format!("failsafe is not armed: {primary} has no promise from {silent} at {address}")
+    } else {
+        format!("failsafe is off: set failsafe_listen on {}", others.join(", "))
+    };
+    Some(ProblemCode::FailsafeUnarmed.with(message))
+}
+
 /// Says why a primary that cannot serve still has its role.
 fn primary_problem(table: &RouteTable, group: &GroupRow, now: LedgerTime) -> Option<Problem> {
     let fault = group.primary_fault.as_ref()?;
@@ -278,7 +298,7 @@ fn lag_problem(
     let node = &replica.node;
     // The margin gives the primary time to exclude the replica.
     let limit = group.settings.lag_limit + group.settings.lease_ttl;
-    let lag = progress.lag(node, now).filter(|lag| *lag > limit)?;
+    let lag = progress.lag(group, node, now).filter(|lag| *lag > limit)?;
     let message = format!(
         "{node} has lacked a write for {} s, but is still in the in-sync set",
         lag.as_secs()
@@ -317,8 +337,12 @@ fn replica_problem(
 
 fn why_no_primary(table: &RouteTable, group: &GroupRow, progress: &GroupProgress) -> Problem {
     if let Some(promotion) = group.serving() {
-        return ProblemCode::LeaseLost
-            .with(format!("no primary: {} has lost its lease", promotion.node));
+        let node = &promotion.node;
+        return ProblemCode::LeaseLost.with(if group.is_armed() {
+            format!("no known primary: {node} has lost its lease, but may be serving on promises")
+        } else {
+            format!("no primary: {node} has lost its lease")
+        });
     }
     if let GroupPhase::Elected(elect) = &group.phase {
         return ProblemCode::Promoting
@@ -350,19 +374,19 @@ pub(super) fn describe_positions(
         };
         let state = match replica.session {
             None => " (down)",
-            _ if table.unhealthy(node).is_some() => " (unhealthy)",
-            _ if table.priority(node) == 0 => " (priority 0)",
+            _ if table.unhealthy(group, node).is_some() => " (unhealthy)",
+            _ if table.priority(group, node) == 0 => " (priority 0)",
             _ if !replica.is_proven() && group.last_promotion.is_some() => " (unproven)",
             _ => "",
         };
         positions.push(format!("{node} {position}{state}"));
     }
-    for node in table.nodes.values().filter(|node| node.spec.is_only_for(&group.name)) {
-        if let Some(position) = node.spec.position
-            && node.spec.has_data
-            && group.replica(&node.name).is_none()
+    for node in table.replica_hosts(&group.name).filter(|node| group.replica(node).is_none()) {
+        if let Some(host) = table.host(group, node)
+            && let Some(position) = host.position
+            && host.has_data
         {
-            positions.push(format!("{} {position} (not in the group)", node.name));
+            positions.push(format!("{node} {position} (not in the group)"));
         }
     }
     positions.join(", ")

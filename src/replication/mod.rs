@@ -13,9 +13,12 @@ mod calls;
 mod command;
 mod context;
 mod driver;
+pub(crate) mod exchange;
 mod explain;
 mod group;
+mod latency;
 mod options;
+mod reports;
 mod runtime;
 mod shard;
 mod status;
@@ -46,7 +49,7 @@ pub use shard::load::{LoadReport, LoadWeights, NodeLoad, ShardLoad};
 pub use shard::reads::{ReadDecision, ReadIndexCache, ReadLevel, ReadTicket};
 pub(crate) use status::TableView;
 pub use status::{
-    Explanation, GroupState, GroupStatus, LossStatus, MigrationStatus, MigrationSubject,
-    Migrations, Problem, ProblemCode, RangeStatus, ReplicaData, ReplicaRole, ReplicaState,
-    ReplicaStatus, ServerStatus,
+    Explanation, FailsafeState, GroupState, GroupStatus, LossStatus, MigrationStatus,
+    MigrationSubject, Migrations, Problem, ProblemCode, RangeStatus, ReplicaData, ReplicaRole,
+    ReplicaState, ReplicaStatus, ServerStatus,
 };

@@ -13,15 +13,16 @@ use crate::base::LedgerTime;
 use crate::base::json::{millis, optional_micros, optional_millis};
 use crate::ledger::replication::{
     CallbackError, GroupId, GroupPhase, GroupProgress, GroupReplica, GroupRow, GroupSettings,
-    LogPosition, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow, NodeState,
-    ProgressPage, ReplicaPosition, ReplicationMode, RouteTable, ShardRange, format_ranges,
+    HostStage, LogPosition, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow,
+    NodeState, ProgressPage, ReplicaPosition, ReplicationMode, RouteTable, ShardRange,
+    format_ranges,
 };
 
 /// Whether a group has a primary, and if not, why.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GroupState {
-    /// A primary has been promoted and holds the lease.
+    /// A primary has been promoted, and holds the lease or serves on promises.
     Serving,
     /// A replica has been chosen, and is being promoted.
     Promoting,
@@ -43,6 +44,33 @@ impl GroupState {
             GroupState::Electing => "electing",
             GroupState::Blocked => "blocked",
             GroupState::Frozen => "frozen",
+        }
+    }
+}
+
+/// Whether a group keeps serving while the ledger is unavailable.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FailsafeState {
+    /// The group has one replica, or one of its servers has no `failsafe_listen`.
+    #[default]
+    Off,
+    /// A replica's promise is missing, or the group has no primary.
+    Unarmed,
+    /// The primary receives the promises of all other replicas.
+    Armed,
+    /// The primary has no lease from the ledger, and serves on promises.
+    InUse,
+}
+
+impl FailsafeState {
+    /// Returns the stable code, as it appears in JSON and SQL.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            FailsafeState::Off => "off",
+            FailsafeState::Unarmed => "unarmed",
+            FailsafeState::Armed => "armed",
+            FailsafeState::InUse => "in_use",
         }
     }
 }
@@ -203,6 +231,12 @@ pub enum ProblemCode {
     RegistrationRejected,
     /// A migration is in progress.
     Migrating,
+    /// A running replica sends no promises, or only some servers have `failsafe_listen`.
+    FailsafeUnarmed,
+    /// The primary cannot renew its lease, and serves on promises.
+    FailsafeInUse,
+    /// The group is removed once a server confirms that its primary has stopped.
+    Dropping,
 }
 
 /// One reason why a group, a server or a migration is unhealthy or waiting.
@@ -274,14 +308,14 @@ pub struct LossStatus {
 }
 
 /// The state of a replica group. Positions come from the replicas' last reports. By default, a
-/// replica reports every 250 ms while its position is changing.
+/// replica reports about every 1.25 s while its position is changing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct GroupStatus {
     /// Name of the group.
     pub name: String,
     /// Whether the group has a primary, and if not, why.
     pub state: GroupState,
-    /// The primary, if one has been promoted and holds the lease.
+    /// The primary, unless there is none or it is suspended.
     pub primary: Option<String>,
     /// The primary's epoch.
     pub epoch: Option<u64>,
@@ -289,6 +323,8 @@ pub struct GroupStatus {
     /// promotion.
     #[serde(rename = "primary_lease_ttl_ms", with = "optional_millis")]
     pub primary_lease_ttl: Option<Duration>,
+    /// Whether the group keeps serving while the ledger is unavailable.
+    pub failsafe: FailsafeState,
     /// No replica behind this position is elected automatically.
     pub floor: Option<LogPosition>,
     /// If the primary fails, at most the writes of this long are lost. `None` before the first
@@ -354,7 +390,8 @@ pub struct RangeStatus {
     pub migration: Option<u64>,
 }
 
-/// A *server*: a node that has registered to store replicas.
+/// A *server*: a node that has registered to store replicas. If it has several replica hosts,
+/// `address`, `modes`, `position` and `priority` are those of the first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ServerStatus {
     /// Name of the node.
@@ -363,6 +400,8 @@ pub struct ServerStatus {
     pub rev: u64,
     /// Address at which the host's clients reach the node.
     pub address: String,
+    /// Address at which the node answers requests for promises.
+    pub failsafe_address: Option<String>,
     /// Whether the node is in service, evacuated or decommissioned.
     pub state: NodeState,
     /// True if the node has a session.
@@ -493,7 +532,7 @@ pub struct Migrations {
 #[derive(Clone, Copy)]
 pub(crate) struct TableView<'a> {
     pub(crate) table: &'a RouteTable,
-    /// The promoted primaries that hold their lease, by group name.
+    /// The primaries, by group name.
     pub(crate) primaries: &'a BTreeMap<String, GroupPrimary>,
 }
 
@@ -519,6 +558,7 @@ impl TableView<'_> {
             primary: primary.map(|primary| primary.node.clone()),
             epoch: primary.map(|primary| primary.epoch.0),
             primary_lease_ttl: promotion.map(|promotion| promotion.lease_ttl),
+            failsafe: self.failsafe_state(group),
             floor: progress.and_then(|progress| progress.floor),
             max_loss: group.last_promotion.as_ref().map(|promotion| promotion.max_loss),
             successor: group.successor.clone(),
@@ -534,6 +574,19 @@ impl TableView<'_> {
             rev: group.rev,
             replicas: group.replicas.iter().map(replica).collect(),
             problems: self.group_problems(group, page),
+        }
+    }
+
+    fn failsafe_state(&self, group: &GroupRow) -> FailsafeState {
+        let is_armed = group.is_armed() && self.primaries.contains_key(&group.name);
+        if is_armed && group.lease.is_none() {
+            FailsafeState::InUse
+        } else if !self.table.has_failsafe(group) {
+            FailsafeState::Off
+        } else if is_armed {
+            FailsafeState::Armed
+        } else {
+            FailsafeState::Unarmed
         }
     }
 
@@ -564,7 +617,7 @@ impl TableView<'_> {
         let errors = errors.filter(|e| e.group.as_ref().is_none_or(|name| *name == group.name));
         ReplicaStatus {
             node: node.clone(),
-            address: self.table.address(node).to_owned(),
+            address: self.table.address(group, node).to_owned(),
             state: match reported {
                 _ if self.is_primary(group, node) => ReplicaState::Primary,
                 _ if replica.session.is_none() => ReplicaState::Down,
@@ -579,8 +632,8 @@ impl TableView<'_> {
             unreachable: unreachable.contains(node),
             in_sync: replica.in_sync,
             proven: replica.is_proven(),
-            priority: self.table.priority(node),
-            unhealthy: self.table.unhealthy(node).map(str::to_owned),
+            priority: self.table.priority(group, node),
+            unhealthy: self.table.unhealthy(group, node).map(str::to_owned),
             link_down: replica.is_link_down && replica.session.is_some(),
             data: match reported {
                 Some(ReplicaPosition::At(_)) => ReplicaData::Known,
@@ -590,7 +643,7 @@ impl TableView<'_> {
                 None => ReplicaData::Unreported,
             },
             position,
-            lag: progress.and_then(|progress| progress.lag(node, page.clock)),
+            lag: progress.and_then(|progress| progress.lag(group, node, page.clock)),
             lag_offset: offsets
                 .filter(|(primary, own)| primary.epoch == own.epoch)
                 .map(|(primary, own)| primary.offset.saturating_sub(own.offset)),
@@ -611,7 +664,9 @@ impl TableView<'_> {
             replicas: group.map(GroupRow::members).unwrap_or_default(),
             primary: primary.map(|primary| primary.node.clone()),
             epoch: primary.map(|primary| primary.epoch.0),
-            address: primary.map(|primary| self.table.address(&primary.node).to_owned()),
+            address: group
+                .zip(primary)
+                .map(|(group, primary)| self.table.address(group, &primary.node).to_owned()),
             migration: self.table.shard_migration(&[shards]).map(|row| row.id),
         }
     }
@@ -622,25 +677,29 @@ impl TableView<'_> {
 
     fn server(&self, node: &NodeRow) -> ServerStatus {
         let spec = &node.spec;
+        let host = spec.open_hosts().chain(&spec.hosts).next().cloned().unwrap_or_default();
         let primary_of = self.primaries.iter().filter(|(_, primary)| primary.node == node.name);
         ServerStatus {
             name: node.name.clone(),
             rev: node.rev,
-            address: spec.address.clone(),
+            address: host.address,
+            failsafe_address: spec.failsafe.as_ref().map(|endpoint| endpoint.address.clone()),
             state: node.state,
             alive: node.session.is_some(),
-            modes: spec.modes.clone(),
+            modes: host.modes,
             weight: spec.weight,
             max_groups: spec.max_groups,
             labels: spec.labels.clone(),
             groups: self.table.groups_of(&node.name).map(|group| group.name.clone()).collect(),
             primary_of: primary_of.map(|(group, _)| group.clone()).collect(),
             dropping: node.drops.clone(),
-            has_data: spec.has_data,
-            position: spec.position.and_then(ReplicaPosition::log),
-            priority: spec.priority,
-            unhealthy: self.table.unhealthy(&node.name).map(str::to_owned),
-            draining: spec.is_draining,
+            has_data: spec.hosts.iter().any(|host| host.has_data),
+            position: host.position.and_then(ReplicaPosition::log),
+            priority: host.priority,
+            unhealthy: node
+                .session
+                .and_then(|_| spec.open_hosts().find_map(|host| host.unhealthy.clone())),
+            draining: spec.open_hosts().any(|host| host.stage == HostStage::Draining),
             errors: spec.errors.clone(),
             process: spec.process.id,
         }

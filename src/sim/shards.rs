@@ -17,6 +17,7 @@
 //! | [`cluster`] | the ledger, the machines and the event queue |
 //! | [`process`] | a node's session, leases and gates; executes the shard driver's commands |
 //! | [`host`] | callbacks, logs and replication |
+//! | [`promises`] | the links between servers, and the gates that promises keep open |
 //! | [`copies`] | shard copies |
 //! | [`tree`] | storage for logs that can diverge |
 //! | [`writers`] | clients that write through the routing table and gates |
@@ -27,6 +28,7 @@
 //! | [`rules`] | scenarios for each rule that makes failover safe |
 //! | [`elections`] | scenarios for each rule that ends an election |
 //! | [`failing`] | scenarios with a primary that runs but cannot serve |
+//! | [`failsafe`] | scenarios with outages of the ledger, and for each rule of failsafe |
 //! | [`races`] | scenarios in which a migration races with another operation |
 
 mod checks;
@@ -34,10 +36,12 @@ mod cluster;
 mod copies;
 mod elections;
 mod failing;
+mod failsafe;
 mod faults;
 mod host;
 mod liveness;
 mod process;
+mod promises;
 mod races;
 mod rules;
 mod scenario;
@@ -69,6 +73,9 @@ const MIN_CRASH_POINTS: u64 = 10_000;
 /// The kinds of promotion that the default seeds must cover together.
 const PROMOTIONS: [&str; 4] =
     ["switchover", "lossless failover", "bounded failover", "unbounded failover"];
+
+/// They must also cover writes that only promises have allowed.
+const PROMISED: &str = "write on promises";
 
 fn short_timeouts() -> ShardOptions {
     ShardOptions {
@@ -129,6 +136,9 @@ fn random_groups(seed: u64) -> Cluster {
     // seeds use 1.5 s, so that faults push the replicas of `async` groups over the limit more
     // often.
     let mut c = Cluster::new(seed, 6, short_timeouts());
+    if !seed.is_multiple_of(3) {
+        c.enable_failsafe();
+    }
     c.load_data(5, OWN_DATA, 1);
     for (number, shards) in (1..).zip([(0, 2), (3, 5), (6, 7)]) {
         let size = [1, 2, 2, 3, 3, 3, 4, 5][c.rng.below(8) as usize];
@@ -176,6 +186,9 @@ fn simulate(seed: u64) -> (CrashPoints, (u64, u64, u64)) {
         };
         *c.crashes.entry(kind).or_default() += 1;
     }
+    if c.checks.promised_acks > 0 {
+        *c.crashes.entry(PROMISED).or_default() += c.checks.promised_acks;
+    }
     (c.crashes, (c.now_us, c.ledger.applied().index, c.checks.ack_count))
 }
 
@@ -197,8 +210,12 @@ fn migrations_complete_or_roll_back_at_every_crash_point() {
     let points: u64 = STEPS.iter().filter_map(|step| totals.get(step)).sum();
     println!("{run_count} seeds, {points} crash points: {totals:?}");
     if run_count >= 24 {
-        let missing: Vec<_> =
-            STEPS.iter().chain(&PROMOTIONS).filter(|step| !totals.contains_key(*step)).collect();
+        let missing: Vec<_> = STEPS
+            .iter()
+            .chain(&PROMOTIONS)
+            .chain(&[PROMISED])
+            .filter(|step| !totals.contains_key(*step))
+            .collect();
         assert!(missing.is_empty(), "I-35: no seed covered these cases: {missing:?}");
         assert!(
             run_count < 1_000 || points >= MIN_CRASH_POINTS,

@@ -419,6 +419,7 @@ fn group(group: &GroupStatus) -> Row {
         SqlValue::optional_text(group.primary_fault.as_ref()),
         SqlValue::optional(group.last_loss.as_ref().map(|loss| millis(loss.age))),
         SqlValue::optional_text(group.last_loss.as_ref().map(|loss| loss.reason)),
+        SqlValue::text(group.failsafe.as_str()),
     ]
 }
 

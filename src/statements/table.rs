@@ -347,6 +347,7 @@ const GROUPS: &[Column] = &[
     text("primary_fault", "why the primary cannot serve; null if it can"),
     integer("last_loss_age_ms", "time since the last failover with an unbounded loss, if any"),
     text("last_loss_reason", "why the loss of that failover has no bound"),
+    text("failsafe", "`off`, `unarmed`, `armed`, or `in_use` if the primary serves on promises"),
 ];
 
 const REPLICAS: &[Column] = &[

@@ -101,7 +101,7 @@ const fn rule(
 }
 
 /// All alert rules, most severe first.
-pub const RULES: [AlertRule; 32] = [
+pub const RULES: [AlertRule; 34] = [
     rule("no_quorum", AlertLevel::Critical, no_quorum),
     rule("node_poisoned", AlertLevel::Critical, node_poisoned),
     rule("member_unreachable", AlertLevel::Critical, member_unreachable),
@@ -118,6 +118,8 @@ pub const RULES: [AlertRule; 32] = [
     rule("group_unbounded_loss", AlertLevel::Warning, group_alerts::unbounded_loss),
     rule("group_under_replicated", AlertLevel::Warning, group_alerts::under_replicated),
     rule("group_replica_degraded", AlertLevel::Warning, group_alerts::replica_degraded),
+    rule("group_failsafe_in_use", AlertLevel::Warning, group_alerts::failsafe_in_use),
+    rule("group_failsafe_unarmed", AlertLevel::Warning, group_alerts::failsafe_unarmed),
     rule("group_paused", AlertLevel::Warning, group_alerts::paused),
     rule("callback_failing", AlertLevel::Warning, group_alerts::callback_failing),
     rule("renewal_late", AlertLevel::Warning, renewal_late),
@@ -719,6 +721,10 @@ mod tests {
         }
     }
 
+    fn add_problem(status: &mut StatusView, code: ProblemCode) {
+        group(status).problems.push(problem(code));
+    }
+
     fn group(status: &mut StatusView) -> &mut GroupStatus {
         &mut status.groups.as_mut().unwrap()[0]
     }
@@ -812,10 +818,9 @@ mod tests {
         (|s| group(s).paused = true, &["group_paused"]),
         (|s| group(s).replicas[1].unhealthy = Some("hot".to_owned()), &["group_replica_degraded"]),
         (|s| group(s).replicas[1].link_down = true, &["group_replica_degraded"]),
-        (
-            |s| group(s).problems.push(problem(ProblemCode::ReplicaLagging)),
-            &["group_replica_degraded"],
-        ),
+        (|s| add_problem(s, ProblemCode::ReplicaLagging), &["group_replica_degraded"]),
+        (|s| add_problem(s, ProblemCode::FailsafeInUse), &["group_failsafe_in_use"]),
+        (|s| add_problem(s, ProblemCode::FailsafeUnarmed), &["group_failsafe_unarmed"]),
         (|s| s.groups = None, &[]),
         (|s| group(s).replicas[1].state = ReplicaState::OutOfSync, &["group_under_replicated"]),
         (|s| group(s).replicas[1].state = ReplicaState::Unproven, &["group_under_replicated"]),

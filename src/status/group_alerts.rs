@@ -33,6 +33,10 @@ fn is_under_replicated(group: &GroupStatus) -> bool {
     group.in_sync_count() < group.settings.size as usize
 }
 
+fn has_problem(group: &GroupStatus, code: ProblemCode) -> bool {
+    group.problems.iter().any(|problem| problem.code == code)
+}
+
 fn group_finding(status: &StatusView, group: &GroupStatus, title: String, effect: &str) -> Finding {
     let details = match group.problem_summary() {
         None => String::new(),
@@ -138,10 +142,34 @@ pub(super) fn replica_degraded(status: &StatusView) -> Vec<Finding> {
         let title = format!("Group {} has a degraded replica", escaped(&group.name));
         let effect = "A replica is unhealthy, cannot reach the primary or is lagging.";
         let is_reported = group.replicas.iter().any(|r| r.unhealthy.is_some() || r.link_down);
-        let is_lagging = group.problems.iter().any(|p| p.code == ProblemCode::ReplicaLagging);
+        let is_lagging = has_problem(group, ProblemCode::ReplicaLagging);
         (is_reported || is_lagging).then(|| group_finding(status, group, title, effect))
     };
     status.known_groups().filter_map(finding).collect()
+}
+
+pub(super) fn failsafe_in_use(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| {
+        let title = format!("Group {} depends on its failsafe", escaped(&group.name));
+        let effect = "The primary cannot renew its lease, and serves on the promises of its \
+                      replicas. It stops if it loses contact with any of them.";
+        Finding { node: group.primary.clone(), ..group_finding(status, group, title, effect) }
+    };
+    let groups = status.known_groups();
+    groups.filter(|group| has_problem(group, ProblemCode::FailsafeInUse)).map(finding).collect()
+}
+
+/// Uses the problem instead of the state, which is also `unarmed` while a replica is down or the
+/// group has no primary. Those cases have their own alerts.
+pub(super) fn failsafe_unarmed(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| {
+        let title = format!("The failsafe of group {} is not armed", escaped(&group.name));
+        let effect = "Writes stop if the cluster becomes unavailable. Check that every server \
+                      sets failsafe_listen, and that the others can reach that address.";
+        group_finding(status, group, title, effect)
+    };
+    let groups = status.known_groups();
+    groups.filter(|group| has_problem(group, ProblemCode::FailsafeUnarmed)).map(finding).collect()
 }
 
 pub(super) fn paused(status: &StatusView) -> Vec<Finding> {

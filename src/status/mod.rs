@@ -142,6 +142,8 @@ fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) ->
         && let Ok(overview) = node.ledger_overview(LOCKS_SHOWN)
     {
         add_ledger(&mut status, overview);
+    } else {
+        status.groups = node.groups_in_outage();
     }
     status.alerts = alerts::active_alerts(&status);
     let before = std::mem::take(&mut history.since);

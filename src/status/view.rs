@@ -76,7 +76,8 @@ pub struct StatusView {
     /// Schedules.
     pub schedules: Vec<ScheduleRow>,
     /// The replica groups, sorted by name. Lists every unhealthy group, and healthy groups up to a
-    /// total of 200. Null if the groups cannot be read, for example without a quorum.
+    /// total of 200. Null if the groups cannot be read, for example without a quorum. A server
+    /// then lists its own groups that have failsafe.
     pub groups: Option<Vec<GroupStatus>>,
     /// The last error of each host callback on each node: every callback that is still failing,
     /// then past errors up to a total of 200. Null if the errors cannot be read.

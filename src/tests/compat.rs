@@ -15,6 +15,7 @@ use crate::base::codec::{self, EnvelopeKind};
 use crate::base::{Error, Status};
 use crate::client;
 use crate::consensus;
+use crate::fuzz::promise_samples;
 use crate::gossip;
 use crate::ledger::{
     ENTRY_MAX, FIELDS, Ledger, LogEntry, LogId, Params, Request, Restore, Stamp, session_request,
@@ -24,6 +25,7 @@ use crate::net::{
     ConnectionClass, ConnectionRejection, ConnectionRejectionReason, DatagramSealer, Hello, Method,
     Party, PartyRole, frame,
 };
+use crate::replication::exchange::{PromiseRequest, PromiseResponse};
 
 /// A persisted or wire format under test.
 struct RecordedKind {
@@ -50,6 +52,7 @@ const KINDS: &[RecordedKind] = &[
     },
     RecordedKind { name: "client", samples: client::samples, reads: client::round_trips },
     RecordedKind { name: "datagram", samples: datagrams, reads: is_datagram },
+    RecordedKind { name: "promise", samples: promise_samples, reads: is_promise },
 ];
 
 fn entry(request: Request) -> LogEntry {
@@ -93,6 +96,10 @@ fn is_snapshot(bytes: &[u8]) -> bool {
         && restore
             .finish()
             .is_ok_and(|ledger| ledger.last_token().0 > 0 && ledger.counts().keys > 0)
+}
+
+fn is_promise(bytes: &[u8]) -> bool {
+    PromiseRequest::from_bytes(bytes).is_ok() || PromiseResponse::from_bytes(bytes).is_ok()
 }
 
 fn hellos() -> Vec<Vec<u8>> {

@@ -1,3 +1,5 @@
 //! Unit tests that span several layers.
 
 mod compat;
+mod large_fleet;
+mod server_links;

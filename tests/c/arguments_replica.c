@@ -83,6 +83,15 @@ int main(void) {
   OK(tenure_replica_open(node, db, &host, NULL, &r, err));
   REJECTED(TENURE_ERR_MISUSE, OPEN(node, db, &host, NULL));
 
+  /* A replica of another group needs the same node-wide options. */
+  tenure_replica second;
+  tenure_replica_opts different = TENURE_REPLICA_OPTS_INIT;
+  different.callback_timeout_ms++;
+  const tenure_replica_host second_host = idle_host();
+  INVALID(OPEN(node, text("second"), &second_host, &different));
+  OK(tenure_replica_open(node, text("second"), &second_host, NULL, &second, err));
+  tenure_replica_free(second);
+
   const uint64_t ids[] = {0, UINT64_MAX, r.id ^ 1, r.id ^ (UINT64_C(1) << 32), node.id};
   for (size_t i = 0; i < sizeof ids / sizeof ids[0]; i++) {
     const tenure_replica g = {ids[i]};

@@ -273,10 +273,43 @@ static void callback_may_destroy_its_replica() {
   WAIT_UNTIL(observed.expired());
 }
 
+static void replicas_of_one_node_are_independent() {
+  auto node = tenure::Node::open({{"node_id", "n"},
+                                  {"session_ttl_ms", "60000"},
+                                  {"gate.refresh_window_ms", "10000"}})
+                  .value();
+  tenure::GroupOptions options;
+  options.settings = {{"lease_ttl_ms", "60000"}};
+  std::map<std::string, std::shared_ptr<Log>> logs;
+  std::map<std::string, tenure::Replica> replicas;
+  const auto start = [&](const std::string& group) {
+    replicas.emplace(group, tenure::Replica::open(node, group, logs.at(group)).value());
+    replicas.at(group).start().value();
+  };
+  for (const char* group : {"x", "y", "z"}) {
+    logs[group] = std::make_shared<Log>();
+    logs[group]->name = group;
+    start(group);
+    WAIT_UNTIL(bool(node.groups().create(group, {"n"}, options)));
+    WAIT_UNTIL(replicas.at(group).gate().check());
+  }
+  CHECK(tenure::Replica::open(node, "y", logs["y"]).error().status() == tenure::Status::Misuse);
+
+  const tenure::GroupGate closed = replicas.at("x").gate();
+  replicas.erase("x");
+  CHECK(!closed.check() && logs["x"].use_count() == 1);
+  start("x");
+  WAIT_UNTIL(replicas.at("x").gate().check());
+  // Each promotion appends one record.
+  for (const char* group : {"y", "z"})
+    CHECK(replicas.at(group).gate().check() && logs[group]->offset() == 1);
+}
+
 int main(int argc, char** argv) {
   CHECK(argc == 3);
   callbacks_run_between_start_and_destruction();
   callback_may_destroy_its_replica();
+  replicas_of_one_node_are_independent();
   const std::string directory = argv[1], address = argv[2];
   const auto ledger = tenure::Node::open({{"node_id", "m"},
                                           {"data_dir", directory + "/m"},

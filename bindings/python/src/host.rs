@@ -25,31 +25,26 @@ enum HostReply {
     Failed(Error),
 }
 
-/// The name of a host method, and its arguments as a JSON array.
-type ShardHostCall = (&'static str, Value);
+/// The ID of a host, the name of its method, and its arguments as a JSON array.
+type ShardHostCall = (u64, &'static str, Value);
 type ShardHostCalls = HostCalls<ShardHostCall, HostReply>;
 
 fn unexpected_response() -> Error {
     Error::new(Status::ServiceFailed, "the host returned the wrong type of response")
 }
 
-/// Forwards the core's host callbacks to Python. Dropping this object stops the worker threads.
+/// Forwards the core's host callbacks to Python.
 pub struct PythonHost {
     calls: Arc<ShardHostCalls>,
+    id: u64,
     modes: Vec<ReplicationMode>,
-}
-
-impl Drop for PythonHost {
-    fn drop(&mut self) {
-        self.calls.close();
-    }
 }
 
 impl PythonHost {
     fn call(&self, method: &'static str, arguments: Value) -> Result<HostReply> {
         let workers_exited =
             || Error::new(Status::Unavailable, "the host's worker threads have exited");
-        match self.calls.call((method, arguments)).ok_or_else(workers_exited)? {
+        match self.calls.call((self.id, method, arguments)).ok_or_else(workers_exited)? {
             HostReply::Failed(error) => Err(error),
             reply => Ok(reply),
         }
@@ -140,39 +135,63 @@ fn mode(py: Python<'_>, name: &str) -> PyResult<ReplicationMode> {
     found.ok_or_else(|| invalid(py, "modes", format_args!("expected sync or async, not {name:?}")))
 }
 
-/// Queue of host calls, which Python worker threads execute.
+/// The call's ID, the host's ID, the method, its arguments as JSON, and whether another worker
+/// thread is needed.
+type TakenCall = (u64, u64, &'static str, String, bool);
+
+/// Queue of the calls to all hosts of a node, which Python worker threads execute.
+#[pyclass(frozen, module = "tenure._core")]
+pub struct HostQueue {
+    calls: Arc<ShardHostCalls>,
+}
+
+#[pymethods]
+impl HostQueue {
+    #[new]
+    fn new() -> HostQueue {
+        HostQueue { calls: Arc::default() }
+    }
+
+    /// Waits for the next call. Returns `None` when this thread should exit.
+    fn take(&self, py: Python<'_>, idle: f64) -> PyResult<Option<TakenCall>> {
+        let taken = self.calls.take(py, idle)?;
+        Ok(taken.map(|(number, (host, method, arguments), needs_worker)| {
+            (number, host, method, arguments.to_string(), needs_worker)
+        }))
+    }
+
+    /// Fails a call to a host that has been closed.
+    fn reject(&self, number: u64) {
+        self.calls.respond(number, HostReply::Failed(Error::from(Status::Closed)));
+    }
+
+    /// Fails all pending and future calls.
+    fn close(&self) {
+        self.calls.close();
+    }
+}
+
+/// Connects one host to a [`HostQueue`].
 #[pyclass(frozen, module = "tenure._core")]
 pub struct ShardPlug {
     calls: Arc<ShardHostCalls>,
+    id: u64,
     modes: Vec<ReplicationMode>,
 }
 
 impl ShardPlug {
-    /// Returns a host that puts its calls on this queue.
+    /// Returns a host that puts its calls on the queue.
     pub fn host(&self) -> Arc<PythonHost> {
-        Arc::new(PythonHost { calls: self.calls.clone(), modes: self.modes.clone() })
+        Arc::new(PythonHost { calls: self.calls.clone(), id: self.id, modes: self.modes.clone() })
     }
 }
 
 #[pymethods]
 impl ShardPlug {
     #[new]
-    fn new(py: Python<'_>, modes: Vec<String>) -> PyResult<ShardPlug> {
+    fn new(py: Python<'_>, queue: &HostQueue, host: u64, modes: Vec<String>) -> PyResult<Self> {
         let modes = modes.iter().map(|name| mode(py, name)).collect::<PyResult<_>>()?;
-        Ok(ShardPlug { calls: Arc::default(), modes })
-    }
-
-    /// Waits for the next call. Returns its ID, the method, its arguments as JSON, and whether
-    /// another worker thread is needed. Returns `None` when this thread should exit.
-    fn take(
-        &self,
-        py: Python<'_>,
-        idle: f64,
-    ) -> PyResult<Option<(u64, &'static str, String, bool)>> {
-        let taken = self.calls.take(py, idle)?;
-        Ok(taken.map(|(id, (method, arguments), needs_worker)| {
-            (id, method, arguments.to_string(), needs_worker)
-        }))
+        Ok(ShardPlug { calls: queue.calls.clone(), id: host, modes })
     }
 
     /// Completes a call that has no result.
@@ -229,10 +248,5 @@ impl ShardPlug {
     /// Completes a call with an error.
     fn failed(&self, number: u64, code: i32, message: HostText) {
         self.calls.respond(number, HostReply::Failed(host_error(code, message.0)));
-    }
-
-    /// Fails all pending and future calls.
-    fn close(&self) {
-        self.calls.close();
     }
 }

@@ -61,7 +61,7 @@ mod _core {
     #[pymodule_export]
     use super::groups::{Groups, Servers, group_settings};
     #[pymodule_export]
-    use super::host::ShardPlug;
+    use super::host::{HostQueue, ShardPlug};
     #[pymodule_export]
     use super::host_request::HostRequest;
     #[pymodule_export]

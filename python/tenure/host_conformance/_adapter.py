@@ -40,6 +40,11 @@ class Server:
     log: Path
     """File for the server's output, outside ``directory``."""
 
+    @property
+    def failsafe_listen(self) -> str:
+        """Value for the node setting ``failsafe_listen``: a free port on :attr:`host`."""
+        return f"{self.host}:0"
+
     def spawn(self, *command: object) -> subprocess.Popen[bytes]:
         """Starts a command, with its output appended to :attr:`log`.
 

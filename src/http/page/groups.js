@@ -18,6 +18,7 @@ const replicaState = ({ state: name }) =>
 const groupCell = (g) => html`<td rowspan=${list(g.replicas).length}><b>${g.name}</b>
   ${g.primary ? nothing : state("critical", "no primary")}<span class="sub">${g.mode}${
     g.state && g.state !== "serving" ? `, ${g.state}` : ""}${
+    g.failsafe && g.failsafe !== "off" ? `, failsafe ${g.failsafe}`.replace("_", " ") : ""}${
     g.floor ? `, floor ${position(g.floor)}` : ""}${
     g.max_loss_ms ? `, a failover may lose ${g.max_loss_ms / 1000} s` : ""}</span>${
   list(g.unsafe_options).map((o) => html`<span class="sub warning">unsafe: ${o}</span>`)}</td>`;

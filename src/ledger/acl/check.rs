@@ -89,7 +89,7 @@ impl AclTable {
                 }
                 RouteOp::Command { .. } => self.require(client, Permission::Admin, ALL),
                 // These operations need no permission. When the ledger applies them, it checks that
-                // the caller holds the replica group's lock or the rebalancer's lock.
+                // the caller is the group's primary, or holds the rebalancer's lock.
                 RouteOp::Primary { .. } | RouteOp::Rebalance { .. } => Ok(()),
             },
             Op::Component(ComponentOp::Claims(ClaimOp::Claim { job, .. })) => {
@@ -231,6 +231,9 @@ impl AclTable {
                     && self.has_any_permission(client) =>
             {
                 Ok(())
+            }
+            KeyPattern::Key(key) if key.as_bytes().starts_with(ROUTES_WATCH_KEY) => {
+                self.require(client, Permission::Read, ROUTES_WATCH_KEY)
             }
             KeyPattern::Key(key) => self.require(client, Permission::Read, key.as_bytes()),
             KeyPattern::Prefix(prefix) => self.require(client, Permission::Read, prefix),

@@ -3,12 +3,11 @@
 use super::op::RouteOpResult;
 use super::state::RouteChange;
 use super::{
-    GroupPhase, GroupRow, Migration, MigrationStep, NodeState, PrimaryOp, RouteCommand,
-    RouteRejection, group_of,
+    GroupRow, Migration, MigrationStep, NodeState, PrimaryOp, RouteCommand, RouteRejection,
+    group_of,
 };
 use crate::base::SessionId;
 use crate::base::mutant::mutant;
-use crate::ledger::component::LockHolder;
 use crate::ledger::history::HistoryKind;
 use crate::ledger::issued_leases::RequiredLock;
 
@@ -65,7 +64,7 @@ impl RouteChange<'_> {
             }
             RouteCommand::Assign { ranges, to } => self.assign(ranges, to),
             RouteCommand::Confirm => {
-                self.settings().frozen = false;
+                self.unfreeze();
                 // The replicas may have reported already. Timers spread the elections over several
                 // entries.
                 let groups: Vec<_> = self.table().groups.keys().copied().collect();
@@ -107,36 +106,38 @@ impl RouteChange<'_> {
         }
     }
 
-    /// Applies an operation from `session`, which holds the group lock `lock`. For a cutover,
-    /// `target` is the holder of the target group's lock.
+    /// Applies an operation from `session`. `lock_check` tells whether it holds `lock`.
     pub(super) fn apply_primary_op(
         &mut self,
         lock: &RequiredLock,
+        lock_check: Result<(), RouteRejection>,
         session: SessionId,
         step: &PrimaryOp,
-        target: Option<LockHolder>,
     ) -> RouteOpResult {
         let mut group = self.find_group(group_of(&lock.key).unwrap_or_default())?;
+        // An election ends the epoch before it depends on the row, so the primary needs no lease.
+        if !group.is_primary_session(session, lock.token) && !mutant!("stale-primary-accepted") {
+            lock_check?;
+        }
         match step {
             PrimaryOp::Promoted { lease_ttl } => {
                 self.record_promotion(group, session, lock.token, *lease_ttl)
             }
             // The lock's holder is the primary only from its promotion until its handover or
             // deposal.
-            _ if group.phase != GroupPhase::Serving || group.deposal.is_some() => {
-                Err(RouteRejection::Stale)
-            }
+            _ if group.incumbent().is_none() => Err(RouteRejection::Stale),
             // If the group's row has changed, a replica may have restarted or been excluded after
             // the primary saw it catch up.
             PrimaryOp::Admit { rev, .. }
             | PrimaryOp::ConfirmMembership { rev, .. }
             | PrimaryOp::HandOver { rev, .. }
+            | PrimaryOp::SetPromisers { rev, .. }
                 if group.rev != *rev && !mutant!("stale-admission-accepted") =>
             {
                 Err(RouteRejection::Changed { rev: group.rev })
             }
             PrimaryOp::Migrate { id, step } => {
-                self.advance_migration(*id, step, &group, lock.token, target)
+                self.advance_migration(*id, step, &group, lock.token)
             }
             PrimaryOp::Abort { id, reason, note } => {
                 let Ok(row) = self.owned_migration(*id, &group) else { return Ok(self.done()) };
@@ -172,6 +173,8 @@ impl RouteChange<'_> {
             PrimaryOp::SetFault { fault, has_served } => {
                 self.set_fault(group, fault.as_ref(), *has_served)
             }
+            PrimaryOp::Resume => self.resume(group, session),
+            PrimaryOp::SetPromisers { promisers, .. } => self.set_promisers(group, promisers),
             PrimaryOp::StepDown => self.step_down(group),
         }
     }

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use super::super::bounds::{check_bytes, check_count};
 use super::{
-    BALANCER_KEY, CALLBACK_ERRORS_MAX, COMMAND_NODES_MAX, GROUP_NAME_MAX, GroupSpec, MigrationOp,
-    NODE_LABELS_MAX, NODE_TEXT_MAX, NOTE_MAX, NodeSpec, PrimaryOp, RANGES_MAX, REPLICAS_MAX,
-    REPORTS_MAX, ReplicaChange, ReplicationMode, RouteCommand, RouteOp, SHARDS_MAX, ShardRange,
+    BALANCER_KEY, CALLBACK_ERRORS_MAX, COMMAND_NODES_MAX, GROUP_NAME_MAX, GroupSpec, HostSpec,
+    MigrationOp, NODE_LABELS_MAX, NODE_TEXT_MAX, NOTE_MAX, NodeSpec, PrimaryOp, RANGES_MAX,
+    REPLICA_HOSTS_MAX, REPLICAS_MAX, REPORTS_MAX, ReplicaChange, ReplicationMode, RouteCommand,
+    RouteOp, SHARDS_MAX, ShardRange,
 };
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Error, NodeId, Result};
@@ -44,24 +45,42 @@ pub(super) fn check_op(op: &RouteOp) -> Result<()> {
     }
 }
 
+impl HostSpec {
+    pub(crate) fn check(&self) -> Result<()> {
+        check_bytes("address", &self.address, NODE_TEXT_MAX)?;
+        self.group.as_deref().map_or(Ok(()), check_group_name)?;
+        check_count("modes", self.modes.len(), ReplicationMode::ALL.len())?;
+        if self.modes.is_empty() {
+            let cause = "the host must support `sync` mode, `async` mode or both";
+            return Err(Error::invalid("modes", cause));
+        }
+        self.unhealthy.iter().try_for_each(|reason| check_bytes("reason", reason, NOTE_MAX))
+    }
+}
+
 impl NodeSpec {
     /// Checks the size limits of a registration.
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`], naming the field.
     pub fn check(&self) -> Result<()> {
-        check_bytes("address", &self.address, NODE_TEXT_MAX)?;
-        self.only_group.as_deref().map_or(Ok(()), check_group_name)?;
-        check_count("modes", self.modes.len(), ReplicationMode::ALL.len())?;
-        if self.modes.is_empty() {
-            let cause = "the host must support `sync` mode, `async` mode or both";
-            return Err(Error::invalid("modes", cause));
+        check_count("hosts", self.hosts.len(), REPLICA_HOSTS_MAX)?;
+        self.hosts.iter().try_for_each(HostSpec::check)?;
+        if self.hosts.is_empty()
+            || !self.hosts.is_sorted_by(|a, b| a.group.is_some() && a.group < b.group)
+        {
+            let cause = "must be one shard host, or replica hosts in the order of their groups";
+            return Err(Error::invalid("hosts", cause));
+        }
+        if let Some(endpoint) = &self.failsafe {
+            check_bytes("failsafe_listen", &endpoint.address, NODE_TEXT_MAX)?;
+            check_bytes("identity", &endpoint.identity, NODE_TEXT_MAX)?;
         }
         check_count("errors", self.errors.len(), CALLBACK_ERRORS_MAX)?;
         let mut texts =
             self.errors.iter().flat_map(|e| [&e.callback, &e.message].into_iter().chain(&e.group));
         texts.try_for_each(|text| check_bytes("errors", text, NOTE_MAX))?;
-        self.unhealthy.iter().try_for_each(|reason| check_bytes("reason", reason, NOTE_MAX))?;
+
         check_labels(&self.labels)
     }
 }
@@ -186,7 +205,12 @@ fn check_primary_op(step: &PrimaryOp) -> Result<()> {
             check_count("holders", holders.len(), REPLICAS_MAX)?;
             holders.iter().try_for_each(|node| check_bytes("holders", node, NODE_ID_MAX))
         }
+        PrimaryOp::SetPromisers { promisers, .. } => {
+            check_count("promisers", promisers.len(), REPLICAS_MAX)?;
+            promisers.iter().try_for_each(|node| check_bytes("promisers", node, NODE_ID_MAX))
+        }
         PrimaryOp::Migrate { .. }
+        | PrimaryOp::Resume
         | PrimaryOp::RemoveReplica(_)
         | PrimaryOp::Promoted { .. }
         | PrimaryOp::HandOver { .. }

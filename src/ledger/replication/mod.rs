@@ -4,9 +4,9 @@
 //! becomes primary, and which group owns each shard. As in Kafka, each group has a set of in-sync
 //! replicas.
 //!
-//! A primary holds the group's lock ([`group_lock_key`]), whose fencing token is its epoch. Every
-//! change that a primary proposes carries its epoch, so the ledger rejects changes from a deposed
-//! primary.
+//! A primary holds the group's lock ([`group_lock_key`]). The token of its first grant is its
+//! epoch. Every change that a primary proposes carries its epoch, so the ledger rejects changes
+//! from a deposed primary.
 //!
 //! This module is the ledger's side of failover and migration. `group::election` describes how a
 //! primary is chosen, and `replication::shard::migration` describes how shards move.
@@ -15,6 +15,7 @@
 //! - A shard has at most one owner. A new migration of a shard can start only after the previous
 //!   one has cut over or been aborted.
 //! - The group's lock is granted only to the process that an election or a switchover has chosen.
+//!   That process can acquire it again for as long as the group is serving in its epoch.
 //! - A replica joins the in-sync set only when the primary admits it, or when that replica itself
 //!   becomes primary. There are two exceptions, which mark every replica as in sync: the first
 //!   election of a group that has no data, and a forced recovery (see `Routes::freeze`).
@@ -28,6 +29,7 @@ mod limits;
 mod migration;
 mod op;
 mod row;
+mod scope;
 mod shard;
 mod state;
 mod table;
@@ -36,6 +38,7 @@ mod tests;
 
 pub(crate) use group::command::SpecDifference;
 pub use group::election::{REPORT_WAIT, UNSAFE_WAIT};
+pub use group::failsafe::PromiseUse;
 pub use group::placement::{Placement, Replacement};
 pub use group::position::{LogPosition, PositionHistory, ReplicaPosition};
 pub use group::progress::{GroupProgress, ReplicaProgress};
@@ -45,7 +48,8 @@ pub use group::row::{
     UnboundedLoss,
 };
 pub use group::server::{
-    CallbackError, DEFAULT_PRIORITY, NodeRow, NodeSpec, NodeState, ProcessIdentity,
+    CallbackError, DEFAULT_PRIORITY, FailsafeEndpoint, HostSpec, HostStage, NodeRow, NodeSpec,
+    NodeState, ProcessIdentity, ReplicaId,
 };
 pub use group::settings::{
     GROUP_SETTINGS, GroupConfig, GroupSetting, GroupSettingKind, GroupSettings, SettingsConflict,
@@ -60,6 +64,7 @@ pub use op::{
     RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection,
 };
 pub use row::{PageCursor, RouteRow, RouteSettings};
+pub use scope::RouteScope;
 pub use shard::range::{ShardRange, format_ranges, parse_ranges};
 pub use state::{Routes, RoutesImage};
 pub use table::RouteTable;
@@ -80,6 +85,8 @@ pub const MIGRATIONS_MAX: usize = 4_096;
 pub const GROUP_NAME_MAX: usize = NODE_ID_MAX - 2;
 /// Maximum number of replicas in a group.
 pub const REPLICAS_MAX: usize = 16;
+/// Maximum number of replica hosts on one node.
+pub const REPLICA_HOSTS_MAX: usize = 256;
 /// Maximum number of shard ranges in one migration.
 pub const RANGES_MAX: usize = 64;
 /// Maximum number of nodes in one command.
@@ -125,6 +132,11 @@ pub fn is_shard_host_lock(key: &Key) -> bool {
 /// Returns the key of the lock held by a group's primary; `None` if `group` is not a valid name.
 pub fn group_lock_key(group: &str) -> Option<Key> {
     Key::new(&[GROUP_LOCK_PREFIX, group.as_bytes()].concat()).ok()
+}
+
+/// Returns the watch key that fires when the [`RouteScope`] of a node's replica hosts changes.
+pub fn scope_watch_key(node: &str) -> Vec<u8> {
+    [ROUTES_WATCH_KEY, b"/", node.as_bytes()].concat()
 }
 
 /// Returns the name of the group that a lock belongs to; `None` if it is not a group lock.

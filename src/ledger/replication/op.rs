@@ -5,7 +5,8 @@ use std::time::Duration;
 use super::super::issued_leases::RequiredLock;
 use super::{
     AbortReason, GroupConfig, GroupId, GroupProgress, LogPosition, NodeSpec, PageCursor,
-    ReplicaChange, ReplicaPosition, ReplicationMode, RouteRow, SettingsConflict, ShardRange,
+    ReplicaChange, ReplicaId, ReplicaPosition, ReplicationMode, RouteRow, RouteScope,
+    SettingsConflict, ShardRange,
 };
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{LedgerTime, Token};
@@ -40,6 +41,12 @@ pub struct PositionReport {
     /// The last epoch whose lease the replica gave up because its host had failed.
     #[n(7)]
     pub failed_in: Option<Token>,
+    /// The last epoch in which the replica has closed its gate permanently.
+    #[n(8)]
+    pub ended_in: Option<Token>,
+    /// The host that has the position.
+    #[n(9)]
+    pub replica_id: ReplicaId,
 }
 
 impl PositionReport {
@@ -54,6 +61,8 @@ impl PositionReport {
             written: None,
             link_down_in: None,
             failed_in: None,
+            ended_in: None,
+            replica_id: ReplicaId::default(),
         }
     }
 }
@@ -106,6 +115,10 @@ pub enum RouteOp {
         /// caller saw it. The operation does nothing if the round has changed.
         #[n(1)]
         round: u64,
+        /// True if the ledger has recently been slow to answer the caller. A winner that has not
+        /// been promoted is then not blamed.
+        #[n(2)]
+        is_ledger_slow: bool,
     },
     /// Executes a command from an operator or the rebalancer.
     #[n(5)]
@@ -125,7 +138,8 @@ pub enum RouteOp {
     /// Applies a change proposed by a group's primary.
     #[n(6)]
     Primary {
-        /// The group's lock and the primary's epoch.
+        /// The group's lock and the primary's epoch. Only `Promoted` requires that the lock is
+        /// held.
         #[n(0)]
         lock: RequiredLock,
         /// The change.
@@ -411,6 +425,20 @@ pub enum PrimaryOp {
     /// Deposes the primary, which cannot serve, if another replica can take over.
     #[n(12)]
     StepDown,
+    /// Allows the primary, whose lease has lapsed, to acquire the group's lock once more.
+    #[n(13)]
+    Resume,
+    /// Records which replicas send promises, and that the gate can no longer be open on promises
+    /// without that of every replica in the row.
+    #[n(14)]
+    SetPromisers {
+        /// The replicas whose promise is valid.
+        #[n(0)]
+        promisers: Vec<String>,
+        /// Revision of the group's row, as for `Admit`.
+        #[n(1)]
+        rev: u64,
+    },
 }
 
 /// A step of a shard migration.
@@ -483,8 +511,8 @@ pub enum RouteRejection {
         #[n(0)]
         rev: u64,
     },
-    /// The caller does not hold the required lock under the token that it sent. A cutover is also
-    /// rejected in this way if the target group's primary has changed.
+    /// The caller is not the primary, or the lock holder, under the token that it sent. A cutover
+    /// is also rejected in this way if the target group's primary has changed.
     #[n(1)]
     NotPrimary {
         /// Token of the lock's current holder.
@@ -610,6 +638,9 @@ pub enum RouteRejection {
     /// The group is paused.
     #[n(37)]
     Paused,
+    /// The group is being dropped.
+    #[n(38)]
+    Dropping,
 }
 
 /// Result of an operation on the routing table.
@@ -652,6 +683,9 @@ pub enum RouteQuery {
     /// [`REPORTS_MAX`](super::REPORTS_MAX).
     #[n(3)]
     Progress(#[n(0)] Vec<GroupId>),
+    /// The changed rows that a node's replica hosts need.
+    #[n(4)]
+    Scope(#[n(0)] RouteScope),
 }
 
 /// The reported positions of some groups.

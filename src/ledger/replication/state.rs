@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 
 use super::super::component::{
-    Component, ComponentContext, Eligibility, LedgerAccess, LockEffect, QueryContext,
+    Component, ComponentContext, Eligibility, LedgerAccess, LockChange, LockEffect, QueryContext,
 };
 use super::super::history::HistoryEvent;
 use super::super::issued_leases::RequiredLock;
@@ -14,10 +14,10 @@ use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::{
     FinishedMigration, GroupId, GroupPhase, GroupProgress, GroupRow, Migration, MigrationKind,
-    MigrationOp, MigrationOutcome, MigrationStep, NodeRow, PageCursor, PrimaryOp, ProcessIdentity,
-    ProgressPage, REPORTS_MAX, ROUTES_WATCH_KEY, RouteCommand, RouteOp, RouteOutcome, RoutePage,
-    RouteQuery, RouteQueryResult, RouteRejection, RouteRow, RouteSettings, RouteTable, ShardRange,
-    group_lock_key, group_of, limits,
+    MigrationOutcome, MigrationStep, NodeRow, PageCursor, ProcessIdentity, ProgressPage,
+    PromiseUse, REPORTS_MAX, ROUTES_WATCH_KEY, ReplicaId, RouteCommand, RouteOp, RouteOutcome,
+    RoutePage, RouteQuery, RouteQueryResult, RouteRejection, RouteRow, RouteSettings, RouteTable,
+    ShardRange, group_lock_key, group_of, limits,
 };
 use crate::base::mutant::mutant;
 use crate::base::tagged::{self, Decode, Encode};
@@ -74,6 +74,8 @@ pub(super) struct RouteEffects {
     /// Group locks whose holder must give them up.
     pub(super) revoked_locks: Vec<Key>,
     pub(super) events: Vec<HistoryEvent>,
+    /// The nodes whose [`super::RouteScope`] has changed.
+    changed_scopes: BTreeSet<String>,
 }
 
 impl RouteEffects {
@@ -81,6 +83,7 @@ impl RouteEffects {
         cx.lock_effects.extend(self.revoked_locks.into_iter().map(LockEffect::Revoke));
         cx.lock_effects.extend(self.group_locks.into_iter().map(LockEffect::Recheck));
         cx.history_events.extend(self.events);
+        cx.changed_topics.extend(self.changed_scopes);
     }
 }
 
@@ -118,7 +121,8 @@ impl RouteChange<'_> {
     }
 
     pub(super) fn find_group(&self, name: &str) -> std::result::Result<GroupRow, RouteRejection> {
-        self.table().group(name).cloned().ok_or(RouteRejection::NoGroup)
+        let group = self.table().group(name).ok_or(RouteRejection::NoGroup)?;
+        if group.is_dropping { Err(RouteRejection::Dropping) } else { Ok(group.clone()) }
     }
 
     /// Returns the reported positions of an existing group.
@@ -145,6 +149,26 @@ impl RouteChange<'_> {
         }
     }
 
+    /// Notifies the replica hosts of a group.
+    fn notify_hosts(&mut self, id: GroupId) {
+        let table = &self.routes.table;
+        if let Some(group) = table.groups.get(&id) {
+            self.effects.changed_scopes.extend(table.replica_hosts(&group.name).cloned());
+        }
+    }
+
+    /// Ends a freeze.
+    pub(super) fn unfreeze(&mut self) {
+        self.settings().frozen = false;
+        self.effects.changed_scopes.extend(self.routes.table.nodes.keys().cloned());
+    }
+
+    /// Grants a group's lock after the operation, if a session that waits for it has become
+    /// eligible.
+    pub(super) fn recheck_lock(&mut self, group: &GroupRow) {
+        self.effects.group_locks.extend(group_lock_key(&group.name));
+    }
+
     pub(super) fn settings(&mut self) -> &mut RouteSettings {
         self.log_change(RouteKey::Settings);
         &mut self.routes.table.settings
@@ -163,11 +187,21 @@ impl RouteChange<'_> {
     /// Like [`RouteChange::put_node`], but keeps the row's own revision.
     pub(super) fn put_node_unversioned(&mut self, row: NodeRow) {
         self.log_change(RouteKey::Node(row.name.clone()));
-        self.routes.table.put(RouteRow::Node(row));
+        let table = self.table();
+        let old = table.nodes.get(&row.name);
+        let groups = table
+            .groups_of(&row.name)
+            .filter(|group| old.is_none_or(|old| old.differs_for(&row, &group.name)));
+        for id in Vec::from_iter(groups.map(|group| group.id)) {
+            self.notify_hosts(id);
+        }
+        self.effects.changed_scopes.insert(row.name.clone());
+        self.routes.table.put(RouteRow::Node(NodeRow { changed_rev: self.rev, ..row }));
     }
 
     pub(super) fn remove_node(&mut self, name: String) {
-        self.routes.table.nodes.remove(&name);
+        self.routes.table.put(RouteRow::NodeDeleted(name.clone()));
+        self.effects.changed_scopes.insert(name.clone());
         self.log_change(RouteKey::Node(name));
     }
 
@@ -187,12 +221,21 @@ impl RouteChange<'_> {
             "replicas must be on registered nodes"
         );
         debug_assert!(row.settings.check().is_ok(), "the settings must be consistent");
-        self.log_change(RouteKey::Group(row.id));
+
         if matches!(row.phase, GroupPhase::Elected(_)) {
-            self.effects.group_locks.extend(group_lock_key(&row.name));
+            self.recheck_lock(&row);
         }
         self.progress(row.id).replicas.retain(|node, _| row.replica(node).is_some());
-        self.routes.table.put(RouteRow::Group(GroupRow { rev: self.rev, ..row }));
+        self.put_group_unversioned(GroupRow { rev: self.rev, ..row });
+    }
+
+    /// Like [`RouteChange::put_group`], but keeps the row's own revision, so that the operations
+    /// which expect that revision still apply.
+    pub(super) fn put_group_unversioned(&mut self, row: GroupRow) {
+        let id = row.id;
+        self.log_change(RouteKey::Group(id));
+        self.routes.table.put(RouteRow::Group(GroupRow { changed_rev: self.rev, ..row }));
+        self.notify_hosts(id);
     }
 
     /// Records that a migration moves `ranges` into or out of a group. The row's revision does not
@@ -206,14 +249,14 @@ impl RouteChange<'_> {
         };
         let migrated = ranges.iter().copied().chain(group.migrated).reduce(span);
         if std::mem::replace(&mut group.migrated, migrated) != migrated {
-            self.log_change(RouteKey::Group(group.id));
-            self.routes.table.put(RouteRow::Group(group));
+            self.put_group_unversioned(group);
         }
     }
 
     pub(super) fn remove_group(&mut self, id: GroupId) {
         debug_assert!(self.table().owned(id) == 0, "a deleted group must own no shards");
         self.log_change(RouteKey::Group(id));
+        self.notify_hosts(id);
         self.set_timer(id, None);
         self.routes.progress.remove(&id);
         self.routes.table.put(RouteRow::GroupDeleted(id));
@@ -238,6 +281,7 @@ impl RouteChange<'_> {
             );
         }
         self.log_change(RouteKey::Migration(row.id));
+        self.notify_hosts(row.group());
         self.routes.table.put(RouteRow::Migration(Migration { rev: self.rev, ..row }));
     }
 
@@ -245,6 +289,7 @@ impl RouteChange<'_> {
         debug_assert!(self.table().migrations.contains_key(&row.id), "migration finished twice");
         self.log_change(RouteKey::Migration(row.id));
         self.log_change(RouteKey::Finished(row.id));
+        self.notify_hosts(row.group());
         self.routes.table.migrations.remove(&row.id);
         let row = Migration { rev: self.rev, ..row };
         self.routes.table.add_to_history(FinishedMigration { row, end, ended_at: self.now });
@@ -278,13 +323,28 @@ impl Routes {
             // In the lost changes, the node may have deleted data or rejoined a former group. Its
             // pending deletions may thus be wrong, so discard them.
             node.spec.process = ProcessIdentity::default();
-            node.spec.position = None;
             node.drops = Vec::new();
+            node.changed_rev = rev;
+            for host in &mut node.spec.hosts {
+                host.id = ReplicaId::default();
+                host.position = None;
+            }
         }
         for group in self.table.groups.values_mut() {
             group.phase = GroupPhase::Electing;
             group.round = rev;
             group.rev = rev;
+            group.changed_rev = rev;
+            group.lease = None;
+            group.is_dropping = false;
+            group.revoke();
+            // Failsafe may have been armed in the lost changes.
+            let mut servers = group.replicas.iter().filter_map(|r| self.table.nodes.get(&r.node));
+            if let Some(promotion) = &mut group.last_promotion
+                && servers.any(|node| node.spec.failsafe.is_some())
+            {
+                promotion.promises = PromiseUse::Possible;
+            }
             group.successor = None;
             // Discard an operator's choice of primary, because the chosen replica may no longer
             // have the same data.
@@ -361,9 +421,17 @@ impl Routes {
         }
         let later = self.changes.iter().rev().take_while(|(rev, _)| *rev > since);
         let keys: BTreeSet<&RouteKey> = later.map(|(_, key)| key).collect();
+        self.changed_rows(keys.into_iter().flat_map(|key| self.rows_of(key)), clock)
+    }
+
+    fn changed_rows(
+        &self,
+        changed: impl IntoIterator<Item = RouteRow>,
+        clock: LedgerTime,
+    ) -> RouteQueryResult {
         let mut rows = Vec::new();
         let mut length = 0;
-        for row in keys.into_iter().flat_map(|key| self.rows_of(key)) {
+        for row in changed {
             length += tagged::length(&row);
             if length > CHANGES_BYTES {
                 return RouteQueryResult::Compacted;
@@ -553,10 +621,7 @@ impl Component for Routes {
             | RouteOp::Rebalance { command: RouteCommand::Migrate { to, .. }, .. } => {
                 Some(to.as_str())
             }
-            RouteOp::Primary {
-                step: PrimaryOp::Migrate { id, step: MigrationOp::Cutover { .. } },
-                ..
-            } => self.table.migrations.get(id).map(|row| self.table.group_name(row.target())),
+
             RouteOp::OpenElection { group, .. } => Some(self.table.group_name(*group)),
             _ => None,
         };
@@ -594,8 +659,8 @@ impl Component for Routes {
                     RouteOp::Report { process, seq, seen_rev, reports } => {
                         change.report(requester?, *process, *seq, *seen_rev, reports)
                     }
-                    RouteOp::OpenElection { group, round } => {
-                        change.open_election(*group, *round, holder.is_some())
+                    RouteOp::OpenElection { group, round, is_ledger_slow } => {
+                        change.open_election(*group, *round, holder.is_some(), *is_ledger_slow)
                     }
                     RouteOp::Command { command, expected, force } => {
                         change.is_forced = *force;
@@ -605,11 +670,7 @@ impl Component for Routes {
                         change.execute(command, Some(*expected), holder.is_some(), &next_id)
                     }),
                     RouteOp::Primary { lock, step } => {
-                        let (session, _) = requester?;
-                        match lock_check {
-                            Err(rejection) if !mutant!("stale-primary-accepted") => Err(rejection),
-                            _ => change.apply_primary_op(lock, session, step, holder),
-                        }
+                        change.apply_primary_op(lock, lock_check, requester?.0, step)
                     }
                 })
             });
@@ -627,6 +688,7 @@ impl Component for Routes {
             RouteQuery::Page(after) => RouteQueryResult::Rows(self.page(after.as_ref(), clock)),
             RouteQuery::Changes(since) => self.changes_after(*since, clock),
             RouteQuery::Revision => self.changes_after(self.table.rev, clock),
+            RouteQuery::Scope(scope) => self.changed_rows(self.table.rows_in(scope), clock),
             RouteQuery::Progress(groups) => {
                 let groups = groups.iter().take(REPORTS_MAX).filter_map(|g| self.progress.get(g));
                 let rev = self.table.rev;
@@ -674,12 +736,26 @@ impl Component for Routes {
 
     fn eligibility(&self, lock: &Key, session: SessionId) -> Eligibility {
         let Some(name) = group_of(lock) else { return Eligibility::Unrestricted };
-        match self.table.group(name).map(|group| &group.phase) {
-            Some(GroupPhase::Elected(elect)) if elect.session == Some(session) => {
-                Eligibility::Chosen
+        let Some(group) = self.table.group(name) else { return Eligibility::Excluded };
+        let chosen = match &group.phase {
+            GroupPhase::Elected(elect) => elect.session,
+            GroupPhase::Serving => group.incumbent().and_then(|promotion| promotion.resumer),
+            GroupPhase::Electing if mutant!("resume-during-election") => {
+                group.last_primary().and_then(|node| group.replica(node)?.session)
             }
-            _ => Eligibility::Excluded,
-        }
+            GroupPhase::Electing => None,
+        };
+        if chosen == Some(session) { Eligibility::Chosen } else { Eligibility::Excluded }
+    }
+
+    fn tracks(&self, lock: &Key) -> bool {
+        group_of(lock).is_some()
+    }
+
+    fn lock_changed(&mut self, lock: &Key, what: LockChange, cx: &mut ComponentContext<'_>) {
+        let Some(name) = group_of(lock) else { return };
+        let now = LedgerTime::from_millis(cx.now);
+        self.change(now, Some(cx.ledger), |change| change.on_lock_change(name, what)).1.apply(cx);
     }
 
     fn watch_revision(&self) -> Option<(&'static [u8], u64)> {

@@ -2,12 +2,12 @@
 //! Each node keeps a copy and updates that copy by applying changed rows.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{
-    FinishedMigration, GroupId, GroupReplica, GroupRow, HISTORY_MAX, Migration, MigrationKind,
-    NodeRow, NodeState, RANGES_MAX, RouteRow, RouteSettings, SHARDS_MAX, ShardRange,
+    FinishedMigration, GroupId, GroupReplica, GroupRow, HISTORY_MAX, HostSpec, HostStage,
+    Migration, MigrationKind, NodeRow, NodeState, RANGES_MAX, RouteRow, RouteSettings, SHARDS_MAX,
+    ShardRange,
 };
 use crate::base::LedgerTime;
 
@@ -28,10 +28,23 @@ pub struct RouteTable {
     pub history: VecDeque<FinishedMigration>,
     /// Group IDs, by name.
     names: BTreeMap<String, GroupId>,
+    /// The groups that have a replica on each node.
+    memberships: BTreeMap<String, BTreeSet<GroupId>>,
+    /// The nodes that have a replica host for each group name.
+    replica_hosts: BTreeMap<String, BTreeSet<String>>,
     /// Owning group ID of each shard; `None` if unassigned.
     owners: Vec<Option<GroupId>>,
     /// Shard count of each group that owns at least one shard.
     owned: BTreeMap<GroupId, u32>,
+}
+
+fn unindex<T: Ord>(index: &mut BTreeMap<String, BTreeSet<T>>, key: &str, value: &T) {
+    if let Some(values) = index.get_mut(key)
+        && values.remove(value)
+        && values.is_empty()
+    {
+        index.remove(key);
+    }
 }
 
 impl RouteTable {
@@ -132,30 +145,46 @@ impl RouteTable {
 
     /// Returns the groups that have a replica on `node`.
     pub fn groups_of<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a GroupRow> {
-        self.groups.values().filter(move |group| group.replica(node).is_some())
+        self.memberships.get(node).into_iter().flatten().filter_map(|id| self.groups.get(id))
+    }
+
+    /// Returns the number of groups that have a replica on `node`.
+    pub fn replica_count(&self, node: &str) -> usize {
+        self.memberships.get(node).map_or(0, BTreeSet::len)
+    }
+
+    /// Returns the nodes that have a replica host for `group`, whether or not they belong to it.
+    pub fn replica_hosts(&self, group: &str) -> impl Iterator<Item = &String> {
+        self.replica_hosts.get(group).into_iter().flatten()
+    }
+
+    /// Returns a node's host for a group.
+    pub fn host(&self, group: &GroupRow, node: &str) -> Option<&HostSpec> {
+        self.nodes.get(node)?.spec.host(&group.name)
     }
 
     /// Returns whether a node is active and not draining, and is therefore available to become a
     /// primary.
-    pub fn is_available(&self, node: &str) -> bool {
-        let is_available = |row: &NodeRow| row.state == NodeState::Active && !row.spec.is_draining;
-        self.nodes.get(node).is_some_and(is_available)
+    pub fn is_available(&self, group: &GroupRow, node: &str) -> bool {
+        self.nodes.get(node).is_some_and(|row| row.state == NodeState::Active)
+            && self.host(group, node).is_some_and(|host| host.stage == HostStage::Open)
     }
 
     /// Returns a node's priority in elections.
-    pub fn priority(&self, node: &str) -> u32 {
-        self.nodes.get(node).map_or(0, |row| row.spec.priority)
+    pub fn priority(&self, group: &GroupRow, node: &str) -> u32 {
+        self.host(group, node).map_or(0, |host| host.priority)
     }
 
     /// Returns why a running node's host reports itself unhealthy.
-    pub fn unhealthy(&self, node: &str) -> Option<&str> {
-        self.nodes.get(node).filter(|row| row.session.is_some())?.spec.unhealthy.as_deref()
+    pub fn unhealthy(&self, group: &GroupRow, node: &str) -> Option<&str> {
+        self.nodes.get(node)?.session_in(&group.name)?;
+        self.host(group, node)?.unhealthy.as_deref()
     }
 
     /// Returns whether a node is *eligible*: it is healthy, and its priority is not 0. Only an
     /// operator can make any other node a primary.
-    pub fn is_eligible(&self, node: &str) -> bool {
-        self.priority(node) > 0 && self.unhealthy(node).is_none()
+    pub fn is_eligible(&self, group: &GroupRow, node: &str) -> bool {
+        self.priority(group, node) > 0 && self.unhealthy(group, node).is_none()
     }
 
     /// Returns whether the last call of one of a node's callbacks for `group` has failed.
@@ -178,28 +207,33 @@ impl RouteTable {
         replica.session.is_some()
             && replica.in_sync
             && replica.is_proven()
-            && self.is_eligible(&replica.node)
+            && self.is_eligible(group, &replica.node)
             && self.can_report(group, &replica.node)
     }
 
     /// Returns whether a replica can be the target of a switchover: it is in sync, has a session
     /// and is on an available, eligible node.
-    pub fn is_primary_candidate(&self, replica: &GroupReplica) -> bool {
+    pub fn is_primary_candidate(&self, group: &GroupRow, replica: &GroupReplica) -> bool {
         replica.in_sync
             && replica.session.is_some()
-            && self.is_available(&replica.node)
-            && self.is_eligible(&replica.node)
+            && self.is_available(group, &replica.node)
+            && self.is_eligible(group, &replica.node)
     }
 
     /// Returns a key by which the best target of a switchover sorts first.
-    pub fn successor_order(&self, replica: &GroupReplica, now: LedgerTime) -> impl Ord + use<> {
-        let priority = Reverse(self.priority(&replica.node));
+    pub fn successor_order(
+        &self,
+        group: &GroupRow,
+        replica: &GroupReplica,
+        now: LedgerTime,
+    ) -> impl Ord + use<> {
+        let priority = Reverse(self.priority(group, &replica.node));
         (!replica.is_proven(), replica.is_link_down, replica.recent_failure(now), priority)
     }
 
     /// Returns the address at which the host's clients reach a node; empty if it is unknown.
-    pub fn address(&self, node: &str) -> &str {
-        self.nodes.get(node).map_or("", |node| &node.spec.address)
+    pub fn address(&self, group: &GroupRow, node: &str) -> &str {
+        self.host(group, node).map_or("", |host| &host.address)
     }
 
     pub(super) fn nodes_of<'a>(&'a self, group: &'a GroupRow) -> impl Iterator<Item = &'a NodeRow> {
@@ -260,24 +294,48 @@ impl RouteTable {
                 self.settings = settings;
                 self.owners.resize(settings.shards.min(SHARDS_MAX) as usize, None);
             }
-            RouteRow::Node(node) => drop(self.nodes.insert(node.name.clone(), node)),
+            RouteRow::Node(node) => {
+                self.remove_node(&node.name);
+                for group in node.spec.hosted_groups() {
+                    self.replica_hosts
+                        .entry(group.to_owned())
+                        .or_default()
+                        .insert(node.name.clone());
+                }
+                self.nodes.insert(node.name.clone(), node);
+            }
             RouteRow::Group(group) => {
+                self.remove_group(group.id);
+                for replica in &group.replicas {
+                    self.memberships.entry(replica.node.clone()).or_default().insert(group.id);
+                }
                 self.names.insert(group.name.clone(), group.id);
                 self.groups.insert(group.id, group);
             }
             RouteRow::Migration(row) => drop(self.migrations.insert(row.id, row)),
             RouteRow::Finished(record) => self.add_to_history(record),
             RouteRow::Shards(range, group) => self.set_owner(range, group),
-            RouteRow::NodeDeleted(name) => drop(self.nodes.remove(&name)),
-            RouteRow::GroupDeleted(id) => {
-                if let Some(group) = self.groups.remove(&id)
-                    && self.names.get(&group.name) == Some(&id)
-                {
-                    self.names.remove(&group.name);
-                }
-            }
+            RouteRow::NodeDeleted(name) => self.remove_node(&name),
+            RouteRow::GroupDeleted(id) => self.remove_group(id),
             RouteRow::MigrationDeleted(id) => drop(self.migrations.remove(&id)),
             RouteRow::Revision(rev) => self.rev = rev,
+        }
+    }
+
+    fn remove_node(&mut self, name: &str) {
+        let Some(node) = self.nodes.remove(name) else { return };
+        for group in node.spec.hosted_groups() {
+            unindex(&mut self.replica_hosts, group, &node.name);
+        }
+    }
+
+    fn remove_group(&mut self, id: GroupId) {
+        let Some(group) = self.groups.remove(&id) else { return };
+        if self.names.get(&group.name) == Some(&id) {
+            self.names.remove(&group.name);
+        }
+        for replica in &group.replicas {
+            unindex(&mut self.memberships, &replica.node, &id);
         }
     }
 

@@ -2,8 +2,7 @@
 
 mod breaker;
 mod rpc;
-mod server_links;
-mod simulation;
+pub mod simulation;
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};

@@ -359,7 +359,7 @@ impl SessionState {
         self.context.wake.raise();
     }
 
-    pub(super) fn latency(&self) -> Duration {
+    pub(crate) fn latency(&self) -> Duration {
         Duration::from_nanos(self.latency_ns.load(SeqCst))
     }
 
@@ -654,7 +654,7 @@ impl SessionState {
     }
 
     /// Returns whether the session is open and its last renewal received a response.
-    pub(in crate::node) fn is_responding(&self) -> bool {
+    pub(crate) fn is_responding(&self) -> bool {
         self.id().0 != 0 && !self.renewals_failing.load(SeqCst)
     }
 

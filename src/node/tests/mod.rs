@@ -1,3 +1,4 @@
 //! Unit tests of `node`.
 
+mod cost;
 mod queue_model;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::base::Token;
 use crate::base::mutant::mutant;
-use crate::base::{SessionId, Token};
-use crate::ledger::replication::{LogPosition, REPLICAS_MAX, ReplicationMode};
+use crate::ledger::replication::{LogPosition, REPLICAS_MAX, ReplicaId, ReplicationMode};
 
-/// Maximum number of replica sessions whose confirmations are retained. A replica may confirm a
-/// write before the primary has seen that replica's session. Confirmations from unknown sessions
+/// Maximum number of replicas whose confirmations are retained. A replica may confirm a
+/// write before the primary has seen that replica's ID. Confirmations from unknown IDs
 /// must therefore be kept too, and this limit bounds their number.
 const CONFIRMATIONS_MAX: usize = 4 * REPLICAS_MAX;
 
@@ -21,8 +21,8 @@ pub struct AckRule {
     pub mode: ReplicationMode,
     /// The *acknowledgement set* in `sync` mode: the other in-sync replicas, and the replicas that
     /// are being admitted to the in-sync set. `None` if no write can be acknowledged, because too
-    /// few replicas are in sync or one of them is down.
-    pub replicas: Option<Vec<SessionId>>,
+    /// few replicas are in sync.
+    pub replicas: Option<Vec<ReplicaId>>,
     /// The group's *floor*, as last seen by this node: no replica behind this position is elected
     /// automatically, so the writes up to it survive a failover.
     pub floor: Option<LogPosition>,
@@ -43,12 +43,14 @@ pub struct WriteActivity {
     pub storage_failures: u64,
     /// How long the oldest permit has been in flight, at least.
     pub oldest_permit: Duration,
+    /// True if the gate admits writes.
+    pub is_open: bool,
 }
 
 /// The driver's view of the host's writers.
 pub trait WritePath {
-    /// Returns the position that a replica's session has confirmed in a group.
-    fn confirmed(&self, group: &str, replica: SessionId) -> Option<LogPosition>;
+    /// Returns the position that a replica has confirmed in a group.
+    fn confirmed(&self, group: &str, replica: ReplicaId) -> Option<LogPosition>;
 
     /// Returns what the writers of a group have done so far.
     fn activity(&self, group: &str) -> WriteActivity;
@@ -75,7 +77,7 @@ pub struct AckTracker<W> {
     /// `None` unless this node is the primary.
     rule: Option<AckRule>,
     /// The highest position that each replica's process has confirmed.
-    confirmed: BTreeMap<SessionId, LogPosition>,
+    confirmed: BTreeMap<ReplicaId, LogPosition>,
     /// The writes and their deadlines, by kind, offset and arrival order.
     waiting: BTreeMap<(WriteKind, u64, u64), (Duration, W)>,
     arrivals: u64,
@@ -96,7 +98,7 @@ impl<W> Default for AckTracker<W> {
 
 impl<W> AckTracker<W> {
     /// Returns the highest position that a replica's process has confirmed.
-    pub fn confirmed(&self, replica: SessionId) -> Option<LogPosition> {
+    pub fn confirmed(&self, replica: ReplicaId) -> Option<LogPosition> {
         self.confirmed.get(&replica).copied()
     }
 
@@ -169,7 +171,7 @@ impl<W> AckTracker<W> {
     }
 
     /// Records that a replica's process holds the log up to `position`.
-    pub fn confirm(&mut self, replica: SessionId, position: LogPosition) -> Vec<(W, bool)> {
+    pub fn confirm(&mut self, replica: ReplicaId, position: LogPosition) -> Vec<(W, bool)> {
         let confirmed = self.confirmed.entry(replica).or_insert(position);
         *confirmed = position.max(*confirmed);
         if self.confirmed.len() > CONFIRMATIONS_MAX {
@@ -221,7 +223,7 @@ mod tests {
     use super::*;
 
     fn rule(epoch: u64, replicas: &[u64]) -> AckRule {
-        let replicas = Some(replicas.iter().copied().map(SessionId).collect());
+        let replicas = Some(replicas.iter().copied().map(ReplicaId).collect());
         AckRule {
             epoch: Token(epoch),
             replicas,
@@ -245,10 +247,10 @@ mod tests {
         acks.update(Some(rule(5, &[1, 2])), ms(0));
         assert_eq!(acks.wait((Token(5), 0), WriteKind::Client, ms(100), "a"), None);
         assert_eq!(acks.wait((Token(5), 9), WriteKind::Client, ms(100), "b"), None);
-        assert_eq!(acks.confirm(SessionId(1), at(5, 9)), []);
-        assert_eq!(acks.confirm(SessionId(2), at(4, 99)), [], "a diverged log");
-        assert_eq!(acks.confirm(SessionId(3), at(5, 9)), [], "another process");
-        assert_eq!(acks.confirm(SessionId(2), at(5, 8)), [("a", true)]);
+        assert_eq!(acks.confirm(ReplicaId(1), at(5, 9)), []);
+        assert_eq!(acks.confirm(ReplicaId(2), at(4, 99)), [], "a diverged log");
+        assert_eq!(acks.confirm(ReplicaId(3), at(5, 9)), [], "another process");
+        assert_eq!(acks.confirm(ReplicaId(2), at(5, 8)), [("a", true)]);
         assert_eq!(acks.update(Some(rule(5, &[1])), ms(0)), [("b", true)]);
     }
 

@@ -3,10 +3,11 @@
 //! The ledger chooses the primary; `ledger::replication::group::election` describes the rules and
 //! why they are safe. This module keeps the host in the role that the group's phase requires:
 //!
-//! - `Serving`: the replica follows the primary. When the lease is free, the replica opens an
-//!   election.
-//! - `Electing`: the replica *detaches* (stops accepting and serving log records), then reads its
-//!   position, then reports it.
+//! - `Serving`: the replica follows the primary. When the lease is free, the replica may open an
+//!   election (see `vacancy`). A primary whose lease lapses is *suspended*, unless promises keep
+//!   its gate open. Either way it keeps its role, and *resumes* by acquiring the lock again.
+//! - `Electing`: the replica waits out its promise, *detaches* (stops accepting and serving log
+//!   records), then reads its position, then reports it.
 //! - `Elected`: the winner acquires the lease, checks its position, promotes the host, checks that
 //!   the log ends in the new epoch, records the promotion and opens the gate.
 //!
@@ -21,21 +22,23 @@
 //! - For each group, this module runs the `follow`, `promote` and `position` callbacks one at a
 //!   time, even if a callback misses its deadline. A position that is reported in an election was
 //!   therefore read after the host finished detaching.
-//! - A process that is not registered in the routing table detaches. A cloned or replaced process
-//!   is not registered, so it neither serves nor confirms records.
+//! - A host detaches if the routing table shows another host in its place. A cloned or replaced
+//!   process thus neither serves nor confirms records. The end of a session changes no role.
 //! - The gate opens only once the local routing table includes this node's promotion. The table
 //!   then also includes every change by the previous primaries: the replicas that they admitted to
 //!   the in-sync set, and the write fences that they set for shard migrations.
-//! - The gate closes before the lease expires in the ledger, so a deposed primary cannot
+//! - The gate closes before the lease and the promises expire, so a deposed primary cannot
 //!   acknowledge a write. The ledger rejects a deposed primary's proposals, because they carry an
 //!   old epoch.
 
 use std::time::Duration;
 
 use super::primary::PrimaryMachine;
+use super::promiser::Promiser;
 use super::sampler::{PositionSample, PositionSampler, SentReport};
+use super::vacancy::VacancyWatch;
 use crate::base::mutant::mutant;
-use crate::base::{LocalTime, Token};
+use crate::base::{LocalTime, Status, Token};
 use crate::ledger::replication::{
     GroupPhase, GroupRow, PositionReport, PrimaryElect, PrimaryOp, PromotionCause, ReplicaPosition,
     ReplicationMode, RouteOp, RouteOutcome,
@@ -43,12 +46,11 @@ use crate::ledger::replication::{
 use crate::replication::calls::{CallCompletion, CallPacer, RETRY_DELAY};
 use crate::replication::command::{CallId, CallResult, DriverCommand, HostCall, Upstream};
 use crate::replication::context::PollContext;
+use crate::replication::exchange::PrimaryStanding;
 use crate::replication::status::ReplicaRole;
 
 /// A link is reported once it has been down for this long, so that reconnections cost no operation.
 const LINK_REPORT_DELAY: Duration = Duration::from_secs(1);
-/// How long the replicas wait for the winner of an election to acquire the lease.
-const ACQUIRE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The host's current replication role.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,11 +77,27 @@ enum LeaseRole {
     Primary(Box<PrimaryMachine>),
 }
 
-/// A group's round (see [`GroupRow::round`]), as this node has seen it.
+/// A grant of the group's lock.
 #[derive(Clone, Copy, Debug)]
-struct SeenRound {
-    round: u64,
-    first_seen: LocalTime,
+struct LockGrant {
+    token: Token,
+    /// True once the gate has opened under it.
+    is_active: bool,
+}
+
+/// Why a winner or a primary gives up.
+#[derive(Debug)]
+enum StepDown {
+    /// Its host has failed, which the next election holds against it.
+    Failed(String),
+    /// The ledger has voided the election.
+    Voided,
+}
+
+#[derive(Debug)]
+enum LeaseCall {
+    Open { epoch: Token, token: Token },
+    Resume,
 }
 
 #[derive(Debug)]
@@ -90,7 +108,6 @@ enum ReplicaCall {
     Position(LocalTime),
     /// Records the promotion under this epoch in the ledger.
     Promoted(Token),
-    Open(Token),
     DropGroup,
     Dropped,
 }
@@ -99,20 +116,26 @@ enum ReplicaCall {
 pub(crate) struct ReplicaMachine {
     name: String,
     pacer: CallPacer<ReplicaCall>,
-    election_pacer: CallPacer<()>,
+    /// Separate from `pacer`, so that a slow `position` callback cannot keep the gate closed.
+    lease_pacer: CallPacer<LeaseCall>,
+    vacancy: VacancyWatch,
+    pub(crate) promiser: Promiser,
     host: HostRole,
     /// Earliest time of the next `follow` call. This backoff does not delay `position` calls.
     next_follow: LocalTime,
     lease: LeaseRole,
-    /// Why this node must step down; `None` if nothing has failed.
-    failure: Option<String>,
+    grant: Option<LockGrant>,
+    step_down: Option<StepDown>,
+    /// The last epoch in which this node has closed its gate permanently.
+    ended_epoch: Option<Token>,
     /// True if the last `position` call has failed.
     is_position_failing: bool,
     /// Time of the first `position` call since the last successful one.
     reading_since: Option<LocalTime>,
     /// The lease TTL that the campaign requests; `None` if this node is not campaigning.
     campaign: Option<Duration>,
-    round: Option<SeenRound>,
+    /// The last round (see [`GroupRow::round`]) that this node has seen.
+    round: Option<u64>,
     /// The round in which this node was elected. Cleared when the round ends.
     won_round: Option<u64>,
     /// The round in which this node last stepped down.
@@ -137,11 +160,15 @@ impl ReplicaMachine {
         ReplicaMachine {
             name: name.to_owned(),
             pacer: CallPacer::default(),
-            election_pacer: CallPacer::default(),
+            lease_pacer: CallPacer::default(),
+            vacancy: VacancyWatch::default(),
+            promiser: Promiser::default(),
             host: HostRole::Initial,
             next_follow: LocalTime::default(),
             lease: LeaseRole::None,
-            failure: None,
+            grant: None,
+            step_down: None,
+            ended_epoch: None,
             is_position_failing: false,
             reading_since: None,
             campaign: None,
@@ -159,19 +186,36 @@ impl ReplicaMachine {
     }
 
     /// Records a newly acquired lease.
-    pub(crate) fn on_elected(&mut self, epoch: Token, now: LocalTime) {
+    pub(crate) fn on_elected(&mut self, token: Token, now: LocalTime) {
         // Ignore a grant that arrives after the campaign was withdrawn: the withdrawal has already
         // released that lease.
-        if let Some(ttl) = self.campaign {
-            self.lease = LeaseRole::Winner { epoch, ttl, since: now };
-            self.failure = None;
+        let Some(ttl) = self.campaign else { return };
+        self.grant = Some(LockGrant { token, is_active: false });
+        // A primary cannot have won an election, because it has reported in none.
+        if self.primary().is_none() {
+            self.lease = LeaseRole::Winner { epoch: token, ttl, since: now };
+            self.step_down = None;
         }
     }
 
-    pub(crate) fn on_lease_lost(&mut self, epoch: Token) {
-        if self.lease_epoch() == Some(epoch) {
+    pub(crate) fn on_lease_lost(&mut self, token: Token) {
+        if self.grant.take_if(|grant| grant.token == token).is_some() && self.primary().is_none() {
             self.lease = LeaseRole::None;
         }
+    }
+
+    /// Returns the standing of the group's primary, as far as this node knows it without the
+    /// ledger.
+    pub(crate) fn standing(&self, group: &GroupRow, now: LocalTime) -> Option<PrimaryStanding> {
+        match self.primary() {
+            Some(primary) => Some(primary.standing),
+            None => self.promiser.standing(group, now),
+        }
+    }
+
+    /// Returns whether this node is the primary, but has neither a lease nor enough promises.
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.grant.is_none() && self.primary().is_some_and(|primary| !primary.lag.activity.is_open)
     }
 
     /// Records the state of the link to the primary. Returns whether that has changed.
@@ -181,7 +225,7 @@ impl ReplicaMachine {
         was_up != is_up
     }
 
-    /// Returns the epoch of the lease that this node holds.
+    /// Returns the epoch in which this node is the winner or the primary.
     pub(crate) fn lease_epoch(&self) -> Option<Token> {
         match &self.lease {
             LeaseRole::None => None,
@@ -211,8 +255,14 @@ impl ReplicaMachine {
     }
 
     pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {
-        if self.election_pacer.awaits(call) {
-            self.election_pacer.complete(call, completion, now);
+        if self.vacancy.pacer.awaits(call) {
+            self.vacancy.pacer.complete(call, completion, now);
+        } else if self.lease_pacer.awaits(call) {
+            if let Some((LeaseCall::Open { epoch, token }, result)) =
+                self.lease_pacer.complete(call, completion, now)
+            {
+                self.on_opened(epoch, token, result);
+            }
         } else if self.pacer.awaits(call) {
             if let Some((kind, result)) = self.pacer.complete(call, completion, now) {
                 self.on_own_result(call, kind, result, now);
@@ -262,16 +312,8 @@ impl ReplicaMachine {
                 self.is_position_failing = true;
             }
             (ReplicaCall::Promoted(epoch), CallResult::Submitted(RouteOutcome::Rejected(_))) => {
-                self.fail(epoch, "the election is no longer valid".to_owned());
-            }
-            // This node may be unable to persist the epoch. Step down so that another replica can
-            // try.
-            (ReplicaCall::Open(epoch), CallResult::Failed(error)) => {
-                self.fail(epoch, error.message().to_owned());
-            }
-            (ReplicaCall::Open(epoch), _) => {
-                if let LeaseRole::Primary(primary) = &mut self.lease {
-                    primary.is_open |= primary.epoch == epoch;
+                if self.lease_epoch() == Some(epoch) {
+                    self.step_down.get_or_insert(StepDown::Voided);
                 }
             }
             (ReplicaCall::DropGroup, result) => self.is_dropped = result.is_success(),
@@ -279,9 +321,27 @@ impl ReplicaMachine {
         }
     }
 
+    fn on_opened(&mut self, epoch: Token, token: Token, result: CallResult) {
+        match result {
+            // The lease has lapsed again.
+            CallResult::Failed(error) if error.status() == Status::NotHolder => {}
+            // This node may be unable to persist the epoch. Step down so that another replica can
+            // try.
+            CallResult::Failed(error) => self.fail(epoch, error.message().to_owned()),
+            _ => {
+                if let Some(grant) = &mut self.grant {
+                    grant.is_active |= grant.token == token;
+                }
+                if let LeaseRole::Primary(primary) = &mut self.lease {
+                    primary.is_open |= primary.epoch == epoch;
+                }
+            }
+        }
+    }
+
     fn fail(&mut self, epoch: Token, reason: String) {
         if self.lease_epoch() == Some(epoch) {
-            self.failure = Some(reason);
+            self.step_down = Some(StepDown::Failed(reason));
         }
     }
 
@@ -290,17 +350,16 @@ impl ReplicaMachine {
         let table = context.table;
         let group = table.group(&self.name).filter(|group| group.replica(context.name).is_some());
         let Some(group) = group else { return self.retire(true, context) };
-        if context.session.is_none() {
+        if context.replica_id.is_none() {
             return self.retire(false, context);
         }
+        self.promiser.track_session(context);
         self.is_dropped = false;
         self.track_round(group, context);
         self.update_lease(group, context);
-        let wants_lease = match context.closing {
-            Some(_) => self.primary().is_some(),
-            None => self.failed_round != Some(group.round),
-        };
-        if wants_lease {
+        let has_given_up = self.failed_round == Some(group.round)
+            || group.is_served_by(context.name) && self.lease_epoch().is_none();
+        if self.primary().is_some() || context.closing.is_none() && !has_given_up {
             self.campaign(group, context);
         } else {
             self.withdraw(context);
@@ -309,7 +368,7 @@ impl ReplicaMachine {
             && primary.is_open
         {
             primary.lag.is_position_failing = self.is_position_failing;
-            primary.step(group, self.reading_since, context);
+            primary.step(group, self.grant.is_some(), self.reading_since, context);
             if group.settings.mode == ReplicationMode::Sync || group.replicas.len() == 1 {
                 self.secured_writes = None;
             } else if primary.is_secured(group, context) {
@@ -329,9 +388,48 @@ impl ReplicaMachine {
         if !group.is_last_primary(context.name) {
             self.secured_writes = None;
         }
-        self.open_election(group, context);
+        match &self.lease {
+            LeaseRole::None => {
+                self.vacancy.step(group, self.promiser.serving_until(group), has_given_up, context)
+            }
+            LeaseRole::Winner { .. } => {}
+            LeaseRole::Primary(primary) => self.open_gate(group, primary.epoch, context),
+        }
         if context.can_call(&self.pacer) {
             self.drive_host(group, context);
+        }
+    }
+
+    /// Opens the primary's gate under its grant, or asks the ledger for another grant.
+    fn open_gate(&mut self, group: &GroupRow, epoch: Token, context: &mut PollContext<'_>) {
+        debug_assert!(
+            group.is_serving_in(epoch) && group.is_last_primary(context.name),
+            "the gate opens only once the table shows this node's promotion"
+        );
+        debug_assert!(
+            self.host == HostRole::Promoted(epoch),
+            "the gate opens only on a promoted host"
+        );
+        if !context.can_call(&self.lease_pacer) {
+            return;
+        }
+        let resumer = group.serving().and_then(|promotion| promotion.resumer);
+        match self.grant {
+            Some(LockGrant { token, is_active: false }) => {
+                let command =
+                    |call| DriverCommand::Open { call, group: group.name.clone(), epoch, token };
+                context.call(&mut self.lease_pacer, LeaseCall::Open { epoch, token }, command);
+            }
+            None if group.lease.is_none() && resumer != context.session => {
+                context.propose(
+                    &mut self.lease_pacer,
+                    LeaseCall::Resume,
+                    &group.name,
+                    epoch,
+                    PrimaryOp::Resume,
+                );
+            }
+            _ => {}
         }
     }
 
@@ -355,16 +453,15 @@ impl ReplicaMachine {
         context: &PollContext<'_>,
     ) -> Option<&'a PrimaryElect> {
         match &group.phase {
-            GroupPhase::Elected(elect) if elect.session == context.session => Some(elect),
+            GroupPhase::Elected(elect) if elect.session == Some(context.session?) => Some(elect),
             _ => None,
         }
     }
 
     fn track_round(&mut self, group: &GroupRow, context: &PollContext<'_>) {
-        if self.round.is_some_and(|seen| seen.round == group.round) {
+        if self.round.replace(group.round) == Some(group.round) {
             return;
         }
-        self.round = Some(SeenRound { round: group.round, first_seen: context.now });
 
         self.won_round = ReplicaMachine::own_election(group, context).map(|_| group.round);
         if self.won_round.is_some() {
@@ -377,16 +474,25 @@ impl ReplicaMachine {
     /// Turns the winner into the primary once its promotion is recorded. Releases the lease after a
     /// switchover or a failure, or when this node is no longer the group's primary.
     fn update_lease(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
+        // The winner's lease may have lapsed while its promotion was being recorded.
+        if let Some(promotion) = group.serving()
+            && self.host == HostRole::Promoted(promotion.epoch)
+            && self.primary().is_none()
+            && self.campaign == Some(promotion.lease_ttl)
+            && self.ended_epoch != Some(promotion.epoch)
+        {
+            self.lease =
+                LeaseRole::Primary(Box::new(PrimaryMachine::new(group, promotion.epoch, context)));
+        }
         let Some(epoch) = self.lease_epoch() else { return };
-        let is_serving = group.is_serving_in(epoch);
+        let is_incumbent = group.incumbent().is_some_and(|promotion| promotion.epoch == epoch);
         match &self.lease {
-            LeaseRole::Winner { .. } if is_serving => {
-                self.lease =
-                    LeaseRole::Primary(Box::new(PrimaryMachine::new(group, epoch, context)));
-            }
             LeaseRole::Winner { since, .. } => {
                 let timeout = context.options.callback_timeout;
-                if context.is_due(*since + timeout) {
+                // The rest of the promotion is up to the ledger, which has its own deadline.
+                let is_promoted =
+                    self.host == HostRole::Promoted(epoch) && self.sampler.position().is_some();
+                if !is_promoted && context.is_due(*since + timeout) {
                     self.fail(
                         epoch,
                         format!("the promotion took longer than {} ms", timeout.as_millis()),
@@ -397,19 +503,27 @@ impl ReplicaMachine {
                 } else if matches!(&group.phase, GroupPhase::Elected(e) if e.session.is_none())
                     && self.won_round == Some(group.round)
                 {
-                    self.fail(epoch, "the election is no longer valid".to_owned());
+                    self.step_down.get_or_insert(StepDown::Voided);
                 }
             }
-            LeaseRole::Primary(primary) if !is_serving && primary.switchover.is_drained() => {
-                self.lease = LeaseRole::None;
-                if let GroupPhase::Elected(elect) = &group.phase
-                    && let PromotionCause::Switchover { .. } = elect.cause
-                {
+            LeaseRole::Primary(primary) if !is_incumbent => {
+                let has_handed_over = primary.switchover.is_drained()
+                    && matches!(
+                        &group.phase,
+                        GroupPhase::Elected(PrimaryElect {
+                            cause: PromotionCause::Switchover { .. },
+                            ..
+                        })
+                    );
+                if has_handed_over {
                     self.secured_writes = None;
+                    if self.grant.take().is_some() {
+                        self.lease = LeaseRole::None;
+                        return context
+                            .commands
+                            .push(DriverCommand::Release { group: self.name.clone() });
+                    }
                 }
-                return context.commands.push(DriverCommand::Release { group: self.name.clone() });
-            }
-            LeaseRole::Primary(_) if !is_serving || group.deposal.is_some() => {
                 return self.withdraw(context);
             }
             _ => {}
@@ -417,15 +531,16 @@ impl ReplicaMachine {
         if self.host == HostRole::Promoted(epoch) {
             self.check_host(epoch, context);
         }
-        if let Some(reason) = self.failure.take() {
+        let Some(step_down) = self.step_down.take() else { return };
+        if let StepDown::Failed(reason) = step_down {
             tracing::warn!(group = self.name, epoch = epoch.0, reason, "stepping down as primary");
-            self.failed_round = Some(group.round);
             self.failed_epoch = Some(epoch);
             if self.primary().is_some_and(|primary| !primary.is_open) {
                 context.calls.record_error("promote", Some(&self.name), &reason);
             }
-            self.withdraw(context);
         }
+        self.failed_round = Some(group.round);
+        self.withdraw(context);
     }
 
     /// Steps down if the host's log is behind the position with which this replica won the
@@ -475,55 +590,39 @@ impl ReplicaMachine {
     /// Stops the campaign, and gives up the lease.
     fn withdraw(&mut self, context: &mut PollContext<'_>) {
         if self.campaign.take().is_some() {
+            self.ended_epoch = self.lease_epoch().or(self.ended_epoch);
+            self.grant = None;
             self.lease = LeaseRole::None;
             context.commands.push(DriverCommand::Withdraw { group: self.name.clone() });
         }
     }
 
-    /// Opens an election if the group's lease appears to be free. The ledger verifies that the
-    /// lease is free.
-    fn open_election(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
-        if context.holders.contains_key(&self.name) || self.lease_epoch().is_some() {
-            return;
-        }
-        let is_abandoned = match &group.phase {
-            GroupPhase::Electing => false,
-            GroupPhase::Serving => true,
-            GroupPhase::Elected(elect) => {
-                elect.session.is_none()
-                    || self.failed_round == Some(group.round)
-                    || self
-                        .round
-                        .is_some_and(|seen| context.is_due(seen.first_seen + ACQUIRE_TIMEOUT))
-            }
-        };
-        if is_abandoned && context.can_call(&self.election_pacer) {
-            let op = RouteOp::OpenElection { group: group.id, round: group.round };
-            context.submit(&mut self.election_pacer, (), op);
-        }
-    }
-
     /// Returns the role that the host needs while this node has no lease; `None` to keep its role.
-    fn replica_role(&self, group: &GroupRow, context: &PollContext<'_>) -> Option<HostRole> {
+    fn replica_role(&self, group: &GroupRow, context: &mut PollContext<'_>) -> Option<HostRole> {
+        // The old primary may acknowledge writes until the promise expires.
+        if group.phase == GroupPhase::Electing
+            && matches!(self.host, HostRole::Following(..))
+            && self.promiser.is_bound(group, context)
+        {
+            return None;
+        }
         let follow = |node: &str, epoch: Token| {
-            let address = context.table.address(node).to_owned();
+            let address = context.table.address(group, node).to_owned();
             let upstream =
-                Upstream { node: node.to_owned(), address, replica_id: context.session?.0 };
+                Upstream { node: node.to_owned(), address, replica_id: context.replica_id?.0 };
             Some(HostRole::Following(upstream, epoch))
         };
         let is_settled = !matches!(self.host, HostRole::Initial | HostRole::Changing);
-        match (&group.phase, context.holders.get(&self.name)) {
+        match (&group.phase, group.lease) {
             (GroupPhase::Serving, _) if !group.is_last_primary(context.name) => {
                 let promotion = group.serving()?;
                 follow(&promotion.node, promotion.epoch)
             }
             (GroupPhase::Serving, _) => Some(HostRole::Detached),
-            (GroupPhase::Elected(elect), Some(holder))
-                if holder.node == elect.node
-                    && holder.node != context.name
-                    && mutant!("follow-before-promotion") =>
+            (GroupPhase::Elected(elect), Some(token))
+                if elect.node != context.name && mutant!("follow-before-promotion") =>
             {
-                follow(&holder.node, holder.epoch)
+                follow(&elect.node, token)
             }
             (GroupPhase::Electing, _) if is_settled && mutant!("report-without-detaching") => None,
             // Keep the current role until the winner is promoted. In a switchover, the other
@@ -561,19 +660,7 @@ impl ReplicaMachine {
                     return context.propose(&mut self.pacer, kind, &name, epoch, op);
                 }
             }
-            LeaseRole::Primary(primary) if !primary.is_open => {
-                let epoch = primary.epoch;
-                debug_assert!(
-                    group.is_serving_in(epoch) && group.is_last_primary(context.name),
-                    "the gate opens only once the table shows this node's promotion"
-                );
-                debug_assert!(
-                    self.host == HostRole::Promoted(epoch),
-                    "the gate opens only on a promoted host"
-                );
-                let command = |call| DriverCommand::Open { call, group: name, epoch };
-                return context.call(&mut self.pacer, ReplicaCall::Open(epoch), command);
-            }
+
             LeaseRole::Primary(primary) => needs_sample = primary.needs_sample(),
         }
         if self.sampler.is_due(group, context) || needs_sample {
@@ -589,7 +676,7 @@ impl ReplicaMachine {
 
     fn change_role(&mut self, role: HostRole, context: &mut PollContext<'_>) {
         debug_assert!(
-            role == HostRole::Detached || context.session.is_some(),
+            role == HostRole::Detached || context.replica_id.is_some(),
             "an unregistered process must detach"
         );
         debug_assert!(
@@ -615,16 +702,20 @@ impl ReplicaMachine {
     }
 
     /// Returns the position report to send, if any.
-    pub(crate) fn next_report(&mut self, context: &mut PollContext<'_>) -> Option<SentReport> {
+    pub(crate) fn next_report(&self, context: &mut PollContext<'_>) -> Option<SentReport> {
         let group = context.table.group(&self.name)?;
         group.replica(context.name)?;
+        let replica_id = context.session.and(context.replica_id)?;
         let mut is_detached = self.host == HostRole::Detached;
         if mutant!("report-without-detaching") {
             is_detached = true;
         }
         let is_fixed = is_detached && self.sampler.position().is_some();
         let is_closing = context.closing.is_some();
-        let is_voting = is_fixed && !is_closing && group.phase == GroupPhase::Electing;
+        let is_voting = is_fixed
+            && !is_closing
+            && group.phase == GroupPhase::Electing
+            && !self.promiser.is_bound(group, context);
         let link_down_in = match (&self.host, self.link_down_since) {
             (HostRole::Following(_, epoch), Some(since))
                 if context.is_due(since + LINK_REPORT_DELAY) =>
@@ -644,15 +735,19 @@ impl ReplicaMachine {
             written,
             link_down_in,
             failed_in: self.failed_epoch,
+            ended_in: self.ended_epoch,
+            replica_id,
             ..report
         })
     }
 
-    /// Detaches the host. Called when this process is not registered, or when its replica has been
-    /// removed (`is_removed`). For a removed replica, also deletes the data if the routing table
-    /// lists that data for deletion.
+    /// Detaches the host. Called when another host has registered in its place, or when its replica
+    /// has been removed (`is_removed`). For a removed replica, also deletes the data if the routing
+    /// table lists that data for deletion.
     fn retire(&mut self, is_removed: bool, context: &mut PollContext<'_>) {
         self.withdraw(context);
+        // If this is a copy of a machine, the original may still have its gate open.
+        self.ended_epoch = None;
         if is_removed {
             self.secured_writes = None;
         }

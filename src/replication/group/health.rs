@@ -116,7 +116,7 @@ impl PrimaryHealth {
 
     fn observe(&mut self, lag: &LagMeter, context: &PollContext<'_>) {
         let now = context.now;
-        self.unhealthy_since = context.unhealthy.and(self.unhealthy_since.or(Some(now)));
+        self.unhealthy_since = context.unhealthy.as_ref().and(self.unhealthy_since.or(Some(now)));
         self.failures.take_if(|failures| lag.last_write_at > Some(failures.first_at));
         if self.failure_count != lag.activity.storage_failures {
             self.failure_count = lag.activity.storage_failures;
@@ -134,7 +134,7 @@ impl PrimaryHealth {
     ) -> Option<PrimaryFault> {
         let timeout = group.settings.failure_timeout;
         let has_lasted = |since: LocalTime| context.now - since >= timeout;
-        if let Some(reason) = context.unhealthy
+        if let Some(reason) = &context.unhealthy
             && self.unhealthy_since.is_some_and(has_lasted)
             && !mutant!("unhealthy-primary-stays")
         {
@@ -168,7 +168,7 @@ impl PrimaryHealth {
 /// Returns whether too few replicas receive the log, and the primary is the likely cause.
 fn is_unreachable(group: &GroupRow, lag: &LagMeter, context: &PollContext<'_>) -> bool {
     let needed = group.settings.min_in_sync as usize - 1;
-    let running = group.others().filter(|replica| replica.session.is_some());
+    let running = group.others().filter(|replica| context.is_running(group, replica));
     let is_stalled = |replica: &&GroupReplica| {
         lag.stalled_for(replica, context.now) >= group.settings.failure_timeout
     };
@@ -179,7 +179,7 @@ fn is_unreachable(group: &GroupRow, lag: &LagMeter, context: &PollContext<'_>) -
     // These replicas have their own reason not to advance.
     stalled.retain(|replica| {
         let position = context.progress(group, None).and_then(|p| p.position(&replica.node));
-        context.table.unhealthy(&replica.node).is_none()
+        context.table.unhealthy(group, &replica.node).is_none()
             && context.table.can_report(group, &replica.node)
             && (replica.is_link_down || position != Some(ReplicaPosition::Resyncing))
     });

@@ -2,9 +2,9 @@
 //!
 //! The primary *admits* a replica to the set, or *excludes* a replica, by proposing the change to
 //! the ledger. The primary learns a replica's position from the host's confirmations in `sync`
-//! mode, and from the replica's reports to the ledger in `async` mode. A replica is *unproven*
-//! after a restart, a resynchronization or a rollback, until the primary admits it again. This
-//! admission is needed even if the replica is still in the set.
+//! mode, and from the replica's promises and reports to the ledger in `async` mode. A replica is
+//! *unproven* after a restart, a resynchronization or a rollback, until the primary admits it
+//! again. This admission is needed even if the replica is still in the set.
 //!
 //! # Why it is safe
 //! - Writes keep waiting for a lagging replica until the ledger has committed its exclusion.
@@ -32,8 +32,10 @@ use std::time::Duration;
 use super::lag::{LagMeter, reached, reported};
 use super::sampler::{PositionMark, PositionSample};
 use crate::base::mutant::mutant;
-use crate::base::{LocalTime, SessionId, Token};
-use crate::ledger::replication::{AbortReason, GroupReplica, GroupRow, PrimaryOp, ReplicationMode};
+use crate::base::{LocalTime, Token};
+use crate::ledger::replication::{
+    AbortReason, GroupReplica, GroupRow, PrimaryOp, ReplicaId, ReplicationMode, RouteTable,
+};
 use crate::replication::calls::CallPacer;
 use crate::replication::context::PollContext;
 
@@ -63,6 +65,8 @@ pub(crate) struct InSyncSet {
     overdue_since: Option<LocalTime>,
     /// See [`super::acks::AckRule::is_at_bound`].
     pub(crate) is_at_bound: bool,
+    /// True while writes cannot complete until the ledger has changed the in-sync set.
+    pub(crate) needs_ledger: bool,
     /// No replica is excluded for lag in `sync` mode before this time.
     tolerant_until: LocalTime,
     /// The lag limit that exclusions use. See [`InSyncSet::update_lag_limit`].
@@ -89,6 +93,7 @@ impl InSyncSet {
             read_at: now,
             overdue_since: None,
             is_at_bound: false,
+            needs_ledger: false,
             tolerant_until: LocalTime::default(),
             lag_limit,
             lower_limit: None,
@@ -99,9 +104,9 @@ impl InSyncSet {
         }
     }
 
-    /// Returns the sessions that must confirm a write in `sync` mode; `None` if no write can be
-    /// acknowledged, because too few replicas are in sync or one of them is down.
-    pub(crate) fn ack_set(&self, group: &GroupRow) -> Option<Vec<SessionId>> {
+    /// Returns the replicas that must confirm a write in `sync` mode; `None` if no write can be
+    /// acknowledged, because too few replicas are in sync.
+    pub(crate) fn ack_set(&self, group: &GroupRow, table: &RouteTable) -> Option<Vec<ReplicaId>> {
         if group.in_sync() < group.settings.min_in_sync as usize {
             return None;
         }
@@ -109,7 +114,12 @@ impl InSyncSet {
             let is_admitting = self.admissions.contains_key(&replica.node);
             !group.is_last_primary(&replica.node) && (replica.in_sync || is_admitting)
         };
-        group.replicas.iter().filter(must_confirm).map(|replica| replica.session).collect()
+        group
+            .replicas
+            .iter()
+            .filter(must_confirm)
+            .map(|replica| Some(table.host(group, &replica.node)?.id))
+            .collect()
     }
 
     /// Returns whether an admission or a membership change is waiting for a sample of the primary's
@@ -118,6 +128,11 @@ impl InSyncSet {
         let admissions = self.admissions.values().map(|admission| &admission.required);
         let change = self.membership_change.iter().map(|(_, mark)| mark);
         admissions.chain(change).any(|mark| mark.position.is_none())
+    }
+
+    /// Returns whether an in-sync replica of an `async` group exceeds the lag limit.
+    pub(crate) fn is_lagging(&self) -> bool {
+        self.overdue_since.is_some()
     }
 
     /// Records the primary's position.
@@ -172,6 +187,8 @@ impl InSyncSet {
         lag.trim(self.lag_limit, context.now);
         self.update_admissions(group, lag, context);
         let laggard = self.laggard(group, lag, context);
+        self.needs_ledger =
+            laggard.is_some() || group.in_sync() < group.settings.min_in_sync as usize;
         let change = self.confirm_membership(group, context);
         if !context.can_call(&self.pacer) {
             return;
@@ -203,7 +220,7 @@ impl InSyncSet {
         }
     }
 
-    /// Returns the next replica to exclude, because it has no session or has exceeded the lag
+    /// Returns the next replica to exclude, because it is not running or has exceeded the lag
     /// limit.
     fn laggard(
         &mut self,
@@ -219,8 +236,19 @@ impl InSyncSet {
         if group.in_sync() <= group.settings.min_in_sync as usize && !mutant!("too-few-in-sync") {
             return None;
         }
-        let down = group.others().find(|replica| replica.in_sync && replica.session.is_none());
-        down.or(lagging).map(|replica| replica.node.clone())
+        let down =
+            group.others().find(|replica| replica.in_sync && !context.is_running(group, replica));
+        let laggard = down.or(lagging)?;
+        // After an outage, a replica gets as long as its primary to register and report again.
+        let is_judged_by_ledger = (down.is_some() || group.settings.mode == ReplicationMode::Async)
+            && !context.relies_on_promises(group, laggard);
+        if is_judged_by_ledger
+            && let Some(unleased_at) = lag.unleased_at
+            && !context.is_due(unleased_at + group.serving()?.lease_ttl)
+        {
+            return None;
+        }
+        Some(laggard.node.clone())
     }
 
     fn sync_laggard<'a>(
@@ -303,7 +331,9 @@ impl InSyncSet {
         self.admissions.retain(|_, admission| group.replicas.contains(&admission.replica));
         self.next_admission.retain(|_, at| *at > now);
         let is_settled = |replica: &GroupReplica| replica.in_sync && replica.is_proven();
-        for replica in group.others().filter(|r| r.session.is_some() && !is_settled(r)) {
+        for replica in
+            group.others().filter(|r| r.session.is_some() && !r.is_joining && !is_settled(r))
+        {
             let position = reached(group, replica, context);
             if let Some(admission) = self.admissions.get_mut(&replica.node) {
                 admission.is_caught_up |= admission.required.is_reached_by(position)
@@ -389,7 +419,7 @@ impl InSyncSet {
         context: &mut PollContext<'_>,
     ) -> Option<PrimaryOp> {
         let down = self.new_replica_down.take().filter(|(existing, _)| *existing == id);
-        if group.replica(node).is_some_and(|replica| replica.session.is_some()) {
+        if group.replica(node).is_some_and(|replica| context.is_running(group, replica)) {
             return None;
         }
         let (_, since) = *self.new_replica_down.insert(down.unwrap_or((id, context.now)));

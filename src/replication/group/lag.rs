@@ -15,7 +15,8 @@ use super::sampler::PositionSample;
 use crate::base::LocalTime;
 use crate::base::mutant::mutant;
 use crate::ledger::replication::{
-    GroupReplica, GroupRow, LogPosition, PositionHistory, ReplicaPosition, ReplicationMode,
+    GroupReplica, GroupRow, LogPosition, PositionHistory, PromiseUse, ReplicaPosition,
+    ReplicationMode,
 };
 use crate::replication::command::CallId;
 use crate::replication::context::PollContext;
@@ -37,8 +38,17 @@ pub(crate) fn reached(
     context: &PollContext<'_>,
 ) -> Option<LogPosition> {
     let position = match group.settings.mode {
-        ReplicationMode::Sync => context.writes.confirmed(&group.name, replica.session?),
-        ReplicationMode::Async => reported(group, replica, context),
+        ReplicationMode::Sync => {
+            context.writes.confirmed(&group.name, context.table.host(group, &replica.node)?.id)
+        }
+        ReplicationMode::Async => {
+            let promise = context.promise(group, replica).filter(|promise| {
+                group.promise_use() == PromiseUse::Possible
+                    && Some(promise.rev) >= replica.unproven_rev
+            });
+            reported(group, replica, context)
+                .max(promise.and_then(|latest| latest.promise.position))
+        }
     };
     position.filter(|position| group.is_in_epoch(*position))
 }
@@ -59,6 +69,8 @@ pub(crate) struct LagMeter {
     pub(crate) last_write_at: Option<LocalTime>,
     /// True if the last `position` call has failed, so that every replica seems to lag.
     pub(crate) is_position_failing: bool,
+    /// The last time at which this primary had no lease from the ledger.
+    pub(crate) unleased_at: Option<LocalTime>,
     /// Positions that cover the writes up to each time.
     history: PositionHistory<LocalTime>,
     /// Set while a write may be missing from `history`. A sample after this call covers it.
@@ -75,6 +87,7 @@ impl LagMeter {
             activity: context.writes.activity(&group.name),
             last_write_at: None,
             is_position_failing: false,
+            unleased_at: None,
             history: PositionHistory::default(),
             // The log contains the writes of earlier primaries.
             uncovered_at: Some(context.calls.last_call),
@@ -126,7 +139,14 @@ impl LagMeter {
 
     fn update_stalls(&mut self, group: &GroupRow, context: &PollContext<'_>) {
         let mut old = std::mem::take(&mut self.stalls);
-        for replica in group.others().filter(|replica| replica.session.is_some()) {
+        for replica in group.others().filter(|replica| context.is_running(group, replica)) {
+            // Without the ledger, a replica that sends no promises may only seem to stall.
+            if self.unleased_at == Some(context.now)
+                && !context.relies_on_promises(group, replica)
+                && !mutant!("outage-counts-as-stall")
+            {
+                continue;
+            }
             let position = reached(group, replica, context);
             if position < self.end || replica.is_link_down {
                 let unchanged =

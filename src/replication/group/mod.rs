@@ -1,4 +1,5 @@
-//! The state machines of a replica group: registration, failover, the in-sync set and switchover.
+//! The state machines of a replica group: registration, failover, the in-sync set, failsafe and
+//! switchover.
 
 pub(super) mod acks;
 pub(super) mod failover;
@@ -6,6 +7,9 @@ mod health;
 pub(super) mod in_sync;
 mod lag;
 pub(super) mod primary;
+pub(super) mod promiser;
+pub(super) mod promises;
 pub(super) mod registration;
 pub(super) mod sampler;
 pub(super) mod switchover;
+mod vacancy;

@@ -1,19 +1,22 @@
 //! [`PrimaryMachine`]: the duties of a promoted primary, for one epoch.
 //!
-//! Three state machines share these duties: one maintains the in-sync set, one watches the
-//! primary's health, and one runs switchovers.
+//! Four state machines share these duties: one maintains the in-sync set, one watches the
+//! primary's health, one collects promises, and one runs switchovers.
 
 use super::acks::AckRule;
 use super::health::PrimaryHealth;
 use super::in_sync::InSyncSet;
 use super::lag::LagMeter;
+use super::promises::PromiseCollector;
 use super::sampler::PositionSample;
 use super::switchover::SwitchoverMachine;
+use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Token};
-use crate::ledger::replication::{GroupRow, LogPosition};
+use crate::ledger::replication::{GroupRow, LogPosition, Migration, MigrationStep, RouteTable};
 use crate::replication::calls::CallCompletion;
 use crate::replication::command::CallId;
 use crate::replication::context::PollContext;
+use crate::replication::exchange::PrimaryStanding;
 
 #[derive(Debug)]
 pub(crate) struct PrimaryMachine {
@@ -23,6 +26,11 @@ pub(crate) struct PrimaryMachine {
     pub(crate) lag: LagMeter,
     in_sync: InSyncSet,
     health: PrimaryHealth,
+    promises: PromiseCollector,
+    /// The time since which some writes have been waiting for a change in the ledger.
+    needs_ledger_since: Option<LocalTime>,
+    /// What the primary tells its replicas.
+    pub(crate) standing: PrimaryStanding,
     pub(crate) switchover: SwitchoverMachine,
     /// The primary's latest log position, which is kept here until `step` passes it to `in_sync`
     /// and `switchover`.
@@ -41,14 +49,22 @@ impl PrimaryMachine {
             health: PrimaryHealth::new(epoch, &lag, now),
             lag,
             sample: None,
+            needs_ledger_since: None,
+            promises: PromiseCollector::new(epoch, now),
+            standing: PrimaryStanding::Unable,
         }
     }
 
-    pub(crate) fn ack_rule(&self, group: &GroupRow, floor: Option<LogPosition>) -> AckRule {
+    pub(crate) fn ack_rule(
+        &self,
+        group: &GroupRow,
+        table: &RouteTable,
+        floor: Option<LogPosition>,
+    ) -> AckRule {
         AckRule {
             epoch: self.epoch,
             mode: group.settings.mode,
-            replicas: self.in_sync.ack_set(group),
+            replicas: self.in_sync.ack_set(group, table),
             is_at_bound: self.in_sync.is_at_bound,
             floor,
         }
@@ -62,6 +78,8 @@ impl PrimaryMachine {
     pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {
         if self.in_sync.pacer.awaits(call) {
             self.in_sync.pacer.complete(call, completion, now);
+        } else if self.promises.pacer.awaits(call) {
+            self.promises.pacer.complete(call, completion, now);
         } else if self.health.pacer.awaits(call) {
             self.health.pacer.complete(call, completion, now);
         } else {
@@ -75,6 +93,7 @@ impl PrimaryMachine {
     pub(crate) fn step(
         &mut self,
         group: &GroupRow,
+        has_lease: bool,
         reading_since: Option<LocalTime>,
         context: &mut PollContext<'_>,
     ) {
@@ -86,6 +105,9 @@ impl PrimaryMachine {
         context.wake_at(
             context.now + group.settings.report_interval().min(group.settings.failure_timeout / 4),
         );
+        if !has_lease {
+            self.lag.unleased_at = Some(context.now);
+        }
         self.lag.observe(group, self.sample.as_ref(), context);
         if let Some(sample) = self.sample.take() {
             self.in_sync.on_sample(group, &sample, &self.lag, context);
@@ -99,6 +121,40 @@ impl PrimaryMachine {
             None
         };
         self.switchover.step(group, &self.lag, fault, context);
+        self.update_standing(group, has_lease, context);
+        self.promises.step(group, self.standing, self.in_sync.is_lagging(), context);
+    }
+
+    /// A primary that is cut off from the ledger keeps its role only while it does not need the
+    /// ledger.
+    fn update_standing(&mut self, group: &GroupRow, has_lease: bool, context: &PollContext<'_>) {
+        let is_fenced =
+            |row: &Migration| row.step == MigrationStep::Fence && row.group() == group.id;
+        let needs_ledger =
+            self.in_sync.needs_ledger || context.table.migrations.values().any(is_fenced);
+        self.needs_ledger_since =
+            needs_ledger.then_some(self.needs_ledger_since.unwrap_or(context.now));
+        // A successor could do no better if the ledger is merely slow.
+        let is_stuck = self.health.fault.is_some()
+            || self
+                .needs_ledger_since
+                .is_some_and(|since| context.now - since >= group.settings.failure_timeout);
+        let standing =
+            if !self.lag.activity.is_open || is_stuck && !mutant!("stuck-primary-claims-service") {
+                PrimaryStanding::Unable
+            } else if has_lease {
+                PrimaryStanding::Leased
+            } else {
+                PrimaryStanding::Promised
+            };
+        if std::mem::replace(&mut self.standing, standing) != standing
+            && standing == PrimaryStanding::Promised
+        {
+            tracing::warn!(
+                group = group.name,
+                "failsafe is in use: serving on the replicas' promises"
+            );
+        }
     }
 
     /// Returns whether the floor covers every write so far, so that no election can lose one.

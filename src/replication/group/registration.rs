@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use crate::base::{LocalTime, SessionId};
 use crate::ledger::replication::{
-    NodeSpec, ReplicaPosition, RouteOp, RouteOutcome, RouteRejection, RouteTable,
+    HostSpec, HostStage, NodeRow, NodeSpec, ReplicaId, ReplicaPosition, RouteOp, RouteOutcome,
+    RouteRejection, RouteTable,
 };
-use crate::replication::calls::{CallCompletion, CallPacer};
+use crate::replication::calls::{CallCompletion, CallLane, CallPacer};
 use crate::replication::command::{CallId, CallResult, HostCall};
-use crate::replication::context::PollContext;
+use crate::replication::context::{CloseDeadlines, PollContext};
 
-/// Interval at which a node without a group checks whether its host has data.
+/// Interval at which a host without a group is asked whether it has data.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum interval between updates of the host callback errors that the node's row lists.
 const ERRORS_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,33 +26,112 @@ struct JoinCircumstances {
     rev: Option<u64>,
     exited: Option<u64>,
     session: Option<SessionId>,
+    hosts: usize,
 }
 
-#[derive(Debug, PartialEq, Eq)]
-enum RegistrationCall {
-    Join,
-    Leave,
+/// One of this node's hosts.
+#[derive(Debug, Default)]
+pub(crate) struct LocalHost {
+    pub(crate) spec: HostSpec,
+    pub(crate) closing: Option<CloseDeadlines>,
+    /// True once a closing host has nothing left to do but unregister.
+    pub(crate) has_stopped: bool,
+    /// True once a closing host has unregistered, has failed to do so, or was not registered.
+    pub(crate) has_left: bool,
+    /// True once `spec.has_data` is known.
+    is_probed: bool,
+    /// True if the host does not support its group's mode.
+    is_unsuitable: bool,
+    /// True if the host belonged to a group at the last probe.
+    was_member: bool,
+    probe_pacer: CallPacer<()>,
+}
+
+impl LocalHost {
+    /// Returns this host's entry in its node's row.
+    pub(crate) fn registered_in<'a>(&self, row: &'a NodeRow) -> Option<&'a HostSpec> {
+        let entry = match &self.spec.group {
+            Some(group) => row.spec.host(group),
+            None => row.spec.hosts.first(),
+        };
+        entry.filter(|entry| entry.id == self.spec.id)
+    }
+
+    fn check_mode(&mut self, context: &PollContext<'_>) {
+        let row = self.spec.group.as_ref().and_then(|group| context.table.group(group));
+        let row = row.filter(|row| {
+            row.replica(context.name).is_some() && !self.spec.modes.contains(&row.settings.mode)
+        });
+        if !std::mem::replace(&mut self.is_unsuitable, row.is_some())
+            && let Some(row) = row
+        {
+            let mode = row.settings.mode.as_str();
+            tracing::error!(
+                group = row.name,
+                "cannot register: the host does not support `{mode}` mode"
+            );
+        }
+    }
+
+    /// Finds out whether the host has data that belongs to no group.
+    fn probe(&mut self, context: &mut PollContext<'_>) {
+        let table = context.table;
+        let is_member = match &self.spec.group {
+            Some(group) => {
+                table.group(group).is_some_and(|row| row.replica(context.name).is_some())
+            }
+            None => table.replica_count(context.name) > 0,
+        };
+        // Such data belongs to former groups and is awaiting deletion, which the ledger tracks.
+        let is_dropping = self.spec.group.is_none()
+            && table.nodes.get(context.name).is_some_and(|row| !row.drops.is_empty());
+        if std::mem::replace(&mut self.was_member, is_member) && !is_member {
+            self.spec.has_data = !is_dropping;
+            self.probe_pacer.retry_at = context.now;
+        }
+        self.is_probed |= is_member || is_dropping;
+        if is_member {
+            self.spec.has_data = false;
+            self.spec.position = None;
+        } else if !is_dropping && self.closing.is_none() && context.can_call(&self.probe_pacer) {
+            context.lane = CallLane::Probe(self.spec.group.clone());
+            context.call_host(
+                &mut self.probe_pacer,
+                (),
+                HostCall::Position { group: self.spec.group.clone() },
+            );
+        }
+    }
+
+    pub(crate) fn on_probed(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {
+        let Some((_, result)) = self.probe_pacer.complete(call, completion, now) else { return };
+        // Unless the host reports `Empty`, assume that it has data.
+        self.spec.has_data = !matches!(result, CallResult::Position(ReplicaPosition::Empty));
+        self.spec.position = match result {
+            CallResult::Position(position) if self.spec.group.is_some() => Some(position),
+            _ => None,
+        };
+        self.is_probed = true;
+        self.probe_pacer.retry_at = now + PROBE_INTERVAL;
+    }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct NodeRegistration {
-    /// The properties with which the node registers. `step` fills in `has_data` and `errors`.
+    /// The properties with which the node registers. `step` adds `hosts` and `errors`.
     pub(crate) spec: NodeSpec,
+    /// In the order of [`NodeSpec::hosts`].
+    pub(crate) hosts: Vec<LocalHost>,
     /// The node's session; `None` while none is open.
     pub(crate) session: Option<SessionId>,
+    pub(crate) is_draining: bool,
     /// ID of an earlier process that is known to have exited.
     pub(crate) exited: Option<u64>,
     /// Why the ledger rejected the last registration.
     pub(crate) rejection: Option<RouteRejection>,
-    /// True once a closing node has unregistered, has failed to do so, or was not registered.
-    pub(crate) has_left: bool,
-    /// Whether the host has data outside any group; `None` until it is known.
-    has_data: Option<bool>,
-    /// True if the node belonged to a group at the last call of `step`.
-    was_member: bool,
     circumstances: JoinCircumstances,
-    probe_pacer: CallPacer<()>,
-    pacer: CallPacer<RegistrationCall>,
+    /// The call in flight, with the hosts that it unregisters.
+    pacer: CallPacer<Vec<ReplicaId>>,
     next_errors: LocalTime,
 }
 
@@ -60,101 +140,113 @@ impl NodeRegistration {
         NodeRegistration { spec, ..NodeRegistration::default() }
     }
 
+    fn search(&self, group: Option<&str>) -> Result<usize, usize> {
+        self.hosts.binary_search_by(|host| host.spec.group.as_deref().or(group).cmp(&group))
+    }
+
+    /// Returns the shard host, or else the replica host of `group`.
+    pub(crate) fn host(&self, group: Option<&str>) -> Option<&LocalHost> {
+        self.hosts.get(self.search(group).ok()?)
+    }
+
+    pub(crate) fn host_mut(&mut self, group: Option<&str>) -> Option<&mut LocalHost> {
+        let index = self.search(group).ok()?;
+        self.hosts.get_mut(index)
+    }
+
+    pub(crate) fn add_host(&mut self, spec: HostSpec) {
+        let found = self.search(spec.group.as_deref());
+        debug_assert!(found.is_err(), "a group has one host per node");
+        if let Err(index) = found {
+            self.hosts.insert(index, LocalHost { spec, ..LocalHost::default() });
+        }
+    }
+
+    /// Returns the node's row, if this process is the last to have registered.
+    pub(crate) fn own_row<'a>(&self, name: &str, table: &'a RouteTable) -> Option<&'a NodeRow> {
+        table.nodes.get(name).filter(|row| row.spec.process.id == self.spec.process.id)
+    }
+
     /// Returns the session under which this process is registered.
     pub(crate) fn registered_session(&self, name: &str, table: &RouteTable) -> Option<SessionId> {
-        let row = table.nodes.get(name).filter(|row| row.spec.process.id == self.spec.process.id);
-        row.filter(|row| row.session == self.session)?.session
+        self.own_row(name, table).filter(|row| row.session == self.session)?.session
     }
 
     pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {
-        if self.probe_pacer.awaits(call) {
-            if let Some((_, result)) = self.probe_pacer.complete(call, completion, now) {
-                // Unless the host reports `Empty`, assume that it has data.
-                self.has_data =
-                    Some(!matches!(result, CallResult::Position(ReplicaPosition::Empty)));
-                self.spec.position = match result {
-                    CallResult::Position(position) if !self.spec.stores_shards() => Some(position),
-                    _ => None,
-                };
-                self.probe_pacer.retry_at = now + PROBE_INTERVAL;
+        let Some((leaving, result)) = self.pacer.complete(call, completion, now) else { return };
+        for host in &mut self.hosts {
+            host.has_left |= leaving.contains(&host.spec.id);
+        }
+        match result {
+            CallResult::Submitted(RouteOutcome::Rejected(reason)) => {
+                self.rejection = Some(reason);
+                self.pacer.retry_at = now + REJECTED_RETRY_DELAY;
             }
-        } else if let Some((kind, result)) = self.pacer.complete(call, completion, now) {
-            self.has_left |= kind == RegistrationCall::Leave;
-            match result {
-                CallResult::Submitted(RouteOutcome::Rejected(reason)) => {
-                    self.rejection = Some(reason);
-                    self.pacer.retry_at = now + REJECTED_RETRY_DELAY;
-                }
-                CallResult::Submitted(_) => self.rejection = None,
-                _ => {}
-            }
+            CallResult::Submitted(_) => self.rejection = None,
+            _ => {}
         }
     }
 
-    /// Registers the node or updates its row. If the node is closing and `is_idle` is true,
-    /// unregisters the node instead.
-    pub(crate) fn step(&mut self, is_idle: bool, context: &mut PollContext<'_>) {
-        let table = context.table;
-        let is_closing = context.closing.is_some();
-        if is_closing && context.session.is_none() {
-            self.has_left = true;
+    /// Registers the node or updates its row. Unregisters the node once all its hosts have stopped.
+    pub(crate) fn step(&mut self, context: &mut PollContext<'_>) {
+        let is_registered = self.registered_session(context.name, context.table).is_some();
+        for host in &mut self.hosts {
+            let is_closing = host.closing.is_some();
+            host.has_left |= is_closing && !is_registered;
+            host.has_stopped |= host.has_left;
+            host.spec.stage =
+                if self.is_draining || is_closing { HostStage::Draining } else { HostStage::Open };
+            host.probe(context);
+            host.check_mode(context);
         }
-        if self.has_left {
-            return;
-        }
-        let row = table.nodes.get(context.name);
+        context.lane = CallLane::Node;
+        // The ledger would reject the whole node for one unsuitable host.
+        let running = || {
+            self.hosts
+                .iter()
+                .filter(|host| host.is_probed && !host.has_stopped && !host.is_unsuitable)
+                .map(|host| &host.spec)
+        };
+        let row = context.table.nodes.get(context.name);
         let circumstances = JoinCircumstances {
             rev: row.map(|row| row.rev),
             exited: self.exited,
             session: self.session,
+            hosts: running().count(),
         };
         if self.pacer.call.is_none()
             && std::mem::replace(&mut self.circumstances, circumstances) != circumstances
         {
             self.pacer.retry_at = context.now;
         }
-        let is_member = table.groups_of(context.name).next().is_some();
-        if std::mem::replace(&mut self.was_member, is_member) && !is_member {
-            self.has_data = None;
-            self.probe_pacer.retry_at = context.now;
-        }
-        if is_member {
-            self.has_data = Some(false);
-            self.spec.position = None;
-        } else if row.is_some_and(|row| !row.drops.is_empty()) {
-            // The data belongs to former groups and is awaiting deletion, which the ledger tracks.
-            self.has_data.get_or_insert(false);
-        } else if !is_closing && context.can_call(&self.probe_pacer) {
-            let call = HostCall::Position { group: self.spec.only_group.clone() };
-            context.call_host(&mut self.probe_pacer, (), call);
-        }
         if self.session.is_none() || !context.can_call(&self.pacer) {
             return;
         }
-        if is_closing && is_idle {
-            return context.submit(
-                &mut self.pacer,
-                RegistrationCall::Leave,
-                RouteOp::Leave(self.spec.process.id),
-            );
+        let leaving = self.hosts.iter().filter(|host| host.has_stopped && !host.has_left);
+        let leaving: Vec<ReplicaId> = leaving.map(|host| host.spec.id).collect();
+        if running().next().is_none() {
+            if is_registered {
+                context.submit(&mut self.pacer, leaving, RouteOp::Leave(self.spec.process.id));
+            }
+            return;
         }
-        let Some(has_data) = self.has_data else { return };
-        let is_draining = self.spec.is_draining || is_closing;
-        let errors = context.calls.errors();
-        let spec = NodeSpec { has_data, is_draining, errors, ..self.spec.clone() };
-        if context.session.is_some()
+        let errors = if self.host(None).is_some() {
+            context.calls.errors()
+        } else {
+            context.calls.errors_by_group()
+        };
+        if is_registered
+            && leaving.is_empty()
             && let Some(row) = row
-            && (NodeSpec { errors: spec.errors.clone(), ..row.spec.clone() }) == spec
+            && row.spec.open_hosts().eq(running())
         {
-            if row.spec.errors == spec.errors || !context.is_due(self.next_errors) {
+            if row.spec.errors == errors || !context.is_due(self.next_errors) {
                 return;
             }
             self.next_errors = context.now + ERRORS_INTERVAL;
         }
-        context.submit(
-            &mut self.pacer,
-            RegistrationCall::Join,
-            RouteOp::Join { spec: Box::new(spec), exited: self.exited },
-        );
+        let spec =
+            Box::new(NodeSpec { hosts: running().cloned().collect(), errors, ..self.spec.clone() });
+        context.submit(&mut self.pacer, leaving, RouteOp::Join { spec, exited: self.exited });
     }
 }

@@ -6,9 +6,8 @@
 use std::time::Duration;
 
 use crate::base::LocalTime;
-use crate::base::time::micros;
 use crate::ledger::replication::{
-    GroupPhase, GroupRow, LogPosition, MigrationStep, PositionReport, ReplicaPosition,
+    GroupPhase, GroupRow, HostStage, LogPosition, MigrationStep, PositionReport, ReplicaPosition,
     ReplicationMode,
 };
 use crate::replication::command::CallId;
@@ -70,6 +69,8 @@ impl PositionMark {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SentReport {
     pub(crate) report: PositionReport,
+    /// The interval at which such reports are needed; `None` if something is waiting for this one.
+    pub(crate) routine_interval: Option<Duration>,
     regressions: u64,
     seen_rev: u64,
 }
@@ -119,10 +120,10 @@ impl PositionSampler {
             }
         }
         let Some(issued_at) = self.issued_at else { return true };
-        let interval = micros(self.interval.min(max_interval(group, context))).max(1);
+        let interval = self.interval.min(max_interval(group, context));
         // Align the reads to multiples of the interval. Many groups then read at the same time, and
         // one ledger operation carries all their reports.
-        context.is_due(LocalTime::from_micros((issued_at.as_micros() / interval + 1) * interval))
+        context.is_due(issued_at.next_multiple(interval))
     }
 
     /// Records the result of a read; `None` if it failed. Returns whether the log has regressed.
@@ -145,7 +146,7 @@ impl PositionSampler {
     /// group therefore send no reports. `complete` adds to the report what the sampler does not
     /// know.
     pub(crate) fn next_report(
-        &mut self,
+        &self,
         group: &GroupRow,
         context: &PollContext<'_>,
         complete: impl FnOnce(PositionReport) -> PositionReport,
@@ -159,19 +160,34 @@ impl PositionSampler {
         let has_news = context.table.migrations.values().any(|row| {
             !row.is_abortable() && row.group() == group.id && Some(row.rev) > self.recorded_rev
         });
-        let is_recorded = self.recorded.is_some_and(|mut recorded| {
+        let recorded = self.recorded.filter(|_| !has_news).map(|mut recorded| {
             recorded.has_regressed = false;
             if group.phase != GroupPhase::Electing {
                 recorded.detached_in = None;
             }
-            recorded == report
+            recorded
         });
-        if is_recorded && !has_news {
+        if recorded == Some(report) {
             return None;
         }
+        let epoch = |report: PositionReport| report.position.log().map(|log| log.epoch);
+        let has_only_advanced = recorded.is_some_and(|recorded| {
+            epoch(recorded) == epoch(report)
+                && PositionReport { position: report.position, written: report.written, ..recorded }
+                    == report
+        });
+        let is_routine = has_only_advanced && !is_awaited(group, context);
+        Some(SentReport {
+            report,
+            routine_interval: is_routine.then(|| group.settings.routine_interval()),
+            regressions: self.regressions,
+            seen_rev: context.table.rev,
+        })
+    }
+
+    pub(crate) fn on_sent(&mut self) {
         // Until the response arrives, the ledger may hold either this report or the previous one.
         self.recorded = None;
-        Some(SentReport { report, regressions: self.regressions, seen_rev: context.table.rev })
     }
 
     /// Returns whether the ledger has recorded the final position of this process.
@@ -184,6 +200,23 @@ impl PositionSampler {
         self.recorded_regressions = sent.regressions;
         self.recorded_rev = Some(sent.seen_rev);
     }
+}
+
+/// Returns whether an election, an admission, a switchover or a migration may be waiting for this
+/// replica's position.
+fn is_awaited(group: &GroupRow, context: &PollContext<'_>) -> bool {
+    let primary =
+        group.incumbent().and_then(|promotion| context.table.host(group, &promotion.node));
+    let is_settled = group.replica(context.name).is_some_and(|own| own.in_sync && own.is_proven());
+    primary.is_none_or(|host| host.stage != HostStage::Open)
+        || !is_settled
+        || group.successor.is_some()
+        || group.previous_members.is_some()
+        || context
+            .table
+            .migrations
+            .values()
+            .any(|row| [row.group(), row.target()].contains(&group.id))
 }
 
 /// Returns the longest interval between reads that the group's state allows.

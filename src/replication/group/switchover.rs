@@ -30,9 +30,9 @@
 //! # Why it is safe
 //! - The final position is read after the drain, so it covers every acknowledged write.
 //! - A handover carries the revision of the group's row, and is rejected if the revision has
-//!   changed. A restart of the successor changes the revision, and so does a cancellation. The gate
-//!   reopens only after the table shows the cancellation, so a delayed handover cannot apply after
-//!   writes have resumed.
+//!   changed. A restart of the successor changes the revision, and so does a cancellation. Once a
+//!   handover is proposed, the gate reopens only after the table shows the cancellation, so a
+//!   delayed handover cannot apply after writes have resumed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -44,8 +44,8 @@ use super::sampler::{PositionMark, PositionSample, URGENT_INTERVAL};
 use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
-    GroupReplica, GroupRow, LogPosition, Migration, MigrationStep, Persistence, PrimaryOp,
-    ReplicationMode,
+    GroupReplica, GroupRow, HostStage, LogPosition, Migration, MigrationStep, Persistence,
+    PrimaryOp, ReplicationMode,
 };
 use crate::replication::calls::{CallCompletion, CallPacer, RETRY_DELAY};
 use crate::replication::command::{CallId, DriverCommand};
@@ -90,6 +90,8 @@ struct WritePause {
     is_drained: bool,
     /// The final position; `None` until the drain is complete.
     last: Option<PositionMark>,
+    /// True once a handover has been proposed. Only the table can then show that it has failed.
+    is_proposed: bool,
 }
 
 #[derive(Debug)]
@@ -180,6 +182,12 @@ impl SwitchoverMachine {
         fault: Option<&PrimaryFault>,
         context: &mut PollContext<'_>,
     ) {
+        if mutant!("promises-outlive-handover")
+            && lag.unleased_at.is_some()
+            && self.pause.take().is_some()
+        {
+            context.commands.push(DriverCommand::Resume { group: group.name.clone() });
+        }
         if !context.can_call(&self.pacer) {
             return;
         }
@@ -189,6 +197,16 @@ impl SwitchoverMachine {
             return;
         }
         if let Some(successor) = &group.successor {
+            // A handover whose outcome is unknown would keep the gate closed for the whole outage.
+            let is_cut_off = lag.unleased_at == Some(context.now) || context.session.is_none();
+            if is_cut_off && fault.is_none() && context.closing.is_none() {
+                self.skipped_until.insert(successor.clone(), context.now + SUCCESSOR_BACKOFF);
+                return self.cancel(
+                    group,
+                    "the primary cannot renew its lease".to_owned(),
+                    context,
+                );
+            }
             return self.switch_over(group, successor, fault, context);
         }
         self.attempt = None;
@@ -240,7 +258,9 @@ impl SwitchoverMachine {
         let must_leave = match context.closing {
             Some(deadlines) => self.is_drained() && !context.is_due(deadlines.switchover),
             None => {
-                is_failing || removed == Some(context.name) || !table.is_available(context.name)
+                is_failing
+                    || removed == Some(context.name)
+                    || !table.is_available(group, context.name)
             }
         };
         if !must_leave {
@@ -255,7 +275,8 @@ impl SwitchoverMachine {
                 || fails_promotion
                 || !table.can_report(group, &replica.node)
         };
-        let candidates = group.others().filter(|r| table.is_primary_candidate(r) && !is_skipped(r));
+        let candidates =
+            group.others().filter(|r| table.is_primary_candidate(group, r) && !is_skipped(r));
         let best = candidates.min_by_key(|replica| {
             let node = replica.node.as_str();
             let roles = context.primary_count(node);
@@ -263,7 +284,7 @@ impl SwitchoverMachine {
             (
                 Some(node) == removed,
                 Some(node) != preferred,
-                table.successor_order(replica, context.clock),
+                table.successor_order(group, replica, context.clock),
                 roles,
                 position,
             )
@@ -295,7 +316,7 @@ impl SwitchoverMachine {
             let last = self.pause.as_ref().and_then(|pause| pause.last);
             let has_caught_up = |replica: &GroupReplica| {
                 replica.node != name
-                    && context.table.is_primary_candidate(replica)
+                    && context.table.is_primary_candidate(group, replica)
                     && last.is_some_and(|last| last.is_reached_by(reached(group, replica, context)))
             };
             has_alternative |= group.others().any(has_caught_up);
@@ -303,10 +324,11 @@ impl SwitchoverMachine {
         if has_alternative {
             deadline = deadline.min(started_at + SHORT_TIMEOUT);
         }
-        let candidate = group.replica(name).filter(|r| context.table.is_primary_candidate(r));
+        let candidate =
+            group.replica(name).filter(|r| context.table.is_primary_candidate(group, r));
         let Some(successor) = candidate else {
             let reason = format!("{name} is down, draining, unhealthy or no longer in sync");
-            return self.propose(group, PrimaryOp::CancelSwitchover(reason), context);
+            return self.cancel(group, reason, context);
         };
         let position =
             if successor.is_proven() { reached(group, successor, context) } else { None };
@@ -319,11 +341,7 @@ impl SwitchoverMachine {
                 }
                 _ => format!("{name} did not catch up within {waited} ms"),
             };
-            return self.propose(
-                group,
-                PrimaryOp::CancelSwitchover(truncate_note(reason)),
-                context,
-            );
+            return self.cancel(group, reason, context);
         }
         let is_reached = |mark: &PositionMark| {
             if mutant!("switchover-without-catch-up") {
@@ -343,6 +361,7 @@ impl SwitchoverMachine {
                 );
                 let pause = now - paused_at;
                 let rev = group.rev;
+                self.pause.iter_mut().for_each(|pause| pause.is_proposed = true);
                 return self.propose(group, PrimaryOp::HandOver { position, pause, rev }, context);
             }
         }
@@ -356,6 +375,14 @@ impl SwitchoverMachine {
         }
     }
 
+    /// Cancels the switchover. Writes need not wait for the ledger unless a handover is in doubt.
+    fn cancel(&mut self, group: &GroupRow, reason: String, context: &mut PollContext<'_>) {
+        if context.closing.is_none() && self.pause.take_if(|pause| !pause.is_proposed).is_some() {
+            context.commands.push(DriverCommand::Resume { group: group.name.clone() });
+        }
+        self.propose(group, PrimaryOp::CancelSwitchover(truncate_note(reason)), context);
+    }
+
     /// Drains the gate. Once the drain is complete, returns the start of the write pause and the
     /// `PositionMark` that will hold the primary's final position.
     fn drain(
@@ -365,8 +392,12 @@ impl SwitchoverMachine {
         context: &mut PollContext<'_>,
     ) -> Option<(LocalTime, PositionMark)> {
         let started_at = context.now;
-        let pause =
-            self.pause.get_or_insert(WritePause { started_at, is_drained: false, last: None });
+        let pause = self.pause.get_or_insert(WritePause {
+            started_at,
+            is_drained: false,
+            last: None,
+            is_proposed: false,
+        });
         if pause.is_drained || mutant!("switchover-without-drain") {
             return Some((pause.started_at, *pause.last.get_or_insert(PositionMark::now(context))));
         }
@@ -428,9 +459,10 @@ impl SwitchoverMachine {
         context: &mut PollContext<'_>,
     ) {
         let is_staying = |replica: &&GroupReplica| {
-            let node = context.table.nodes.get(&replica.node);
-            context.table.is_eligible(&replica.node)
-                && node.is_some_and(|node| node.session.is_some() && !node.spec.is_draining)
+            let host = context.table.host(group, &replica.node);
+            context.table.is_eligible(group, &replica.node)
+                && replica.session.is_some()
+                && host.is_some_and(|host| host.stage == HostStage::Open)
         };
         let furthest = group.others().filter(is_staying).map(|r| reached(group, r, context)).max();
         let is_needed =

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use super::admin::submit;
 use super::core::ReplicationCore;
+use super::snapshot::LastTable;
 use crate::base::interrupt::{receive, uninterruptible};
 use crate::base::sync::lock;
 use crate::base::{Key, LedgerTime, LocalTime, Result, Token};
@@ -290,6 +291,32 @@ struct ElectedBalancer {
     token: Token,
     /// Created by the first plan.
     balancer: Option<Balancer>,
+    /// The whole table, if the driver has only a part of it.
+    table: LastTable,
+    /// Time of the next plan if nothing changes.
+    next_regular_plan: LocalTime,
+}
+
+impl ElectedBalancer {
+    /// Returns the input of a plan, if one is needed. A node that watches only its own groups polls
+    /// the rest of the table.
+    fn input(&self, core: &ReplicationCore, now: LocalTime) -> Result<Option<BalanceInput>> {
+        if !core.is_scoped {
+            return core.snapshot().map(Some);
+        }
+        let (table, clock) = self.table.refresh(core.engine())?;
+        let mut schedule = lock(&core.balance.schedule);
+        schedule.next_plan = now + DEBOUNCE;
+        if now < self.next_regular_plan && !schedule.planned.is_outdated(&table) {
+            return Ok(None);
+        }
+        drop(schedule);
+        Ok(Some(BalanceInput {
+            primaries: GroupPrimary::all(&table),
+            table: RouteTable::clone(&table),
+            clock,
+        }))
+    }
 }
 
 impl Proposal for RouteOp {
@@ -307,7 +334,12 @@ impl ElectedPlanner for ElectedBalancer {
     type Owner = ReplicationCore;
 
     fn new(_: u64, token: Token) -> ElectedBalancer {
-        ElectedBalancer { token, balancer: None }
+        ElectedBalancer {
+            token,
+            balancer: None,
+            table: LastTable::default(),
+            next_regular_plan: LocalTime::default(),
+        }
     }
 
     fn plan(&mut self, core: &ReplicationCore) -> Result<(Vec<RouteOp>, Option<u64>)> {
@@ -315,8 +347,8 @@ impl ElectedPlanner for ElectedBalancer {
         if lock(&core.balance.schedule).next_plan > now {
             return Ok((Vec::new(), None));
         }
+        let Some(state) = self.input(core, now)? else { return Ok((Vec::new(), None)) };
         let loads = read_loads(core)?;
-        let state = core.snapshot()?;
         let balancer = self.balancer.get_or_insert_with(|| Balancer::new(core.options.clone()));
         let plan = balancer.plan(&state.table, &state.primaries, &loads, state.clock);
         if !plan.commands.is_empty() || !plan.notes.is_empty() {
@@ -325,7 +357,10 @@ impl ElectedPlanner for ElectedBalancer {
             tracing::info!(node = core.session.name(), commands, notes, "rebalancing plan");
         }
         let mut schedule = lock(&core.balance.schedule);
-        schedule.next_plan = now + core.options.balance_interval;
+        self.next_regular_plan = now + core.options.balance_interval;
+        if !core.is_scoped {
+            schedule.next_plan = self.next_regular_plan;
+        }
         let RouteTable { settings, rev, .. } = state.table;
         schedule.planned = PlannedState { settings, rev, has_repairs: plan.has_repairs };
         let rebalancer_lock =

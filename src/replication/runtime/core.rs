@@ -16,8 +16,8 @@ use super::balance::{BalanceInput, BalanceRunner};
 use super::execute::PositionQueue;
 use super::gates::GroupGates;
 use super::hints::PrimaryHints;
-use super::host::HostKind;
-use super::snapshot::LOCK_PAGE_SIZE;
+use super::open_host::{OpenHost, new_replica_id};
+use super::refresh::TableRefresh;
 use super::writes::PendingWrites;
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::sync::{Condvar, lock};
@@ -29,28 +29,24 @@ use crate::base::{
 use crate::engine::{Engine, LedgerReader};
 use crate::ledger::queries::RoutesRevision;
 use crate::ledger::replication::{
-    GroupId, NodeSpec, ProcessIdentity, ReplicationMode, RouteOp, RouteOutcome, RouteRejection,
-    RouteRow, RouteTable,
+    FailsafeEndpoint, GroupId, NodeSpec, ProcessIdentity, RouteOp, RouteOutcome, RouteRejection,
 };
 use crate::ledger::{ComponentOutcome, KeyPattern, Outcome, replication};
+use crate::node::Node;
 use crate::node::convert::unexpected;
 use crate::node::delivery::check_may_block;
 use crate::node::event::Event;
 use crate::node::gate::{Gate, GateRegistry};
-use crate::node::peers::NodePeers;
+use crate::node::server_links::ServerLinks;
 use crate::node::session::Session;
-use crate::node::table_feed::{LockFeed, TableUpdate, read_table};
+use crate::node::table_feed::LockFeed;
 use crate::node::wake::{Deadline, WakeSignal};
 use crate::replication::{
-    CallId, CallResult, DriverCommand, GroupPrimary, ReplicationDriver, ShardOptions, TableView,
+    CallId, CallResult, DriverCommand, ReplicationDriver, ShardOptions, TableView,
 };
 
 /// Maximum sleep between rounds.
 pub(super) const MAX_SLEEP: Duration = Duration::from_secs(1);
-/// Fallback poll interval: the table is read this often even without a notification.
-const TABLE_POLL_INTERVAL: Duration = Duration::from_secs(30);
-/// Backoff after a failed read of the table.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Input for the shard driver, queued by other threads.
 pub(super) enum DriverInput {
@@ -67,28 +63,56 @@ pub(super) struct ReplicationState {
     pub(super) routing_version: u64,
     /// Hash of everything that determines where requests go.
     routing_digest: u64,
-    /// True once the table has been read.
-    pub(super) synced: bool,
-    /// True if the table may have changed since the last read.
-    stale: bool,
-    /// True if the holders of the group locks must be read again. A newly opened watch does not
-    /// report earlier releases, so the holders must be read after the watch has opened. Otherwise
-    /// this node could still assume that a released lock is held, and would not start an
-    /// election.
-    stale_holders: bool,
-    /// Time of the last read of the table.
-    last_read: LocalTime,
+    pub(super) refresh: TableRefresh,
+    /// The replica hosts that are open, by group name.
+    pub(super) replica_hosts: BTreeMap<String, Arc<OpenHost>>,
+    /// The replica hosts that the driver knows. Only a round changes them, so a command never
+    /// reaches the successor of the host for which it was meant.
+    pub(super) driven_hosts: BTreeMap<String, Arc<OpenHost>>,
     /// Time at which this node last saw each group gain shards, by group ID.
-    gained_at: BTreeMap<GroupId, LocalTime>,
+    pub(super) gained_at: BTreeMap<GroupId, LocalTime>,
     /// Time of the last full read of the table.
-    last_full_read: LocalTime,
+    pub(super) last_full_read: LocalTime,
     /// The last logged reason why the ledger rejected this node's registration.
     logged_rejection: Option<RouteRejection>,
-    /// Error from the last read of the table, if it failed.
-    read_error: Option<Error>,
 }
 
 impl ReplicationState {
+    /// Returns whether the driver's state for a host's groups belongs to that host.
+    pub(super) fn drives(&self, host: &OpenHost) -> bool {
+        host.group().is_none_or(|group| {
+            self.driven_hosts.get(group).is_some_and(|driven| std::ptr::eq(&**driven, host))
+        })
+    }
+
+    /// Tells the driver which replica hosts have started or closed. Returns the closed ones, whose
+    /// destructors are host code, and must run without the mutex.
+    fn update_hosts(&mut self) -> Vec<(String, Arc<OpenHost>)> {
+        let mut closed = Vec::new();
+        for (group, host) in &self.driven_hosts {
+            if !self.replica_hosts.get(group).is_some_and(|open| Arc::ptr_eq(open, host)) {
+                closed.push((group.clone(), host.clone()));
+            }
+        }
+        for (group, _) in &closed {
+            self.driven_hosts.remove(group);
+            self.driver.remove_host(group);
+            self.gates.remove(group);
+        }
+        for (group, host) in &self.replica_hosts {
+            if !self.driven_hosts.contains_key(group)
+                && host.is_started.load(SeqCst)
+                && self.refresh.loaded_groups.contains(group)
+                && let Some(gate) = &host.gate
+                && self.gates.add(group, gate.clone()).is_ok()
+            {
+                self.driver.add_host(host.spec.clone());
+                self.driven_hosts.insert(group.clone(), host.clone());
+            }
+        }
+        closed
+    }
+
     pub(super) fn view(&self) -> TableView<'_> {
         TableView { table: self.driver.table(), primaries: self.driver.primaries() }
     }
@@ -103,9 +127,13 @@ impl ReplicationState {
 pub(super) struct ReplicationCore {
     pub(super) session: Session,
     pub(super) registry: Arc<GateRegistry>,
-    host: Option<HostKind>,
+    shard_host: Option<Arc<OpenHost>>,
+    /// True if the node has replica hosts, and so reads only their part of the table.
+    pub(super) is_scoped: bool,
+    /// `None` without a host or without `failsafe_listen`.
+    pub(super) links: Option<Arc<ServerLinks>>,
     pub(super) options: ShardOptions,
-    pub(super) state: Mutex<ReplicationState>,
+    pub(super) state: Arc<Mutex<ReplicationState>>,
     pub(super) balance: BalanceRunner,
     /// Signalled after each round.
     round_done: Condvar,
@@ -114,16 +142,23 @@ pub(super) struct ReplicationCore {
     pub(super) positions: Mutex<PositionQueue>,
     process: ProcessIdentity,
     /// Watch on the routing table.
-    table_feed: Mutex<LockFeed>,
-    /// Watch on the group locks.
-    lease_feed: Mutex<LockFeed>,
+    pub(super) table_feed: Mutex<LockFeed>,
     /// The pool has no thread limit, so that slow callbacks delay nothing else. The driver limits
     /// the number of jobs to a few per group and migration.
     pub(super) pool: Arc<WorkerPool>,
     pub(super) wake: Arc<WakeSignal>,
-    /// True once `Shards::start` has allowed calls to the host's callbacks.
+    /// True once a host has started.
     pub(super) started: AtomicBool,
     pub(super) closed: AtomicBool,
+}
+
+/// The hosts for which a core is created.
+#[derive(Clone, Copy)]
+pub(super) enum ServiceHosts<'a> {
+    None,
+    Shards(&'a Arc<OpenHost>),
+    /// The node's replica hosts, of which this is the first.
+    Replicas(&'a OpenHost),
 }
 
 /// Returns the identity under which this process registers.
@@ -139,51 +174,66 @@ fn identify(session: &Session) -> ProcessIdentity {
 
 impl ReplicationCore {
     pub(super) fn new(
-        session: &Session,
-        registry: &Arc<GateRegistry>,
-        peers: Option<Arc<NodePeers>>,
-        host: Option<HostKind>,
+        node: &Node,
+        hosts: ServiceHosts<'_>,
         options: &ShardOptions,
     ) -> Result<ReplicationCore> {
+        let session = &node.session();
         let wake: Arc<WakeSignal> = Arc::default();
-        let feed = |pattern: KeyPattern| {
-            let wake = wake.clone();
-            let ready: FeedReadyCallback = Arc::new(move || wake.raise());
-            Mutex::new(LockFeed::new(pattern, ready))
+        let raised = wake.clone();
+        let ready: FeedReadyCallback = Arc::new(move || raised.raise());
+        let (host, shard_host) = match hosts {
+            ServiceHosts::None => (None, None),
+            ServiceHosts::Shards(host) => (Some(&**host), Some(host.clone())),
+            ServiceHosts::Replicas(first) => (Some(first), None),
+        };
+        let is_scoped = matches!(hosts, ServiceHosts::Replicas(_));
+        let watched = if is_scoped {
+            Key::new(&replication::scope_watch_key(session.name()))?
+        } else {
+            Key::new(replication::ROUTES_WATCH_KEY)?
         };
         let process = identify(session);
-        // A node without a host never registers.
-        let mut spec = NodeSpec::default();
-        if let Some(host) = &host {
-            let declared = host.replica().modes();
-            let modes = ReplicationMode::ALL.iter().copied().filter(|mode| declared.contains(mode));
-            spec = options.node_spec(process, modes.collect(), session.state.ttl());
-            spec.only_group = host.only_group().map(str::to_owned);
-            spec.check()?;
+        let links = host.and_then(|_| node.server_links());
+        let mut spec = options.node_spec(process, session.state.ttl());
+        if let Some(links) = &links {
+            spec.failsafe = Some(FailsafeEndpoint {
+                address: links.address(&options.address)?,
+                identity: links.identity(),
+            });
+        }
+        if is_scoped {
+            spec.max_groups = Some(replication::REPLICA_HOSTS_MAX as u32);
+        }
+        if let Some(host) = host {
+            NodeSpec { hosts: vec![host.spec.clone()], ..spec.clone() }.check()?;
+        }
+        let mut driver = ReplicationDriver::new(session.name(), options.clone(), spec);
+        if let Some(host) = &shard_host {
+            driver.add_host(host.spec.clone());
         }
         Ok(ReplicationCore {
-            table_feed: feed(KeyPattern::Key(Key::new(replication::ROUTES_WATCH_KEY)?)),
-            lease_feed: feed(KeyPattern::Prefix(replication::GROUP_LOCK_PREFIX.to_vec())),
+            table_feed: Mutex::new(LockFeed::new(KeyPattern::Key(watched), ready)),
             session: session.clone(),
-            registry: registry.clone(),
+            registry: node.0.core.gates.clone(),
             options: options.clone(),
             balance: BalanceRunner::new(session, &wake),
-            state: Mutex::new(ReplicationState {
-                driver: ReplicationDriver::new(session.name(), options.clone(), spec),
-                hints: PrimaryHints::new(peers),
-                gates: GroupGates::new(matches!(host, Some(HostKind::Shards(_))))?,
+            state: Arc::new(Mutex::new(ReplicationState {
+                driver,
+                hints: PrimaryHints::new(node.0.core.peers.get().cloned()),
+                gates: GroupGates::new(shard_host.is_some())?,
                 routing_version: 0,
                 routing_digest: 0,
-                synced: false,
-                stale: true,
-                stale_holders: true,
-                last_read: LocalTime::default(),
+                refresh: TableRefresh::default(),
+                replica_hosts: BTreeMap::new(),
+                driven_hosts: BTreeMap::new(),
                 gained_at: BTreeMap::new(),
                 last_full_read: LocalTime::default(),
                 logged_rejection: None,
-                read_error: None,
-            }),
-            host,
+            })),
+            shard_host,
+            is_scoped,
+            links,
             round_done: Condvar::default(),
             writes: PendingWrites::new(session.context.clock.clone(), wake.clone()),
             inputs: Mutex::default(),
@@ -221,14 +271,14 @@ impl ReplicationCore {
         let deadline = Deadline::after(self.session.request_timeout());
         loop {
             let state = lock(&self.state);
-            if state.synced {
+            if state.refresh.is_loaded {
                 return Ok(read(&state));
             }
             let remaining = deadline.remaining();
             if remaining.is_zero() {
                 let reason = "timed out reading the routing table";
                 let timeout = || Error::new(Status::Unavailable, reason);
-                return Err(state.read_error.clone().unwrap_or_else(timeout));
+                return Err(state.refresh.error.clone().unwrap_or_else(timeout));
             }
             self.wait_round(state, remaining)?;
         }
@@ -295,13 +345,7 @@ impl ReplicationCore {
     /// Waits until the local table has reached revision `rev`, so that a caller reads its own
     /// writes.
     pub(super) fn wait_for_revision(&self, rev: u64) -> Result<()> {
-        {
-            let state = &mut *lock(&self.state);
-            if state.driver.table().rev < rev {
-                state.stale = true;
-                self.wake.raise();
-            }
-        }
+        self.want_revision(rev);
         let is_visible = |state: &ReplicationState| (state.view().table.rev >= rev).then_some(());
         self.wait_for(self.session.request_timeout(), is_visible).map(drop)
     }
@@ -325,13 +369,39 @@ impl ReplicationCore {
         Some(self.session.id()).filter(|id| *id != SessionId::default())
     }
 
-    /// Returns the host.
+    /// Returns whether the node stores replicas through this core.
+    pub(super) fn has_hosts(&self) -> bool {
+        self.is_scoped || self.shard_host.is_some()
+    }
+
+    /// Returns all hosts that are open.
+    pub(super) fn hosts(&self) -> Vec<Arc<OpenHost>> {
+        lock(&self.state).replica_hosts.values().chain(&self.shard_host).cloned().collect()
+    }
+
+    /// Returns the host for which the driver issues the calls of `group`.
+    pub(super) fn driven_host(&self, group: Option<&str>) -> Option<Arc<OpenHost>> {
+        self.shard_host.clone().or_else(|| lock(&self.state).driven_hosts.get(group?).cloned())
+    }
+
+    /// Answers other servers' requests for promises until the shutdown.
+    pub(super) fn serve_promises(self: &Arc<Self>) {
+        let Some(links) = &self.links else { return };
+        let state = Arc::downgrade(&self.state);
+        let clock = self.session.context.clock.clone();
+        links.serve(Some(Arc::new(move |caller, request| {
+            let state = state.upgrade().ok_or(Status::Closed)?;
+            lock(&state).driver.answer(caller, request, LocalTime::now(&*clock))
+        })));
+    }
+
+    /// Returns the shard host.
     ///
     /// # Errors
     /// [`Status::Misuse`] if there is none.
-    pub(super) fn host(&self) -> Result<&HostKind> {
+    pub(super) fn shard_host(&self) -> Result<&Arc<OpenHost>> {
         let error = || Error::new(Status::Misuse, "these shards were opened without a host");
-        self.host.as_ref().ok_or_else(error)
+        self.shard_host.as_ref().ok_or_else(error)
     }
 
     /// Returns the gate of a group that has a replica on this node.
@@ -350,7 +420,7 @@ impl ReplicationCore {
     /// Runs one round: updates the copy of the table, polls the driver and executes its commands.
     /// Returns the time until the next round is due.
     pub(super) fn round(self: &Arc<Self>) -> Duration {
-        let mut sleep = if self.poll_feeds().is_ok() { MAX_SLEEP } else { RETRY_DELAY };
+        let mut sleep = self.refresh().map_or(MAX_SLEEP, |at| MAX_SLEEP.min(at - self.now()));
         if self.started.load(SeqCst) {
             self.retry_campaigns();
             let now = self.now();
@@ -388,122 +458,20 @@ impl ReplicationCore {
     fn announce_routing(&self) {
         let mut state = lock(&self.state);
         let mut hasher = DefaultHasher::new();
-        (state.synced, state.driver.table().rev).hash(&mut hasher);
+        (state.refresh.is_loaded, state.driver.table().rev).hash(&mut hasher);
         for primary in state.driver.primaries().values() {
             (primary.epoch.0, state.hints.masks(state.driver.table(), &primary.node))
                 .hash(&mut hasher);
         }
         state.gates.iter().for_each(|gate| gate.cell().check().ok().hash(&mut hasher));
         let digest = hasher.finish();
-        if state.synced && std::mem::replace(&mut state.routing_digest, digest) != digest {
+        if state.refresh.is_loaded && std::mem::replace(&mut state.routing_digest, digest) != digest
+        {
             let version = self.session.context.routing_version.fetch_add(1, SeqCst) + 1;
             state.routing_version = version;
             drop(state);
             self.session.context.emit(Event::RoutingChanged { version });
         }
-    }
-
-    /// Updates the local copies of the table and of the groups' primaries.
-    fn poll_feeds(&self) -> Result<()> {
-        let now = self.now();
-        let take = |feed: &Mutex<LockFeed>| lock(feed).take(self.engine(), now.as_micros());
-        let changes = take(&self.table_feed);
-        let leases = take(&self.lease_feed);
-        let missed_lease_events = leases.is_none();
-        let (is_stale, has_stale_holders) = {
-            let mut state = lock(&self.state);
-            for change in leases.into_iter().flatten() {
-                let Some(group) = replication::group_of(&change.key) else { continue };
-                let primary = change.holder.map(|h| GroupPrimary { node: h.name, epoch: h.token });
-                state.driver.set_holder(group, primary);
-            }
-            state.stale_holders |= missed_lease_events;
-            let rev = state.driver.table().rev;
-            // Notifications can be lost, or delayed by a lagging member, so also use gossip and
-            // polling.
-            state.stale |= changes.is_none_or(|changes| !changes.is_empty())
-                || state.hints.has_newer_table(rev)
-                || now - state.last_read > TABLE_POLL_INTERVAL;
-            // If this node has changed the table itself, reread the table without waiting for a
-            // notification.
-            state.stale |= lock(&self.inputs).iter().any(|input| {
-                matches!(input, DriverInput::Completed(_, CallResult::Submitted(outcome))
-                    if matches!(outcome, RouteOutcome::Done { rev: new } if *new > rev))
-            });
-            (state.stale, state.stale_holders)
-        };
-        if is_stale || has_stale_holders {
-            self.sync(has_stale_holders)?;
-        }
-        let state = &mut *lock(&self.state);
-        state.stale_holders = missed_lease_events;
-        state.hints.update(state.driver.table(), state.driver.primaries());
-        Ok(())
-    }
-
-    /// Reads the table's changes and, if `reads_holders`, the holders of the group locks.
-    fn sync(&self, reads_holders: bool) -> Result<()> {
-        let primaries = |()| if reads_holders { self.read_primaries() } else { Ok(()) };
-        let read = self.read_changes().and_then(primaries);
-        let mut state = lock(&self.state);
-        match read {
-            Ok(()) => {
-                state.stale = false;
-                state.last_read = self.now();
-                state.synced = true;
-                state.read_error = None;
-            }
-            Err(ref error) => state.read_error = Some(error.clone()),
-        }
-        read
-    }
-
-    fn read_changes(&self) -> Result<()> {
-        let rev = lock(&self.state).driver.table().rev;
-        let update = read_table(self.engine(), rev, RouteTable::put)?;
-        let now = self.now();
-        let state = &mut *lock(&self.state);
-        match update {
-            TableUpdate::Changes(page) => {
-                for row in &page.rows {
-                    if let RouteRow::Shards(_, group) = row {
-                        state.gained_at.insert(*group, now);
-                    }
-                }
-                state.driver.update(page, now);
-            }
-            TableUpdate::Copy(mut table, page) => {
-                table.rev = page.rev;
-                state.last_full_read = now;
-                state.driver.replace(table, page.clock, now);
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads the holders of all group locks. Subsequent changes arrive through the watch, which may
-    /// lag.
-    fn read_primaries(&self) -> Result<()> {
-        let mut primaries = BTreeMap::new();
-        let mut after = None;
-        loop {
-            let locks = self.engine().locks(
-                replication::GROUP_LOCK_PREFIX,
-                after.as_ref(),
-                LOCK_PAGE_SIZE,
-            )?;
-            let Some(last) = locks.last() else { break };
-            after = Some(last.key.clone());
-            for lease in &locks {
-                let Some(group) = replication::group_of(&lease.key) else { continue };
-                if let Some(h) = lease.holders.first() {
-                    let primary = GroupPrimary { node: h.name.clone(), epoch: h.token };
-                    primaries.insert(group.to_owned(), primary);
-                }
-            }
-        }
-        lock(&self.state).driver.set_holders(primaries);
-        Ok(())
     }
 
     /// Publishes the routing entries and polls the driver. Then publishes each group's
@@ -513,31 +481,37 @@ impl ReplicationCore {
         let inputs = std::mem::take(&mut *lock(&self.inputs));
         let mut guard = lock(&self.state);
         let state = &mut *guard;
+        let closed = state.update_hosts();
         for input in inputs {
             match input {
-                DriverInput::Elected(group, epoch) => {
-                    state.gates.record_grant(&group, epoch);
-                    state.driver.on_elected(&group, epoch, now);
+                DriverInput::Elected(group, token) => {
+                    state.gates.record_grant(&group, token);
+                    state.driver.on_elected(&group, token, now);
                 }
                 DriverInput::Completed(call, result) => state.driver.on_result(call, result, now),
             }
         }
-        for (group, epoch) in state.gates.take_lost_leases() {
-            state.driver.on_lease_lost(&group, epoch);
+        for (group, token) in state.gates.take_lost_leases() {
+            state.driver.on_lease_lost(&group, token);
         }
-        if !state.synced {
-            return (Vec::new(), Some(now + RETRY_DELAY));
+        if !state.refresh.is_loaded {
+            return (Vec::new(), None);
         }
         self.update_registration(state);
-        let only_group = self.host.as_ref().and_then(HostKind::only_group);
-        state.gates.publish(state.driver.table(), self.session.name(), only_group);
+
+        state.gates.publish(state.driver.table(), self.session.name());
         let polled = state.driver.poll(now, &self.writes);
+        // If this node has changed the table itself, read it without waiting for a notification.
+        if let Some(rev) = state.driver.take_wanted_rev() {
+            state.refresh.wanted_rev = state.refresh.wanted_rev.max(rev);
+            self.wake.raise();
+        }
         // Publish the acknowledgement sets before any command runs. A command may read the
         // primary's log position, and every write beyond that position must wait for the new set.
         let completed = self.writes.update(&state.gates, &state.driver);
         drop(guard);
-        if !completed.is_empty()
-            && let Err(error) = self.pool.submit(Box::new(|| drop(completed)))
+        if (!completed.is_empty() || !closed.is_empty())
+            && let Err(error) = self.pool.submit(Box::new(|| drop((completed, closed))))
         {
             tracing::warn!(%error, "cannot start a thread to complete writes");
         }
@@ -549,6 +523,13 @@ impl ReplicationCore {
         let context = &self.session.context;
         let driver = &mut state.driver;
         driver.set_session(self.session_id());
+        driver.set_renewal_latency(self.session.state.latency());
+        if context.has_restored_hosts.swap(false, SeqCst) {
+            driver.restart_hosts(|| new_replica_id(&self.session));
+        }
+        for host in state.driven_hosts.values().chain(&self.shard_host) {
+            driver.set_unhealthy(host.group(), lock(&host.unhealthy).as_deref());
+        }
         driver.set_draining(context.draining.load(SeqCst));
         let row = driver.table().nodes.get(self.session.name());
         *lock(&context.shard_node_state) = row.map(|row| row.state);
@@ -571,16 +552,28 @@ impl ReplicationCore {
         state.logged_rejection = rejection;
     }
 
-    /// Transfers the node's primary roles and clears its registration. Stops waiting after
+    /// Transfers the primary roles of `hosts` and clears their registration. Stops waiting after
     /// `timeout`.
-    pub(super) fn hand_over_and_deregister(&self, timeout: Duration) {
+    pub(super) fn hand_over_and_deregister(&self, hosts: &[Arc<OpenHost>], timeout: Duration) {
         if !self.started.load(SeqCst) || timeout.is_zero() {
             return;
         }
 
-        lock(&self.state).driver.close(self.now(), timeout);
+        for host in hosts {
+            let mut state = lock(&self.state);
+            if state.drives(host) {
+                state.driver.close(host.group(), self.now(), timeout);
+            } else {
+                host.is_started.store(false, SeqCst);
+            }
+        }
         self.wake.raise();
-        let left = self.wait_until(timeout, |state| state.driver.is_closed().then_some(()));
+        let left = self.wait_until(timeout, |state| {
+            hosts
+                .iter()
+                .all(|host| !state.drives(host) || state.driver.is_closed(host.group()))
+                .then_some(())
+        });
         if !matches!(left, Ok(Some(()))) {
             tracing::warn!(
                 node = self.session.name(),
@@ -589,32 +582,74 @@ impl ReplicationCore {
         }
     }
 
+    /// Shuts down the gate of a replica host, and completes its waiting writes as `Uncertain`.
+    ///
+    /// # Errors
+    /// As [`ReplicationCore::shutdown`].
+    pub(super) fn close_replica(&self, host: &OpenHost) -> Result<()> {
+        let Some(group) = host.group() else { return Ok(()) };
+        host.gate.iter().for_each(close_gate);
+        let mut state = lock(&self.state);
+        let mut unsecured = state.driver.unsecured_groups(&self.writes);
+        unsecured.retain(|name| name == group && state.drives(host));
+        state.replica_hosts.remove(group);
+        let completed = self.writes.close_group(group);
+        drop(state);
+        drop(completed);
+        self.wake.raise();
+        check_secured(&unsecured)
+    }
+
     /// Shuts down the gates, completes the waiting writes as `Uncertain` and stops the worker pool.
     ///
     /// # Errors
     /// [`Status::Timeout`] if an election could lose writes that this node has acknowledged.
     pub(super) fn shutdown(&self) -> Result<()> {
-        let gates: Vec<Gate> = lock(&self.state).gates.iter().cloned().collect();
-        for gate in gates {
-            if let Err(error) = gate.close() {
-                tracing::debug!(gate = gate.name(), %error, "cannot close a group's gate");
-            }
+        if let Some(links) = &self.links {
+            links.serve(None);
         }
-        let unsecured = lock(&self.state).driver.unsecured_groups(&self.writes);
+        for host in self.hosts() {
+            host.close();
+            host.gate.iter().for_each(close_gate);
+        }
+        let gates: Vec<Gate> = lock(&self.state).gates.iter().cloned().collect();
+        gates.iter().for_each(close_gate);
+        let state = lock(&self.state);
+        let unsecured = state.driver.unsecured_groups(&self.writes);
+        let is_registered = state.driver.is_registered();
+        drop(state);
+        if is_registered {
+            // An election would wait for a host whose node keeps renewing its session.
+            self.engine().submit_op(
+                self.session.id(),
+                RouteOp::Leave(self.process.id),
+                Box::new(drop),
+            );
+        }
         drop(self.writes.close());
         self.balance.close(&self.session);
         self.pool.stop();
         self.round_done.notify_all();
-        if unsecured.is_empty() {
-            return Ok(());
-        }
-        let message = format!(
-            "timed out securing the last writes of group {}: the next primary may lack them; keep \
-             a copy of this server's data if they matter",
-            unsecured.join(", ")
-        );
-        Err(Error::new(Status::Timeout, message))
+        check_secured(&unsecured)
     }
+}
+
+fn close_gate(gate: &Gate) {
+    if let Err(error) = gate.close() {
+        tracing::debug!(gate = gate.name(), %error, "cannot close a group's gate");
+    }
+}
+
+fn check_secured(unsecured: &[String]) -> Result<()> {
+    if unsecured.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "timed out securing the last writes of group {}: the next primary may lack them; keep \
+         a copy of this server's data if they matter",
+        unsecured.join(", ")
+    );
+    Err(Error::new(Status::Timeout, message))
 }
 
 /// Extracts the routing table's result from a ledger response.

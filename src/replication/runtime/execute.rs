@@ -8,9 +8,13 @@ use std::time::Duration;
 
 use super::admin::errors::abort_reason_name;
 use super::core::{DriverInput, MAX_SLEEP, ReplicationCore, outcome};
+use super::host::HostKind;
+use super::open_host::OpenHost;
 use crate::base::sync::lock;
 use crate::base::{Error, LocalTime, Result, Status, Token};
-use crate::ledger::replication::RouteOp;
+use crate::engine::LedgerReader;
+use crate::ledger::queries::RoutesRevision;
+use crate::ledger::replication::{FailsafeEndpoint, RouteOp};
 use crate::ledger::{ComponentOp, Op, Request, replication};
 use crate::node::event::Event;
 use crate::node::gate::{Gate, GateRegistry};
@@ -29,7 +33,7 @@ const POSITION_STALL: Duration = Duration::from_millis(5);
 /// thousand calls at once. The calls are normally quick, so a few threads work through the queue.
 #[derive(Default)]
 pub(super) struct PositionQueue {
-    calls: VecDeque<(CallId, HostCall)>,
+    calls: VecDeque<(CallId, Arc<OpenHost>, HostCall)>,
     /// Number of calls added since threads were last started.
     added: usize,
     /// The call that was at the head of the queue at the last check, and the time at which the call
@@ -57,8 +61,24 @@ impl ReplicationCore {
                 DriverCommand::Observe { group, epoch, node } => {
                     observed.extend(self.gate(&group).map(|gate| (gate, epoch, node)));
                 }
-                DriverCommand::Open { call, group, epoch } => match self.open_gate(&group) {
-                    Ok(gate) => opens.push((call, gate, epoch)),
+                DriverCommand::Extend { group, epoch, ttl, sent } => {
+                    if let Some(gate) = self.gate(&group)
+                        && let Err(error) = gate.extend_on_promises(epoch, ttl, sent)
+                    {
+                        tracing::debug!(group, %error, "cannot extend the lease on promises");
+                    }
+                }
+                DriverCommand::RequestPromises { call, to, request, timeout } => {
+                    self.request_promises(call, &to, request, timeout)
+                }
+                DriverCommand::Ping(call) => self.spawn(call, |core| {
+                    core.engine().read(RoutesRevision).map(|_| CallResult::Done)
+                }),
+                DriverCommand::Open { call, group, epoch, token } => match self.open_gate(&group) {
+                    Ok(gate) if token == epoch => opens.push((call, gate, epoch)),
+                    Ok(gate) => self.spawn(call, move |_| {
+                        gate.resume_lease(token, epoch).map(|()| CallResult::Done)
+                    }),
                     Err(error) => self.complete(call, Err(error)),
                 },
                 DriverCommand::Drain { call, group, timeout } => {
@@ -75,14 +95,7 @@ impl ReplicationCore {
                     let gate = self.open_gate(&group);
                     self.spawn(call, move |_| gate?.grace(timeout).map(|()| CallResult::Done));
                 }
-                DriverCommand::Host(call, request @ HostCall::Position { .. }) => {
-                    let mut queue = lock(&self.positions);
-                    queue.calls.push_back((call, request));
-                    queue.added += 1;
-                }
-                DriverCommand::Host(call, request) => {
-                    self.spawn(call, move |core| core.call_host(request));
-                }
+                DriverCommand::Host(call, request) => self.start_callback(call, request),
                 DriverCommand::Submit(call, op) => self.submit(call, op),
                 DriverCommand::ReadProgress(call, groups) => self.spawn(call, move |core| {
                     read_progress(core.engine(), &groups).map(CallResult::Progress)
@@ -90,15 +103,62 @@ impl ReplicationCore {
                 DriverCommand::Report(notice) => self.report(notice),
             }
         }
-        self.open_gates(opens);
-        self.observe(observed);
+        // Persisting an epoch can take longer than the other groups' promises last.
+        if !opens.is_empty() || !observed.is_empty() {
+            let calls = Vec::from_iter(opens.iter().map(|(call, ..)| *call));
+            let core = self.clone();
+            let job = move || {
+                core.open_gates(opens);
+                core.observe(observed);
+            };
+            if let Err(error) = self.pool.submit(Box::new(job)) {
+                tracing::warn!(%error, "cannot start a thread to record epochs");
+                calls.into_iter().for_each(|call| self.complete(call, Err(error.clone())));
+            }
+        }
+    }
+
+    fn request_promises(
+        self: &Arc<Self>,
+        call: CallId,
+        to: &FailsafeEndpoint,
+        request: Vec<u8>,
+        timeout: Duration,
+    ) {
+        let Some(links) = &self.links else {
+            return self.complete(call, Err(Status::Unsupported.into()));
+        };
+        let core = Arc::downgrade(self);
+        let sent = self.session.context.now();
+        let done = move |response: Result<Vec<u8>>| {
+            if let Some(core) = core.upgrade() {
+                core.complete(
+                    call,
+                    response.map(|response| CallResult::Promises { sent, response }),
+                );
+            }
+        };
+        links.call(&to.address, &to.identity, request, timeout, Box::new(done));
+    }
+
+    fn start_callback(self: &Arc<Self>, call: CallId, request: HostCall) {
+        let Some(host) = self.driven_host(request.name_and_group().1) else {
+            return self.complete(call, Err(Status::Closed.into()));
+        };
+        if let HostCall::Position { .. } = request {
+            let mut queue = lock(&self.positions);
+            queue.calls.push_back((call, host, request));
+            queue.added += 1;
+        } else {
+            self.spawn(call, move |core| core.call_host(&host, request));
+        }
     }
 
     /// Returns a group's gate, which is created on first use.
     ///
     /// # Errors
     /// See [`crate::node::Node::gate`].
-    pub(super) fn open_gate(&self, group: &str) -> Result<Gate> {
+    fn open_gate(&self, group: &str) -> Result<Gate> {
         if let Some(gate) = self.gate(group) {
             return Ok(gate);
         }
@@ -192,7 +252,7 @@ impl ReplicationCore {
         let now = self.now();
         let mut queue = lock(&self.positions);
         let added = std::mem::take(&mut queue.added);
-        let &(first, _) = queue.calls.front()?;
+        let &(first, ..) = queue.calls.front()?;
         let since = queue.head.filter(|(head, _)| *head == first).map_or(now, |(_, at)| at);
         let is_stalled = now >= since + POSITION_STALL;
         let since = if is_stalled { now } else { since };
@@ -205,8 +265,8 @@ impl ReplicationCore {
             let core = self.clone();
             let next = |core: &ReplicationCore| lock(&core.positions).calls.pop_front();
             let job = move || {
-                while let Some((call, request)) = next(&core) {
-                    core.complete(call, core.call_host(request));
+                while let Some((call, host, request)) = next(&core) {
+                    core.complete(call, core.call_host(&host, request));
                 }
             };
             is_started &= self.pool.submit(Box::new(job)).is_ok();
@@ -214,16 +274,14 @@ impl ReplicationCore {
         if is_covered && is_started { None } else { Some(since + POSITION_STALL) }
     }
 
-    fn call_host(&self, request: HostCall) -> Result<CallResult> {
-        if self.closed.load(SeqCst) {
-            return Err(Status::Closed.into());
-        }
+    fn call_host(&self, host: &OpenHost, request: HostCall) -> Result<CallResult> {
         let panicked = |_| Err(Error::new(Status::ServiceFailed, "the callback panicked"));
-        catch_unwind(AssertUnwindSafe(|| self.dispatch(request))).unwrap_or_else(panicked)
+        host.call(|host| {
+            catch_unwind(AssertUnwindSafe(|| self.dispatch(host, request))).unwrap_or_else(panicked)
+        })
     }
 
-    fn dispatch(&self, request: HostCall) -> Result<CallResult> {
-        let host = self.host()?;
+    fn dispatch(&self, host: &HostKind, request: HostCall) -> Result<CallResult> {
         match request {
             HostCall::Position { group } => {
                 return host

@@ -16,8 +16,8 @@ struct GroupGateEntry {
     gate: Gate,
     /// The gate's index in the routing entries.
     index: u32,
-    /// Epoch of the lease that was last reported to the driver.
-    epoch: Option<Token>,
+    /// Token of the lease that was last reported to the driver.
+    token: Option<Token>,
 }
 
 pub(super) struct GroupGates {
@@ -72,33 +72,39 @@ impl GroupGates {
         if let Some(publisher) = &mut self.publisher {
             publisher.set_gate(index, gate.cell())?;
         }
-        self.gates.insert(group.to_owned(), GroupGateEntry { gate, index, epoch: None });
+        self.gates.insert(group.to_owned(), GroupGateEntry { gate, index, token: None });
         self.published_rev = None;
         Ok(())
     }
 
-    /// Records the epoch of a lease that is being reported to the driver, so that
+    /// Forgets the gate of a replica host that has closed.
+    pub(super) fn remove(&mut self, group: &str) {
+        self.free_indexes.extend(self.gates.remove(group).map(|entry| entry.index));
+        self.campaign_retries.remove(group);
+    }
+
+    /// Records the token of a lease that is being reported to the driver, so that
     /// `take_lost_leases` can later detect the loss of that lease.
-    pub(super) fn record_grant(&mut self, group: &str, epoch: Token) {
+    pub(super) fn record_grant(&mut self, group: &str, token: Token) {
         if let Some(entry) = self.gates.get_mut(group) {
-            entry.epoch = Some(epoch);
+            entry.token = Some(token);
         }
     }
 
     /// Returns the recorded leases that have ended since the last call.
     pub(super) fn take_lost_leases(&mut self) -> Vec<(String, Token)> {
         let lost =
-            self.gates.iter_mut().filter_map(|(group, GroupGateEntry { gate, epoch, .. })| {
-                Some((epoch.take_if(|epoch| gate.lease_token() != Some(*epoch))?, group))
+            self.gates.iter_mut().filter_map(|(group, GroupGateEntry { gate, token, .. })| {
+                Some((token.take_if(|token| gate.lease_token() != Some(*token))?, group))
             });
-        lost.map(|(epoch, group)| (group.clone(), epoch)).collect()
+        lost.map(|(token, group)| (group.clone(), token)).collect()
     }
 
     /// Publishes every shard's routing entry. Then shuts down the gates of groups that no longer
-    /// have a replica on the node `name`. A gate that still holds a lease is kept. So is the gate
-    /// of `only_group`, because a single-group host holds a direct reference to that gate.
-    pub(super) fn publish(&mut self, table: &RouteTable, name: &str, only_group: Option<&str>) {
-        if self.published_rev.replace(table.rev) == Some(table.rev) {
+    /// have a replica on the node `name`. A gate that still holds a lease is kept. Does
+    /// nothing for replica hosts, whose gates last until they are closed.
+    pub(super) fn publish(&mut self, table: &RouteTable, name: &str) {
+        if self.publisher.is_none() || self.published_rev.replace(table.rev) == Some(table.rev) {
             return;
         }
         let has_replica = |group: &&GroupRow| group.replica(name).is_some();
@@ -123,8 +129,7 @@ impl GroupGates {
             publisher.publish(entries);
         }
         self.gates.retain(|group, entry| {
-            let is_needed = only_group == Some(group)
-                || table.group(group).filter(has_replica).is_some()
+            let is_needed = table.group(group).filter(has_replica).is_some()
                 || entry.gate.lease_token().is_some();
             if !is_needed {
                 self.free_indexes.push(entry.index);

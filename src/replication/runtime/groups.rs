@@ -1,11 +1,13 @@
 //! What a node knows about its groups from its own copy of the routing table, and resignation.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Shards;
 use super::admin::errors::rejection_error;
 use super::admin::{choose_successor, switchover_result, timeout_error};
-use super::core::ReplicationCore;
+use super::core::{ReplicationCore, ReplicationState};
+use super::open_host::OpenHost;
 use super::routing::RouteReplica;
 use crate::base::sync::lock;
 use crate::base::{Error, NodeId, Result, Status};
@@ -15,8 +17,9 @@ use crate::ledger::replication::{
 };
 use crate::node::delivery::check_may_block;
 use crate::node::table_feed::read_progress;
+use crate::replication::exchange::PrimaryStanding;
 use crate::replication::{
-    ExplainSubject, Explanation, GroupStatus, ProblemCode, ReplicaRole, TableView,
+    ExplainSubject, Explanation, GroupStatus, ProblemCode, ReplicaRole, ReplicaState, TableView,
 };
 
 impl ReplicationCore {
@@ -25,20 +28,93 @@ impl ReplicationCore {
     fn progress(&self, subject: ExplainSubject<'_>) -> Result<ProgressPage> {
         check_may_block()?;
         let groups = self.with_state(|state| subject.groups(state.view().table))?;
+        if !self.is_responding() {
+            return Ok(ProgressPage::default());
+        }
         match read_progress(self.engine(), &groups) {
             Err(error) if error.status() == Status::Unavailable => Ok(ProgressPage::default()),
             result => result,
         }
     }
 
-    /// Returns a group's status; `None` if the group does not exist.
+    fn is_responding(&self) -> bool {
+        !self.engine().needs_quorum() || self.session.state.is_responding()
+    }
+
+    /// Returns the status of a replica host's group; `None` if the group does not exist.
     pub(super) fn status(&self, group: &str) -> Result<Option<GroupStatus>> {
+        check_may_block()?;
+        let is_loaded =
+            |state: &ReplicationState| state.refresh.loaded_groups.contains(group).then_some(());
+        if self.wait_for(self.session.request_timeout(), is_loaded)?.is_none() {
+            return Err(Error::new(Status::Unavailable, "timed out reading the routing table"));
+        }
         let page = self.progress(ExplainSubject::Group(group))?;
         self.wait_for_revision(page.rev)?;
         self.with_state(|state| {
-            let view = state.view();
-            Some(view.group(view.table.group(group)?, &page, &state.hints.unreachable(view.table)))
+            Some(self.local_status(state, state.driver.table().group(group)?, &page))
         })
+    }
+
+    /// In an outage the table is stale, but a group's servers still know their primary's standing.
+    fn local_status(
+        &self,
+        state: &ReplicationState,
+        row: &GroupRow,
+        page: &ProgressPage,
+    ) -> GroupStatus {
+        let driver = &state.driver;
+        let table = driver.table();
+        let mut row = row.clone();
+        let mut primary = driver.primaries().get(&row.name).cloned();
+        let needs_promises =
+            !self.is_responding() && row.is_armed() && row.replica(self.session.name()).is_some();
+        match driver.standing(&row, self.now()) {
+            Some(PrimaryStanding::Promised) => row.lease = None,
+            Some(PrimaryStanding::Unable) | None
+                if needs_promises || driver.is_suspended(&row.name) =>
+            {
+                row.revoke();
+                primary = None;
+            }
+            _ => {}
+        }
+        let primaries = BTreeMap::from_iter(primary.map(|primary| (row.name.clone(), primary)));
+        let view = TableView { table, primaries: &primaries };
+        let mut status = view.group(&row, page, &state.hints.unreachable(table));
+        if needs_promises && status.primary.is_some() {
+            // The primary could not serve if an in-sync replica had stopped or fallen behind.
+            let unreported =
+                status.replicas.iter_mut().filter(|r| r.state == ReplicaState::Unknown);
+            unreported.for_each(|replica| replica.state = ReplicaState::InSync);
+        }
+        status
+    }
+
+    /// Returns this node's groups that have failsafe, while the ledger does not respond.
+    pub(super) fn groups_in_outage(&self) -> Vec<GroupStatus> {
+        if self.check_open().is_err() || self.is_responding() {
+            return Vec::new();
+        }
+        let state = lock(&self.state);
+        let table = state.driver.table();
+        let groups = table.groups_of(self.session.name()).filter(|group| table.has_failsafe(group));
+        groups.map(|group| self.local_status(&state, group, &ProgressPage::default())).collect()
+    }
+
+    /// Returns whether one of this node's groups is serving, and would continue without the ledger.
+    pub(super) fn has_armed_group(&self) -> bool {
+        let driver = &lock(&self.state).driver;
+        let can_serve = |group| {
+            driver
+                .standing(group, self.now())
+                .is_some_and(|standing| standing != PrimaryStanding::Unable)
+        };
+        self.check_open().is_ok()
+            && driver
+                .table()
+                .groups_of(self.session.name())
+                .any(|group| group.is_armed() && can_serve(group))
     }
 
     pub(super) fn explain(&self, subject: ExplainSubject<'_>) -> Result<Vec<Explanation>> {
@@ -72,24 +148,27 @@ impl ReplicationCore {
         }
     }
 
-    pub(super) fn set_unhealthy(&self, reason: Option<&str>) -> Result<()> {
+    pub(super) fn set_unhealthy(&self, host: &OpenHost, reason: Option<&str>) -> Result<()> {
         self.check_open()?;
-        self.host()?;
+        host.check_open()?;
         if reason.is_some_and(str::is_empty) {
             return Err(Error::invalid(
                 "reason",
                 "must not be empty; operators see it in the status",
             ));
         }
-        if lock(&self.state).driver.set_unhealthy(reason) {
+        // A reason may differ in each call, and each change would cost a ledger operation.
+        let mut unhealthy = lock(&host.unhealthy);
+        if unhealthy.is_some() != reason.is_some() {
+            *unhealthy = reason.map(str::to_owned);
             self.wake.raise();
         }
         Ok(())
     }
 
-    pub(super) fn set_link(&self, group: &str, is_up: bool) -> Result<()> {
+    pub(super) fn set_link(&self, host: &OpenHost, group: &str, is_up: bool) -> Result<()> {
         self.check_open()?;
-        self.host()?;
+        host.check_open()?;
         NodeId::from_argument("group", group)?;
         if lock(&self.state).driver.set_link(group, is_up, self.now()) {
             self.wake.raise();
@@ -185,7 +264,7 @@ impl Shards {
     /// # Errors
     /// As for a replica; [`Status::Misuse`] if the shards were opened without a host.
     pub fn report_unhealthy(&self, reason: &str) -> Result<()> {
-        self.0.core.set_unhealthy(Some(reason))
+        self.0.core.set_unhealthy(self.0.core.shard_host()?, Some(reason))
     }
 
     /// Withdraws [`Shards::report_unhealthy`].
@@ -193,7 +272,7 @@ impl Shards {
     /// # Errors
     /// [`Status::Misuse`] if the shards were opened without a host; the common errors.
     pub fn report_healthy(&self) -> Result<()> {
-        self.0.core.set_unhealthy(None)
+        self.0.core.set_unhealthy(self.0.core.shard_host()?, None)
     }
 
     /// Like [`super::Replica::report_link`], for one of this node's groups. Has no effect if the
@@ -202,7 +281,7 @@ impl Shards {
     /// # Errors
     /// [`Status::Misuse`] if the shards were opened without a host; the common errors.
     pub fn report_link(&self, group: &str, is_up: bool) -> Result<()> {
-        self.0.core.set_link(group, is_up)
+        self.0.core.set_link(self.0.core.shard_host()?, group, is_up)
     }
 
     /// Like [`super::Replica::role`], for one of this node's groups.

@@ -148,7 +148,7 @@ impl Shards {
     pub fn read_index_respond(&self, request: &[u8]) -> Result<Vec<u8>> {
         let ReadIndexRequest { sent_at, groups } = decode_message(request)?;
         let core = &self.0.core;
-        let host = core.host()?.replica();
+        let host = core.shard_host()?.kind.replica();
         let names: Vec<(GroupId, String)> = core.with_state(|state| {
             let table = state.view().table;
             let name = |n: &GroupId| table.groups.get(n).map(|group| (*n, group.name.clone()));

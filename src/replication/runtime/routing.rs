@@ -44,8 +44,9 @@ pub struct RouteReplica {
     /// True if the replica may serve reads: it is in sync, and has caught up since its last
     /// restart, resynchronization or rollback.
     pub in_sync: bool,
-    /// True if the node has a session and gossip does not report the node as unreachable. The
-    /// gossip report expires after two session TTLs (two lease TTLs for a primary).
+    /// True if the node has a session or takes part in failsafe, and gossip does not report the
+    /// node as unreachable. The gossip report expires after two session TTLs (two lease TTLs for a
+    /// primary).
     pub is_reachable: bool,
 }
 
@@ -100,7 +101,8 @@ impl ReplicationState {
                 "{node}, the primary of group {group}, is unreachable"
             )));
         }
-        let address = self.driver.table().address(&node).to_owned();
+        let table = self.driver.table();
+        let address = table.group(group).map_or("", |row| table.address(row, &node)).to_owned();
         Ok(ShardLocation { group: group.to_owned(), node, address, epoch: primary.epoch.0 })
     }
 
@@ -123,9 +125,11 @@ impl ReplicationState {
         let primary = self.locate_group(&group.name).ok().map(|location| location.node);
         let replica = |replica: &GroupReplica| RouteReplica {
             node: replica.node.clone(),
-            address: self.driver.table().address(&replica.node).to_owned(),
+            address: self.driver.table().address(group, &replica.node).to_owned(),
             in_sync: replica.in_sync && replica.is_proven(),
-            is_reachable: replica.session.is_some()
+            is_reachable: (replica.session.is_some()
+                || replica.is_promising && primary.is_some()
+                || primary.as_ref() == Some(&replica.node))
                 && !self.hints.masks(self.driver.table(), &replica.node),
         };
         RouteGroup {
@@ -163,7 +167,7 @@ impl Shards {
         let core = &self.0.core;
         core.session.context.check()?;
         let state = lock(&core.state);
-        if !state.synced {
+        if !state.refresh.is_loaded {
             return Ok(Redirect::Wait);
         }
         let view = state.view();

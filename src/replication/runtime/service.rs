@@ -1,11 +1,12 @@
-//! [`ReplicationService`]: the thread and the lifetime behind a `Replica` or a `Shards` handle.
+//! [`ReplicationService`]: the thread and the lifetime behind a `Shards` handle, or
+//! behind all `Replica` handles of a node.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use super::core::ReplicationCore;
-use super::host::HostKind;
+use super::core::{ReplicationCore, ServiceHosts};
+use super::open_host::OpenHost;
 use super::reads::ReplicaReads;
 use crate::base::sync::lock;
 use crate::base::thread::{self, JoinHandle};
@@ -14,7 +15,7 @@ use crate::node::Node;
 use crate::node::delivery::check_may_block;
 use crate::node::subsystems::NodeSubsystem;
 use crate::node::wake::{Deadline, WakeSignal};
-use crate::replication::ShardOptions;
+use crate::replication::{GroupStatus, ShardOptions};
 
 /// A *round* is one iteration of the `tenure-shards` thread. If a round takes longer than this
 /// duration, the thread pauses before the next round.
@@ -29,6 +30,22 @@ pub(super) struct ReplicationService {
     pub(super) reads: Mutex<ReplicaReads>,
 }
 
+/// The core through which a node stores replicas.
+#[derive(Default)]
+struct HostingCore(Mutex<Weak<ReplicationCore>>);
+
+impl Node {
+    /// Returns what this server knows about its own failsafe groups during an outage, sorted by
+    /// name.
+    pub(crate) fn groups_in_outage(&self) -> Option<Vec<GroupStatus>> {
+        self.0.context.check().ok()?;
+        let core = lock(&self.attached::<HostingCore>().0).upgrade()?;
+        let mut groups = core.groups_in_outage();
+        groups.sort_by(|a, b| a.name.cmp(&b.name));
+        (!groups.is_empty()).then_some(groups)
+    }
+}
+
 impl std::fmt::Debug for ReplicationService {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("ReplicationService")
@@ -40,15 +57,15 @@ impl std::fmt::Debug for ReplicationService {
 impl ReplicationService {
     pub(super) fn open(
         node: &Node,
-        host: Option<HostKind>,
+        hosts: ServiceHosts<'_>,
         options: &ShardOptions,
     ) -> Result<Arc<ReplicationService>> {
         let context = &node.0.context;
-        let session = node.session();
+
         context.check()?;
         options.check()?;
         context.engine.check_can_store("shards")?;
-        let has_host = host.is_some();
+        let has_host = !matches!(hosts, ServiceHosts::None);
 
         if has_host && context.has_shard_host.swap(true, SeqCst) {
             return Err(Error::new(
@@ -56,32 +73,36 @@ impl ReplicationService {
                 "cannot add a host: the node already has a replica host or a shard host",
             ));
         }
-        let peers = node.0.core.peers.get().cloned();
-        let opened = ReplicationCore::new(&session, &node.0.core.gates, peers, host, options)
-            .and_then(|core| {
-                let core = Arc::new(core);
-                let weak = Arc::downgrade(&core);
-                let wake = core.wake.clone();
-                let thread = process::spawn("tenure-shards", move || run_loop(&weak, &wake))?;
-                Ok(Arc::new(ReplicationService {
-                    core,
-                    thread: Mutex::new(Some(thread)),
-                    reads: Mutex::default(),
-                }))
-            });
+
+        let opened = ReplicationCore::new(node, hosts, options).and_then(|core| {
+            let core = Arc::new(core);
+            let weak = Arc::downgrade(&core);
+            let wake = core.wake.clone();
+            let thread = process::spawn("tenure-shards", move || run_loop(&weak, &wake))?;
+            Ok(Arc::new(ReplicationService {
+                core,
+                thread: Mutex::new(Some(thread)),
+                reads: Mutex::default(),
+            }))
+        });
         if opened.is_err() && has_host {
             context.has_shard_host.store(false, SeqCst);
         }
         let opened = opened?;
+        opened.core.serve_promises();
+        if has_host {
+            *lock(&node.attached::<HostingCore>().0) = Arc::downgrade(&opened.core);
+        }
         let subsystem: Weak<ReplicationService> = Arc::downgrade(&opened);
         context.subsystems.add(subsystem);
         Ok(opened)
     }
 
-    pub(super) fn start(&self) -> Result<()> {
+    pub(super) fn start(&self, host: &OpenHost) -> Result<()> {
         let core = &self.core;
         core.check_open()?;
-        core.host()?;
+        host.check_open()?;
+        host.is_started.store(true, SeqCst);
         core.started.store(true, SeqCst);
         core.wake.raise();
         Ok(())
@@ -113,20 +134,30 @@ impl ReplicationService {
             return Ok(());
         }
         let deadline = Deadline::after(timeout);
-        self.core.hand_over_and_deregister(timeout);
+        self.core.hand_over_and_deregister(&self.core.hosts(), timeout);
+        let secured = self.stop();
+        self.wait_for_threads(&deadline);
+        secured
+    }
+
+    /// Shuts down without waiting. The node can then open another service with hosts.
+    pub(super) fn stop(&self) -> Result<()> {
         if self.core.closed.swap(true, SeqCst) {
             return Ok(());
         }
         self.core.wake.stop();
         let secured = self.core.shutdown();
-        let thread = lock(&self.thread).take();
-        // If the thread is still waiting for the ledger at the deadline, it exits on its own later.
-        deadline.wait_for_thread(thread);
-        self.core.pool.wait(deadline.remaining());
-        if self.core.host().is_ok() {
-            context.has_shard_host.store(false, SeqCst);
+        if self.core.has_hosts() {
+            self.core.session.context.has_shard_host.store(false, SeqCst);
         }
         secured
+    }
+
+    pub(super) fn wait_for_threads(&self, deadline: &Deadline) {
+        let thread = lock(&self.thread).take();
+        // A thread that is still waiting for the ledger at the deadline exits on its own later.
+        deadline.wait_for_thread(thread);
+        self.core.pool.wait(deadline.remaining());
     }
 }
 
@@ -136,7 +167,11 @@ impl NodeSubsystem for ReplicationService {
     }
 
     fn stores_replicas(&self) -> bool {
-        self.core.host().is_ok()
+        self.core.has_hosts()
+    }
+
+    fn serves_without_quorum(&self) -> bool {
+        self.core.has_armed_group()
     }
 
     fn drain(&self, deadline: &Deadline) -> Vec<String> {

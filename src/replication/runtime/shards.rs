@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::core::ServiceHosts;
 use super::host::{HostKind, ShardHost};
+use super::open_host::OpenHost;
 use super::service::ReplicationService;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
@@ -31,7 +33,16 @@ impl Node {
         host: Option<Arc<dyn ShardHost>>,
         options: &ShardOptions,
     ) -> Result<Shards> {
-        ReplicationService::open(self, host.map(HostKind::Shards), options).map(Shards)
+        self.0.context.check()?;
+        let open =
+            |host| OpenHost::new(&self.session(), HostKind::Shards(host), options).map(Arc::new);
+        let host = host.map(open).transpose()?;
+        ReplicationService::open(
+            self,
+            host.as_ref().map_or(ServiceHosts::None, ServiceHosts::Shards),
+            options,
+        )
+        .map(Shards)
     }
 }
 
@@ -42,7 +53,8 @@ impl Shards {
     /// # Errors
     /// [`Status::Misuse`] if the shards were opened without a host; the common errors.
     pub fn start(&self) -> Result<()> {
-        self.0.start()
+        self.0.core.check_open()?;
+        self.0.start(self.0.core.shard_host()?)
     }
 
     /// Returns the lock-free routing table through which writers find a shard's gate. It stays

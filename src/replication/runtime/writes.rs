@@ -13,12 +13,12 @@ use super::core::ReplicationCore;
 use super::gates::GroupGates;
 use super::shards::{Shards, no_replica_error};
 use crate::base::sync::lock;
-use crate::base::{Clock, Error, Result, SessionId, Status, Token};
+use crate::base::{Clock, Error, Result, Status, Token};
 use crate::gate::{
     GroupGate, GroupPermit, Permit, PermitSnapshot, ReplicaWaiter, RouteDenial, Verdict,
     WriteCallback, WriteClass, wait_for_verdict,
 };
-use crate::ledger::replication::{LogPosition, Migration, ReplicationMode};
+use crate::ledger::replication::{LogPosition, Migration, ReplicaId, ReplicationMode};
 use crate::node::Gate;
 use crate::node::wake::WakeSignal;
 use crate::replication::{
@@ -90,6 +90,7 @@ impl GroupWrites {
         WriteActivity {
             storage_failures: cell.storage_failures(),
             oldest_permit,
+            is_open: cell.check().is_ok(),
             ..tracker.activity()
         }
     }
@@ -203,6 +204,11 @@ impl PendingWrites {
         completed
     }
 
+    /// Completes the waiting writes of a group whose gate has been shut down.
+    pub(super) fn close_group(&self, group: &str) -> Vec<WriteCompletion> {
+        self.of_group(group).map(|writes| writes.set_rule(None)).unwrap_or_default()
+    }
+
     /// Completes all waiting writes as `Uncertain`. Later writes become `Uncertain` immediately.
     pub(super) fn close(&self) -> Vec<WriteCompletion> {
         let groups = self.groups.write().unwrap_or_else(PoisonError::into_inner).take();
@@ -211,7 +217,7 @@ impl PendingWrites {
 }
 
 impl WritePath for PendingWrites {
-    fn confirmed(&self, group: &str, replica: SessionId) -> Option<LogPosition> {
+    fn confirmed(&self, group: &str, replica: ReplicaId) -> Option<LogPosition> {
         let writes = self.of_group(group)?;
         lock(&writes.tracker).confirmed(replica)
     }
@@ -224,7 +230,7 @@ impl WritePath for PendingWrites {
 impl ReplicationCore {
     pub(super) fn confirmed(&self, group: &str, replica_id: u64, position: LogPosition) {
         if let Some(writes) = self.writes_of(group) {
-            let completed = lock(&writes.tracker).confirm(SessionId(replica_id), position);
+            let completed = lock(&writes.tracker).confirm(ReplicaId(replica_id), position);
             // Release all permits before the first callback runs.
             drop(Vec::from_iter(completed.into_iter().map(complete)));
         }

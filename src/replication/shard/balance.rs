@@ -50,6 +50,8 @@ pub struct Balancer {
     /// For each node that has no session, the ledger time at which the rebalancer first noticed
     /// this.
     down_since: BTreeMap<String, LedgerTime>,
+    /// The same for each replica whose host has closed on a node that still runs.
+    closed_since: BTreeMap<(GroupId, String), LedgerTime>,
     spreader: LoadSpreader,
 }
 
@@ -124,16 +126,20 @@ impl<'a> BalanceRound<'a> {
         self.table.groups.get(&group).and_then(|group| self.primary_index(group))
     }
 
-    /// Returns whether a group has a primary, and is neither `busy` nor paused.
+    /// Returns whether a group has a primary that can reach the ledger, and is neither `busy` nor
+    /// paused.
     pub(crate) fn is_available(&self, group: &GroupRow) -> bool {
-        !self.busy.contains(&group.id) && !group.is_paused && self.primary_index(group).is_some()
+        !self.busy.contains(&group.id)
+            && !group.is_paused
+            && !group.is_served_on_promises()
+            && self.primary_index(group).is_some()
     }
 
     /// Returns whether load alone justifies a switchover to `replica`. It must not undo the choice
     /// of an election.
     pub(crate) fn is_good_successor(&self, group: &GroupRow, replica: &GroupReplica) -> bool {
-        let priority = |node| self.table.priority(node);
-        self.table.is_primary_candidate(replica)
+        let priority = |node| self.table.priority(group, node);
+        self.table.is_primary_candidate(group, replica)
             && !replica.is_link_down
             && replica.recent_failure(self.now).is_none()
             && Some(priority(&replica.node)) >= group.last_primary().map(priority)
@@ -192,7 +198,25 @@ impl Balancer {
     }
 
     fn update_down_since(&mut self, table: &RouteTable, now: LedgerTime) {
-        let down = table.nodes.values().filter(|node| node.session.is_none());
+        let mut closed_since = BTreeMap::new();
+        let mut promising = BTreeSet::new();
+        for group in table.groups.values() {
+            for replica in group.replicas.iter().filter(|replica| replica.session.is_none()) {
+                if table.nodes.get(&replica.node).is_some_and(|node| node.session.is_some()) {
+                    let key = (group.id, replica.node.clone());
+                    let since = self.closed_since.get(&key).copied().unwrap_or(now);
+                    closed_since.insert(key, since);
+                } else if replica.is_promising && group.lease.is_some() {
+                    // The server is only cut off from the ledger.
+                    promising.insert(&replica.node);
+                }
+            }
+        }
+        self.closed_since = closed_since;
+        let down = table
+            .nodes
+            .values()
+            .filter(|node| node.session.is_none() && !promising.contains(&node.name));
         let since = |node: &NodeRow| self.down_since.get(&node.name).copied().unwrap_or(now);
         self.down_since = down.map(|node| (node.name.clone(), since(node))).collect();
     }
@@ -236,7 +260,11 @@ impl Balancer {
             |group: &&GroupRow| group.replicas.len() < group.settings.size as usize;
         let under_replicated: Vec<&GroupRow> =
             table.groups.values().filter(is_under_replicated).collect();
-        if self.down_since.is_empty() && decommissioning.is_empty() && under_replicated.is_empty() {
+        if self.down_since.is_empty()
+            && self.closed_since.is_empty()
+            && decommissioning.is_empty()
+            && under_replicated.is_empty()
+        {
             return;
         }
         let mut by_timeout: BTreeMap<Duration, Vec<&GroupRow>> = BTreeMap::new();
@@ -263,6 +291,18 @@ impl Balancer {
                     .plan
                     .notes
                     .push(format!("no eligible node for a new replica of group {}", group.name));
+            }
+        }
+        for ((id, old), since) in &self.closed_since {
+            let Some(group) = table.groups.get(id) else { continue };
+            let others = group.replicas.iter().map(|r| r.node.as_str()).filter(|node| node != old);
+            if now - *since >= group.settings.replace_after
+                && round.may_replace(group)
+                && let Some(new) = placement.choose(group, &Vec::from_iter(others))
+            {
+                placement.add(new);
+                let change = ReplicaChange::Replace { old: old.clone(), new: new.name.clone() };
+                round.replace(Replacement { group: group.name.clone(), change });
             }
         }
         deferred.into_iter().for_each(|replacement| round.replace(replacement));

@@ -590,7 +590,12 @@ impl MigrationMachine {
                     epoch: self.epoch,
                     to: context.table.group_name(to).to_owned(),
                     target: primary.node.clone(),
-                    address: context.table.address(&primary.node).to_owned(),
+                    address: context
+                        .table
+                        .groups
+                        .get(&to)
+                        .map_or("", |row| context.table.address(row, &primary.node))
+                        .to_owned(),
                     target_epoch: primary.epoch,
                 };
                 let existing = self.copy.take().filter(|t| t.copy.target_epoch == primary.epoch);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use crate::base::{LedgerTime, Rng, SeededRng, SessionId, Token};
 use crate::ledger::replication::ReplicationMode;
 use crate::ledger::replication::{
-    FinishedMigration, GroupId, GroupPhase, GroupReplica, GroupRow, GroupSettings, Migration,
-    MigrationKind, MigrationOutcome, NodeRow, NodeSpec, NodeState, Placement, Promotion,
+    FinishedMigration, GroupId, GroupPhase, GroupReplica, GroupRow, GroupSettings, HostSpec,
+    Migration, MigrationKind, MigrationOutcome, NodeRow, NodeSpec, NodeState, Placement, Promotion,
     ReplicaChange, RouteCommand, RouteRow, RouteSettings, RouteTable, ShardRange,
 };
 use crate::replication::{
@@ -33,6 +33,9 @@ fn promotion(node: &str) -> Promotion {
         epoch: Token(1),
         lease_ttl: Duration::ZERO,
         max_loss: Duration::ZERO,
+        is_revoked: false,
+        resumer: None,
+        promises: Default::default(),
     }
 }
 
@@ -59,8 +62,11 @@ impl BalanceModel {
         let known = self.table.nodes.remove(&name).unwrap_or_default();
         let spec = NodeSpec {
             weight: 1_000,
-            priority: 1,
-            modes: ReplicationMode::ALL.to_vec(),
+            hosts: vec![HostSpec {
+                priority: 1,
+                modes: ReplicationMode::ALL.to_vec(),
+                ..HostSpec::default()
+            }],
             session_ttl: Duration::MAX,
             ..NodeSpec::default()
         };
@@ -111,7 +117,7 @@ impl BalanceModel {
     fn elect(&mut self) {
         for group in self.table.groups.values() {
             let is_eligible = |node: &str| {
-                group.replica(node).is_some_and(|m| self.table.is_primary_candidate(m))
+                group.replica(node).is_some_and(|m| self.table.is_primary_candidate(group, m))
             };
             if self.primaries.get(&group.name).is_some_and(|primary| is_eligible(&primary.node)) {
                 continue;
@@ -162,7 +168,7 @@ impl BalanceModel {
                 ranges.iter().for_each(|range| self.table.set_owner(*range, *to));
             }
             MigrationKind::Replica { group, change } => {
-                let group = self.table.groups.get_mut(group).unwrap();
+                let mut group = self.table.groups[group].clone();
                 let name = group.name.clone();
                 let is_alive = |node: &str| self.table.nodes[node].session.is_some();
                 if !self.primaries.contains_key(&name) || !change.added().is_none_or(is_alive) {
@@ -174,6 +180,7 @@ impl BalanceModel {
                     (replica.session, replica.in_sync) =
                         (self.table.nodes[&replica.node].session, true);
                 }
+                self.table.put(RouteRow::Group(group));
                 if let Some(replaces) = change.removed()
                     && self.table.groups_of(replaces).next().is_none()
                     && self.node(replaces).state == NodeState::Decommissioning
@@ -422,7 +429,7 @@ fn repair_takes_priority_over_balancing() {
 fn load_does_not_override_a_pause_a_priority_or_a_recent_failure() {
     let obstacles: [fn(&mut BalanceModel); 3] = [
         |model| model.table.groups.values_mut().for_each(|group| group.is_paused = true),
-        |model| model.node("n1").spec.priority += 1,
+        |model| model.node("n1").spec.hosts[0].priority += 1,
         |model| {
             for group in model.table.groups.values_mut() {
                 group.replicas[1].failed_at = Some(model.now);
@@ -482,7 +489,7 @@ fn new_node_receives_replicas_then_primaries() {
 fn node_with_data_of_its_own_never_receives_a_replica() {
     let mut model = BalanceModel::new(64);
     (1..=3).for_each(|number| drop(model.start(number)));
-    model.node("n3").spec.has_data = true;
+    model.node("n3").spec.hosts[0].has_data = true;
     for group in 0..8 {
         model.group(group + 1, &[1, 2], 8 * group..8 * group + 8);
     }
@@ -495,7 +502,7 @@ fn node_with_data_of_its_own_never_receives_a_replica() {
     assert_eq!(replicas_after_rounds(&mut model), 0, "to reach the target size");
     model.stop("n2");
     assert_eq!(replicas_after_rounds(&mut model), 0, "to replace a lost replica");
-    model.node("n3").spec.has_data = false;
+    model.node("n3").spec.hosts[0].has_data = false;
     assert_eq!(replicas_after_rounds(&mut model), 8);
 }
 
@@ -525,7 +532,7 @@ fn replica_hosts_receive_no_shards_and_join_only_their_own_group() {
     let mut model = BalanceModel::new(64);
     for (number, only_group) in [(1, None), (2, Some("g2")), (3, Some("g3")), (4, None)] {
         let name = model.start(number);
-        model.node(&name).spec.only_group = only_group.map(str::to_owned);
+        model.node(&name).spec.hosts[0].group = only_group.map(str::to_owned);
     }
     model.group(1, &[1], 0..32);
     model.group(2, &[2], 0..0);
@@ -534,7 +541,7 @@ fn replica_hosts_receive_no_shards_and_join_only_their_own_group() {
     assert_eq!((model.table.owned(GroupId(1)), model.table.owned(GroupId(2))), (64, 0));
     assert_eq!(model.table.groups[&GroupId(1)].members(), ["n1", "n4"]);
     assert_eq!(model.table.groups[&GroupId(2)].members(), ["n2"]);
-    model.node("n3").spec.only_group = Some("g2".to_owned());
+    model.node("n3").spec.hosts[0].group = Some("g2".to_owned());
     model.round();
     assert_eq!(model.table.groups[&GroupId(2)].members(), ["n2", "n3"]);
 }

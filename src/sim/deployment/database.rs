@@ -154,6 +154,8 @@ impl Server {
             deployment.counts.record("group write");
             let log = lock(&self.database.log);
             lock(&deployment.writes).acknowledge(deployment, record, written_at, &log);
+        } else {
+            deployment.counts.record("uncertain write");
         }
     }
 

@@ -33,7 +33,7 @@ pub const RESTART: Fault = Fault {
         deployment.restart_soon(name);
     },
 };
-const CLEAN_RESTART: Fault = Fault {
+pub const CLEAN_RESTART: Fault = Fault {
     name: "clean restart",
     apply: |deployment, name| {
         let Some(process) = deployment.machine(name).process() else { return };
@@ -62,7 +62,7 @@ const POWER_CUT: Fault = Fault {
         deployment.machine(name).kill(deployment, CrashDisk::power_cycle);
     },
 };
-const PAUSE: Fault = Fault {
+pub const PAUSE: Fault = Fault {
     name: "pause",
     apply: |deployment, name| {
         deployment.with_process(name, |process| process.tasks.pause());
@@ -74,6 +74,15 @@ pub const ISOLATION: Fault = Fault {
         deployment.others(name).iter().for_each(|other| deployment.network.cut(name, other));
     },
 };
+/// A database server can still reach the other servers, unless they are the members.
+pub const NO_MEMBERS: Fault = Fault {
+    name: "cut from the members",
+    apply: |deployment, name| {
+        let others = deployment.members.iter().filter(|member| **member != name);
+        others.for_each(|member| deployment.network.cut(name, member));
+    },
+};
+
 const DEAF: Fault = Fault {
     name: "no inbound traffic",
     apply: |deployment, name| {
@@ -92,7 +101,7 @@ const MUTE: Fault = Fault {
             .for_each(|other| deployment.network.cut_one_way(name, other));
     },
 };
-const SUSPEND: Fault = Fault {
+pub const SUSPEND: Fault = Fault {
     name: "suspend",
     apply: |deployment, name| {
         deployment.with_process(name, |process| {
@@ -200,7 +209,8 @@ const FORCED_RELEASE: Fault = Fault {
     },
 };
 
-pub const ALL: [Fault; 23] = [
+pub const ALL: [Fault; 24] = [
+    NO_MEMBERS,
     HUNG_WRITES,
     FAILING_WRITES,
     FAILOVER,
@@ -226,7 +236,8 @@ pub const ALL: [Fault; 23] = [
     FORCED_RELEASE,
 ];
 /// The faults that a machine outside the core gets in addition to those that it already has.
-pub const PERMANENT: [Fault; 11] = [
+pub const PERMANENT: [Fault; 12] = [
+    NO_MEMBERS,
     KILL,
     POWER_CUT,
     PAUSE,
@@ -245,7 +256,7 @@ const CONDITIONS: [Fault; 4] = [SLOW_LINKS, SLOW_DISK, FULL_DISKS, PERMISSION_CH
 pub const DISRUPTIONS: [Fault; 4] = [RESTART, CLEAN_RESTART, RECONNECT, LEADER_TRANSFER];
 
 impl Process {
-    fn set_sync_time(&self, time: Duration) {
+    pub fn set_sync_time(&self, time: Duration) {
         if let Some(consensus) = self.consensus.get() {
             consensus.set_sync_time(time);
         }

@@ -127,6 +127,9 @@ impl Machine {
         {
             config.set(name, value).unwrap();
         }
+        if deployment.has_failsafe && deployment.replicas.contains(&self.name) {
+            config.set("failsafe_listen", &format!("{}:7100", self.name)).unwrap();
+        }
         let env =
             Env { clock: Arc::new(self.clock.clone()), rng: deployment.child_rng(), manual: false };
         let open_engine = |sink| {

@@ -66,6 +66,8 @@ const VARIANTS: [(Layout, ReplicationMode); 4] = [
 
 struct Deployment {
     mode: ReplicationMode,
+    /// True if the servers have `failsafe_listen`.
+    has_failsafe: bool,
     members: [&'static str; 3],
     replicas: [&'static str; 3],
     machines: Vec<Machine>,
@@ -117,7 +119,8 @@ fn run(seed: u64, scenario: impl AsyncFnOnce(&Arc<Deployment>) + Send) -> RunRes
 impl Deployment {
     fn new(seed: u64) -> Deployment {
         let (layout, mode) = VARIANTS[seed as usize % VARIANTS.len()];
-        println!("seed {seed}: {layout:?}, {mode:?}");
+        let has_failsafe = seed % 3 != 2;
+        println!("seed {seed}: {layout:?}, {mode:?}, failsafe: {has_failsafe}");
         let mut rng = SeededRng::new(seed);
         let replicas = ["a", "b", "c"];
         let members = match layout {
@@ -131,6 +134,7 @@ impl Deployment {
         network.set_default(LinkConditions { delay_max, ..LinkConditions::default() });
         Deployment {
             mode,
+            has_failsafe,
             members,
             replicas,
             machines: names.into_iter().map(|name| Machine::new(name, &mut rng)).collect(),

@@ -65,7 +65,7 @@ fn query_routes(ledger: &Ledger, query: RouteQuery) -> RouteQueryResult {
     }
 }
 
-fn read_group(ledger: &Ledger) -> Option<(GroupRow, GroupProgress)> {
+pub fn read_group(ledger: &Ledger) -> Option<(GroupRow, GroupProgress)> {
     let RouteQueryResult::Rows(page) = query_routes(ledger, RouteQuery::Page(None)) else {
         return None;
     };

@@ -15,13 +15,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cluster::{Cluster, Primaries, SHARDS};
+use super::cluster::{Cluster, SHARDS};
 use super::host::{OWN_DATA, ShardData};
 use super::tree::{EntryId, Tree};
 use crate::base::{SessionId, Token};
 use crate::ledger::replication::{
     ElectionBasis, GroupId, GroupPhase, GroupReplica, GroupRow, MigrationKind, MigrationOutcome,
-    MigrationStep, Persistence, ReplicationMode, RouteTable, ShardRange,
+    MigrationStep, Persistence, PromiseUse, ReplicationMode, RouteTable, ShardRange,
 };
 use crate::ledger::{HistoryEvent, HistoryKind};
 
@@ -60,6 +60,8 @@ pub struct Checks {
     pub max_ack_gap_us: [u64; SHARDS as usize],
     /// Number of acknowledgements.
     pub ack_count: u64,
+    /// Number of acknowledgements while the group's lock was free.
+    pub promised_acks: u64,
     /// Number of acknowledged writes that were lost in a way that the guarantees permit.
     pub lost_count: u64,
     /// Fences that the source's primary has applied, by migration ID and attempt.
@@ -144,21 +146,26 @@ impl Checks {
         assert!(!is_fenced, "admitted a write to fenced shard {shard}: {row:?}");
     }
 
-    /// Checks that `session`, which has just acquired a group's lock, was elected. The check also
-    /// passes if the election has been voided, which resets the winner's session ID to 0. One
-    /// ledger operation can both grant the lock and void the election.
+    /// Checks that `session`, which has just acquired a group's lock, was elected or resumes. The
+    /// check also passes if the election has been voided, which resets the winner's session ID to
+    /// 0. One ledger operation can both grant the lock and void the election.
     pub fn check_holder(&self, group: &GroupRow, session: SessionId) {
         let is_elected = matches!(&group.phase, GroupPhase::Elected(elect)
             if [Some(session), None].contains(&elect.session));
-        assert!(is_elected, "{session} was not elected, but holds the lock of {group:?}");
+        let is_resuming =
+            group.incumbent().is_some_and(|p| group.is_primary_session(session, p.epoch));
+        assert!(
+            is_elected || is_resuming,
+            "{session} was not elected, but holds the lock of {group:?}"
+        );
     }
 
-    /// Checks that, at each cutover, the destination group's lease is still held by the primary
+    /// Checks that, at each cutover, the destination group is still served by the primary
     /// that received the copied shards.
-    pub fn check_cutovers(&mut self, before: &RouteTable, now: &RouteTable, primaries: &Primaries) {
+    pub fn check_cutovers(&mut self, before: &RouteTable, now: &RouteTable) {
         for row in now.migrations.values().filter(|row| row.step == MigrationStep::Cleanup) {
             let MigrationKind::Shards { to, .. } = row.kind else { continue };
-            let primary = primaries.get(now.group_name(to)).map(|primary| primary.epoch);
+            let primary = now.groups[&to].primary().map(|primary| primary.epoch);
             let is_new =
                 before.migrations.get(&row.id).is_some_and(|row| row.step == MigrationStep::Fence);
             assert!(
@@ -230,9 +237,15 @@ impl Cluster {
             return;
         }
         let mut owners = [None; SHARDS as usize];
+        let mut open_gates = BTreeSet::new();
         for process in self.machines.iter().filter_map(|machine| machine.process.as_ref()) {
             let (table, machine) = (process.driver.table(), process.pid.machine);
             for name in process.leases.keys().filter(|g| process.is_open(g, self.now_us)) {
+                assert!(
+                    open_gates.insert(name),
+                    "I-02: {name} has two open gates\n{}",
+                    self.describe()
+                );
                 let (number, data) = (table.group(name).map(|g| g.id), self.data(machine, name));
                 for shard in 0..SHARDS {
                     if table.owner(shard) != number || process.is_fenced(shard) {
@@ -284,13 +297,19 @@ impl Cluster {
             if !old.drops.is_empty() && !self.table.nodes.contains_key(name) {
                 self.checks.forgotten_nodes.insert(name.clone());
             }
-            if self.table.nodes.get(name).is_none_or(|node| node.spec.address == old.spec.address) {
+            let old: usize = old.spec.hosts[0].address.parse().unwrap();
+            if !self.table.nodes.contains_key(name) || self.machine_of(name) == old {
                 continue;
             }
             // A clone has taken over the node's name. For the node's groups, the effect is the same
             // as if the node's disk had been replaced.
             self.checks.forgotten_nodes.insert(name.clone());
-            let (old, new) = (old.spec.address.parse().unwrap(), self.machine_of(name));
+            let new = self.machine_of(name);
+            if self.has_failsafe {
+                // Failsafe assumes that a duplicate does not report for a process that still runs.
+                self.machines[old].process = None;
+                self.restart_later(old);
+            }
             for group in before.groups_of(name) {
                 let (old, new) = (self.data(old, &group.name), self.data(new, &group.name));
                 self.checks.record_destruction(old, new);
@@ -328,7 +347,9 @@ impl Cluster {
                 || self.checks.damaged_groups.contains(&group.name)
                 || old.settings.mode == ReplicationMode::Sync
                     && old.settings.persistence != Persistence::Fsync
-                || old.primary_fault.is_some();
+                || old.primary_fault.is_some()
+                || old.settings.mode == ReplicationMode::Async
+                    && old.promise_use() != PromiseUse::Unused;
             assert!(is_justified, "no bound: {note}\n{old:?}");
             assert_ne!(group.last_loss, old.last_loss, "the loss raises no alert");
         }
@@ -397,6 +418,9 @@ impl Cluster {
                 || group.deposal.is_some()
                 || group.primary_fault.is_some()
                 || group.previous_members.is_some()
+                || group.lease.is_none()
+                || group.is_dropping
+                || self.table.has_failsafe(group) && !group.is_armed()
             {
                 return Some(format!("changing: {group:?}"));
             }

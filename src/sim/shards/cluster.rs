@@ -58,6 +58,10 @@ pub struct Cluster {
     pub records: Tree<Record>,
     /// Number of operations on the routing table.
     pub route_ops: u64,
+    /// Number of `follow` and `promote` callbacks.
+    pub role_changes: u64,
+    /// If set, processes start with a failsafe address.
+    pub has_failsafe: bool,
     /// Set while clients are generating writes.
     pub is_writing: bool,
     pub options: ShardOptions,
@@ -113,6 +117,8 @@ impl Cluster {
             machines,
             records: Tree::default(),
             route_ops: 0,
+            role_changes: 0,
+            has_failsafe: false,
             is_writing: false,
             options: ShardOptions { max_groups: None, ..options },
             group_config: GroupConfig::new(),
@@ -357,6 +363,19 @@ impl Cluster {
         event
     }
 
+    /// Reads the whole table again, after the ledger has been replaced.
+    pub fn reload_table(&mut self) {
+        let query = Query::Component(ComponentQuery::Routes(RouteQuery::Page(None)));
+        let QueryResult::Component(ComponentResult::Routes(RouteQueryResult::Rows(page))) =
+            self.ledger.query(&query)
+        else {
+            panic!("no page")
+        };
+        self.table = RouteTable::default();
+        page.rows.into_iter().for_each(|row| self.table.put(row));
+        self.table.rev = page.rev;
+    }
+
     /// Updates `table` and `primaries` from the ledger, checks them, and notifies the watchers.
     fn refresh_from_ledger(&mut self) {
         let page = self.changes(self.table.rev).unwrap();
@@ -368,7 +387,13 @@ impl Cluster {
         for group in self.table.groups.values() {
             let lock =
                 group_lock_key(&group.name).and_then(|lease_key| self.ledger.lock(&lease_key));
-            if let Some(holder) = lock.and_then(|lock| lock.holders.into_iter().next()) {
+            let holder = lock.and_then(|lock| lock.holders.into_iter().next());
+            // The lock can outlast a group that has been dropped and created again.
+            if group.last_promotion.is_none() && group.lease.is_none() {
+                continue;
+            }
+            assert_eq!(group.lease, holder.as_ref().map(|holder| holder.token), "{group:?}");
+            if let Some(holder) = holder {
                 let primary = GroupPrimary { node: holder.name, epoch: holder.token };
                 if self.primaries.get(&group.name) != Some(&primary) {
                     self.checks.check_holder(group, holder.session);
@@ -379,7 +404,7 @@ impl Cluster {
         if let Some(before) = before {
             self.checks.check_table(&self.table);
             self.check_change(&before);
-            self.checks.check_cutovers(&before, &self.table, &primaries);
+            self.checks.check_cutovers(&before, &self.table);
             self.schedule_step_faults(&before);
         } else if primaries == self.primaries {
             return;
@@ -408,7 +433,7 @@ impl Cluster {
         // A new process reads the whole table.
         let page = self.changes(rev).filter(|_| rev != 0);
         let table = if page.is_none() { self.table.clone() } else { RouteTable::default() };
-        let (primaries, version) = (self.primaries.clone(), self.version);
+        let version = self.version;
         let clock_ms = self.ledger.clock_ms();
         // A fault can make this process's copy of the table lag far behind.
         let extra_lag_us =
@@ -425,7 +450,7 @@ impl Cluster {
                     LocalTime::from_micros(now_us),
                 ),
             }
-            process.driver.set_holders(primaries);
+
             c.table_changed(pid);
             c.watch(pid, version);
         });
@@ -436,7 +461,7 @@ impl Cluster {
     pub fn ledger_delay_us(&mut self, pid: Pid) -> u64 {
         let partition_us =
             self.machines[pid.machine].ledger_partition_until_us.saturating_sub(self.now_us);
-        partition_us + self.random_between(100, 800)
+        partition_us + self.machines[pid.machine].ledger_delay_us + self.random_between(100, 800)
     }
 
     // ---- inspection ----------------------------------------------------------------------------
@@ -452,7 +477,7 @@ impl Cluster {
     /// Returns the machine that most recently registered as `node`. The simulation uses a
     /// machine's index as its network address.
     pub fn machine_of(&self, node: &str) -> usize {
-        self.table.address(node).parse().unwrap()
+        self.table.nodes[node].spec.hosts[0].address.parse().unwrap()
     }
 
     /// Describes the cluster's state, for failure messages.
@@ -470,7 +495,7 @@ impl Cluster {
         }
         for (index, machine) in self.machines.iter().enumerate() {
             let row = self.table.nodes.get(&machine.name);
-            let row = row.map(|row| (row.session, row.state, &row.spec.address, &row.drops));
+            let row = row.map(|row| (row.session, row.state, &row.spec.hosts, &row.drops));
             let session = machine.process.as_ref().map(|process| process.session);
             text += &format!("{} on machine {index}: {session:?}, row {row:?}\n", machine.name);
             for group in machine.disks.keys() {

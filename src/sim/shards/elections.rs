@@ -45,7 +45,7 @@ fn proven_incumbent_resumes_alone() {
         c.alter(GroupConfig::new().require_majority(require_majority));
         c.kill(1);
         c.kill(2);
-        c.machines[0].ledger_partition_until_us = c.now_us + 3 * SECOND;
+        c.force_release("g1");
         assert!(c.time_election() < LEASE_TTL_US / 2);
         assert_eq!(c.checks.events, [LOSSLESS]);
     }

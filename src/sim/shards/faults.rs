@@ -11,12 +11,13 @@ use std::time::Duration;
 use super::cluster::{Cluster, SHARDS};
 use super::host::{CallbackFault, Disk, OWN_DATA, Record, StorageFault};
 use super::process::Machine;
-use crate::base::{Rng, Token};
+use crate::base::{Rng, SessionId, Token};
 use crate::ledger::replication::{
     GroupConfig, GroupPhase, GroupRow, Migration, MigrationKind, MigrationStep, NodeState,
     Persistence, Placement, Replacement, ReplicaChange, ReplicationMode, RouteCommand, RouteTable,
-    ShardRange,
+    ShardRange, group_lock_key,
 };
+use crate::ledger::{Op, Outcome};
 
 /// Time allowed for convergence after the last fault.
 const CONVERGENCE_TIMEOUT_US: u64 = 90_000_000;
@@ -77,6 +78,10 @@ impl Cluster {
             host.callback_faults.clear();
             host.storage_fault = None;
             host.rejects_clients = false;
+            host.ledger_delay_us = 0;
+            host.link_partition_until_us = 0;
+            host.link_delay_us = 0;
+            host.tampering = None;
             host.is_unhealthy = false;
             let name = host.name.clone();
             if host.is_clone {
@@ -136,14 +141,15 @@ impl Cluster {
             if group.phase != GroupPhase::Electing
                 || !group.members().iter().all(has_reported)
                 || group.replicas.iter().any(|replica| {
-                    replica.session.is_none() || self.table.unhealthy(&replica.node).is_some()
+                    replica.session.is_none()
+                        || self.table.unhealthy(&group, &replica.node).is_some()
                 })
                 || self.table.election_blocker(&group, &progress).is_none()
             {
                 continue;
             }
             let is_damaged = self.checks.damaged_groups.contains(&group.name);
-            let is_ineligible = |node: &String| self.table.priority(node) == 0;
+            let is_ineligible = |node: &String| self.table.priority(&group, node) == 0;
             assert!(
                 is_damaged || group.members().iter().any(is_ineligible),
                 "{} cannot elect a primary\n{}",
@@ -182,7 +188,8 @@ impl Cluster {
 
     /// Injects a fault into a machine.
     fn inject_fault(&mut self, machine: usize) {
-        let (now_us, kind) = (self.now_us, self.rng.below(112));
+        let (now_us, kind) =
+            (self.now_us, self.rng.below(if self.has_failsafe { 140 } else { 114 }));
         let short_us = self.random_between(50_000, 1_500_000);
         let long_us = self.random_between(50_000, 9_000_000);
         self.record(format_args!("fault {kind} of machine {machine} for {long_us} us"));
@@ -228,6 +235,25 @@ impl Cluster {
             108..112 => {
                 host.is_unhealthy = true;
                 self.schedule(long_us, move |c| c.machines[machine].is_unhealthy = false);
+            }
+            112..114 => {
+                host.ledger_delay_us = short_us;
+                self.schedule(long_us, move |c| c.machines[machine].ledger_delay_us = 0);
+            }
+            114..118 => {
+                host.link_delay_us = short_us;
+                self.schedule(long_us, move |c| c.machines[machine].link_delay_us = 0);
+            }
+            118..124 => host.link_partition_until_us = now_us + long_us,
+            // Long enough for other faults and commands to meet a primary that serves on promises.
+            124..136 => {
+                let primaries = self.table.groups.values().filter_map(GroupRow::last_primary);
+                let primaries = Vec::from_iter(primaries.map(|node| self.machine_of(node)));
+                let primary =
+                    primaries.iter().cycle().nth(kind as usize).copied().unwrap_or(machine);
+                for machine in [primary, machine].into_iter().take(1 + kind as usize % 2) {
+                    self.machines[machine].ledger_partition_until_us = now_us + 3_000_000 + long_us;
+                }
             }
             // Partition every machine from the ledger.
             _ => self
@@ -379,12 +405,20 @@ impl Cluster {
             self.replace_decommissioning();
             let (group, work_us) =
                 (format!("g{}", 1 + self.rng.below(3)), self.random_between(0, 800_000));
+            if self.chance(3) {
+                self.force_release(&group);
+            }
             if self.chance(20) {
                 self.write_all(&group, work_us);
             }
             let wait_us = self.random_between(50_000, 900_000);
             self.schedule(wait_us, Cluster::issue_commands);
         }
+    }
+
+    pub fn force_release(&mut self, group: &str) -> Outcome {
+        let key = group_lock_key(group).unwrap();
+        self.apply(SessionId(0), Op::ForceRelease { key, token: None, delay_ms: None })
     }
 
     fn random_command(&mut self) -> RouteCommand {

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, VecDeque};
 use super::cluster::{Cluster, SHARDS};
 use super::process::Pid;
 use super::tree::EntryId;
-use crate::base::{Error, LocalTime, Rng, SessionId, Status, Token};
-use crate::ledger::replication::{GroupRow, LogPosition, ReplicaPosition};
+use crate::base::{Error, LocalTime, Rng, Status, Token};
+use crate::ledger::replication::{GroupRow, LogPosition, ReplicaId, ReplicaPosition};
 use crate::replication::{CallId, CallResult, HostCall, Upstream};
 
 /// Name under which a server stores data that belongs to no group.
@@ -44,7 +44,7 @@ pub struct Disk {
 pub struct Connection {
     machine: usize,
     epoch: Token,
-    replica_id: SessionId,
+    replica_id: ReplicaId,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub enum HostRole {
 pub struct HostGroup {
     pub role: HostRole,
     /// On the primary, the offset that each replica has confirmed.
-    confirmed: BTreeMap<SessionId, u64>,
+    confirmed: BTreeMap<ReplicaId, u64>,
     /// On the primary, the offset and ID of each client write that a majority of the replicas has
     /// yet to confirm, as with Redis's `WAIT`. The writes keep waiting after the lease has expired.
     pub waiting: VecDeque<(u64, EntryId)>,
@@ -371,7 +371,7 @@ impl Cluster {
         let is_promoted = self.checks.promotions.contains(&epoch);
         assert!(is_promoted, "followed {primary:?} before its promotion in epoch {epoch}");
         let (machine, replica_id) = (primary.address.parse().unwrap(), primary.replica_id);
-        let connection = Connection { machine, epoch, replica_id: SessionId(replica_id) };
+        let connection = Connection { machine, epoch, replica_id: ReplicaId(replica_id) };
         self.set_role(pid, &group, HostRole::Replica(connection));
         if let Some(primary) = self.pid(machine) {
             self.send((pid, primary), 0, move |c| c.replicate(primary, &group));
@@ -469,7 +469,13 @@ impl Cluster {
         let HostRole::Primary(epoch) = host.role else { return };
         let offsets = row.replicas.iter().map(|replica| match replica.node == process.name {
             true => u64::MAX,
-            false => replica.session.and_then(|id| host.confirmed.get(&id)).copied().unwrap_or(0),
+            false => process
+                .driver
+                .table()
+                .host(row, &replica.node)
+                .and_then(|spec| host.confirmed.get(&spec.id))
+                .copied()
+                .unwrap_or(0),
         });
         let mut offsets: Vec<u64> = offsets.collect();
         offsets.sort_unstable();

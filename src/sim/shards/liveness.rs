@@ -23,6 +23,8 @@ const RECOVERY_US: u64 = 40 * SECOND;
 pub enum PermanentFault {
     Dead,
     NoLedger,
+    /// A round trip to the ledger takes longer than a lease lasts.
+    SlowLedger,
     HungDisk,
     FullDisk,
     Unhealthy,
@@ -32,7 +34,8 @@ pub enum PermanentFault {
     NoPromotion,
 }
 
-const FAULTS: [PermanentFault; 8] = [
+const FAULTS: [PermanentFault; 9] = [
+    PermanentFault::SlowLedger,
     PermanentFault::Dead,
     PermanentFault::NoLedger,
     PermanentFault::HungDisk,
@@ -52,6 +55,7 @@ impl Cluster {
         match fault {
             PermanentFault::Dead => self.kill(machine),
             PermanentFault::NoLedger => host.ledger_partition_until_us = FOREVER,
+            PermanentFault::SlowLedger => host.ledger_delay_us = 1_200_000,
             PermanentFault::HungDisk => host.storage_fault = Some(StorageFault::Hung),
             PermanentFault::FullDisk => host.storage_fault = Some(StorageFault::Full),
             PermanentFault::Unhealthy => host.is_unhealthy = true,
@@ -151,6 +155,9 @@ fn simulate(seed: u64) -> &'static str {
     let size = [2, 3, 3, 3, 4, 5][(seed / 4 % 6) as usize];
     let mode = if seed.is_multiple_of(2) { Sync } else { Async };
     let mut c = Cluster::new(seed, size, ShardOptions::default());
+    if c.chance(60) {
+        c.enable_failsafe();
+    }
     c.host_params.reports_link = true;
     c.host_params.writes_keep_alives = c.chance(50);
     let config = c.random_settings(mode).require_majority(false);
@@ -172,11 +179,14 @@ fn simulate(seed: u64) -> &'static str {
         c.inject_for(duration_us);
         c.heal();
         for _ in 0..c.rng.below(size as u64 - 1) {
-            faulty.insert(c.rng.below(size as u64) as usize, FAULTS[c.rng.below(8) as usize]);
+            faulty.insert(
+                c.rng.below(size as u64) as usize,
+                FAULTS[c.rng.below(FAULTS.len() as u64) as usize],
+            );
         }
     }
     let primary = c.machines.iter().position(|machine| c.group().is_last_primary(&machine.name));
-    faulty.insert(primary.unwrap(), FAULTS[c.rng.below(8) as usize]);
+    faulty.insert(primary.unwrap(), FAULTS[c.rng.below(FAULTS.len() as u64) as usize]);
     if c.resumes(&faulty) {
         return "resumed";
     }

@@ -7,17 +7,18 @@ use std::time::Duration;
 use super::cluster::Cluster;
 use super::copies::{CopyJob, ImportedBatch};
 use super::host::{CallbackFault, Disk, HostGroup, HostRole, StorageFault};
+use super::promises::Tampering;
 use super::writers::PendingWrite;
 use crate::base::time::micros;
 use crate::base::{Error, Key, LocalTime, Rng, SeededRng, SessionId, Status, Token};
 use crate::ledger::replication::{
-    DEFAULT_PRIORITY, LogPosition, MigrationStep, Persistence, ProcessIdentity, ReplicationMode,
-    RouteOp, group_lock_key,
+    DEFAULT_PRIORITY, FailsafeEndpoint, LogPosition, MigrationStep, Persistence, ProcessIdentity,
+    ReplicaId, ReplicationMode, RouteOp, group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, Op, Outcome, RenewalMode, Spec};
 use crate::replication::{
-    AckTracker, CallId, CallResult, DriverCommand, ReplicationDriver, ShardOptions, WriteActivity,
-    WritePath,
+    AckTracker, CallId, CallResult, DriverCommand, HostCall, ReplicationDriver, ShardOptions,
+    WriteActivity, WritePath,
 };
 
 /// Default TTL of a group's lease.
@@ -27,6 +28,8 @@ const SESSION_TTL_US: u64 = 6_000_000;
 const RENEWAL_INTERVAL_US: u64 = 500_000;
 /// Timeout for a proposal.
 const PROPOSAL_TIMEOUT_US: u64 = 400_000;
+/// A proposal that would take longer than this to arrive is lost.
+const PROPOSAL_LIFETIME_US: u64 = 60_000_000;
 /// Time limit of a graceful close.
 const CLOSE_TIMEOUT_US: u64 = 4_000_000;
 /// Maximum age of the records that a crash can lose in a `buffered` group.
@@ -49,6 +52,8 @@ pub struct Machine {
     pub is_clone: bool,
     /// Offset of the machine's clock from virtual time.
     clock_offset_us: u64,
+    /// Rate of that clock.
+    pub clock_percent: u64,
     pub disks: BTreeMap<String, Disk>,
     /// The process is paused until this time.
     pub paused_until_us: u64,
@@ -56,6 +61,13 @@ pub struct Machine {
     pub ledger_partition_until_us: u64,
     /// The machine is partitioned from other hosts until this time.
     pub host_partition_until_us: u64,
+    /// Messages to and from the ledger take this much longer.
+    pub ledger_delay_us: u64,
+    /// The machine exchanges no promises until this time.
+    pub link_partition_until_us: u64,
+    /// The machine's requests and promises take this much longer to arrive.
+    pub link_delay_us: u64,
+    pub tampering: Option<Tampering>,
     /// Table updates are delayed until this time.
     pub table_lag_until_us: u64,
     /// Records take this much longer to reach the machine.
@@ -86,6 +98,11 @@ impl Machine {
             ledger_partition_until_us: 0,
             host_partition_until_us: 0,
             table_lag_until_us: 0,
+            clock_percent: 100,
+            ledger_delay_us: 0,
+            link_partition_until_us: 0,
+            link_delay_us: 0,
+            tampering: None,
             replication_lag_us: 0,
             callback_faults: BTreeMap::new(),
             storage_fault: None,
@@ -113,7 +130,11 @@ pub struct GroupLease {
 pub struct GateState {
     /// The epoch under which the gate is open.
     epoch: Option<Token>,
-    is_drained: bool,
+    /// The grant under which it has opened.
+    token: Option<Token>,
+    /// The epoch of the last promises, and the time until which they keep the gate open.
+    pub promised: Option<(Token, u64)>,
+    pub is_drained: bool,
     /// The epoch and admission time of each write that is still in flight.
     pub in_flight: BTreeMap<u64, (Token, u64)>,
     pub storage_failures: u64,
@@ -123,11 +144,25 @@ pub struct GateState {
 /// A process's gates at one time.
 struct GateView<'a> {
     gates: &'a BTreeMap<String, GateState>,
+    leases: &'a BTreeMap<String, GroupLease>,
     now_us: u64,
 }
 
+impl GateView<'_> {
+    fn open_epoch(&self, group: &str) -> Option<Token> {
+        let lease = self.leases.get(group)?;
+        let gate = self.gates.get(group)?;
+        let epoch = gate.epoch?;
+        let is_leased = self.now_us < lease.deadline_us && lease.token == gate.token;
+        let is_promised = gate
+            .promised
+            .is_some_and(|(promised, until_us)| promised == epoch && self.now_us < until_us);
+        (is_leased || is_promised).then_some(epoch)
+    }
+}
+
 impl WritePath for GateView<'_> {
-    fn confirmed(&self, group: &str, replica: SessionId) -> Option<LogPosition> {
+    fn confirmed(&self, group: &str, replica: ReplicaId) -> Option<LogPosition> {
         self.gates.get(group)?.acks.confirmed(replica)
     }
 
@@ -137,6 +172,7 @@ impl WritePath for GateView<'_> {
         WriteActivity {
             storage_failures: gate.storage_failures,
             oldest_permit: Duration::from_micros(self.now_us - oldest_us),
+            is_open: !gate.is_drained && self.open_epoch(group).is_some(),
             ..gate.acks.activity()
         }
     }
@@ -187,9 +223,7 @@ impl Process {
 
     /// Returns the epoch under which a group's writes can be acknowledged, if the lease is valid.
     pub fn open_epoch(&self, group: &str, now_us: u64) -> Option<Token> {
-        let lease = self.leases.get(group).filter(|lease| now_us < lease.deadline_us)?;
-        let epoch = self.gates.get(group)?.epoch?;
-        (lease.token == Some(epoch)).then_some(epoch)
+        GateView { gates: &self.gates, leases: &self.leases, now_us }.open_epoch(group)
     }
 
     pub fn shard_access(&self, shard: u32) -> ShardAccess<'_> {
@@ -243,7 +277,8 @@ impl Cluster {
 
     /// Returns the time on a machine's own clock, in microseconds.
     pub fn local_us(&self, pid: Pid) -> u64 {
-        self.now_us + self.machines[pid.machine].clock_offset_us
+        let machine = &self.machines[pid.machine];
+        self.now_us * machine.clock_percent / 100 + machine.clock_offset_us
     }
 
     /// Starts a process on a machine, unless one is running.
@@ -265,11 +300,19 @@ impl Cluster {
         let (id, namespace) = (u64::from(pid.start) << 8 | machine as u64, machine as u64 + 1);
         let identity = ProcessIdentity { id, namespace: Some(namespace), pid: pid.start };
         let session_ttl = Duration::from_micros(SESSION_TTL_US);
-        let spec = options.node_spec(identity, ReplicationMode::ALL.to_vec(), session_ttl);
+        let mut spec = options.node_spec(identity, session_ttl);
+        if self.has_failsafe {
+            spec.failsafe = Some(FailsafeEndpoint {
+                address: machine.to_string(),
+                identity: host.name.clone(),
+            });
+        }
+        let mut driver = ReplicationDriver::new(&host.name, options.clone(), spec);
+        driver.add_host(options.host_spec(None, ReplicaId(id), ReplicationMode::ALL.to_vec()));
         host.process = Some(Process {
             pid,
             name: host.name.clone(),
-            driver: ReplicationDriver::new(&host.name, options, spec),
+            driver,
             session: SessionId(0),
             renewed_us: 0,
             leases: BTreeMap::new(),
@@ -314,9 +357,11 @@ impl Cluster {
             let local_us = c.local_us(pid);
             let process = c.process_mut(pid).unwrap();
             process.is_closing = true;
-            process
-                .driver
-                .close(LocalTime::from_micros(local_us), Duration::from_micros(CLOSE_TIMEOUT_US));
+            process.driver.close(
+                None,
+                LocalTime::from_micros(local_us),
+                Duration::from_micros(CLOSE_TIMEOUT_US),
+            );
             c.exit_after(pid, CLOSE_TIMEOUT_US);
             c.poll(pid);
         });
@@ -325,7 +370,8 @@ impl Cluster {
     fn exit_after(&mut self, pid: Pid, delay_us: u64) {
         self.schedule_on(pid, delay_us, move |c| {
             let process = c.machines[pid.machine].process.take().unwrap();
-            let gates = GateView { gates: &process.gates, now_us: c.now_us };
+            let gates =
+                GateView { gates: &process.gates, leases: &process.leases, now_us: c.now_us };
             c.machines[pid.machine].has_close_failed =
                 !process.driver.unsecured_groups(&gates).is_empty();
             if c.is_injecting_faults {
@@ -387,6 +433,7 @@ impl Cluster {
             let is_renewed = matches!(outcome, Outcome::Renewed { .. });
             if is_renewed {
                 process.renewed_us = sent_us;
+                process.driver.set_renewal_latency(Duration::from_micros(now_us - sent_us));
             } else {
                 process.session = SessionId(0);
                 process.driver.set_session(None);
@@ -405,7 +452,11 @@ impl Cluster {
                 c.on_lease_lost(pid, token);
             }
             if is_renewed {
-                c.schedule_on(pid, RENEWAL_INTERVAL_US, move |c| c.renew(pid));
+                c.schedule_on(
+                    pid,
+                    RENEWAL_INTERVAL_US.saturating_sub(now_us - sent_us),
+                    move |c| c.renew(pid),
+                );
             } else {
                 c.poll(pid);
                 c.open_session(pid);
@@ -522,8 +573,13 @@ impl Cluster {
         let (now_us, local_us) = (self.now_us, self.local_us(pid));
         let unhealthy = self.machines[pid.machine].is_unhealthy.then_some("simulated");
         let Some(process) = self.process_mut(pid) else { return };
-        process.driver.set_unhealthy(unhealthy);
-        let gates = GateView { gates: &process.gates, now_us };
+        let mut expired = process.leases.values().filter(|lease| lease.deadline_us <= now_us);
+        if let Some(token) = expired.find_map(|lease| lease.token) {
+            self.release_lease(pid, token);
+            return self.on_lease_lost(pid, token);
+        }
+        process.driver.set_unhealthy(None, unhealthy);
+        let gates = GateView { gates: &process.gates, leases: &process.leases, now_us };
         let (commands, wake) = process.driver.poll(LocalTime::from_micros(local_us), &gates);
         let mut completed = Vec::new();
         for (group, gate) in &mut process.gates {
@@ -531,7 +587,7 @@ impl Cluster {
                 gate.acks.update(process.driver.ack_rule(group), Duration::from_micros(now_us));
             completed.extend((!writes.is_empty()).then(|| (group.clone(), writes)));
         }
-        let has_closed = process.is_closing && process.driver.is_closed();
+        let has_closed = process.is_closing && process.driver.is_closed(None);
         process.is_closing &= !has_closed;
         if let Some(wake) = wake {
             let delay_us = wake.as_micros().saturating_sub(local_us).max(100);
@@ -610,12 +666,14 @@ impl Cluster {
             }
             DriverCommand::Withdraw { group } => self.withdraw(pid, &group),
             DriverCommand::ReadProgress(call, groups) => {
-                let delay_us = self.ledger_delay_us(pid);
-                self.schedule(delay_us, move |c| {
-                    let result = CallResult::Progress(c.query_progress(groups));
-                    let delay_us = c.ledger_delay_us(pid);
-                    c.schedule_on(pid, delay_us, move |c| c.complete_call(pid, call, result));
-                });
+                self.read(pid, call, |c| CallResult::Progress(c.query_progress(groups)))
+            }
+            DriverCommand::Ping(call) => self.read(pid, call, |_| CallResult::Done),
+            DriverCommand::RequestPromises { call, to, request, timeout } => {
+                self.request_promises(pid, call, &to, request, timeout)
+            }
+            DriverCommand::Extend { group, epoch, ttl, sent } => {
+                self.extend(pid, &group, epoch, ttl, sent)
             }
             DriverCommand::Observe { group, epoch, .. } => {
                 let gate = self.process_mut(pid).and_then(|process| process.gates.get_mut(&group));
@@ -625,7 +683,7 @@ impl Cluster {
                     gate.epoch = None;
                 }
             }
-            DriverCommand::Open { call, group, epoch } => {
+            DriverCommand::Open { call, group, epoch, token } => {
                 // Model the time that it takes to persist the epoch.
                 let store_us = self.random_between(500, 3_000);
                 self.schedule_on(pid, store_us, move |c| {
@@ -633,10 +691,12 @@ impl Cluster {
                     let Some(process) = c.process_mut(pid) else { return };
                     let lease = process.leases.get(&group);
                     let held =
-                        lease.is_some_and(|l| l.token == Some(epoch) && now_us < l.deadline_us);
+                        lease.is_some_and(|l| l.token == Some(token) && now_us < l.deadline_us);
                     let result = if held {
                         let gate = process.gates.entry(group).or_default();
-                        (gate.epoch, gate.is_drained) = (Some(epoch), false);
+                        gate.is_drained &= gate.epoch == Some(epoch);
+                        gate.epoch = Some(epoch);
+                        gate.token = Some(token);
                         c.needs_check = true;
                         CallResult::Done
                     } else {
@@ -662,10 +722,30 @@ impl Cluster {
             DriverCommand::WaitGracePeriod { call, group, timeout } => {
                 self.wait_for_writes(pid, call, group, micros(timeout).div_ceil(1_000));
             }
-            DriverCommand::Host(call, host_call) => self.call_host(pid, call, host_call),
+            DriverCommand::Host(call, host_call) => {
+                self.role_changes += u64::from(matches!(
+                    host_call,
+                    HostCall::Follow { .. } | HostCall::Promote { .. }
+                ));
+                self.call_host(pid, call, host_call);
+            }
             DriverCommand::Submit(call, op) => self.submit(pid, call, op),
             DriverCommand::Report(notice) => self.notices.push(notice),
         }
+    }
+
+    fn read(
+        &mut self,
+        pid: Pid,
+        call: CallId,
+        query: impl FnOnce(&Cluster) -> CallResult + 'static,
+    ) {
+        let delay_us = self.ledger_delay_us(pid);
+        self.schedule(delay_us, move |c| {
+            let result = query(c);
+            let delay_us = c.ledger_delay_us(pid);
+            c.schedule_on(pid, delay_us, move |c| c.complete_call(pid, call, result));
+        });
     }
 
     /// Completes a call once the writes that are now in flight have finished.
@@ -695,6 +775,16 @@ impl Cluster {
             self.schedule_on(pid, 0, move |c| c.crash(pid.machine));
         }
         let delay_us = self.ledger_delay_us(pid) + extra_delay_us;
+        let timeout_us = PROPOSAL_TIMEOUT_US + 2 * self.machines[pid.machine].ledger_delay_us;
+        if drops_response || delay_us > timeout_us {
+            // If the real response also arrives, the driver ignores whichever result comes second.
+            self.schedule_on(pid, timeout_us, move |c| {
+                c.complete_call(pid, call, CallResult::Failed(Status::Timeout.into()));
+            });
+        }
+        if delay_us > PROPOSAL_LIFETIME_US {
+            return;
+        }
         self.schedule(delay_us, move |c| {
             let outcome = proposal_result(c.apply_route_op(session, op));
             let delay_us = c.ledger_delay_us(pid);
@@ -702,13 +792,6 @@ impl Cluster {
                 c.schedule_on(pid, delay_us, move |c| c.complete_call(pid, call, outcome));
             }
         });
-        if drops_response || delay_us > PROPOSAL_TIMEOUT_US {
-            // Report a timeout. If the real response also arrives, the driver ignores whichever
-            // result comes second.
-            self.schedule_on(pid, PROPOSAL_TIMEOUT_US, move |c| {
-                c.complete_call(pid, call, CallResult::Failed(Status::Timeout.into()));
-            });
-        }
     }
 
     /// Closes a group's gate, and releases its lease after the last in-flight write.

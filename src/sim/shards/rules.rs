@@ -348,6 +348,7 @@ fn switchover_that_times_out_reopens_the_gate() {
     c.run_until("the drain", SECOND, |c| c.primary_of("g1").is_none());
     c.run_until("an open gate", 6 * SECOND, |c| c.primary_of("g1").is_some());
     assert_eq!((c.primary_of("g1"), c.group().epoch()), (Some(0), epoch));
+    c.run_until("the cancellation", SECOND / 10, |c| c.group().successor.is_none());
     assert!(c.group().switchover_error.as_ref().unwrap().contains("writes in flight"));
 }
 

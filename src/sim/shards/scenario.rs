@@ -28,7 +28,7 @@ pub fn one_group(size: usize, mode: ReplicationMode) -> Cluster {
     let mut c = Cluster::new(1, size + 1, ShardOptions::default());
     c.execute(RouteCommand::CreateGroup(spec(size, mode))).unwrap();
     c.await_convergence();
-    c.run_for(SECOND / 2);
+    c.run_for(SECOND * 3 / 2);
     c
 }
 

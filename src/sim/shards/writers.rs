@@ -63,8 +63,9 @@ impl Cluster {
         let lookup_machine = self.rng.below(self.machines.len() as u64) as usize;
         let to = self.machines[lookup_machine].process.as_ref().and_then(|process| {
             let table = process.driver.table();
-            let primary = process.driver.primaries().get(table.group_name(table.owner(shard)?))?;
-            self.pid(table.address(&primary.node).parse().ok()?)
+            let group = table.groups.get(&table.owner(shard)?)?;
+            let primary = process.driver.primaries().get(&group.name)?;
+            self.pid(table.address(group, &primary.node).parse().ok()?)
         });
         let delay_us = self.random_between(50, 500);
         match to {
@@ -207,6 +208,7 @@ impl Cluster {
             self.needs_check = true;
             match effect {
                 Effect::Client(writes, mode) => {
+                    self.checks.promised_acks += u64::from(!self.primaries.contains_key(group));
                     writes.iter().for_each(|id| self.checks.record_ack(*id, mode, self.now_us));
                 }
                 Effect::Batch(receipt) => self.confirm_batch(pid, receipt),

@@ -217,6 +217,7 @@ def test_replica_guide_cpp_host_acknowledges_writes_once_promoted(prefix, tmp_pa
 def test_shard_guide_server_acknowledges_writes_to_an_owned_shard(prefix, tmp_path, service):
     register, write = examples("shard-server")
     register = register.replace("a:7000,b:7000,c:7000", service.address)
+    register = register.replace("10.0.0.1:7379", "127.0.0.1:0")
     run_in_harness(prefix, tmp_path, "tests/cpp/shard_guide.cpp", [register, write])
 
 

@@ -10,7 +10,7 @@ from paths import ROOT
 from suites import SUITES
 
 NUMBERED_TABLES = [
-    ("testing.md", r"I-(\d+)", 41),
+    ("testing.md", r"I-(\d+)", 42),
     ("evidence.md", r"F(\d+)", 62),
     ("evidence.md", r"P(\d+)", 14),
     ("evidence.md", r"DL-(\d+)", 9),

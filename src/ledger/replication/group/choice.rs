@@ -30,7 +30,7 @@ impl RouteChange<'_> {
         group: &GroupRow,
         node: &str,
     ) -> Result<(), RouteRejection> {
-        let position = self.table().nodes.get(node).and_then(|node| node.spec.position);
+        let position = self.table().host(group, node).and_then(|host| host.position);
         if let Some(progress) = self.routes.progress.get(&group.id)
             && let Some(position @ ReplicaPosition::At(log)) = position
             && !self.is_forced

@@ -8,8 +8,8 @@ use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
     ElectionBasis, GROUPS_MAX, GroupConfig, GroupId, GroupPhase, GroupProgress, GroupReplica,
     GroupRow, GroupSettings, GroupSpec, Migration, MigrationKind, MigrationOutcome, MigrationStep,
-    NodeRow, NodeState, Placement, REPLICAS_MAX, ReplicaChange, ReplicationMode, RouteOutcome,
-    RouteRejection,
+    NodeRow, NodeState, Placement, PromiseUse, REPLICAS_MAX, ReplicaChange, ReplicationMode,
+    RouteOutcome, RouteRejection,
 };
 
 impl RouteChange<'_> {
@@ -17,6 +17,7 @@ impl RouteChange<'_> {
         let table = self.table();
         if let Some(existing) = table.group(&spec.name) {
             return match existing.difference(spec) {
+                _ if existing.is_dropping => Err(RouteRejection::Dropping),
                 None => match &spec.primary {
                     // The retry overrides a better copy that has blocked the election.
                     Some(primary) if self.is_forced && existing.last_promotion.is_none() => {
@@ -30,8 +31,9 @@ impl RouteChange<'_> {
         if table.groups.len() >= GROUPS_MAX || table.settings.groups_created == u32::MAX {
             return Err(RouteRejection::Full);
         }
-        let mut hosts = spec.replicas.iter().filter_map(|name| table.nodes.get(name));
-        let mode = if hosts.all(|host| host.spec.modes.contains(&ReplicationMode::Sync)) {
+        let mut hosts =
+            spec.replicas.iter().filter_map(|name| table.nodes.get(name)?.spec.host(&spec.name));
+        let mode = if hosts.all(|host| host.modes.contains(&ReplicationMode::Sync)) {
             ReplicationMode::Sync
         } else {
             ReplicationMode::Async
@@ -50,17 +52,18 @@ impl RouteChange<'_> {
             ..GroupRow::default()
         };
         row.settings.check().map_err(RouteRejection::InvalidSettings)?;
-        let placement = Placement::new(table, []);
+
         let has_shards = !spec.shards.is_empty();
         for name in &spec.replicas {
-            row.replicas.push(self.new_replica(name, &row, has_shards, &placement)?);
+            row.replicas.push(self.new_replica(name, &row, has_shards)?);
         }
         if has_shards && self.owner_of(&spec.shards)?.is_some() {
             return Err(RouteRejection::InUse);
         }
         let mut progress = GroupProgress { group: id, ..GroupProgress::default() };
         for node in table.nodes_of(&row) {
-            progress.replicas.entry(node.name.clone()).or_default().last_known = node.spec.position;
+            progress.replicas.entry(node.name.clone()).or_default().last_known =
+                node.spec.host(&row.name).and_then(|host| host.position);
         }
         if let Some(primary) = &spec.primary {
             self.check_choice(&row, &progress, primary)?;
@@ -81,18 +84,18 @@ impl RouteChange<'_> {
         name: &str,
         group: &GroupRow,
         has_shards: bool,
-        placement: &Placement<'_>,
     ) -> Result<GroupReplica, RouteRejection> {
         let node = self.table().nodes.get(name).filter(|node| node.session.is_some());
         let node = node.ok_or(RouteRejection::NoNode)?;
         if node.state != NodeState::Active {
             return Err(RouteRejection::NotActive);
         }
-        if !node.spec.stores_shards() && (has_shards || !node.spec.is_only_for(&group.name)) {
+        if has_shards && !node.spec.stores_shards() {
             return Err(RouteRejection::WrongHost);
         }
-        node.spec.check_supports(&group.settings)?;
-        let has_capacity = placement.has_capacity(node);
+        node.spec.check_supports(&group.name, &group.settings)?;
+        let load = self.table().replica_count(name) + node.drops.len();
+        let has_capacity = node.spec.max_groups.is_none_or(|max| load < max as usize);
         if node.is_dropping(&group.name) || !has_capacity && !node.drops.is_empty() {
             return Err(RouteRejection::StillDropping);
         }
@@ -101,7 +104,8 @@ impl RouteChange<'_> {
         }
         Ok(GroupReplica {
             node: name.to_owned(),
-            session: node.session,
+            session: node.session_in(&group.name),
+            is_joining: group.promise_use() == PromiseUse::Possible,
             unproven_rev: Some(self.rev),
             ..GroupReplica::default()
         })
@@ -121,7 +125,9 @@ impl RouteChange<'_> {
             return Err(RouteRejection::TooFewInSync);
         }
         if new.lease_ttl > old.lease_ttl {
-            self.table().nodes_of(&row).try_for_each(|node| node.spec.check_supports(&new))?;
+            self.table()
+                .nodes_of(&row)
+                .try_for_each(|node| node.spec.check_supports(name, &new))?;
         }
         // The bound only grows within an epoch, because the replicas may already lag by the old
         // limit. A bound of zero does not depend on the lag.
@@ -154,12 +160,26 @@ impl RouteChange<'_> {
                 .get(&id)
                 .is_some_and(|progress| progress.enough_since.is_some());
         let is_running = group.replicas.iter().any(|replica| replica.session.is_some());
-        if is_serving && is_running && !self.is_forced {
+        let may_be_promised = group.may_be_promised(self.progress(id));
+        if (is_serving && is_running || may_be_promised) && !self.is_forced {
             return Err(RouteRejection::HasPrimary);
         }
-        self.remove_group(id);
-        group.replicas.iter().for_each(|replica| self.release_replica(&replica.node, &group));
-        Ok(self.done())
+        self.depose(GroupRow { is_dropping: true, ..group })
+    }
+
+    /// Removes a group that is being dropped. The lock keeps a new group of the same name from
+    /// overlapping the old primary's lease, but not its promises. So this waits for proof that
+    /// those have ended, for as long as a server could give it.
+    pub(super) fn finish_drop(&mut self, group: &GroupRow) {
+        let can_prove = group.replicas.iter().any(|r| r.session.is_some() && !r.is_joining);
+        if can_prove
+            && group.may_be_promised(self.progress(group.id))
+            && !mutant!("drop-ignores-promises")
+        {
+            return;
+        }
+        self.remove_group(group.id);
+        group.replicas.iter().for_each(|replica| self.release_replica(&replica.node, group));
     }
 
     pub(crate) fn change_replica(
@@ -209,7 +229,7 @@ impl RouteChange<'_> {
         let table = self.table();
         let id = row.id;
         let has_shards = table.owned(id) != 0 || table.imports(id).next().is_some();
-        let replica = self.new_replica(node, &row, has_shards, &Placement::new(table, []))?;
+        let replica = self.new_replica(node, &row, has_shards)?;
         if row.replicas.len() >= REPLICAS_MAX {
             return Err(RouteRejection::Full);
         }
@@ -244,10 +264,10 @@ impl RouteChange<'_> {
             }
             (GroupPhase::Serving, _) if row.is_last_primary(node) && row.successor.is_none() => {}
             (GroupPhase::Serving, _) if !replica.in_sync => return Err(RouteRejection::NotInSync),
-            (GroupPhase::Serving, _) if !self.table().is_eligible(node) => {
+            (GroupPhase::Serving, _) if !self.table().is_eligible(&row, node) => {
                 return Err(RouteRejection::NotEligible);
             }
-            (GroupPhase::Serving, _) if !self.table().is_primary_candidate(replica) => {
+            (GroupPhase::Serving, _) if !self.table().is_primary_candidate(&row, replica) => {
                 return Err(RouteRejection::NotActive);
             }
             (GroupPhase::Serving, _) if row.successor.as_deref() == Some(node) => {}

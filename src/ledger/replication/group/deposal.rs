@@ -2,8 +2,9 @@
 //! operator asks for it.
 //!
 //! The ledger first counts the replicas' last reports, to see whether another replica could win. It
-//! then revokes the lease. The election opens only once the lease is free, so the old primary's
-//! gate has closed by then, whether or not that primary cooperates.
+//! then revokes the lease. The election opens only once the lease is free, and waits out the
+//! replicas' promises. The old primary's gate has thus closed by its end, whether or not that
+//! primary cooperates.
 
 use std::time::Duration;
 
@@ -98,7 +99,7 @@ impl RouteChange<'_> {
             if group.is_last_primary(node) {
                 return Err(RouteRejection::IsPrimary);
             }
-            if !self.table().is_eligible(node) && !self.is_forced {
+            if !self.table().is_eligible(&group, node) && !self.is_forced {
                 return Err(RouteRejection::NotEligible);
             }
         }
@@ -124,7 +125,7 @@ impl RouteChange<'_> {
             let tolerance = 2 * group.settings.report_interval();
             let is_behind = |node: &String| {
                 survivors.better_copy(node).is_some()
-                    && progress.lag(node, self.now) > Some(tolerance)
+                    && progress.lag(&group, node, self.now) > Some(tolerance)
             };
             if to.is_some_and(is_behind) {
                 return Err(RouteRejection::BetterCopy);
@@ -138,8 +139,9 @@ impl RouteChange<'_> {
         self.depose(group)
     }
 
-    fn depose(&mut self, group: GroupRow) -> RouteOpResult {
+    pub(super) fn depose(&mut self, mut group: GroupRow) -> RouteOpResult {
         let id = group.id;
+        group.revoke();
         self.effects.revoked_locks.extend(group_lock_key(&group.name));
         self.put_group(group);
         self.evaluate_election(id);

@@ -9,8 +9,9 @@
 //! # Algorithm
 //!
 //! A group cycles through the phases of [`GroupPhase`].
-//! 1. `Electing` starts once the lease is free. Every replica *detaches* (stops accepting and
-//!    serving log records) and then reports its position. A restart invalidates the report.
+//! 1. `Electing` starts once the lease is free, unless the primary resumes first (see `failsafe`).
+//!    Every replica *detaches* (stops accepting and serving log records) and then reports its
+//!    position. A restart invalidates the report.
 //! 2. Once the reports determine a winner (see `tally`), the ledger waits for the reports that
 //!    could improve the result. Every such wait has a deadline. In the `Elected` phase, only the
 //!    winner can acquire the lease.
@@ -19,9 +20,9 @@
 //! 4. If the winner is not promoted in time, the ledger voids the result and revokes the lease.
 //!    This needs no help from the winner, which may be hung or unaware that it holds the lease.
 //!
-//! A winner has *failed* if its host could not be promoted, or if it has missed two promotions. So
-//! has a deposed primary. Until the next promotion, it wins only if no other replica can, and only
-//! after a backoff.
+//! A winner has *failed* if its host could not be promoted, or if it has missed two promotions
+//! while the ledger was responsive. So has a deposed primary. Until the next promotion, it wins
+//! only if no other replica can, and only after a backoff.
 
 use std::time::Duration;
 
@@ -34,8 +35,9 @@ use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
     Deposal, ElectionBasis, ElectionResult, ElectionRule, GroupId, GroupPhase, GroupProgress,
-    GroupReplica, GroupRow, NodeRow, PositionHistory, PrimaryElect, Promotion, PromotionCause,
-    ReplicaPosition, ReplicationMode, RouteRejection, UnboundedLoss, group_lock_key,
+    GroupReplica, GroupRow, NodeRow, PositionHistory, PrimaryElect, PromiseUse, Promotion,
+    PromotionCause, ReplicaPosition, ReplicationMode, RouteRejection, UnboundedLoss,
+    group_lock_key,
 };
 
 /// How long an election that has enough reports waits for the remaining ones.
@@ -67,6 +69,7 @@ impl RouteChange<'_> {
         id: GroupId,
         round: u64,
         is_held: bool,
+        is_ledger_slow: bool,
     ) -> RouteOpResult {
         let mut group = self.table().groups.get(&id).cloned().ok_or(RouteRejection::NoGroup)?;
         if group.round != round || group.phase == GroupPhase::Electing {
@@ -78,9 +81,19 @@ impl RouteChange<'_> {
         if group.successor.take().is_some() {
             group.switchover_error = Some("the group lost its primary".to_owned());
         }
+        if group.phase == GroupPhase::Serving {
+            self.progress(id).vacant_since = Some(self.now);
+        }
+        let delayed_until = self.progress(id).lock_delayed_until;
         let failed = match &group.phase {
+            GroupPhase::Elected(elect)
+                if (is_ledger_slow || delayed_until > Some(elect.since))
+                    && !mutant!("winner-blamed-for-latency") =>
+            {
+                None
+            }
             GroupPhase::Elected(elect) => {
-                // A winner reports a failure of its host. Otherwise the cause may be a slow ledger,
+                // A winner reports a failure of its host. Otherwise the cause may be transient,
                 // and another winner may have fewer writes, so it gets a second try.
                 let report = self.progress(id).replicas.entry(elect.node.clone()).or_default();
                 std::mem::replace(&mut report.has_missed_promotion, true)
@@ -108,7 +121,7 @@ impl RouteChange<'_> {
         }
     }
 
-    pub(crate) fn set_phase(&mut self, group: GroupRow, phase: GroupPhase) {
+    pub(crate) fn set_phase(&mut self, mut group: GroupRow, phase: GroupPhase) {
         debug_assert!(
             phase != GroupPhase::Serving || matches!(group.phase, GroupPhase::Elected(_)),
             "only an elected replica becomes the primary"
@@ -120,6 +133,7 @@ impl RouteChange<'_> {
         match &phase {
             GroupPhase::Electing => _ = progress.epochs.abandon(last_token),
             GroupPhase::Elected(elect) => {
+                group.end_promises();
                 let in_use: Vec<_> = progress.known_positions().collect();
                 progress.epochs.begin(&elect.node, elect.position, last_token, &in_use);
             }
@@ -163,6 +177,9 @@ impl RouteChange<'_> {
     pub(crate) fn evaluate_election(&mut self, id: GroupId) {
         let now = self.now;
         let table = self.table();
+        if let Some(group) = table.groups.get(&id).filter(|group| group.is_dropping).cloned() {
+            return self.finish_drop(&group);
+        }
         let group = table.groups.get(&id).filter(|group| group.phase == GroupPhase::Electing);
         let Some(mut group) = group.cloned() else { return };
         if table.settings.frozen {
@@ -248,6 +265,11 @@ impl RouteChange<'_> {
             if replica.session.is_some() {
                 at = at.max(since + REPORT_WAIT);
             }
+            if let Some(end) = self.incumbent_awaited_until(group, progress, replica)
+                && !mutant!("incumbent-not-awaited")
+            {
+                at = at.max(end.min(since + group.settings.failure_timeout));
+            }
             if risks_confirmed_writes
                 && !tally.covers_majorities()
                 && !mutant!("majority-not-awaited")
@@ -275,6 +297,35 @@ impl RouteChange<'_> {
             }
         }
         at
+    }
+
+    /// Like [`RouteChange::in_contact_until`], if `replica` is a healthy primary that has only lost
+    /// its lease, and the ledger has heard from it since. A primary that has crashed delays
+    /// nothing.
+    fn incumbent_awaited_until(
+        &self,
+        group: &GroupRow,
+        progress: &GroupProgress,
+        replica: &GroupReplica,
+    ) -> Option<LedgerTime> {
+        let promotion =
+            group.last_promotion.as_ref().filter(|p| p.node == replica.node && !p.is_revoked)?;
+        let report = progress.replicas.get(&replica.node)?;
+        if report.failures > 0
+            || report.has_missed_promotion
+            || !self.table().can_take_over(group, replica)
+        {
+            return None;
+        }
+        let reported_at = report.reported_at;
+        let renewed_at = self.renewed_at(replica.session?)?;
+        let vacant_since = progress.vacant_since?;
+        if reported_at < vacant_since && renewed_at + promotion.lease_ttl <= vacant_since {
+            return None;
+        }
+        // Its renewals may be as late as those that cost it the lease.
+        let renewal_interval = self.table().nodes.get(&replica.node)?.spec.session_ttl / 3;
+        Some(renewed_at.max(reported_at) + renewal_interval + promotion.lease_ttl)
     }
 
     /// Returns until when a replica is *in contact* unless the ledger hears from it again; `None`
@@ -364,9 +415,17 @@ impl RouteChange<'_> {
         }
         progress.history = PositionHistory::default();
         progress.final_position = None;
+        progress.vacant_since = None;
         let max_loss = group.settings.max_loss(lease_ttl);
-        group.last_promotion =
-            Some(Promotion { node: elect.node.clone(), epoch, lease_ttl, max_loss });
+        group.last_promotion = Some(Promotion {
+            node: elect.node.clone(),
+            epoch,
+            lease_ttl,
+            max_loss,
+            is_revoked: false,
+            resumer: None,
+            promises: PromiseUse::Unused,
+        });
         group.basis = ElectionBasis::Positions;
         group.successor = None;
         group.is_forced = false;

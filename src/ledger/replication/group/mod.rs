@@ -5,6 +5,7 @@ pub(super) mod command;
 mod deposal;
 pub(super) mod election;
 mod epochs;
+pub(super) mod failsafe;
 pub(super) mod placement;
 pub(super) mod position;
 mod primary;

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::mutant::mutant;
-use crate::ledger::replication::{GroupRow, NodeRow, NodeState, ReplicaChange, RouteTable};
+use crate::base::work;
+use crate::ledger::replication::{
+    GroupRow, HostStage, NodeRow, NodeState, ReplicaChange, RouteTable,
+};
 
 /// Replacement of one replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +36,7 @@ impl<'a> Placement<'a> {
         let zones = present.filter_map(NodeRow::zone).collect();
         let mut load = BTreeMap::new();
         for replica in table.groups.values().flat_map(|group| &group.replicas) {
+            work::count();
             *load.entry(replica.node.as_str()).or_default() += 1;
         }
         Placement { table, removed: removed.into_iter().collect(), zones, load }
@@ -65,16 +69,17 @@ impl<'a> Placement<'a> {
     /// Returns whether a node may receive a replica of `group` without an operator's command. A new
     /// replica replaces the node's data, so the node must have no data of its own.
     pub fn is_spare_for(&self, node: &NodeRow, group: &GroupRow) -> bool {
-        if node.spec.has_data && !mutant!("server-with-data-assigned") {
+        let Some(host) = node.spec.host(&group.name) else { return false };
+        if host.has_data && !mutant!("server-with-data-assigned") {
             return false;
         }
-        let has_same_host = match &node.spec.only_group {
+        let has_same_host = match &host.group {
             None => self.table.can_own_shards(group),
-            Some(only) => *only == group.name && self.table.owned(group.id) == 0,
+            Some(_) => self.table.owned(group.id) == 0,
         };
         has_same_host
-            && node.spec.check_supports(&group.settings).is_ok()
-            && !node.spec.is_draining
+            && node.spec.check_supports(&group.name, &group.settings).is_ok()
+            && host.stage == HostStage::Open
             && !node.is_dropping(&group.name)
     }
 

@@ -50,6 +50,9 @@ pub struct ReplicaProgress {
     /// True if the replica has been chosen, but not promoted, since the last promotion.
     #[n(8)]
     pub(crate) has_missed_promotion: bool,
+    /// Ledger time of the report.
+    #[n(9)]
+    pub(crate) reported_at: LedgerTime,
 }
 
 /// The reported positions of a group, and the timers of its election.
@@ -87,6 +90,12 @@ pub struct GroupProgress {
     /// resume.
     #[cbor(n(9), decode_with = "tagged::optional")]
     pub final_position: Option<LogPosition>,
+    /// Ledger time at which an election ended the last primary's epoch.
+    #[cbor(n(10), decode_with = "tagged::optional")]
+    pub(crate) vacant_since: Option<LedgerTime>,
+    /// The end of the last lock-delay of the group's lock.
+    #[cbor(n(11), decode_with = "tagged::optional")]
+    pub(crate) lock_delayed_until: Option<LedgerTime>,
 }
 
 impl GroupProgress {
@@ -96,16 +105,21 @@ impl GroupProgress {
     }
 
     /// Returns how long a replica has lacked a client's write at ledger time `now`; `None` if the
-    /// replica or the primary has not reported. The result is accurate to about one reporting
-    /// interval (250 ms by default).
-    pub fn lag(&self, node: &str, now: LedgerTime) -> Option<Duration> {
+    /// replica or the primary has not reported. The result can be too low by about the interval
+    /// between routine reports (1.25 s by default).
+    pub fn lag(&self, group: &GroupRow, node: &str, now: LedgerTime) -> Option<Duration> {
         self.history.last()?;
         let shared = match self.epochs.rank(node, self.position(node)?) {
             LogRank::Shares(position) => Some(position),
             _ => None,
         };
         let since = self.history.behind_since(shared);
-        Some(since.map_or(Duration::ZERO, |since| now - since))
+        // Until its next report is overdue, the replica has probably advanced.
+        let reported_at = self.replicas.get(node)?.reported_at;
+        let next_report =
+            reported_at + group.settings.routine_interval() + group.settings.report_interval();
+        let until = if now < next_report { reported_at } else { now };
+        Some(since.map_or(Duration::ZERO, |since| until - since))
     }
 
     /// Like [`GroupProgress::position`], but falls back to an earlier process of the replica.
@@ -160,6 +174,9 @@ impl RouteChange<'_> {
             else {
                 continue;
             };
+            if self.table().host(&group, name).is_none_or(|host| host.id != report.replica_id) {
+                continue;
+            }
             let unchanged = group.clone();
             let now = self.now;
             let progress = self.progress(group.id);
@@ -168,6 +185,7 @@ impl RouteChange<'_> {
                 continue;
             }
             replica.seq = seq;
+            replica.reported_at = now;
             replica.seen_rev = seen_rev;
             replica.position = Some(report.position);
             replica.is_final = report.is_final;
@@ -191,6 +209,15 @@ impl RouteChange<'_> {
             }
             if report.failed_in.is_some() && report.failed_in >= group.epoch() && !has_failed {
                 self.record_failure(&mut group, name);
+            }
+            if group.is_last_primary(name)
+                && report.ended_in == group.epoch()
+                && self.progress(group.id).epochs.has_promotion()
+            {
+                group.end_promises();
+                if group.phase == GroupPhase::Serving {
+                    group.revoke();
+                }
             }
             let is_link_down = report.link_down_in.is_some_and(|epoch| group.is_serving_in(epoch));
             if let Some(replica) = group.replica_mut(name) {
@@ -254,6 +281,12 @@ impl RouteChange<'_> {
             && let Some(replica) = group.replica_mut(name)
         {
             replica.failed_at = Some(self.now);
+        }
+        if group.is_last_primary(name) {
+            group.revoke();
+        }
+        if let Some(replica) = group.replica_mut(name) {
+            replica.is_promising = false;
         }
         if !mutant!("restarted-replica-stays-proven") {
             group.mark_unproven(name, self.rev);

@@ -9,7 +9,7 @@ use crate::base::mutant::mutant;
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    GroupRow, NODES_MAX, NodeRow, NodeSpec, NodeState, RouteRejection,
+    GroupRow, HostSpec, HostStage, NODES_MAX, NodeRow, NodeSpec, NodeState, RouteRejection,
 };
 
 impl RouteChange<'_> {
@@ -36,48 +36,60 @@ impl RouteChange<'_> {
         if is_restart && is_running && !has_exited && !mutant!("second-process-accepted") {
             return Err(RouteRejection::NameInUse);
         }
-        if spec.modes != old.spec.modes {
-            let mut modes = self.table().groups_of(name).map(|group| group.settings.mode);
-            if let Some(mode) = modes.find(|mode| !spec.modes.contains(mode)) {
-                return Err(RouteRejection::UnsupportedMode(mode));
+        let mut hosts = spec.hosts.clone();
+        for group in self.table().groups_of(name) {
+            let mode = group.settings.mode;
+            match (spec.host(&group.name), old.spec.host(&group.name)) {
+                (Some(host), _) if !host.modes.contains(&mode) => {
+                    return Err(RouteRejection::UnsupportedMode(mode));
+                }
+                (None, Some(host)) => hosts.push(HostSpec {
+                    group: Some(group.name.clone()),
+                    stage: HostStage::Closed,
+                    ..host.clone()
+                }),
+                _ => {}
             }
         }
+        hosts.sort_by(|a, b| a.group.cmp(&b.group));
         let session = Some(session);
-        let spec = NodeSpec { weight: spec.weight.max(1), ..spec.clone() };
+        let spec = NodeSpec { hosts, weight: spec.weight.max(1), ..spec.clone() };
         let only_errors = NodeSpec { errors: spec.errors.clone(), ..old.spec.clone() } == spec;
         let is_same_session = old.session == session;
         let node = NodeRow { name: name.to_owned(), session, spec, ..old.clone() };
         if !is_same_session || !only_errors {
-            self.put_node(node);
+            self.replace_node(&old, node);
         } else if node != old {
             // Only the callback errors have changed, so keep the row's revision. With a new
             // revision, the ledger would reject the commands that expect the old revision. The
             // rebalancer would then have to plan again.
             self.put_node_unversioned(node);
         }
-        if is_restart || !is_same_session {
-            self.set_session(name, session, is_restart);
-        } else if !only_errors {
-            // The node may have become eligible.
-            let groups: Vec<_> = self.table().groups_of(name).map(|group| group.id).collect();
-            groups.into_iter().for_each(|id| self.evaluate_election(id));
-        }
         Ok(self.done())
     }
 
-    /// Updates the session of all of a node's replicas.
-    fn set_session(&mut self, name: &str, session: Option<SessionId>, is_restart: bool) {
-        let groups: Vec<GroupRow> = self.table().groups_of(name).cloned().collect();
-        for mut group in groups {
-            for replica in group.replicas.iter_mut().filter(|replica| replica.node == name) {
-                replica.session = session;
-            }
-            if is_restart {
-                self.record_restart(&mut group, name);
-            }
-            group.void_election_of(name);
+    /// Stores a node's row, and updates the replicas whose host or session has changed.
+    fn replace_node(&mut self, old: &NodeRow, new: NodeRow) {
+        let name = &new.name;
+        self.put_node(new.clone());
+        let groups =
+            self.table().groups_of(name).filter(|group| old.differs_for(&new, &group.name));
+        for mut group in Vec::from_iter(groups.cloned()) {
             let id = group.id;
-            self.put_group(group);
+            let session = new.session_in(&group.name);
+            let host_id = |node: &NodeRow| node.spec.host(&group.name).map(|host| host.id);
+            let is_restart = host_id(old) != host_id(&new);
+            if let Some(replica) = group.replica_mut(name)
+                && (replica.session != session || is_restart)
+            {
+                replica.session = session;
+                if is_restart {
+                    self.record_restart(&mut group, name);
+                }
+                group.void_election_of(name);
+                self.put_group(group);
+            }
+            // The host may also have become eligible.
             self.evaluate_election(id);
         }
     }
@@ -85,15 +97,18 @@ impl RouteChange<'_> {
     /// Clears the registrations whose session has ended.
     pub(crate) fn remove_dead_sessions(&mut self, is_alive: &dyn Fn(SessionId) -> bool) {
         let is_dead = |node: &&NodeRow| node.session.is_some_and(|id| !is_alive(id));
-        let dead: Vec<NodeRow> = self.table().nodes.values().filter(is_dead).cloned().collect();
-        dead.into_iter().for_each(|node| self.unregister(node));
+        let dead = self.table().nodes.values().filter(is_dead).map(|node| node.name.clone());
+        for name in Vec::from_iter(dead) {
+            // Unregistering a node can drop a group, and so change the rows of the other nodes.
+            if let Some(node) = self.table().nodes.get(&name).cloned() {
+                self.unregister(node);
+            }
+        }
     }
 
     fn unregister(&mut self, node: NodeRow) {
-        let name = node.name.clone();
-        self.put_node(NodeRow { session: None, ..node });
-        self.set_session(&name, None, false);
-        self.remove_node_if_unused(&name);
+        self.replace_node(&node, NodeRow { session: None, ..node.clone() });
+        self.remove_node_if_unused(&node.name);
     }
 
     /// Clears the registration of a process that is closing, so that the next process with this
@@ -101,7 +116,8 @@ impl RouteChange<'_> {
     pub(crate) fn leave(&mut self, name: &str, process: u64) -> RouteOpResult {
         let node = self.table().nodes.get(name);
         let node = node.filter(|node| node.spec.process.id == process && node.session.is_some());
-        if let Some(node) = node.cloned() {
+        if let Some(mut node) = node.cloned() {
+            node.spec.hosts.iter_mut().for_each(|host| host.stage = HostStage::Closed);
             self.unregister(node);
         }
         Ok(self.done())
@@ -128,9 +144,15 @@ impl RouteChange<'_> {
             node.drops.push(group.name.clone());
         }
         let is_empty = self.table().groups_of(name).next().is_none();
-        // If the node has no replica left and no deletion is pending, nothing will delete its old
-        // data. Assume that the node has data until it reports otherwise.
-        node.spec.has_data |= is_empty && node.drops.is_empty();
+        if let Some(index) = node.spec.host_index(&group.name) {
+            // If the host has no replica left and no deletion is pending, nothing will delete its
+            // old data. Assume that the host has data until it reports otherwise.
+            let host = &mut node.spec.hosts[index];
+            host.has_data |= host.group.is_some() || is_empty && node.drops.is_empty();
+            if host.stage == HostStage::Closed && node.spec.hosts.len() > 1 {
+                node.spec.hosts.remove(index);
+            }
+        }
         if is_empty && node.state == NodeState::Decommissioning {
             node.state = NodeState::Decommissioned;
         }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{LedgerTime, SessionId, Token};
 use crate::ledger::replication::{
-    GroupSettings, GroupSpec, LogPosition, ReplicaPosition, ShardRange,
+    GroupSettings, GroupSpec, LogPosition, PromiseUse, ReplicaPosition, ShardRange,
 };
 
 /// How long other replicas are preferred to one that has failed.
@@ -19,7 +19,8 @@ pub struct GroupReplica {
     /// Name of the node.
     #[n(0)]
     pub node: String,
-    /// Session under which the node is registered; `None` after the session has ended.
+    /// Session under which the node is registered; `None` after the session has ended, or
+    /// the host has closed.
     #[n(1)]
     pub session: Option<SessionId>,
     /// True if the replica is in the *in-sync set*. In `sync` mode, it then has every acknowledged
@@ -37,6 +38,12 @@ pub struct GroupReplica {
     /// True if the host reports that it cannot reach the primary.
     #[n(5)]
     pub is_link_down: bool,
+    /// True if the primary has last recorded that it receives the replica's promises.
+    #[n(6)]
+    pub is_promising: bool,
+    /// True while the primary may be serving on promises that do not include this new replica's.
+    #[n(7)]
+    pub is_joining: bool,
 }
 
 impl GroupReplica {
@@ -247,7 +254,7 @@ pub struct Promotion {
     /// Name of the node.
     #[n(0)]
     pub node: String,
-    /// The *epoch*: the fencing token under which the node holds the group's lock.
+    /// The *epoch*: the fencing token under which the node first held the group's lock.
     #[n(1)]
     pub epoch: Token,
     /// TTL with which the node holds that lock.
@@ -256,6 +263,17 @@ pub struct Promotion {
     /// Upper bound on the time span of the writes that are lost if this primary fails.
     #[n(3)]
     pub max_loss: Duration,
+    /// True once the primary has been deposed, has restarted or has given up its role.
+    #[n(4)]
+    pub is_revoked: bool,
+    /// The session that may acquire the lock again, after [`PrimaryOp::Resume`].
+    ///
+    /// [`PrimaryOp::Resume`]: crate::ledger::replication::PrimaryOp::Resume
+    #[n(5)]
+    pub resumer: Option<SessionId>,
+    /// Whether promises can keep the primary's gate open.
+    #[n(6)]
+    pub promises: PromiseUse,
 }
 
 /// The phase of a group's failover cycle.
@@ -351,7 +369,7 @@ pub struct GroupRow {
     /// Why the last switchover failed.
     #[n(12)]
     pub switchover_error: Option<String>,
-    /// Table revision at which the row last changed.
+    /// Table revision at which the row last changed, ignoring `migrated` and the lease.
     #[n(13)]
     pub rev: u64,
     /// True if the operator's choice in `basis` or `deposal` applies even if there is a better
@@ -373,6 +391,15 @@ pub struct GroupRow {
     /// The last failover that had no bound on the lost writes.
     #[cbor(n(19), decode_with = "tagged::optional")]
     pub last_loss: Option<UnboundedLoss>,
+    /// The token under which the group's lock is held.
+    #[n(20)]
+    pub lease: Option<Token>,
+    /// True while a command to drop the group waits for proof that its primary has stopped.
+    #[n(21)]
+    pub is_dropping: bool,
+    /// Table revision at which anything in the row last changed.
+    #[n(22)]
+    pub changed_rev: u64,
 }
 
 impl GroupRow {
@@ -440,8 +467,8 @@ impl GroupRow {
         self.epoch() == Some(Token(position.epoch))
     }
 
-    /// Returns the primary's promotion if the phase is `Serving`. Its lease may have just expired;
-    /// to rule that out, compare the token of the group's lock with [`Promotion::epoch`].
+    /// Returns the primary's promotion if the phase is `Serving`. Its lease may have lapsed; see
+    /// [`GroupRow::primary`].
     pub fn serving(&self) -> Option<&Promotion> {
         match self.phase {
             GroupPhase::Serving => self.last_promotion.as_ref(),

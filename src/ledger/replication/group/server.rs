@@ -79,12 +79,77 @@ pub struct CallbackError {
     pub is_failing: bool,
 }
 
+/// Identifies a host from when it is opened until it is closed. It outlasts the node's sessions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(transparent)]
+pub struct ReplicaId(#[n(0)] pub u64);
+
+/// The stage of a host's life.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum HostStage {
+    /// The host is in service.
+    #[default]
+    #[n(0)]
+    Open,
+    /// The host is closing, or its node is draining. It transfers its primary roles.
+    #[n(1)]
+    Draining,
+    /// The host has closed. The ledger remembers it, because its groups still list the node.
+    #[n(2)]
+    Closed,
+}
+
+/// What a node declares about one of its hosts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct HostSpec {
+    /// The group of a replica host; `None` for a shard host, which can join any group.
+    #[n(0)]
+    pub group: Option<String>,
+    /// The host's ID. A new ID counts as a restart.
+    #[n(1)]
+    pub id: ReplicaId,
+    /// Address at which the host's clients reach it.
+    #[n(2)]
+    pub address: String,
+    /// The replication modes that the host supports.
+    #[n(3)]
+    pub modes: Vec<ReplicationMode>,
+    /// The highest priority wins among equals in an election. A host with priority 0 is not
+    /// eligible.
+    #[n(4)]
+    pub priority: u32,
+    /// Whether the host is in service.
+    #[n(5)]
+    pub stage: HostStage,
+    /// Why the host has reported itself unhealthy.
+    #[n(6)]
+    pub unhealthy: Option<String>,
+    /// True if the host belongs to no group and may have data. It is then never assigned to a group
+    /// automatically.
+    #[n(7)]
+    pub has_data: bool,
+    /// What a replica host has while it does not belong to its group.
+    #[cbor(n(8), decode_with = "tagged::optional")]
+    pub position: Option<ReplicaPosition>,
+}
+
+/// Where a server answers requests for promises.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct FailsafeEndpoint {
+    /// The address that other servers dial.
+    #[n(0)]
+    pub address: String,
+    /// The name under which the transport authenticates the server.
+    #[n(1)]
+    pub identity: String,
+}
+
 /// What a node declares when it registers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct NodeSpec {
-    /// Address at which the host's clients reach the node.
+    /// One shard host, or replica hosts in ascending order of their groups.
     #[n(0)]
-    pub address: String,
+    pub hosts: Vec<HostSpec>,
     /// Node labels. A group's replicas are spread across distinct values of `zone`.
     #[n(1)]
     pub labels: BTreeMap<String, String>,
@@ -97,57 +162,55 @@ pub struct NodeSpec {
     /// Maximum number of shard ranges in a migration from or to this node.
     #[n(4)]
     pub max_ranges: Option<u32>,
-    /// The only group that the node can join, if its host cannot migrate shards.
+    /// Deadline of the hosts' callbacks.
     #[n(5)]
-    pub only_group: Option<String>,
-    /// The replication modes that the host supports.
-    #[n(6)]
-    pub modes: Vec<ReplicationMode>,
-    /// Deadline of the host's callbacks.
-    #[n(7)]
     pub callback_timeout: Duration,
     /// TTL of the node's session, which no lease of the node can outlast.
-    #[n(8)]
+    #[n(6)]
     pub session_ttl: Duration,
     /// The node's process.
-    #[n(9)]
+    #[n(7)]
     pub process: ProcessIdentity,
-    /// True if the node belongs to no group and may have data. It is then never assigned to a group
-    /// automatically.
-    #[n(10)]
-    pub has_data: bool,
-    /// True while the process is draining or closing. It then transfers its primary roles.
-    #[n(11)]
-    pub is_draining: bool,
     /// The last error of each callback that has ever failed in this process.
-    #[n(12)]
+    #[n(8)]
     pub errors: Vec<CallbackError>,
-    /// The highest priority wins among equals in an election. A node with priority 0 is not
-    /// eligible.
-    #[n(13)]
-    pub priority: u32,
-    /// Why the host has reported itself unhealthy.
-    #[n(14)]
-    pub unhealthy: Option<String>,
-    /// What a host with a single log has while it belongs to no group.
-    #[cbor(n(15), decode_with = "tagged::optional")]
-    pub position: Option<ReplicaPosition>,
+    /// `None` if the node takes no part in failsafe.
+    #[cbor(n(9), decode_with = "tagged::optional")]
+    pub failsafe: Option<FailsafeEndpoint>,
 }
 
 impl NodeSpec {
-    /// Returns whether the host implements the callbacks that copy and delete shards.
+    /// Returns whether the node's host implements the callbacks that copy and delete shards.
     pub fn stores_shards(&self) -> bool {
-        self.only_group.is_none()
+        self.hosts.first().is_some_and(|host| host.group.is_none())
     }
 
-    /// Returns whether the host was opened for `group` alone.
-    pub fn is_only_for(&self, group: &str) -> bool {
-        self.only_group.as_deref() == Some(group)
+    pub(super) fn host_index(&self, group: &str) -> Option<usize> {
+        self.hosts.binary_search_by(|host| host.group.as_deref().unwrap_or(group).cmp(group)).ok()
     }
 
-    /// Checks that the node can serve in a group with these settings.
-    pub(crate) fn check_supports(&self, settings: &GroupSettings) -> Result<(), RouteRejection> {
-        if !self.modes.contains(&settings.mode) {
+    /// Returns the host that stores, or would store, the node's replica of `group`.
+    pub fn host(&self, group: &str) -> Option<&HostSpec> {
+        self.hosts.get(self.host_index(group)?)
+    }
+
+    /// Returns the hosts that have not closed.
+    pub fn open_hosts(&self) -> impl Iterator<Item = &HostSpec> {
+        self.hosts.iter().filter(|host| host.stage != HostStage::Closed)
+    }
+
+    /// Returns the groups for which the node has a replica host.
+    pub(crate) fn hosted_groups(&self) -> impl Iterator<Item = &str> {
+        self.hosts.iter().filter_map(|host| host.group.as_deref())
+    }
+
+    /// Checks that the node can serve in `group` with these settings.
+    pub(crate) fn check_supports(
+        &self,
+        group: &str,
+        settings: &GroupSettings,
+    ) -> Result<(), RouteRejection> {
+        if !self.host(group).ok_or(RouteRejection::WrongHost)?.modes.contains(&settings.mode) {
             return Err(RouteRejection::UnsupportedMode(settings.mode));
         }
         if settings.lease_ttl > self.session_ttl {
@@ -179,9 +242,32 @@ pub struct NodeRow {
     /// Table revision at which the row last changed, ignoring changes to its callback errors.
     #[n(5)]
     pub rev: u64,
+    /// Table revision at which anything in the row last changed.
+    #[n(6)]
+    pub changed_rev: u64,
 }
 
 impl NodeRow {
+    /// Returns the node's session if its host for `group` is open.
+    pub fn session_in(&self, group: &str) -> Option<SessionId> {
+        if self.spec.host(group)?.stage == HostStage::Closed { None } else { self.session }
+    }
+
+    /// Returns whether the other servers of `group` must learn that this row has become `new`.
+    pub(crate) fn differs_for(&self, new: &NodeRow, group: &str) -> bool {
+        let concerns_group =
+            |error: &&CallbackError| error.group.as_ref().is_none_or(|name| name == group);
+        self.state != new.state
+            || self.session != new.session
+            || self.spec.process != new.spec.process
+            || self.spec.host(group) != new.spec.host(group)
+            || self.spec.errors.iter().filter(concerns_group).ne(new
+                .spec
+                .errors
+                .iter()
+                .filter(concerns_group))
+    }
+
     /// Returns the node's zone.
     pub fn zone(&self) -> Option<&str> {
         self.spec.labels.get("zone").map(String::as_str).filter(|zone| !zone.is_empty())

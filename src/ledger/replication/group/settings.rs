@@ -302,12 +302,18 @@ impl GroupSettings {
         }
     }
 
-    /// Returns the *reporting interval*, at which a replica reads and reports its position: 250 ms
-    /// by default. In `async` mode, positions reach the primary through the ledger. The primary may
-    /// therefore overestimate a replica's lag by up to three intervals.
+    /// Returns the *reporting interval*, at which a replica reads its position: 250 ms
+    /// by default.
     pub(crate) fn report_interval(&self) -> Duration {
         let reports_per_limit = if self.mode == ReplicationMode::Sync { 4 } else { 20 };
         self.lag_limit / reports_per_limit
+    }
+
+    /// Returns the mean interval between *routine* reports, for which nothing is waiting: 1.25 s by
+    /// default. Without failsafe, an `async` primary may overestimate a replica's lag by this
+    /// interval and two reporting intervals.
+    pub(crate) fn routine_interval(&self) -> Duration {
+        (5 * self.report_interval()).min(self.failure_timeout / 4)
     }
 }
 

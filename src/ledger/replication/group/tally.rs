@@ -38,7 +38,7 @@ use super::epochs::LogRank;
 use crate::base::mutant::mutant;
 use crate::ledger::replication::{
     Deposal, ElectionBasis, ElectionResult, ElectionRule, GroupProgress, GroupReplica, GroupRow,
-    LogPosition, Persistence, ReplicaPosition, ReplicationMode, RouteTable,
+    LogPosition, Persistence, PromiseUse, ReplicaPosition, ReplicationMode, RouteTable,
 };
 
 /// The reason why an election cannot choose a primary.
@@ -143,7 +143,7 @@ impl<'a> ElectionTally<'a> {
         ElectionTally::of_last_reports(table, group, progress, |replica| {
             let is_detached = progress.replicas.get(&replica.node).is_some_and(|r| r.is_detached);
             let is_ignored =
-                !table.is_eligible(&replica.node) && mutant!("ineligible-report-ignored");
+                !table.is_eligible(group, &replica.node) && mutant!("ineligible-report-ignored");
             is_detached && replica.session.is_some() && !is_ignored
         })
     }
@@ -279,6 +279,9 @@ impl<'a> ElectionTally<'a> {
 
     /// Determines the winner. `allows_unclean` is true once `unclean_election` may take effect.
     pub(super) fn count(&self, allows_unclean: bool) -> TallyOutcome<'a> {
+        if self.group.may_be_promised(self.progress) {
+            return Err(self.missing_reports());
+        }
         match &self.group.basis {
             ElectionBasis::AllEmpty => self.count_empty(),
             ElectionBasis::FirstPrimary(node) => self.count_named(node),
@@ -367,6 +370,10 @@ impl<'a> ElectionTally<'a> {
         if self.group.primary_fault.is_some() {
             return None;
         }
+        // Nor does the floor rise during an outage, whose length the ledger clock does not show.
+        if promotion.promises != PromiseUse::Unused && !mutant!("bound-despite-failsafe") {
+            return None;
+        }
         if self.group.in_sync() == 1 && !is_synced {
             return Some(promotion.max_loss.max(settings.failure_timeout + promotion.lease_ttl));
         }
@@ -386,7 +393,7 @@ impl<'a> ElectionTally<'a> {
                 && self.progress.has_failed(&replica.node)
         };
         qualified.retain(|r| {
-            self.table.is_eligible(&r.replica.node)
+            self.table.is_eligible(self.group, &r.replica.node)
                 || is_kept(r.replica)
                 || mutant!("ineligible-wins")
         });
@@ -426,11 +433,12 @@ impl<'a> ElectionTally<'a> {
         // No position shows it, but the last primary had every write.
         let is_likely_furthest = is_incumbent && reporter.rank == LogRank::Unknown;
         let failed_at = if mutant!("crashed-primary-preferred") { None } else { replica.failed_at };
-        let priority = if mutant!("priority-ignored") { 0 } else { self.table.priority(node) };
+        let priority =
+            if mutant!("priority-ignored") { 0 } else { self.table.priority(self.group, node) };
         let among_equals = (
             is_target,
             Reverse(failed_at),
-            self.table.is_available(node),
+            self.table.is_available(self.group, node),
             is_incumbent && replica.is_proven(),
             priority,
             // A shorter log would make the other replicas truncate theirs.
@@ -456,7 +464,7 @@ impl<'a> ElectionTally<'a> {
     /// Returns the replica with the best copy. Among equals, prefers one that is eligible.
     pub(super) fn best_copy(&self) -> Option<Reporter<'a>> {
         self.reporters.iter().copied().rev().max_by_key(|reporter| {
-            let is_eligible = self.table.is_eligible(&reporter.replica.node);
+            let is_eligible = self.table.is_eligible(self.group, &reporter.replica.node);
             (self.quality(reporter), is_eligible, self.preference(reporter))
         })
     }
@@ -517,7 +525,7 @@ impl<'a> ElectionTally<'a> {
 
     fn count_unclean(&self) -> Option<(Reporter<'a>, ElectionResult)> {
         let mut eligible = self.reporters.clone();
-        eligible.retain(|reporter| self.table.is_eligible(&reporter.replica.node));
+        eligible.retain(|reporter| self.table.is_eligible(self.group, &reporter.replica.node));
         let winner = self.choose(self.highest_ranked(eligible)).ok()?;
         Some((winner, ElectionResult::unbounded(ElectionRule::Unclean)))
     }

@@ -2,7 +2,6 @@
 
 use crate::base::Token;
 use crate::base::mutant::mutant;
-use crate::ledger::component::LockHolder;
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
@@ -11,15 +10,13 @@ use crate::ledger::replication::{
 };
 
 impl RouteChange<'_> {
-    /// Applies a step that the primary of `group` proposes. For a cutover, `target` is the holder
-    /// of the target group's lock.
+    /// Applies a step that the primary of `group` proposes.
     pub(crate) fn advance_migration(
         &mut self,
         id: u64,
         step: &MigrationOp,
         group: &GroupRow,
         epoch: Token,
-        target: Option<LockHolder>,
     ) -> RouteOpResult {
         let primary_epoch = Some(epoch);
         match step {
@@ -71,7 +68,7 @@ impl RouteChange<'_> {
                 }
             }
             MigrationOp::Cutover { attempt, target_epoch, position, pause } => {
-                let row = self.check_cutover(id, *attempt, *target_epoch, group, target)?;
+                let row = self.check_cutover(id, *attempt, *target_epoch, group)?;
                 let Some(mut row) = row else { return Ok(self.done()) };
                 let MigrationKind::Shards { ranges, to, .. } = &row.kind else {
                     return Err(RouteRejection::Stale);
@@ -115,7 +112,6 @@ impl RouteChange<'_> {
         attempt: u32,
         target_epoch: Token,
         group: &GroupRow,
-        target: Option<LockHolder>,
     ) -> Result<Option<Migration>, RouteRejection> {
         let Ok(row) = self.owned_migration(id, group) else {
             let finished = self.table().finished_migration(id);
@@ -137,7 +133,9 @@ impl RouteChange<'_> {
         }
         // The copy was confirmed by the target group's primary at `target_epoch`. If that group has
         // failed over since, its new primary has not confirmed the copy.
-        let current = target.map(|primary| primary.token);
+        let target = self.table().groups.get(&row.target()).and_then(GroupRow::primary);
+        let current =
+            target.filter(|promotion| !promotion.is_revoked).map(|promotion| promotion.epoch);
         if current != Some(target_epoch) && !mutant!("cutover-with-stale-target-epoch") {
             return Err(RouteRejection::NotPrimary { current });
         }

@@ -129,7 +129,7 @@ fn dropping_a_group_that_never_had_a_primary_deletes_no_data() {
 #[test]
 fn replica_host_joins_only_its_own_group_and_owns_no_shards() {
     let mut c = RoutesFixture::new(1);
-    c.join_with("n1", NodeSpec { only_group: Some("g1".into()), ..c.spec("n1") }).unwrap();
+    c.join_with("n1", c.spec_with("n1", |host| host.group = Some("g1".into()))).unwrap();
     assert_eq!(c.create(2, &["n1"], GroupSpec::default()), Err(RouteRejection::WrongHost));
     let with_shards = GroupSpec { shards: range(0, 3), ..GroupSpec::default() };
     assert_eq!(c.create(1, &["n1"], with_shards), Err(RouteRejection::WrongHost));
@@ -598,7 +598,7 @@ fn finished_replacement_can_be_repeated_but_not_varied_or_aborted() {
 fn host_never_joins_a_group_that_it_cannot_serve() {
     use ReplicationMode::{Async, Sync};
     let mut c = two_groups();
-    let only_async = |c: &RoutesFixture, node| NodeSpec { modes: vec![Async], ..c.spec(node) };
+    let only_async = |c: &RoutesFixture, node| c.spec_with(node, |host| host.modes = vec![Async]);
     let mismatch = RouteRejection::UnsupportedMode(Sync);
     assert_eq!(c.join_with("n2", only_async(&c, "n2")), Err(mismatch));
     c.join_with("n5", only_async(&c, "n5")).unwrap();

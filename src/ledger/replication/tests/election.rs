@@ -440,8 +440,10 @@ fn frozen_table_collects_reports_but_elects_only_once_confirmed() {
 impl RoutesFixture {
     /// Registers a host with a single log for `g1`.
     fn offer(&mut self, node: &str, position: ReplicaPosition) {
-        let spec =
-            NodeSpec { only_group: Some("g1".into()), position: Some(position), ..self.spec(node) };
+        let spec = self.spec_with(node, |host| {
+            host.group = Some("g1".into());
+            host.position = Some(position);
+        });
         self.join_with(node, spec).unwrap();
     }
 }
@@ -481,7 +483,8 @@ fn command_that_would_discard_a_better_copy_needs_force() {
         PositionReport { written: Some(c.at(9)), ..PositionReport::new(GroupId(1), At(c.at(9))) },
     );
     c.report_offsets(&[("n2", 5), ("n3", 9)]);
-    c.advance(1_000);
+    // The next routine report of n2 is overdue.
+    c.advance(1_500);
     let epoch = c.row(1).epoch().unwrap();
     cases.push((c, RouteCommand::Failover { group: "g1".into(), to: Some("n2".into()), epoch }));
 

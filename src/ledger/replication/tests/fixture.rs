@@ -73,17 +73,28 @@ impl RoutesFixture {
     /// session looks like a restarted process.
     pub(super) fn spec(&self, name: &str) -> NodeSpec {
         NodeSpec {
-            address: format!("{name}:1"),
+            hosts: vec![HostSpec {
+                id: ReplicaId(self.sessions[name].0),
+                address: format!("{name}:1"),
+                modes: ReplicationMode::ALL.to_vec(),
+                priority: DEFAULT_PRIORITY,
+                ..HostSpec::default()
+            }],
             labels: BTreeMap::from([("zone".to_owned(), format!("z{name}"))]),
             weight: 1_000,
-            priority: DEFAULT_PRIORITY,
             max_groups: Some(1),
-            modes: ReplicationMode::ALL.to_vec(),
             callback_timeout: Duration::from_secs(10),
             session_ttl: Duration::from_millis(TTL_MS.into()),
             process: ProcessIdentity { id: self.sessions[name].0, ..ProcessIdentity::default() },
             ..NodeSpec::default()
         }
+    }
+
+    /// Like [`RoutesFixture::spec`], with a change to the host.
+    pub(super) fn spec_with(&self, name: &str, change: impl FnOnce(&mut HostSpec)) -> NodeSpec {
+        let mut spec = self.spec(name);
+        change(&mut spec.hosts[0]);
+        spec
     }
 
     pub(super) fn join(&mut self, name: &str) {
@@ -195,6 +206,7 @@ impl RoutesFixture {
     pub(super) fn send(&mut self, node: &str, report: PositionReport) {
         let (process, seq) =
             (self.table().nodes[node].spec.process.id, self.ledger.applied().index);
+        let report = PositionReport { replica_id: ReplicaId(process), ..report };
         let op = RouteOp::Report { process, seq, seen_rev: 0, reports: vec![report] };
         self.submit(node, op).unwrap();
     }
@@ -202,7 +214,11 @@ impl RoutesFixture {
     pub(super) fn open_election(&mut self, group: u32) -> Result<(), RouteRejection> {
         self.submit(
             "",
-            RouteOp::OpenElection { group: GroupId(group), round: self.row(group).round },
+            RouteOp::OpenElection {
+                group: GroupId(group),
+                round: self.row(group).round,
+                is_ledger_slow: false,
+            },
         )
     }
 

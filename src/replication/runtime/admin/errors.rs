@@ -95,8 +95,12 @@ pub(super) fn with_positions(
             describe_positions(table, group, &page.group(group.id).cloned().unwrap_or_default())
         }
         None => {
-            let describe =
-                |name: &str| Some(format!("{name} {}", table.nodes.get(name)?.spec.position?));
+            let describe = |name: &str| {
+                Some(format!(
+                    "{name} {}",
+                    table.nodes.get(name)?.spec.host(named_group(command)?)?.position?
+                ))
+            };
             named_nodes(command).into_iter().filter_map(describe).collect::<Vec<_>>().join(", ")
         }
     };
@@ -296,6 +300,9 @@ pub(crate) fn rejection_error(
                 "cannot add the replica: {node} is still deleting a former group's data; retry"
             ),
         ),
+        RouteRejection::Dropping => {
+            error(Status::Busy, "the group is being dropped; wait until it has gone".to_owned())
+        }
         RouteRejection::WrongHost => invalid(&format!(
             "replica: {node} was started for another group, or its host cannot store shards"
         )),
@@ -319,7 +326,10 @@ pub(crate) fn rejection_error(
         RouteRejection::UnsupportedMode(mode) => invalid(&format!(
             "mode: the host of {} does not support {} mode; every host of a group must declare the \
              group's mode",
-            culprit(command, table, |spec| !spec.modes.contains(&mode)),
+            culprit(command, table, |spec| command
+                .and_then(named_group)
+                .and_then(|group| spec.host(group))
+                .is_some_and(|host| !host.modes.contains(&mode))),
             mode.as_str()
         )),
         RouteRejection::LeaseOutlastsSession(ttl) => invalid(&format!(
@@ -338,6 +348,16 @@ pub(crate) fn rejection_error(
             Status::Unsafe,
             "the group is paused; run `tenure group resume` or `tenure group failover`",
         ),
+        RouteRejection::HasPrimary
+            if matches!(command, Some(RouteCommand::DropGroup(name))
+            if table.group(name).is_some_and(|g| g.is_armed() && g.primary().is_none())) =>
+        {
+            Error::new(
+                Status::Unsafe,
+                "the group's servers cannot be reached, but may be serving on promises; make sure \
+                 that the primary has stopped, and use --force",
+            )
+        }
         RouteRejection::HasPrimary if matches!(command, Some(RouteCommand::DropGroup(_))) => {
             Error::new(
                 Status::Unsafe,

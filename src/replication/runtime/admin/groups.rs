@@ -69,8 +69,15 @@ impl Groups {
     pub fn drop(&self, group: &str) -> Result<()> {
         // The ledger accepts a request to drop an unknown group, so that retries succeed. Check the
         // name first, or a typo would go unnoticed.
-        self.status(group)?;
-        self.execute(RouteCommand::DropGroup(group.to_owned())).map(drop)
+        let status = self.status(group)?;
+        self.execute(RouteCommand::DropGroup(group.to_owned()))?;
+        // The lease and the promises may have to expire, and a crashed server's session too.
+        let table = self.admin.read()?.table;
+        let servers = status.replicas.iter().filter_map(|replica| table.nodes.get(&replica.node));
+        let timeout = 3 * servers.map(|node| node.spec.session_ttl).max().unwrap_or_default();
+        self.admin.wait(ExplainSubject::Group(group), timeout, |view| {
+            view.table.group(group).is_none_or(|row| !row.is_dropping).then_some(Ok(()))
+        })
     }
 
     /// Adds a replica on `node`, whose data is replaced with the primary's. If `replaces` is given,
@@ -119,7 +126,7 @@ impl Groups {
         let node = match to {
             Some(node) => node.to_owned(),
             None => {
-                let snapshot = self.admin.read(ExplainSubject::Group(group))?;
+                let snapshot = self.admin.read()?;
                 choose_successor(&snapshot.table, group, snapshot.clock)?
             }
         };
@@ -142,7 +149,7 @@ impl Groups {
     /// - [`Status::Timeout`], after which the failover continues.
     pub fn failover(&self, group: &str, to: Option<&str>, timeout: Duration) -> Result<String> {
         let subject = ExplainSubject::Group(group);
-        let table = self.admin.read(subject)?.table;
+        let table = self.admin.read()?.table;
         let row = table.group(group).ok_or_else(|| unknown_group_error(group, &table))?;
         let epoch = row.epoch().unwrap_or_default();
         self.execute(RouteCommand::Failover {
@@ -212,7 +219,7 @@ impl Groups {
     /// # Errors
     /// See [`Groups`].
     pub fn status(&self, group: &str) -> Result<GroupStatus> {
-        let snapshot = self.admin.read(ExplainSubject::Group(group))?;
+        let snapshot = self.admin.read()?;
         let found = snapshot.groups(self.admin.engine()?, snapshot.table.group(group))?.pop();
         found.ok_or_else(|| unknown_group_error(group, &snapshot.table))
     }
@@ -222,7 +229,7 @@ impl Groups {
     /// # Errors
     /// See [`Groups`].
     pub fn list(&self) -> Result<Vec<GroupStatus>> {
-        let snapshot = self.admin.read(ExplainSubject::All)?;
+        let snapshot = self.admin.read()?;
         snapshot.groups(self.admin.engine()?, snapshot.table.groups.values())
     }
 }
@@ -230,8 +237,9 @@ impl Groups {
 /// Returns a replica that can take over from the group's primary.
 pub(crate) fn choose_successor(table: &RouteTable, group: &str, now: LedgerTime) -> Result<String> {
     let row = table.group(group).ok_or_else(|| unknown_group_error(group, table))?;
-    let candidates = row.others().filter(|replica| table.is_primary_candidate(replica));
-    let Some(best) = candidates.min_by_key(|replica| table.successor_order(replica, now)) else {
+    let candidates = row.others().filter(|replica| table.is_primary_candidate(row, replica));
+    let Some(best) = candidates.min_by_key(|replica| table.successor_order(row, replica, now))
+    else {
         let message =
             format!("cannot switch over group {group}: no replica is in sync and available");
         return Err(Error::new(Status::Unsafe, message));

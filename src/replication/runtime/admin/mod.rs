@@ -42,8 +42,8 @@ impl Administrator {
         Ok(&context.engine)
     }
 
-    fn read(&self, subject: ExplainSubject<'_>) -> Result<RoutingSnapshot> {
-        RoutingSnapshot::read_for(&self.0, self.engine()?, subject)
+    fn read(&self) -> Result<RoutingSnapshot> {
+        RoutingSnapshot::read(&self.0, self.engine()?)
     }
 
     /// Executes a command. Returns the ID of the migration that it has started.
@@ -81,7 +81,7 @@ impl Administrator {
         let deadline = Deadline::after(timeout);
         let mut interval = FIRST_POLL_INTERVAL;
         loop {
-            match self.read(subject) {
+            match self.read() {
                 Ok(snapshot) => {
                     if let Some(result) = result(snapshot.view()) {
                         return result;

@@ -64,7 +64,7 @@ impl Servers {
     /// # Errors
     /// See [`super::Groups`].
     pub fn list(&self) -> Result<Vec<ServerStatus>> {
-        Ok(self.0.read(ExplainSubject::All)?.view().servers())
+        Ok(self.0.read()?.view().servers())
     }
 }
 

@@ -1,6 +1,8 @@
 //! The deployment's random sweep and scripted scenarios. See `sim::runs` for the environment
 //! variables.
 
+mod outages;
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 

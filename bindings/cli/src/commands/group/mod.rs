@@ -135,10 +135,13 @@ pub enum Action {
         wait: MigrationWait,
     },
     /// Delete a group that owns no shards; servers that use sharding delete the group's data
+    ///
+    /// If the group's failsafe has been armed, the command waits until a server confirms that the
+    /// primary has stopped, or until none of the group's servers has a session.
     Drop {
         /// Group name
         group: Id,
-        /// Delete the group even if it has a primary
+        /// Delete the group even if it has a primary, or one may still be serving on promises
         #[arg(long)]
         force: bool,
     },

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tenure::replication::{
-    DEFAULT_PRIORITY, GroupStatus, ReplicaData, ReplicaStatus, ReplicationMode,
+    DEFAULT_PRIORITY, FailsafeState, GroupStatus, ReplicaData, ReplicaStatus, ReplicationMode,
 };
 use tenure::status::format_duration;
 
@@ -88,6 +88,9 @@ pub fn summary(group: &GroupStatus) -> String {
         parts.push(format!("a failover may lose {} s", max_loss.as_secs_f64()));
     }
     parts.extend(group.floor.map(|floor| format!("floor {floor}")));
+    if group.failsafe != FailsafeState::Off {
+        parts.push(format!("failsafe {}", group.failsafe.as_str().replace('_', " ")));
+    }
     parts.extend(group.unsafe_options.iter().map(|option| format!("unsafe option {option}")));
     format!("group {}: {}", Name::new(&group.name), parts.join(", "))
 }

@@ -1,8 +1,18 @@
 //! Tests of the links between database servers, on a simulated network without a cluster.
 
-use super::super::simulated_network::SimulatedNetwork;
-use super::simulation::{certificate_authority, process_on, with_tls};
-use super::*;
+#![allow(clippy::unwrap_used)]
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::base::{Result, SeededRng, Status};
+use crate::net::simulated_network::SimulatedNetwork;
+use crate::net::tests::simulation::{certificate_authority, process_on, with_tls};
+use crate::net::tests::{NetProcessBuilder, SECOND};
+use crate::net::{AllowedParties, ConnectionClass, Party, PartyRole, Secret, now};
 use crate::node::server_links::ServerLinks;
 
 fn network() -> SimulatedNetwork {

@@ -1,0 +1,88 @@
+//! [`RouteScope`]: the part of the routing table that a node's replica hosts need.
+//!
+//! Such a node reads and watches only its own groups and their servers, so that its cost does not
+//! depend on the size of the fleet.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{GroupId, NodeRow, REPLICA_HOSTS_MAX, RouteRow, RouteSettings, RouteTable};
+use crate::base::tagged::{Decode, Encode};
+
+/// A node's groups, and what it already knows about them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct RouteScope {
+    /// Name of the node.
+    #[n(0)]
+    pub node: String,
+    /// The names of the groups, each with its ID if the node has its row.
+    #[n(1)]
+    pub groups: BTreeMap<String, Option<GroupId>>,
+    /// Table revision of the node's copy.
+    #[n(2)]
+    pub since: u64,
+}
+
+impl RouteScope {
+    /// Returns a row without the hosts that do not concern the reader.
+    fn restrict(&self, node: &NodeRow) -> RouteRow {
+        let mut node = node.clone();
+        if node.name != self.node {
+            node.spec.hosts.retain(|host| {
+                host.group.as_ref().is_none_or(|group| self.groups.contains_key(group))
+            });
+        }
+        RouteRow::Node(node)
+    }
+}
+
+impl RouteTable {
+    /// Returns the rows in a scope that the reader lacks, and all of the scope's migrations.
+    pub(super) fn rows_in(&self, scope: &RouteScope) -> Vec<RouteRow> {
+        let settings = RouteSettings { frozen: self.settings.frozen, ..RouteSettings::default() };
+        let mut rows = vec![RouteRow::Settings(settings)];
+        let mut nodes = BTreeMap::new();
+        match self.nodes.get(&scope.node) {
+            Some(node) if node.changed_rev > scope.since => _ = nodes.insert(&node.name, node),
+            Some(_) => {}
+            None => rows.push(RouteRow::NodeDeleted(scope.node.clone())),
+        }
+        let mut ids = BTreeSet::new();
+        for (name, known) in scope.groups.iter().take(REPLICA_HOSTS_MAX) {
+            rows.extend(
+                known.filter(|id| !self.groups.contains_key(id)).map(RouteRow::GroupDeleted),
+            );
+            let Some(group) = self.group(name) else { continue };
+            ids.insert(group.id);
+            let has_changed = *known != Some(group.id) || group.changed_rev > scope.since;
+            if has_changed {
+                rows.push(RouteRow::Group(group.clone()));
+            }
+            // A changed group may have a server that the reader does not know.
+            for node in self.nodes_of(group) {
+                let may_be_unknown = has_changed && node.name != scope.node;
+                if may_be_unknown || node.changed_rev > scope.since {
+                    nodes.insert(&node.name, node);
+                }
+            }
+        }
+        rows.extend(nodes.into_values().map(|node| scope.restrict(node)));
+        let migrations = self.migrations.values().filter(|row| ids.contains(&row.group()));
+        rows.extend(migrations.cloned().map(RouteRow::Migration));
+        rows
+    }
+
+    /// Applies the answer to a scope, and discards the rows outside it.
+    pub fn put_scope(&mut self, scope: &RouteScope, rows: Vec<RouteRow>) {
+        self.migrations.clear();
+        rows.into_iter().for_each(|row| self.put(row));
+        let groups = self.groups.values().filter(|group| !scope.groups.contains_key(&group.name));
+        for id in Vec::from_iter(groups.map(|group| group.id)) {
+            self.put(RouteRow::GroupDeleted(id));
+        }
+        let nodes =
+            self.nodes.keys().filter(|node| **node != scope.node && self.replica_count(node) == 0);
+        for node in Vec::from_iter(nodes.cloned()) {
+            self.put(RouteRow::NodeDeleted(node));
+        }
+    }
+}
