@@ -132,6 +132,20 @@ groups:
         annotations:
           summary: "Group {{ $labels.subject }} has a degraded replica"
           runbook_url: *runbook_url
+      - alert: TenureGroupFailsafeInUse
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_failsafe_in_use"})
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.subject }} depends on its failsafe"
+          runbook_url: *runbook_url
+      - alert: TenureGroupFailsafeUnarmed
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_failsafe_unarmed"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The failsafe of group {{ $labels.subject }} is not armed"
+          runbook_url: *runbook_url
       - alert: TenureGroupPaused
         expr: max by (job, id, node, subject) (tenure_alert_active{id="group_paused"})
         for: 1h

@@ -66,6 +66,37 @@ tests:
               summary: Group carts is under-replicated
               runbook_url: docs/operations/monitoring.md#group_under_replicated
 
+  - name: a failsafe that is in use raises an alert sooner than one that is not armed
+    interval: 15s
+    input_series:
+      - series: tenure_alert_active{id="group_failsafe_in_use", node="a", subject="carts"}
+        values: 1x30
+      - series: tenure_alert_active{id="group_failsafe_unarmed", subject="users"}
+        values: 1x30
+    alert_rule_test:
+      - eval_time: 15s
+        alertname: TenureGroupFailsafeInUse
+        exp_alerts: []
+      - eval_time: 60s
+        alertname: TenureGroupFailsafeInUse
+        exp_alerts:
+          - exp_labels:
+              {id: group_failsafe_in_use, node: a, subject: carts, severity: warning}
+            exp_annotations:
+              summary: Group carts depends on its failsafe
+              runbook_url: docs/operations/monitoring.md#group_failsafe_in_use
+      - eval_time: 4m
+        alertname: TenureGroupFailsafeUnarmed
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: TenureGroupFailsafeUnarmed
+        exp_alerts:
+          - exp_labels:
+              {id: group_failsafe_unarmed, subject: users, severity: warning}
+            exp_annotations:
+              summary: The failsafe of group users is not armed
+              runbook_url: docs/operations/monitoring.md#group_failsafe_unarmed
+
   - name: a target that is down raises an alert, unless it belongs to another service
     interval: 15s
     input_series:
