@@ -185,9 +185,9 @@ soak: python ## check for leaks and lost leases; MINUTES=10, SESSIONS=10000
 	@$(PY) tests/python/support/soak.py --minutes $(or $(MINUTES),10) \
 	  --sessions $(or $(SESSIONS),10000)
 
-test-elections: python ## a replica group under faults; MINUTES=10 each, MODES="sync async", SEED
+test-elections: python ## a replica group under faults; MINUTES=10 each, MODES, SEED, FAILSAFE=1
 	@$(PY) tests/python/elections/nemesis.py --minutes $(or $(MINUTES),10) \
-	  --modes $(or $(MODES),sync async) $(if $(SEED),--seed $(SEED))
+	  --modes $(or $(MODES),sync async) $(if $(SEED),--seed $(SEED)) $(if $(FAILSAFE),--failsafe)
 
 test-hostile: python ## a malicious client alongside a normal one; SECONDS=60, CONNECTIONS=1000
 	@$(PY) tests/python/security/hostile.py --seconds $(or $(SECONDS),60) \

@@ -88,6 +88,9 @@ class Nemesis:
 
     def isolate(self, name: str) -> None:
         self.tell(name, "switch", {"cut_from": list(self.group.names)})
+        self.cut_from_cluster(name)
+
+    def cut_from_cluster(self, name: str) -> None:
         for proxy in self.group.proxies[name]:
             proxy.partitioned = True
 
@@ -103,6 +106,10 @@ class Nemesis:
         if self.random.random() < 0.5:
             member.kill()
         else:
+            member.signal(signal.SIGSTOP)
+
+    def pause_cluster(self, _name: str) -> None:
+        for member in self.group.cluster:
             member.signal(signal.SIGSTOP)
 
     def switchover(self, name: str) -> None:
@@ -149,9 +156,11 @@ class Nemesis:
             self.close,
             self.pause,
             self.isolate,
+            self.cut_from_cluster,
             self.cut_links,
             self.block_port,
             self.fail_member,
+            self.pause_cluster,
             self.switchover,
             self.failover,
             self.lag,
@@ -232,12 +241,16 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=10, help="duration for each mode")
     parser.add_argument("--modes", nargs="+", choices=modes, default=modes)
     parser.add_argument("--replicas", type=int, choices=[3, 4, 5], default=3)
+    parser.add_argument(
+        "--failsafe", action="store_true", help="set failsafe_listen; partitions spare its links"
+    )
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     options = parser.parse_args()
     for mode in options.modes:
         root = Path(tempfile.mkdtemp(prefix="tenure-elections-"))
         print(f"{mode}: seed {options.seed}; a failed run leaves its logs in {root}", flush=True)
-        with ModelGroup(root, "abcde"[: options.replicas], members=3, proxied=True) as group:
+        names = "abcde"[: options.replicas]
+        with ModelGroup(root, names, members=3, proxied=True, failsafe=options.failsafe) as group:
             try:
                 run(group, mode, 60 * options.minutes, options.seed)
             except Exception:

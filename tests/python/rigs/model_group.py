@@ -18,6 +18,7 @@ import signal
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
@@ -27,7 +28,8 @@ from model_history import Write, check_gates, check_promotion, missing_from
 from model_host import GROUP, Connection, Record, in_background, read_log, write_log
 
 import tenure
-from cluster import Cluster, Member, free_address
+from certs import TlsCluster
+from cluster import Cluster, Member, free_address, host
 from programs import Program
 from proxy import Proxy
 from shell import LONG_TIMEOUTS, tenure_command, values
@@ -63,9 +65,12 @@ class ProxiedCluster(Cluster):
 class Server:
     """A server's disk and address, and its current process."""
 
-    def __init__(self, root: Path, name: str, connect: list[str]) -> None:
+    def __init__(self, root: Path, name: str, group: str, connect: list[str]) -> None:
         self.name = name
-        self.connect = connect
+        self.group = group
+        self.is_sharded = False
+        self.settings: dict[str, Any] = {"node_id": name, "connect": connect}
+        """Settings of the node for the next start."""
         self.address = free_address()
         self.path = root / name / "log"
         self.output = root / f"{name}.log"
@@ -86,9 +91,10 @@ class Server:
             self.program.kill()
         self.program = program
         config = {
-            "name": self.name,
+            "group": self.group,
             "address": self.address,
-            "connect": self.connect,
+            "settings": self.settings,
+            "is_sharded": self.is_sharded,
             "log": str(self.path),
             "output": str(self.output),
             "options": self.options,
@@ -117,18 +123,34 @@ class Server:
 
 
 class ModelGroup:
-    """The servers, the cluster and the clients. ``proxied`` enables ``proxies``."""
+    """The servers, the cluster and the clients.
+
+    ``proxied`` enables ``proxies``. Groups with different servers can share a running ``cluster``.
+    """
 
     def __init__(
-        self, root: Path, names: str = "abc", *, members: int = 1, proxied: bool = False
+        self,
+        root: Path,
+        names: str = "abc",
+        *,
+        name: str = GROUP,
+        members: int = 1,
+        proxied: bool = False,
+        failsafe: bool = False,
+        cluster: Cluster | None = None,
     ) -> None:
         self.root = root
         self.names = names
-        self.cluster = (ProxiedCluster if proxied else Cluster)(root, members, timing={})
+        self.name = name
+        self.failsafe = failsafe
+        self._owns_cluster = cluster is None
+        self.cluster = cluster or (ProxiedCluster if proxied else Cluster)(root, members, timing={})
         self.servers: dict[str, Server] = {}
         self.proxies: dict[str, list[Proxy]] = {}
         """Each server's links to the members."""
         self.admitted: list[Write] = []
+        self.unacknowledged: Counter[str] = Counter()
+        """For each server, how many writes of the load were rejected, uncertain or unanswered."""
         self._values = itertools.count()
         self._promotions: dict[int, dict[str, Any]] = {}
         self._writers: list[threading.Thread] = []
@@ -136,8 +158,12 @@ class ModelGroup:
 
     def __enter__(self) -> ModelGroup:
         with contextlib.ExitStack() as stack:
-            stack.enter_context(self.cluster)
-            self._addresses = [m.settings.get("listen_clients", m.address) for m in self.cluster]
+            if self._owns_cluster:
+                stack.enter_context(self.cluster)
+            self._addresses = [
+                member.settings.get("listen_clients", address)
+                for member, address in zip(self.cluster, self.cluster.addresses, strict=True)
+            ]
             for name in self.names:
                 connect = self._addresses
                 if isinstance(self.cluster, ProxiedCluster):
@@ -146,7 +172,10 @@ class ModelGroup:
                         for address in self._addresses
                     ]
                     connect = [proxy.address for proxy in self.proxies[name]]
-                self.servers[name] = Server(self.root, name, connect)
+                self.servers[name] = Server(self.root, name, self.name, connect)
+                self[name].settings.update(self._credentials(name))
+                if self.failsafe:
+                    self[name].settings["failsafe_listen"] = f"{host()}:0"
             self._connect()
             stack.callback(self._disconnect)
             stack.callback(self.stop_writes)
@@ -159,9 +188,17 @@ class ModelGroup:
     def __getitem__(self, name: str) -> Server:
         return self.servers[name]
 
+    def _credentials(self, name: str) -> dict[str, str]:
+        if not isinstance(self.cluster, TlsCluster):
+            return {}
+        return {"node_id": name, **self.cluster.ca.client(name)}
+
     def _connect(self) -> None:
         self.operator = tenure.connect(
-            self._addresses, request_timeout=scaled(10.0), session_ttl=LIMIT
+            self._addresses,
+            request_timeout=scaled(10.0),
+            session_ttl=LIMIT,
+            **self._credentials("admin"),
         )
         self.operator.wait_ready(timeout=LIMIT)
 
@@ -201,7 +238,7 @@ class ModelGroup:
         names = names or self.names
         self.start(names)
         self.wait_for_servers(names, "alive")
-        self.operator.groups.create(GROUP, list(names), primary=names[0], mode=mode, **settings)
+        self.operator.groups.create(self.name, list(names), primary=names[0], mode=mode, **settings)
         self.wait_for_writes(10, on=names[0])
         self.wait_in_sync(names)
 
@@ -228,7 +265,7 @@ class ModelGroup:
     # Status
 
     def status(self) -> GroupStatus:
-        return wait_until(lambda: self.operator.groups.status(GROUP))
+        return wait_until(lambda: self.operator.groups.status(self.name))
 
     def replica(self, name: str) -> ReplicaStatus:
         return next(row for row in self.status()["replicas"] if row["node"] == name)
@@ -244,7 +281,10 @@ class ModelGroup:
     def promotions(self) -> list[dict[str, Any]]:
         """Returns the events of all failovers and switchovers. It is too expensive to poll."""
         for event in values(self.command("events", "--json")):
-            if event.get("kind") in ("failover", "handed_over"):
+            if (
+                event.get("kind") in ("failover", "handed_over")
+                and event["successor"] in self.servers
+            ):
                 self._promotions[event["token"]] = event
         return list(self._promotions.values())
 
@@ -314,7 +354,11 @@ class ModelGroup:
 
     def _keep_writing(self, name: str) -> None:
         while not self._stop_writing.is_set():
-            self._stop_writing.wait(WRITE_INTERVAL if self.write(name) else 3 * WRITE_INTERVAL)
+            if self.write(name):
+                self._stop_writing.wait(WRITE_INTERVAL)
+            else:
+                self.unacknowledged[name] += 1
+                self._stop_writing.wait(3 * WRITE_INTERVAL)
 
     def stop_writes(self) -> None:
         self._stop_writing.set()

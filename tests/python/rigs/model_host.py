@@ -10,13 +10,16 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import errno
+import functools
 import json
 import logging
 import os
 import socket
+import struct
 import sys
 import threading
 import time
+import types
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
@@ -92,6 +95,8 @@ class Connection:
 
     def __init__(self, address: str, timeout: float) -> None:
         self._socket = socket.create_connection(endpoint(address), timeout)
+        # Close with a reset. Sockets in TIME_WAIT would slow down the proxies, which search /proc.
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self._responses = self._socket.makefile()
 
     def call(self, *request: Any) -> Any:
@@ -123,11 +128,16 @@ class ModelHost:
         self.primary_epoch: int | None = None
         self.upstream: Upstream | None = None
         self.confirmed: dict[str, int] = {}
+        self.follow_calls = 0
         self.promote_calls = 0
         self.position_calls = 0
         self.log: list[Record] = []
         self.replace_log(read_log(self.path))
-        self.replica = node.replica(GROUP, self, address=config["address"], **config["options"])
+        self.node = node
+        self.replica = self.open(config["group"], address=config["address"], **config["options"])
+
+    def open(self, group: str, **options: Any) -> Any:
+        return self.node.replica(group, self, **options)
 
     def inject(self, point: str) -> None:
         while (fault := getattr(self.switches, point)) == "hang":
@@ -175,6 +185,7 @@ class ModelHost:
         return Position(log[-1].epoch, len(log)) if log else EMPTY
 
     def follow(self, group: str, primary: Upstream | None, epoch: int) -> None:
+        self.follow_calls += 1
         with self.changed:
             self.primary_epoch, self.upstream = None, primary
         if primary is not None:
@@ -295,6 +306,16 @@ class ModelHost:
     def on_report_healthy(self) -> None:
         self.replica.report_healthy()
 
+    def on_is_open(self) -> bool:
+        return self.replica.check()
+
+    def on_status(self) -> Any:
+        return self.replica.status()
+
+    def on_ops(self, target: str) -> tuple[int, str]:
+        response = self.node.ops(target)
+        return response.status, response.body
+
     def on_get(self, attribute: str) -> Any:
         return getattr(self, attribute)
 
@@ -311,14 +332,32 @@ class ModelHost:
             in_background(self.serve, listener.accept()[0])
 
 
+class ModelShardHost(ModelHost):
+    """The same database as a shard host. All writes go to shard 0, which never migrates."""
+
+    def open(self, group: str, **options: Any) -> Any:
+        shards = self.node.shards(self, **options)
+        return types.SimpleNamespace(
+            start=shards.start,
+            write=functools.partial(shards.enter, 0),
+            confirmed=functools.partial(shards.confirmed, group),
+            peers=functools.partial(shards.peers, group),
+        )
+
+    def unsupported(self, *_: object) -> None:
+        raise NotImplementedError
+
+    copy_begin = copy_poll = copy_finish = copy_end = drop_shards = drop_group = unsupported
+
+
 def main() -> None:
     print("loaded")
     config = json.loads(input())
     with open(config["output"], "a") as output:
         os.dup2(output.fileno(), sys.stderr.fileno())
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
-    node = tenure.connect(config["connect"], node_id=config["name"])
-    host = ModelHost(node, config)
+    node = tenure.Node(**config["settings"])
+    host = (ModelShardHost if config["is_sharded"] else ModelHost)(node, config)
     in_background(host.listen, socket.create_server(endpoint(config["address"])))
     in_background(host.keep_alive)
     host.replica.start()

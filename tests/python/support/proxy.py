@@ -21,6 +21,8 @@ class Proxy:
         self.address = f"{host()}:{self._listener.getsockname()[1]}"
         self.response_delay = 0.0
         """Seconds by which data from the upstream server is delayed."""
+        self.response_bytes = 0
+        """Number of bytes received from the upstream server."""
         self.partitioned = False
         """While this is true, all data is discarded and connections stay open."""
         threading.Thread(target=self._accept, daemon=True).start()
@@ -53,6 +55,7 @@ class Proxy:
         with contextlib.suppress(OSError):
             while data := source.recv(1 << 16):
                 if is_response:
+                    self.response_bytes += len(data)
                     self._closed.wait(self.response_delay)
                 if not self.partitioned:
                     sink.sendall(data)
