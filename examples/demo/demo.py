@@ -1,11 +1,13 @@
 """Demonstrates split brain on real servers, with and without the write gate.
 
 The first two parts use two RocksDB servers and a controller that grants the primary's lease by
-heartbeats. The last two use a replica group of three servers, whose primary Tenure elects by log
-position: first with synchronous replication, then with asynchronous replication.
+heartbeats. The next two use a replica group of three servers, whose primary Tenure elects by log
+position: first with synchronous replication, then with asynchronous replication. In the last part,
+Tenure itself is down.
 
-Exits with status 0 only if the gate prevented split brain, split brain did occur without it, and
-each replica group lost no more than its mode allows.
+Exits with status 0 only if the gate prevented split brain, split brain did occur without it, each
+replica group lost no more than its mode allows, and writes continued without Tenure until the
+primary was isolated.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ import redis
 from asynchronous import AsynchronousGroup
 from kvgate import BINARY, BLOCKED, Granter, Server, parse_heartbeat_reply, wait_until
 from load import Load, Write, overlap
+from outage import Outage
 from output import Checks, conclude, echo
 from three import ThreeServers
 
@@ -312,6 +315,12 @@ def main() -> int:
             "may lose the latest writes. A switchover must lose none."
         )
         lagging = AsynchronousGroup(directory / "async").run()
+        echo()
+        echo(
+            "Part 5: failsafe. An asynchronous replica group uses a separate Tenure cluster. While "
+            "that cluster is down, the replicas extend their primary's lease."
+        )
+        outage = Outage(directory / "outage").run()
     finally:
         if keep:
             echo()
@@ -334,7 +343,10 @@ def main() -> int:
         f"{lagging.lost_in_switchover} lost in the switchover, {lagging.lost_in_failover} in the "
         "failover"
     )
-    failed = gated.failed + open_.failed + three.failed + lagging.failed
+    echo(
+        f"  outage of Tenure: {outage.acknowledged} writes acknowledged, {outage.rejected} rejected"
+    )
+    failed = gated.failed + open_.failed + three.failed + lagging.failed + outage.failed
     return conclude(failed == 0 and gated.late == 0 and open_.conflicts > 0)
 
 
