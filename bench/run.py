@@ -43,6 +43,7 @@ CPP_PROGRAMS = {
     "routed": ("libtenure_bench", ["shards/routed.cpp"]),
     "capi": ("libtenure", ["lock/capi.cpp", "lock/reference.cpp"]),
     "catalog": ("libtenure", ["catalog/catalog.cpp"]),
+    "group-host": ("libtenure", ["groups/host.cpp"]),
 }
 
 
@@ -57,7 +58,7 @@ class Benchmark:
     program: str  # An artifact, or a Python script below bench/.
     args: tuple[str, ...] = ()
     needs: tuple[str, ...] = ()  # Artifacts other than the program and the library it links.
-    servers: tuple[str, ...] = ()  # Reference servers, as groups of scripts/setup.sh.
+    servers: tuple[str, ...] = ()  # Reference servers and tools, as groups of scripts/setup.sh.
     default: bool = True  # Whether it runs if its suite is selected without a mode.
 
 
@@ -77,6 +78,10 @@ def cluster(mode: str, needs: tuple[str, ...] = (), servers: tuple[str, ...] = (
 def failover(mode: str, servers: tuple[str, ...] = ()) -> Benchmark:
     args = ("failover", mode, DATA_DIR, rounds(3))
     return Benchmark("tenure-bench", args, servers=servers, default=mode == "all")
+
+
+def groups(script: str, *args: str, servers: tuple[str, ...] = ()) -> Benchmark:
+    return Benchmark(f"groups/{script}", args, ("group-host", "own_disk", "extension"), servers)
 
 
 # The benchmarks of each suite, by mode.
@@ -117,6 +122,14 @@ SUITES = {
         "plan": Benchmark("tenure-bench", ("plan",)),
         "migration": Benchmark("shards/migration.py", (rounds(11),), ("kvgate", "extension")),
         "failover": Benchmark("shards/failover.py", (rounds(21),), ("kvgate", "extension")),
+    },
+    "availability": {
+        "outages": groups("availability.py", "outages", servers=("faults",)),
+        "crashes": groups("availability.py", "crashes", rounds(5)),
+    },
+    "fleet": {
+        "costs": groups("fleet.py", "costs", servers=("faults",)),
+        "zones": groups("fleet.py", "zones", os.environ.get("FLEET_SIZES", "10,100,1000")),
     },
     "membership": {
         "all": Benchmark(
@@ -174,8 +187,10 @@ class Build:
         self.commands: dict[str, list[str | Path]] = {
             "tenure-bench": [self.cargo_dir / "tenure-bench"]
         }
-        python_path = (self.out / "python", BENCH, ROOT / "tests/python/rigs")
+        tests = ROOT / "tests/python"
+        python_path = (self.out / "python", BENCH, tests / "rigs", tests / "support")
         self.env = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, python_path))}
+        self.env["TENURE_BENCH_GROUP_HOST"] = str(self.out / "group-host")
 
     def build(self, benchmarks: list[Benchmark]) -> None:
         """Builds each artifact that the benchmarks need, once."""
