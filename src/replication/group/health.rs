@@ -6,6 +6,7 @@
 //! raises an alert, and the `switchover` module then gives up the role if it can.
 
 use std::fmt;
+use std::time::Duration;
 
 use super::lag::{LagMeter, reached, reported};
 use crate::base::mutant::mutant;
@@ -13,6 +14,10 @@ use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{GroupReplica, GroupRow, PrimaryOp, ReplicaPosition};
 use crate::replication::calls::CallPacer;
 use crate::replication::context::{PollContext, truncate_note};
+
+/// How long a failed write counts against a primary, in addition to the time for one switchover.
+/// Clients may avoid a primary that has a fault, so a successful write cannot be its only end.
+const STORAGE_FAILURE_MEMORY: Duration = Duration::from_secs(30);
 
 /// Why a primary cannot serve.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,8 +145,11 @@ impl PrimaryHealth {
         {
             return Some(PrimaryFault::Unhealthy(reason.to_owned()));
         }
+        let memory = STORAGE_FAILURE_MEMORY.saturating_add(group.settings.switchover_timeout);
         // One failed write on an idle server is not evidence that the next one would fail.
-        if self.failures.is_some_and(|failures| failures.last_at - failures.first_at >= timeout)
+        if let Some(failures) = self.failures
+            && failures.last_at - failures.first_at >= timeout
+            && context.now - failures.last_at < memory
             && !mutant!("storage-failures-ignored")
         {
             return Some(PrimaryFault::StorageFailing);
