@@ -273,6 +273,7 @@ impl SwitchoverMachine {
                 && table.is_failing(group, &replica.node, "promote");
             self.skipped_until.contains_key(&replica.node)
                 || fails_promotion
+                || replica.has_missed_handover(context.clock)
                 || !table.can_report(group, &replica.node)
         };
         let candidates =

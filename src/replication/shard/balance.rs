@@ -142,6 +142,7 @@ impl<'a> BalanceRound<'a> {
         self.table.is_primary_candidate(group, replica)
             && !replica.is_link_down
             && replica.recent_failure(self.now).is_none()
+            && !replica.has_missed_handover(self.now)
             && Some(priority(&replica.node)) >= group.last_primary().map(priority)
     }
 

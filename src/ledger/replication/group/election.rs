@@ -93,6 +93,11 @@ impl RouteChange<'_> {
                 None
             }
             GroupPhase::Elected(elect) => {
+                if matches!(elect.cause, PromotionCause::Switchover { .. })
+                    && let Some(replica) = group.replicas.iter_mut().find(|r| r.node == elect.node)
+                {
+                    replica.missed_handover_at = Some(self.now);
+                }
                 // A winner reports a failure of its host. Otherwise the cause may be transient,
                 // and another winner may have fewer writes, so it gets a second try.
                 let report = self.progress(id).replicas.entry(elect.node.clone()).or_default();
@@ -390,6 +395,7 @@ impl RouteChange<'_> {
             if replica.node == elect.node {
                 replica.admit();
                 replica.failed_at = None;
+                replica.missed_handover_at = None;
             } else if is_reset {
                 replica.in_sync = false;
                 replica.unproven_rev = Some(rev);

@@ -287,6 +287,7 @@ impl RouteChange<'_> {
         }
         if let Some(replica) = group.replica_mut(name) {
             replica.is_promising = false;
+            replica.missed_handover_at = None;
         }
         if !mutant!("restarted-replica-stays-proven") {
             group.mark_unproven(name, self.rev);

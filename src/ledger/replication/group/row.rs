@@ -44,6 +44,9 @@ pub struct GroupReplica {
     /// True while the primary may be serving on promises that do not include this new replica's.
     #[n(7)]
     pub is_joining: bool,
+    /// Ledger time at which the replica was last handed the primary role, and was not promoted.
+    #[cbor(n(8), decode_with = "tagged::optional")]
+    pub missed_handover_at: Option<LedgerTime>,
 }
 
 impl GroupReplica {
@@ -55,6 +58,11 @@ impl GroupReplica {
     /// Returns [`GroupReplica::failed_at`], unless that is too long ago to matter.
     pub fn recent_failure(&self, now: LedgerTime) -> Option<LedgerTime> {
         self.failed_at.filter(|at| now - *at < FAILURE_MEMORY)
+    }
+
+    /// Returns whether the replica has recently failed to take over in a switchover.
+    pub fn has_missed_handover(&self, now: LedgerTime) -> bool {
+        self.missed_handover_at.is_some_and(|at| now - at < FAILURE_MEMORY)
     }
 
     /// Adds the replica to the in-sync set, and marks it as proven.
