@@ -65,6 +65,41 @@ fn slow_or_briefly_failing_primary_keeps_its_role() {
 }
 
 #[test]
+fn storage_fault_ends_although_no_client_writes_again() {
+    let mut c = one_group(1, Sync);
+    c.machines[0].storage_fault = Some(StorageFault::Full);
+    c.write_to(0, 1);
+    c.run_for(10 * SECOND);
+    // The first failure after a pause is enough to bring the fault back.
+    for _ in 0..2 {
+        c.write_to(0, 1);
+        c.run_until("the fault", 2 * SECOND, |c| c.group().primary_fault.is_some());
+        let lasted = c.run_until("its end", 60 * SECOND, |c| c.group().primary_fault.is_none());
+        assert!(lasted > 30 * SECOND);
+    }
+}
+
+#[test]
+fn leaving_primary_skips_a_successor_that_missed_its_promotion() {
+    for mode in [Sync, Async] {
+        let mut c = one_group(3, mode);
+        c.set_priority(2, 0);
+        c.start_writers(100_000);
+        c.set_draining(0, true);
+        c.run_until("the handover", 5 * SECOND, |c| c.group().serving().is_none());
+        c.apply_fault(1, PermanentFault::SlowLedger);
+        c.run_until("a missed handover", 30 * SECOND, |c| {
+            c.group().replicas[1].missed_handover_at.is_some()
+        });
+        c.run_until("the old primary", 30 * SECOND, |c| c.primary_of("g1") == Some(0));
+        c.assert_stable(25 * SECOND);
+
+        c.machines[1].ledger_delay_us = 0;
+        c.run_until("the next attempt", 60 * SECOND, |c| c.primary_of("g1") == Some(1));
+    }
+}
+
+#[test]
 fn keep_alive_records_cause_no_lag() {
     for mode in [Sync, Async] {
         let mut c = one_group(3, mode);
