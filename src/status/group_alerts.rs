@@ -153,7 +153,9 @@ pub(super) fn failsafe_in_use(status: &StatusView) -> Vec<Finding> {
         let title = format!("Group {} depends on its failsafe", escaped(&group.name));
         let effect = "The primary cannot renew its lease, and serves on the promises of its \
                       replicas. It stops if it loses contact with any of them.";
-        Finding { node: group.primary.clone(), ..group_finding(status, group, title, effect) }
+        // `group status` needs a quorum, and the fault is not in the group.
+        let fix = command(status, "status");
+        Finding { node: group.primary.clone(), fix, ..group_finding(status, group, title, effect) }
     };
     let groups = status.known_groups();
     groups.filter(|group| has_problem(group, ProblemCode::FailsafeInUse)).map(finding).collect()

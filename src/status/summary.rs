@@ -33,7 +33,7 @@ fn without_leader(status: &StatusView) -> HealthRow {
     } else if status.whole_cluster && voters.responding < voters.quorum {
         let members = responding_members(voters.responding, voters.total);
         (
-            "No quorum. Gates close when their leases expire.",
+            "No quorum. Gates without failsafe will close.",
             format!("{members}; a quorum requires {}. Acknowledged data is safe.", voters.quorum),
         )
     } else {

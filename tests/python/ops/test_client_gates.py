@@ -117,7 +117,7 @@ def test_quorum_loss_leaves_the_gate_of_a_client_unknown(tmp_path: Path) -> None
 
         document = wait_until(without_quorum)
         assert gate.check()
-        assert document["health"]["headline"] == "No quorum. Gates close when their leases expire."
+        assert document["health"]["headline"] == "No quorum. Gates without failsafe will close."
         assert gates(document) == [("orders", "db-1", "unknown", "unknown")]
         assert not document["ledger_known"]
         assert [member.get("behind") for member in document["members"]] == [None] * 3

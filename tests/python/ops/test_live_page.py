@@ -47,7 +47,7 @@ def test_headline_tracks_member_failures(tmp_path: Path) -> None:
         browser.wait(".alerts h2", f"n{first} is unreachable")
         browser.wait("h1", "Degraded.")
         cluster.kill(leader)
-        browser.wait("h1", "No quorum. Gates close when their leases expire.")
+        browser.wait("h1", "No quorum. Gates without failsafe will close.")
         browser.wait("#members", "1 of 3 reachable")
         browser.wait("#locks", "Unknown.")
         browser.wait("#schedules", "Unknown.")
