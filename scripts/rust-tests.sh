@@ -24,6 +24,7 @@ slow=(
   orchestrator::fault_injection::guarantees_hold_under_faults
   sim::deployment::tests::close_does_not_wait_for_a_stuck_job
   sim::deployment::tests::deployment_is_live_after_a_quiet_hour
+  sim::deployment::tests::fleet::
   sim::deployment::tests::leadership_reaches_the_only_member_with_space
   sim::deployment::tests::outages::outages_
   sim::deployment::tests::random_faults_leave_the_core_live

@@ -225,6 +225,11 @@ impl ConsensusHandle {
         Ok(LogView::of(&self.core()?.shared.log))
     }
 
+    /// Returns the number of operations that the member has queued for the log.
+    pub(crate) fn proposal_count(&self) -> Result<u64> {
+        Ok(self.core()?.queue.proposal_counts().submitted)
+    }
+
     /// Triggers a snapshot.
     pub(crate) async fn trigger_snapshot(&self) {
         if let Ok(core) = self.core()

@@ -97,6 +97,23 @@ impl Machine {
         if self.process().is_some() {
             return;
         }
+        let process = self.new_process(deployment);
+        let deployment = deployment.clone();
+        process.spawn(move |process| {
+            let is_server = deployment.replicas.contains(&process.name);
+            let has_failsafe = is_server && deployment.has_failsafe;
+            let node =
+                deployment.machine(process.name).open_node(&deployment, process, has_failsafe);
+            let node = process.node.get_or_init(|| node);
+            if is_server {
+                Server::start(&deployment, process, node);
+            }
+            application::start(&deployment, process, node);
+        });
+    }
+
+    /// Creates a process that has no threads yet.
+    pub fn new_process(&self, deployment: &Deployment) -> Arc<Process> {
         deployment.trace.record(format_args!("boot {}", self.name));
         self.clock.set_mode(ClockMode::Running);
         let process = Arc::new(Process {
@@ -109,25 +126,22 @@ impl Machine {
         });
         process.tasks.set_observer(self.name);
         *lock(&self.process) = Some(process.clone());
-        let deployment = deployment.clone();
-        process.spawn(move |process| {
-            let node = deployment.machine(process.name).open_node(&deployment, process);
-            let node = process.node.get_or_init(|| node);
-            if deployment.replicas.contains(&process.name) {
-                Server::start(&deployment, process, node);
-            }
-            application::start(&deployment, process, node);
-        });
+        process
     }
 
-    fn open_node(&self, deployment: &Deployment, process: &Process) -> Node {
+    pub fn open_node(
+        &self,
+        deployment: &Deployment,
+        process: &Process,
+        has_failsafe: bool,
+    ) -> Node {
         let mut config = Config::new();
         for (name, value) in
             [("delivery", "fd"), ("boot_id_path", "/nowhere"), ("vmgenid_path", "/nowhere")]
         {
             config.set(name, value).unwrap();
         }
-        if deployment.has_failsafe && deployment.replicas.contains(&self.name) {
+        if has_failsafe {
             config.set("failsafe_listen", &format!("{}:7100", self.name)).unwrap();
         }
         let env =

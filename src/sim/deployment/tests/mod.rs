@@ -1,6 +1,7 @@
 //! The deployment's random sweep and scripted scenarios. See `sim::runs` for the environment
 //! variables.
 
+mod fleet;
 mod outages;
 
 use std::sync::{Arc, Mutex};

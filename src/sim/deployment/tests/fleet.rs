@@ -1,0 +1,166 @@
+//! Many groups on 30 nodes in three zones. `TENURE_GROUPS` sets their number, so that a fleet that
+//! is too large to run in real time can be measured.
+//!
+//! A log is only a position, and every replica sees its primary's writes at once.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::super::machine::{Machine, Process};
+use super::{Deployment, SECOND, run};
+use crate::base::sync::lock;
+use crate::base::{Result, thread};
+use crate::gate::Verdict;
+use crate::ledger::replication::{GroupSpec, LogPosition, ReplicaPosition, ReplicationMode};
+use crate::node::Node;
+use crate::replication::{ReplicaHost, ReplicaOptions, Upstream};
+use crate::store::crash_disk::CrashDisk;
+
+const ZONES: usize = 3;
+const NODES_PER_ZONE: usize = 10;
+const WRITE_INTERVAL: Duration = Duration::from_millis(200);
+const SAMPLE: Duration = Duration::from_secs(5);
+/// The default lease TTL plus 3 s.
+const RECOVERY_MAX: Duration = Duration::from_secs(5);
+
+struct Group {
+    spec: GroupSpec,
+    end: Mutex<Option<LogPosition>>,
+    acknowledged_at: Mutex<Option<Instant>>,
+}
+
+impl Group {
+    /// Spreads groups and primaries evenly, so that each node shares groups with many others.
+    fn new(number: usize) -> Group {
+        let stride = number / NODES_PER_ZONE;
+        let zones = (number..number + ZONES).map(|zone| zone % ZONES);
+        let nodes = zones.map(|zone| node_name(zone, (number + zone * stride) % NODES_PER_ZONE));
+        let spec = GroupSpec::new(&format!("g{number}"), nodes);
+        Group { spec, end: Mutex::default(), acknowledged_at: Mutex::default() }
+    }
+
+    fn append(&self, epoch: u64) -> u64 {
+        let mut end = lock(&self.end);
+        assert!(end.is_none_or(|end| end.epoch <= epoch), "I-02: a deposed primary has written");
+        let offset = end.map_or(1, |end| end.offset + 1);
+        *end = Some(LogPosition { epoch, offset });
+        offset
+    }
+}
+
+impl ReplicaHost for Group {
+    fn modes(&self) -> Vec<ReplicationMode> {
+        vec![ReplicationMode::Async]
+    }
+
+    fn position(&self, _: &str) -> Result<ReplicaPosition> {
+        Ok(lock(&self.end).map_or(ReplicaPosition::Empty, ReplicaPosition::At))
+    }
+
+    fn follow(&self, _: &str, _: Option<&Upstream>, _: u64) -> Result<()> {
+        Ok(())
+    }
+
+    fn promote(&self, _: &str, epoch: u64) -> Result<()> {
+        self.append(epoch);
+        Ok(())
+    }
+}
+
+fn node_name(zone: usize, number: usize) -> String {
+    format!("z{zone}-{number}")
+}
+
+/// Runs the replicas of one node, and writes to those that are primaries.
+fn serve(process: &Process, node: &Node, groups: &[Arc<Group>]) {
+    let options = ReplicaOptions { address: process.name.to_owned(), ..ReplicaOptions::default() };
+    let mut replicas = Vec::new();
+    for group in groups.iter().filter(|g| g.spec.replicas.iter().any(|n| n == process.name)) {
+        let replica = node.replica(&group.spec.name, group.clone(), &options).unwrap();
+        replica.start().unwrap();
+        replicas.push((group, replica));
+    }
+    loop {
+        thread::sleep(WRITE_INTERVAL);
+        for (group, replica) in &replicas {
+            let Ok(permit) = replica.gate().enter() else { continue };
+            let offset = group.append(permit.epoch());
+            if permit.finish_at(offset, SECOND) == Verdict::Held {
+                *lock(&group.acknowledged_at) = Some(Instant::now());
+            }
+        }
+    }
+}
+
+/// Returns the time until every group has acknowledged another write, or `None` after a minute.
+async fn time_to_write(groups: &[Arc<Group>]) -> Option<Duration> {
+    let start = Instant::now();
+    while start.elapsed() < 60 * SECOND {
+        if groups.iter().all(|group| *lock(&group.acknowledged_at) > Some(start)) {
+            return Some(start.elapsed());
+        }
+        sleep(SECOND / 50).await;
+    }
+    None
+}
+
+impl Deployment {
+    /// Returns the Raft operations and the network bytes of the next `SAMPLE`, per second.
+    async fn traffic(&self) -> (u64, u64) {
+        let leader = self.leader().unwrap();
+        let operations = || leader.consensus.get().unwrap().proposal_count().unwrap();
+        let (old_operations, old_bytes) = (operations(), self.network.delivered());
+        sleep(SAMPLE).await;
+        let seconds = SAMPLE.as_secs();
+        (
+            (operations() - old_operations) / seconds,
+            (self.network.delivered() - old_bytes) / seconds,
+        )
+    }
+}
+
+#[test]
+fn fleet_survives_the_loss_of_a_zone() {
+    let size = std::env::var("TENURE_GROUPS").map_or(60, |size| size.parse().unwrap());
+    run(0, async move |deployment| {
+        *lock(&deployment.quiet_until) = Instant::now() + 3_600 * SECOND;
+        let groups: Vec<_> = (0..size).map(|number| Arc::new(Group::new(number))).collect();
+        let mut machines = Vec::new();
+        for index in 0..ZONES * NODES_PER_ZONE {
+            let name = node_name(index / NODES_PER_ZONE, index % NODES_PER_ZONE);
+            let machine = Arc::new(Machine::new(name.leak(), &mut deployment.child_rng()));
+            machines.push(machine.clone());
+            let (deployment, groups) = (deployment.clone(), groups.clone());
+            machine.new_process(&deployment).spawn(move |process| {
+                let node = machine.open_node(&deployment, process, true);
+                serve(process, process.node.get_or_init(|| node), &groups);
+            });
+        }
+        sleep(2 * SECOND).await;
+        for batch in groups.chunks(100).map(<[_]>::to_vec) {
+            deployment.operate(move |node| {
+                batch
+                    .iter()
+                    .try_for_each(|group| node.groups().create(group.spec.clone()).map(drop))
+            });
+        }
+        let startup = time_to_write(&groups).await;
+        sleep(3 * SECOND).await;
+        let (operations, bytes) = deployment.traffic().await;
+
+        let kill = |machine: &Arc<Machine>| machine.kill(deployment, CrashDisk::kill_process);
+        machines[..NODES_PER_ZONE].iter().for_each(kill);
+        let (recovery, (peak_operations, peak_bytes)) =
+            tokio::join!(time_to_write(&groups), deployment.traffic());
+        machines.iter().for_each(kill);
+
+        println!("{size} groups: {operations} operations/s, {bytes} B/s");
+        println!("zone lost: {peak_operations} operations/s, {peak_bytes} B/s, for {recovery:?}");
+        assert!(startup.is_some(), "some groups never wrote");
+        assert!(recovery.is_some_and(|recovery| recovery <= RECOVERY_MAX));
+        assert!(operations <= 5 * size as u64);
+        assert!(peak_operations <= 3 * operations, "retries multiply the load");
+    });
+}
