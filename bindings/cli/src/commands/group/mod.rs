@@ -6,7 +6,7 @@ pub(super) mod status;
 use std::time::Duration;
 
 use serde_json::json;
-use tenure::replication::{GroupConfig, GroupSpec, GroupStatus, Groups, parse_ranges};
+use tenure::replication::{GroupConfig, GroupSpec, GroupStatus, Groups, Servers, parse_ranges};
 
 use self::settings::SettingOptions;
 use super::shard::MigrationWait;
@@ -28,7 +28,7 @@ pub enum Action {
         #[command(flatten)]
         wait: wait::WaitOption,
     },
-    /// Create a group from servers that are running
+    /// Create a group from servers that are running or about to start
     Create(Create),
     /// Change a group's settings
     ///
@@ -163,6 +163,10 @@ pub struct Create {
     /// Shards to assign to the group, such as 0-4095,5000; no other group may own them
     #[arg(long)]
     shards: Option<String>,
+    /// First wait until the nodes have registered, for at most this time [default: 60]
+    #[arg(long, value_name = "SECONDS", value_parser = time::duration)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "60")]
+    wait: Option<Duration>,
     #[command(flatten)]
     settings: SettingOptions<true>,
 }
@@ -181,7 +185,9 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
             };
             status::print(wait.poll(query, have_primaries)??, out)
         }
-        Action::Create(args) => create(args, &client.groups().force(args.force), out),
+        Action::Create(args) => {
+            create(args, &client.groups().force(args.force), &client.servers(), out)
+        }
         Action::Alter { group, settings } => alter(group, &settings.0, groups, out),
         Action::Switchover { group, to, force, timeout } => {
             let groups = &client.groups().force(*force);
@@ -234,7 +240,7 @@ pub(super) fn switch_over(
     print_primary(group, groups, out)
 }
 
-fn create(args: &Create, groups: &Groups, out: &Output) -> Result<Exit> {
+fn create(args: &Create, groups: &Groups, servers: &Servers, out: &Output) -> Result<Exit> {
     let group = &args.group;
     let spec = GroupSpec {
         name: group.into(),
@@ -243,6 +249,15 @@ fn create(args: &Create, groups: &Groups, out: &Output) -> Result<Exit> {
         config: args.settings.0.clone(),
         shards: args.shards.as_deref().map_or(Ok(Vec::new()), parse_ranges)?,
     };
+    if let Some(timeout) = args.wait {
+        let subject = format!("the servers of {group}");
+        wait::until_clear(out, subject, wait::Deadline::after(timeout), Duration::ZERO, || {
+            let servers = servers.list()?;
+            let is_running = |node: &Id| servers.iter().any(|s| s.alive && s.name == node.as_str());
+            let missing = args.replicas.iter().filter(|node| !is_running(node));
+            Ok(missing.map(|node| format!("{node} is not registered")).collect())
+        })?;
+    }
     groups.create(spec)?;
     let status = groups.status(group.as_str())?;
     let mode = status.settings.mode.as_str();
