@@ -45,9 +45,10 @@
  * detects that. The node is then poisoned, and does not write to other files that reuse the
  * descriptor numbers. There is no such protection for network connections.
  *
- * Process state. The library's threads are named `tenure-*` and block all signals. The library
- * installs no signal handlers, never writes to descriptors 0 to 2, keeps its own descriptors at 3
- * and above with FD_CLOEXEC, and aborts the process only if `gate.on_expiry` requests it.
+ * Process state. The library's threads are named `tenure-*` and block asynchronous signals. The
+ * library installs no signal handlers, never writes to descriptors 0 to 2, keeps its own
+ * descriptors at 3 and above with FD_CLOEXEC, and aborts the process only if `gate.on_expiry`
+ * requests it.
  */
 #ifndef TENURE_BASE_H
 #define TENURE_BASE_H

@@ -222,11 +222,11 @@ typedef int32_t (*tenure_promote_fn)(void *user,
  * Callbacks of a database that replicates its own log. The library copies this struct. A process
  * must start detached: it neither serves nor accepts records until `follow` or `promote`.
  *
- * Callbacks run on library threads with all signals blocked, 2 MiB of stack and no library lock
- * held. There is one exception: tenure_shards_read_index_respond() calls `position` on its
- * caller's thread, with that thread's signal mask and stack. For one group, `follow` and `promote`
- * never overlap. `position` may run concurrently with any callback. Callbacks may call the
- * library, but must not close the node, call longjmp or exit their thread. Arguments are valid
+ * Callbacks run on library threads with asynchronous signals blocked, 2 MiB of stack and no
+ * library lock held. There is one exception: tenure_shards_read_index_respond() calls `position`
+ * on its caller's thread, with that thread's signal mask and stack. For one group, `follow` and
+ * `promote` never overlap. `position` may run concurrently with any callback. Callbacks may call
+ * the library, but must not close the node, call longjmp or exit their thread. Arguments are valid
  * until the callback returns.
  *
  * A callback returns #TENURE_OK, or #TENURE_ERR_AGAIN to be called again within milliseconds. Any

@@ -92,7 +92,7 @@ pub fn is_generation(recorded: u64) -> bool {
 /// Stack size of every library thread, in bytes.
 pub(super) const STACK: usize = 2 << 20;
 
-/// Spawns a thread with all signals blocked, so that the host's signal handlers never run on it.
+/// Spawns a thread that blocks asynchronous signals, so that they reach the host's own threads.
 /// `name` must fit the kernel's limit of 15 bytes.
 ///
 /// # Errors
@@ -170,16 +170,32 @@ fn remaining_stack() -> usize {
     here.checked_sub(lowest).filter(|remaining| *remaining < size).unwrap_or(0)
 }
 
+/// The signals that a thread's own fault raises. If such a signal is blocked, the kernel kills the
+/// process without running the host's crash handler. A thread that a callback starts would inherit
+/// that mask.
+const SYNCHRONOUS_SIGNALS: [libc::c_int; 7] = [
+    libc::SIGABRT,
+    libc::SIGBUS,
+    libc::SIGFPE,
+    libc::SIGILL,
+    libc::SIGSEGV,
+    libc::SIGSYS,
+    libc::SIGTRAP,
+];
+
 #[expect(clippy::disallowed_methods, reason = "starts every thread of the library")]
 fn start<T>(name: &'static str, spawn: impl FnOnce(Builder) -> std::io::Result<T>) -> Result<T> {
     debug_assert!(name.len() <= 15);
-    let mut all = MaybeUninit::<libc::sigset_t>::uninit();
+    let mut blocked = MaybeUninit::<libc::sigset_t>::uninit();
     let mut old = MaybeUninit::<libc::sigset_t>::uninit();
     // SAFETY: both sets are writable. The new thread inherits this mask, and the caller's mask is
     // restored immediately afterwards.
     unsafe {
-        libc::sigfillset(all.as_mut_ptr());
-        libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), old.as_mut_ptr());
+        libc::sigfillset(blocked.as_mut_ptr());
+        for signal in SYNCHRONOUS_SIGNALS {
+            libc::sigdelset(blocked.as_mut_ptr(), signal);
+        }
+        libc::pthread_sigmask(libc::SIG_SETMASK, blocked.as_ptr(), old.as_mut_ptr());
     }
     let spawned = spawn(Builder::new().name(name.to_owned()).stack_size(STACK));
     // SAFETY: `old` was written by the call above.

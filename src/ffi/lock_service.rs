@@ -52,12 +52,12 @@ pub struct tenure_lock_holder {
 
 /// Callbacks of a lock service. The library copies this struct.
 ///
-/// Callbacks run on library threads with all signals blocked and 2 MiB of stack. They may run
-/// concurrently, but `try_acquire`, `acquire`, `renew` and `release` are serialized per key. The
-/// exception is a call that exceeds its timeout. The library stops waiting for such a call, so the
-/// call may overlap the next call for the key. If that late call acquires the lock after all, the
-/// library releases the lock. Callbacks must not call longjmp, exit their thread or close the node.
-/// `key` and `err` are valid until the callback returns.
+/// Callbacks run on library threads with asynchronous signals blocked and 2 MiB of stack. They may
+/// run concurrently, but `try_acquire`, `acquire`, `renew` and `release` are serialized per key.
+/// The exception is a call that exceeds its timeout. The library stops waiting for such a call, so
+/// the call may overlap the next call for the key. If that late call acquires the lock after all,
+/// the library releases the lock. Callbacks must not call longjmp, exit their thread or close the
+/// node. `key` and `err` are valid until the callback returns.
 ///
 /// Each callback returns #TENURE_OK or a status listed in its description below. If the outcome is
 /// unknown, it returns #TENURE_ERR_UNAVAILABLE, and the library retries. Any other Tenure status is

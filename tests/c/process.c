@@ -67,8 +67,8 @@ static bool is_library_thread(const char *task, char name[64]) {
 }
 
 static int threads(void) {
-  /* The library's threads must block all signals, so that the host's signal handlers never run on
-   * them. */
+  /* The library's threads must leave asynchronous signals to the host's threads, but must not
+   * disable its crash handler. */
   const uint64_t own_mask = field("/proc/self/status", "SigBlk:");
   tenure_node node = busy_node(NULL, "thread");
   CHECK(field("/proc/self/status", "SigBlk:") == own_mask);
@@ -86,7 +86,9 @@ static int threads(void) {
     const uint64_t blocked = field(path, "SigBlk:");
     for (int s = 1; s <= 64; s++) {
       if (s == SIGKILL || s == SIGSTOP || s == 32 || s == 33) continue;
-      CHECK(blocked >> (s - 1) & 1);
+      const bool is_fault = s == SIGABRT || s == SIGBUS || s == SIGFPE || s == SIGILL ||
+                            s == SIGSEGV || s == SIGSYS || s == SIGTRAP;
+      CHECK((blocked >> (s - 1) & 1) == !is_fault);
     }
     others++;
   }
