@@ -272,6 +272,14 @@ def test_failing_primary_of_a_paused_group_is_failed_over_by_hand(group):
     group.wait_for_alerts()
 
 
+def test_create_stops_waiting_for_a_server_that_never_starts(group):
+    group.start("a")
+    result = group.run("group", "create", "orders", "--replicas", "a,b", "--wait=0.3")
+    assert result.returncode != 0
+    assert "timed out waiting for the servers of orders: b is not registered" in result.stderr
+    assert group.client.groups.list() == []
+
+
 def test_better_copy_is_discarded_only_with_force(group):
     group.start("a", Position(0, 7))
     group.start("b", Position(0, 3))
