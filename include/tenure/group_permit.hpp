@@ -169,7 +169,7 @@ enum class ScopeVerdict {
 ///       tenure::GroupScope scope(gate);
 ///       if (!scope) return rejected(scope);
 ///       std::string reply = command.run();  // calls Storage::write()
-///       const auto verdict = scope.finish_at(db->end_of_log(), 5s);
+///       const auto verdict = scope.finish_nested(5s);
 ///       return verdict == tenure::ScopeVerdict::Uncertain ? unknown_outcome() : reply;
 ///     }
 ///     Status Storage::write(Batch& batch) {
@@ -271,6 +271,16 @@ class GroupScope {
     own_.nothing_written();
     return is_unused ? ScopeVerdict::NothingWritten : ScopeVerdict::Uncertain;
   }
+  /// Ends a scope that has left all writing to its nested scopes: with finish_at() if any of them
+  /// has written, and otherwise with nothing_written(). A command that changes nothing must not
+  /// count as a successful write, because that would hide a failed disk. A scope that was rejected
+  /// returns ScopeVerdict::NothingWritten.
+  [[nodiscard]] ScopeVerdict finish_nested(milliseconds timeout) noexcept {
+    const GroupScope& owner = nested() ? *outer_ : *this;
+    if (owner.has_written_) return finish_at(owner.offset_, timeout);
+    const ScopeVerdict verdict = nothing_written();
+    return was_admitted_ ? verdict : ScopeVerdict::NothingWritten;
+  }
   /// Ends a write that storage could not complete. This ends the shared permit, so the command's
   /// later writes are rejected, and its verdict is ScopeVerdict::Uncertain.
   void storage_failed() noexcept {
@@ -320,6 +330,7 @@ class GroupScope {
   GroupPermit& permit() noexcept { return nested() ? outer_->own_ : own_; }
   const GroupPermit& permit() const noexcept { return nested() ? outer_->own_ : own_; }
   void open() noexcept {
+    was_admitted_ = bool(permit());
     if (nested()) outer_->open_nested_++;
     below_ = top_;
     top_ = this;
@@ -358,6 +369,7 @@ class GroupScope {
   uint64_t offset_ = 0;
   uint32_t open_nested_ = 0;
   bool has_written_ = false;
+  bool was_admitted_ = false;
   bool is_empty_ = false;
   bool covers_all_shards_ = false;
   Routed routed_{};
