@@ -88,7 +88,7 @@ test-all: ## `test`, plus every part below; PARTS="test-etcd test-sql" selects s
 .PHONY: test-postgres test-redis test-dist test-upgrade test-sim test-mutants test-fuzz test-bench
 .PHONY: test-portable test-docs
 test-slow: server ## long simulations, and long-running variants of the real-process tests
-	@$(SETUP) clang celery kubernetes promtool web
+	@$(SETUP) clang celery kubernetes ninja promtool web
 	@scripts/rust-tests.sh slow
 	@scripts/rust-tests.sh promtool
 	@$(PYTEST) --suite slow

@@ -41,6 +41,7 @@ if [[ " $* " = *" release "* ]]; then
   need_command cmake cmake
   need_command debootstrap debootstrap
   need_command lintian lintian
+  need_command ninja ninja-build
   need_command pkg-config pkg-config
 fi
 if [ ${#missing[@]} -gt 0 ] && ! can_install; then
@@ -59,6 +60,7 @@ for group in "$@"; do
       need_command etcd etcd-server
       need_command etcdctl etcd-client
       ;;
+    ninja) need_command ninja ninja-build ;;
     promtool) need_command promtool prometheus ;;
     valgrind) need_command valgrind valgrind ;;
     faults)

@@ -14,31 +14,39 @@ file(STRINGS "${_root}/Cargo.toml" _version
 string(REGEX MATCH "[0-9]+\\.[0-9]+" _series "${_version}")
 string(REGEX REPLACE "^([1-9][0-9]*)\\..*" "\\1" _series "${_series}")
 
+# The loader searches for the SONAME. A symlink with that name lets programs run from the build tree.
+set(_soname "libtenure.so.${_series}")
+set(_links "${CMAKE_CURRENT_BINARY_DIR}/lib")
+file(MAKE_DIRECTORY "${_links}")
+
 if(TENURE_LIBRARY_DIR)
   set(_lib "${TENURE_LIBRARY_DIR}")
+  file(CREATE_LINK "${_lib}/libtenure.so" "${_links}/${_soname}" SYMBOLIC)
   add_custom_target(tenure_cargo)
 else()
-  find_program(CARGO cargo HINTS "$ENV{HOME}/.cargo/bin" REQUIRED)
+  find_program(CARGO cargo HINTS "$ENV{HOME}/.cargo/bin")
+  if(NOT CARGO)
+    message(FATAL_ERROR
+      "Cannot find cargo, which builds Tenure from source. Install Rust 1.90 or later "
+      "(https://rustup.rs), or pass -DCARGO=/path/to/cargo. To build without Rust, give "
+      "FetchContent the URL of a release tarball: see ${CMAKE_CURRENT_SOURCE_DIR}/README.md.")
+  endif()
   set(_target "${CMAKE_CURRENT_BINARY_DIR}/cargo")
   if(TENURE_PROFILE STREQUAL "dev")
     set(_lib "${_target}/debug")
   else()
     set(_lib "${_target}/${TENURE_PROFILE}")
   endif()
+  # Ninja needs a rule for every file that a program links, so the symlink is a byproduct too.
   add_custom_target(tenure_cargo
-    COMMAND "${CARGO}" rustc --quiet -p tenure --lib --crate-type cdylib,staticlib --features capi
-            --profile ${TENURE_PROFILE} --target-dir "${_target}"
+    COMMAND "${CARGO}" rustc --quiet --locked -p tenure --lib --crate-type cdylib,staticlib
+            --features capi --profile ${TENURE_PROFILE} --target-dir "${_target}"
+    COMMAND "${CMAKE_COMMAND}" -E create_symlink "${_lib}/libtenure.so" "${_links}/${_soname}"
     WORKING_DIRECTORY "${_root}"
-    BYPRODUCTS "${_lib}/libtenure.so" "${_lib}/libtenure.a"
+    BYPRODUCTS "${_lib}/libtenure.so" "${_lib}/libtenure.a" "${_links}/${_soname}"
     COMMENT "Building libtenure (cargo, ${TENURE_PROFILE})"
     VERBATIM)
 endif()
-
-# The loader searches for the SONAME. This symlink lets programs run from the build tree.
-set(_soname "libtenure.so.${_series}")
-set(_links "${CMAKE_CURRENT_BINARY_DIR}/lib")
-file(MAKE_DIRECTORY "${_links}")
-file(CREATE_LINK "${_lib}/libtenure.so" "${_links}/${_soname}" SYMBOLIC)
 
 add_library(tenure::shared SHARED IMPORTED GLOBAL)
 set_target_properties(tenure::shared PROPERTIES

@@ -73,17 +73,10 @@ stage() {
 build_tarball() {
   local name=tenure-$version-$1-linux-gnu
   local tree=$work/$1/tarball/$name
-  local documents=$tree/share/doc/tenure
   step "$1: tarball"
   stage "$1" "$work/$1/tarball" lib
   mv "$work/$1/tarball/usr" "$tree"
-  # The user may unpack the tarball anywhere.
-  sed -i 's|^prefix=.*|prefix=${pcfiledir}/../..|' "$tree/lib/pkgconfig/tenure.pc"
-  install -m 644 LICENSE-* CHANGELOG.md "$documents"
-  sed "s|](\.\./\.\./|]($source_url/|g" bindings/cpp/README.md >"$documents/README.md"
-  install -D -m 644 -t "$documents/examples/replica" examples/replica/*.py
-  tar -czf "dist/$name.tar.gz" -C "$work/$1/tarball" --sort=name --owner=0 --group=0 \
-    --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" "$name"
+  SOURCE_URL=$source_url scripts/release/tarball.sh "$tree" "dist/$name.tar.gz"
 }
 
 # Usage: build_debian_packages CPU

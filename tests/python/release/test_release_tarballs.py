@@ -12,6 +12,7 @@ import pytest
 
 from artifacts import CPUS, SLOW, VERSION, X86_64, Cpu, artifact, write_readme_programs
 from docpages import examples
+from fetchcontent import GENERATORS, Consumer
 from native import WARNINGS, run
 from paths import ROOT
 
@@ -78,6 +79,15 @@ def test_cmake_finds_the_package(installed, tmp_path):
     run(["cmake", "--build", tmp_path], SLOW)
     for kind in ("shared", "static"):
         assert installed.run(tmp_path / f"with_{kind}").strip() == VERSION
+
+
+@pytest.mark.parametrize("static", [False, True], ids=["shared", "static"])
+@pytest.mark.parametrize("tool", GENERATORS)
+def test_cmake_fetches_the_tarball_without_rust(tmp_path, tool, static):
+    consumer = Consumer(tmp_path, tool)
+    consumer.configure(f"URL;{artifact(X86_64.tarball)}", static=static)
+    consumer.build()
+    consumer.check(VERSION, static=static)
 
 
 def test_command_runs_and_has_man_pages(installed):

@@ -1,0 +1,95 @@
+"""CMake's FetchContent, from the source tree and from a tarball."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+import tenure
+from fetchcontent import BUILD_TIMEOUT_S, GENERATORS, Consumer
+from native import run
+from paths import DEV_BUILD, ROOT
+
+pytestmark = [pytest.mark.suite("slow"), pytest.mark.timeout(BUILD_TIMEOUT_S)]
+
+EACH_TOOL = pytest.mark.parametrize("tool", GENERATORS)
+SOURCE = f"SOURCE_DIR;{ROOT};SOURCE_SUBDIR;bindings/cpp"
+CARGO_STUB = """#!/bin/sh -e
+PATH=/usr/bin:/bin
+case " $* " in *" --locked "*) ;; *) echo "cargo was run without --locked"; exit 1 ;; esac
+while [ "$1" != --target-dir ]; do shift; done
+mkdir -p "$2/release"
+ln -sf "{libraries}"/libtenure.* "$2/release"
+"""
+
+
+def with_cargo_stub(folder: Path, tool: str, libraries: Path = DEV_BUILD) -> Consumer:
+    """Returns a project whose cargo delivers existing libraries, instead of compiling them."""
+    consumer = Consumer(folder, tool)
+    cargo = consumer.tools / "cargo"
+    cargo.write_text(CARGO_STUB.format(libraries=libraries))
+    cargo.chmod(0o755)
+    return consumer
+
+
+@pytest.fixture(scope="module")
+def tarball(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The development build, packed by the scripts that pack a release."""
+    folder = tmp_path_factory.mktemp("tarball")
+    tree, archive = folder / "tenure", folder / "tenure.tar.gz"
+    settings = {"COMMAND": "", "SOURCE_URL": "https://example.com", "SOURCE_DATE_EPOCH": "1"}
+    environment = os.environ | settings
+    run([ROOT / "bindings/cpp/install.sh", tree, DEV_BUILD], BUILD_TIMEOUT_S, env=environment)
+    run([ROOT / "scripts/release/tarball.sh", tree, archive], BUILD_TIMEOUT_S, env=environment)
+    shutil.rmtree(tree)
+    return archive
+
+
+@pytest.mark.parametrize(
+    ("tool", "static"),
+    [
+        pytest.param("make", False, id="make-shared", marks=pytest.mark.suite("integration")),
+        pytest.param("make", True, id="make-static"),
+        pytest.param("ninja", False, id="ninja-shared"),
+        pytest.param("ninja", True, id="ninja-static"),
+    ],
+)
+def test_source_is_built_with_cargo(tmp_path, tool, static):
+    consumer = with_cargo_stub(tmp_path, tool)
+    consumer.configure(SOURCE, static=static)
+    consumer.build()
+    consumer.check(tenure.__version__, static=static)
+
+
+@EACH_TOOL
+def test_rebuild_links_only_after_a_change_or_a_clean(tmp_path, tool):
+    library = Path(shutil.copy(DEV_BUILD / "libtenure.so", tmp_path))
+    consumer = with_cargo_stub(tmp_path, tool, libraries=tmp_path)
+    consumer.configure(SOURCE)
+    consumer.build()
+    linked_at = consumer.program.stat().st_mtime_ns
+    consumer.build()
+    assert consumer.program.stat().st_mtime_ns == linked_at
+    library.touch()
+    consumer.build()
+    assert consumer.program.stat().st_mtime_ns > linked_at
+    consumer.build("--clean-first")
+    consumer.check(tenure.__version__)
+
+
+@pytest.mark.suite("integration")
+def test_missing_cargo_is_reported_with_the_remedies(tmp_path):
+    with pytest.raises(AssertionError, match=r"(?s)Install\s+Rust.*-DCARGO=.*release\s+tarball"):
+        Consumer(tmp_path, "make").configure(SOURCE)
+
+
+@pytest.mark.parametrize("static", [False, True], ids=["shared", "static"])
+@EACH_TOOL
+def test_tarball_needs_no_rust(tarball, tmp_path, tool, static):
+    consumer = Consumer(tmp_path, tool)
+    consumer.configure(f"URL;{tarball}", static=static)
+    consumer.build()
+    consumer.check(tenure.__version__, static=static)
