@@ -51,13 +51,14 @@ for name in wrapper lock maintenance orchestrator; do
   [ $name = orchestrator ] && as=orchestrator_cpp || as=$name
   c++ -std=c++17 $flags "$root/tests/cpp/$name.cpp" $library -o "$out/$as" $system
 done
+c++ -std=c++17 $flags "$root/tests/cpp/gated_db.cpp" $library -o "$out/gated_db" -lrocksdb $system
 for name in arguments verbs gates panics granter arguments_granter panics_granter orchestrator \
   arguments_groups panics_groups arguments_replica panics_replica arguments_shards panics_shards \
   orchestrator_host arguments_orchestrator panics_orchestrator orchestrator_cpp maintenance lock; \
   do
   check $name
 done
-for name in $with_directory wrapper; do
+for name in $with_directory wrapper gated_db; do
   mkdir "$out/$name.d"
   check $name "$out/$name.d"
 done

@@ -22,18 +22,18 @@ out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 
 flags="-g -O1 -fsanitize=thread -D_GNU_SOURCE -DTENURE_ENABLE_INJECT -I$root/include"
-build() { # NAME SOURCE
+build() { # NAME SOURCE [LIBRARY...]
   case $2 in
     *.c) cc -std=c11 $flags -c "$2" -o "$out/$1.o" ;;
     *) c++ -std=c++17 $flags -c "$2" -o "$out/$1.o" ;;
   esac
   c++ "$out/$1.o" "$library" -Wl,--whole-archive "$runtime" -Wl,--no-whole-archive -o "$out/$1" \
-    -rdynamic -lgcc_s -lutil -lrt -lpthread -lm -ldl -lc
+    -rdynamic "${@:3}" -lgcc_s -lutil -lrt -lpthread -lm -ldl -lc
 }
 run() {
   name=$1
   shift
-  TSAN_OPTIONS=halt_on_error=1 "$out/$name" "$@" > "$out/$name.log" 2>&1 ||
+  TSAN_OPTIONS="halt_on_error=1 ${options:-}" "$out/$name" "$@" > "$out/$name.log" 2>&1 ||
     { cat "$out/$name.log"; echo "$name failed" >&2; exit 1; }
   echo "$name: no race"
 }
@@ -65,3 +65,8 @@ for name in verbs gates granter orchestrator orchestrator_host panics panics_orc
   run $name
 done
 run fuzz 1 300
+
+# RocksDB is not instrumented, so its own accesses would appear to be unsynchronized.
+build gated_db "$root/tests/cpp/gated_db.cpp" -lrocksdb
+mkdir "$out/databases"
+options=ignore_interceptors_accesses=1 run gated_db "$out/databases"

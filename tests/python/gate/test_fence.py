@@ -1,4 +1,4 @@
-"""Epoch fences at a resource: the epoch record, the fence file and the RocksDB example."""
+"""Epoch fences at a resource: the epoch record and the fence file."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ import threading
 import pytest
 
 import tenure
-from native import dev_prefix, run
-from paths import ROOT
 from waiting import LIMIT
 
 
@@ -86,21 +84,3 @@ def test_forked_child_cannot_enter_the_fence(tmp_path):
             os._exit(1)
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
         assert fence.highest() == 0
-
-
-@pytest.mark.suite("slow")
-def test_rocksdb_epoch_guard_example(tmp_path):
-    """The example covers stale writers, a new epoch, a log-following replica and a restart."""
-    prefix, build = dev_prefix(), tmp_path / "build"
-    run(
-        [
-            "cmake",
-            "-S",
-            ROOT / "examples/cpp/epoch_guard",
-            "-B",
-            build,
-            f"-DCMAKE_PREFIX_PATH={prefix}",
-        ]
-    )
-    run(["cmake", "--build", build], seconds=4 * LIMIT)
-    assert "rejected" in run([build / "epoch_guard", tmp_path]).stdout

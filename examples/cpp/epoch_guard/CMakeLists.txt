@@ -1,8 +1,0 @@
-cmake_minimum_required(VERSION 3.16)
-project(epoch_guard LANGUAGES CXX)
-set(CMAKE_CXX_STANDARD 17)
-find_package(tenure REQUIRED)
-find_package(Threads REQUIRED)
-find_library(ROCKSDB rocksdb REQUIRED)
-add_executable(epoch_guard main.cpp)
-target_link_libraries(epoch_guard tenure::tenure ${ROCKSDB} Threads::Threads)

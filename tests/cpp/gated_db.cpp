@@ -1,0 +1,575 @@
+// Tests of tenure::GatedDB, with a DB, a TransactionDB and an OptimisticTransactionDB.
+// Usage: gated_db DIRECTORY
+#include <rocksdb/compaction_filter.h>
+#include <rocksdb/convenience.h>
+#include <rocksdb/utilities/checkpoint.h>
+#include <rocksdb/utilities/optimistic_transaction_db.h>
+#include <rocksdb/utilities/transaction_db.h>
+
+#include <functional>
+#include <tenure/gate.hpp>
+#include <tenure/rocksdb/gated_db.hpp>
+#include <thread>
+
+#include "../c/check.h"
+
+using namespace std::chrono_literals;
+using rocksdb::Status;
+using rocksdb::WriteBatch;
+using tenure::GatedDB;
+using tenure::LogPosition;
+
+enum class Kind { Plain, Pessimistic, Optimistic };
+
+static std::string g_directory;
+static Kind g_kind;
+
+static std::string new_path() {
+  static int count = 0;
+  return g_directory + "/" + std::to_string(count++);
+}
+
+static WriteBatch put(const std::string& key, const std::string& value = "v") {
+  WriteBatch batch;
+  CHECK(batch.Put(key, value).ok());
+  return batch;
+}
+
+// Stands for a permit that was granted in an epoch, however long ago.
+struct OldPermit {
+  uint64_t number;
+  uint64_t epoch() const { return number; }
+};
+
+// A file system whose WAL writes can block or fail, and whose WAL syncs are counted.
+struct Disk : rocksdb::EnvWrapper {
+  struct File : rocksdb::WritableFileWrapper {
+    File(Disk& disk, std::unique_ptr<WritableFile> file)
+        : WritableFileWrapper(file.get()), disk(disk), file(std::move(file)) {}
+    using WritableFileWrapper::Append;
+    Status Append(const rocksdb::Slice& data) override {
+      disk.appends++;
+      WAIT_UNTIL(!disk.is_stalled);
+      return disk.is_broken ? Status::IOError("the disk has failed") : file->Append(data);
+    }
+    Status Sync() override {
+      disk.syncs++;
+      return Status::OK();
+    }
+    Disk& disk;
+    std::unique_ptr<WritableFile> file;
+  };
+
+  Disk() : EnvWrapper(Default()) {}
+  Status NewWritableFile(const std::string& name, std::unique_ptr<rocksdb::WritableFile>* file,
+                         const rocksdb::EnvOptions& options) override {
+    const Status status = target()->NewWritableFile(name, file, options);
+    if (status.ok() && rocksdb::Slice(name).ends_with(".log"))
+      *file = std::make_unique<File>(*this, std::move(*file));
+    return status;
+  }
+
+  // Starts `write` on a thread, and returns once it is blocked in the WAL.
+  std::thread stall(std::function<void()> write) {
+    is_stalled = true;
+    const int before = appends;
+    std::thread thread(write);
+    WAIT_UNTIL(appends > before);
+    return thread;
+  }
+
+  std::atomic<bool> is_stalled{false}, is_broken{false};
+  std::atomic<int> appends{0}, syncs{0};
+};
+
+struct DropExpired : rocksdb::CompactionFilter {
+  const char* Name() const override { return "DropExpired"; }
+  bool Filter(int, const rocksdb::Slice& key, const rocksdb::Slice&, std::string*,
+              bool*) const override {
+    return key == "expired";
+  }
+};
+
+struct Database : tenure::ReplicaHost {
+  Database() { CHECK(reopen(new_path()).ok()); }
+
+  Status reopen(const std::string& directory) {
+    gated.close();
+    db.reset();
+    path = directory;
+    rocksdb::Options options;
+    options.create_if_missing = true;
+    options.allow_fallocate = false;
+    options.WAL_ttl_seconds = 3600;
+    options.env = &disk;
+    options.compaction_filter = &filter;
+    if (g_kind == Kind::Pessimistic) {
+      rocksdb::TransactionDB* opened = nullptr;
+      CHECK(rocksdb::TransactionDB::Open(options, {}, path, &opened).ok());
+      db.reset(opened);
+      begin = [opened] { return Transaction(opened->BeginTransaction({})); };
+    } else if (g_kind == Kind::Optimistic) {
+      rocksdb::OptimisticTransactionDB* opened = nullptr;
+      CHECK(rocksdb::OptimisticTransactionDB::Open(options, path, &opened).ok());
+      db.reset(opened);
+      begin = [opened] { return Transaction(opened->BeginTransaction({})); };
+    } else {
+      rocksdb::DB* opened = nullptr;
+      CHECK(rocksdb::DB::Open(options, path, &opened).ok());
+      db.reset(opened);
+    }
+    return gated.open(db.get(), db->DefaultColumnFamily());
+  }
+
+  std::vector<tenure::ReplicationMode> modes() const override {
+    return {tenure::ReplicationMode::Sync};
+  }
+  tenure::Result<tenure::Position> position(std::string_view) override { return gated.position(); }
+  tenure::Result<void> follow(std::string_view, const std::optional<tenure::Upstream>&,
+                              uint64_t) override {
+    gated.detach();
+    return {};
+  }
+  tenure::Result<void> promote(std::string_view, uint64_t epoch) override {
+    return gated.promote(epoch);
+  }
+
+  // Writes through the gate, in a transaction if the database has them.
+  Status set(const std::string& key, const rocksdb::WriteOptions& options = {}) {
+    WriteBatch batch = put(key);
+    if (g_kind == Kind::Plain) return gated.write(options, &batch);
+    const Transaction transaction = begin();
+    transaction->SetWriteOptions(options);
+    CHECK(transaction->Put(key, "v").ok());
+    return gated.commit(transaction.get());
+  }
+  Status write_in(uint64_t epoch, WriteBatch batch = put("k")) {
+    return gated.write({}, &batch, OldPermit{epoch});
+  }
+  bool has(const std::string& key) const {
+    std::string value;
+    return db->Get({}, key, &value).ok();
+  }
+  LogPosition end() const { return gated.position().log; }
+  uint64_t stored_epoch() const {
+    uint64_t epoch = 0;
+    CHECK(GatedDB::stored_epoch(db.get(), db->DefaultColumnFamily(), &epoch).ok());
+    return epoch;
+  }
+  std::vector<WriteBatch> log() const {
+    std::vector<WriteBatch> batches;
+    std::unique_ptr<rocksdb::TransactionLogIterator> wal;
+    CHECK(db->GetUpdatesSince(1, &wal).ok());
+    for (; wal->Valid(); wal->Next()) batches.emplace_back(wal->GetBatch().writeBatchPtr->Data());
+    return batches;
+  }
+
+  using Transaction = std::unique_ptr<rocksdb::Transaction>;
+  Disk disk;
+  DropExpired filter;
+  std::string path;
+  std::unique_ptr<rocksdb::DB> db;
+  std::function<Transaction()> begin;
+  GatedDB gated;
+};
+
+// The only server of a real replica group.
+struct Primary {
+  explicit Primary(const char* failure_timeout_ms = "600000") {
+    tenure::ReplicaOptions options;
+    options.address = "a:1";
+    options.callback_timeout_ms = wait_limit_ms();
+    replica = tenure::Replica::open(node, "g", host, options).value();
+    host->gated.set_gate(replica->gate(), tenure::milliseconds(wait_limit_ms()));
+    CHECK(host->set("early").IsAborted());
+    replica->start().value();
+    tenure::GroupOptions group;
+    group.settings = {{"lease_ttl_ms", "50000"}, {"failure_timeout_ms", failure_timeout_ms}};
+    WAIT_UNTIL(node.groups().create("g", {"a"}, group).has_value());
+    WAIT_UNTIL(replica->gate().check());
+  }
+
+  tenure::Node node = tenure::Node::open({{"node_id", "a"}, {"session_ttl_ms", "60000"}}).value();
+  std::shared_ptr<Database> host = std::make_shared<Database>();
+  std::optional<tenure::Replica> replica;
+};
+
+static void check_replicates(const Database& primary) {
+  Database replica;
+  replica.gated.follow();
+  for (WriteBatch& batch : primary.log()) CHECK(replica.gated.replicate({}, &batch).ok());
+  CHECK(replica.end() == primary.end() && replica.stored_epoch() == primary.end().epoch);
+}
+
+static void starts_detached_and_writes_nothing() {
+  Database d;
+  WriteBatch batch = put("k"), empty;
+  CHECK(d.set("k").IsAborted() && d.write_in(1).IsAborted());
+  CHECK(d.gated.replicate({}, &batch).IsAborted() && !d.gated.may_serve_replicas());
+  CHECK(d.gated.write({}, &empty).ok());
+  CHECK(d.reopen(d.path).ok() && d.gated.position().kind == tenure::PositionKind::Empty);
+}
+
+static void promotion_is_one_synced_batch() {
+  Database d;
+  const int syncs = d.disk.syncs;
+  d.gated.promote(7, put("replication id")).value();
+  CHECK(d.disk.syncs > syncs && d.has("replication id") && d.gated.may_serve_replicas());
+  d.gated.promote(7).value();
+  CHECK(d.log().size() == 1 && GatedDB::epoch_of(d.log()[0]) == 7);
+  CHECK(d.set("k").IsInvalidArgument());  // The gate is missing.
+  for (const uint64_t other : {0, 6, 8}) CHECK(d.write_in(other).IsAborted());
+  CHECK(d.reopen(d.path).ok() && d.end() == (LogPosition{7, 2}));
+  CHECK(!d.gated.promote(0) && !d.gated.promote(6) && !d.gated.may_serve_replicas());
+  d.disk.is_broken = true;
+  CHECK(!d.gated.promote(8) && d.write_in(8).IsAborted() && d.end() == (LogPosition{7, 2}));
+}
+
+static void failure_stops_writes_until_the_database_is_reopened() {
+  Database d;
+  d.gated.promote(3).value();
+  d.disk.is_broken = true;
+  CHECK(d.write_in(3).IsIOError() && d.gated.has_failed());
+  d.disk.is_broken = false;
+  CHECK(d.write_in(3).ToString().find("reopen the database") != std::string::npos);
+  CHECK(d.end() == (LogPosition{3, 1}) && d.gated.may_serve_replicas());
+  CHECK(d.reopen(d.path).ok() && d.write_in(3).ok());
+}
+
+static void partly_applied_batch_makes_the_position_unknown() {
+  Database other, d;
+  rocksdb::ColumnFamilyHandle* family = nullptr;
+  CHECK(other.db->CreateColumnFamily({}, "extra", &family).ok());
+  WriteBatch batch = put("k");
+  CHECK(batch.Put(family, "k", "v").ok() && other.db->DestroyColumnFamilyHandle(family).ok());
+  d.gated.follow(1);
+  CHECK(!d.gated.replicate({}, &batch).ok());
+  CHECK(d.gated.position().kind == tenure::PositionKind::Unknown);
+}
+
+static void what_bypasses_the_wal_is_rejected() {
+  for (int i = 0; i < 3; i++) {
+    rocksdb::Options options;
+    options.create_if_missing = true;
+    options.unordered_write = i == 0;
+    options.manual_wal_flush = i == 1;
+    rocksdb::TransactionDBOptions prepared;
+    prepared.write_policy = rocksdb::WRITE_PREPARED;
+    rocksdb::DB* plain = nullptr;
+    rocksdb::TransactionDB* transactional = nullptr;
+    if (i < 2) CHECK(rocksdb::DB::Open(options, new_path(), &plain).ok());
+    else CHECK(rocksdb::TransactionDB::Open(options, prepared, new_path(), &transactional).ok());
+    const std::unique_ptr<rocksdb::DB> db(i < 2 ? plain : transactional);
+    CHECK(GatedDB().open(db.get(), db->DefaultColumnFamily()).IsNotSupported());
+  }
+  Database d;
+  d.gated.promote(1).value();
+  WriteBatch cut = put("k"), full(0, 20);
+  cut.MarkWalTerminationPoint();
+  CHECK(d.write_in(1, cut).IsNotSupported());
+  CHECK(full.Put("k", "v").ok() && d.write_in(1, full).IsInvalidArgument());
+}
+
+static void role_changes_without_an_epoch_do_not_block() {
+  Database primary, d;
+  primary.gated.promote();
+  d.gated.promote();
+  CHECK(primary.write_in(0).ok() && primary.write_in(0).ok() && d.write_in(0).ok());
+  std::thread writer = d.disk.stall([&] { CHECK(d.write_in(0).ok()); });
+  d.gated.follow();
+  // The late write takes this batch's sequence number.
+  std::thread applier([&] { CHECK(d.gated.replicate({}, &primary.log()[1]).IsInvalidArgument()); });
+  std::this_thread::sleep_for(20ms);
+  d.disk.is_stalled = false;
+  d.gated.wait_for_writes();
+  CHECK(d.end().offset == 2);
+  writer.join();
+  applier.join();
+}
+
+static void detach_waits_for_a_late_write() {
+  Database d;
+  d.gated.promote(3).value();
+  std::thread writer = d.disk.stall([&] { CHECK(d.write_in(3).ok()); });
+  CHECK(d.end() == (LogPosition{3, 1}));
+  std::thread detacher([&] {
+    d.gated.detach();
+    CHECK(d.end() == (LogPosition{3, 2}));
+  });
+  WAIT_UNTIL(!d.gated.may_serve_replicas());
+  CHECK(d.write_in(3, put("later")).IsAborted());
+  // Gives a detach() that does not wait the time to fail.
+  std::this_thread::sleep_for(20ms);
+  d.disk.is_stalled = false;
+  writer.join();
+  detacher.join();
+}
+
+static void position_is_one_pair() {
+  Database d;
+  std::thread promoter([&] {
+    for (uint64_t epoch = 1; epoch <= 500; epoch++) d.gated.promote(epoch).value();
+  });
+  for (LogPosition end; end.epoch < 500; end = d.end()) CHECK(end.epoch == end.offset);
+  promoter.join();
+}
+
+static void epochs_never_decrease_in_the_log() {
+  Database d;
+  d.gated.promote();
+  std::vector<std::thread> writers;
+  for (const char* key : {"a", "b", "c"}) {
+    writers.emplace_back([&d, key] {
+      for (uint64_t i = 10; i < 500; i++) {
+        const Status status = d.write_in(i / 10, put(key));
+        CHECK(status.ok() || status.IsAborted());
+      }
+    });
+  }
+  for (std::thread& writer : writers) writer.join();
+  CHECK(d.write_in(48).IsAborted() && d.write_in(50, WriteBatch()).ok() && d.end().epoch == 50);
+  check_replicates(d);
+}
+
+static void batch_cannot_damage_the_epoch_record() {
+  Database other, d;
+  other.gated.promote(9).value();
+  std::vector<WriteBatch> batches = {other.log()[0], put(std::string(GatedDB::kEpochKey))};
+  CHECK(batches.emplace_back().Delete(GatedDB::kEpochKey).ok());
+  // RocksDB's transaction databases have neither range deletions nor wide columns.
+  if (g_kind == Kind::Plain) {
+    CHECK(batches.emplace_back().DeleteRange("", "\xff").ok());
+    WriteBatch& wide = batches.emplace_back();
+    CHECK(wide.PutEntity(d.db->DefaultColumnFamily(), GatedDB::kEpochKey, {{"c", "v"}}).ok());
+  }
+  d.gated.promote();
+  for (const auto& [epoch, stored] : {std::pair{0u, 0u}, {3, 3}, {0, 3}}) {
+    for (const WriteBatch& batch : batches)
+      CHECK(d.write_in(epoch, batch).ok() && d.stored_epoch() == stored);
+  }
+  check_replicates(d);
+  CHECK(d.reopen(d.path).ok() && d.write_in(2).IsAborted());
+  CHECK(d.db->Put({}, GatedDB::kEpochKey, "garbage").ok() && d.reopen(d.path).IsCorruption());
+}
+
+static void replica_rejects_what_does_not_continue_its_log() {
+  Database primary, d;
+  for (const uint64_t epoch : {4, 5}) {
+    primary.gated.promote(epoch).value();
+    CHECK(primary.write_in(epoch).ok() && primary.write_in(epoch).ok());
+  }
+  std::vector<WriteBatch> log = primary.log();
+  const auto apply = [&](WriteBatch batch) { return d.gated.replicate({}, &batch, 5); };
+  d.gated.follow(6);
+  CHECK(apply(log[0]).IsAborted());
+  d.gated.follow(5);
+  CHECK(apply(log[0]).ok() && apply(log[0]).IsInvalidArgument());
+  CHECK(apply(log[2]).IsInvalidArgument());
+  CHECK(apply(log[4]).ToString().find("no epoch record") != std::string::npos);
+  CHECK(apply(put(std::string(GatedDB::kEpochKey))).IsInvalidArgument());
+  CHECK(apply(WriteBatch(std::string("short"))).IsInvalidArgument());
+  rocksdb::WriteOptions no_wal;
+  no_wal.disableWAL = true;
+  CHECK(d.gated.replicate(no_wal, &log[1]).IsNotSupported());
+  for (size_t i = 1; i < 5; i++) CHECK(apply(log[i]).ok());
+  CHECK(apply(log[1]).IsAborted() && d.write_in(5).IsAborted());
+  d.gated.detach();
+  CHECK(apply(log[5]).IsAborted() && d.end() == (LogPosition{5, 5}));
+}
+
+static void full_sync_replaces_the_database_under_readers() {
+  Database primary, d;
+  primary.gated.promote(4, put("k")).value();
+  const std::string copy = new_path();
+  rocksdb::Checkpoint* checkpoint = nullptr;
+  CHECK(rocksdb::Checkpoint::Create(primary.db.get(), &checkpoint).ok());
+  CHECK(std::unique_ptr<rocksdb::Checkpoint>(checkpoint)->CreateCheckpoint(copy).ok());
+  d.gated.promote(6, put("k")).value();
+  d.gated.follow(7);
+
+  std::atomic<bool> is_done{false};
+  std::atomic<int> reads{0};
+  std::vector<std::thread> readers;
+  for (int i = 0; i < 4; i++) {
+    readers.emplace_back([&] {
+      for (std::string value; !is_done; reads++) {
+        const Status status = d.gated.read([&](rocksdb::DB& db) {
+          // The reads overlap, so the lock is never free by itself.
+          std::this_thread::sleep_for(2ms);
+          return db.Get({}, "k", &value);
+        });
+        CHECK(status.ok() || status.IsAborted());
+        if (status.IsAborted()) std::this_thread::sleep_for(1ms);
+      }
+    });
+  }
+  WAIT_UNTIL(reads > 8);
+  const auto replace = [&] {
+    CHECK(d.gated.position().kind == tenure::PositionKind::Resyncing);
+    return d.reopen(copy);
+  };
+  CHECK(d.gated.resync(5, replace).IsAborted() && d.end().epoch == 6);
+  CHECK(d.gated.resync(7, replace).ok() && d.end() == primary.end());
+  d.gated.detach();
+  CHECK(d.gated.resync(7, replace).IsAborted());
+  is_done = true;
+  for (std::thread& reader : readers) reader.join();
+}
+
+static void heartbeats_gate_the_writes() {
+  tenure::Node node = tenure::Node::open().value();
+  tenure::Gate gate = node.gate("writes", {{"gate.refresh_window_ms", "10000"}}).value();
+  Database d;
+  d.gated.set_gate(gate);
+  WriteBatch batch = put("k");
+  CHECK(d.set("k").IsAborted() && d.gated.write({}, &batch, gate.enter()).IsAborted());
+  CHECK(!d.has("k"));
+
+  CHECK(gate.heartbeat({5, 60s, gate.next_nonce().value()}).value().accepted);
+  rocksdb::WriteOptions no_wal;
+  no_wal.disableWAL = true;
+  const int syncs = d.disk.syncs;
+  CHECK(d.set("k", no_wal).ok() && d.disk.syncs > syncs && d.stored_epoch() == 5);
+  check_replicates(d);
+  CHECK(d.set("unlogged", no_wal).ok());
+
+  std::thread writer = d.disk.stall([&] { CHECK(d.set("late").IsIncomplete()); });
+  gate.observe(6, "other").value();
+  d.disk.is_stalled = false;
+  writer.join();
+}
+
+static void standalone_server_keeps_its_format() {
+  Database d;
+  d.gated.set_gate(tenure::GroupGate::standalone());
+  WriteBatch batch = put("replicated");
+  CHECK(d.set("k").ok() && d.gated.replicate({}, &batch).ok() && d.gated.may_serve_replicas());
+  CHECK(d.end() == (LogPosition{0, 2}) && !GatedDB::epoch_of(d.log()[0]));
+}
+
+static void group_gates_the_writes() {
+  Primary primary;
+  Database& d = *primary.host;
+  CHECK(d.set("k").ok() && GatedDB::epoch_of(d.log().back()) == d.end().epoch);
+  rocksdb::WriteOptions no_wal;
+  no_wal.disableWAL = true;
+  {
+    tenure::GroupScope command(primary.replica->gate());
+    CHECK(d.set("a").ok() && d.set("b", no_wal).IsNotSupported() && d.set("c").ok());
+    CHECK(command.finish_nested(60s) == tenure::ScopeVerdict::Held && !d.has("b"));
+  }
+  tenure::GroupPermit permit = primary.replica->gate().enter();
+  WriteBatch batch = put("k");
+  uint64_t offset = 0;
+  CHECK(d.gated.write({}, &batch, permit, &offset).ok() && offset == d.end().offset);
+  CHECK(permit.finish_at(offset, 60s) == tenure::Verdict::Held);
+  CHECK(d.gated.write({}, &batch, permit).IsAborted());
+  check_replicates(d);
+
+  // The gate closes while the role remains, as it does for a primary that is partitioned.
+  std::thread writer = d.disk.stall([&] { CHECK(d.set("late").IsIncomplete()); });
+  primary.node.groups().drop("g", true).value();
+  WAIT_UNTIL(!primary.replica->gate().check());
+  d.disk.is_stalled = false;
+  writer.join();
+  tenure::GroupScope rejected(primary.replica->gate());
+  CHECK(rejected.finish_nested(60s) == tenure::ScopeVerdict::NothingWritten);
+  primary.replica.reset();
+  d.gated.promote(d.gated.epoch()).value();
+  CHECK(d.set("ungated").IsAborted() && !d.has("ungated"));
+}
+
+static void storage_failures_reach_the_group() {
+  Primary primary("1000");
+  primary.host->disk.is_broken = true;
+  const auto is_reported = [&] {
+    // A command that writes nothing must not hide the failures.
+    tenure::GroupScope idle(primary.replica->gate());
+    CHECK(idle.finish_nested(60s) == tenure::ScopeVerdict::NothingWritten);
+    tenure::GroupScope command(primary.replica->gate());
+    CHECK(!primary.host->set("k").ok());
+    CHECK(command.finish_nested(60s) == tenure::ScopeVerdict::Uncertain);
+    return primary.replica->status().value().find("writes fail in storage") != std::string::npos;
+  };
+  WAIT_UNTIL(is_reported());
+}
+
+static void transactions_that_cannot_commit() {
+  if (g_kind == Kind::Plain) return;
+  Primary primary;
+  Database& d = *primary.host;
+  const Database::Transaction failing = d.begin(), late = d.begin(), read_only = d.begin();
+  CHECK(failing->Put("k", "x").ok() && late->Put("late", "x").ok());
+  if (g_kind == Kind::Optimistic) {
+    // A conflict is no storage failure, so the command may retry under the same permit.
+    tenure::GroupScope command(primary.replica->gate());
+    CHECK(d.set("k").ok() && d.gated.commit(failing.get()).IsBusy() && d.set("k").ok());
+    CHECK(command.finish_nested(60s) == tenure::ScopeVerdict::Held);
+  } else {
+    CHECK(failing->SetName("xid").ok() && failing->Prepare().ok());
+    CHECK(d.write_in(d.end().epoch, *failing->GetWriteBatch()->GetWriteBatch()).IsNotSupported());
+    CHECK(d.gated.commit(failing.get()).IsNotSupported() && failing->Rollback().ok());
+  }
+  primary.replica.reset();
+  CHECK(d.gated.commit(late.get()).IsAborted() && late->Rollback().ok() && !d.has("late"));
+  CHECK(d.gated.commit(read_only.get()).ok());
+}
+
+static void transaction_does_not_survive_a_time_as_replica() {
+  if (g_kind == Kind::Plain) return;
+  Database d;
+  d.gated.set_gate(tenure::GateRef());
+  const Database::Transaction old = d.begin();
+  CHECK(old->Put("k", "old").ok());
+  d.gated.follow();
+  WriteBatch batch = put("k");
+  CHECK(d.gated.replicate({}, &batch).ok());
+  d.gated.promote();
+  CHECK(d.gated.commit(old.get()).IsAborted() && old->Rollback().ok());
+  WAIT_UNTIL(d.set("k").ok());
+}
+
+// The table in docs/reference/rocksdb.md.
+static void some_paths_change_data_without_a_sequence_number() {
+  if (g_kind != Kind::Plain) return;
+  Database d;
+  d.gated.promote(1, put("expired")).value();
+  const LogPosition end = d.end();
+  rocksdb::CompactRangeOptions all;
+  all.bottommost_level_compaction = rocksdb::BottommostLevelCompaction::kForce;
+  CHECK(d.db->CompactRange(all, nullptr, nullptr).ok() && !d.has("expired"));
+  const std::string file = new_path();
+  rocksdb::SstFileWriter writer({}, {});
+  CHECK(writer.Open(file).ok() && writer.Put("zz", "v").ok() && writer.Finish().ok());
+  CHECK(d.db->IngestExternalFile({file}, {}).ok() && d.has("zz"));
+  CHECK(DeleteFilesInRange(d.db.get(), d.db->DefaultColumnFamily(), nullptr, nullptr).ok());
+  CHECK(!d.has("zz") && d.end() == end);
+}
+
+int main(int argc, char** argv) {
+  CHECK(argc == 2);
+  g_directory = argv[1];
+  what_bypasses_the_wal_is_rejected();
+  for (const Kind kind : {Kind::Plain, Kind::Pessimistic, Kind::Optimistic}) {
+    g_kind = kind;
+    fprintf(stderr, "database kind %d\n", static_cast<int>(kind));
+    starts_detached_and_writes_nothing();
+    promotion_is_one_synced_batch();
+    failure_stops_writes_until_the_database_is_reopened();
+    partly_applied_batch_makes_the_position_unknown();
+    role_changes_without_an_epoch_do_not_block();
+    detach_waits_for_a_late_write();
+    position_is_one_pair();
+    epochs_never_decrease_in_the_log();
+    batch_cannot_damage_the_epoch_record();
+    replica_rejects_what_does_not_continue_its_log();
+    full_sync_replaces_the_database_under_readers();
+    heartbeats_gate_the_writes();
+    standalone_server_keeps_its_format();
+    group_gates_the_writes();
+    storage_failures_reach_the_group();
+    transactions_that_cannot_commit();
+    transaction_does_not_survive_a_time_as_replica();
+    some_paths_change_data_without_a_sequence_number();
+  }
+}
