@@ -16,6 +16,7 @@ if(NOT TARGET tenure::tenure)
 endif()
 
 add_executable(kvgate
+  src/batch.cpp
   src/cluster.cpp
   src/commands.cpp
   src/commands_cluster.cpp
@@ -26,7 +27,6 @@ add_executable(kvgate
   src/commands_string.cpp
   src/config.cpp
   src/data.cpp
-  src/epoch.cpp
   src/event_loop.cpp
   src/failover.cpp
   src/feeder.cpp

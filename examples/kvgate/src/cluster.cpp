@@ -10,7 +10,7 @@
 #include <fstream>
 #include <sstream>
 
-#include "epoch.hpp"
+#include "batch.hpp"
 #include "resp.hpp"
 
 namespace kvgate {

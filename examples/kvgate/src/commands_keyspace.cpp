@@ -95,7 +95,7 @@ void flush_all(Call& call) {
   const Storage::KeyLocks locks(server.storage());
   Admission admission = server.group() != nullptr ? server.group()->enter_all()
                                                   : server.gate().enter(WriteClass::kClient);
-  if (server.group() != nullptr && !admission.admitted()) {
+  if (server.group() != nullptr && !admission) {
     return reply_error(call.out, std::string("TRYAGAIN cannot flush the group's slots (reason=") +
                                      admission.reason() + ")");
   }

@@ -232,14 +232,17 @@ void psync(Call& call) {
     reply_error(call.out, "ERR value is not an integer or out of range");
     return;
   }
-  if (call.server.gate().role() != Role::kPrimary) {
+  if (!call.server.storage().gated().may_serve_replicas()) {
     reply_error(call.out, "ERR not a primary");
     return;
   }
   // The replica trusts this log, so it must not be another server that now has the same address.
   const Failover& failover = *call.server.failover();
   const std::string group = failover.group();
-  if ((has_group ? call.args[4] : "") != group || epoch != failover.primary_epoch()) {
+  // A replica outside any group checks the log itself. It must be served while a running deployment
+  // is being adopted.
+  const bool is_in_group = has_group && !call.args[4].empty();
+  if (is_in_group && (call.args[4] != group || epoch != failover.primary_epoch())) {
     reply_error(call.out, "ERR this server is the primary of group '" + group + "' in epoch " +
                               std::to_string(failover.primary_epoch()));
     return;

@@ -39,8 +39,7 @@ Result<void> Failover::promote(std::string_view group, uint64_t epoch) {
   if (Result<void> detached = follow(group, std::nullopt, epoch); !detached) return detached;
   server_.become_primary();
   // This batch makes the log diverge from that of a deposed primary that keeps writing.
-  const WriteOutcome outcome = server_.storage().begin_epoch(epoch);
-  if (!outcome.ok()) return Error(Status::Io, "cannot write the epoch record: " + outcome.detail);
+  if (Result<void> promoted = server_.storage().promote(epoch); !promoted) return promoted;
   primary_epoch_.store(epoch);
   return {};
 }

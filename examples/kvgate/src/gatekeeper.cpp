@@ -73,20 +73,9 @@ Admission Gatekeeper::enter(WriteClass write_class) {
     return Admission(write_class == WriteClass::kClient
                          ? gate.enter()
                          : gate.enter(tenure::WriteClass::Deferrable),
-                     blocks, nullptr);
+                     blocks);
   }
-  if (write_class == WriteClass::kBootstrap) {
-    if (serving_.load()) return Admission("serving");
-    return Admission(gate.enter(tenure::WriteClass::Bootstrap), false, nullptr);
-  }
-  // Count the batch before reading the role, so that heartbeat() never grants the lease to a new
-  // primary while a batch from the old one is still being applied.
-  replicating_.fetch_add(1);
-  if (role_.load() != Role::kReplica) {
-    replicating_.fetch_sub(1);
-    return Admission("not_replica");
-  }
-  return Admission(gate.enter(tenure::WriteClass::Replication), false, &replicating_);
+  return Admission(gate.enter(tenure::WriteClass::Replication), false);
 }
 
 bool Gatekeeper::may_read() const { return role() == Role::kReplica || gate_->check(); }
@@ -108,7 +97,6 @@ HeartbeatReply Gatekeeper::unrenewed(const char* reason) {
 
 HeartbeatReply Gatekeeper::heartbeat(const tenure::Heartbeat& request) {
   if (role() == Role::kReplica) return unrenewed("not_primary");
-  if (replicating_.load() != 0) return unrenewed("replicating");
   const tenure::Result<tenure::HeartbeatReply> result = gate_->heartbeat(request);
   HeartbeatReply reply;
   if (!result) {

@@ -28,7 +28,6 @@ enum class WriteClass {
   kClient,       // on behalf of a client: needs the lease
   kDeferrable,   // internal and retryable: needs the lease; a rejection is not counted
   kReplication,  // a batch from the primary: needs the replica role
-  kBootstrap,    // before the server accepts clients: needs no lease
 };
 
 enum class Role { kPrimary, kReplica };
@@ -60,29 +59,13 @@ struct HeartbeatReply {
 class Admission {
  public:
   explicit Admission(const char* rejection) : permit_(rejection) {}
-  Admission(tenure::Permit permit, bool stamped, std::atomic<int64_t>* counted)
-      : permit_(std::move(permit)), stamped_(stamped), counted_(counted) {}
+  Admission(tenure::Permit permit, bool stamped) : permit_(std::move(permit)), stamped_(stamped) {}
   // A permit from the gate of a group.
   explicit Admission(tenure::GroupPermit permit) : permit_(std::move(permit)) {}
   // A permit for the data of an incoming migration.
   explicit Admission(tenure::CopyPermit permit) : permit_(std::move(permit)) {}
-  // Admits a write while no gate is open: by the primary just elected in this epoch or, with epoch
-  // 0, to an empty database.
-  static Admission without_gate(uint64_t epoch) {
-    Admission admission("");
-    admission.permit_.emplace<uint64_t>(epoch);
-    return admission;
-  }
-  Admission(Admission&& other) noexcept
-      : permit_(std::move(other.permit_)),
-        stamped_(other.stamped_),
-        counted_(std::exchange(other.counted_, nullptr)) {}
-  ~Admission() {
-    permit_.emplace<const char*>("");
-    if (counted_ != nullptr) counted_->fetch_sub(1);
-  }
 
-  bool admitted() const {
+  explicit operator bool() const {
     if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return bool(*permit);
     if (const auto* permit = std::get_if<tenure::GroupPermit>(&permit_)) return bool(*permit);
     return !std::holds_alternative<const char*>(permit_);
@@ -96,9 +79,8 @@ class Admission {
     return rejection != nullptr ? *rejection : "";
   }
   // Epoch to store with the write. 0 when the gate never had a lease, when its mode does not block
-  // writes, and for bootstrap and replication writes.
+  // writes, and for replication writes.
   uint64_t epoch() const {
-    if (const auto* epoch = std::get_if<uint64_t>(&permit_)) return *epoch;
     if (const auto* permit = std::get_if<tenure::GroupPermit>(&permit_)) return permit->epoch();
     if (const auto* permit = std::get_if<tenure::CopyPermit>(&permit_)) return permit->epoch();
     const auto* permit = std::get_if<tenure::Permit>(&permit_);
@@ -106,9 +88,8 @@ class Admission {
   }
   // Returns the verdict on a completed write: true only if the lease was valid throughout.
   bool finish() {
-    if (auto* permit = std::get_if<tenure::Permit>(&permit_))
-      return permit->finish() == tenure::Verdict::Held;
-    return std::holds_alternative<uint64_t>(permit_);
+    auto* permit = std::get_if<tenure::Permit>(&permit_);
+    return permit != nullptr && permit->finish() == tenure::Verdict::Held;
   }
   // Like finish(), for a write to a group that ends at `sequence`. In sync mode, first waits until
   // the in-sync replicas have confirmed it.
@@ -134,10 +115,8 @@ class Admission {
   }
 
  private:
-  std::variant<const char*, tenure::Permit, tenure::GroupPermit, tenure::CopyPermit, uint64_t>
-      permit_;
+  std::variant<const char*, tenure::Permit, tenure::GroupPermit, tenure::CopyPermit> permit_;
   bool stamped_ = false;
-  std::atomic<int64_t>* counted_ = nullptr;
 };
 
 // The gate, the lease and the role of one server.
@@ -171,8 +150,6 @@ class Gatekeeper {
   // it is granted one.
   void set_role(Role role);
   Role role() const { return role_.load(std::memory_order_acquire); }
-  // Leaves the bootstrap phase, after which bootstrap writes are rejected.
-  void serve() { serving_.store(true); }
 
   // Rejects new writes, waits for those in flight, then releases the lease.
   bool drain(std::chrono::milliseconds timeout, std::string& error);
@@ -199,8 +176,6 @@ class Gatekeeper {
   std::string node_id_;
   std::atomic<bool> blocks_{false};
   std::atomic<Role> role_{Role::kPrimary};
-  std::atomic<bool> serving_{false};
-  std::atomic<int64_t> replicating_{0};
   std::mutex holder_mutex_;
   std::string holder_;
 };

@@ -198,7 +198,7 @@ std::optional<int> Indexes::fill(const std::string& name, int slot, std::string&
 bool Indexes::fill_slot(const Index& index, int slot, size_t& hashes, std::string& error) {
   // The permit keeps the slot from migrating away.
   Admission permit = server_.sharding().enter(slot);
-  if (!permit.admitted()) {
+  if (!permit) {
     error = "this server is not the primary for slot " + std::to_string(slot);
     return false;
   }

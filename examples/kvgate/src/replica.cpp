@@ -108,7 +108,7 @@ void Replica::run() {
     }
     // Wait for feeds and writes left over from when this server was the primary.
     server_.feeders().join();
-    server_.storage().settle();
+    server_.storage().gated().wait_for_writes();
     Link link = Link::connect(connected_.host, connected_.port, kReplyTimeoutMs, wakeup_);
     if (!link.open()) {
       report_link(false);

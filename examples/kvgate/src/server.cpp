@@ -73,11 +73,11 @@ bool Server::start(std::string& error) {
     // Start detached, whatever the role was before: the local log may be stale.
     gate_.set_role(Role::kReplica);
   } else {
+    storage_.gated().promote();
     if (cluster_enabled_) follow_topology();
     maintenance_ = std::thread([this] { maintenance(); });
     pthread_setname_np(maintenance_.native_handle(), "kv-maintenance");
   }
-  gate_.serve();
   admin_ = std::make_unique<EventLoop>(*this, Lane::kAdmin);
   if (!admin_->start(-1, "kv-admin", error)) return false;
   stall_ = std::make_unique<EventLoop>(*this, Lane::kStall);
@@ -237,7 +237,7 @@ bool Server::detach() {
   become_replica({});
   if (!replica_.wait_idle(kDetachWait)) return false;
   feeders_.join();
-  storage_.settle();
+  storage_.gated().detach();
   return true;
 }
 
@@ -250,6 +250,13 @@ void Server::change_role(Role role, const ReplicationSource& source) {
   if (role == Role::kReplica) {
     feeders_.retire();
     migrator_.stop();
+    if (in_group_) {
+      storage_.gated().follow(source.epoch);
+    } else {
+      storage_.gated().follow();
+    }
+  } else if (!in_group_) {
+    storage_.gated().promote();
   }
   replica_.follow(source);
   const std::string address = source.host + ":" + std::to_string(source.port);

@@ -12,7 +12,7 @@ SlotAccess::SlotAccess(Server& server, const Connection& connection, int slot, b
     granted_ = server.group()->may_read(slot, from_replica_, stamp_);
     return;
   }
-  granted_ = permit_.emplace(server.group()->enter(slot)).admitted();
+  granted_ = bool(permit_.emplace(server.group()->enter(slot)));
 }
 
 PermittedWrites SlotAccess::writes() {

@@ -16,7 +16,7 @@ namespace kvgate {
 namespace {
 
 constexpr std::string_view kFormatKey = "!format";
-constexpr std::string_view kFormat = "kvgate:2";
+constexpr std::string_view kFormat = "kvgate:3";
 // Size of the memtable above which a new primary starts a new WAL file.
 constexpr uint64_t kMaxScanBytes = 256 << 10;
 
@@ -41,7 +41,7 @@ LoggedBatch logged(rocksdb::BatchResult result) {
   LoggedBatch batch;
   batch.sequence = result.sequence;
   batch.count = result.writeBatchPtr->Count();
-  batch.epoch = inspect(*result.writeBatchPtr).epoch;
+  batch.epoch = tenure::GatedDB::epoch_of(*result.writeBatchPtr);
   batch.bytes = result.writeBatchPtr->Data();
   return batch;
 }
@@ -63,8 +63,7 @@ std::unique_ptr<rocksdb::Iterator> Unit::iterator() {
 bool Storage::open(const Settings& settings, Gatekeeper* gate, std::string& error) {
   gate_ = gate;
   settings_ = settings;
-  return open_database(error) &&
-         write_format_marker(gate->enter(WriteClass::kBootstrap), error);
+  return open_database(error);
 }
 
 bool Storage::open_database(std::string& error) {
@@ -81,45 +80,38 @@ bool Storage::open_database(std::string& error) {
     failure_ = rocksdb::Status::OK();
     fingerprints_ = {};
   }
-  std::string record;
-  if (!read_record(db, record, error)) return false;
-  if (order_.recovered(record)) return true;
-  error = "the database's epoch record is corrupt";
-  return false;
+  if (!write_format_marker(error)) return false;
+  const rocksdb::Status opened = gated_.open(db, db->DefaultColumnFamily());
+  if (!opened.ok()) error = "cannot read the database's epoch: " + opened.ToString();
+  return opened.ok();
 }
 
-bool Storage::read_record(rocksdb::DB* db, std::string& record, std::string& error) const {
-  const rocksdb::Status status = db->Get(rocksdb::ReadOptions(), slice(kEpochKey), &record);
-  if (status.ok() || status.IsNotFound()) return true;
-  error = "cannot read the database's epoch: " + status.ToString();
-  return false;
-}
-
-// The first batch of an epoch is always synced, regardless of the settings: a power failure must
-// not remove the fence. Internal and replicated batches are synced later in groups, by
-// PermittedWrites::finish() and before the replica's acknowledgement respectively.
-rocksdb::Status Storage::write(rocksdb::WriteBatch* batch, const EpochOrder::Turn& turn,
-                               uint64_t epoch, WriteClass write_class) {
+// Internal and replicated batches are synced later in groups, by PermittedWrites::finish() and
+// before the replica's acknowledgement respectively.
+rocksdb::Status Storage::write(rocksdb::WriteBatch* batch, const Admission& admission,
+                               WriteClass write_class) {
   rocksdb::WriteOptions options;
-  const bool is_synced_later =
-      write_class == WriteClass::kDeferrable || write_class == WriteClass::kReplication;
-  options.sync = (settings_.sync && !is_synced_later) || turn.raises();
+  options.sync = settings_.sync && write_class == WriteClass::kClient;
   if (stalled_.load()) {
     stalled_writes_.fetch_add(1);
     std::lock_guard<std::mutex> wait(stall_mutex_);
     stalled_writes_.fetch_sub(1);
   }
+  if (write_class == WriteClass::kReplication) {
+    const rocksdb::Status status = record_result(gated_.replicate(options, batch), 0);
+    if (status.ok()) cache_fingerprint(db_->GetLatestSequenceNumber(), batch->Data());
+    return status;
+  }
   // Concurrent writes can only move this batch further into the log.
-  const uint64_t synced = options.sync ? db_->GetLatestSequenceNumber() + batch->Count() : 0;
-  const rocksdb::Status status = record_result(db_->Write(options, batch), synced);
-  if (status.ok() && turn.raises()) order_.raised(turn, epoch);
-  return status;
+  const bool is_synced = options.sync && batch->Count() != 0;
+  const uint64_t synced = is_synced ? db_->GetLatestSequenceNumber() + batch->Count() : 0;
+  return record_result(gated_.write(options, batch, admission), synced);
 }
 
 rocksdb::Status Storage::record_result(const rocksdb::Status& status, uint64_t synced) {
   if (!status.ok()) {
     std::lock_guard<std::mutex> guard(mutex_);
-    failure_ = status;
+    if (tenure::GatedDB::is_storage_failure(status)) failure_ = status;
     return status;
   }
   uint64_t known = synced_.load();
@@ -141,14 +133,13 @@ rocksdb::Status Storage::persisted_position(LogPosition& position) {
     std::lock_guard<std::mutex> guard(mutex_);
     if (!failure_.ok()) return failure_;
   }
-  {
-    const EpochOrder::Turn same_epoch = order_.enter(0);
-    position = {order_.highest(), db_->GetLatestSequenceNumber()};
-  }
+  position = gated_.position().log;
+  if (gated_.has_failed()) return rocksdb::Status::IOError("a write has failed");
   return sync_log();
 }
 
-bool Storage::write_format_marker(Admission admission, std::string& error) {
+// Every database starts with this record, so it does not advance one server beyond the others.
+bool Storage::write_format_marker(std::string& error) {
   std::string found;
   const rocksdb::Status status = db_->Get(rocksdb::ReadOptions(), slice(kFormatKey), &found);
   if (status.ok()) {
@@ -160,16 +151,15 @@ bool Storage::write_format_marker(Admission admission, std::string& error) {
     error = "cannot read the database: " + status.ToString();
     return false;
   }
-  rocksdb::WriteBatch batch;
-  batch.Put(slice(kFormatKey), slice(kFormat));
-  PermittedWrites writes(*this, WriteClass::kBootstrap, std::move(admission));
-  const WriteOutcome outcome = writes.write(&batch);
-  if (outcome.ok()) return true;
-  error = "cannot write to the database: " + outcome.detail;
-  return false;
+  const rocksdb::Status written = db_->Put({}, slice(kFormatKey), slice(kFormat));
+  if (!written.ok()) error = "cannot write to the database: " + written.ToString();
+  return written.ok();
 }
 
-void Storage::close() { db_.reset(); }
+void Storage::close() {
+  gated_.close();
+  db_.reset();
+}
 
 uint64_t Storage::sequence() const {
   const Use use(use_mutex_, std::try_to_lock);
@@ -185,46 +175,17 @@ WriteOutcome PermittedWrites::rejected(const char* reason) const {
 }
 
 WriteOutcome PermittedWrites::write(rocksdb::WriteBatch* batch) {
-  if (!admission_.admitted()) return rejected(admission_.reason());
+  if (!admission_) return rejected(admission_.reason());
   WriteOutcome outcome;
   outcome.epoch = admission_.epoch();
-  const EpochOrder::Turn turn = storage_.order_.enter(outcome.epoch);
-  if (!turn.admitted()) return rejected("superseded");
-  // Check the role while holding the turn, so that no write from this server's time as primary is
-  // in progress after settle().
-  if (class_ != WriteClass::kBootstrap && storage_.gate_->role() != Role::kPrimary)
-    return rejected("not_primary");
-  if (outcome.epoch != 0) {
-    const EpochStamp stamp = encode_epoch_stamp(outcome.epoch);
-    batch->PutLogData(rocksdb::Slice(stamp.data(), stamp.size()));
-    if (turn.raises()) batch->Put(slice(kEpochKey), turn.record());
-  }
-  const rocksdb::Status status = storage_.write(batch, turn, outcome.epoch, class_);
+  const rocksdb::Status status = storage_.write(batch, admission_, class_);
   if (status.ok()) return outcome;
-  admission_.storage_failed();
+  if (status.IsAborted() && class_ != WriteClass::kReplication) {
+    const bool is_superseded = outcome.epoch != 0 && outcome.epoch < storage_.gated_.epoch();
+    return rejected(is_superseded ? "superseded" : "not_primary");
+  }
+  if (tenure::GatedDB::is_storage_failure(status)) admission_.storage_failed();
   return failed(status);
-}
-
-WriteOutcome PermittedWrites::write_replicated(rocksdb::WriteBatch* batch,
-                                               const BatchInfo& info) {
-  if (!admission_.admitted()) return rejected(admission_.reason());
-  WriteOutcome outcome;
-  outcome.epoch = info.epoch.value_or(0);
-  const EpochOrder::Turn turn = storage_.order_.enter(outcome.epoch);
-  const std::string epoch = std::to_string(outcome.epoch);
-  if (!turn.admitted()) {
-    return failed(rocksdb::Status::InvalidArgument(
-        "epoch " + epoch + " of the batch is behind epoch " +
-        std::to_string(storage_.order_.highest()) + " of the log"));
-  }
-  if (turn.raises() && info.record != info.epoch) {
-    return failed(rocksdb::Status::InvalidArgument("the batch is the first of epoch " + epoch +
-                                                   " and has no epoch record"));
-  }
-  const rocksdb::Status status = storage_.write(batch, turn, outcome.epoch, class_);
-  if (!status.ok()) return failed(status);
-  storage_.cache_fingerprint(storage_.db_->GetLatestSequenceNumber(), batch->Data());
-  return outcome;
 }
 
 WriteOutcome PermittedWrites::finish() {
@@ -260,27 +221,14 @@ WriteOutcome Storage::apply(const std::string& bytes, WriteClass write_class) {
   rocksdb::WriteBatch batch;
   const BatchInfo info = parse_batch(bytes, batch);
   if (!info.readable.ok()) return failed(info.readable);
-  if (batch.Count() == 0) return WriteOutcome();
-  if (write_class != WriteClass::kReplication) {
-    if (info.reserved)
-      return failed(rocksdb::Status::InvalidArgument(
-          "the batch writes internal keys"));
-    if (info.epoch) {
-      // The batch comes from another shard, whose epochs mean nothing to our replicas. Override its
-      // stamp with epoch 0. If this write has an epoch, commit() appends a further stamp.
-      const EpochStamp none = encode_epoch_stamp(0);
-      batch.PutLogData(rocksdb::Slice(none.data(), none.size()));
-    }
-    return commit(&batch, write_class);
-  }
-  PermittedWrites writes(*this, write_class);
-  const WriteOutcome written = writes.write_replicated(&batch, info);
-  return written.ok() ? writes.finish() : written;
+  if (info.reserved && write_class != WriteClass::kReplication)
+    return failed(rocksdb::Status::InvalidArgument("the batch writes internal keys"));
+  return commit(&batch, write_class);
 }
 
 void Storage::announce_epoch() {
   const std::optional<uint64_t> epoch = gate_->open_epoch();
-  if (!epoch || *epoch <= order_.highest() || gate_->role() != Role::kPrimary) return;
+  if (!epoch || *epoch <= gated_.epoch() || gate_->role() != Role::kPrimary) return;
   const Use in_use = use();
   rocksdb::WriteBatch batch;
   PermittedWrites writes(*this, WriteClass::kDeferrable);
@@ -289,12 +237,8 @@ void Storage::announce_epoch() {
   static_cast<void>(writes.write(&batch));
 }
 
-WriteOutcome Storage::begin_epoch(uint64_t epoch) {
+tenure::Result<void> Storage::promote(uint64_t epoch) {
   const Use in_use = use();
-  if (epoch <= order_.highest()) {
-    return failed(rocksdb::Status::InvalidArgument("the log already has epoch " +
-                                                   std::to_string(order_.highest())));
-  }
   // RocksDB finds a sequence number by reading its WAL file from the start, and the first writes
   // may have to wait while each feeder does that. A flush starts a new file.
   uint64_t bytes = 0;
@@ -303,11 +247,10 @@ WriteOutcome Storage::begin_epoch(uint64_t epoch) {
     rocksdb::FlushOptions options;
     options.wait = false;
     options.allow_write_stall = true;
-    if (const rocksdb::Status status = db_->Flush(options); !status.ok()) return failed(status);
+    if (const rocksdb::Status status = db_->Flush(options); !status.ok())
+      return tenure::Error(tenure::Status::Io, "cannot flush the database: " + status.ToString());
   }
-  rocksdb::WriteBatch batch;
-  PermittedWrites writes(*this, WriteClass::kDeferrable, Admission::without_gate(epoch));
-  return writes.write(&batch);
+  return gated_.promote(epoch);
 }
 
 bool Storage::clear(std::string& error) {
@@ -318,7 +261,7 @@ bool Storage::clear(std::string& error) {
   std::filesystem::remove_all(dropped, ignored);
   {
     std::unique_lock<std::shared_mutex> exclusive(use_mutex_);
-    db_.reset();
+    close();
     std::error_code failed;
     std::filesystem::rename(settings_.path, dropped, failed);
     reopen_database();
@@ -326,7 +269,6 @@ bool Storage::clear(std::string& error) {
       error = "cannot rename the database directory: " + failed.message();
       return false;
     }
-    if (!write_format_marker(Admission::without_gate(0), error)) return false;
   }
   std::filesystem::remove_all(dropped, ignored);
   return true;
@@ -378,20 +320,14 @@ bool Storage::replace(const std::string& path, uint64_t min_epoch, std::string& 
   uint64_t epoch = 0;
   {
     rocksdb::DB* raw = nullptr;
-    const rocksdb::Status status = rocksdb::DB::OpenForReadOnly(rocksdb::Options(), path, &raw);
+    rocksdb::Status status = rocksdb::DB::OpenForReadOnly(rocksdb::Options(), path, &raw);
     const std::unique_ptr<rocksdb::DB> received(raw);
+    if (status.ok())
+      status = tenure::GatedDB::stored_epoch(raw, raw->DefaultColumnFamily(), &epoch);
     if (!status.ok()) {
       error = "cannot open the received snapshot: " + status.ToString();
       return false;
     }
-    std::string record;
-    if (!read_record(received.get(), record, error)) return false;
-    const tenure::Result<uint64_t> read = tenure::read_epoch(record);
-    if (!read) {
-      error = read.error().message();
-      return false;
-    }
-    epoch = *read;
   }
   if (epoch < min_epoch) {
     error = "snapshot epoch " + std::to_string(epoch) + " is behind epoch " +
@@ -399,7 +335,7 @@ bool Storage::replace(const std::string& path, uint64_t min_epoch, std::string& 
     return false;
   }
   std::unique_lock<std::shared_mutex> exclusive(use_mutex_);
-  db_.reset();
+  close();
   if (renameat2(AT_FDCWD, path.c_str(), AT_FDCWD, settings_.path.c_str(), RENAME_EXCHANGE) != 0) {
     error = "cannot move the received snapshot into place";
   }

@@ -16,9 +16,10 @@
 #include <shared_mutex>
 #include <string>
 #include <string_view>
+#include <tenure/rocksdb/gated_db.hpp>
 #include <vector>
 
-#include "epoch.hpp"
+#include "batch.hpp"
 #include "gatekeeper.hpp"
 
 namespace kvgate {
@@ -107,12 +108,12 @@ class Storage {
   void announce_epoch();
 
   // Writes the epoch record as a new primary's first batch, before its gate opens.
-  WriteOutcome begin_epoch(uint64_t epoch);
+  tenure::Result<void> promote(uint64_t epoch);
   // Deletes all data, including the epoch record. The database must not be in use.
   bool clear(std::string& error);
 
-  // Waits for every write that was admitted before the last role change.
-  void settle() { order_.settle(); }
+  // Fences the writes by role and epoch.
+  tenure::GatedDB& gated() { return gated_; }
 
   // Syncs the write-ahead log if `Settings::sync` is set.
   rocksdb::Status sync_log();
@@ -141,7 +142,7 @@ class Storage {
   // Latest sequence number. Never waits: while the database is being replaced, returns the last
   // known number.
   uint64_t sequence() const;
-  LogPosition position() const { return {order_.highest(), sequence()}; }
+  LogPosition position() const { return {gated_.epoch(), sequence()}; }
   // Returns the end of the log, and ensures that it is on disk if `Settings::sync` is set. Unlike
   // position(), it never pairs an epoch with a sequence number of another one. Fails once any
   // write has failed.
@@ -179,9 +180,8 @@ class Storage {
   bool open_database(std::string& error);
   // Reopens the database after its directory was replaced. Exits the process on failure.
   void reopen_database();
-  bool write_format_marker(Admission admission, std::string& error);
-  bool read_record(rocksdb::DB* db, std::string& record, std::string& error) const;
-  rocksdb::Status write(rocksdb::WriteBatch* batch, const EpochOrder::Turn& turn, uint64_t epoch,
+  bool write_format_marker(std::string& error);
+  rocksdb::Status write(rocksdb::WriteBatch* batch, const Admission& admission,
                         WriteClass write_class);
   // Records the result of a write or a sync, which has put the log on disk up to `synced`.
   rocksdb::Status record_result(const rocksdb::Status& status, uint64_t synced);
@@ -190,7 +190,7 @@ class Storage {
   std::unique_ptr<rocksdb::DB> db_;
   Settings settings_;
   Gatekeeper* gate_ = nullptr;
-  EpochOrder order_;
+  tenure::GatedDB gated_;
   mutable std::shared_mutex use_mutex_;
   mutable std::atomic<uint64_t> last_sequence_{0};
   std::atomic<uint64_t> generation_{1};
@@ -216,11 +216,8 @@ class PermittedWrites {
   PermittedWrites(Storage& storage, WriteClass write_class, Admission admission)
       : storage_(storage), class_(write_class), admission_(std::move(admission)) {}
 
-  // Stamps the batch with the permit's epoch and writes it. On success the batch is written, but
-  // must not be acknowledged until finish() succeeds.
+  // On success the batch is written, but must not be acknowledged until finish() succeeds.
   WriteOutcome write(rocksdb::WriteBatch* batch);
-  // Writes a batch from the primary unchanged.
-  WriteOutcome write_replicated(rocksdb::WriteBatch* batch, const BatchInfo& info);
   // Waits for the replicas, gets the gate's verdict, and acknowledges all writes or none.
   WriteOutcome finish();
 

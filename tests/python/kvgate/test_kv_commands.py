@@ -186,11 +186,12 @@ def test_apply_batch_passes_the_gate(server: Server) -> None:
         assert client.get("batched") == b"value"
         log = client.execute_command("DEBUG", "WAL-EPOCHS", before + 1, 10)
         assert [epoch for _, _, epoch in log] == [2]
-        for broken in (b"", b"short", raw[:-1], struct.pack("<QI", 0, 9)):
+        other_family = raw[:12] + b"\x05\x07" + raw[13:]
+        for broken in (b"", b"short", raw[:-1], other_family, struct.pack("<QI", 0, 9)):
             with pytest.raises(redis.ResponseError, match="write failed"):
                 client.execute_command("APPLYBATCH", broken)
         with pytest.raises(redis.ResponseError, match="internal keys"):
-            client.execute_command("APPLYBATCH", batch((b"!epoch", b"9")))
+            client.execute_command("APPLYBATCH", batch((b"!tenure/epoch", b"9")))
         assert server.replication()["log_epoch"] == 2
 
 
