@@ -1,0 +1,8 @@
+cmake_minimum_required(VERSION 3.16)
+project(replicated_store LANGUAGES CXX)
+set(CMAKE_CXX_STANDARD 17)
+find_package(tenure REQUIRED)
+find_package(RocksDB CONFIG REQUIRED)
+find_package(Threads REQUIRED)
+add_executable(replicated_store main.cpp)
+target_link_libraries(replicated_store tenure::tenure RocksDB::rocksdb-shared Threads::Threads)

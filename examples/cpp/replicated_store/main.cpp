@@ -1,0 +1,201 @@
+// A key-value server on RocksDB with automatic failover: a complete ReplicaHost for both modes.
+// Run three of them, and create their group:
+//
+//     replicated_store CLUSTER NAME DIRECTORY IP:PORT [ADVERTISED_IP:PORT]
+//     tenure group create g1 --replicas a,b,c --wait
+//
+// conformance.py has a client.
+#include <fcntl.h>
+#include <rocksdb/utilities/checkpoint.h>
+
+#include <filesystem>
+#include <iostream>
+#include <tenure/rocksdb/gated_db.hpp>
+
+#include "rpc.hpp"
+
+namespace fs = std::filesystem;
+using namespace std::chrono_literals;
+using rpc::Message;
+using std::stoull, std::to_string;
+
+void check(const rocksdb::Status& status) {
+  if (!status.ok()) throw std::runtime_error(status.ToString());
+}
+
+class Store : public tenure::ReplicaHost {
+ public:
+  Store() {
+    durable_.sync = true;
+    check(open());
+  }
+
+  // Lets Tenure call position(), follow() and promote().
+  void join(tenure::Replica& replica) {
+    replica_ = &replica;
+    gated_.set_gate(replica.gate());
+    replica.start().value();
+  }
+
+  std::vector<tenure::ReplicationMode> modes() const override {
+    return {tenure::ReplicationMode::Sync, tenure::ReplicationMode::Async};
+  }
+
+  tenure::Result<tenure::Position> position(std::string_view) override { return gated_.position(); }
+
+  tenure::Result<void> follow(std::string_view, const std::optional<tenure::Upstream>& primary,
+                              uint64_t epoch) override {
+    const uint64_t role = ++role_changes_;
+    gated_.detach();
+    if (!primary) return {};
+    gated_.follow(epoch);
+    // Nothing waits for the previous thread: GatedDB rejects whatever that thread still receives.
+    std::thread([this, primary, epoch, role] {
+      while (role_changes_ == role) pull(*primary, epoch);
+    }).detach();
+    return {};
+  }
+
+  tenure::Result<void> promote(std::string_view, uint64_t epoch) override {
+    ++role_changes_;
+    return gated_.promote(epoch);
+  }
+
+  Message handle(const Message& request) {
+    Message response;
+    if (request.at(0) == "set") {
+      rocksdb::WriteBatch batch;
+      check(batch.Put("k" + request.at(1), request.at(2)));
+      check(gated_.write(durable_, &batch));
+    } else if (request.at(0) == "get") {
+      const rocksdb::Status status = gated_.read([&](rocksdb::DB& db) {
+        return db.Get({}, "k" + request.at(1), &response.emplace_back());
+      });
+      if (status.IsNotFound()) return {};
+      check(status);
+    } else if (request.at(0) == "pull") {
+      const tenure::LogPosition end{stoull(request.at(3)), stoull(request.at(4))};
+      check(gated_.read([&](rocksdb::DB& db) {
+        if (!gated_.may_serve_replicas() || gated_.epoch() != stoull(request[1]))
+          return rocksdb::Status::Aborted("not the primary of this epoch");
+        if (!read_log(db, end, response)) return read_checkpoint(db, response);
+        replica_->confirmed(stoull(request[2]), end);
+        return rocksdb::Status::OK();
+      }));
+    } else {
+      throw std::invalid_argument("expected set, get or pull");
+    }
+    return response;
+  }
+
+ private:
+  rocksdb::Status open() {
+    rocksdb::Options options;
+    options.create_if_missing = true;
+    options.WAL_ttl_seconds = 3600;
+    rocksdb::DB* db = nullptr;
+    check(rocksdb::DB::Open(options, "db", &db));
+    db_.reset(db);
+    return gated_.open(db, db->DefaultColumnFamily());
+  }
+
+  // Reads the batches after `end`. Returns false unless a log that ends there is a prefix of ours:
+  // logs that have a batch with the same epoch and sequence number are equal up to that batch.
+  bool read_log(rocksdb::DB& db, tenure::LogPosition end, Message& response) {
+    response = {"log"};
+    if (end == tenure::LogPosition{gated_.epoch(), db.GetLatestSequenceNumber()}) return true;
+    std::unique_ptr<rocksdb::TransactionLogIterator> log;
+    if (!db.GetUpdatesSince(end.offset, &log).ok() || !log->Valid()) return false;
+    const auto [first, batch] = log->GetBatch();
+    if (first + batch->Count() - 1 != end.offset || gated_.epoch_of(*batch) != end.epoch)
+      return false;
+    for (log->Next(); log->Valid() && response.size() < 1000; log->Next())
+      response.push_back(log->GetBatch().writeBatchPtr->Data());
+    return true;
+  }
+
+  // Reads the name and contents of each file. A real server would stream them.
+  rocksdb::Status read_checkpoint(rocksdb::DB& db, Message& response) {
+    const std::lock_guard lock(checkpoint_mutex_);
+    fs::remove_all("outgoing");
+    rocksdb::Checkpoint* checkpoint = nullptr;
+    check(rocksdb::Checkpoint::Create(&db, &checkpoint));
+    check(std::unique_ptr<rocksdb::Checkpoint>(checkpoint)->CreateCheckpoint("outgoing"));
+    response = {"checkpoint"};
+    for (const fs::directory_entry& file : fs::directory_iterator("outgoing")) {
+      response.push_back(file.path().filename());
+      check(rocksdb::ReadFileToString(db.GetEnv(), file.path(), &response.emplace_back()));
+    }
+    return rocksdb::Status::OK();
+  }
+
+  // A failure ends the process, which then restarts with either the old or the new database.
+  rocksdb::Status install_checkpoint(const Message& files) noexcept {
+    fs::remove_all("incoming");
+    fs::create_directory("incoming");
+    for (size_t i = 1; i + 1 < files.size(); i += 2) {
+      const fs::path file = "incoming" / fs::path(files[i]).filename();
+      check(rocksdb::WriteStringToFile(db_->GetEnv(), files[i + 1], file, true));
+    }
+    sync_directory("incoming");
+    db_.reset();
+    rpc::checked(renameat2(AT_FDCWD, "incoming", AT_FDCWD, "db", RENAME_EXCHANGE));
+    sync_directory(".");
+    return open();
+  }
+
+  static void sync_directory(const char* path) {
+    std::unique_ptr<rocksdb::Directory> directory;
+    check(rocksdb::Env::Default()->NewDirectory(path, &directory));
+    check(directory->Fsync());
+  }
+
+  // Fetches and applies the primary's next records. The request confirms what is on disk.
+  void pull(const tenure::Upstream& primary, uint64_t epoch) {
+    Message response;
+    try {
+      const tenure::LogPosition end = gated_.position().log;
+      response = rpc::call(primary.address, {"pull", to_string(epoch),
+                                             to_string(primary.replica_id), to_string(end.epoch),
+                                             to_string(end.offset)});
+      if (response.at(0) == "checkpoint")
+        return check(gated_.resync(epoch, [&] { return install_checkpoint(response); }));
+      for (size_t i = 1; i < response.size(); i++) {
+        rocksdb::WriteBatch batch(response[i]);
+        check(gated_.replicate(durable_, &batch, epoch));
+      }
+      if (response.size() == 1) std::this_thread::sleep_for(10ms);
+    } catch (const std::exception& error) {
+      std::cerr << "cannot replicate from " + primary.node + ": " + error.what() + "\n";
+      std::this_thread::sleep_for(100ms);
+    }
+    // If the primary has just changed, the next pull corrects this report.
+    static_cast<void>(replica_->report_link(!response.empty()));
+  }
+
+  std::unique_ptr<rocksdb::DB> db_;
+  tenure::GatedDB gated_;
+  rocksdb::WriteOptions durable_;
+  const tenure::Replica* replica_ = nullptr;
+  std::atomic<uint64_t> role_changes_{0};
+  std::mutex checkpoint_mutex_;
+};
+
+int main(int argc, char** argv) {
+  if (argc != 5 && argc != 6) {
+    std::cerr << "usage: replicated_store CLUSTER NAME DIRECTORY IP:PORT [ADVERTISED_IP:PORT]\n";
+    return 64;
+  }
+  fs::current_path(argv[3]);
+  const std::string listen = argv[4];
+  // With `failsafe_listen`, the primary keeps serving while Tenure is down. Port 0 picks any port.
+  const std::string failsafe = listen.substr(0, listen.find(':')) + ":0";
+  const tenure::Node node =
+      tenure::connect(argv[1], {{"node_id", argv[2]}, {"failsafe_listen", failsafe}}).value();
+  const auto store = std::make_shared<Store>();
+  tenure::ReplicaOptions options;
+  options.address = argv[argc - 1];
+  tenure::Replica replica = tenure::Replica::open(node, "g1", store, options).value();
+  store->join(replica);
+  rpc::serve(listen, [&](const Message& request) { return store->handle(request); });
+}
