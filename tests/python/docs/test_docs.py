@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import doctest
 import sys
+from unittest import mock
 
 import pytest
 
 import native
 import tenure
 from docpages import BLOCKS, examples
-from paths import ROOT, TARGET
-from waiting import LIMIT, scaled
+from paths import DEV_BUILD, ROOT, TARGET
+from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
@@ -199,6 +200,42 @@ int main() {
 def test_distributed_lock_serves_as_a_backend(prefix, tmp_path):
     (snippet,) = examples("distributed-lock")
     compile_and_run(prefix, tmp_path, "cpp", DISTRIBUTED_LOCK_PROGRAM.replace("SNIPPET", snippet))
+
+
+@pytest.mark.suite("slow")
+def test_replica_guide_python_host_acknowledges_writes_once_promoted(service):
+    guide, epochs = {}, []
+    exec("".join(examples("replica-host-python")).replace("127.0.0.1:7000", service.address), guide)
+
+    def append(_record, epoch):
+        epochs.append(epoch)
+        return len(epochs)
+
+    def is_acknowledged(replica):
+        try:
+            guide["write"](replica, db, "record")
+        except (tenure.errors.DeniedError, tenure.errors.UncertainError):
+            return False
+        return True
+
+    def serve_clients(replica):
+        assert not is_acknowledged(replica)
+        assert epochs == []
+        create = [DEV_BUILD / "tenure", "group", "create", "orders", "--replicas", "a", "--wait"]
+        native.run([*create, "--connect", service.address])
+        wait_until(lambda: is_acknowledged(replica))
+
+    db = mock.Mock(
+        is_resyncing=lambda: False,
+        is_applying=lambda: False,
+        is_empty=lambda: not epochs,
+        end_of_log=lambda: (epochs[-1], len(epochs)),
+        start_epoch=epochs.append,
+        append=append,
+        serve_clients=serve_clients,
+    )
+    guide["serve"](db)
+    assert len(epochs) >= 2
 
 
 @pytest.mark.suite("slow")
