@@ -17,9 +17,9 @@ use super::process::{Machine, Pid};
 use super::tree::Tree;
 use crate::base::{LedgerTime, LocalTime, Rng, SeededRng, SessionId, Token};
 use crate::ledger::replication::{
-    GroupConfig, GroupId, GroupProgress, GroupRow, GroupSpec, ProgressPage, ReplicationMode,
-    RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection,
-    RouteTable, ShardRange, group_lock_key,
+    GroupConfig, GroupId, GroupProgress, GroupRow, GroupSpec, PrimaryOp, ProgressPage,
+    ReplicationMode, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery, RouteQueryResult,
+    RouteRejection, RouteTable, ShardRange, group_lock_key,
 };
 use crate::ledger::{
     ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, HistoryEvent,
@@ -58,6 +58,8 @@ pub struct Cluster {
     pub records: Tree<Record>,
     /// Number of operations on the routing table.
     pub route_ops: u64,
+    /// True once a primary has reported a fault, even if the ledger has rejected the report.
+    pub has_fault_report: bool,
     /// Number of `follow` and `promote` callbacks.
     pub role_changes: u64,
     /// If set, processes start with a failsafe address.
@@ -117,6 +119,7 @@ impl Cluster {
             machines,
             records: Tree::default(),
             route_ops: 0,
+            has_fault_report: false,
             role_changes: 0,
             has_failsafe: false,
             is_writing: false,
@@ -299,6 +302,8 @@ impl Cluster {
 
     pub fn apply_route_op(&mut self, session: SessionId, op: RouteOp) -> Outcome {
         self.route_ops += 1;
+        self.has_fault_report |=
+            matches!(op, RouteOp::Primary { step: PrimaryOp::SetFault { .. }, .. });
         self.apply(session, Op::Component(ComponentOp::Routes(op)))
     }
 

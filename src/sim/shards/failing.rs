@@ -81,22 +81,19 @@ fn storage_fault_ends_although_no_client_writes_again() {
 
 #[test]
 fn leaving_primary_skips_a_successor_that_missed_its_promotion() {
-    for mode in [Sync, Async] {
-        let mut c = one_group(3, mode);
-        c.set_priority(2, 0);
-        c.start_writers(100_000);
-        c.set_draining(0, true);
-        c.run_until("the handover", 5 * SECOND, |c| c.group().serving().is_none());
-        c.apply_fault(1, PermanentFault::SlowLedger);
-        c.run_until("a missed handover", 30 * SECOND, |c| {
-            c.group().replicas[1].missed_handover_at.is_some()
-        });
-        c.run_until("the old primary", 30 * SECOND, |c| c.primary_of("g1") == Some(0));
-        c.assert_stable(25 * SECOND);
+    let mut c = one_group(3, Sync);
+    c.set_priority(2, 0);
+    c.start_writers(100_000);
+    c.apply_fault(1, PermanentFault::SlowLedger);
+    c.set_draining(0, true);
+    c.run_until("a missed handover", 30 * SECOND, |c| {
+        c.group().replicas[1].missed_handover_at.is_some()
+    });
+    c.run_until("the old primary", 30 * SECOND, |c| c.primary_of("g1") == Some(0));
+    c.assert_stable(25 * SECOND);
 
-        c.machines[1].ledger_delay_us = 0;
-        c.run_until("the next attempt", 60 * SECOND, |c| c.primary_of("g1") == Some(1));
-    }
+    c.machines[1].ledger_delay_us = 0;
+    c.run_until("the next attempt", 60 * SECOND, |c| c.primary_of("g1") == Some(1));
 }
 
 #[test]

@@ -141,10 +141,8 @@ fn suspended_primary_resumes_in_its_epoch() {
         c.cut_from_ledger(0, outage_us + SECOND * 3 / 2);
         c.run_for(2 * SECOND);
         c.assert_closed(outage_us - SECOND);
-        c.run_until("the resumption", SECOND, |c| {
-            assert_eq!(c.group().primary_fault, None);
-            c.primary_of("g1") == Some(0)
-        });
+        c.run_until("the resumption", SECOND, |c| c.primary_of("g1") == Some(0));
+        assert!(!c.has_fault_report);
         c.is_writing = false;
         c.run_for(SECOND);
         c.assert_serves(3 * SECOND);
