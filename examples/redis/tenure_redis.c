@@ -36,6 +36,7 @@
 // A write waits only while Tenure removes a lagging replica from the in-sync set.
 #define FINISH_TIMEOUT_MS 5000
 #define CLOSE_TIMEOUT_MS 10000
+#define HEALTH_INTERVAL_MS 1000
 
 static tenure_node node;
 static tenure_replica replica;
@@ -170,6 +171,36 @@ static tenure_position read_position(RedisModuleCtx* ctx) {
   return position;
 }
 
+// Health
+
+static bool is_enabled(RedisModuleCtx* ctx, const char* setting) {
+  RedisModuleCallReply* reply = checked(RedisModule_Call(ctx, "CONFIG", "cc", "GET", setting));
+  size_t length;
+  const char* value =
+      RedisModule_CallReplyStringPtr(RedisModule_CallReplyArrayElement(reply, 1), &length);
+  const bool is_off = length == 0 || (length == 2 && memcmp(value, "no", 2) == 0);
+  RedisModule_FreeCallReply(reply);
+  return !is_off;
+}
+
+static bool has_failed(RedisModuleServerInfoData* info, const char* field) {
+  return strcmp(RedisModule_ServerInfoGetFieldC(info, field), "ok") != 0;
+}
+
+// Under these conditions, Redis rejects every write with MISCONF, but still serves reads.
+static void report_health(RedisModuleCtx* ctx, void* unused) {
+  RedisModuleServerInfoData* info = RedisModule_GetServerInfo(ctx, "persistence");
+  static const char reason[] = "cannot write to the disk";
+  if ((has_failed(info, "aof_last_write_status") && is_enabled(ctx, "appendonly")) ||
+      (has_failed(info, "rdb_last_bgsave_status") && is_enabled(ctx, "save") &&
+       is_enabled(ctx, "stop-writes-on-bgsave-error")))
+    tenure_replica_report_unhealthy(replica, (tenure_bytes){reason, sizeof reason - 1}, NULL);
+  else
+    tenure_replica_report_healthy(replica, NULL);
+  RedisModule_FreeServerInfo(ctx, info);
+  RedisModule_CreateTimer(ctx, HEALTH_INTERVAL_MS, report_health, NULL);
+}
+
 // Role changes, on the main thread
 
 static void replicate_from(RedisModuleCtx* ctx, const char* address) {
@@ -284,6 +315,7 @@ static void on_shutdown(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t ph
 // Timers first run once the data is loaded. Before that, the server has no position to report.
 static void start_replica(RedisModuleCtx* ctx, void* unused) {
   tenure_replica_start(replica, NULL);
+  report_health(ctx, NULL);
 }
 
 static bool open_replica(RedisModuleString** argv, int argc, tenure_error* err) {
