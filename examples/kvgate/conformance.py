@@ -16,13 +16,13 @@ BINARY = os.environ.get("KVGATE", TARGET / "kvgate" / "kvgate")
 
 
 def command(server, *words):
-    """Sends one Redis command. Returns a string reply, or None for a null reply."""
+    """Sends one Redis command. Returns its reply as a string, or None for a null reply."""
     request = f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
     with socket.create_connection((server.host, server.port), 10) as peer, peer.makefile() as reply:
         peer.sendall(request.encode())
         line = reply.readline().strip()
-        if line == "+OK":
-            return "OK"
+        if line.startswith(("+", ":")):
+            return line[1:]
         if line == "$-1":
             return None
         if line.startswith("$") and (value := reply.readline()).endswith("\n"):
@@ -31,6 +31,8 @@ def command(server, *words):
 
 
 class Kvgate(Adapter):
+    max_value_size = 200_000
+
     def __init__(self, shards=0):
         self.shards = shards
 
@@ -50,6 +52,12 @@ class Kvgate(Adapter):
 
     def read(self, server, key):
         return command(server, "GET", key)
+
+    def delete(self, server, key):
+        command(server, "DEL", key)
+
+    def delete_all(self, server):
+        command(server, "FLUSHALL")
 
 
 adapter = Kvgate()

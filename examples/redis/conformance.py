@@ -24,6 +24,7 @@ def client(server):
 
 class RedisModule(Adapter):
     modes = ("async",)
+    max_value_size = 200_000
 
     def __init__(self, *persistence):
         self.persistence = persistence
@@ -45,6 +46,10 @@ class RedisModule(Adapter):
     def read(self, server, key):
         with client(server) as connection:
             return connection.get(key)
+
+    def delete_all(self, server):
+        with client(server) as connection:
+            connection.flushall()
 
 
 adapter = RedisModule("--save", 1, 1)

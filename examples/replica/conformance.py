@@ -17,6 +17,8 @@ from tenure.shards import SLOTS
 class StoreAdapter(Adapter):
     """Runs ``python PROGRAM...``, followed by the arguments of a store."""
 
+    max_value_size = 200_000
+
     def __init__(self, *program: object, shards: int = 0) -> None:
         self.program = program
         self.shards = shards
@@ -36,6 +38,10 @@ class StoreAdapter(Adapter):
         """Reads a key."""
         value: str | None = call(f"{server.host}:{server.port}", "get", key)
         return value
+
+    def delete(self, server: Server, key: str) -> None:
+        """Deletes a key."""
+        call(f"{server.host}:{server.port}", "set", key, None)
 
 
 adapter = StoreAdapter(Path(__file__).with_name("replicated_store.py"))

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import abc
+import contextlib
 import os
+import resource
 import signal
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -49,10 +51,11 @@ class Server:
         """Starts a command, with its output appended to :attr:`log`.
 
         ``TENURE_CONNECT`` is set to :attr:`cluster`. The arguments are converted with ``str``.
+        The process ignores SIGXFSZ, so that :meth:`Adapter.failed_disk` does not kill it.
         """
         with self.log.open("ab") as log:
             return subprocess.Popen(  # noqa: S603
-                [str(argument) for argument in command],
+                ["/bin/sh", "-c", 'trap "" XFSZ; exec "$@"', "sh", *map(str, command)],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -64,14 +67,23 @@ class Adapter(abc.ABC):
     """Starts the database's servers, and writes and reads keys.
 
     ``write`` and ``read`` may be called from any thread. They must talk only to the given server,
-    without following redirects, and must time out after a few seconds. Keys and values are short
-    ASCII strings without spaces.
+    without following redirects, and must time out after a few seconds. Keys and values are ASCII
+    strings without spaces.
     """
 
     modes: Sequence[str] = ("sync", "async")
     """The modes to test. The host must declare each of them."""
     shards: int = 0
     """Number of shards of a ``ShardHost``, at least 8; 0 for a ``ReplicaHost``."""
+    max_value_size: int = 8000
+    """Length of the values with which the kit fills socket buffers. Other values are short."""
+    has_disk: bool = True
+    """Whether writes depend on a disk. If not, the check ``failed_disk`` does not apply."""
+    patience: float = 40.0
+    """Seconds for which a server may make no progress although the rest of the system does.
+
+    It must exceed the server's own delays, such as its sleeps between attempts to reconnect.
+    """
 
     @abc.abstractmethod
     def start(self, server: Server) -> subprocess.Popen[bytes]:
@@ -92,6 +104,16 @@ class Adapter(abc.ABC):
         """Resumes a server after :meth:`pause`."""
         process.send_signal(signal.SIGCONT)
 
+    @contextlib.contextmanager
+    def failed_disk(self, server: Server, process: subprocess.Popen[bytes]) -> Iterator[None]:  # noqa: ARG002
+        """Makes a server's writes to its disk fail. The kit kills the server before the block ends.
+
+        The default sets the process's file size limit to 0. Override it if the server writes from
+        other processes or through ``mmap``.
+        """
+        resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (0, 0))
+        yield
+
     @abc.abstractmethod
     def write(self, server: Server, key: str, value: str) -> None:
         """Writes a key. Returns only if the server acknowledged the write; raises otherwise."""
@@ -100,6 +122,19 @@ class Adapter(abc.ABC):
     def read(self, server: Server, key: str) -> str | None:
         """Returns a key's value, or ``None`` if it does not exist. Raises on any error."""
 
+    def delete(self, server: Server, key: str) -> None:
+        """Deletes a key. Optional: a shard host that overrides it gets stricter checks."""
+        raise NotImplementedError
+
+    def delete_all(self, server: Server) -> None:
+        """Deletes all that a client can, like ``FLUSHALL``. Optional: it enables one check."""
+        raise NotImplementedError
+
     def shard(self, key: str) -> int:
         """Returns the shard of a key. The default is its Redis Cluster hash slot."""
         return key_slot(key)
+
+
+def implements(adapter: Adapter, method: str) -> bool:
+    """Returns whether an adapter overrides an optional method."""
+    return getattr(type(adapter), method) is not getattr(Adapter, method)

@@ -27,14 +27,102 @@ class Mistake(enum.Enum):
         "records that are on disk; apply all received records in promote()",
     )
     DIVERGED_LOG = (
-        "follow() keeps records that the new primary does not have",
-        "compare the epoch as well as the offset when a replica connects, and truncate its log or "
-        "resynchronize it if its log has diverged from the primary's",
+        "replication does not detect a diverged log, and keeps records that the primary lacks",
+        "compare the epoch or a replication ID as well as the offset when a replica connects, and "
+        "truncate its log or resynchronize it if its log has diverged from the primary's",
     )
     NOT_DETACHED = (
         "a restarted server resumes its old role instead of starting detached",
         "do not persist the role; accept no writes, and neither serve nor accept records, until "
         "follow() or promote() is called",
+    )
+    SERVES_WHILE_DETACHED = (
+        "a detached server serves its log or a snapshot to replicas",
+        "start detached, and refuse every replication request while detached, including a full "
+        "resynchronization; close the connection if an error makes the replica request one",
+    )
+    RECEIVES_WHILE_DETACHED = (
+        "a detached server keeps accepting records",
+        "return from follow() only after the last record has been applied; under the log's lock, "
+        "accept records only from the primary and epoch of the latest follow() call",
+    )
+    LOCAL_WRITE = (
+        "a server that is not the primary writes to its log, at startup or in follow()",
+        "write nothing at startup or in follow(), because a stale replica whose position advances "
+        "can win an election; write records such as a replication ID in promote()",
+    )
+    WRONG_EMPTY = (
+        "position() does not return empty exactly if the server has no data",
+        "return empty, not offset 0, for a new database; never return it for one that has data, "
+        "even if the group name is empty",
+    )
+    EARLY_POSITION = (
+        "position() reports a resynchronization's result before the data has arrived",
+        "return resyncing from when a full resynchronization starts to replace the data until it "
+        "has finished",
+    )
+    NO_EPOCH_RECORD = (
+        "promote() does not write a record in the new epoch",
+        "append a record in promote(), and return its epoch from position() from then on",
+    )
+    DELETABLE_EPOCH = (
+        "a client can delete the epoch",
+        "store the epoch outside the keys that clients can delete",
+    )
+    SPLIT_PROMOTION = (
+        "promote() does not start the epoch atomically, so a short divergence goes undetected",
+        "write the epoch and whatever identifies the new history, such as a replication ID, in "
+        "one batch; the first record of an epoch must already differ from the old primary's",
+    )
+    REJECTED_SNAPSHOT = (
+        "a replica does not accept a full resynchronization from its current primary",
+        "accept any snapshot from the primary of the latest follow() call; do not check the "
+        "snapshot's epoch, because a primary may reuse a snapshot from an earlier epoch",
+    )
+    NOT_FOLLOWING = (
+        "follow() does not bring the replica up to the primary's position",
+        "keep reconnecting to the primary of the latest follow() call, replicate the epoch with "
+        "the log, and resynchronize in full if the log cannot be continued",
+    )
+    KEPT_ROLE = (
+        "follow() or promote() does not end the previous role",
+        "end the previous role in every call; a switchover changes roles without a detach",
+    )
+    BLOCKING_CALLBACK = (
+        "a callback blocks instead of returning",
+        "never wait for another server in follow(), promote() or position(); shut down a "
+        "replication socket before joining its thread, which may be sending to a paused replica",
+    )
+    FAILING_CALLBACK = (
+        "a callback fails every time that it is retried",
+        "make every callback idempotent, so that it succeeds after an attempt that failed halfway",
+    )
+    LATE_WRITE = (
+        "a write that was admitted before a failover is applied after the role has changed",
+        "under the log's lock, reject a write unless the server is still the primary of the "
+        "permit's epoch",
+    )
+    NO_CONFIRMATIONS = (
+        "the primary does not report its replicas' confirmations",
+        "call confirmed() with the replica's replica_id when it connects, and for each of its "
+        "confirmations; release the locks that replication needs before calling finish_at()",
+    )
+    IGNORED_STORAGE_FAILURE = (
+        "the primary acknowledges writes that have failed in storage",
+        "if the append or the fsync fails, end the permit with storage_failed() and return an "
+        "error to the client",
+    )
+    UNREPORTED_STORAGE_FAILURE = (
+        "a primary whose disk has failed does not tell Tenure, and is never replaced",
+        "end the permit of each failed write with storage_failed(), or call report_unhealthy()",
+    )
+    NEEDS_CLUSTER = (
+        "the primary does not keep serving while the Tenure cluster is down",
+        "set failsafe_listen on every server, and make no request to the cluster in the write path",
+    )
+    SELF_DEMOTION = (
+        "the primary gives up its role when its gate closes",
+        "change the role only in follow() and promote(); a gate can reopen without either call",
     )
     EARLY_COPY_FINISH = (
         "copy_finish() returns before the target has the final writes",
@@ -50,6 +138,32 @@ class Mistake(enum.Enum):
         "drop_shards() deletes shards that the group still owns",
         "delete only the given ranges, and check their bounds: in C and C++ a range includes its "
         "last shard. A target that clears old data before a copy must clear only the copied ranges",
+    )
+    STALLED_COPY = (
+        "copy_poll() does not report that the copy has caught up",
+        "once the target has the existing data, report an offset, and advance it also past the "
+        "records of shards that are not migrating",
+    )
+    MERGED_COPY = (
+        "a copy does not replace the data that the target already has",
+        "clear the copied shards on the target whenever a copy starts from the beginning",
+    )
+    EARLY_COPY_CONFIRMATION = (
+        "the target confirms a batch that would not survive its failover",
+        "call finish_at() on the permit from enter_copy(), and confirm the batch only if the "
+        "verdict is held",
+    )
+    UNFENCED_COPY = (
+        "the target accepts a batch of a migration that has ended",
+        "call enter_copy() for every batch, and reject the batch if the call fails",
+    )
+    DESTRUCTIVE_COPY_END = (
+        "copy_end() deletes data",
+        "delete shards only in drop_shards(); the source still owns them after an abort",
+    )
+    INCOMPLETE_DROP = (
+        "drop_group() leaves data behind",
+        "delete all data of the group, including its epoch, so that position() returns empty",
     )
 
     def __init__(self, summary: str, remedy: str) -> None:

@@ -17,16 +17,15 @@ from __future__ import annotations
 import contextlib
 import itertools
 import threading
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from tenure.errors import Error
 from tenure.host_conformance._failures import Mistake
-from tenure.host_conformance._testbed import Testbed
+from tenure.host_conformance._testbed import Symptom, Testbed, position_of
 
 _LOAD_INTERVAL_S = 0.02
 _EXAMPLES = 3
-_NO_CONFIRMATIONS = "the primary does not report its replicas' confirmations with confirmed()"
 
 
 @dataclass
@@ -68,20 +67,22 @@ class History:
                 return key
         raise self._bed.inconclusive(f"Adapter.shard maps no key to {shards}; check Adapter.shards")
 
-    def _group(self, key: str) -> str:
+    def _groups(self, keys: Iterable[str]) -> dict[str, str]:
         bed = self._bed
         if len(bed.groups) == 1:
-            return next(iter(bed.groups))
-        shard = self._shard(key)
+            return dict.fromkeys(keys, next(iter(bed.groups)))
         rows = bed.wait(bed.shards.ranges, "the shard ranges")
-        return str(next(row["group"] for row in rows if row["first"] <= shard <= row["last"]))
+        return {
+            key: str(next(r["group"] for r in rows if r["first"] <= self._shard(key) <= r["last"]))
+            for key in keys
+        }
+
+    def _group(self, key: str) -> str:
+        return self._groups([key])[key]
 
     def try_write(self, server: str, key: str) -> bool:
         """Sends one write to a server. Returns whether it was acknowledged."""
-        try:
-            self._bed.adapter.write(self._bed.servers[server], key, value_of(key))
-        except Exception as error:
-            self._bed.last_error = f"cannot write {key} on {server}: {error!r}"
+        if not self._bed.attempt(self._bed.adapter.write, server, key, value_of(key)):
             return False
         self.writes[key] = Write(key, self._shard(key), server)
         return True
@@ -101,8 +102,25 @@ class History:
             self._write(self.new_key(shards))
 
     def _write(self, key: str) -> None:
-        hint = _NO_CONFIRMATIONS if self._bed.mode == "sync" else ""
-        self._bed.wait(lambda: self._try_primary(key), "a write to be acknowledged", hint)
+        bed = self._bed
+        ends: list[tuple[int, int]] = []
+
+        def diagnose() -> Symptom | None:
+            ends.append(min(map(position_of, bed.status(self._group(key))["replicas"])))
+            if bed.mode == "async" or len(ends) == 1 or ends[-1] <= ends[-2]:
+                return None
+            return Mistake.NO_CONFIRMATIONS, f"all replicas keep advancing, but {bed.last_error}"
+
+        bed.wait(lambda: self._try_primary(key), "a write to be acknowledged", diagnose)
+
+    def delete(self, key: str) -> None:
+        """Deletes a key, and stops verifying it."""
+        bed = self._bed
+        bed.wait(
+            lambda: bed.attempt(bed.adapter.delete, bed.wait_primary(self._group(key)), key),
+            "a deletion to be acknowledged",
+        )
+        del self.writes[key]
 
     @contextlib.contextmanager
     def load(self, shards: Container[int] | None = None) -> Iterator[None]:
@@ -138,8 +156,8 @@ class History:
             if (current := self._primaries()) != before:
                 before = current
                 results.clear()
-            for key in keys:
-                if (name := before[self._group(key)][0]) is None:
+            for key, group in self._groups(keys).items():
+                if (name := before[group][0]) is None:
                     return False
                 try:
                     if key not in results:
@@ -154,6 +172,16 @@ class History:
             if not isinstance(value, str | None):
                 raise bed.inconclusive(f"Adapter.read must return a str or None, not {value!r}")
         return results
+
+    def missing(self, keys: Sequence[str]) -> list[str]:
+        """Returns those of the keys that do not exist on their primaries."""
+        return [key for key, (_, value) in self.read(keys).items() if value is None]
+
+    def verify_absent(self, keys: Sequence[str], blame: Mistake) -> None:
+        """Raises ``HostFailure`` if a key that was discarded or deleted exists again."""
+        for key, (server, value) in self.read(keys).items():
+            if value is not None:
+                raise self._bed.failure(blame, f"{key} was gone, but has reappeared on {server}")
 
     def verify(self, blame: Blame) -> None:
         """Reads the writes back, and raises ``HostFailure`` if one that must exist is missing.
@@ -187,6 +215,6 @@ class History:
         bed = self._bed
         bed.switch_over(bed.other_than(bed.wait_healthy(group)["primary"]))
         self.verify(blame)
-        for key, write in self.writes.items():
-            write.is_protected |= self._group(key) == group
-        return str(bed.wait_healthy(group)["primary"])
+        for key, owner in self._groups(self.writes).items():
+            self.writes[key].is_protected |= owner == group
+        return str(bed.wait_healthy(group, Mistake.KEPT_ROLE)["primary"])

@@ -2,85 +2,45 @@
 
 from __future__ import annotations
 
-import _socket
 import contextlib
 import functools
 import json
+import os
 import shutil
 import socket
 import subprocess
-import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Literal, TypeVar, cast
 
-from tenure._proxy import Network
 from tenure._threads import now
+from tenure.conformance import TIMEOUT_S
 from tenure.errors import Error, OperationTimeout
 from tenure.host_conformance._adapter import Adapter, Server
 from tenure.host_conformance._failures import HostFailure, Inconclusive, Mistake
+from tenure.host_conformance._network import ServerNetwork
 from tenure.testing import Cluster
 
 T = TypeVar("T")
+Symptom = tuple[Mistake, str]
+"""A mistake that would explain why a step does not complete, and the evidence for it."""
 
 _POLL_INTERVAL_S = 0.05
+_REPORT_INTERVAL_S = 1.5
+"""Within this time, a server normally reports that its position has advanced."""
+_MAX_ROUND_S = 5.0
+"""The most that one observation of a symptom counts, however long the machine has stalled."""
+_MAX_FILL_WRITES = 2000
+_KIT = "kit"
 _PAUSE_BUDGET_S = 60.0
 """How long a migration's cutover may pause writes.
 
 The limit is high, so that the cutover is attempted even if the copy lags or the machine is slow.
 """
+_ERROR = "{callback}() failed: {message}"
 _MIGRATION = "migration {id}: step {step}, {attempt} failed cutover attempts, note {note!r}"
-
-
-class ServerNetwork(Network):
-    """The proxies at the servers' advertised addresses.
-
-    The kit's own requests bypass the proxies, which carry only replication and copy traffic.
-    """
-
-    def __init__(self, names: Sequence[str]) -> None:
-        self.chunks = 0
-        """Number of chunks of data that the proxies have received."""
-        self._limit: int | None = None
-        self._counting = threading.Lock()
-        super().__init__(names)
-        self._listeners = frozenset(self._sockets)
-
-    def hold(self, after: int | None = None) -> None:
-        """Holds back every chunk whose number exceeds ``after``; by default, all future chunks."""
-        with self._counting:
-            self._limit = self.chunks if after is None else after
-        self._notify()
-
-    def release(self) -> None:
-        """Delivers the traffic that was held back, and all later traffic."""
-        self._limit = None
-        self._notify()
-
-    def discard(self) -> None:
-        """Drops the held-back traffic by closing all connections. Later traffic is delivered."""
-        for connection in self._sockets.copy() - self._listeners:
-            with contextlib.suppress(OSError):
-                connection.shutdown(socket.SHUT_RDWR)
-        self.release()
-
-    def _may_deliver(self, chunk: int) -> bool:
-        limit = self._limit
-        return self._closed or limit is None or chunk <= limit
-
-    def _forward(
-        self, source: _socket.socket, sink: _socket.socket, is_connected: Callable[[], bool]
-    ) -> None:
-        with contextlib.suppress(OSError):
-            while data := source.recv(1 << 20):
-                with self._counting:
-                    number = self.chunks = self.chunks + 1
-                self._wait_until(functools.partial(self._may_deliver, number))
-                self._wait_until(is_connected)
-                sink.sendall(data)
-        with contextlib.suppress(OSError):
-            sink.shutdown(socket.SHUT_RDWR)
 
 
 class Testbed:
@@ -101,12 +61,12 @@ class Testbed:
         self._steps: list[str] = []
         self._started = now()
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
-        self._revisions: dict[str, int] = {}
-        """For each killed server, the routing table revision of its last registration.
-
-        A registration with a higher revision comes from the restarted process.
-        """
+        self._paused: set[str] = set()
+        self._killed: set[int] = set()
+        """The IDs under which the killed processes had registered."""
+        self._may_exit: str | None = None
         self._cluster = stack.enter_context(Cluster(directory / "tenure", 1))
+        self._cluster._network.pids[_KIT] = os.getpid()
         self.client = self._cluster.connect(request_timeout=timeout)
         self.shards = stack.enter_context(self.client.shards())
         self.network = ServerNetwork([name for names in groups.values() for name in names])
@@ -127,18 +87,38 @@ class Testbed:
         """Starts the servers, and divides the shards evenly among the groups."""
         self.start(*self.servers)
         self.wait_registered(*self.servers)
+        self._wait_empty()
         mode = cast('Literal["sync", "async"]', self.mode)
         if total := self.adapter.shards:
-            self._retry(functools.partial(self.shards.define, total), "the shards to be defined")
+            self.retry(functools.partial(self.shards.define, total), "the shards to be defined")
         for index, (group, names) in enumerate(self.groups.items()):
             first, end = (total * part // len(self.groups) for part in (index, index + 1))
             shards = f"{first}-{end - 1}" if total else None
             create = functools.partial(
                 self.client.groups.create, group, names, shards=shards, mode=mode
             )
-            self._retry(create, f"group {group} to be created")
+            self.retry(create, f"group {group} to be created")
         for group in self.groups:
+            self.wait(functools.partial(self._has_first_primary, group), f"a primary of {group}")
             self.wait_healthy(group)
+
+    def _wait_empty(self) -> None:
+        """Waits until the new servers report that they are empty."""
+
+        def with_data() -> Symptom | None:
+            nodes = self.client.servers.list()
+            return next((_not_empty(n["name"], n) for n in nodes if n["has_data"]), None)
+
+        self.wait(lambda: not with_data(), "the new servers to be empty", with_data)
+
+    def _has_first_primary(self, group: str) -> bool:
+        status = self.status(group)
+        if has_problem(status, "needs_first_primary"):
+            replica = next(
+                r for r in status["replicas"] if r["data"] not in ("empty", "unreported")
+            )
+            raise self.failure(*_not_empty(replica["node"], replica))
+        return status["primary"] is not None
 
     # Reporting
 
@@ -165,31 +145,66 @@ class Testbed:
         """Returns the exception for a check that cannot continue."""
         return Inconclusive(self._report(f"cannot complete the check: {reason}"))
 
-    def wait(self, condition: Callable[[], T | None], what: str, hint: str = "") -> T:
+    # Waiting
+
+    def wait(
+        self,
+        condition: Callable[[], T | None],
+        what: str,
+        diagnose: Callable[[], Symptom | None] = lambda: None,
+    ) -> T:
         """Polls until ``condition`` returns a true value. Retries if it raises a Tenure error.
 
-        ``hint`` is a mistake of the host that would explain a timeout.
+        A timeout alone is inconclusive. The host fails only if it keeps showing a symptom for
+        ``Adapter.patience``. ``diagnose`` must return a symptom only together with a *control*: an
+        observation that the machine is doing other work, such as a write that completes.
         """
-        deadline = now() + self._timeout
+        patience = self.adapter.patience * max(1, self._timeout / TIMEOUT_S)
+        durations: dict[Mistake, float] = defaultdict(float)
+        started = examined = now()
         while True:
             try:
                 if result := condition():
                     return result
+                if (elapsed := now() - examined) > _REPORT_INTERVAL_S:
+                    examined = now()
+                    if symptom := self._callback_symptom() or diagnose():
+                        mistake, evidence = symptom
+                        durations[mistake] += min(elapsed, _MAX_ROUND_S)
+                        if durations[mistake] > patience:
+                            waited = f"waited {now() - started:.0f} s for {what}"
+                            raise self.failure(mistake, f"{waited}: {evidence}")
             except Error as error:
                 self.last_error = str(error)
-            for name, process in self._processes.items():
-                if process.poll() is not None:
-                    log = self.servers[name].log
-                    output = log.read_text(errors="replace")[-2000:] if log.exists() else ""
-                    status = process.returncode
-                    raise self.inconclusive(f"server {name} exited with status {status}\n{output}")
-            if now() > deadline:
+            self._check_processes()
+            if now() > started + self._timeout + sum(durations.values()):
                 raise self.inconclusive(
-                    f"timed out after {self._timeout:g} s waiting for {what}; on a slow machine, "
-                    f"raise the timeout\nlast error: {self.last_error}"
-                    + (f"\npossible cause: {hint}" if hint else "")
+                    f"timed out after {now() - started:.0f} s waiting for {what}; on a slow "
+                    f"machine, raise the timeout\nlast error: {self.last_error}"
                 )
             time.sleep(_POLL_INTERVAL_S)
+
+    def _check_processes(self) -> None:
+        for name, process in self._processes.items():
+            if process.poll() is not None and name != self._may_exit:
+                log = self.servers[name].log
+                output = log.read_text(errors="replace")[-2000:] if log.exists() else ""
+                status = process.returncode
+                raise self.inconclusive(f"server {name} exited with status {status}\n{output}")
+
+    def _callback_symptom(self) -> Symptom | None:
+        """Finds a failing callback. The control is that its process keeps renewing its session."""
+        is_vacant = any(group["primary"] is None for group in self.client.groups.list())
+        for node in self.client.servers.list():
+            is_disturbed = node["name"] in (*self._paused, self._may_exit)
+            if is_disturbed or not node["alive"] or node["process"] in self._killed:
+                continue
+            for error in node["errors"]:
+                # A server that fails to be promoted steps down, which resolves its error.
+                if error["is_failing"] or (is_vacant and error["callback"] == "promote"):
+                    evidence = f"{node['name']} keeps its session, but {_ERROR.format(**error)}"
+                    return mistake_of(error), evidence
+        return None
 
     # Processes and disks
 
@@ -201,13 +216,14 @@ class Testbed:
                 self._processes[name] = self.adapter.start(self.servers[name])
             except OSError as error:
                 raise self.inconclusive(f"cannot start server {name}: {error}") from error
+            self._cluster._network.pids[name] = self._processes[name].pid
 
     def kill(self, *names: str) -> None:
         """Crashes servers."""
         self.note(f"killed {', '.join(names)}")
         self._stop(*names)
         nodes = self.wait(self.client.servers.list, "the list of nodes")
-        self._revisions.update({n["name"]: n["rev"] for n in nodes if n["name"] in names})
+        self._killed.update(node["process"] for node in nodes if node["name"] in names)
 
     def _stop(self, *names: str) -> None:
         for name in names:
@@ -220,20 +236,38 @@ class Testbed:
         """Suspends a server for the duration of the block."""
         self.note(f"paused {name}")
         self.adapter.pause(self._processes[name])
+        self._paused.add(name)
         try:
             yield
         finally:
+            self._paused.remove(name)
             self.adapter.resume(self._processes[name])
         self.note(f"resumed {name}")
 
-    def back_up(self, name: str) -> Path:
-        """Crashes a server, copies its data directory, and restarts it. Returns the copy."""
+    def restart(self, name: str) -> Mapping[str, Any]:
+        """Crashes and starts a server. Returns its status once the new process has reported."""
         self.kill(name)
-        backup = self._directory / f"{name}.backup"
-        shutil.copytree(self.servers[name].directory, backup, symlinks=True)
-        self.note(f"backed up the disk of {name}")
         self.start(name)
-        return backup
+        self.wait_registered(name)
+        self.wait(lambda: self.replica(name)["data"] != "unreported", f"the position of {name}")
+        return self.replica(name)
+
+    def back_up(self, name: str) -> Path:
+        """Returns a copy of a server's data directory, as a crash would leave it."""
+        backup = self._directory / f"{name}.backup"
+
+        def copy() -> Path | None:
+            shutil.rmtree(backup, ignore_errors=True)
+            try:
+                return shutil.copytree(self.servers[name].directory, backup, symlinks=True)
+            except shutil.Error as error:
+                # A child process may have renamed a file.
+                self.last_error = str(error)
+                return None
+
+        with self.paused(name):
+            self.note(f"backed up the disk of {name}")
+            return self.wait(copy, f"a copy of the disk of {name}")
 
     def replace_disk(self, name: str, backup: Path | None) -> None:
         """Replaces the data directory of a killed server with a backup, or with an empty one."""
@@ -246,23 +280,44 @@ class Testbed:
             directory.mkdir()
 
     @contextlib.contextmanager
-    def restart_without_tenure(self, name: str, backup: Path) -> Iterator[None]:
-        """Restarts a server from a backup while no server can reach the Tenure cluster."""
-        self.note(f"cut all servers off from Tenure, and killed {name}")
-        nodes = self.wait(self.client.servers.list, "the list of nodes")
-        self._revisions[name] = next(node["rev"] for node in nodes if node["name"] == name)
-        self._cluster.partition(*self._cluster.names)
-        try:
-            self._stop(name)
-            self.replace_disk(name, backup)
+    def may_exit(self, name: str) -> Iterator[None]:
+        """Lets a server exit during the block, and starts it afterwards if it is not running."""
+        self._may_exit = name
+        yield
+        self._may_exit = None
+        if name not in self._processes or self._processes[name].poll() is not None:
             self.start(name)
-            yield
-        finally:
-            self._cluster.heal()
+
+    @contextlib.contextmanager
+    def failed_disk(self, name: str) -> Iterator[None]:
+        """Fails a server's disk for the duration of the block, and then restarts the server."""
+        self.note(f"made the disk of {name} fail")
+        server, process = self.servers[name], self._processes[name]
+        with self.may_exit(name), self.adapter.failed_disk(server, process):
+            try:
+                yield
+            finally:
+                self.kill(name)
+
+    def cut_off(self, *names: str) -> None:
+        """Cuts exactly these servers off from the Tenure cluster. The kit stays connected."""
+        self.note(f"cut {', '.join(names)} off from Tenure")
+        connected = {_KIT, *self._cluster.names, *self.servers} - set(names)
+        self._cluster._network.isolate(frozenset(connected))
+
+    def reconnect(self) -> None:
+        """Undoes :meth:`cut_off`."""
         self.note("reconnected the servers to Tenure")
-        # A server may refuse to start without the cluster.
-        if self._processes[name].poll() is not None:
-            self.start(name)
+        self._cluster.heal()
+
+    def attempt(self, request: Callable[..., None], name: str, *arguments: str) -> bool:
+        """Calls a method of the adapter for a server. Returns whether it has succeeded."""
+        try:
+            request(self.servers[name], *arguments)
+        except Exception as error:
+            self.last_error = f"a request to {name} failed: {error!r}"
+            return False
+        return True
 
     def is_listening(self, name: str) -> bool:
         """Returns whether a server accepts connections."""
@@ -273,13 +328,29 @@ class Testbed:
 
     # Groups
 
-    def _retry(self, call: Callable[[], T], what: str) -> T:
+    def retry(self, call: Callable[[], T], what: str) -> T:
         """Makes an idempotent call, and retries it after errors."""
         return self.wait(lambda: [call()], what)[0]
 
     def status(self, group: str) -> Mapping[str, Any]:
         """Returns a group's status."""
-        return self._retry(lambda: self.client.groups.status(group), f"the status of group {group}")
+        return self.retry(lambda: self.client.groups.status(group), f"the status of group {group}")
+
+    def replica(self, name: str) -> Mapping[str, Any]:
+        """Returns the status of a server's replica."""
+        replicas: list[Mapping[str, Any]] = self.status(self.servers[name].group)["replicas"]
+        return next(replica for replica in replicas if replica["node"] == name)
+
+    def alter(self, group: str, **settings: Any) -> None:
+        """Changes settings of a group."""
+        self.retry(lambda: self.client.groups.alter(group, **settings), "the settings to change")
+
+    @contextlib.contextmanager
+    def without_failover(self, group: str) -> Iterator[None]:
+        """Pauses a group, so that its replicas stay detached if the primary fails."""
+        self.retry(lambda: self.client.groups.pause(group), "the group to be paused")
+        yield
+        self.retry(lambda: self.client.groups.resume(group), "the group to be resumed")
 
     def failovers(self) -> int:
         """Returns the number of failovers so far, including any that the kit did not cause."""
@@ -298,9 +369,7 @@ class Testbed:
             nodes: list[Mapping[str, Any]] = [
                 node
                 for node in self.client.servers.list()
-                if node["name"] in names
-                and node["alive"]
-                and node["rev"] > self._revisions.get(node["name"], 0)
+                if node["name"] in names and node["alive"] and node["process"] not in self._killed
             ]
             return nodes if len(nodes) == len(names) else None
 
@@ -343,22 +412,72 @@ class Testbed:
         self.wait(lambda: has_successor() or needs_old_primary(), f"a failover from {old}")
         return has_successor()
 
-    def wait_healthy(self, group: str) -> Mapping[str, Any]:
-        """Waits until all replicas are in sync with the current primary. Returns the status."""
+    def wait_healthy(self, group: str, blame: Mistake = Mistake.NOT_FOLLOWING) -> Mapping[str, Any]:
+        """Waits until all replicas that are not paused are in sync. Returns the status.
+
+        ``blame`` is the mistake if a replica stays behind while its group completes writes.
+        """
+        names = [name for name in self.groups[group] if name not in self._paused]
+        last_end, writes = (0, 0), 0
+
+        def stragglers(status: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+            replicas = (replica for replica in status["replicas"] if replica["node"] in names)
+            return [replica for replica in replicas if not _is_in_sync(replica, status["epoch"])]
 
         def healthy() -> Mapping[str, Any] | None:
             status = self.status(group)
-            is_healthy = status["primary"] and all(
-                replica["alive"]
-                and replica["in_sync"]
-                and replica["proven"]
-                and position_of(replica)[0] == status["epoch"]
-                for replica in status["replicas"]
-            )
-            return status if is_healthy else None
+            return status if status["primary"] and not stragglers(status) else None
 
-        self.wait_registered(*self.groups[group])
-        return self.wait(healthy, f"all replicas of group {group} to be in sync")
+        def diagnose() -> Symptom | None:
+            nonlocal last_end, writes
+            status = self.status(group)
+            replica = next((r for r in stragglers(status) if r["alive"]), None)
+            if not (replica and (primary := status["primary"])):
+                return None
+            end = position_of(self.replica(primary))
+            if position_of(replica) == end:
+                # A write would hide that the confirmation on connecting is missing.
+                evidence = f"{replica['node']} has all of the log of {primary}, but is not in sync"
+                return (Mistake.NO_CONFIRMATIONS, evidence) if self.mode == "sync" else None
+            has_advanced, last_end = end > last_end, end
+            if not (self.attempt(self.adapter.write, primary, _filler_key(), "x") and has_advanced):
+                return None
+            writes += 1
+            return blame, (
+                f"{replica['node']} keeps its session but does not catch up, although {primary} "
+                f"has meanwhile acknowledged and reported {writes} writes, one after the other"
+            )
+
+        self.wait_registered(*names)
+        return self.wait(healthy, f"the replicas of group {group} to be in sync", diagnose)
+
+    def wait_replicated(self, group: str) -> tuple[int, int]:
+        """Waits until all replicas have reached a recent position of the primary. Returns it."""
+        time.sleep(_REPORT_INTERVAL_S)
+        end = position_of(self.replica(self.wait_healthy(group)["primary"]))
+        self.wait(
+            lambda: min(map(position_of, self.wait_healthy(group)["replicas"])) >= end,
+            "the replicas to catch up",
+        )
+        return end
+
+    def fill(self, group: str, size: int) -> int:
+        """Writes up to ``size`` bytes of random values that are never read. Returns how many."""
+        length = self.adapter.max_value_size
+        count = min(size // length + 1, _MAX_FILL_WRITES)
+        primary = self.wait_primary(group)
+
+        def write() -> bool:
+            nonlocal primary
+            value = os.urandom(length // 2).hex()
+            if not (is_written := self.attempt(self.adapter.write, primary, _filler_key(), value)):
+                primary = self.wait_primary(group)
+            return is_written
+
+        for _ in range(count):
+            self.wait(write, f"a write of {length} bytes (Adapter.max_value_size)")
+        self.note(f"wrote {count * length} bytes")
+        return count * length
 
     def other_than(self, name: str) -> str:
         """Returns the next server in the same group."""
@@ -379,6 +498,13 @@ class Testbed:
         self.wait(lambda: self.request_switchover(name), f"a switchover to {name}")
         self.note(f"switched over to {name}")
 
+    def depose(self, group: str) -> None:
+        """Forces an election, in which the running primary detaches."""
+        self.retry(lambda: self.client.groups.failover(group), f"a failover of group {group}")
+        self.note("deposed the primary")
+
+    # Migrations
+
     def migration_step(self, migration: int | None) -> str | None:
         """Returns the step of a migration, or ``None`` if it is not in progress."""
         rows = self.wait(self.shards.migrations, "the list of migrations")["open"]
@@ -388,19 +514,21 @@ class Testbed:
         """Starts a migration if needed. Returns its ID, or ``None`` if the shards have moved."""
         text = f"{shards[0]}-{shards[-1]}"
         start = functools.partial(self.shards.migrate, text, group, max_pause=_PAUSE_BUDGET_S)
-        migration = self._retry(start, f"the migration to {group} to start")
+        migration = self.retry(start, f"the migration to {group} to start")
         if migration is not None:
             self.note(f"migrating shards {text} to {group}")
         return migration
 
-    def migrate(self, shards: range, group: str) -> None:
+    def migrate(
+        self, shards: range, group: str, diagnose: Callable[[], Symptom | None] = lambda: None
+    ) -> None:
         """Completes a migration and its cleanup. On a slow machine, that may take retries."""
 
         def is_complete() -> bool:
             is_idle = not self.shards.migrations()["open"]
             return is_idle and self.start_migration(shards, group) is None
 
-        self.wait(is_complete, f"the migration to {group}")
+        self.wait(is_complete, f"the migration to {group}", diagnose)
         self.note(f"the migration to {group} completed")
 
 
@@ -410,8 +538,37 @@ def position_of(replica: Mapping[str, Any]) -> tuple[int, int]:
     return (position["epoch"], position["offset"]) if position else (0, 0)
 
 
+def has_problem(status: Mapping[str, Any], code: str) -> bool:
+    """Returns whether a group's status lists a problem."""
+    return any(problem["code"] == code for problem in status["problems"])
+
+
+def mistake_of(error: Mapping[str, Any]) -> Mistake:
+    """Returns the mistake that a callback's error in a status indicates."""
+    if "the log must end in epoch" in error["message"]:
+        return Mistake.NO_EPOCH_RECORD
+    is_late = error["message"].startswith(("did not return within", "not ready within"))
+    return Mistake.BLOCKING_CALLBACK if is_late else Mistake.FAILING_CALLBACK
+
+
+def _not_empty(name: str, row: Mapping[str, Any]) -> Symptom:
+    evidence = f"{name} started with an empty disk, but reports"
+    if offset := position_of(row)[1]:
+        return Mistake.LOCAL_WRITE, f"{evidence} the offset {offset}"
+    return Mistake.WRONG_EMPTY, f"{evidence} that it has data"
+
+
+def _filler_key() -> str:
+    return f"filler{os.urandom(6).hex()}"
+
+
+def _is_in_sync(replica: Mapping[str, Any], epoch: int) -> bool:
+    is_current = position_of(replica)[0] == epoch
+    return bool(is_current and replica["alive"] and replica["in_sync"] and replica["proven"])
+
+
 def _describe(replica: Mapping[str, Any]) -> str:
     position = "{}:{}".format(*position_of(replica)) if replica["position"] else replica["data"]
     state = "in sync" if replica["in_sync"] else "not in sync"
-    errors = "".join("; {callback}() failed: {message}".format(**e) for e in replica["errors"])
+    errors = "".join(f"; {_ERROR.format(**error)}" for error in replica["errors"])
     return f"{replica['node']}: position {position}, {state}{errors}"

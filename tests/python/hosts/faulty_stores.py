@@ -2,15 +2,38 @@
 
 from __future__ import annotations
 
+import contextlib
+import socket
+import sqlite3
 import sys
+import threading
+import time
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "examples/replica"))
 
-from replicated_store import Store, main
-from sharded_store import ShardedStore
+from replicated_store import Store, call, main
+from sharded_store import ShardedStore, is_in
 
+from tenure.errors import DeniedError, UncertainError
+from tenure.replica import EMPTY, Position
 from tenure.shards import key_slot
+
+
+def insert(store, epoch, key=None, value=None):
+    """Appends a record, whatever the store's role."""
+    with store.lock, store.db:
+        store.db.execute("INSERT INTO log VALUES (NULL, ?, ?, ?)", (epoch, key, value))
+        store.lock.notify_all()
+
+
+def extend_log(store):
+    if (end := store.position("")) is not EMPTY:
+        insert(store, end.epoch)
+
+
+def spawn(target, *arguments):
+    threading.Thread(target=target, args=arguments, daemon=True).start()
 
 
 class NoReplicaWait(ShardedStore):
@@ -47,7 +70,7 @@ class DivergedLog(Store):
         return super().on_pull(replica_id, epoch, own[0][0] if own else end_epoch, offset)
 
 
-class NotDetached(Store):
+class ServesAtStartup(Store):
     """Serves its log to any replica from the start, until it is given a role."""
 
     def on_pull(self, replica_id, epoch, end_epoch, offset):
@@ -73,9 +96,7 @@ class UngatedWrite(Store):
         super().promote(group, epoch)
 
     def on_set(self, key, value):
-        with self.lock, self.db:
-            self.db.execute("INSERT INTO log VALUES (NULL, ?, ?, ?)", (self.epoch, key, value))
-            self.lock.notify_all()
+        insert(self, self.epoch, key, value)
 
 
 class WrongPosition(Store):
@@ -84,6 +105,391 @@ class WrongPosition(Store):
     def position(self, group):
         end = super().position(group)
         return end._replace(offset=0) if group and isinstance(end, tuple) else end
+
+
+class IgnoredVerdict(Store):
+    def on_set(self, key, value):
+        with contextlib.suppress(UncertainError), self.replica.write() as permit:
+            permit.finish_at(self.append(permit.epoch, [(key, value)]), timeout=0.5)
+
+
+class InflatedPosition(Store):
+    """Keeps its position outside the data, so that the position survives the loss of a disk."""
+
+    def __init__(self, directory):
+        super().__init__(directory)
+        self.marker = Path(f"{directory}.primary")
+        if self.marker.exists():
+            with self.db:
+                row = 1000, int(self.marker.read_text())
+                self.db.execute("INSERT OR IGNORE INTO log VALUES (?, ?, NULL, NULL)", row)
+
+    def follow(self, group, primary, epoch):
+        self.marker.unlink(missing_ok=True)
+        super().follow(group, primary, epoch)
+
+    def promote(self, group, epoch):
+        self.marker.write_text(str(epoch))
+        super().promote(group, epoch)
+
+
+class ResumesRole(Store):
+    """Acts as the primary of its log's last epoch, until it is given a role."""
+
+    has_role = False
+
+    def follow(self, group, primary, epoch):
+        self.has_role = True
+        super().follow(group, primary, epoch)
+
+    def on_set(self, key, value):
+        if self.has_role:
+            super().on_set(key, value)
+        else:
+            insert(self, self.position("").epoch, key, value)
+
+
+class ServesSnapshot(Store):
+    """Refuses its log after a detach, but serves a snapshot of the epoch that a replica expects."""
+
+    is_detached = False
+
+    def follow(self, group, primary, epoch):
+        self.is_detached = primary is None
+        super().follow(group, primary, epoch)
+
+    def on_pull(self, replica_id, epoch, end_epoch, offset):
+        end = self.position("")
+        if self.is_detached and not self.role and end.epoch == epoch and end.offset < offset:
+            return 0, self.query("SELECT * FROM log")
+        return super().on_pull(replica_id, epoch, end_epoch, offset)
+
+
+class IgnoredDetach(Store):
+    """Keeps receiving after a detach, and waits for a response for any length of time."""
+
+    def __init__(self, directory):
+        super().__init__(directory)
+        connect = socket.create_connection
+        socket.create_connection = lambda address, _: connect(address)
+
+    def follow(self, group, primary, epoch):
+        if primary or isinstance(self.role, int):
+            super().follow(group, primary, epoch)
+
+
+class WritesAtStartup(Store):
+    def __init__(self, directory):
+        super().__init__(directory)
+        extend_log(self)
+
+
+class WritesAtFirstStartup(Store):
+    def __init__(self, directory):
+        super().__init__(directory)
+        insert(self, 0)
+
+
+class WritesOnDetach(Store):
+    def follow(self, group, primary, epoch):
+        was_attached = self.role is not None
+        super().follow(group, primary, epoch)
+        if was_attached and not primary:
+            extend_log(self)
+
+
+class NeverEmpty(Store):
+    def position(self, group):
+        return Position(0, 0) if (end := super().position(group)) is EMPTY else end
+
+
+class EarlyPosition(Store):
+    """Reports the position of its primary while it waits for its first data."""
+
+    expected = EMPTY
+
+    def replicate(self, primary, epoch):
+        with contextlib.suppress(OSError):
+            self.expected = Position(*call(primary.address, "end"))
+        super().replicate(primary, epoch)
+
+    def on_end(self):
+        return self.position("")
+
+    def position(self, group):
+        end = super().position(group)
+        return self.expected if group and end is EMPTY else end
+
+
+class NoEpochRecord(Store):
+    def promote(self, group, epoch):
+        self.role = epoch
+
+
+class DeletableEpoch(Store):
+    def on_delete_all(self):
+        with self.lock, self.db:
+            self.db.execute("UPDATE log SET epoch = 0, value = NULL")
+
+
+class SplitPromotion(Store):
+    """Detects a divergence only from the second record of an epoch."""
+
+    def on_pull(self, replica_id, epoch, end_epoch, offset):
+        own = self.query("SELECT epoch, key FROM log WHERE n = ?", offset)
+        if own and own[0][1] is None:
+            end_epoch = own[0][0]
+        keep, records = super().on_pull(replica_id, epoch, end_epoch, offset)
+        return (keep, records) if keep == offset else (0, [])
+
+
+class StuckAfterDivergence(Store):
+    def on_pull(self, replica_id, epoch, end_epoch, offset):
+        keep, records = super().on_pull(replica_id, epoch, end_epoch, offset)
+        if keep < offset:
+            raise OSError("cannot continue the log")
+        return keep, records
+
+
+class RejectedSnapshot(Store):
+    """Reuses its first snapshot, which a replica with a later epoch then does not get."""
+
+    snapshot = None
+
+    def on_pull(self, replica_id, epoch, end_epoch, offset):
+        keep, records = super().on_pull(replica_id, epoch, end_epoch, offset)
+        if keep == offset:
+            return keep, records
+        self.snapshot = self.snapshot or self.query("SELECT * FROM log")
+        if self.snapshot[-1][1] < end_epoch:
+            raise OSError("the snapshot is stale")
+        return 0, self.snapshot
+
+
+class UnreplicatedEpoch(Store):
+    def position(self, group):
+        end = super().position(group)
+        is_replica = group and end is not EMPTY and not isinstance(self.role, int)
+        return end._replace(epoch=0) if is_replica else end
+
+
+class KeptRole(Store):
+    """Stays the primary unless it is detached first."""
+
+    def follow(self, group, primary, epoch):
+        if not (primary and isinstance(self.role, int)):
+            super().follow(group, primary, epoch)
+
+
+class JoinsFeeders(Store):
+    """Also streams its log over blocking sockets, and waits for those threads in ``follow``."""
+
+    def __init__(self, directory):
+        super().__init__(directory)
+        self.feeders = []
+
+    def follow(self, group, primary, epoch):
+        super().follow(group, None, epoch)
+        while self.feeders:
+            self.feeders.pop().join()
+        super().follow(group, primary, epoch)
+
+    def replicate(self, primary, epoch):
+        peer = socket.create_connection(primary.address.split(":"))
+        peer.sendall(b"F")
+        spawn(peer.makefile("rb").read)
+        super().replicate(primary, epoch)
+
+    def serve(self, client):
+        if client.recv(1, socket.MSG_PEEK) != b"F":
+            return super().serve(client)
+        self.feeders.append(threading.current_thread())
+        sent = 0
+        while isinstance(self.role, int):
+            for record in self.query("SELECT * FROM log WHERE n > ?", sent):
+                client.sendall(repr(record).encode())
+                sent = record[0]
+            time.sleep(0.05)
+        return client.close()
+
+
+class WaitsForPrimary(Store):
+    def follow(self, group, primary, epoch):
+        while primary:
+            with contextlib.suppress(OSError):
+                call(primary.address, "get", "key")
+                break
+        super().follow(group, primary, epoch)
+
+
+class WaitsForReplicas(Store):
+    has_replica = threading.Event()
+
+    def promote(self, group, epoch):
+        super().promote(group, epoch)
+        self.has_replica.wait()
+
+    def on_pull(self, *arguments):
+        self.has_replica.set()
+        return super().on_pull(*arguments)
+
+
+class NotIdempotent(Store):
+    """Cannot follow again in an epoch in which it has followed, as it must after a restart."""
+
+    def follow(self, group, primary, epoch):
+        if primary:
+            self.query(f"CREATE TABLE follows_{epoch} (address)")
+        super().follow(group, primary, epoch)
+
+
+class LateWrite(Store):
+    """Applies a slow write to its cache, even if the log then rejects it."""
+
+    def __init__(self, directory):
+        super().__init__(directory)
+        self.cache = {}
+
+    def on_set(self, key, value):
+        with self.replica.write() as permit:
+            # The steps that remain after a pause give Tenure the time to change the role.
+            for _ in range(20):
+                time.sleep(0.05)
+            if self.role != permit.epoch:
+                self.cache[key] = value
+            permit.finish_at(self.append(permit.epoch, [(key, value)]))
+
+    def on_get(self, key):
+        return self.cache.get(key) or super().on_get(key)
+
+
+class NoConfirmations(Store):
+    def promote(self, group, epoch):
+        self.confirmed = lambda *_: None
+        super().promote(group, epoch)
+
+
+class NoFirstConfirmation(Store):
+    """Reports a replica's position only once that position has changed."""
+
+    def promote(self, group, epoch):
+        first = {}
+
+        def confirmed(replica_id, position):
+            if first.setdefault(replica_id, position) != position:
+                self.replica.confirmed(replica_id, position)
+
+        self.confirmed = confirmed
+        super().promote(group, epoch)
+
+
+class FinishesUnderLock(Store):
+    def on_set(self, key, value):
+        with self.lock, self.replica.write() as permit:
+            permit.finish_at(self.append(permit.epoch, [(key, value)]), timeout=0.5)
+
+
+class IgnoredStorageFailure(Store):
+    def append(self, epoch, pairs):
+        with contextlib.suppress(sqlite3.Error):
+            super().append(epoch, pairs)
+        return self.position("").offset
+
+
+class UnreportedStorageFailure(Store):
+    def on_set(self, key, value):
+        with self.replica.write() as permit:
+            try:
+                permit.finish_at(self.append(permit.epoch, [(key, value)]))
+            except sqlite3.Error:
+                permit.nothing_written()
+                raise
+
+
+class AsksCluster(Store):
+    def join(self, node, address):
+        self.node = node
+        super().join(node, address)
+
+    def on_set(self, key, value):
+        self.node.servers.list()
+        super().on_set(key, value)
+
+
+class DemotesItself(Store):
+    """Detaches if its gate rejects a write after it has admitted one."""
+
+    written_in = None
+
+    def on_set(self, key, value):
+        try:
+            super().on_set(key, value)
+            self.written_in = self.role
+        except DeniedError:
+            if self.role == self.written_in:
+                self.role = None
+            raise
+
+
+class StalledCopy(ShardedStore):
+    """Reports the offset of the last record that it has copied."""
+
+    def copy_poll(self, copy):
+        progress = super().copy_poll(copy)
+        sent = self.query("SELECT n, key FROM log WHERE n <= ?", progress.offset)
+        offset = max((n for n, key in sent if is_in(key, copy.shards)), default=None)
+        return type(progress)(progress.copied, progress.total, offset)
+
+
+class MergedCopy(ShardedStore):
+    """Adds the existing keys to what the target has."""
+
+    def on_copy(self, migration, epoch, sent, reset, pairs):
+        existing = [pair for pair in dict(pairs).items() if pair[1] is not None]
+        super().on_copy(migration, epoch, sent, [], existing if reset else pairs)
+
+
+class EarlyCopyConfirmation(ShardedStore):
+    def on_copy(self, *batch):
+        spawn(super().on_copy, *batch)
+        time.sleep(0.2)
+
+
+class UnfencedCopy(ShardedStore):
+    def on_copy(self, migration, epoch, sent, reset, pairs):
+        with self.shards.enter_group("g2") as permit:
+            self.commit(permit, self.deletions([range(*part) for part in reset]) + pairs)
+
+
+class DestructiveCopyEnd(ShardedStore):
+    def copy_end(self, copy, outcome):
+        super().copy_end(copy, outcome)
+        self.append(self.role, self.deletions(copy.shards))
+
+
+class LocalCopy(ShardedStore):
+    """Keeps copied data outside the log, so that the target's replicas never get it."""
+
+    def __init__(self, directory):
+        super().__init__(directory)
+        self.copied = {}
+
+    def on_copy(self, migration, epoch, sent, reset, pairs):
+        super().on_copy(migration, epoch, sent, reset, [(None, None)])
+        self.copied.update(pairs)
+
+    def on_get(self, key):
+        return super().on_get(key) or self.copied.get(key)
+
+
+class IncompleteDrop(ShardedStore):
+    def drop_group(self, group):
+        pass
+
+
+class EmptyWithoutGroup(ShardedStore):
+    def position(self, group):
+        return super().position(group) if group or self.role else EMPTY
 
 
 if __name__ == "__main__":

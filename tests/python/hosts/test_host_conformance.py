@@ -19,8 +19,11 @@ from tenure.shards import SLOTS
 from waiting import LIMIT
 
 EXAMPLES = ROOT / "examples/replica"
+FAULTY_STORES = Path(__file__).with_name("faulty_stores.py")
+REFERENCE = ROOT / "docs/reference/host-conformance.md"
 with mock.patch.object(sys, "path", [str(EXAMPLES), *sys.path]):
     STORES = runpy.run_path(str(EXAMPLES / "conformance.py"))
+    FAULTY = runpy.run_path(str(FAULTY_STORES))
 KVGATE = runpy.run_path(str(ROOT / "examples/kvgate/conformance.py"))
 StoreAdapter = STORES["StoreAdapter"]
 
@@ -38,8 +41,66 @@ SILENT_MISTAKES = {
 }
 
 
-def faulty(name, shards=SLOTS):
-    return StoreAdapter(Path(__file__).with_name("faulty_stores.py"), name, shards=shards)
+# Each class of faulty_stores.py, a check that it fails, and the mistake that the check must name.
+FAULTS = [
+    ("ServesSnapshot", Check("detached_start", "async"), Mistake.SERVES_WHILE_DETACHED),
+    ("ServesAtStartup", Check("detached_start", "async"), Mistake.SERVES_WHILE_DETACHED),
+    ("ResumesRole", Check("detached_start", "async"), Mistake.NOT_DETACHED),
+    ("IgnoredDetach", Check("detached_replica", "async"), Mistake.RECEIVES_WHILE_DETACHED),
+    ("WritesAtStartup", Check("restarts", "async"), Mistake.LOCAL_WRITE),
+    ("WritesAtFirstStartup", Check("restarts", "async"), Mistake.LOCAL_WRITE),
+    ("WritesOnDetach", Check("restarts", "async"), Mistake.LOCAL_WRITE),
+    ("SplitPromotion", Check("short_divergence", "async"), Mistake.SPLIT_PROMOTION),
+    ("StuckAfterDivergence", Check("short_divergence", "async"), Mistake.DIVERGED_LOG),
+    ("DivergedLog", Check("failover", "async"), Mistake.DIVERGED_LOG),
+    ("RejectedSnapshot", Check("repeated_resync", "async"), Mistake.REJECTED_SNAPSHOT),
+    ("JoinsFeeders", Check("paused_replica", "async"), Mistake.BLOCKING_CALLBACK),
+    ("WaitsForPrimary", Check("restarts", "async"), Mistake.BLOCKING_CALLBACK),
+    ("WaitsForReplicas", Check("failover", "async"), Mistake.BLOCKING_CALLBACK),
+    ("NotIdempotent", Check("restarts", "async"), Mistake.FAILING_CALLBACK),
+    ("WrongPosition", Check("lagging_switchover", "async"), Mistake.WRONG_POSITION),
+    ("InflatedPosition", Check("old_disk", "sync"), Mistake.WRONG_POSITION),
+    ("InflatedPosition", Check("empty_disk", "sync"), Mistake.WRONG_POSITION),
+    ("NeverEmpty", Check("empty_disk", "async"), Mistake.WRONG_EMPTY),
+    ("EarlyPosition", Check("partial_resync", "async"), Mistake.EARLY_POSITION),
+    ("NoEpochRecord", Check("failover", "async"), Mistake.NO_EPOCH_RECORD),
+    ("UnreplicatedEpoch", Check("failover", "async"), Mistake.NOT_FOLLOWING),
+    ("DeletableEpoch", Check("delete_all", "async"), Mistake.DELETABLE_EPOCH),
+    ("KeptRole", Check("lagging_switchover", "async"), Mistake.KEPT_ROLE),
+    ("UngatedWrite", Check("paused_primary", "async"), Mistake.UNGATED_WRITE),
+    ("LateWrite", Check("late_write", "async"), Mistake.LATE_WRITE),
+    ("IgnoredVerdict", Check("failover", "sync"), Mistake.NO_REPLICA_WAIT),
+    ("NoConfirmations", Check("failover", "sync"), Mistake.NO_CONFIRMATIONS),
+    ("NoFirstConfirmation", Check("restarts", "sync"), Mistake.NO_CONFIRMATIONS),
+    ("FinishesUnderLock", Check("failover", "sync"), Mistake.NO_CONFIRMATIONS),
+    ("IgnoredStorageFailure", Check("failed_disk", "async"), Mistake.IGNORED_STORAGE_FAILURE),
+    ("UnreportedStorageFailure", Check("failed_disk", "async"), Mistake.UNREPORTED_STORAGE_FAILURE),
+    ("AsksCluster", Check("outage", "async"), Mistake.NEEDS_CLUSTER),
+    ("DemotesItself", Check("outage", "async"), Mistake.SELF_DEMOTION),
+    ("EarlyCopyFinish", Check("lagging_cutover", "async"), Mistake.EARLY_COPY_FINISH),
+    ("ExcessiveDrop", Check("migration_cleanup", "async"), Mistake.EXCESSIVE_DROP),
+    ("IncompleteCopy", Check("migration_cleanup", "async"), Mistake.INCOMPLETE_COPY),
+    ("LocalCopy", Check("migration_failover", "async"), Mistake.INCOMPLETE_COPY),
+    ("StalledCopy", Check("busy_source", "async"), Mistake.STALLED_COPY),
+    ("MergedCopy", Check("restarted_copy", "async"), Mistake.MERGED_COPY),
+    ("EarlyCopyConfirmation", Check("lagging_target", "async"), Mistake.EARLY_COPY_CONFIRMATION),
+    ("UnfencedCopy", Check("aborted_migration", "async"), Mistake.UNFENCED_COPY),
+    ("DestructiveCopyEnd", Check("aborted_migration", "async"), Mistake.DESTRUCTIVE_COPY_END),
+    ("IncompleteDrop", Check("removed_replica", "async"), Mistake.INCOMPLETE_DROP),
+    ("EmptyWithoutGroup", Check("removed_replica", "async"), Mistake.WRONG_EMPTY),
+]
+
+
+class Faulty(StoreAdapter):
+    # These stores retry every 100 ms.
+    patience = 15
+
+    def __init__(self, name):
+        is_sharded = issubclass(FAULTY[name], FAULTY["ShardedStore"])
+        super().__init__(FAULTY_STORES, name, shards=SLOTS if is_sharded else 0)
+
+    def delete_all(self, server):
+        STORES["call"](f"{server.host}:{server.port}", "delete_all")
 
 
 def mistake_of(adapter, check, directory):
@@ -69,33 +130,39 @@ def test_correct_host_passes(adapter, check, tmp_path):
 @pytest.mark.parametrize("host", SILENT_MISTAKES)
 def test_silent_mistake_is_named_and_not_confused_with_another(host, scenario, tmp_path):
     detected_by, mistake = SILENT_MISTAKES[host]
-    named = mistake_of(faulty(host), Check(scenario, "sync"), tmp_path)
+    named = mistake_of(Faulty(host), Check(scenario, "sync"), tmp_path)
     assert named is mistake or (named is None and scenario != detected_by)
 
 
 @pytest.mark.suite("slow")
-@pytest.mark.parametrize(
-    ("host", "shards", "scenario", "mistake"),
-    [
-        ("EarlyCopyFinish", SLOTS, "lagging_cutover", Mistake.EARLY_COPY_FINISH),
-        ("ExcessiveDrop", SLOTS, "migration_cleanup", Mistake.EXCESSIVE_DROP),
-        ("IncompleteCopy", SLOTS, "migration_cleanup", Mistake.INCOMPLETE_COPY),
-        ("DivergedLog", 0, "failover", Mistake.DIVERGED_LOG),
-        ("NotDetached", 0, "detached_start", Mistake.NOT_DETACHED),
-        ("UngatedWrite", 0, "paused_primary", Mistake.UNGATED_WRITE),
-        ("WrongPosition", 0, "lagging_switchover", Mistake.WRONG_POSITION),
-        ("NoReplicaWait", SLOTS, "failover", None),
-    ],
-)
-def test_mistake_is_named_in_async_mode(host, shards, scenario, mistake, tmp_path):
-    assert mistake_of(faulty(host, shards), Check(scenario, "async"), tmp_path) is mistake
+@pytest.mark.parametrize(("host", "check", "mistake"), FAULTS, ids=str)
+def test_faulty_host_fails_by_name(host, check, mistake, tmp_path):
+    with pytest.raises(HostFailure, match=re.escape(mistake.summary)):
+        run(Faulty(host), check, tmp_path, timeout=LIMIT)
+
+
+@pytest.mark.suite("slow")
+def test_async_host_need_not_wait_for_replicas(tmp_path):
+    run(Faulty("NoReplicaWait"), Check("failover", "async"), tmp_path, timeout=LIMIT)
+
+
+@pytest.mark.suite("slow")
+def test_replica_is_not_blamed_while_the_control_fails(tmp_path):
+    class NoWrites(Faulty):
+        patience = 1
+
+        def write(self, server, key, value):
+            raise TimeoutError
+
+    with pytest.raises(Inconclusive, match="on a slow machine"):
+        run(NoWrites("UnreplicatedEpoch"), Check("failover", "async"), tmp_path, timeout=10)
 
 
 @pytest.mark.suite("integration")
 def test_program_reports_mistake_evidence_and_remedy(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setenv("PYTHONPATH", str(EXAMPLES), prepend=":")
-    program = str(Path(__file__).with_name("faulty_stores.py"))
+    program = str(FAULTY_STORES)
     (adapter := tmp_path / "adapter.py").write_text(
         "from conformance import StoreAdapter\n"
         f"adapter = StoreAdapter({program!r}, 'EarlyCopyFinish', shards={SLOTS})\n"
@@ -129,7 +196,7 @@ def test_missing_program_is_inconclusive(tmp_path):
         def start(self, server):
             return server.spawn(tmp_path / "missing")
 
-    with pytest.raises(Inconclusive, match=r"cannot start server a: .*missing"):
+    with pytest.raises(Inconclusive, match=r"exited with status 127\n.*missing"):
         run(Missing(), Check("failover", "sync"), tmp_path, timeout=LIMIT)
 
 
@@ -179,11 +246,27 @@ def test_checks_depend_on_the_adapter():
         checks(adapter)
 
 
-def test_guide_lists_every_check():
-    listed = re.findall(
-        r"^\| `([a-z_]+)` \|", (ROOT / "docs/guides/conformance.md").read_text(), re.M
-    )
-    assert {check.name for check in checks(STORES["sharded"])} <= set(listed)
+def test_optional_checks_need_the_adapter_to_support_them():
+    adapter = StoreAdapter()
+    adapter.has_disk = False
+    omitted = set(checks(Faulty("DeletableEpoch"))) - set(checks(adapter))
+    assert {check.name for check in omitted} == {"delete_all", "failed_disk"}
+
+
+def test_every_check_and_every_mistake_has_a_faulty_host():
+    assert {mistake for _, _, mistake in FAULTS} == set(Mistake)
+    assert {check.name for _, check, _ in FAULTS} == {c.name for c in checks(Faulty("LocalCopy"))}
+
+
+def test_reference_lists_every_check():
+    listed = re.findall(r"^\| `([a-z_]+)` \|", REFERENCE.read_text(), re.M)
+    assert sorted(listed) == sorted({check.name for _, check, _ in FAULTS})
+
+
+def test_reference_lists_the_obligations_that_faulty_hosts_break():
+    rows = re.findall(r"\| ([`a-z_, ]+) \| `([A-Z_]+)` \|$", REFERENCE.read_text(), re.M)
+    listed = {(name, mistake) for names, mistake in rows for name in re.findall(r"\w+", names)}
+    assert listed == {(check.name, mistake.name) for _, check, mistake in FAULTS}
 
 
 def test_reference_host_has_fewer_than_100_lines_of_code():
