@@ -21,6 +21,8 @@ def call(server, *words):
 
 
 class Store(Adapter):
+    max_value_size = 200_000
+
     def __init__(self, program):
         self.program = program
 
