@@ -47,6 +47,9 @@ class Kvgate(Adapter):
             *("--tenure", f"failsafe_listen={server.failsafe_listen}"),
         )
 
+    def shut_down(self, process):
+        process.terminate()
+
     def write(self, server, key, value):
         command(server, "SET", key, value)
 

@@ -96,6 +96,10 @@ class Adapter(abc.ABC):
         """Kills a server as in a crash. Override it if the server has child processes."""
         process.kill()
 
+    def shut_down(self, process: subprocess.Popen[bytes]) -> None:
+        """Starts a graceful shutdown, as SIGTERM does. Optional: it enables one check."""
+        raise NotImplementedError
+
     def pause(self, process: subprocess.Popen[bytes]) -> None:
         """Suspends a server with SIGSTOP. Override it if the server has child processes."""
         process.send_signal(signal.SIGSTOP)
@@ -123,7 +127,7 @@ class Adapter(abc.ABC):
         """Returns a key's value, or ``None`` if it does not exist. Raises on any error."""
 
     def delete(self, server: Server, key: str) -> None:
-        """Deletes a key. Optional: a shard host that overrides it gets stricter checks."""
+        """Deletes a key. Optional: a host that overrides it gets stricter checks."""
         raise NotImplementedError
 
     def delete_all(self, server: Server) -> None:

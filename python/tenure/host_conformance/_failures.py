@@ -91,7 +91,7 @@ class Mistake(enum.Enum):
     BLOCKING_CALLBACK = (
         "a callback blocks instead of returning",
         "never wait for another server in follow(), promote() or position(); shut down a "
-        "replication socket before joining its thread, which may be sending to a paused replica",
+        "replication socket before joining its thread, which may be waiting for a paused server",
     )
     FAILING_CALLBACK = (
         "a callback fails every time that it is retried",
@@ -114,7 +114,12 @@ class Mistake(enum.Enum):
     )
     UNREPORTED_STORAGE_FAILURE = (
         "a primary whose disk has failed does not tell Tenure, and is never replaced",
-        "end the permit of each failed write with storage_failed(), or call report_unhealthy()",
+        "end the permit of each failed write with storage_failed(), or call report_unhealthy(); "
+        "end a request that has written nothing with nothing_written(), not with finish_at()",
+    )
+    NO_HANDOVER = (
+        "a primary that shuts down does not hand its last writes to a successor",
+        "close the replica first, and keep serving replicas and callbacks until close() returns",
     )
     NEEDS_CLUSTER = (
         "the primary does not keep serving while the Tenure cluster is down",

@@ -375,9 +375,8 @@ def paused_replica(bed: Testbed, history: History) -> None:
     history.verify(Mistake.WRONG_POSITION)
 
 
-@scenario(g1="abc", once=True)
-def partial_resync(bed: Testbed, history: History) -> None:
-    """A replica with an empty disk receives only the beginning of the data for a while."""
+def _stall_resync(bed: Testbed, history: History) -> tuple[str, int]:
+    """Holds back most of a resynchronization. Returns the replica, and the epoch of the data."""
     history.write()
     size = bed.fill("g1", _SNAPSHOT_SIZE)
     filled = bed.wait_healthy("g1")["epoch"]
@@ -391,6 +390,25 @@ def partial_resync(bed: Testbed, history: History) -> None:
     bed.start(name)
     bed.wait_registered(name)
     happens(lambda: bed.network.received > limit, _RECONNECT_S)
+    return name, filled
+
+
+@scenario(g1="abc", once=True)
+def stalled_resync(bed: Testbed, history: History) -> None:
+    """The primary freezes in the middle of a resynchronization. Its replica must follow another."""
+    name, _ = _stall_resync(bed, history)
+    with bed.paused(old := bed.wait_primary("g1")):
+        bed.network.strand()
+        if bed.wait_failover(old):
+            bed.wait_healthy("g1", Mistake.KEPT_ROLE)
+    bed.network.release()
+    _rejoin(bed, history, name, Mistake.WRONG_POSITION)
+
+
+@scenario(g1="abc", once=True)
+def partial_resync(bed: Testbed, history: History) -> None:
+    """A replica with an empty disk receives only the beginning of the data for a while."""
+    name, filled = _stall_resync(bed, history)
     if happens(lambda: position_of(bed.replica(name))[0] > filled, GRACE_S):
         evidence = f"{name} reports the current epoch after receiving a quarter of the data"
         raise bed.failure(Mistake.EARLY_POSITION, evidence)
@@ -432,6 +450,9 @@ def failed_disk(bed: Testbed, history: History) -> None:
 
     def is_replaced() -> bool:
         nonlocal rejected
+        if implements(bed.adapter, "delete"):
+            # This may succeed without the disk, and must then not count as a successful write.
+            bed.attempt(bed.adapter.delete, old, history.new_key())
         if not history.try_write(old, key := history.new_key()):
             rejected += 1
         elif history.missing([key]) and bed.status("g1")["epoch"] == epoch:
@@ -453,6 +474,40 @@ def failed_disk(bed: Testbed, history: History) -> None:
         )
         bed.wait(is_replaced, f"{old} to be replaced", diagnose)
     _rejoin(bed, history, old, Mistake.IGNORED_STORAGE_FAILURE)
+
+
+def _hands_over(bed: Testbed, history: History) -> bool:
+    """Shuts down a primary whose replicas lag. Returns whether a successor has its last write."""
+    old = bed.wait_healthy("g1")["primary"]
+    if bed.mode == "async":
+        bed.network.hold()
+    key = history.new_key()
+    is_written = history.try_write(old, key)
+    with bed.shutting_down(old):
+        time.sleep(SHORT_DELAY_S)
+        # The replicas must reconnect to get the write.
+        bed.network.discard()
+
+    def outcome() -> str | None:
+        status = bed.status("g1")
+        is_settled = status["primary"] not in (None, old) or status["state"] == "blocked"
+        return status["state"] if is_settled else None
+
+    has_successor = bed.wait(outcome, f"a successor of {old}") != "blocked"
+    bed.start(old)
+    bed.wait_healthy("g1")
+    return has_successor and not (is_written and history.missing([key]))
+
+
+@scenario(g1="abc", once=True, applies=lambda adapter: implements(adapter, "shut_down"))
+def clean_shutdown(bed: Testbed, history: History) -> None:
+    """The primary shuts down with a write that no replica has. It must hand that write over."""
+    history.write()
+    # A slow machine can make one handover time out, but hardly every handover.
+    if not any(_hands_over(bed, history) for _ in range(3)):
+        evidence = "three primaries in a row exited before a replica had their last write"
+        raise bed.failure(Mistake.NO_HANDOVER, evidence)
+    history.verify(Mistake.WRONG_POSITION)
 
 
 def _survives_outage(bed: Testbed, history: History) -> bool:

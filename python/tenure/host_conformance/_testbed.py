@@ -222,6 +222,9 @@ class Testbed:
         """Crashes servers."""
         self.note(f"killed {', '.join(names)}")
         self._stop(*names)
+        self._forget(*names)
+
+    def _forget(self, *names: str) -> None:
         nodes = self.wait(self.client.servers.list, "the list of nodes")
         self._killed.update(node["process"] for node in nodes if node["name"] in names)
 
@@ -243,6 +246,18 @@ class Testbed:
             self._paused.remove(name)
             self.adapter.resume(self._processes[name])
         self.note(f"resumed {name}")
+
+    @contextlib.contextmanager
+    def shutting_down(self, name: str) -> Iterator[None]:
+        """Asks a server to shut down, and waits for its exit after the block."""
+        self.note(f"asked {name} to shut down")
+        process, self._may_exit = self._processes[name], name
+        self.adapter.shut_down(process)
+        yield
+        self.wait(lambda: process.poll() is not None, f"{name} to exit")
+        self._may_exit = None
+        del self._processes[name]
+        self._forget(name)
 
     def restart(self, name: str) -> Mapping[str, Any]:
         """Crashes and starts a server. Returns its status once the new process has reported."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import os
+import signal
 import socket
 import sqlite3
 import sys
@@ -313,6 +315,22 @@ class JoinsFeeders(Store):
         return client.close()
 
 
+class JoinsReceiver(IgnoredDetach):
+    """Waits in ``follow`` for a thread that waits for its old primary without a timeout."""
+
+    receiving = threading.Lock()
+
+    def replicate(self, primary, epoch):
+        is_resync = self.position("") is EMPTY
+        with self.receiving if is_resync else contextlib.nullcontext():
+            super().replicate(primary, epoch)
+
+    def follow(self, group, primary, epoch):
+        Store.follow(self, group, None, epoch)
+        with self.receiving:
+            Store.follow(self, group, primary, epoch)
+
+
 class WaitsForPrimary(Store):
     def follow(self, group, primary, epoch):
         while primary:
@@ -404,6 +422,30 @@ class UnreportedStorageFailure(Store):
             except sqlite3.Error:
                 permit.nothing_written()
                 raise
+
+
+class FinishesEmptyWrite(Store):
+    """Counts the deletion of a missing key as a successful write."""
+
+    def on_set(self, key, value):
+        if value is None and self.on_get(key) is None:
+            with self.replica.write() as permit:
+                permit.finish_at(self.position("").offset)
+        else:
+            super().on_set(key, value)
+
+
+class StopsServingBeforeClose(Store):
+    def join(self, node, address):
+        super().join(node, address)
+        signal.signal(signal.SIGTERM, self.shut_down)
+
+    def shut_down(self, *_):
+        # A signal handler runs on the thread that accepts connections.
+        try:
+            self.replica.close(timeout=3)
+        finally:
+            os._exit(0)
 
 
 class AsksCluster(Store):

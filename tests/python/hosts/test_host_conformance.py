@@ -55,6 +55,8 @@ FAULTS = [
     ("DivergedLog", Check("failover", "async"), Mistake.DIVERGED_LOG),
     ("RejectedSnapshot", Check("repeated_resync", "async"), Mistake.REJECTED_SNAPSHOT),
     ("JoinsFeeders", Check("paused_replica", "async"), Mistake.BLOCKING_CALLBACK),
+    ("JoinsReceiver", Check("stalled_resync", "async"), Mistake.BLOCKING_CALLBACK),
+    ("StopsServingBeforeClose", Check("clean_shutdown", "async"), Mistake.NO_HANDOVER),
     ("WaitsForPrimary", Check("restarts", "async"), Mistake.BLOCKING_CALLBACK),
     ("WaitsForReplicas", Check("failover", "async"), Mistake.BLOCKING_CALLBACK),
     ("NotIdempotent", Check("restarts", "async"), Mistake.FAILING_CALLBACK),
@@ -75,6 +77,7 @@ FAULTS = [
     ("FinishesUnderLock", Check("failover", "sync"), Mistake.NO_CONFIRMATIONS),
     ("IgnoredStorageFailure", Check("failed_disk", "async"), Mistake.IGNORED_STORAGE_FAILURE),
     ("UnreportedStorageFailure", Check("failed_disk", "async"), Mistake.UNREPORTED_STORAGE_FAILURE),
+    ("FinishesEmptyWrite", Check("failed_disk", "async"), Mistake.UNREPORTED_STORAGE_FAILURE),
     ("AsksCluster", Check("outage", "async"), Mistake.NEEDS_CLUSTER),
     ("DemotesItself", Check("outage", "async"), Mistake.SELF_DEMOTION),
     ("EarlyCopyFinish", Check("lagging_cutover", "async"), Mistake.EARLY_COPY_FINISH),
@@ -98,6 +101,9 @@ class Faulty(StoreAdapter):
     def __init__(self, name):
         is_sharded = issubclass(FAULTY[name], FAULTY["ShardedStore"])
         super().__init__(FAULTY_STORES, name, shards=SLOTS if is_sharded else 0)
+
+    def shut_down(self, process):
+        process.terminate()
 
     def delete_all(self, server):
         STORES["call"](f"{server.host}:{server.port}", "delete_all")
@@ -250,7 +256,7 @@ def test_optional_checks_need_the_adapter_to_support_them():
     adapter = StoreAdapter()
     adapter.has_disk = False
     omitted = set(checks(Faulty("DeletableEpoch"))) - set(checks(adapter))
-    assert {check.name for check in omitted} == {"delete_all", "failed_disk"}
+    assert {check.name for check in omitted} == {"clean_shutdown", "delete_all", "failed_disk"}
 
 
 def test_every_check_and_every_mistake_has_a_faulty_host():
