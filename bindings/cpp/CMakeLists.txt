@@ -14,7 +14,7 @@ file(STRINGS "${_root}/Cargo.toml" _version
 string(REGEX MATCH "[0-9]+\\.[0-9]+" _series "${_version}")
 string(REGEX REPLACE "^([1-9][0-9]*)\\..*" "\\1" _series "${_series}")
 
-# The loader searches for the SONAME. A symlink with that name lets programs run from the build tree.
+# The loader searches for the SONAME. A symlink of that name lets programs run from the build tree.
 set(_soname "libtenure.so.${_series}")
 set(_links "${CMAKE_CURRENT_BINARY_DIR}/lib")
 file(MAKE_DIRECTORY "${_links}")
