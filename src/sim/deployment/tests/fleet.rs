@@ -161,6 +161,8 @@ fn fleet_survives_the_loss_of_a_zone() {
         assert!(startup.is_some(), "some groups never wrote");
         assert!(recovery.is_some_and(|recovery| recovery <= RECOVERY_MAX));
         assert!(operations <= 5 * size as u64);
-        assert!(peak_operations <= 3 * operations, "retries multiply the load");
+        // Routine reports are batched per node, but each group needs its own election or exclusion.
+        let extra = peak_operations.saturating_sub(operations) * SAMPLE.as_secs();
+        assert!(extra <= 5 * size as u64, "retries multiply the load");
     });
 }
