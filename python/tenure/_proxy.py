@@ -14,6 +14,7 @@ from __future__ import annotations
 import _socket
 import contextlib
 import functools
+import itertools
 import os
 import socket
 import sys
@@ -23,6 +24,10 @@ from typing import Any
 
 from tenure._threads import native, start
 from tenure.errors import UnsupportedError
+
+# Below the ephemeral ports, so that a listener on port 0 cannot take the port of a stopped server.
+_PRIVATE_PORTS = range(20_000, 30_000)
+_port_counter = itertools.count(100 * os.getpid())
 
 
 def _loopback_host() -> str:
@@ -48,6 +53,15 @@ def _free_port(host: str) -> _socket.socket:
     listener.bind((host, 0))
     listener.listen()
     return listener
+
+
+def _private_port(host: str) -> int:
+    for _ in _PRIVATE_PORTS:
+        port = _PRIVATE_PORTS[next(_port_counter) % len(_PRIVATE_PORTS)]
+        with contextlib.closing(_socket.socket()) as probe, contextlib.suppress(OSError):
+            probe.bind((host, port))
+            return port
+    raise OSError(f"cannot find a free port on {host}")
 
 
 def _locked() -> Any:
@@ -97,16 +111,12 @@ class Network:
         self._changed = _locked()
         self._closed = False
         self._sockets: set[_socket.socket] = set()
-        with contextlib.ExitStack() as reserved:
-            for name in names:
-                upstream = reserved.enter_context(
-                    contextlib.closing(_free_port(host))
-                ).getsockname()
-                listener = _free_port(host)
-                self._sockets.add(listener)
-                self.private[name] = f"{host}:{upstream[1]}"
-                self.public[name] = f"{host}:{listener.getsockname()[1]}"
-                _spawn(self._accept, name, listener, upstream)
+        for name in names:
+            port, listener = _private_port(host), _free_port(host)
+            self._sockets.add(listener)
+            self.private[name] = f"{host}:{port}"
+            self.public[name] = f"{host}:{listener.getsockname()[1]}"
+            _spawn(self._accept, name, listener, (host, port))
 
     def isolate(self, names: frozenset[str]) -> None:
         """Stalls all traffic between these members and everyone else."""
