@@ -18,10 +18,10 @@ def test_lone_primary_resumes_after_an_outage_of_the_cluster(group):
     before = group.wait_for_writes()
 
     with paused(*group.cluster):
-        poll(lambda: group["a"].call("get", "primary_epoch") is None, "a has lost its lease")
+        poll(lambda: not group.write("a"), "a has lost its lease")
 
-    assert group.wait_for_writes(on="a").epoch > before.epoch
-    assert group.promotion_after(before.epoch)["max_loss_ms"] == 0
+    assert group.wait_for_writes(on="a").epoch == before.epoch
+    assert group.lost() == []
 
 
 def test_primary_restart_while_one_replica_is_down_ends_in_an_election(group):
