@@ -86,6 +86,7 @@ def compile_program(
             "-ltenure",
             "-pthread",
             "-ldl",
-        ]
+        ],
+        seconds=4 * LIMIT,
     )
     return out
