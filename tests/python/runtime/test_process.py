@@ -46,7 +46,9 @@ other = node.session("other")
 held = other.acquire("k")
 gate = node.gate("w", refresh_window=10); gate.heartbeat(1, ttl=60, nonce=gate.next_nonce())
 permit = gate.enter()
+is_calling = False
 def announce():
+    while not is_calling: time.sleep(0.001)
     while node.holder("k").waiters == 0 and WAITS: time.sleep(0.001)
     print("waiting", flush=True)
 async def ticking(wait):
@@ -58,8 +60,11 @@ async def ticking(wait):
         await wait
     finally:
         ticks.cancel()
+# The thread stays referenced: Python discards a KeyboardInterrupt that arrives in its finalizer.
+announcer = threading.Thread(target=announce)
+announcer.start()
 try:
-    threading.Thread(target=announce).start()
+    is_calling = True
     CALL
 except KeyboardInterrupt:
     print("interrupted", flush=True)
