@@ -21,7 +21,7 @@ SETUP := scripts/setup.sh $(VENV)
 CARGO := scripts/progress.sh cargo
 PYTEST := $(PY) -m pytest -n $(JOBS) --dist worksteal
 DEMO := PYTHONPATH="$(CURDIR)/tests/python/rigs" $(PY)
-PYTHON_SOURCES := python tests/python examples bench scripts
+PYTHON_SOURCES := python tests/python examples integrations bench scripts
 SIM_TESTS := cargo test -q --profile sim --features mutants
 
 .PHONY: help
@@ -40,7 +40,7 @@ demo-orchestrator: server ## one schedule on three nodes with clock skew and a k
 
 demo-postgres: postgres-extension ## two PostgreSQL primaries, of which one commits; SERVICE=etcd
 	@$(SETUP) $(filter etcd,$(SERVICE))
-	@PATH="$(VENV)/bin:$$PATH" examples/postgres/demo.sh $(SERVICE)
+	@PATH="$(VENV)/bin:$$PATH" integrations/postgres/demo.sh $(SERVICE)
 
 demo-redis: redis-module ## the same faults in real Redis, under Sentinel and under the module
 	@$(DEMO) examples/demo/redis_failover.py
@@ -283,12 +283,12 @@ wheel: ## build the Python wheel into dist/
 .PHONY: dist release-tools release-check
 dist: ## build the wheels, tarballs, Debian packages, sdist and crate into dist/
 	@$(SETUP) dist
-	@scripts/release/tools.sh compilers
+	@scripts/tools.sh compilers
 	@scripts/release/dist.sh $(VENV) $(or $(PROFILE),dist)
 
 release-tools: ## install the tools that test the artifacts (as root)
 	@$(SETUP) release
-	@scripts/release/tools.sh checkers pythons debian
+	@scripts/tools.sh checkers pythons debian
 
 # The test helpers import tenure. They get it from the wheel, so no development build is needed.
 release-check: HELPERS := $(CARGO_TARGET_DIR)/packaging/helpers

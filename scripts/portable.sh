@@ -15,10 +15,10 @@ tests=(
 )
 
 # Zig provides the macOS system headers, which ring's C code needs.
-scripts/release/tools.sh zig
+scripts/tools.sh zig
 cross_path=$tools/zig/bin:$PATH
 if ! rustup target add $triple >/dev/null 2>&1; then
-  scripts/release/tools.sh compilers
+  scripts/tools.sh compilers
   cross_path=$tools/compilers/bin:$cross_path
 fi
 

@@ -10,4 +10,4 @@ fi
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 mkdir -p "$target/postgres/$1"
 PKG_CONFIG_PATH=$target/prefix/$1/lib/pkgconfig make -s -C "$target/postgres/$1" \
-  -f "$PWD/examples/postgres/Makefile" COPT=-Werror
+  -f "$PWD/integrations/postgres/Makefile" COPT=-Werror

@@ -4,5 +4,5 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-PKG_CONFIG_PATH=$target/prefix/$1/lib/pkgconfig make -s -C examples/redis \
+PKG_CONFIG_PATH=$target/prefix/$1/lib/pkgconfig make -s -C integrations/redis \
   BUILD="$target/redis/$1" CC="${CC:-cc} -Werror"

@@ -14,7 +14,10 @@ from shell import tenure_command
 
 pytestmark = pytest.mark.suite("integration")
 
-SOURCES = ("bench", "bindings", "deploy", "docs", "examples", "include", "python", "scripts", "src")
+SOURCES = (
+    *("bench", "bindings", "deploy", "docs", "examples"),
+    *("include", "integrations", "python", "scripts", "src"),
+)
 SUFFIX = re.compile(r"\.([ch](pp)?|js|md|py|rs|service|sh|ya?ml)")
 
 # A code span may continue on the next line. Elsewhere, a command starts where a shell or a string

@@ -1,4 +1,4 @@
-"""Fixtures for real PostgreSQL servers with the extension of ``examples/postgres``."""
+"""Fixtures for real PostgreSQL servers with the extension of ``integrations/postgres``."""
 
 from __future__ import annotations
 

@@ -179,6 +179,6 @@ def test_demo_fails_over(installation, service_name):
     if service_name == "etcd" and not shutil.which("etcd"):
         pytest.skip("no etcd (scripts/setup.sh VENV etcd)")
     path = os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]])
-    script = ROOT / "examples/postgres/demo.sh"
+    script = ROOT / "integrations/postgres/demo.sh"
     result = native.run([script, service_name], env={**os.environ, "PATH": path, "HOST": host()})
     assert "does not hold the lease" in result.stdout

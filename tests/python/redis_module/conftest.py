@@ -1,4 +1,4 @@
-"""Fixtures for real Redis servers with the module of ``examples/redis``."""
+"""Fixtures for real Redis servers with the module of ``integrations/redis``."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ from waiting import LIMIT
 
 pytestmark = pytest.mark.suite("redis")
 
-ADAPTERS = runpy.run_path(str(ROOT / "examples/redis/conformance.py"))
+ADAPTERS = runpy.run_path(str(ROOT / "integrations/redis/conformance.py"))
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from waiting import LIMIT
 
 DIST = ROOT / "dist"
 TOOLS = TARGET / "tools"
-"""Output of ``scripts/release/tools.sh``."""
+"""Output of ``scripts/tools.sh``."""
 VERSION = tenure.__version__
 SLOW = 10 * LIMIT
 """Time limit, in seconds, for a tool that reads a whole artifact."""

@@ -1,4 +1,4 @@
-"""Real PostgreSQL servers with the extension of ``examples/postgres``, and a write workload.
+"""Real PostgreSQL servers with the extension of ``integrations/postgres``, and a write workload.
 
 A server reaches its lease service and its primary through TCP proxies, so partitions need no
 privileges. Test clients bypass the proxies. Tests play the part of the failover manager.

@@ -1,7 +1,7 @@
 """Conformance adapters for the Redis module, with RDB snapshots and with an append-only file.
 
-python -m tenure.host_conformance examples/redis/conformance.py
-python -m tenure.host_conformance examples/redis/conformance.py:append_only
+python -m tenure.host_conformance integrations/redis/conformance.py
+python -m tenure.host_conformance integrations/redis/conformance.py:append_only
 """
 
 import os

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Installs the tools that build and test a release into target/tools.
+# Installs pinned compilers, checkers and servers into target/tools.
 # Usage: tools.sh GROUP...
 #
 #   compilers   compilers/: Rust at the minimum supported version, and GCC for x86-64 and aarch64
@@ -12,7 +12,7 @@
 # The Linux artifacts are linked with GCC instead of Zig. Zig would link its own unwinder into the
 # library, and the library must use the host's to catch C++ exceptions from callbacks.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/.."
 tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/tools")
 rust=$(sed -n 's/^rust-version = "\(.*\)"/\1.0/p' Cargo.toml)
 
