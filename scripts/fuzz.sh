@@ -17,7 +17,7 @@ program=$CARGO_TARGET_DIR/$host/debug/tenure-fuzz
 targets=("$@")
 if [ ${#targets[@]} = 0 ]; then
   mapfile -t targets < <(sed -n '/TARGETS/,/^];/s/.*name: "\([a-z_]*\)".*/\1/p' src/fuzz.rs)
-  targets+=(calls sql)
+  targets+=(calls sql resp)
 fi
 for target in "${targets[@]}"; do
   work=$CARGO_TARGET_DIR/corpus/$target

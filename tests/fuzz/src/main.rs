@@ -1,4 +1,4 @@
-//! A single libFuzzer binary for the targets in `tenure::fuzz`, the C API and the SQL engine.
+//! A single libFuzzer binary for the targets in `tenure::fuzz`, the C API and the two servers.
 //! `TENURE_FUZZ_TARGET` selects the target. See `scripts/fuzz.sh`.
 #![no_main]
 
@@ -27,9 +27,16 @@ const CALLS: FuzzTarget = FuzzTarget {
 const SQL: FuzzTarget =
     FuzzTarget { name: "sql", run: tenure_sql::fuzz::run, seeds: tenure_sql::fuzz::seeds };
 
+/// The request decoder and the commands of `tenure sentinel serve`.
+const RESP: FuzzTarget = FuzzTarget {
+    name: "resp",
+    run: tenure_sentinel::fuzz::run,
+    seeds: tenure_sentinel::fuzz::seeds,
+};
+
 static TARGET: LazyLock<&FuzzTarget> = LazyLock::new(|| {
     let name = std::env::var("TENURE_FUZZ_TARGET").unwrap_or_default();
-    let all = || TARGETS.iter().chain([&CALLS, &SQL]);
+    let all = || TARGETS.iter().chain([&CALLS, &SQL, &RESP]);
     let names: Vec<&str> = all().map(|t| t.name).collect();
     all().find(|t| t.name == name).unwrap_or_else(|| {
         panic!("unknown TENURE_FUZZ_TARGET {name:?}: expected one of {}", names.join(", "))

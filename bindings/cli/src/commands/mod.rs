@@ -16,6 +16,7 @@ mod node;
 mod once;
 mod recover;
 mod schedule;
+mod sentinel;
 mod server;
 mod shard;
 mod snapshot;
@@ -113,6 +114,9 @@ pub enum Command {
     /// Serve the cluster's tables over the PostgreSQL wire protocol
     #[command(subcommand)]
     Sql(sql::Action),
+    /// Serve the replica groups to Redis Sentinel clients
+    #[command(subcommand)]
+    Sentinel(sentinel::Action),
     /// Check that Tenure works on this machine
     Doctor(doctor::Args),
     /// Print version information
@@ -164,6 +168,7 @@ impl Command {
             // Tools.
             Command::Exec(args) => exec::run(args, context),
             Command::Sql(action) => sql::run(action, context),
+            Command::Sentinel(action) => sentinel::run(action, context),
             Command::Doctor(args) => doctor::run(args, context),
             Command::Version => version::run(context),
             Command::Completions { shell } => manual::completions(shell, context),
@@ -173,7 +178,7 @@ impl Command {
 
     /// Returns whether the command runs until it is stopped, and logs what it does.
     pub fn is_server(&self) -> bool {
-        matches!(self, Command::Node(_) | Command::Sql(sql::Action::Serve(_)))
+        matches!(self, Command::Node(_) | Command::Sql(sql::Action::Serve(_)) | Command::Sentinel(_))
     }
 
     /// Returns whether the command installs its own signal handlers.

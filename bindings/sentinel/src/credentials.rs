@@ -1,0 +1,44 @@
+//! Loads the password and the certificate.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tenure::base::permissions::{self, Protection};
+use tokio_rustls::TlsAcceptor;
+
+const MAX_PASSWORD_BYTES: usize = 4096;
+
+fn read(path: &Path, protection: Protection) -> Result<Vec<u8>, String> {
+    permissions::read(path, protection).map_err(|error| error.message().to_owned())
+}
+
+/// Reads a password. Unlike the cluster's secrets it may be short, because clients already have it.
+pub fn read_password(path: &Path) -> Result<Arc<[u8]>, String> {
+    let bytes = read(path, Protection::Secret)?;
+    let mut lines = bytes.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty());
+    match (lines.next(), lines.next()) {
+        (Some(password), None) if password.len() <= MAX_PASSWORD_BYTES => Ok(password.into()),
+        _ => Err(format!(
+            "cannot load {}: the password must be one line of 1 to {MAX_PASSWORD_BYTES} bytes",
+            path.display()
+        )),
+    }
+}
+
+pub fn read_certificate(certificate: &Path, key: &Path) -> Result<TlsAcceptor, String> {
+    let (chain, secret) =
+        (read(certificate, Protection::Integrity)?, read(key, Protection::Secret)?);
+    let configure = || -> Result<ServerConfig, Box<dyn std::error::Error>> {
+        let chain = CertificateDer::pem_slice_iter(&chain).collect::<Result<_, _>>()?;
+        Ok(ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_protocol_versions(&[&rustls::version::TLS13])?
+            .with_no_client_auth()
+            .with_single_cert(chain, PrivateKeyDer::from_pem_slice(&secret)?)?)
+    };
+    configure().map(|config| Arc::new(config).into()).map_err(|error| {
+        format!("cannot load {} with the key {}: {error}", certificate.display(), key.display())
+    })
+}

@@ -1,0 +1,36 @@
+//! The server behind `tenure sentinel serve`, which tells Redis Sentinel clients where the servers
+//! of each replica group are. `docs/reference/sentinel.md` describes its behavior.
+//!
+//! One thread follows the cluster, and another serves all connections from the last topology that
+//! was read. No reply therefore waits for the cluster or for a disk. A stale reply is safe for
+//! writes, because the gate of a deposed primary rejects them.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `server` | the listener, the threads and the I/O of a connection |
+//! | `clients` | connection limits |
+//! | `credentials` | the password and the certificate |
+//! | `resp` | bounded requests, and replies in RESP2 and RESP3, on top of redis-protocol |
+//! | `session` | the connection commands |
+//! | `discovery` | the commands that describe the groups |
+//! | `subscriptions` | the Pub/Sub commands |
+//! | `topology`, `address` | what is known about the groups, and the events of a change |
+//! | `tracker` | reads the topology from the cluster |
+//! | `state_file` | keeps the topology across a restart |
+
+mod address;
+mod clients;
+mod credentials;
+mod discovery;
+#[cfg(any(test, tenure_fuzz))]
+pub mod fuzz;
+mod resp;
+mod server;
+mod session;
+mod state_file;
+mod subscriptions;
+mod topology;
+mod tracker;
+
+pub use address::Address;
+pub use server::{ServerOptions, serve};

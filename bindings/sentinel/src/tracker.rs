@@ -1,0 +1,88 @@
+//! Follows the cluster's groups, and publishes each change.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tenure::base::Status;
+use tenure::replication::{GroupStatus, Groups, Shards};
+use tokio::sync::{broadcast, watch};
+
+use crate::topology::{Event, Group, Topology, View};
+
+/// The groups are read this often without a notification. That detects an outage, and changes in
+/// the replicas' positions.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum time between reads, which limits the load on a cluster whose groups change constantly.
+const READ_PAUSE: Duration = Duration::from_millis(10);
+
+pub struct Tracker {
+    pub groups: Groups,
+    /// Notifies of changes to the routing table.
+    pub shards: Shards,
+    pub view: watch::Sender<Arc<View>>,
+    pub events: broadcast::Sender<Arc<[Event]>>,
+}
+
+impl Tracker {
+    /// Runs until the node is closed.
+    pub fn run(&self) {
+        let mut is_failing = false;
+        loop {
+            let version = self.shards.routing_version();
+            let old = Arc::clone(&self.view.borrow());
+            match self.groups.list() {
+                Ok(groups) => {
+                    if std::mem::take(&mut is_failing) {
+                        tracing::info!("the cluster is available again");
+                    }
+                    self.publish(&old, &groups);
+                }
+                Err(error) if error.status() == Status::Closed => return,
+                Err(error) => {
+                    if !std::mem::replace(&mut is_failing, true) {
+                        tracing::warn!("cannot read the groups: {}; retrying", error.message());
+                    }
+                    let outage = Some(error.message().to_owned());
+                    self.view.send_replace(Arc::new(View { outage, ..View::clone(&old) }));
+                }
+            }
+            // If the wait fails, so does the next read, which reports the error.
+            let waited = self.shards.wait_routing(version, POLL_INTERVAL);
+            std::thread::sleep(if waited.is_ok() { READ_PAUSE } else { POLL_INTERVAL });
+        }
+    }
+
+    fn publish(&self, old: &View, groups: &[GroupStatus]) {
+        let (mut topology, mut events, unknown) = (Topology::new(), Vec::new(), Group::default());
+        for status in groups {
+            let name = &status.name;
+            let old = old.topology.as_ref().and_then(|old| old.get(name)).unwrap_or(&unknown);
+            let group = old.updated(status);
+            log_change(name, old, &group);
+            events.extend(group.events_since(old, name));
+            topology.insert(name.clone(), group);
+        }
+        // A client reacts to an event with a query, so the view must change first.
+        self.view.send_replace(Arc::new(View { topology: Some(topology), outage: None }));
+        if !events.is_empty() {
+            // This fails only if there is no subscriber.
+            let _ = self.events.send(events.into());
+        }
+    }
+}
+
+fn log_change(name: &str, old: &Group, new: &Group) {
+    for node in new.unlisted.iter().filter(|node| !old.unlisted.contains(node)) {
+        tracing::warn!(
+            "cannot list server {node} of group {name}: its address is not HOST:PORT; set the \
+             server option `address`"
+        );
+    }
+    match new.primary.as_ref().filter(|_| new.primary != old.primary) {
+        Some(primary) if primary.is_down => tracing::info!("group {name}: no primary"),
+        Some(primary) => {
+            tracing::info!("group {name}: primary {} at {}", primary.node, primary.address);
+        }
+        None => {}
+    }
+}

@@ -1,0 +1,214 @@
+"""The connection commands, the access control and the limits of ``tenure sentinel serve``."""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+import socket
+import ssl
+from pathlib import Path
+
+import pytest
+import redis
+
+from certs import CertificateAuthority
+from cluster import free_address
+from sentinelserver import SentinelServer
+from shell import tenure_command
+from waiting import wait_until
+
+pytestmark = pytest.mark.suite("integration")
+
+# Leaves room for 40 connections that have logged in, and 10 that have not.
+FEW_DESCRIPTORS = ("sh", "-c", 'ulimit -n 114 && exec "$@"', "sh")
+MALFORMED = [
+    b"*1\r\n" * 10_000,
+    b"*-5\r\n",
+    b"*x\r\n",
+    b"*129\r\n",
+    b"*99999999999999999999999\r\n",
+    b"*" + b"0" * 20_000,
+    b"*1\r\n$2147483647\r\n",
+    b"*1\r\n$-1\r\n",
+    b"*1\r\n:1\r\n",
+    b"*1\r\n$4\r\nPINGPONG\r\n",
+    b"*3\r\n" + (b"$9000\r\n" + b"x" * 9000 + b"\r\n") * 2,
+    b"%1\r\n",
+    b"\x16\x03\x01\x02\x00",
+    b'ECHO "open\r\n',
+    b"x " * 200 + b"\r\n",
+    b"x" * 20_000,
+]
+
+
+@pytest.fixture(scope="module")
+def server():
+    """A server whose cluster does not exist. The connection commands do not need one."""
+    with SentinelServer(free_address()) as server:
+        yield server
+
+
+@pytest.fixture
+def password_file(tmp_path):
+    (path := tmp_path / "password").write_text("secret\n")
+    path.chmod(0o600)
+    return path
+
+
+def ask(connection, request):
+    connection.sendall(request + b"\r\n")
+    return connection.recv(4096)
+
+
+def test_malformed_input_closes_only_its_own_connection(server):
+    other = server.open()
+    for request in MALFORMED:
+        pong, error = server.exchange(b"PING\r\n" + request).splitlines()
+        assert pong == b"+PONG"
+        assert error.startswith(b"-ERR Protocol error: "), request[:30]
+        assert ask(other, b"PING") == b"+PONG\r\n"
+
+
+def test_inline_pipelined_and_fragmented_requests(server):
+    replies = server.exchange(b'\r\nping\n*0\r\nECHO "a b"\r\nQUIT\r\nPING\r\n')
+    assert replies == b"+PONG\r\n$3\r\na b\r\n+OK\r\n"
+    connection, other = server.open(), server.open()
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    for byte in b"*2\r\n$4\r\nECHO\r\n$2\r\n\r\n\r\n":
+        connection.sendall(bytes([byte]))
+        assert ask(other, b"PING") == b"+PONG\r\n"
+    assert connection.recv(100) == b"$2\r\n\r\n\r\n"
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_connection_commands(server, protocol):
+    client = server.client(protocol=protocol, client_name="app")
+    assert client.client_getname() == "app"
+    assert client.client_setinfo("LIB-NAME", "test")
+    assert client.client_id() != server.client().client_id()
+    assert client.info()["redis_mode"] == "sentinel"
+    assert client.role() == ["sentinel", []]
+
+
+def test_errors_name_the_remedy_and_keep_the_connection(server):
+    connection = server.open()
+    for request, expected in {
+        b"SET key value": b"GET-MASTER-ADDR-BY-NAME",
+        b"PUBLISH +switch-master forged": b"read-only",
+        b"SENTINEL FAILOVER cache": b"tenure group switchover",
+        b"SENTINEL RESET *": b"supports MASTERS",
+        b"SENTINEL MASTER": b"wrong number of arguments",
+        b"SENTINEL MASTERS": b"-LOADING cannot read the groups",
+        b"HELLO 4": b"-NOPROTO",
+        b"HELLO 3 AUTH": b"Syntax error",
+        b"AUTH secret": b"--password-file",
+        b"CLIENT SETNAME " + b"x" * 2000: b"exceeds",
+        b"PSUBSCRIBE " + b"*" * 200: b"limited",
+        b"SUBSCRIBE " + b" ".join(b"%d" % n for n in range(65)): b"limited",
+        b"*1\r\n$6\r\nX\r\n+OK": rb"'X\r\n+OK'",
+    }.items():
+        (reply,) = ask(connection, request).splitlines()
+        assert reply.startswith(b"-")
+        assert expected in reply
+
+
+def test_only_resp2_restricts_a_subscriber(server):
+    connection = server.open()
+    assert ask(connection, b"SUBSCRIBE a") == b"*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n"
+    assert ask(connection, b"PING") == b"*2\r\n$4\r\npong\r\n$0\r\n\r\n"
+    assert ask(connection, b"ROLE").startswith(b"-ERR Can't execute")
+    assert ask(connection, b"PUNSUBSCRIBE").endswith(b"punsubscribe\r\n$-1\r\n:1\r\n")
+    assert ask(connection, b"UNSUBSCRIBE").endswith(b"a\r\n:0\r\n")
+    assert ask(connection, b"HELLO 3").startswith(b"%")
+    assert ask(connection, b"SUBSCRIBE a").startswith(b">3")
+    assert ask(connection, b"ROLE").startswith(b"*2")
+
+
+def test_client_that_never_reads_is_not_buffered(server):
+    stalled = server.open()
+    stalled.settimeout(0.5)
+    requests = (b"*2\r\n$4\r\nECHO\r\n$10000\r\n" + b"x" * 10_000 + b"\r\n") * 10
+    sent = 0
+    with contextlib.suppress(TimeoutError):
+        while True:
+            stalled.sendall(requests)
+            sent += len(requests)
+            assert sent < 200_000_000, "the server keeps reading"
+    assert server.client().ping()
+
+
+def test_password(serve, member, password_file):
+    server = serve(member[1], f"--password-file={password_file}")
+    connection = server.open()
+    for request in b"AUTH secre", b"AUTH default secrets", b"HELLO 3 AUTH default ''":
+        assert ask(connection, request).startswith(b"-WRONGPASS")
+    for request in b"SENTINEL MASTERS", b"INFO", b"ROLE", b"PSUBSCRIBE *", b"HELLO 3":
+        assert ask(connection, request).startswith(b"-NOAUTH")
+    assert ask(connection, b"AUTH secret") == b"+OK\r\n"
+    assert ask(connection, b"RESET") == b"+RESET\r\n"
+    assert ask(connection, b"PING").startswith(b"-NOAUTH")
+    for protocol in 2, 3:
+        assert server.client(protocol=protocol, username="app", password="secret").ping()
+
+    password_file.write_text("rotated\n")
+    wait_until(lambda: server.exchange(b"AUTH rotated\nQUIT\n").startswith(b"+OK"))
+    assert ask(server.open(), b"AUTH secret").startswith(b"-WRONGPASS")
+    server.program.signal(signal.SIGTERM)
+    assert server.program.wait().code == 0
+
+
+def test_tls(serve, member, tmp_path):
+    authority = CertificateAuthority(tmp_path)
+    files = authority.issue("sentinel")
+    server = serve(member[1], f"--tls-cert={files['tls_cert']}", f"--tls-key={files['tls_key']}")
+    server.open()  # This connection never starts its handshake.
+    assert server.client(ssl=True, ssl_ca_certs=files["tls_ca"], ssl_check_hostname=False).ping()
+    with pytest.raises(redis.RedisError):
+        server.client().ping()
+    renewed = Path(authority.issue("sentinel")["tls_cert"]).read_text()
+    wait_until(lambda: ssl.get_server_certificate((server.host, server.port)) == renewed)
+
+
+def test_unauthenticated_connections_evict_only_each_other(serve, member, password_file):
+    server = serve(member[1], f"--password-file={password_file}", prefix=FEW_DESCRIPTORS)
+    established, elsewhere = server.open(), server.open("127.0.0.2")
+    assert ask(established, b"AUTH secret") == b"+OK\r\n"
+    flood = [server.open() for _ in range(200)]
+    assert server.client(password="secret").ping()
+    assert flood[0].recv(1) == b""
+    assert ask(established, b"PING") == b"+PONG\r\n"
+    assert ask(elsewhere, b"AUTH secret") == b"+OK\r\n"
+
+
+def test_idle_connections_make_room(serve, member):
+    server = serve(member[1], prefix=FEW_DESCRIPTORS)
+    subscriber, elsewhere, idle = server.open(), server.open("127.0.0.2"), server.open()
+    assert ask(subscriber, b"SUBSCRIBE +switch-master")
+    assert ask(elsewhere, b"PING")
+    assert ask(idle, b"PING")
+    for _ in range(200):
+        assert ask(server.open(), b"PING") == b"+PONG\r\n"
+    assert idle.recv(1) == b""
+    assert ask(subscriber, b"PING")
+    assert ask(elsewhere, b"PING")
+
+
+def test_invalid_options_are_rejected_at_startup(server, tmp_path, password_file):
+    (empty := tmp_path / "empty").touch(0o600)
+    (public := tmp_path / "public").write_text("secret")
+    public.chmod(0o644)
+    for option, value, expected in [
+        ("--listen", "0.0.0.0:0", "--password-file"),
+        ("--listen", server.address, "cannot listen"),
+        ("--password-file", empty, "one line"),
+        ("--password-file", public, "chmod 600"),
+        ("--state-file", password_file, "not a state file"),
+        ("--state-file", tmp_path, "not a regular file"),
+        ("--state-file", tmp_path / "missing/state", "cannot write"),
+        ("--sentinels", "db-1", "HOST:PORT"),
+    ]:
+        options = {"--connect": free_address(), "--listen": free_address(), option: value}
+        result = tenure_command("sentinel", "serve", *(f"{k}={v}" for k, v in options.items()))
+        assert result.returncode != 0
+        assert expected in result.stderr
+    assert password_file.read_text() == "secret\n"
