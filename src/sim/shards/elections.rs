@@ -386,6 +386,26 @@ fn unknown_position_in_the_in_sync_set_beats_a_stale_one() {
 }
 
 #[test]
+fn unknown_positions_wait_only_for_in_sync_replicas() {
+    for is_in_sync in [false, true] {
+        let mut c = one_group(3, Async);
+        if !is_in_sync {
+            c.make_stale(2);
+        }
+        c.kill(2);
+        for machine in 0..2 {
+            c.hide_position(machine);
+            c.restart(machine);
+        }
+        if is_in_sync {
+            c.assert_blocked();
+        } else {
+            assert_eq!((c.await_promotion(), c.checks.lost_count), (0, 0));
+        }
+    }
+}
+
+#[test]
 fn accepted_loss_defaults_to_the_best_copy() {
     let mut c = one_group(3, Async);
     c.kill(0);

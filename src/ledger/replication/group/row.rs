@@ -142,7 +142,7 @@ pub enum ElectionRule {
     /// Every replica had reported, and no in-sync replica had reached the floor.
     #[n(2)]
     ColdStart,
-    /// Every replica had reported, and no in-sync replica knew its position.
+    /// Every in-sync replica had reported, and none knew its position.
     #[n(3)]
     UnknownPositions,
     /// `unclean_election` allowed the result.

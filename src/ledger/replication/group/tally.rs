@@ -12,8 +12,9 @@
 //! 2. The winner is a witness, has reached that final position, or is behind no reporter. It has
 //!    also reached the *floor*, the highest position that all in-sync replicas have reported.
 //! 3. A replica that is not eligible cannot win, but its report counts.
-//! 4. If every replica has reported and these rules find no winner, waiting cannot find more data.
-//!    The group's persistence then decides whether it elects the best remaining log.
+//! 4. If every replica that could have the best copy has reported and these rules find no winner,
+//!    waiting cannot find more data. The group's persistence then decides whether it elects the
+//!    best remaining log.
 //!
 //! # Why it is safe
 //! - A detached replica cannot confirm further writes of the old primary, so its report stays true.
@@ -494,7 +495,12 @@ impl<'a> ElectionTally<'a> {
 
     /// Elects the best remaining log once waiting cannot find more data, if the group allows that.
     fn count_remains(&self) -> Option<TallyOutcome<'a>> {
-        if self.silent().next().is_some() && !mutant!("cold-start-without-all-reports") {
+        // An in-sync replica whose position is unknown outranks whatever a replica outside the
+        // in-sync set could report.
+        let has_unknown = self.reporters.iter().any(|r| self.quality(r) == CopyQuality::Unknown);
+        if self.silent().any(|replica| replica.in_sync || !has_unknown)
+            && !mutant!("cold-start-without-all-reports")
+        {
             return None;
         }
         if self.is_restored() || self.shortest_intact_log().is_some() {
