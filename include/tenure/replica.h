@@ -560,6 +560,34 @@ int32_t tenure_replica_report_healthy(struct tenure_replica replica, tenure_erro
 int32_t tenure_replica_report_link(struct tenure_replica replica, bool is_up, tenure_error *err);
 
 /**
+ * Changes the `priority` of #tenure_replica_opts.
+ *
+ * @param replica Replica handle.
+ * @param priority The new priority. A server with 0 is never elected.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_replica_set_priority(struct tenure_replica replica,
+                                    uint32_t priority,
+                                    tenure_error *err);
+
+/**
+ * Declares what this server keeps in a crash. The group's `persistence` follows the server that
+ * keeps the least, unless an operator has chosen a value. May be called before
+ * tenure_replica_start().
+ *
+ * @param replica Replica handle.
+ * @param persistence `fsync`, `buffered` or `none`.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_replica_set_persistence(struct tenure_replica replica,
+                                       tenure_bytes persistence,
+                                       tenure_error *err);
+
+/**
  * Closes the replica gracefully. Idempotent.
  *
  * A primary drains its gate, and switches over to a replica that has caught up. It also records

@@ -217,6 +217,15 @@ class Replica {
     return detail::call(tenure_replica_report_link, get(), is_up);
   }
 
+  /// Changes ReplicaOptions::priority. Never blocks.
+  Result<void> set_priority(uint32_t priority) const {
+    return detail::call(tenure_replica_set_priority, get(), priority);
+  }
+  /// Declares what this server keeps in a crash. See tenure_replica_set_persistence().
+  Result<void> set_persistence(std::string_view persistence) const {
+    return detail::call(tenure_replica_set_persistence, get(), persistence);
+  }
+
   /// Returns the primary, if one is known. The result may be stale: use it only to redirect
   /// clients.
   Result<std::optional<Location>> primary() const {

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Iterable
+from typing import Literal
 
 from tenure import _permits
 from tenure._aio_catalog import as_blocking
@@ -178,6 +179,17 @@ class Replica(NonCopyable):
         See :meth:`tenure.replica.Replica.report_link`.
         """
         self._sync.report_link(is_up)
+
+    def set_priority(self, priority: int) -> None:
+        """Changes the option ``priority``. It never blocks."""
+        self._sync.set_priority(priority)
+
+    def set_persistence(self, persistence: Literal["fsync", "buffered", "none"]) -> None:
+        """Declares what this server keeps in a crash.
+
+        See :meth:`tenure.replica.Replica.set_persistence`.
+        """
+        self._sync.set_persistence(persistence)
 
     def primary(self) -> ShardLocation | None:
         """Returns the group's primary. See :meth:`tenure.replica.Replica.primary`."""

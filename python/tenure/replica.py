@@ -453,6 +453,18 @@ class Replica(NonCopyable):
         """
         self._core.report_link(is_up)
 
+    def set_priority(self, priority: int) -> None:
+        """Changes the option ``priority``. It never blocks."""
+        self._core.set_priority(priority)
+
+    def set_persistence(self, persistence: Literal["fsync", "buffered", "none"]) -> None:
+        """Declares what this server keeps in a crash. It never blocks.
+
+        The group's ``persistence`` follows the server that keeps the least, unless an operator has
+        chosen a value.
+        """
+        self._core.set_persistence(persistence)
+
     def primary(self) -> ShardLocation | None:
         """Returns the group's primary, which may be this node, or ``None`` if none is known.
 

@@ -404,6 +404,44 @@ pub unsafe extern "C" fn tenure_replica_report_link(
     guard_on(replica.id, err, |r: &ReplicaObject| r.replica.report_link(is_up))
 }
 
+/// Changes the `priority` of #tenure_replica_opts.
+///
+/// @param replica Replica handle.
+/// @param priority The new priority. A server with 0 is never elected.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_replica_set_priority(
+    replica: tenure_replica,
+    priority: u32,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(replica.id, err, |r: &ReplicaObject| r.replica.set_priority(priority))
+}
+
+/// Declares what this server keeps in a crash. The group's `persistence` follows the server that
+/// keeps the least, unless an operator has chosen a value. May be called before
+/// tenure_replica_start().
+///
+/// @param replica Replica handle.
+/// @param persistence `fsync`, `buffered` or `none`.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_replica_set_persistence(
+    replica: tenure_replica,
+    persistence: tenure_bytes,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(replica.id, err, |r: &ReplicaObject| {
+        // SAFETY: guaranteed by the caller.
+        let persistence = unsafe { string_from_c(persistence, "persistence")? };
+        r.replica.set_persistence(persistence.parse()?)
+    })
+}
+
 /// Closes the replica gracefully. Idempotent.
 ///
 /// A primary drains its gate, and switches over to a replica that has caught up. It also records

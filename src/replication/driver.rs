@@ -34,8 +34,8 @@ use crate::base::mutant::mutant;
 use crate::base::{Error, LedgerTime, LocalTime, Result, SessionId, Status, Token};
 use crate::ledger::replication::{
     GroupId, GroupProgress, GroupRow, GroupSettings, HostSpec, Migration, MigrationKind, NodeSpec,
-    ProcessIdentity, ReplicaId, ReplicaPosition, ReplicationMode, RouteOutcome, RoutePage,
-    RouteRejection, RouteRow, RouteScope, RouteTable,
+    Persistence, ProcessIdentity, ReplicaId, ReplicaPosition, ReplicationMode, RouteOutcome,
+    RoutePage, RouteRejection, RouteRow, RouteScope, RouteTable,
 };
 
 /// The exclusive right to write one batch of a migration, from [`ReplicationDriver::begin_import`].
@@ -166,6 +166,19 @@ impl ReplicationDriver {
     pub fn set_unhealthy(&mut self, host: Option<&str>, reason: Option<&str>) {
         if let Some(host) = self.registration.host_mut(host) {
             host.spec.unhealthy = reason.map(|reason| truncate_note(reason.to_owned()));
+        }
+    }
+
+    /// Sets what a host can change while it runs.
+    pub fn configure_host(
+        &mut self,
+        host: Option<&str>,
+        priority: u32,
+        persistence: Option<Persistence>,
+    ) {
+        if let Some(host) = self.registration.host_mut(host) {
+            host.spec.priority = priority;
+            host.spec.persistence = persistence;
         }
     }
 

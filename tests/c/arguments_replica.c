@@ -107,6 +107,8 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_report_unhealthy(g, text("full"), err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_report_healthy(g, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_report_link(g, true, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_set_priority(g, 1, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_set_persistence(g, text("none"), err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_confirmed(g, 1, start, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_close(g, 0, err));
     tenure_replica_free(g);

@@ -75,7 +75,7 @@ static int32_t call_replica(source *s, tenure_node n, tenure_bytes name, tenure_
   tenure_group_permit permit = {0};
   tenure_location *primary = NULL;
   int32_t status = TENURE_OK;
-  switch (next(s) % 11) {
+  switch (next(s) % 13) {
     case 0:
       status = tenure_replica_open(n, name, &host, NULL, &r, e);
       if (status == TENURE_OK) keep(s, r.id);
@@ -90,6 +90,8 @@ static int32_t call_replica(source *s, tenure_node n, tenure_bytes name, tenure_
     case 8: status = tenure_replica_report_unhealthy(r, name, e); break;
     case 9: status = tenure_replica_report_healthy(r, e); break;
     case 10: status = tenure_replica_report_link(r, next(s) % 2 == 0, e); break;
+    case 11: status = tenure_replica_set_priority(r, next(s), e); break;
+    case 12: status = tenure_replica_set_persistence(r, name, e); break;
   }
   tenure_free(primary);
   return status;

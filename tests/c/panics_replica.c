@@ -33,6 +33,8 @@ int main(void) {
   POISONS(tenure_replica_report_unhealthy(r, text("full"), err));
   POISONS(tenure_replica_report_healthy(r, err));
   POISONS(tenure_replica_report_link(r, true, err));
+  POISONS(tenure_replica_set_priority(r, 1, err));
+  POISONS(tenure_replica_set_persistence(r, text("none"), err));
   POISONS(tenure_replica_confirmed(r, 1, start, err));
   POISONS(tenure_replica_close(r, 0, err));
 

@@ -166,6 +166,9 @@ static void failover_needs_an_eligible_replica(const tenure::Groups& groups, con
   // The report is repeated, because an election would reset it.
   WAIT_UNTIL(b.replica->report_link(false) && reports(R"("link_down":true)"));
   b.replica->report_link(true).value();
+  b.replica->set_priority(77).value();
+  WAIT_UNTIL(reports(R"("priority":77)"));
+  CHECK(fails(b.replica->set_persistence("tape"), Status::InvalidArgument));
   WAIT_UNTIL(!reports(R"("link_down":true)"));
 
   CHECK(fails(b.replica->report_unhealthy(""), Status::InvalidArgument));

@@ -110,6 +110,15 @@ impl Replica {
         self.inner.call(py, |replica| replica.report_link(is_up))
     }
 
+    fn set_priority(&self, py: Python<'_>, priority: &Bound<'_, PyAny>) -> PyResult<()> {
+        let priority = args::count("priority", priority)?;
+        self.inner.call(py, |replica| replica.set_priority(priority))
+    }
+
+    fn set_persistence(&self, py: Python<'_>, persistence: HostText) -> PyResult<()> {
+        self.inner.call(py, |replica| replica.set_persistence(persistence.0.parse()?))
+    }
+
     /// Records that a replica holds the log up to `position`.
     fn confirmed(&self, py: Python<'_>, replica_id: u64, position: PositionFields) -> PyResult<()> {
         self.inner.call(py, |replica| {

@@ -74,6 +74,8 @@ unsupported!(tenure_replica_resign(Handle, Bytes, u64, Address, Address));
 unsupported!(tenure_replica_report_unhealthy(Handle, Bytes));
 unsupported!(tenure_replica_report_healthy(Handle));
 unsupported!(tenure_replica_report_link(Handle, bool));
+unsupported!(tenure_replica_set_priority(Handle, u32));
+unsupported!(tenure_replica_set_persistence(Handle, Bytes));
 unsupported!(tenure_replica_close(Handle, u64));
 free_nothing!(tenure_replica_free);
 unsupported!(tenure_replica_confirmed(Handle, u64, Pair));

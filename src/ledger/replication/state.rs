@@ -205,8 +205,9 @@ impl RouteChange<'_> {
         self.log_change(RouteKey::Node(name));
     }
 
-    pub(super) fn put_group(&mut self, row: GroupRow) {
+    pub(super) fn put_group(&mut self, mut row: GroupRow) {
         let table = self.table();
+        row.settings.persistence = table.persistence(&row);
         debug_assert!(
             (1..=table.settings.groups_created).contains(&row.id.0),
             "the group ID must have been issued"

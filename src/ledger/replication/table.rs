@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{
     FinishedMigration, GroupId, GroupReplica, GroupRow, HISTORY_MAX, HostSpec, HostStage,
-    Migration, MigrationKind, NodeRow, NodeState, RANGES_MAX, RouteRow, RouteSettings, SHARDS_MAX,
-    ShardRange,
+    Migration, MigrationKind, NodeRow, NodeState, Persistence, RANGES_MAX, RouteRow, RouteSettings,
+    SHARDS_MAX, ShardRange,
 };
 use crate::base::LedgerTime;
 
@@ -168,6 +168,14 @@ impl RouteTable {
     pub fn is_available(&self, group: &GroupRow, node: &str) -> bool {
         self.nodes.get(node).is_some_and(|row| row.state == NodeState::Active)
             && self.host(group, node).is_some_and(|host| host.stage == HostStage::Open)
+    }
+
+    /// Returns the value that a group's `persistence` must have, given its current hosts.
+    pub(super) fn persistence(&self, group: &GroupRow) -> Persistence {
+        group.chosen_persistence.unwrap_or_else(|| {
+            let hosts = group.replicas.iter().filter_map(|replica| self.host(group, &replica.node));
+            Persistence::default_for(group.settings.mode, hosts)
+        })
     }
 
     /// Returns a node's priority in elections.

@@ -529,6 +529,8 @@ impl ReplicationCore {
         }
         for host in state.driven_hosts.values().chain(&self.shard_host) {
             driver.set_unhealthy(host.group(), lock(&host.unhealthy).as_deref());
+            let settings = lock(&host.settings);
+            driver.configure_host(host.group(), settings.priority, settings.persistence);
         }
         driver.set_draining(context.draining.load(SeqCst));
         let row = driver.table().nodes.get(self.session.name());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::host::HostKind;
 use crate::base::sync::{Condvar, lock};
 use crate::base::{Result, Status};
-use crate::ledger::replication::{HostSpec, ReplicaId, ReplicationMode};
+use crate::ledger::replication::{HostSpec, Persistence, ReplicaId, ReplicationMode};
 use crate::node::Gate;
 use crate::node::session::Session;
 use crate::replication::ShardOptions;
@@ -18,9 +18,16 @@ struct CallbackCount {
     is_closed: bool,
 }
 
+/// The part of a [`HostSpec`] that the host can change while it runs.
+pub(super) struct HostSettings {
+    pub(super) priority: u32,
+    pub(super) persistence: Option<Persistence>,
+}
+
 pub(super) struct OpenHost {
     pub(super) kind: HostKind,
     pub(super) spec: HostSpec,
+    pub(super) settings: Mutex<HostSettings>,
     /// The gate of a replica host.
     pub(super) gate: Option<Gate>,
     /// True once the host has allowed calls to its callbacks.
@@ -48,6 +55,7 @@ impl OpenHost {
         spec.check()?;
         Ok(OpenHost {
             kind,
+            settings: Mutex::new(HostSettings { priority: spec.priority, persistence: None }),
             spec,
             gate: None,
             is_started: AtomicBool::new(false),

@@ -12,7 +12,7 @@ use super::{RouteReplica, ShardLocation};
 use crate::base::sync::lock;
 use crate::base::{Error, NodeId, Result, Status};
 use crate::gate::GroupGate;
-use crate::ledger::replication::{LogPosition, REPLICA_HOSTS_MAX};
+use crate::ledger::replication::{LogPosition, Persistence, REPLICA_HOSTS_MAX};
 use crate::node::delivery::check_may_block;
 use crate::node::wake::Deadline;
 use crate::node::{Gate, Node};
@@ -221,6 +221,30 @@ impl Replica {
     /// The common errors; see [`Node`].
     pub fn report_link(&self, is_up: bool) -> Result<()> {
         self.core()?.set_link(&self.open.host, &self.group, is_up)
+    }
+
+    /// Changes [`ReplicaOptions::priority`]. Never blocks, and may be called from a host callback.
+    ///
+    /// # Errors
+    /// The common errors; see [`Node`].
+    pub fn set_priority(&self, priority: u32) -> Result<()> {
+        let core = self.core()?;
+        lock(&self.open.host.settings).priority = priority;
+        core.wake.raise();
+        Ok(())
+    }
+
+    /// Declares what this server keeps in a crash. The group's `persistence` follows the server
+    /// that keeps the least, unless an operator has chosen a value. Never blocks, and may be
+    /// called from a host callback.
+    ///
+    /// # Errors
+    /// The common errors; see [`Node`].
+    pub fn set_persistence(&self, persistence: Persistence) -> Result<()> {
+        let core = self.core()?;
+        lock(&self.open.host.settings).persistence = Some(persistence);
+        core.wake.raise();
+        Ok(())
     }
 
     /// Returns the group's primary, which may be this node; `None` if no reachable primary is

@@ -134,6 +134,28 @@ async def test_host_reports_its_health_and_its_link(api, client, admin, db, kind
     wait_until(lambda: reported() == (0, None, False))
 
 
+async def test_group_follows_the_settings_of_a_running_host(api, client, admin, db):
+    def group_persistence_after(priority, persistence):
+        replica.set_persistence(persistence)
+        replica.set_priority(priority)
+        wait_until(lambda: replica_status(admin, client.node_id)["priority"] == priority)
+        return admin.groups.status("g1")["persistence"]
+
+    replica = await api(client.replica("g1", IdleHost()))
+    with pytest.raises(tenure.InvalidArgumentError, match="fsync, buffered, none"):
+        replica.set_persistence("tape")
+    with pytest.raises(tenure.InvalidArgumentError, match="priority"):
+        replica.set_priority(-1)
+    replica.set_persistence("none")
+    replica.start()
+    wait_registered(admin, client.node_id)
+    admin.groups.create("g1", ["a", client.node_id], **PATIENT)
+    assert admin.groups.status("g1")["persistence"] == "none"
+    assert group_persistence_after(0, "buffered") == "buffered"
+    admin.groups.alter("g1", persistence="buffered")
+    assert group_persistence_after(1, "none") == "buffered"
+
+
 async def test_server_operations(api, client, admin, db):
     servers = client.servers
     admin.groups.create("g1", ["a", "b"], primary="a")

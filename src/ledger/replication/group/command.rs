@@ -43,6 +43,7 @@ impl RouteChange<'_> {
             id,
             name: spec.name.clone(),
             settings: GroupSettings::new(&spec.config, mode, spec.replicas.len() as u32),
+            chosen_persistence: spec.config.value("persistence"),
             created_as: Box::new(spec.clone()),
             basis: spec
                 .primary
@@ -115,7 +116,8 @@ impl RouteChange<'_> {
         let mut row = self.find_group(name)?;
         let old = row.settings;
         let new = old.with(config);
-        if new == old {
+        let chosen_persistence = config.value("persistence").or(row.chosen_persistence);
+        if new == old && chosen_persistence == row.chosen_persistence {
             return Ok(self.done());
         }
         new.check().map_err(RouteRejection::InvalidSettings)?;
@@ -137,6 +139,7 @@ impl RouteChange<'_> {
             promotion.max_loss = promotion.max_loss.max(new.max_loss(promotion.lease_ttl));
         }
         row.settings = new;
+        row.chosen_persistence = chosen_persistence;
         let id = row.id;
         self.put_group(row);
         self.evaluate_election(id);

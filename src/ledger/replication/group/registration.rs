@@ -88,6 +88,8 @@ impl RouteChange<'_> {
                 }
                 group.void_election_of(name);
                 self.put_group(group);
+            } else if self.table().persistence(&group) != group.settings.persistence {
+                self.put_group(group);
             }
             // The host may also have become eligible.
             self.evaluate_election(id);

@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::base::tagged::{self, Decode, Encode};
-use crate::base::{LedgerTime, SessionId, Token};
+use crate::base::{Error, LedgerTime, SessionId, Token};
 use crate::ledger::replication::{
-    GroupSettings, GroupSpec, LogPosition, PromiseUse, ReplicaPosition, ShardRange,
+    GroupSettings, GroupSpec, HostSpec, LogPosition, PromiseUse, ReplicaPosition, ShardRange,
 };
 
 /// How long other replicas are preferred to one that has failed.
@@ -100,8 +100,10 @@ impl ReplicationMode {
     }
 }
 
-/// What a group's servers keep of their log in a crash.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+/// What a group's servers keep of their log in a crash, ordered by how much they lose.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum Persistence {
     /// Every record that they have confirmed or reported.
@@ -127,6 +129,32 @@ impl Persistence {
             Persistence::Buffered => "buffered",
             Persistence::None => "none",
         }
+    }
+
+    /// Returns the default of a group: that of its mode, unless a host has declared that it loses
+    /// more.
+    pub(crate) fn default_for<'a>(
+        mode: ReplicationMode,
+        hosts: impl IntoIterator<Item = &'a HostSpec>,
+    ) -> Persistence {
+        let of_mode = match mode {
+            ReplicationMode::Sync => Persistence::Fsync,
+            ReplicationMode::Async => Persistence::Buffered,
+        };
+        hosts.into_iter().filter_map(|host| host.persistence).fold(of_mode, Ord::max)
+    }
+}
+
+impl std::str::FromStr for Persistence {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Persistence, Error> {
+        Persistence::ALL.iter().copied().find(|value| value.as_str() == text).ok_or_else(|| {
+            Error::invalid(
+                "persistence",
+                format_args!("{text:?} is not one of fsync, buffered, none"),
+            )
+        })
     }
 }
 
@@ -408,6 +436,9 @@ pub struct GroupRow {
     /// Table revision at which anything in the row last changed.
     #[n(22)]
     pub changed_rev: u64,
+    /// The `persistence` that an operator has set. Without it, the setting follows the hosts.
+    #[cbor(n(23), decode_with = "tagged::optional")]
+    pub chosen_persistence: Option<Persistence>,
 }
 
 impl GroupRow {

@@ -7,7 +7,9 @@ use serde::Serialize;
 
 use crate::base::SessionId;
 use crate::base::tagged::{self, Decode, Encode};
-use crate::ledger::replication::{GroupSettings, ReplicaPosition, ReplicationMode, RouteRejection};
+use crate::ledger::replication::{
+    GroupSettings, Persistence, ReplicaPosition, ReplicationMode, RouteRejection,
+};
 
 /// The priority of a server that sets none.
 pub const DEFAULT_PRIORITY: u32 = 100;
@@ -131,6 +133,9 @@ pub struct HostSpec {
     /// What a replica host has while it does not belong to its group.
     #[cbor(n(8), decode_with = "tagged::optional")]
     pub position: Option<ReplicaPosition>,
+    /// What the host keeps in a crash, if it has declared that.
+    #[cbor(n(9), decode_with = "tagged::optional")]
+    pub persistence: Option<Persistence>,
 }
 
 /// Where a server answers requests for promises.

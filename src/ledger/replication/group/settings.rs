@@ -155,7 +155,7 @@ group_settings! {
                       (`fsync`), all but the end of its log (`buffered`), or nothing (`none`). \
                       Decides whether the group elects a primary after all replicas have lost \
                       records. Defaults to `fsync` in `sync` mode, and to `buffered` in `async` \
-                      mode.",
+                      mode, unless a host declares that it keeps less.",
     }
     size: u32 {
         name: "size",
@@ -257,14 +257,13 @@ impl GroupSettings {
     pub fn new(config: &GroupConfig, mode: ReplicationMode, size: u32) -> GroupSettings {
         let mut settings =
             GroupSettings { mode, size, ..GroupSettings::table_defaults() }.with(config);
+        settings.persistence = Persistence::default_for(settings.mode, []);
         match settings.mode {
             ReplicationMode::Sync => {
-                settings.persistence = Persistence::Fsync;
                 settings.min_in_sync = settings.size.div_ceil(2);
                 settings.lag_limit = Duration::from_secs(1);
             }
             ReplicationMode::Async => {
-                settings.persistence = Persistence::Buffered;
                 settings.min_in_sync = 1;
                 settings.lag_limit = Duration::from_secs(5);
             }
@@ -367,7 +366,7 @@ impl GroupConfig {
         Ok(self)
     }
 
-    fn value<T: SettingValue>(&self, name: &str) -> Option<T> {
+    pub(super) fn value<T: SettingValue>(&self, name: &str) -> Option<T> {
         T::parse(self.0.get(name)?)
     }
 
@@ -419,7 +418,7 @@ fn text(value: Value) -> String {
 }
 
 /// The type of a setting.
-trait SettingValue: Sized {
+pub(super) trait SettingValue: Sized {
     fn parse(text: &str) -> Option<Self>;
     fn to_json(self) -> Value;
 }
@@ -456,7 +455,7 @@ impl SettingValue for Duration {
 
 impl SettingValue for Persistence {
     fn parse(text: &str) -> Option<Persistence> {
-        Persistence::ALL.iter().copied().find(|value| value.as_str() == text)
+        text.parse().ok()
     }
 
     fn to_json(self) -> Value {
