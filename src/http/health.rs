@@ -42,12 +42,16 @@ pub(super) fn ready(node: &Node, request: &OpsRequest<'_>, audience: Audience) -
 }
 
 /// Reports whether this process's gate `name` is open under a valid lease. A gate that admits
-/// writes only because of an unsafe option is reported as closed.
+/// writes only because of an unsafe option is reported as closed. The probe also fails on a primary
+/// that cannot store writes.
 pub(super) fn gate(node: &Node, name: &str) -> OpsResponse {
     let Some(gate) = node.gate_status(name) else {
         return OpsResponse::text(404, "no such gate in this process");
     };
     let is_open = gate.phase == GatePhase::Open && gate.remaining_ms > 0;
+    if is_open && node.is_unwritable(name) {
+        return OpsResponse::text(503, "cannot serve").with_header("Tenure-Epoch", gate.epoch);
+    }
     let (status, word) = if is_open { (200, "open") } else { (503, "closed") };
     let response = OpsResponse::text(status, word).with_header("Tenure-Epoch", gate.epoch);
     if is_open { response.with_header("Tenure-Remaining-Ms", gate.remaining_ms) } else { response }

@@ -67,6 +67,8 @@ pub(crate) struct NodeContext {
     pub(super) ops_listen_error: OnceLock<Arc<Mutex<Option<String>>>>,
     /// This node's state in the routing table, if it runs a shard host.
     pub(crate) shard_node_state: Mutex<Option<NodeState>>,
+    /// The groups whose primary is this node, and cannot store writes.
+    pub(crate) unwritable_groups: Mutex<BTreeSet<String>>,
     generation: u64,
     lifecycle: AtomicU8,
     poison_reason: OnceLock<String>,
@@ -122,6 +124,7 @@ impl NodeContext {
             draining: AtomicBool::new(false),
             ops_listen_error: OnceLock::new(),
             shard_node_state: Mutex::default(),
+            unwritable_groups: Mutex::default(),
             generation: process::generation(),
             lifecycle: AtomicU8::new(RUNNING),
             poison_reason: OnceLock::new(),

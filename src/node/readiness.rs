@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::Node;
+use super::gate::GROUP_GATE_PREFIX;
 use crate::base::sync::lock;
 use crate::engine::ClusterEngine;
 use crate::ledger::replication::NodeState;
@@ -25,6 +26,13 @@ pub enum NotReady {
 }
 
 impl Node {
+    /// Returns whether `gate` belongs to a group whose primary is this node, and cannot store
+    /// writes.
+    pub(crate) fn is_unwritable(&self, gate: &str) -> bool {
+        let groups = lock(&self.0.context.unwritable_groups);
+        gate.strip_prefix(GROUP_GATE_PREFIX).is_some_and(|group| groups.contains(group))
+    }
+
     /// Returns the reasons why this node should not receive work, or an empty list if it is ready.
     /// Contacts no other node, and works in any node state.
     pub fn not_ready(&self) -> Vec<NotReady> {

@@ -389,6 +389,13 @@ impl ReplicationDriver {
         self.groups.get(group).map_or(ReplicaRole::Detached, ReplicaMachine::role)
     }
 
+    /// Returns the groups whose primary is this node, and cannot store writes.
+    pub fn unwritable_groups(&self) -> impl Iterator<Item = &str> {
+        self.groups.iter().filter_map(|(name, machine)| {
+            machine.primary()?.fault()?.prevents_writes().then_some(name.as_str())
+        })
+    }
+
     /// Returns the groups whose lease this node holds.
     pub fn leases(&self) -> impl Iterator<Item = &str> {
         let held = self.groups.iter().filter(|(_, machine)| machine.lease_epoch().is_some());

@@ -30,6 +30,12 @@ pub(crate) enum PrimaryFault {
 }
 
 impl PrimaryFault {
+    /// Returns false if a client's next write may well succeed. Such a primary must keep receiving
+    /// clients for as long as nobody replaces it.
+    pub(crate) fn prevents_writes(&self) -> bool {
+        !matches!(self, PrimaryFault::WriteStuck | PrimaryFault::Unreachable)
+    }
+
     /// Returns false if a switchover can complete only by luck, or if the primary recovers.
     pub(crate) fn allows_switchover(&self) -> bool {
         matches!(self, PrimaryFault::Unhealthy(_) | PrimaryFault::StorageFailing)

@@ -4,7 +4,7 @@
 //! primary's health, one collects promises, and one runs switchovers.
 
 use super::acks::AckRule;
-use super::health::PrimaryHealth;
+use super::health::{PrimaryFault, PrimaryHealth};
 use super::in_sync::InSyncSet;
 use super::lag::LagMeter;
 use super::promises::PromiseCollector;
@@ -53,6 +53,10 @@ impl PrimaryMachine {
             promises: PromiseCollector::new(epoch, now),
             standing: PrimaryStanding::Unable,
         }
+    }
+
+    pub(crate) fn fault(&self) -> Option<&PrimaryFault> {
+        self.health.fault.as_ref()
     }
 
     pub(crate) fn ack_rule(

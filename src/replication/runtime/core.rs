@@ -532,6 +532,7 @@ impl ReplicationCore {
             let settings = lock(&host.settings);
             driver.configure_host(host.group(), settings.priority, settings.persistence);
         }
+        *lock(&context.unwritable_groups) = driver.unwritable_groups().map(str::to_owned).collect();
         driver.set_draining(context.draining.load(SeqCst));
         let row = driver.table().nodes.get(self.session.name());
         *lock(&context.shard_node_state) = row.map(|row| row.state);
