@@ -108,6 +108,9 @@ test-postgres: postgres-extension ## the PostgreSQL extension against real serve
 	@$(PYTEST) --suite postgres
 
 test-redis: redis-module ## the Redis module against real servers
+	@scripts/tools.sh redis
+	@$(SETUP) celery
+	@scripts/tools.sh node
 	@$(PYTEST) --suite redis
 
 test-sql: python ## PostgreSQL views, JDBC, asyncpg, pg8000, SQLAlchemy and pgbouncer

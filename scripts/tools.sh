@@ -5,8 +5,12 @@
 #   compilers   compilers/: Rust at the minimum supported version, and GCC for x86-64 and aarch64
 #               with the headers and libraries of glibc 2.17
 #   zig         zig/: Zig and cargo-zigbuild, which compile the dependencies' C code for macOS
+#   redis       redis/ and valkey/: current releases of both servers
 #   checkers    checkers/ and actionlint/: the programs that check wheels and workflows
 #   pythons     python-VERSION-CPU/: the oldest and the newest supported CPython
+#   postgres    postgres-VERSION/: the supported versions of PostgreSQL that Debian 12 lacks
+#   patroni     patroni/: Patroni, with a Python that can be copied to where its user can read it
+#   node        node/: the Redis clients for Node.js, and a newer Node.js than Debian 12 has
 #   debian      debian/: a minimal Debian root with a C++ compiler and no Python (needs root)
 #
 # The Linux artifacts are linked with GCC instead of Zig. Zig would link its own unwinder into the
@@ -50,6 +54,10 @@ for group in "$@"; do
       # These compilers would record their own directory as the run path of everything they link.
       sed -i 's/%{!static:-rpath [^}]*}//' "$tools"/compilers/lib/gcc/*/*/specs
       ;;
+    redis)
+      conda_environment redis redis-server=8.8
+      conda_environment valkey valkey-server=9.1
+      ;;
     zig) pip_environment zig cargo-zigbuild==0.24.1 ziglang==0.17.1 ;;
     checkers)
       pip_environment checkers abi3audit==0.0.26 auditwheel==6.8.2 twine==7.0.0
@@ -60,6 +68,24 @@ for group in "$@"; do
       conda_environment python-3.14-x86_64 python=3.14
       CONDA_OVERRIDE_GLIBC=2.17 conda_environment python-3.14-aarch64 \
         --platform linux-aarch64 --no-pyc python=3.14
+      ;;
+    postgres)
+      for version in 16 17 18; do conda_environment postgres-$version postgresql=$version; done
+      # This build expects a header that glibc 2.26 merged into locale.h.
+      echo '#include <locale.h>' >"$tools/postgres-18/include/server/xlocale.h"
+      ;;
+    patroni)
+      conda_environment patroni python=3.12 pip
+      "$tools/patroni/bin/python" -m pip install -q --disable-pip-version-check \
+        --root-user-action=ignore 'patroni[etcd3]==4.1.5' 'psycopg[binary]==3.3.10'
+      ;;
+    node)
+      conda_environment node nodejs=22
+      packages=(ioredis@6.2.0 redis@6.4.0)
+      ! is_current node/clients "${packages[@]}" || continue
+      PATH=$tools/node/bin:$PATH npm install --silent --ignore-scripts \
+        --prefix "$tools/node/clients" "${packages[@]}"
+      echo "${packages[*]}" >"$tools/node/clients/.content"
       ;;
     debian)
       options=(--variant=minbase --include=g++,pkgconf bookworm)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from output import Checks, conclude, echo
-from redis_faults import FAULTS, compare, lagging_switchover, switchover
+from redis_faults import FAILOVERS, compare, lagging_switchover, switchover
 from redis_group import FAILURE_TIMEOUT_MS, Manager
 
 OUTAGE_S = 8.0
@@ -19,7 +19,7 @@ def main() -> int:
         "each fault, all acknowledged writes are read back. This takes about two minutes."
     )
     checks = Checks()
-    for fault, outcomes in compare([Manager.SENTINEL, Manager.TENURE], OUTAGE_S):
+    for fault, outcomes in compare(FAILOVERS, [Manager.SENTINEL, Manager.TENURE], OUTAGE_S):
         echo()
         echo(fault.capitalize())
         for manager, outcome in outcomes.items():
@@ -30,14 +30,14 @@ def main() -> int:
             )
         ours = outcomes[Manager.TENURE]
         checks.expect(ours.two_primaries_s == 0, "with Tenure, there were never two primaries")
-        if FAULTS[fault] in (switchover, lagging_switchover):
+        if FAILOVERS[fault].fault in (switchover, lagging_switchover):
             checks.expect(ours.lost == 0, "with Tenure, no write was lost")
         else:
             checks.expect(ours.confirmed_lost == 0, "with Tenure, no write with WAIT 1 was lost")
     echo()
     echo(
         "Redis replicates asynchronously, so any failover can lose writes that were not confirmed "
-        "with WAIT. integrations/redis/README.md lists the limits."
+        "with WAIT. docs/reference/redis.md lists the limits."
     )
     return conclude(checks.failed == 0)
 

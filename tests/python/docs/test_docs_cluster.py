@@ -15,8 +15,9 @@ import pytest
 import tenure
 from cluster import TIMING, free_address
 from docpages import examples
+from docshell import run_shell
 from native import compile_program
-from paths import DEV_BUILD, ROOT
+from paths import ROOT
 from tutorial import follow_tutorial
 from waiting import LIMIT, scaled, scaled_ms, wait_until
 
@@ -38,24 +39,7 @@ def run(blocks: list[str], tmp_path: Path) -> str:
     )
     # A new member joins as a learner, so wait for its promotion.
     script = script.replace('grep -q "^d "', 'grep -Eq "^d .*(voter|leader)"')
-    env = {**os.environ, "PATH": f"{DEV_BUILD}:{os.environ['PATH']}"}
-    shell = subprocess.Popen(
-        ["bash", "-c", script],
-        cwd=tmp_path,
-        env=env,
-        text=True,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        start_new_session=True,
-    )
-    try:
-        output, _ = shell.communicate(timeout=3 * LIMIT)
-    finally:
-        if shell.poll() is None:
-            os.killpg(shell.pid, signal.SIGKILL)
-            print(shell.communicate()[0])
-    assert shell.returncode == 0, output
-    return output
+    return run_shell(script, tmp_path)
 
 
 def test_tutorial_works(tmp_path: Path) -> None:

@@ -11,8 +11,8 @@ import time
 import pytest
 import redis
 import redis_faults
-from redis_faults import Write, measure, two_primaries_s
-from redis_group import FAILURE_TIMEOUT_MS, Manager, connect, wait_for
+from redis_faults import Write, downtime_s, measure, two_primaries_s
+from redis_group import FAILURE_TIMEOUT_MS, Layout, Manager, connect, wait_for
 
 from paths import ROOT
 from tenure.host_conformance import checks, run
@@ -35,6 +35,14 @@ ADAPTERS = runpy.run_path(str(ROOT / "integrations/redis/conformance.py"))
 def test_failover_keeps_confirmed_writes_without_split_brain(start_group, fault):
     outcome = measure(start_group(), fault)
     assert outcome.confirmed > 0
+    assert (outcome.confirmed_lost, outcome.two_primaries_s) == (0, 0), outcome
+
+
+@pytest.mark.all_servers
+def test_partitioned_primary_stops_before_its_successor_starts(start_group):
+    outcome = measure(
+        start_group(layout=Layout.BESIDE_EACH_SERVER, failsafe=False), redis_faults.partition
+    )
     assert (outcome.confirmed_lost, outcome.two_primaries_s) == (0, 0), outcome
 
 
@@ -87,6 +95,12 @@ def test_delayed_reply_is_not_split_brain():
     assert two_primaries_s([*old, *new]) == 2
 
 
+@pytest.mark.suite("unit")
+def test_downtime_counts_from_the_fault():
+    kept = [Write(str(time), "a", "term", time, time) for time in (0, 9, 10, 12)]
+    assert (downtime_s(kept, 5), downtime_s(kept, 8)) == (4, 2)
+
+
 def leave_reply_pending(address, client, other):
     """Makes the server find the client's socket both readable and writable in its next poll.
 
@@ -111,12 +125,14 @@ def leave_reply_pending(address, client, other):
         pass
 
 
+@pytest.mark.all_servers
 @pytest.mark.parametrize(
     ("earlier", "write"),
     [
         ("nothing", "SET k late"),
         ("BLPOP", "SET k late"),
         ("BLPOP", "FLUSHALL"),
+        ("BLPOP", "SWAPDB 0 1"),
         ("pending reply", "SET k late"),
     ],
 )
@@ -125,7 +141,7 @@ def test_write_after_the_lease_has_expired_is_not_acknowledged(start_group, earl
 
     Behind BLPOP or a pending reply, Redis sends its reply before the module's next event loop hook.
     """
-    group = start_group("--enable-debug-command", "yes")
+    group = start_group("--enable-debug-command", "yes", failsafe=False)
     primary = group.wait_converged()
     wait_for(lambda: group.call(primary, "MSET", "k", "early", "big", "x" * 16_000), "a write")
     sleep = f"DEBUG SLEEP {2 * FAILURE_TIMEOUT_MS / 1000}"

@@ -10,30 +10,12 @@ from pathlib import Path
 
 import pytest
 import redis
-from redis_group import GROUP, MODULE, NAMES, connect, server_command, wait_for
+from redis_group import GROUP, MODULE, NAMES, Layout, connect, server_command, wait_for
 
 from cluster import free_address
 from waiting import LIMIT
 
 pytestmark = pytest.mark.suite("redis")
-
-
-def write(group, *command):
-    """Executes a command on the primary. Returns the primary once all replicas have the write."""
-
-    def attempt():
-        primary = group.wait_converged()
-        with connect(group.address(primary)) as client:
-            client.send_command(*command)
-            client.read_response()
-            client.send_command("WAIT", len(group.processes) - 1, 5000)
-            return client.read_response() == len(group.processes) - 1 and primary
-
-    return wait_for(attempt, f"{command} to be replicated")
-
-
-def read(group, key):
-    return wait_for(lambda: [group.call(group.wait_converged(), "GET", key)], "a read")[0]
 
 
 def epoch(group, name):
@@ -57,11 +39,11 @@ def wait_for_persistence(group, name):
 )
 def test_forked_child_saves_the_epoch_and_leaves_the_gate_open(start_group, command, options):
     group = start_group(*options)
-    primary = write(group, "SET", "k", "saved")
+    primary = group.write("SET", "k", "saved")
     before = epoch(group, primary)
     wait_for(lambda: group.call(primary, command), command)
     wait_for_persistence(group, primary)
-    write(group, "SET", "other", "after the fork")
+    group.write("SET", "other", "after the fork")
 
     # In a partition, the restarted server has nothing but its own files.
     group.kill(primary)
@@ -71,13 +53,13 @@ def test_forked_child_saves_the_epoch_and_leaves_the_gate_open(start_group, comm
         assert 0 < before <= epoch(group, primary)
         with pytest.raises(redis.ReadOnlyError):
             group.call(primary, "SET", "k", "without a lease")
-    assert read(group, "other") == "after the fork"
+    assert group.read("other") == "after the fork"
 
 
 def test_server_restarts_while_its_snapshot_child_is_alive(start_group):
     """The child must not keep the embedded member's port or data directory lock."""
-    group = start_group()
-    primary = write(group, "SET", "k", "v")
+    group = start_group(layout=Layout.INSIDE_EACH_SERVER)
+    primary = group.write("SET", "k", "v")
     group.call(primary, "CONFIG", "SET", "rdb-key-save-delay", 600_000_000)
     wait_for(lambda: group.call(primary, "BGSAVE"), "BGSAVE")
     pid = group.processes[primary].pid
@@ -85,7 +67,7 @@ def test_server_restarts_while_its_snapshot_child_is_alive(start_group):
     try:
         group.kill(primary)
         group.start(primary)
-        assert read(group, "k") == "v"
+        assert group.read("k") == "v"
         assert Path(f"/proc/{child}").exists()
     finally:
         os.kill(child, signal.SIGKILL)
@@ -93,27 +75,55 @@ def test_server_restarts_while_its_snapshot_child_is_alive(start_group):
 
 def test_epoch_survives_flushall_and_reaches_replicas(start_group):
     group = start_group()
-    primary = write(group, "SET", "k", "v")
+    primary = group.write("SET", "k", "v")
     before = epoch(group, primary)
     assert group.call(primary, "KEYS", "*") == ["k"]
-    write(group, "FLUSHALL")
+    group.write("FLUSHALL")
     assert all(0 < before <= epoch(group, name) for name in NAMES)
 
     # The successor sends its epoch in the replication stream, and later in a full synchronization.
     stays, restarts = group.others(primary)
     group.switch_over(stays)
-    write(group, "SET", "k", "v")
+    group.write("SET", "k", "v")
     assert all(before < epoch(group, name) for name in NAMES)
-    write(group, "FLUSHALL")
+    group.write("FLUSHALL")
     group.kill(restarts)
     group.wipe(restarts)
     group.start(restarts)
     wait_for(lambda: epoch(group, restarts) == epoch(group, group.wait_converged()), "the epoch")
 
 
+@pytest.mark.all_servers
+def test_epoch_record_is_restored_after_a_client_has_changed_it(start_group):
+    group = start_group()
+    foreign_epoch = 1 << 62
+    foreign = f"tenure_epoch_{foreign_epoch}_{'0' * 40}"
+    code = f"#!lua name=tenure\nredis.register_function('{foreign}', function() end)"
+
+    def has_own_record(name):
+        return f"tenure_epoch_{epoch(group, name)}_" in str(group.call(name, "FUNCTION", "LIST"))
+
+    for command in (["FLUSH"], ["DELETE", "tenure"], ["LOAD", "REPLACE", code]):
+        group.write("FUNCTION", *command)
+        wait_for(lambda: all(map(has_own_record, NAMES)), "the record")
+        assert all(0 < epoch(group, name) < foreign_epoch for name in NAMES)
+
+
+@pytest.mark.all_servers
+def test_group_follows_the_settings_of_its_servers(start_group):
+    group = start_group("--repl-diskless-sync-delay", "1", "--repl-diskless-load", "swapdb")
+    assert group.call("a", "CONFIG", "GET", "repl-diskless-sync-delay")[1] == "1"
+    assert group.status()["persistence"] == "none"
+    for name, priority in zip(NAMES, (100, 200, 10), strict=True):
+        group.call(name, "CONFIG", "SET", "appendonly", "yes", "replica-priority", priority)
+    wait_for(lambda: group.status()["persistence"] == "buffered", "the persistence")
+    a, b, c = (group.replica_status(name)["priority"] for name in NAMES)
+    assert c > a > b > 0
+
+
 def test_daemonized_server_becomes_the_primary(start_group, tmp_path):
     group = start_group()
-    name = group.others(write(group, "SET", "k", "v"))[0]
+    name = group.others(group.write("SET", "k", "v"))[0]
     group.kill(name)
     pid_file = tmp_path / "daemon.pid"
     group.start(name, "--daemonize", "yes", "--pidfile", str(pid_file))
@@ -123,29 +133,40 @@ def test_daemonized_server_becomes_the_primary(start_group, tmp_path):
         group.wait_converged()
         group.switch_over(name)
         wait_for(lambda: group.call(name, "SET", "other", "v"), "a write")
-        assert read(group, "k") == "v"
+        assert group.read("k") == "v"
     finally:
         os.kill(pid, signal.SIGKILL)
 
 
+@pytest.mark.all_servers
 def test_commands_cannot_remove_the_gate(start_group):
     group = start_group("--enable-module-command", "yes")
-    primary = write(group, "SET", "k", "v")
+    primary = group.write("SET", "k", "v")
     for name in NAMES:
-        with pytest.raises(redis.ResponseError, match="can't unload"):
+        with pytest.raises(redis.ResponseError, match="Error unloading"):
             group.call(name, "MODULE", "UNLOAD", "tenure")
-    with pytest.raises(redis.ResponseError, match=r"cannot set the epoch|read only"):
-        group.call(primary, "TENURE.EPOCH", 1000)
+        for command in ("REPLICAOF NO ONE", "slaveof 127.0.0.1 1", "FAILOVER"):
+            with pytest.raises(redis.ResponseError, match="tenure group switchover"):
+                group.call(name, command)
+    with connect(group.address(group.others(primary)[0])) as client:
+        client.send_packed_command([b"CONFIG SET replica-read-only no\r\nSET k other\r\n"])
+        client.read_response()
+        with pytest.raises(redis.ReadOnlyError):
+            client.read_response()
 
-    replica = group.others(primary)[0]
+
+def test_server_that_is_promoted_through_an_alias_is_fenced_and_reported(start_group):
+    group = start_group("--rename-command", "SLAVEOF", "ALIAS")
+    replica = group.others(group.write("SET", "k", "v"))[0]
     with group.partitioned(replica):
-        group.call(replica, "REPLICAOF", "NO", "ONE")
+        group.call(replica, "ALIAS", "NO", "ONE")
         with connect(group.address(replica), timeout=1) as client:
             client.send_packed_command(
                 client.pack_commands([("CLIENT", "UNPAUSE"), ("SET", "k", "without a lease")])
             )
             with pytest.raises(redis.RedisError):
                 [client.read_response() for _ in range(2)]
+    assert "by hand" in wait_for(lambda: group.replica_status(replica)["unhealthy"], "the report")
 
 
 def test_group_defaults_to_the_only_mode_of_the_module(start_group):
@@ -154,9 +175,10 @@ def test_group_defaults_to_the_only_mode_of_the_module(start_group):
     assert operator.groups.status(GROUP)["mode"] == "async"
 
 
+@pytest.mark.all_servers
 def test_whole_group_restarts_from_snapshots(start_group):
     group = start_group()
-    write(group, "SET", "k", "v")
+    group.write("SET", "k", "v")
     for name in NAMES:
         with contextlib.suppress(redis.ConnectionError):
             group.call(name, "SHUTDOWN", "SAVE")
@@ -164,30 +186,43 @@ def test_whole_group_restarts_from_snapshots(start_group):
     group.kill(*NAMES)
     for name in NAMES:
         group.start(name)
-    assert read(group, "k") == "v"
+    assert group.read("k") == "v"
 
 
 def test_whole_group_restarts_from_append_only_files_and_claims_no_bound(start_group):
     group = start_group("--appendonly", "yes", "--appendfsync", "always")
-    write(group, "SET", "k", "v")
+    group.write("SET", "k", "v")
     for name in NAMES:
         wait_for_persistence(group, name)
     group.kill(*NAMES)
     for name in NAMES:
         group.start(name)
-    assert read(group, "k") == "v"
+    assert group.read("k") == "v"
     assert wait_for(lambda: group.operator.groups.status(GROUP), "the status")["last_loss"]
 
 
+ARGUMENTS = "group g address localhost:1 node_id a connect localhost:2"
+
+
+@pytest.mark.all_servers
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
         ("group g", "expected the arguments group NAME address HOST:PORT"),
-        ("group g address localhost:1 conect localhost:2", "conect"),
+        ("group g address localhost:1 connect localhost:2", "node_id ID"),
+        (f"{ARGUMENTS} address localhost:redis", "HOST:PORT"),
+        (f"{ARGUMENTS} address localhost:65536", "HOST:PORT"),
+        (f"{ARGUMENTS} conect localhost:2", "conect"),
+        (f"{ARGUMENTS} --cluster-enabled yes", "cluster-enabled must be no"),
+        (f"{ARGUMENTS} --replica-read-only no", "replica-read-only must be yes"),
+        (f"{ARGUMENTS} --repl-backlog-ttl 60", "repl-backlog-ttl must be 0"),
+        (f"{ARGUMENTS} --rename-command CONFIG HIDDEN", "CONFIG is renamed"),
     ],
 )
-def test_server_does_not_start_with_invalid_module_arguments(tmp_path, arguments, message):
-    command = [*server_command(free_address(), tmp_path), "--loadmodule", MODULE]
+def test_server_does_not_start_with_settings_that_the_module_rejects(
+    tmp_path, program, arguments, message
+):
+    command = [*server_command(free_address(), tmp_path, program), "--loadmodule", MODULE]
     server = subprocess.run(
         [*command, *arguments.split()], capture_output=True, text=True, timeout=LIMIT, check=False
     )

@@ -15,7 +15,17 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import redis
-from redis_group import NAMES, Manager, RedisGroup, connect, parse_info, wait_for
+from redis_group import (
+    APPEND_ONLY,
+    FAILURE_TIMEOUT_MS,
+    NAMES,
+    SNAPSHOTS,
+    Manager,
+    RedisGroup,
+    connect,
+    parse_info,
+    wait_for,
+)
 from typing_extensions import Self
 
 KEY = "writes"
@@ -25,6 +35,7 @@ RETRY_INTERVAL_S = 0.05
 BATCH = 20
 # Long enough for a careless switchover to complete, and below the lag limit.
 LAG_S = 2.0
+SLOW_COMMAND_S = 7
 
 
 @dataclass
@@ -48,6 +59,7 @@ class Outcome:
     confirmed: int
     confirmed_lost: int
     two_primaries_s: float
+    downtime_s: float
 
 
 def two_primaries_s(writes: Sequence[Write]) -> float:
@@ -65,6 +77,12 @@ def two_primaries_s(writes: Sequence[Write]) -> float:
         if late and any(write.sent > old[0].acknowledged for write in new):
             total += late[-1].acknowledged - late[0].sent
     return total
+
+
+def downtime_s(kept: Sequence[Write], start: float) -> float:
+    """Returns the longest time after ``start`` without the acknowledgement of a lasting write."""
+    times = sorted(write.acknowledged for write in kept if write.acknowledged > start)
+    return max(later - earlier for earlier, later in itertools.pairwise([start, *times]))
 
 
 class Workload:
@@ -101,7 +119,8 @@ class Workload:
                 while not self._is_primary(client) and not self._stopped.is_set():
                     time.sleep(RETRY_INTERVAL_S)
                 while not self._stopped.wait(WRITE_INTERVAL_S):
-                    self._write(client, name, waits)
+                    if name not in self.group.unreachable:
+                        self._write(client, name, waits)
 
     @staticmethod
     def _is_primary(client: redis.Connection) -> bool:
@@ -185,13 +204,115 @@ def crash_with_lagging_replica(load: Workload, primary: str, _: float) -> None:
         load.wait_progress(replicas)
 
 
-FAULTS: dict[str, Fault] = {
-    "primary partitioned": partition,
-    "primary paused": pause,
-    "planned switchover": switchover,
-    "switchover to a lagging replica": lagging_switchover,
-    "primary restarts empty": empty_restart,
-    "replica lags, primary dies": crash_with_lagging_replica,
+def crash(load: Workload, primary: str, _: float) -> None:
+    load.group.kill(primary)
+
+
+def manager_outage(load: Workload, primary: str, seconds: float) -> None:
+    with load.group.managers_down():
+        time.sleep(max(seconds, 2 * FAILURE_TIMEOUT_MS / 1000))
+        load.wait_progress([primary])
+
+
+def manager_outage_and_replica_crash(load: Workload, primary: str, seconds: float) -> None:
+    with load.group.managers_down():
+        load.group.kill(load.group.others(primary)[0])
+        time.sleep(seconds)
+
+
+def disk_failure(load: Workload, primary: str, _: float) -> None:
+    load.group.fail_disk(primary)
+    load.wait_progress(load.group.others(primary))
+    load.group.kill(primary)
+
+
+def port_unreachable(load: Workload, primary: str, seconds: float) -> None:
+    with load.group.port_blocked(primary):
+        _outlast_failover(load, primary, seconds)
+
+
+def _start_everything(group: RedisGroup) -> None:
+    group.start_managers()
+    for name in NAMES:
+        group.start(name)
+
+
+def clean_restart(load: Workload, primary: str, _: float) -> None:
+    load.group.stop(*load.group.others(primary), primary, *load.group.managers)
+    _start_everything(load.group)
+
+
+def power_cycle(load: Workload, _primary: str, _: float) -> None:
+    load.group.kill(*NAMES, *load.group.managers)
+    _start_everything(load.group)
+
+
+def restart_while_replica_down(load: Workload, primary: str, _: float) -> None:
+    group = load.group
+    group.stop(group.others(primary)[-1])
+    for stop in (group.stop, group.kill):
+        load.wait_progress()
+        current = group.wait_converged()
+        stop(current)
+        group.start(current)
+
+
+def slow_command(load: Workload, primary: str, _: float) -> None:
+    load.group.call(primary, "DEBUG", "SLEEP", SLOW_COMMAND_S)
+
+
+def never_promote(load: Workload, primary: str, _: float) -> None:
+    # The first replica would win an election among equals.
+    group = load.group
+    barred, successor = group.others(primary)
+    group.call(barred, "CONFIG", "SET", "replica-priority", 0)
+    if group.manager is Manager.TENURE:
+        wait_for(lambda: group.replica_status(barred)["priority"] == 0, "the priority")
+    group.kill(primary)
+    load.wait_progress([successor])
+
+
+@dataclass(frozen=True)
+class Scenario:
+    """A fault, and the configuration of the `RedisGroup` that it is injected into."""
+
+    fault: Fault
+    options: Sequence[str] = ()
+    failsafe: bool = True
+    down_after_ms: int = FAILURE_TIMEOUT_MS
+
+    def run(self, manager: Manager, seconds: float) -> Outcome:
+        with tempfile.TemporaryDirectory(prefix="tenure-redis-") as directory:
+            settings = {"failsafe": self.failsafe, "down_after_ms": self.down_after_ms}
+            with RedisGroup(Path(directory), manager, *self.options, **settings) as group:
+                return measure(group, self.fault, seconds)
+
+
+FAILOVERS = {
+    "primary partitioned": Scenario(partition, failsafe=False),
+    "primary paused": Scenario(pause),
+    "planned switchover": Scenario(switchover),
+    "switchover to a lagging replica": Scenario(lagging_switchover),
+    "primary restarts empty": Scenario(empty_restart),
+    "replica lags, primary dies": Scenario(crash_with_lagging_replica),
+}
+SCENARIOS = FAILOVERS | {
+    "primary dies": Scenario(crash),
+    "primary dies, a replica has priority 0": Scenario(never_promote),
+    "all managers down": Scenario(manager_outage),
+    "all managers and a replica down": Scenario(manager_outage_and_replica_crash),
+    "primary's disk fails": Scenario(disk_failure, SNAPSHOTS),
+    "primary's port unreachable": Scenario(port_unreachable),
+    "clean restart of everything, AOF": Scenario(clean_restart, APPEND_ONLY),
+    "crash of everything, AOF": Scenario(power_cycle, APPEND_ONLY),
+    "crash of everything, default snapshots": Scenario(power_cycle, SNAPSHOTS),
+    "primary restarts while a replica is down, AOF": Scenario(
+        restart_while_replica_down, APPEND_ONLY
+    ),
+    # With less than its default timeout, Sentinel would fail over.
+    f"command of {SLOW_COMMAND_S} s": Scenario(
+        slow_command, ("--enable-debug-command", "yes"), down_after_ms=30_000
+    ),
 }
 
 
@@ -199,7 +320,8 @@ def measure(group: RedisGroup, fault: Fault, seconds: float = 0.0) -> Outcome:
     """Injects a fault under load, waits for recovery, and reads every acknowledged write back."""
     with Workload(group) as load:
         load.wait_progress()
-        fault(load, group.wait_converged(), seconds)
+        primary, start = group.wait_converged(), time.monotonic()
+        fault(load, primary, seconds)
         group.wait_converged()
         load.wait_progress()
     kept = wait_for(lambda: set(group.call(group.wait_converged(), "SMEMBERS", KEY)), "the data")
@@ -210,25 +332,18 @@ def measure(group: RedisGroup, fault: Fault, seconds: float = 0.0) -> Outcome:
         confirmed=sum(write.is_confirmed for write in load.writes),
         confirmed_lost=sum(write.is_confirmed for write in lost),
         two_primaries_s=two_primaries_s(load.writes),
+        downtime_s=downtime_s([write for write in load.writes if write.value in kept], start),
     )
 
 
-def _measure_new_group(manager: Manager, fault: str, seconds: float) -> Outcome:
-    with (
-        tempfile.TemporaryDirectory(prefix="tenure-redis-") as directory,
-        RedisGroup(Path(directory), manager) as group,
-    ):
-        return measure(group, FAULTS[fault], seconds)
-
-
 def compare(
-    managers: Sequence[Manager], seconds: float
+    scenarios: dict[str, Scenario], managers: Sequence[Manager], seconds: float
 ) -> Iterator[tuple[str, dict[Manager, Outcome]]]:
     """Yields the name of each fault with its outcomes. The managers are measured concurrently."""
     with ProcessPoolExecutor(len(managers)) as pool:
         runs = {
-            fault: {m: pool.submit(_measure_new_group, m, fault, seconds) for m in managers}
-            for fault in FAULTS
+            fault: {m: pool.submit(scenario.run, m, seconds) for m in managers}
+            for fault, scenario in scenarios.items()
         }
         try:
             for fault, outcomes in runs.items():

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import enum
+import http.client
 import json
 import os
 import shutil
@@ -30,10 +31,14 @@ from tenure._proxy import Network
 SERVER = os.environ.get("REDIS_SERVER", "redis-server")
 MODULE = Path(os.environ.get("REDIS_MODULE", TARGET / "redis/debug/tenure_redis.so")).resolve()
 NAMES = ("a", "b", "c")
+MANAGERS = tuple(f"{name}-manager" for name in NAMES)
 GROUP = "cache"
 # The lease TTL, and Sentinel's down-after-milliseconds.
 FAILURE_TIMEOUT_MS = 3000
 TIMEOUT_S = 90.0
+APPEND_ONLY = ("--appendonly", "yes", "--appendfsync", "always")
+# Redis's default.
+SNAPSHOTS = ("--save", "3600", "1", "300", "100", "60", "10000")
 
 
 class Manager(enum.Enum):
@@ -42,6 +47,14 @@ class Manager(enum.Enum):
     SENTINEL = "Sentinel"
     SENTINEL_MIN_REPLICAS = "Sentinel with min-replicas-to-write"
     TENURE = "Tenure"
+
+
+class Layout(enum.Enum):
+    """Where the Tenure cluster runs. There is always one Sentinel beside each server."""
+
+    ONE_MEMBER = enum.auto()
+    BESIDE_EACH_SERVER = enum.auto()
+    INSIDE_EACH_SERVER = enum.auto()
 
 
 def wait_for(condition: Callable[[], Any], what: str) -> Any:
@@ -81,10 +94,10 @@ def parse_info(text: str) -> dict[str, str]:
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
 
 
-def server_command(address: str, directory: Path) -> list[str]:
+def server_command(address: str, directory: Path, program: str = SERVER) -> list[str]:
     """Returns the command line of a server without persistence."""
     host, port = address.split(":")
-    return [SERVER, "--bind", host, "--port", port, "--dir", str(directory), "--save", ""]
+    return [program, "--bind", host, "--port", port, "--dir", str(directory), "--save", ""]
 
 
 def module_options(address: str, **settings: object) -> list[str]:
@@ -93,44 +106,69 @@ def module_options(address: str, **settings: object) -> list[str]:
     return ["--loadmodule", str(MODULE), *(str(word) for pair in settings.items() for word in pair)]
 
 
-def create_group(operator: tenure.Node, names: Sequence[str]) -> None:
+def create_group(operator: tenure.Node, names: Sequence[str], primary: str | None = None) -> None:
     """Creates the replica group, once its servers have registered."""
     lease_ttl = FAILURE_TIMEOUT_MS / 1_000
-    wait_for(lambda: [operator.groups.create(GROUP, names, lease_ttl=lease_ttl)], "the group")
+    wait_for(
+        lambda: [operator.groups.create(GROUP, names, primary=primary, lease_ttl=lease_ttl)],
+        "the group",
+    )
 
 
 class RedisGroup:
-    """The servers a, b and c. Beside each runs a Sentinel or an embedded Tenure cluster member.
+    """The servers a, b and c, and their managers: Sentinels or members of a Tenure cluster.
 
-    ``options`` are additional options of every server.
+    ``options`` are additional options of every server. Promises bypass the proxies, so only a group
+    without ``failsafe`` can be partitioned completely. ``down_after_ms`` is Sentinel's
+    ``down-after-milliseconds``.
     """
 
-    def __init__(self, directory: Path, manager: Manager = Manager.TENURE, *options: str) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        manager: Manager = Manager.TENURE,
+        *options: str,
+        program: str = SERVER,
+        layout: Layout = Layout.BESIDE_EACH_SERVER,
+        failsafe: bool = True,
+        down_after_ms: int = FAILURE_TIMEOUT_MS,
+    ) -> None:
+        self.program, self._layout, self._down_after_ms = program, layout, down_after_ms
         self.directory, self.manager, self.options = directory, manager, options
+        self._has_failsafe = failsafe
+        self.unreachable: set[str] = set()
+        """The servers that clients must not use."""
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self._cleanup = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
         """Starts the servers, and waits until they replicate."""
-        with contextlib.ExitStack() as cleanup:
-            self.network = Network([*NAMES, *map(self._manager_of, NAMES)])
+        with self._cleanup as cleanup:
+            self.network = Network([*NAMES, *MANAGERS, *(f"{name}-ops" for name in NAMES)])
+            self._member_names = MANAGERS[:1] if self._layout is Layout.ONE_MEMBER else MANAGERS
+            self.members = ",".join(self.network.public[name] for name in self._member_names)
             cleanup.callback(self.network.close)
             cleanup.callback(lambda: self.kill(*self.processes))
             for name in NAMES:
                 self.start(name)
             if self.manager is Manager.TENURE:
-                self._members = ",".join(self.network.public[self._manager_of(n)] for n in NAMES)
-                self.operator = tenure.connect(self._members)
-                cleanup.callback(self._disconnect, self.operator)
+                self.start_tenure()
                 create_group(self.operator, NAMES)
             else:
-                self._start_sentinels()
+                self.start_sentinels()
             self.wait_converged()
             self._cleanup = cleanup.pop_all()
         return self
 
     def __exit__(self, *_: object) -> None:
         self._cleanup.close()
+
+    def start_tenure(self) -> None:
+        """Starts the Tenure cluster. From now on, servers start with the module."""
+        self.manager = Manager.TENURE
+        self.start_managers()
+        self.operator = tenure.connect(self.members, request_timeout=TIMEOUT_S / 3)
+        self._cleanup.callback(self._disconnect, self.operator)
 
     @staticmethod
     def _disconnect(operator: tenure.Node) -> None:
@@ -142,6 +180,14 @@ class RedisGroup:
     def _manager_of(name: str) -> str:
         return f"{name}-manager"
 
+    @property
+    def _is_embedded(self) -> bool:
+        return self._layout is Layout.INSIDE_EACH_SERVER
+
+    @property
+    def managers(self) -> Sequence[str]:
+        return self._member_names if self.manager is Manager.TENURE else MANAGERS
+
     # Processes
 
     def _spawn(self, name: str, command: Sequence[str]) -> None:
@@ -151,50 +197,71 @@ class RedisGroup:
         self.network.pids[name] = process.pid
 
     def start(self, name: str, *options: str) -> None:
-        """Starts a server with its original configuration. Does not wait for it."""
+        """Starts a server with its current configuration. Does not wait for it."""
         (data := self.directory / name).mkdir(parents=True, exist_ok=True)
         public = self.network.public
         host, port = public[name].split(":")
-        command = server_command(self.address(name), data)
+        command = server_command(self.address(name), data, self.program)
         command += ["--replica-announce-ip", host, "--replica-announce-port", port]
-        command += [*self.options, *options]
         if self.manager is not Manager.TENURE:
             # The module sets this itself, and the comparison must be fair.
             command += ["--repl-diskless-sync-delay", "0"]
         if self.manager is Manager.TENURE:
-            command += module_options(
-                public[name],
-                node_id=name,
-                data_dir=self.directory / self._manager_of(name),
-                listen=self.address(self._manager_of(name)),
-                peers=",".join(f"{peer}={public[self._manager_of(peer)]}" for peer in NAMES),
-            )
-        elif name != NAMES[0]:
-            command += ["--replicaof", *public[NAMES[0]].split(":")]
+            command += self.module_options(name)
         if self.manager is Manager.SENTINEL_MIN_REPLICAS:
             command += ["--min-replicas-to-write", "1", "--min-replicas-max-lag", "2"]
-        self._spawn(name, command)
+        # Sentinel stores each server's role in its configuration file.
+        config = self.directory / f"{name}.conf"
+        if not config.exists():
+            is_replica = self.manager is not Manager.TENURE and name != NAMES[0]
+            primary = public[NAMES[0]].replace(":", " ")
+            config.write_text(f"replicaof {primary}\n" if is_replica else "")
+        command.insert(1, str(config))
+        self._spawn(name, [*command, *self.options, *options])
 
-    def _start_sentinels(self) -> None:
+    def module_options(self, name: str) -> list[str]:
+        settings = self._member_settings(name) if self._is_embedded else {"connect": self.members}
+        settings |= {"node_id": name, "ops_listen": self.address(f"{name}-ops")}
+        if not self._has_failsafe:
+            settings["failsafe_listen"] = "off"
+        return module_options(self.network.public[name], **settings)
+
+    def _member_settings(self, name: str) -> dict[str, object]:
+        ids = NAMES if self._is_embedded else self._member_names
+        peers = zip(ids, self.members.split(","), strict=True)
+        return {
+            "data_dir": self.directory / self._manager_of(name),
+            "listen": self.address(self._manager_of(name)),
+            "peers": ",".join(map("=".join, peers)),
+        }
+
+    def start_managers(self) -> None:
+        for server, name in zip(NAMES, self.managers, strict=False):
+            if self.manager is not Manager.TENURE:
+                self._spawn(name, [self.program, f"{self.directory / name}.conf", "--sentinel"])
+            elif not self._is_embedded:
+                settings = {"node_id": name, "ops_listen": "off", **self._member_settings(server)}
+                options = [f"--set={key}={value}" for key, value in settings.items()]
+                self._spawn(name, [sys.executable, "-m", "tenure", "node", *options])
+
+    def start_sentinels(self) -> None:
         # A Sentinel queries the primary for its replicas only every 10 s.
-        wait_for(self._converged_primary, "replication")
-        sentinels = [self._manager_of(name) for name in NAMES]
-        for name in sentinels:
+        primary = self.network.public[self.wait_converged()].replace(":", " ")
+        for name in MANAGERS:
             host, port = self.address(name).split(":")
-            primary = self.network.public[NAMES[0]].replace(":", " ")
-            (config := self.directory / f"{name}.conf").write_text(
+            (self.directory / f"{name}.conf").write_text(
                 f"bind {host}\nport {port}\n"
                 f"sentinel announce-ip {host}\n"
                 f"sentinel announce-port {self.network.public[name].split(':')[1]}\n"
                 f"sentinel monitor {GROUP} {primary} 2\n"
-                f"sentinel down-after-milliseconds {GROUP} {FAILURE_TIMEOUT_MS}\n"
+                f"sentinel down-after-milliseconds {GROUP} {self._down_after_ms}\n"
                 f"sentinel failover-timeout {GROUP} 5000\n"
             )
-            self._spawn(name, [SERVER, str(config), "--sentinel"])
+        self.start_managers()
         wait_for(
             lambda: all(
                 len(self.call(name, "SENTINEL", kind, GROUP)) == len(NAMES) - 1
-                for name in sentinels
+                for name in MANAGERS
                 for kind in ("SENTINELS", "REPLICAS")
             ),
             "the Sentinels to discover each other",
@@ -202,15 +269,30 @@ class RedisGroup:
 
     def kill(self, *names: str) -> None:
         for name in names:
-            process = self.processes.pop(name)
-            process.kill()
-            process.wait()
+            self.processes[name].kill()
+        for name in names:
+            self.processes.pop(name).wait()
+
+    def stop(self, *names: str) -> None:
+        """Shuts processes down cleanly, one after another."""
+        for name in names:
+            self.processes[name].terminate()
+            assert self.processes[name].wait(TIMEOUT_S) == 0
+            del self.processes[name]
 
     def wipe(self, name: str) -> None:
         """Deletes a stopped server's Redis files. Its Tenure data directory is kept."""
         shutil.rmtree(self.directory / name)
 
     # Faults
+
+    @contextlib.contextmanager
+    def managers_down(self) -> Iterator[None]:
+        if self.manager is Manager.TENURE:
+            wait_for(lambda: self.status()["failsafe"] == "armed", "failsafe")
+        self.kill(*self.managers)
+        yield
+        self.start_managers()
 
     @contextlib.contextmanager
     def paused(self, name: str) -> Iterator[None]:
@@ -223,7 +305,8 @@ class RedisGroup:
     @contextlib.contextmanager
     def partitioned(self, name: str) -> Iterator[None]:
         """Cuts a server and its Sentinel or cluster member off from the others."""
-        self.network.isolate(frozenset({name, self._manager_of(name)}))
+        beside = [self._manager_of(name)] if self.managers == MANAGERS else []
+        self.network.isolate(frozenset({name, *beside}))
         try:
             yield
         finally:
@@ -231,12 +314,25 @@ class RedisGroup:
 
     @contextlib.contextmanager
     def lagging(self, replicas: Sequence[str], primary: str) -> Iterator[None]:
-        """Stalls only the replication from ``primary`` to ``replicas``."""
+        """Stalls only the connections of ``replicas`` to ``primary``."""
         self.network.stall((replica, primary) for replica in replicas)
         try:
             yield
         finally:
             self.network.stall(())
+
+    @contextlib.contextmanager
+    def port_blocked(self, name: str) -> Iterator[None]:
+        """Blocks a server's Redis port for replicas, Sentinels and clients."""
+        self.unreachable.add(name)
+        with self.lagging([*self.others(name), *MANAGERS], name):
+            yield
+        self.unreachable.remove(name)
+
+    def fail_disk(self, name: str) -> None:
+        """Makes a server that saves snapshots reject writes, until it restarts."""
+        self.wipe(name)
+        wait_for(lambda: self.call(name, "BGSAVE"), "BGSAVE")
 
     def switch_over(self, to: str) -> None:
         """Requests a switchover, and repeats a rejected request. Sentinel ignores ``to``."""
@@ -259,13 +355,26 @@ class RedisGroup:
     def info(self, name: str, section: str = "replication") -> dict[str, str]:
         return parse_info(self.call(name, "INFO", section))
 
+    def probe(self, name: str) -> int:
+        """Returns the HTTP status of a load balancer's check for the primary."""
+        connection = http.client.HTTPConnection(self.address(f"{name}-ops"), timeout=TIMEOUT_S)
+        with contextlib.closing(connection):
+            connection.request("GET", f"/health/gate/g/{GROUP}")
+            return connection.getresponse().status
+
+    def status(self) -> Any:
+        return wait_for(lambda: self.operator.groups.status(GROUP), "the group's status")
+
+    def replica_status(self, name: str) -> Any:
+        return next(replica for replica in self.status()["replicas"] if replica["node"] == name)
+
     def others(self, name: str) -> list[str]:
         return [other for other in NAMES if other != name]
 
     def failovers(self) -> int:
         """Returns the number of failovers in ``tenure events``."""
         command = [sys.executable, "-m", "tenure", "events", "--json", "--limit", "1000"]
-        command += ["--connect", self._members]
+        command += ["--connect", self.members]
 
         def read() -> subprocess.CompletedProcess[bytes] | None:
             result = subprocess.run(command, capture_output=True, check=False)
@@ -287,7 +396,7 @@ class RedisGroup:
         if is_converged and self.manager is Manager.TENURE:
             group = self.operator.groups.status(GROUP)
             is_converged = group["primary"] == primaries[0] and all(
-                replica["in_sync"] and replica["proven"]
+                replica["in_sync"] and replica["proven"] and not replica["unhealthy"]
                 for replica in group["replicas"]
                 if replica["node"] in self.processes
             )
@@ -296,3 +405,20 @@ class RedisGroup:
     def wait_converged(self) -> str:
         """Waits until all running servers replicate from one primary, and returns its name."""
         return wait_for(self._converged_primary, "one primary with in-sync replicas")
+
+    def write(self, *command: object) -> str:
+        """Executes a command on the primary. Returns the primary once all replicas have it."""
+        replicas = sum(name in self.processes for name in NAMES) - 1
+
+        def attempt() -> str | None:
+            primary = self.wait_converged()
+            with connect(self.address(primary)) as client:
+                client.send_command(*command)
+                client.read_response()
+                client.send_command("WAIT", replicas, 5000)
+                return primary if client.read_response() >= replicas else None
+
+        return wait_for(attempt, f"{command} to be replicated")
+
+    def read(self, key: str) -> str | None:
+        return wait_for(lambda: [self.call(self.wait_converged(), "GET", key)], "a read")[0]

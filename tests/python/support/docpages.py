@@ -54,7 +54,11 @@ def parse(page: str, markdown: str) -> list[Block]:
 
 BLOCKS = [
     block
-    for path in [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+    for path in [
+        ROOT / "README.md",
+        ROOT / "integrations/redis/README.md",
+        *sorted((ROOT / "docs").rglob("*.md")),
+    ]
     for block in parse(str(path.relative_to(ROOT)), path.read_text(encoding="utf-8"))
 ]
 

@@ -60,6 +60,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "suite(name): the suite that the test belongs to")
+    config.addinivalue_line("markers", "all_servers: runs with each Redis and Valkey release")
     sys.addaudithook(_record_process_start)
 
 
