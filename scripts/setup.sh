@@ -43,6 +43,7 @@ if [[ " $* " = *" release "* ]]; then
   need_command lintian lintian
   need_command ninja ninja-build
   need_command pkg-config pkg-config
+  need_command redis-server redis-server
 fi
 if [ ${#missing[@]} -gt 0 ] && ! can_install; then
   echo "setup: cannot install the Debian packages ${missing[*]}; install them, or run as root" >&2

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Splits the installation in WORK/all into three Debian packages, and writes them to dist/.
+# Splits the installation in WORK/all into four Debian packages, and writes them to dist/.
 # Usage: debian.sh CPU WORK
 # Environment: VERSION, HOMEPAGE, MAINTAINER and SOURCE_DATE_EPOCH
 set -euo pipefail
@@ -77,6 +77,10 @@ mkdir "$work/$runtime/DEBIAN"
 echo "libtenure $abi $runtime (>= $VERSION)" >"$work/$runtime/DEBIAN/shlibs"
 echo "activate-noawait ldconfig" >"$work/$runtime/DEBIAN/triggers"
 build "$runtime" libs same "$system_libraries" "shared library" "the shared library"
+
+move_into tenure-redis "$libdir/tenure" usr/share/doc/tenure-redis
+build tenure-redis database same "libc6 (>= 2.17), $runtime (= $version)" "Redis module" \
+  "a failover module for Redis and Valkey"
 
 move_into libtenure-dev usr/include "$libdir"
 build libtenure-dev libdevel same "$runtime (= $version)" "development" \

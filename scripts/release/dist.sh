@@ -69,6 +69,18 @@ stage() {
     "$examples/alerts.yml"
 }
 
+# Adds the Redis module to the installation in PREFIX. It looks for the library in RPATH.
+# Usage: add_redis_module CPU PREFIX LIBDIR RPATH
+add_redis_module() {
+  local build=$work/$1/redis
+  rm -rf "$build"
+  make -s -C integrations/redis BUILD="$build" CC="$1-conda-linux-gnu-gcc" CFLAGS="-O2 $CFLAGS" \
+    LDFLAGS=-s LIBDIR="$2/$3" TENURE_FLAGS="-I$2/include -L$2/$3 -ltenure" RPATH="$4"
+  # Redis rejects a module that is not executable.
+  install -D -m 755 -t "$2/$3/tenure" "$build/tenure_redis.so"
+  install -D -m 644 -t "$2/share/doc/tenure-redis" "$build/LICENSE-redismodule"
+}
+
 # Usage: build_tarball CPU
 build_tarball() {
   local name=tenure-$version-$1-linux-gnu
@@ -76,6 +88,7 @@ build_tarball() {
   step "$1: tarball"
   stage "$1" "$work/$1/tarball" lib
   mv "$work/$1/tarball/usr" "$tree"
+  add_redis_module "$1" "$tree" lib '$$ORIGIN/..'
   SOURCE_URL=$source_url scripts/release/tarball.sh "$tree" "dist/$name.tar.gz"
 }
 
@@ -83,6 +96,7 @@ build_tarball() {
 build_debian_packages() {
   step "$1: Debian packages"
   stage "$1" "$work/$1/debian/all" "lib/$1-linux-gnu"
+  add_redis_module "$1" "$work/$1/debian/all/usr" "lib/$1-linux-gnu" ''
   VERSION=$version HOMEPAGE=$repository MAINTAINER=$(manifest_value maintainer) \
     scripts/release/debian.sh "$1" "$work/$1/debian"
 }

@@ -49,8 +49,8 @@ def without_static_library(package: Path, folder: Path) -> Path:
 @pytest.mark.timeout(4 * SLOW)
 @pytest.mark.parametrize("cpu", CPUS, ids=str)
 def test_lintian_finds_no_errors(cpu, tmp_path):
-    runtime, development, command = map(artifact, cpu.debian_packages)
-    packages = [runtime, without_static_library(development, tmp_path), command]
+    runtime, development, *others = map(artifact, cpu.debian_packages)
+    packages = [runtime, without_static_library(development, tmp_path), *others]
     print(run(["lintian", "--allow-root", "--fail-on=error", *packages], 3 * SLOW).stdout)
 
 
@@ -58,7 +58,7 @@ def test_lintian_finds_no_errors(cpu, tmp_path):
 def test_packages_contain_the_binaries_of_the_tarball(unpacked, cpu):
     """The tarball's tests thus cover the Arm packages, which cannot be installed here."""
     binaries = [f"libtenure.so.{VERSION}", "libtenure.a", "bin/tenure"]
-    for package, binary in zip(cpu.debian_packages, binaries, strict=True):
+    for package, binary in zip(cpu.debian_packages[:3], binaries, strict=True):
         run(["cmp", *unpacked(package).rglob(binary), *unpacked(cpu.tarball).rglob(binary)])
 
 
@@ -73,3 +73,5 @@ def test_programs_build_from_the_packages_without_python(debian_root):
     assert "acknowledged" in shell(debian_root, "./a.out")
     assert shell(debian_root, "cc program.c $(pkg-config --cflags --libs tenure); ./a.out")
     assert shell(debian_root, "tenure version").startswith(f"tenure {VERSION} ")
+    module = "/usr/lib/x86_64-linux-gnu/tenure/tenure_redis.so"
+    assert "linux-gnu/libtenure.so" in shell(debian_root, f"test -x {module}; ldd {module}")

@@ -9,6 +9,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+import redis_group
 
 from artifacts import CPUS, SLOW, VERSION, X86_64, Cpu, artifact, write_readme_programs
 from docpages import examples
@@ -105,6 +106,14 @@ def test_readme_and_replica_examples_are_included(installed):
     documents = installed.prefix / "share/doc/tenure"
     assert "](../" not in (documents / "README.md").read_text()
     assert (documents / "examples/replica/conformance.py").is_file()
+
+
+def test_redis_module_fails_over(unpacked, tmp_path, monkeypatch):
+    module = unpacked(X86_64.tarball) / "lib/tenure/tenure_redis.so"
+    monkeypatch.setattr(redis_group, "MODULE", module)
+    with redis_group.RedisGroup(tmp_path) as group:
+        group.kill(group.write("SET", "k", "v"))
+        assert group.read("k") == "v"
 
 
 def test_library_exports_exactly_the_c_api(installed):

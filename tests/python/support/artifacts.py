@@ -43,7 +43,7 @@ class Cpu:
     @property
     def debian_packages(self) -> list[str]:
         abi = re.match(r"0\.\d+|\d+", VERSION).group()
-        names = [f"libtenure{abi}", "libtenure-dev", "tenure"]
+        names = [f"libtenure{abi}", "libtenure-dev", "tenure", "tenure-redis"]
         return [f"{name}_{VERSION}-1_{self.debian_name}.deb" for name in names]
 
     @property
