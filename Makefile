@@ -103,8 +103,10 @@ test-etcd: python ## the etcd backend against a real etcd
 	@scripts/rust-tests.sh etcd
 	@$(PYTEST) --suite etcd
 
-test-postgres: postgres-extension ## the PostgreSQL extension against real servers
-	@$(SETUP) etcd
+test-postgres: postgres-extension ## the PostgreSQL extension against real servers and Patroni
+	@$(SETUP) etcd curl
+	@scripts/tools.sh postgres patroni
+	@scripts/postgres-extension.sh debug 16 17 18
 	@$(PYTEST) --suite postgres
 
 test-redis: redis-module ## the Redis module against real servers
