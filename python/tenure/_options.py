@@ -91,8 +91,12 @@ class NodeOptions(TypedDict, total=False):
     """Endpoints of an etcd cluster that stores this node's locks. https:// endpoints use
     `tls_ca`, `tls_cert` and `tls_key`.
     """
+    etcd_password_file: Path | None
+    """File with the password of `etcd_user`. It must be inaccessible to other users."""
     etcd_prefix: str | None
     """Prefix of the lock keys in etcd."""
+    etcd_user: str | None
+    """User for etcd's password authentication. Requires `etcd_password_file`."""
     failsafe_listen: str | None
     """TCP address on which the other servers of this node's replica groups reach it. If all
     servers of a group have one, the primary keeps serving without a quorum for as long as it

@@ -172,10 +172,23 @@ pub const SETTINGS: &[Setting] = &[
                       endpoints use `tls_ca`, `tls_cert` and `tls_key`.",
     },
     Setting {
+        name: "etcd_password_file",
+        value_type: SettingType::Text("path"),
+        default: "",
+        description: "File with the password of `etcd_user`. It must be inaccessible to other \
+                      users.",
+    },
+    Setting {
         name: "etcd_prefix",
         value_type: SettingType::Text("text"),
         default: "tenure/locks/",
         description: "Prefix of the lock keys in etcd.",
+    },
+    Setting {
+        name: "etcd_user",
+        value_type: SettingType::Text("text"),
+        default: "",
+        description: "User for etcd's password authentication. Requires `etcd_password_file`.",
     },
     Setting {
         name: "failsafe_listen",

@@ -154,6 +154,11 @@ pub(super) fn configured_service(
     env: &mut Env,
 ) -> Result<Option<Arc<dyn LockService>>> {
     if config.get("etcd")?.is_empty() {
+        for name in ["etcd_user", "etcd_password_file"] {
+            if !config.get(name)?.is_empty() {
+                return Err(Error::invalid(name, "requires the etcd setting"));
+            }
+        }
         return Ok(None);
     }
     let id = match config.get("node_id")? {

@@ -17,9 +17,10 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tonic::Code;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
-use super::rpc::{self, UnaryRequest};
+use super::auth::{Login, MemberChannel};
+use super::rpc::UnaryRequest;
 use crate::base::permissions::{self, Protection};
 use crate::base::{Config, Error, Result, Status};
 
@@ -34,7 +35,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(super) struct EtcdClient {
     /// The URL and connection of each member. Never empty.
-    members: Arc<[(String, Channel)]>,
+    members: Arc<[(String, MemberChannel)]>,
     /// Index of the member that receives the first attempt.
     preferred: Arc<AtomicUsize>,
 }
@@ -51,33 +52,38 @@ impl Drop for RotateOnDrop<'_> {
     fn drop(&mut self) {
         let next = (self.index + 1) % self.client.members.len();
         let _ = self.client.preferred.compare_exchange(self.index, next, Relaxed, Relaxed);
+        // An auth token names a Raft index, and etcd waits for that index before it checks the
+        // token. A rebuilt cluster therefore does not reject an old token: it never responds.
+        self.client.members[self.index].1.forget_token();
     }
 }
 
 impl EtcdClient {
     /// Creates a client that connects on first use, and reconnects after a failure. Must be called
     /// inside the Tokio runtime.
-    pub(super) fn new(endpoints: &[Endpoint]) -> EtcdClient {
+    pub(super) fn new(endpoints: &[Endpoint], login: Option<&Arc<Login>>) -> EtcdClient {
         let members = endpoints.iter().map(|endpoint| {
             let url = endpoint.uri().to_string();
-            (url.trim_end_matches('/').to_owned(), endpoint.connect_lazy())
+            let channel = MemberChannel { channel: endpoint.connect_lazy(), login: login.cloned() };
+            (url.trim_end_matches('/').to_owned(), channel)
         });
         EtcdClient { members: members.collect(), preferred: Arc::default() }
     }
 
     /// Returns the connection to the member that responded last.
-    pub(super) fn preferred_channel(&self) -> Channel {
+    pub(super) fn preferred_channel(&self) -> MemberChannel {
         self.members[self.preferred.load(Relaxed)].1.clone()
     }
 
     pub(super) async fn send<R: UnaryRequest>(&self, request: R) -> Result<R::Response> {
-        self.hedge(|channel| rpc::unary(channel, request.clone())).await
+        let request = &request;
+        self.hedge(|channel| async move { channel.send(request.clone()).await }).await
     }
 
     /// Runs `attempt` on one member after another, and returns the first successful result. Fails
     /// when every member has been tried and no attempt can still succeed. The caller sets the
     /// timeout.
-    pub(super) async fn hedge<T, F>(&self, attempt: impl Fn(Channel) -> F) -> Result<T>
+    pub(super) async fn hedge<T, F>(&self, attempt: impl Fn(MemberChannel) -> F) -> Result<T>
     where
         F: Future<Output = std::result::Result<T, tonic::Status>>,
     {
@@ -153,6 +159,11 @@ fn cause(status: &tonic::Status) -> String {
 
 /// Parses the `etcd` setting and reads the TLS files. Returns at least one endpoint.
 pub(super) fn endpoints(config: &Config) -> Result<Vec<Endpoint>> {
+    // Other errors quote the endpoint, which would reveal the password.
+    if config.get("etcd")?.contains('@') {
+        let cause = "must not contain credentials; set etcd_user and etcd_password_file";
+        return Err(Error::invalid("etcd", cause));
+    }
     let tls = tls(config)?;
     config.get("etcd")?.split(',').map(|address| endpoint(address.trim(), tls.as_ref())).collect()
 }

@@ -2,9 +2,9 @@
 //!
 //! Each lock has a queue of keys `{prefix}{name}/{lease}`: one for the holder and one per waiter.
 //! Every key is attached to its own etcd lease, and etcd deletes the key when that lease expires.
-//! The key with the lowest create revision holds the lock, and that revision is the fencing token.
-//! Each waiter watches only its predecessor, which gives FIFO order without a thundering herd. This
-//! is the algorithm of the mutex in etcd's `clientv3/concurrency` package.
+//! The key with the lowest create revision holds the lock, and that revision determines the fencing
+//! token (see [`super::tokens`]). Each waiter watches only its predecessor, which gives FIFO order
+//! without a thundering herd. This is the algorithm of the mutex in etcd's `clientv3/concurrency`.
 //!
 //! Each renewal sends one keep-alive. A held lock gets no other keep-alives in the background. The
 //! holder therefore knows the send time from which to count its TTL.
@@ -15,23 +15,25 @@
 //! trying to renew it. The handover record is the key `{prefix}{name}@handover`, which has no
 //! lease.
 //!
-//! No state is kept between calls: each call reads the holder's key from etcd. A request with an
+//! No grant is kept between calls: each call reads the holder's key from etcd. A request with an
 //! unknown outcome thus cannot leave this process with stale state. Every write is conditional, so
 //! that a delayed duplicate (see [`super::client`]) cannot undo a later write.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
-use tonic::transport::Channel;
 
+use super::auth::MemberChannel;
 use super::client::{CONNECT_TIMEOUT, EtcdClient};
 use super::rpc::{
     self, Compare, KeyValue, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use super::tokens::{TokenHistory, queue_name, token_of};
 use crate::base::{Error, Result, Status};
 use crate::engine::lock_service::plug::{AcquireOutcome, ReportedHolder};
 
@@ -46,6 +48,7 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The operations on one lock. They run on the runtime thread.
 pub(super) struct EtcdLock {
     client: EtcdClient,
+    tokens: Arc<TokenHistory>,
     node: String,
     queue_prefix: String,
     record_key: String,
@@ -85,7 +88,7 @@ impl Drop for QueueLease {
 
 async fn revoke(client: EtcdClient, id: i64) {
     let request = client.hedge(|channel| async move {
-        match rpc::unary(channel, LeaseRevokeRequest { id }).await {
+        match channel.send(LeaseRevokeRequest { id }).await {
             Err(status) if status.code() == Code::NotFound => Ok(()),
             result => result,
         }
@@ -93,10 +96,6 @@ async fn revoke(client: EtcdClient, id: i64) {
     if !matches!(timeout(CONNECT_TIMEOUT, request).await, Ok(Ok(()))) {
         tracing::debug!(lease = id, "cannot revoke an etcd lease; it will expire");
     }
-}
-
-fn token_of(key: &KeyValue) -> u64 {
-    u64::try_from(key.create_revision).unwrap_or(0)
 }
 
 fn node_of(key: &KeyValue) -> &[u8] {
@@ -109,10 +108,17 @@ fn seconds(ttl: Duration) -> i64 {
 }
 
 impl EtcdLock {
-    pub(super) fn new(client: EtcdClient, node: String, prefix: &str, name: &[u8]) -> EtcdLock {
+    pub(super) fn new(
+        client: EtcdClient,
+        tokens: Arc<TokenHistory>,
+        node: String,
+        prefix: &str,
+        name: &[u8],
+    ) -> EtcdLock {
         let name = percent_encode(name, ESCAPED);
         EtcdLock {
             client,
+            tokens,
             node,
             queue_prefix: format!("{prefix}{name}/"),
             record_key: format!("{prefix}{name}@handover"),
@@ -131,7 +137,8 @@ impl EtcdLock {
     }
 
     async fn holder_key(&self) -> Result<Option<KeyValue>> {
-        Ok(self.client.send(self.first_key(rpc::SORT_ASCEND)).await?.kvs.pop())
+        let holder = self.client.send(self.first_key(rpc::SORT_ASCEND)).await?.kvs.pop();
+        Ok(holder.inspect(|key| self.tokens.observe(key)))
     }
 
     /// Returns whether `key` belongs to this node and has the fencing token `token`. The token
@@ -149,27 +156,40 @@ impl EtcdLock {
     /// Appends a key with a new lease to the queue. Returns the lease, the new key and the holder's
     /// key. The two keys are the same if the lock was free.
     async fn enqueue(&self, ttl: Duration) -> Result<(QueueLease, KeyValue, KeyValue)> {
-        let granted = self.client.send(LeaseGrantRequest { ttl: seconds(ttl) }).await?;
-        let lease = QueueLease {
-            client: Some(self.client.clone()),
-            id: granted.id,
-            ttl: Duration::from_secs(granted.ttl.unsigned_abs().max(1)),
-        };
-        let name = format!("{}{:016x}", self.queue_prefix, lease.id);
-        let put = PutRequest { lease: lease.id, ..PutRequest::new(&*name, &*self.node) };
+        loop {
+            let granted = self.client.send(LeaseGrantRequest { ttl: seconds(ttl) }).await?;
+            let lease = QueueLease {
+                client: Some(self.client.clone()),
+                id: granted.id,
+                ttl: Duration::from_secs(granted.ttl.unsigned_abs().max(1)),
+            };
+            let (offset, highest) = (self.tokens.offset(), self.tokens.highest());
+            match self.create_key(lease.id, offset).await? {
+                Some((own_key, holder)) if token_of(&own_key) > highest => {
+                    self.tokens.observe(&own_key);
+                    return Ok((lease, own_key, holder));
+                }
+                Some(_) => self.tokens.raise_offset(&self.client, offset).await?,
+                None => self.tokens.read_offset(&self.client).await?,
+            }
+            lease.leave_queue().await;
+        }
+    }
+
+    /// Returns the new queue key and the holder's key, or `None` if `offset` is not current.
+    async fn create_key(&self, lease: i64, offset: u64) -> Result<Option<(KeyValue, KeyValue)>> {
+        let name = format!("{}{}", self.queue_prefix, queue_name(lease, offset));
+        let put = PutRequest { lease, ..PutRequest::new(&*name, &*self.node) };
         // The key already exists if a duplicate of this transaction created it.
         let reads = [RangeRequest::key(&*name), self.first_key(rpc::SORT_ASCEND)];
         let reads = reads.map(RequestOp::get).to_vec();
         let txn = TxnRequest {
-            compare: vec![Compare::created_at(name, 0)],
+            compare: vec![Compare::created_at(name, 0), self.tokens.is_current(offset)],
             success: [vec![RequestOp::set(put)], reads.clone()].concat(),
             failure: reads,
         };
         let mut keys = self.client.send(txn).await?.into_keys();
-        match (keys.next(), keys.next()) {
-            (Some(own_key), Some(holder)) => Ok((lease, own_key, holder)),
-            _ => Err(Error::new(Status::ServiceFailed, "etcd returned an incomplete response")),
-        }
+        Ok(keys.next().zip(keys.next()))
     }
 
     pub(super) async fn try_acquire(self, ttl: Duration) -> Result<AcquireOutcome> {
@@ -236,7 +256,7 @@ impl EtcdLock {
     /// Returns when `key` is deleted or the watch fails.
     async fn watch(&self, key: Vec<u8>, start_revision: i64) {
         let channel = self.client.preferred_channel();
-        if let Ok(mut stream) = rpc::watch_deletions(channel, key, start_revision).await {
+        if let Ok(mut stream) = channel.watch_deletions(key, start_revision).await {
             while let Ok(Some(response)) = stream.message().await
                 && !response.canceled
             {
@@ -274,13 +294,13 @@ impl EtcdLock {
         // member knew the current leader after this call began. If the leader changes after the
         // read, the new leader restarts the TTL of every lease. With or without a leader change,
         // the lease therefore lasts for a full TTL from the start of this call.
-        let attempt = |channel: Channel| async move {
+        let attempt = |channel: MemberChannel| async move {
             let read = self.first_key(rpc::SORT_ASCEND);
-            let holder = rpc::unary(channel.clone(), read).await?.kvs.pop();
+            let holder = channel.send(read).await?.kvs.pop();
             let is_renewable =
                 |key: &KeyValue| self.is_own(key, token) && !key.value.ends_with(PREEMPTED);
             let Some(key) = holder.filter(is_renewable) else { return Ok(None) };
-            let ttl = rpc::unary(channel, LeaseKeepAliveRequest { id: key.lease }).await?.ttl;
+            let ttl = channel.send(LeaseKeepAliveRequest { id: key.lease }).await?.ttl;
             Ok((ttl > 0).then_some((key, ttl)))
         };
         self.client.hedge(attempt).await

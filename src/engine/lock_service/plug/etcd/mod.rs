@@ -1,29 +1,35 @@
 //! A [`LockService`] backed by an existing etcd cluster.
 //!
-//! [`lock`] implements the protocol, [`client`] fails over between etcd's members, and [`rpc`]
-//! declares the gRPC messages. This module runs that async code on a private thread, and offers a
-//! blocking API.
+//! [`lock`] implements the protocol, [`tokens`] derives the fencing tokens, [`client`] fails over
+//! between etcd's members, [`auth`] authenticates, and [`rpc`] declares the gRPC messages. This
+//! module runs that async code on a private thread, and offers a blocking API.
 
+mod auth;
 mod client;
 mod lock;
 mod rpc;
+mod tokens;
 
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
+use self::auth::Login;
 use self::client::{CONNECT_TIMEOUT, EtcdClient};
 use self::lock::EtcdLock;
 use self::rpc::RangeRequest;
+use self::tokens::TokenHistory;
 use super::{AcquireOutcome, Capabilities, HandoverService, LockService, ReportedHolder};
 use crate::base::{Config, Error, NodeId, Result, Status, process};
 
 /// A thread-safe lock service backed by etcd 3.4 or later.
 pub struct Etcd {
     client: EtcdClient,
+    tokens: Arc<TokenHistory>,
     runtime: Handle,
     node: String,
     prefix: String,
@@ -42,16 +48,17 @@ impl std::fmt::Debug for Etcd {
 
 impl Etcd {
     /// Connects using the settings `etcd` (comma-separated `http://` or `https://` endpoints),
-    /// `etcd_prefix`, `tls_ca`, `tls_cert` and `tls_key`. `node` is the node ID reported to other
-    /// nodes. One reachable endpoint is sufficient.
+    /// `etcd_prefix`, `etcd_user`, `etcd_password_file`, `tls_ca`, `tls_cert` and `tls_key`. `node`
+    /// is the node ID reported to other nodes. One reachable endpoint is sufficient.
     ///
     /// # Errors
     /// [`Status::Unavailable`] if no endpoint responds; [`Status::ServiceFailed`] if etcd denies
-    /// access to the prefix; [`Status::Io`] if a TLS file cannot be read;
+    /// access to the prefix; [`Status::Io`] if a TLS or password file cannot be read;
     /// [`Status::InvalidArgument`].
     pub fn connect(config: &Config, node: &str) -> Result<Etcd> {
         NodeId::new(node)?;
         let endpoints = client::endpoints(config)?;
+        let login = Login::configured(config)?;
         let prefix = config.get("etcd_prefix")?.to_owned();
         let runtime = Builder::new_current_thread()
             .enable_all()
@@ -63,15 +70,17 @@ impl Etcd {
         // A serializable read needs no quorum, so a node can open during an etcd election.
         let probe = RangeRequest { serializable: true, ..RangeRequest::key(format!("{prefix}@")) };
         let client = run(&handle, CONNECT_TIMEOUT, async move {
-            let client = EtcdClient::new(&endpoints);
+            let client = EtcdClient::new(&endpoints, login.as_ref());
             client.send(probe).await?;
             Ok(client)
         })?;
-        Ok(Etcd { client, runtime: handle, node: node.to_owned(), prefix, _stop: stop })
+        let tokens = Arc::new(TokenHistory::new(&prefix));
+        Ok(Etcd { client, tokens, runtime: handle, node: node.to_owned(), prefix, _stop: stop })
     }
 
     fn lock(&self, key: &[u8]) -> EtcdLock {
-        EtcdLock::new(self.client.clone(), self.node.clone(), &self.prefix, key)
+        let tokens = Arc::clone(&self.tokens);
+        EtcdLock::new(self.client.clone(), tokens, self.node.clone(), &self.prefix, key)
     }
 }
 

@@ -27,18 +27,22 @@ pub async fn ready(channel: Channel) -> Result<Grpc<Channel>, Status> {
 }
 
 pub async fn unary<R: UnaryRequest>(channel: Channel, request: R) -> Result<R::Response, Status> {
-    let (request, path) = (Request::new(request), PathAndQuery::from_static(R::PATH));
+    send(channel, Request::new(request)).await
+}
+
+/// Like [`unary`], for a request with metadata.
+pub async fn send<R: UnaryRequest>(
+    channel: Channel,
+    request: Request<R>,
+) -> Result<R::Response, Status> {
+    let path = PathAndQuery::from_static(R::PATH);
     Ok(ready(channel).await?.unary(request, path, ProstCodec::default()).await?.into_inner())
 }
 
-/// Watches `key` for deletions from `start_revision` on. Dropping the stream cancels the watch.
-pub async fn watch_deletions(
+pub async fn watch(
     channel: Channel,
-    key: Vec<u8>,
-    start_revision: i64,
+    request: Request<WatchStreamRequest>,
 ) -> Result<Streaming<WatchStreamResponse>, Status> {
-    let create = WatchCreateRequest { key, start_revision, filters: vec![FILTER_NO_PUT] };
-    let request = Request::new(WatchStreamRequest { create_request: Some(create) });
     let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
     let mut grpc = ready(channel).await?;
     Ok(grpc.server_streaming(request, path, ProstCodec::default()).await?.into_inner())
@@ -49,7 +53,29 @@ pub const SORT_DESCEND: i32 = 2;
 pub const SORT_BY_CREATE_REVISION: i32 = 2;
 const COMPARE_CREATE_REVISION: i32 = 1;
 const COMPARE_MOD_REVISION: i32 = 2;
+const COMPARE_VALUE: i32 = 3;
 const FILTER_NO_PUT: i32 = 0;
+
+#[derive(Clone, Message)]
+#[prost(skip_debug)]
+pub struct AuthenticateRequest {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(string, tag = "2")]
+    pub password: String,
+}
+
+#[derive(Clone, Message)]
+#[prost(skip_debug)]
+pub struct AuthenticateResponse {
+    #[prost(string, tag = "2")]
+    pub token: String,
+}
+
+impl UnaryRequest for AuthenticateRequest {
+    const PATH: &'static str = "/etcdserverpb.Auth/Authenticate";
+    type Response = AuthenticateResponse;
+}
 
 #[derive(Clone, Message)]
 pub struct ResponseHeader {
@@ -191,6 +217,8 @@ pub struct Compare {
     create_revision: Option<i64>,
     #[prost(int64, optional, tag = "6")]
     mod_revision: Option<i64>,
+    #[prost(bytes = "vec", optional, tag = "7")]
+    value: Option<Vec<u8>>,
 }
 
 impl Compare {
@@ -201,7 +229,7 @@ impl Compare {
             target: COMPARE_CREATE_REVISION,
             key: key.into(),
             create_revision: Some(revision),
-            mod_revision: None,
+            ..Compare::default()
         }
     }
 
@@ -211,9 +239,15 @@ impl Compare {
         Compare {
             target: COMPARE_MOD_REVISION,
             key: read.key.clone(),
-            create_revision: None,
             mod_revision: Some(read.mod_revision),
+            ..Compare::default()
         }
+    }
+
+    /// Creates a condition that is true if `key` exists and has `value`.
+    pub fn has_value(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Compare {
+        let (key, value) = (key.into(), Some(value.into()));
+        Compare { target: COMPARE_VALUE, key, value, ..Compare::default() }
     }
 }
 
@@ -314,9 +348,16 @@ struct WatchCreateRequest {
 
 /// etcd's `WatchRequest`.
 #[derive(Clone, Message)]
-struct WatchStreamRequest {
+pub struct WatchStreamRequest {
     #[prost(message, optional, tag = "1")]
     create_request: Option<WatchCreateRequest>,
+}
+
+impl WatchStreamRequest {
+    pub fn deletions(key: Vec<u8>, start_revision: i64) -> WatchStreamRequest {
+        let create = WatchCreateRequest { key, start_revision, filters: vec![FILTER_NO_PUT] };
+        WatchStreamRequest { create_request: Some(create) }
+    }
 }
 
 /// etcd's `WatchResponse`.
