@@ -112,6 +112,10 @@ class Gate : public GateRef {
   Result<void> decline(uint64_t epoch) { return detail::call(tenure_gate_decline, get(), epoch); }
   /// Returns the lease's handover record.
   Result<std::string> record() const { return detail::get_text(tenure_gate_record, get()); }
+  /// Returns the handover record of the lease `key`. Needs no campaign.
+  Result<std::string> record_of(std::string_view key) const {
+    return detail::get_text(tenure_gate_record_of, get(), key);
+  }
   /// Replaces the handover record while this gate holds the grant `epoch`.
   /// See tenure_gate_set_record().
   Result<void> set_record(uint64_t epoch, std::string_view record) {

@@ -9,7 +9,7 @@
  * accepted a grant. It outlives every grant and is opaque to the library.
  *
  * These functions work on a Tenure cluster, a single node and etcd. Call tenure_gate_campaign()
- * first, or the other functions return #TENURE_ERR_MISUSE.
+ * first, or the other functions, except tenure_gate_record_of(), return #TENURE_ERR_MISUSE.
  */
 #ifndef TENURE_HANDOVER_H
 #define TENURE_HANDOVER_H
@@ -118,6 +118,25 @@ int32_t tenure_gate_decline(tenure_gate gate, uint64_t epoch, tenure_error *err)
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_gate_record(tenure_gate gate, char **out_text, size_t *out_len, tenure_error *err);
+
+/**
+ * Like tenure_gate_record(), for the lease `key`, and without a campaign. A replica can thus check
+ * whether it has the data to be promoted.
+ *
+ * @param gate Gate handle.
+ * @param key Lease key, 1 to 1024 bytes.
+ * @param out_text Receives the NUL-terminated record. Free it with tenure_free().
+ * @param out_len Receives the length of the record in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_UNSUPPORTED on a lock service other than etcd. Otherwise #TENURE_OK or a
+ *   common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_gate_record_of(tenure_gate gate,
+                              tenure_bytes key,
+                              char **out_text,
+                              size_t *out_len,
+                              tenure_error *err);
 
 /**
  * Replaces the handover record while this gate holds the lease. In a planned handover, call it

@@ -165,6 +165,10 @@ class Gate(NonCopyable):
         """Returns the lease's handover record. See :meth:`tenure.Gate.record`."""
         return await to_thread(self._sync.record)
 
+    async def record_of(self, key: Key) -> bytes:
+        """Returns the handover record of the lease ``key``. See :meth:`tenure.Gate.record_of`."""
+        return await to_thread(self._sync.record_of, key)
+
     async def set_record(self, epoch: int, record: Key) -> None:
         """Replaces the handover record. See :meth:`tenure.Gate.set_record`."""
         await to_thread(self._sync.set_record, epoch, record)

@@ -249,6 +249,13 @@ class Gate(NonCopyable):
         """Returns the lease's handover record, which is empty if no holder has stored one."""
         return self._core.record()
 
+    def record_of(self, key: Key) -> bytes:
+        """Like :meth:`record`, for the lease ``key``, and without a campaign.
+
+        A replica can thus check whether it has the data to be promoted.
+        """
+        return self._core.record_of(key)
+
     def set_record(self, epoch: int, record: Key) -> None:
         """Replaces the handover record while this gate holds the grant ``epoch``.
 

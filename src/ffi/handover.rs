@@ -6,7 +6,7 @@
 //! accepted a grant. It outlives every grant and is opaque to the library.
 //!
 //! These functions work on a Tenure cluster, a single node and etcd. Call tenure_gate_campaign()
-//! first, or the other functions return #TENURE_ERR_MISUSE.
+//! first, or the other functions, except tenure_gate_record_of(), return #TENURE_ERR_MISUSE.
 
 use std::ffi::c_char;
 use std::time::Duration;
@@ -153,6 +153,32 @@ pub unsafe extern "C" fn tenure_gate_record(
         let out = TextOut::new(out_text, out_len)?;
         // SAFETY: guaranteed by the caller.
         unsafe { out.put(&g.0.record()?) }
+    })
+}
+
+/// Like tenure_gate_record(), for the lease `key`, and without a campaign. A replica can thus check
+/// whether it has the data to be promoted.
+///
+/// @param gate Gate handle.
+/// @param key Lease key, 1 to 1024 bytes.
+/// @param out_text Receives the NUL-terminated record. Free it with tenure_free().
+/// @param out_len Receives the length of the record in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_UNSUPPORTED on a lock service other than etcd. Otherwise #TENURE_OK or a
+///   common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_gate_record_of(
+    gate: tenure_gate,
+    key: tenure_bytes,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(gate.id, err, |g: GateObject| {
+        let out = TextOut::new(out_text, out_len)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(&g.0.record_of(key_from_c(key)?)?) }
     })
 }
 

@@ -746,6 +746,12 @@ static void gates(void) {
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_decline(g, 1, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_record(g, &o.text, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_record(gate, NULL, &o.needed, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate,
+             tenure_gate_record_of(g, text("k"), &o.text, &o.needed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
+           tenure_gate_record_of(gate, text("k"), NULL, &o.needed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
+           tenure_gate_record_of(gate, null_with_length, &o.text, &o.needed, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_set_record(g, 1, empty, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_set_record(gate, 1, null_with_length, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_preempt(g, empty, err));

@@ -183,6 +183,7 @@ int main(void) {
   POISONS(tenure_gate_accept(gate, 1, key, err));
   POISONS(tenure_gate_decline(gate, 1, err));
   POISONS(tenure_gate_record(gate, fresh(&buf), &needed, err));
+  POISONS(tenure_gate_record_of(gate, key, fresh(&buf), &needed, err));
   POISONS(tenure_gate_set_record(gate, 1, key, err));
   POISONS(tenure_gate_preempt(gate, key, err));
   POISONS(tenure_gate_share(gate, NULL, err));

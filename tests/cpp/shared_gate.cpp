@@ -170,6 +170,7 @@ void host_decides_on_each_grant() {
   CHECK(next.record == final_record && owner.gate.decline(next.epoch));
   CHECK(owner.gate.record().value() == final_record);
   CHECK(owner.gate.reset());
+  CHECK(owner.gate.record_of("primary").value() == final_record);
   const auto held = owner.gate.hold("primary", 10s);
   CHECK(!held && held.error().status() == tenure::Status::Misuse && !owner.gate.check());
 }

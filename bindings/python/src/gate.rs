@@ -193,6 +193,16 @@ impl Gate {
         Ok(PyBytes::new(py, &self.0.call(py, node::Gate::record)?))
     }
 
+    /// Returns the handover record of the lease `key`.
+    fn record_of<'py>(
+        &self,
+        py: Python<'py>,
+        key: &Bound<'_, PyAny>,
+    ) -> PyResult<Bound<'py, PyBytes>> {
+        let key = args::bytes("key", key)?;
+        Ok(PyBytes::new(py, &self.0.call(py, |g| g.record_of(key))?))
+    }
+
     /// Replaces the handover record.
     fn set_record(&self, py: Python<'_>, epoch: u64, record: &Bound<'_, PyAny>) -> PyResult<()> {
         let record = args::bytes("record", record)?;

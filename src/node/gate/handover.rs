@@ -63,13 +63,20 @@ impl Gate {
     pub fn campaign(&self, key: &[u8], ttl: Duration, metadata: &[u8]) -> Result<()> {
         self.context.check()?;
         self.state.session.check_lease_ttl("ttl", ttl)?;
+        self.check_records_supported("campaign")?;
+        self.start_campaign(Key::for_host(key)?, ttl, metadata, OnGrant::AskHost)
+    }
+
+    fn check_records_supported(&self, action: &str) -> Result<()> {
         let engine = &self.context.engine;
         if engine.lock_service().is_some() && engine.handover_service().is_none() {
-            let message = "cannot campaign: the lock service does not store handover records; \
-                           use `hold` instead";
+            let message = format!(
+                "cannot {action}: the lock service does not store handover records; use `hold` \
+                 instead"
+            );
             return Err(Error::new(Status::Unsupported, message));
         }
-        self.start_campaign(Key::for_host(key)?, ttl, metadata, OnGrant::AskHost)
+        Ok(())
     }
 
     /// Waits until a grant is pending, and returns it; `None` if `timeout` expires first. The same
@@ -142,7 +149,19 @@ impl Gate {
     /// # Errors
     /// [`Status::Misuse`] without a prior [`Gate::campaign`]; the common errors.
     pub fn record(&self) -> Result<Vec<u8>> {
-        let (key, engine) = (self.handover_key()?, &self.context.engine);
+        self.record_of(self.handover_key()?.as_bytes())
+    }
+
+    /// Like [`Gate::record`], for the lease `key`, and without a campaign. A replica can thus check
+    /// whether it has the data to be promoted.
+    ///
+    /// # Errors
+    /// [`Status::Unsupported`] on a lock service other than etcd; the common errors.
+    pub fn record_of(&self, key: &[u8]) -> Result<Vec<u8>> {
+        self.context.check()?;
+        check_may_block()?;
+        self.check_records_supported("read the record")?;
+        let (key, engine) = (Key::for_host(key)?, &self.context.engine);
         if let Some(calls) = engine.handover_service() {
             return calls.call(key, |service, key, timeout| service.record(key, timeout));
         }

@@ -60,6 +60,13 @@ def test_planned_handover_carries_the_final_position(candidate):
     open_gate(new, b"timeline 2")
 
 
+def test_record_is_readable_without_a_campaign(candidate):
+    open_gate(candidate("primary"), b"timeline 1")
+    replica = candidate("replica")
+    replica.reset()
+    assert (replica.record_of(KEY), replica.record_of("other")) == (b"timeline 1", b"")
+
+
 def test_lease_with_a_record_rejects_hold(candidate):
     open_gate(candidate("current"), b"timeline 1")
     plain = candidate("plain")
@@ -191,7 +198,7 @@ async def test_asyncio_gate_has_the_same_calls():
         grant = await gate.wait_for_grant()
         await gate.preempt(b"")
         await gate.set_record(grant.epoch, b"a")
-        assert await gate.record() == b"a"
+        assert await gate.record() == await gate.record_of(KEY) == b"a"
         await gate.decline(grant.epoch)
         assert await gate.wait_for_grant(timeout=0) is None
         grant = await gate.wait_for_grant(timeout=LIMIT)
