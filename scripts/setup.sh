@@ -57,6 +57,7 @@ for group in "$@"; do
     kubernetes) pip_packages+=(kubernetes-validate==1.37.0) ;;
     web) pip_packages+=(django==5.2.20 fastapi==0.168.5 uvicorn==0.58.0 uvicorn-worker==0.4.0) ;;
     clang) need_command clang clang ;;
+    curl) need_command curl curl ;;
     etcd)
       need_command etcd etcd-server
       need_command etcdctl etcd-client

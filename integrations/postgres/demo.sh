@@ -35,6 +35,7 @@ retry() {
   cat output
 }
 
+# The script plays a failover manager that has lost track, and calls each server the primary.
 start_server() {
   printf 'node_id = %s\n%s\n' "$1" "$service" >"$1.conf"
   cat >>"$1/postgresql.conf" <<END
@@ -44,6 +45,7 @@ unix_socket_directories = ''
 dynamic_library_path = '$directory:\$libdir'
 shared_preload_libraries = 'pg_tenure'
 tenure.config_file = '$directory/$1.conf'
+tenure.manager_command = 'psql -XAt -p $2 -c "SELECT pg_postmaster_start_time()"'
 END
   pg pg_ctl -s -D "$1" -l "$1.log" start
 }
@@ -72,7 +74,7 @@ retry psql -X -p 5442 -c "INSERT INTO t VALUES ('on b')"
 
 echo "3. Try to write on a, which still runs as a primary."
 if psql -X -p 5441 -c "INSERT INTO t VALUES ('on a')" 2>&1; then exit 1; fi
-retry grep -m 1 -A 2 "cannot accept the lease" a.log
+retry grep -m 1 -A 2 "cannot accept the lease.*timeline" a.log
 
 echo "4. Connect to both with target_session_attrs=read-write, and show the port."
 retry psql -XAt "host=$host,$host port=5441,5442 target_session_attrs=read-write" -c "SHOW port"

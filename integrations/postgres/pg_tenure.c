@@ -11,7 +11,7 @@
 // Why it is safe. A commit is acknowledged only if it completed before the lease expired, and no
 // other server receives the lease until then. Backends compare the deadline with the clock
 // themselves, so they do not depend on the worker to stop them. record.c keeps a server with stale
-// data from using the lease.
+// data from using the lease, and manager.c a server that the failover manager has not chosen.
 
 #include <postgres.h>
 
@@ -29,18 +29,32 @@
 #include <tenure/gate.h>
 #include <tenure/shared_gate.h>
 #include <utils/guc_tables.h>
+#include <utils/wait_event.h>
 
 #include "pg_tenure.h"
+
+#if PG_VERSION_NUM < 150000
+#error "pg_tenure requires PostgreSQL 15 or later"
+#elif PG_VERSION_NUM < 170000
+#define MyProcNumber (MyProc->pgprocno)
+#endif
+
+#define POLL_INTERVAL_MS 50
+#define BOOTSTRAP_TIMEOUT_MS 30000
+#define LOG_INTERVAL_MS 10000
 
 PG_MODULE_MAGIC;
 
 void _PG_init(void);
 
+SharedState* shared;
 void* shared_gate;
 char* config_file;
-char* lease_key;
+char* manager_command;
 int lease_ttl_ms;
 char* override_epoch;
+static char* configured_key;
+static int configured_mode = MODE_BLOCK_WRITE;
 
 static shmem_request_hook_type next_shmem_request;
 static shmem_startup_hook_type next_shmem_startup;
@@ -52,22 +66,69 @@ static emit_log_hook_type next_emit_log;
 static tenure_gate_permit permit;
 static bool has_permit, is_sync_wait_cancelled;
 
+// The system identifier separates clusters of the same name, such as the attempts of a bootstrap.
+const char* lease_key(void) {
+  if (*configured_key) return configured_key;
+  return psprintf("postgres/%s/" UINT64_FORMAT, *cluster_name ? cluster_name : "unnamed",
+                  GetSystemIdentifier());
+}
+
+bool is_gate_open(void) {
+  return tenure_shared_gate_check(shared_gate, NULL) == TENURE_REASON_NONE;
+}
+
+void wait_for_next_poll(void) {
+  WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, POLL_INTERVAL_MS,
+            PG_WAIT_EXTENSION);
+  ResetLatch(MyLatch);
+  CHECK_FOR_INTERRUPTS();
+}
+
+// Patroni creates roles as soon as a new cluster accepts connections, and discards the cluster if
+// that fails. All backends share one deadline, so the wait happens at most once.
+static void wait_for_bootstrap(void) {
+  while (!shared->is_bootstrapped && !shared->is_misconfigured &&
+         shared->mode == MODE_BLOCK_WRITE) {
+    uint64 unset = 0;
+    pg_atomic_compare_exchange_u64(&shared->first_commit_time, &unset, GetCurrentTimestamp());
+    if (has_elapsed(pg_atomic_read_u64(&shared->first_commit_time), BOOTSTRAP_TIMEOUT_MS)) return;
+    wait_for_next_poll();
+  }
+}
+
+static void log_unprotected_commit(const char* cause) {
+  uint64 last = pg_atomic_read_u64(&shared->last_log_time);
+  if (has_elapsed(last, LOG_INTERVAL_MS) &&
+      pg_atomic_compare_exchange_u64(&shared->last_log_time, &last, GetCurrentTimestamp()))
+    ereport(LOG_SERVER_ONLY, errmsg("block-write would not acknowledge this commit: %s", cause));
+}
+
 static void begin_commit(void) {
-  if (has_permit) return;
-  int reason = tenure_shared_gate_enter(shared_gate, MyProc->pgprocno, &permit);
-  if (reason != TENURE_REASON_NONE)
-    ereport(ERROR, errcode(ERRCODE_READ_ONLY_SQL_TRANSACTION),
-            errmsg("cannot commit: this server does not hold the lease \"%s\"", lease_key),
-            errdetail("The gate is closed: %s.", tenure_reason_name(reason)),
-            errhint("Connect to the current primary, or retry later."));
-  has_permit = true;
+  if (has_permit || shared->mode == MODE_DISABLED) return;
+  wait_for_bootstrap();
+  int reason = tenure_shared_gate_enter(shared_gate, MyProcNumber, &permit);
+  has_permit = reason == TENURE_REASON_NONE;
   is_sync_wait_cancelled = false;
+  if (has_permit) return;
+  if (shared->mode == MODE_BLOCK_WRITE)
+    ereport(ERROR, errcode(ERRCODE_READ_ONLY_SQL_TRANSACTION),
+            errmsg("cannot commit: this server does not hold the lease \"%s\"", lease_key()),
+            errdetail("The gate is closed: %s.", tenure_reason_name(reason)),
+            errhint("Connect to the current primary, or retry later. tenure_status() and the "
+                    "server log show the cause."));
+  log_unprotected_commit("this server does not hold the lease");
 }
 
 static void end_commit(void) {
   if (!has_permit) return;
   has_permit = false;
   if (tenure_gate_finish(&permit) == TENURE_VERDICT_HELD && !is_sync_wait_cancelled) return;
+  const char* cause = is_sync_wait_cancelled ? "its wait for synchronous replication was cancelled"
+                                             : "the lease may have expired before it completed";
+  if (shared->mode != MODE_BLOCK_WRITE) {
+    log_unprotected_commit(cause);
+    return;
+  }
 
   // An error would claim a rollback, and after the commit record it would cause a PANIC. Clients
   // treat a lost connection as an unknown outcome. A process without a client exits too, so that a
@@ -75,9 +136,7 @@ static void end_commit(void) {
   if (MyProcPort) shutdown(MyProcPort->sock, SHUT_RDWR);
   ProcDiePending = InterruptPending = true;
   ereport(LOG_SERVER_ONLY,
-          errmsg("cannot acknowledge a commit: %s; terminating the session",
-                 is_sync_wait_cancelled ? "its wait for synchronous replication was cancelled"
-                                        : "the lease may have expired before it completed"));
+          errmsg("cannot acknowledge a commit: %s; terminating the session", cause));
 }
 
 static bool needs_permit(void) {
@@ -127,7 +186,7 @@ static void emit_log(ErrorData* data) {
 // Clients look for a writable server by reading one of two settings. Only their displayed values
 // change, so sessions have nothing to reset when the gate reopens.
 static bool is_fenced(void) {
-  return !RecoveryInProgress() && tenure_shared_gate_check(shared_gate, NULL) != TENURE_REASON_NONE;
+  return shared->mode == MODE_BLOCK_WRITE && !RecoveryInProgress() && !is_gate_open();
 }
 
 static const char* show_default_read_only(void) {
@@ -137,8 +196,14 @@ static const char* show_default_read_only(void) {
 static const char* show_read_only(void) { return XactReadOnly || is_fenced() ? "on" : "off"; }
 
 static void set_show_hook(const char* name, GucShowHook hook) {
+#if PG_VERSION_NUM >= 160000
+  int count;
+  struct config_generic** settings = get_guc_variables(&count);
+#else
+  int count = GetNumConfigOptions();
   struct config_generic** settings = get_guc_variables();
-  for (int i = 0; i < GetNumConfigOptions(); i++)
+#endif
+  for (int i = 0; i < count; i++)
     if (strcmp(settings[i]->name, name) == 0) ((struct config_bool*)settings[i])->show_hook = hook;
 }
 
@@ -146,10 +211,25 @@ static void set_show_hook(const char* name, GucShowHook hook) {
 static void request_shared_memory(void) {
   if (next_shmem_request) next_shmem_request();
   RequestAddinShmemSpace(tenure_shared_gate_size(MaxBackends));
+  RequestAddinShmemSpace(sizeof *shared);
+  RequestNamedLWLockTranche("pg_tenure", 1);
+}
+
+static void init_shared_state(void) {
+  bool exists;
+  shared = ShmemInitStruct("pg_tenure state", sizeof *shared, &exists);
+  if (exists) return;
+  *shared = (SharedState){.mode = configured_mode,
+                          .report_lock = &GetNamedLWLockTranche("pg_tenure")->lock};
+  pg_atomic_init_u64(&shared->first_commit_time, 0);
+  pg_atomic_init_u64(&shared->last_log_time, 0);
+  pg_atomic_init_u64(&shared->last_request, 0);
+  pg_atomic_init_u64(&shared->last_response, 0);
 }
 
 static void init_shared_memory(void) {
   if (next_shmem_startup) next_shmem_startup();
+  init_shared_state();
   bool exists;
   tenure_error error;
   shared_gate = ShmemInitStruct("pg_tenure", tenure_shared_gate_size(MaxBackends), &exists);
@@ -159,13 +239,27 @@ static void init_shared_memory(void) {
   set_show_hook("transaction_read_only", show_read_only);
 }
 
+static void assign_mode(int mode, void* extra) {
+  if (shared && !IsUnderPostmaster) shared->mode = mode;
+}
+
 static void define_settings(void) {
+  static const struct config_enum_entry modes[] = {{"disabled", MODE_DISABLED},
+                                                   {"log-only", MODE_LOG_ONLY},
+                                                   {"block-write", MODE_BLOCK_WRITE},
+                                                   {NULL}};
+  DefineCustomEnumVariable("tenure.mode", "Sets what happens to a commit without the lease.", NULL,
+                           &configured_mode, MODE_BLOCK_WRITE, modes, PGC_SIGHUP, 0, NULL,
+                           assign_mode, NULL);
+  DefineCustomStringVariable("tenure.manager_command",
+                             "Sets the shell command that queries the failover manager.", NULL,
+                             &manager_command, "", PGC_SIGHUP, GUC_SUPERUSER_ONLY, NULL, NULL,
+                             NULL);
   DefineCustomStringVariable("tenure.config_file", "Sets the file that contains Tenure's settings.",
                              NULL, &config_file, "/etc/tenure/postgres.conf", PGC_POSTMASTER,
                              GUC_SUPERUSER_ONLY, NULL, NULL, NULL);
   DefineCustomStringVariable("tenure.lease_key", "Sets the lease that this server needs to commit.",
-                             NULL, &lease_key, "postgres/primary", PGC_POSTMASTER, 0, NULL, NULL,
-                             NULL);
+                             NULL, &configured_key, "", PGC_POSTMASTER, 0, NULL, NULL, NULL);
   DefineCustomIntVariable("tenure.lease_ttl", "Sets the lease TTL.", NULL, &lease_ttl_ms, 5000, 100,
                           INT_MAX, PGC_POSTMASTER, GUC_UNIT_MS, NULL, NULL, NULL);
   DefineCustomStringVariable("tenure.override_epoch",
@@ -175,8 +269,11 @@ static void define_settings(void) {
 }
 
 void _PG_init(void) {
-  if (!process_shared_preload_libraries_in_progress)
-    ereport(ERROR, errmsg("cannot load pg_tenure: add it to shared_preload_libraries instead"));
+  // An error would keep a dump that creates the extension from being restored on another server.
+  if (!process_shared_preload_libraries_in_progress) {
+    ereport(WARNING, errmsg(NOT_PRELOADED));
+    return;
+  }
   define_settings();
   // Single-user mode and pg_upgrade start no background workers, and serve no applications.
   if (!IsPostmasterEnvironment || IsBinaryUpgrade) return;

@@ -15,22 +15,43 @@
 
 #include <access/timeline.h>
 #include <access/xlog.h>
+#include <access/xlogrecovery.h>
+#include <replication/walreceiver.h>
 
 #include "pg_tenure.h"
 
-#define RECORD_FORMAT \
-  "epoch=" UINT64_FORMAT " system=" UINT64_FORMAT " timeline=%u begin=%X/%X min_lsn=%X/%X node="
+#define RECORD_FORMAT                                                                      \
+  "epoch=" UINT64_FORMAT " system=" UINT64_FORMAT " timeline=%u begin=%X/%X min_lsn=%X/%X" \
+  " started=" INT64_FORMAT " node="
 
 static HandoverRecord own;
 static List* history;
-// Read only once, because a fenced server still writes WAL and would eventually reach any position.
-static XLogRecPtr initial_wal_end;
+static XLogRecPtr wal_end;
+static bool is_primary;
 
-void record_init(const char* node) {
-  initial_wal_end = GetFlushRecPtr(&own.timeline);
+// A promotion first replays all the WAL that the standby has received.
+static void read_standby_position(void) {
+  TimeLineID received_timeline;
+  XLogRecPtr received = GetWalRcvFlushRecPtr(NULL, &received_timeline);
+  wal_end = GetXLogReplayRecPtr(&own.timeline);
+  if (received > wal_end && received_timeline >= own.timeline) {
+    wal_end = received;
+    own.timeline = received_timeline;
+  }
+}
+
+void record_refresh(const char* node, bool is_standby) {
+  if (is_standby) {
+    read_standby_position();
+  } else if (!is_primary) {
+    // Read only once: a fenced server still writes WAL, and would eventually reach any position.
+    wal_end = GetFlushRecPtr(&own.timeline);
+    is_primary = true;
+  }
   history = readTimeLineHistory(own.timeline);
   own.timeline_begin = ((TimeLineHistoryEntry*)linitial(history))->begin;
   own.system_id = GetSystemIdentifier();
+  own.started = PgStartTime;
   strlcpy(own.node, node, sizeof own.node);
 }
 
@@ -38,7 +59,7 @@ HandoverRecord record_parse(const char* text) {
   HandoverRecord record;
   uint32 begin_high, begin_low, min_high, min_low;
   if (sscanf(text, RECORD_FORMAT "%64[^\n]", &record.epoch, &record.system_id, &record.timeline,
-             &begin_high, &begin_low, &min_high, &min_low, record.node) != 8)
+             &begin_high, &begin_low, &min_high, &min_low, &record.started, record.node) != 9)
     return (HandoverRecord){0};
   record.timeline_begin = (uint64)begin_high << 32 | begin_low;
   record.min_lsn = (uint64)min_high << 32 | min_low;
@@ -48,7 +69,7 @@ HandoverRecord record_parse(const char* text) {
 char* record_format(const HandoverRecord* record) {
   return psprintf(RECORD_FORMAT "%s", record->epoch, record->system_id, record->timeline,
                   LSN_FORMAT_ARGS(record->timeline_begin), LSN_FORMAT_ARGS(record->min_lsn),
-                  record->node);
+                  record->started, record->node);
 }
 
 // Two standbys can choose the same timeline ID, so the ID alone does not identify a timeline.
@@ -61,6 +82,10 @@ static const TimeLineHistoryEntry* find_timeline(const HandoverRecord* record) {
   return NULL;
 }
 
+bool record_is_own(const HandoverRecord* last) {
+  return last->started == own.started && strcmp(last->node, own.node) == 0;
+}
+
 bool record_is_ancestor(const HandoverRecord* last) {
   return last->timeline < own.timeline && find_timeline(last);
 }
@@ -70,9 +95,9 @@ const char* record_conflict(const HandoverRecord* last) {
   const TimeLineHistoryEntry* entry = find_timeline(last);
   bool is_current = last->timeline == own.timeline;
   // Two caught-up standbys also start their timelines at the same position.
-  if (!entry || (is_current && strcmp(last->node, own.node) != 0))
+  if (!entry || (is_primary && is_current && strcmp(last->node, own.node) != 0))
     return "another server has served on a timeline that is not in this server's history";
-  if ((is_current ? initial_wal_end : entry->end) < last->min_lsn)
+  if ((is_current ? wal_end : entry->end) < last->min_lsn)
     return "this server lacks WAL that the last primary wrote before a clean shutdown";
   return NULL;
 }

@@ -1,7 +1,16 @@
 // The background worker, which holds the lease and publishes it in the shared gate.
 //
-// It campaigns only once the server has left recovery, and never promotes the server. It is the
-// only PostgreSQL process in which Tenure runs threads.
+// It campaigns only while the server has left recovery, has the data (record.c) and is the failover
+// manager's primary (manager.c). Any other server only reads the handover record, so it can neither
+// depose the holder, nor take a free lease, nor change the record. Two cases need less authority:
+//
+// - The server that stored the record may take the lease again until its postmaster exits. No other
+//   server has committed since, and a manager that is down must not stop a healthy primary.
+// - In a new cluster, it is enough that the manager runs the server, because Patroni commits before
+//   it takes its leader key.
+//
+// Every condition is checked again for as long as the gate is closed, so no refusal outlasts its
+// cause. The worker never promotes the server, and is the only process with Tenure's threads.
 
 #include <postgres.h>
 
@@ -15,24 +24,24 @@
 #include <postmaster/interrupt.h>
 #include <storage/fd.h>
 #include <storage/ipc.h>
-#include <storage/latch.h>
 #include <tenure/gate.h>
 #include <tenure/handover.h>
 #include <tenure/shared_gate.h>
 #include <utils/guc.h>
 #include <utils/memutils.h>
 #include <utils/timestamp.h>
-#include <utils/wait_event.h>
 
 #include "pg_tenure.h"
 
-#define POLL_INTERVAL_MS 50
-#define RECORD_POLL_INTERVAL_MS 1000
+#define CHECK_INTERVAL_MS 500
 #define SHUTDOWN_STEP_TIMEOUT_MS 10000
 
 static tenure_node node;
 static tenure_gate gate;
 static tenure_error error;
+// NULL until the node and the gate are open.
+static char* node_id;
+static bool is_campaigning;
 // The record of the last grant that this process accepted. Its epoch is 0 before the first.
 static HandoverRecord accepted;
 
@@ -57,9 +66,7 @@ static void write_log(void* user, int32_t level, tenure_bytes target, tenure_byt
 
 static char* read_config_file(void) {
   FILE* file = AllocateFile(config_file, "r");
-  if (!file)
-    ereport(FATAL, errcode_for_file_access(),
-            errmsg("cannot open tenure.config_file \"%s\": %m", config_file));
+  if (!file) return NULL;
   StringInfoData text;
   initStringInfo(&text);
   while (pg_get_line_append(file, &text, NULL)) continue;
@@ -67,35 +74,65 @@ static char* read_config_file(void) {
   return text.data;
 }
 
-static bool is_set(const char* name) {
+static bool has_setting(const char* name, const char* expected) {
   char* value;
   require(tenure_node_setting(node, bytes(name), &value, NULL, &error), "read a setting");
-  bool has_value = *value != '\0';
+  bool is_equal = strcmp(value, expected) == 0;
   tenure_free(value);
-  return has_value;
+  return is_equal;
 }
 
-static void open_gate(void) {
-  tenure_node_opts options = TENURE_NODE_OPTS_INIT;
-  options.config = bytes(read_config_file());
-  require(tenure_log_set(TENURE_LOG_LEVEL_WARN, write_log, NULL, &error), "set up logging");
-  require(tenure_node_open(&options, &node, &error), "open the Tenure node");
+static const char* check_settings(void) {
   // By default a node has a random ID, and would not recognize its own record after a restart. It
   // also grants leases to itself, which would fence nothing.
-  if (!is_set("node_id") || !(is_set("connect") || is_set("etcd")))
-    ereport(FATAL, errcode(ERRCODE_CONFIG_FILE_ERROR),
-            errmsg("cannot use \"%s\": set node_id, and either connect or etcd", config_file));
-  require(tenure_gate_open(node, bytes("postgres"), NULL, &gate, &error), "open the gate");
-  require(tenure_gate_share(gate, shared_gate, &error), "share the gate");
+  if (has_setting("node_id", "") || (has_setting("connect", "") && has_setting("etcd", "")))
+    return "set node_id, and either connect or etcd";
+  if (!has_setting("gate.mode", "block-write") || !has_setting("gate.start_open", "false"))
+    return "remove gate.mode and gate.start_open, and use tenure.mode instead";
+  return NULL;
 }
 
-static void start_campaign(void) {
-  char* node_id;
+static Report misconfigured(const char* cause) {
+  return report_make(STATE_MISCONFIGURED, "", psprintf("cannot use \"%s\": %s", config_file, cause),
+                     "Correct the file that tenure.config_file names. No restart is needed.");
+}
+
+static Report unavailable(const char* action) {
+  return report_make(STATE_UNAVAILABLE, "", psprintf("cannot %s: %s", action, error.message),
+                     "Restore access to the lease service. To commit without protection until "
+                     "then, run: ALTER SYSTEM SET tenure.mode = 'log-only'; "
+                     "SELECT pg_reload_conf();");
+}
+
+static void close_node(void) {
+  attempt(tenure_node_close(node, SHUTDOWN_STEP_TIMEOUT_MS, &error), "close the Tenure node");
+  tenure_node_free(node);
+}
+
+static bool open_gate(Report* failure) {
+  const char* config = read_config_file();
+  if (!config) {
+    *failure = misconfigured(psprintf("%m"));
+    return false;
+  }
+  tenure_node_opts options = TENURE_NODE_OPTS_INIT;
+  options.config = bytes(config);
+  int32_t status = tenure_node_open(&options, &node, &error);
+  if (status != TENURE_OK) {
+    *failure = status == TENURE_ERR_UNAVAILABLE ? unavailable("open the Tenure node")
+                                                : misconfigured(error.message);
+    return false;
+  }
+  const char* cause = check_settings();
+  if (cause) {
+    *failure = misconfigured(cause);
+    close_node();
+    return false;
+  }
+  require(tenure_gate_open(node, bytes("postgres"), NULL, &gate, &error), "open the gate");
+  require(tenure_gate_share(gate, shared_gate, &error), "share the gate");
   require(tenure_node_id(node, &node_id, NULL, &error), "read the node ID");
-  record_init(node_id);
-  tenure_free(node_id);
-  require(tenure_gate_campaign(gate, bytes(lease_key), lease_ttl_ms, bytes(""), &error),
-          "campaign for the lease");
+  return true;
 }
 
 // The override names one record, and every acceptance stores a record with a new epoch. A forgotten
@@ -104,62 +141,145 @@ static bool is_overridden(const HandoverRecord* last) {
   return strcmp(override_epoch, psprintf(UINT64_FORMAT, last->epoch)) == 0;
 }
 
-// Returns whether this server may serve after the writer of a record. Logs a conflict only once.
-static bool may_succeed(const char* text, const HandoverRecord* last) {
-  static char reported[TENURE_HANDOVER_RECORD_MAX + 1];
-  const char* conflict = *text ? record_conflict(last) : NULL;
-  if (!conflict || is_overridden(last)) return true;
-  if (strcmp(text, reported) != 0)
-    ereport(WARNING, errmsg("cannot accept the lease \"%s\": %s", lease_key, conflict),
-            errdetail("The handover record is \"%s\".", text),
-            errhint("Make this server a standby of the server in the record. If that server is "
-                    "lost, set tenure.override_epoch to '" UINT64_FORMAT
-                    "' to discard the commits that this server lacks.",
-                    last->epoch));
-  strlcpy(reported, text, sizeof reported);
-  return false;
+static Report stale(const char* text, const HandoverRecord* last, const char* conflict) {
+  return report_make(
+      STATE_STALE, text, conflict,
+      psprintf("Make this server a standby of \"%s\". If that server is lost, discard the commits "
+               "that this server lacks: ALTER SYSTEM SET tenure.override_epoch = '" UINT64_FORMAT
+               "'; SELECT pg_reload_conf();",
+               last->node, last->epoch));
 }
 
-static void accept_or_decline(const tenure_pending_grant* grant) {
-  const char* text = grant->record.len ? pnstrdup(grant->record.ptr, grant->record.len) : "";
-  HandoverRecord last = record_parse(text);
-  if (!may_succeed(text, &last)) {
-    attempt(tenure_gate_decline(gate, grant->epoch, &error), "decline the lease");
-    ereport(DEBUG1, errmsg("declined the lease \"%s\"", lease_key));
-    return;
-  }
-  HandoverRecord next = record_next(&last, grant->epoch);
+// Decides whether this server may serve after the writer of a record. STATE_WAITING means yes.
+static Report assess(const char* text, const HandoverRecord* last) {
+  bool is_standby = RecoveryInProgress();
+  record_refresh(node_id, is_standby);
+  Report waiting = report_make(STATE_WAITING, text, "the lease has not been granted yet",
+                               "Wait for tenure.lease_ttl, then look in the server log.");
+  if (record_is_own(last)) return waiting;
+  if (*text) shared->is_bootstrapped = true;
+  if (!*manager_command)
+    return report_make(STATE_MISCONFIGURED, text, "tenure.manager_command is not set",
+                       "Set it, and reload. With Patroni, use the server's own REST API: "
+                       "curl -sS --fail-with-body http://127.0.0.1:8008/primary");
+
+  char* output;
+  ManagerView view = manager_ask(&output);
+  if (view == MANAGER_OTHER_SERVER)
+    return report_make(STATE_UNAUTHORIZED, text, "the failover manager runs another server",
+                       "If this server is a copy, set tenure.mode to disabled on it. Otherwise, "
+                       "point tenure.manager_command at this server's own manager.");
+  const char* conflict = *text && !is_overridden(last) ? record_conflict(last) : NULL;
+  if (conflict) return stale(text, last, conflict);
+  if (view == MANAGER_NO_RESPONSE)
+    return report_make(STATE_UNAUTHORIZED, text,
+                       psprintf("tenure.manager_command printed no start time: %s", output),
+                       "Start the failover manager, or correct tenure.manager_command. If this "
+                       "server is a copy, set tenure.mode to disabled on it.");
+  if (is_standby && !*text)
+    return report_make(STATE_STANDBY, text, "no primary has held this lease",
+                       "Check that the primary has the same lease key and lease service.");
+  if (is_standby) return report_make(STATE_STANDBY, text, "", "");
+  if (view == MANAGER_NOT_PRIMARY && shared->is_bootstrapped)
+    return report_make(STATE_UNAUTHORIZED, text,
+                       "the failover manager has not chosen this server as the primary",
+                       "Fail over to this server with the manager, or make it a standby.");
+  return waiting;
+}
+
+static Report holding(void) { return report_make(STATE_HOLDING, record_format(&accepted), "", ""); }
+
+static Report accept_grant(uint64 epoch, const char* text, const HandoverRecord* last) {
+  HandoverRecord next = record_next(last, epoch);
   char* next_text = record_format(&next);
-  if (!attempt(tenure_gate_accept(gate, next.epoch, bytes(next_text), &error), "accept the lease"))
-    return;
+  if (!attempt(tenure_gate_accept(gate, epoch, bytes(next_text), &error), "accept the lease"))
+    return unavailable("accept the lease");
   accepted = next;
-  ereport(LOG, errmsg("accepted the lease \"%s\"", lease_key),
+  shared->is_bootstrapped = true;
+  ereport(LOG, errmsg("accepted the lease \"%s\"", lease_key()),
           errdetail("The handover record was \"%s\", and is now \"%s\".", text, next_text));
+  return holding();
 }
 
-// A healthy old primary keeps renewing its lease if the failover manager cannot stop it.
-static void preempt_predecessor(void) {
-  char* text;
-  if (!attempt(tenure_gate_record(gate, &text, NULL, &error), "read the handover record")) return;
+// Returns NULL after an error.
+static char* read_record(void) {
+  char* stored;
+  int32_t status = tenure_gate_record_of(gate, bytes(lease_key()), &stored, NULL, &error);
+  if (tenure_status_is(status, TENURE_IS_FATAL)) require(status, "read the handover record");
+  if (status != TENURE_OK) return NULL;
+  char* text = pstrdup(stored);
+  tenure_free(stored);
+  return text;
+}
+
+// Returns the epoch of the pending grant, or 0 if there is none.
+static uint64 pending_epoch(void) {
+  tenure_pending_grant* grant = NULL;
+  if (is_campaigning)
+    attempt(tenure_gate_wait_for_grant(gate, 0, &grant, &error), "receive the lease");
+  uint64 epoch = grant ? grant->epoch : 0;
+  tenure_free(grant);
+  return epoch;
+}
+
+// Takes the next step toward the lease, or withdraws from the campaign.
+static Report advance(uint64 pending) {
+  Report report;
+  if (!node_id && !open_gate(&report)) return report;
+  if (is_gate_open()) return holding();
+  const char* text = read_record();
+  if (!text) return unavailable("read the handover record");
   HandoverRecord last = record_parse(text);
-  if (*text && may_succeed(text, &last) && (record_is_ancestor(&last) || is_overridden(&last)))
-    attempt(tenure_gate_preempt(gate, bytes(text), &error), "preempt the old primary");
-  tenure_free(text);
+  report = assess(text, &last);
+  if (report.state != STATE_WAITING) {
+    if (is_campaigning) require(tenure_gate_reset(gate, &error), "stop campaigning");
+    is_campaigning = false;
+    return report;
+  }
+  if (pending) return accept_grant(pending, text, &last);
+  if (!is_campaigning &&
+      tenure_gate_campaign(gate, bytes(lease_key()), lease_ttl_ms, bytes(""), &error) != TENURE_OK)
+    return report_make(STATE_MISCONFIGURED, text, psprintf("cannot campaign: %s", error.message),
+                       "Correct tenure.lease_key or tenure.lease_ttl, and restart the server.");
+  is_campaigning = true;
+  // A healthy old primary keeps renewing its lease if the failover manager cannot stop it.
+  if (*text && !record_is_own(&last) && (record_is_ancestor(&last) || is_overridden(&last)) &&
+      tenure_gate_preempt(gate, bytes(text), &error) != TENURE_OK)
+    return unavailable("preempt the old primary");
+  return report;
+}
+
+// Logs each obstacle once per record and remedy. Reasons vary too much to be compared.
+static void log_obstacle(const Report* report) {
+  static Report logged[STATE_COUNT];
+  Report* last = &logged[report->state];
+  if (report->state == STATE_HOLDING) memset(logged, 0, sizeof logged);
+  if (!is_obstacle(report->state) || ShutdownRequestPending ||
+      (strcmp(last->record, report->record) == 0 && strcmp(last->remedy, report->remedy) == 0))
+    return;
+  *last = *report;
+  ereport(WARNING, errmsg("cannot accept the lease \"%s\": %s", lease_key(), report->reason),
+          *report->record ? errdetail("The handover record is \"%s\".", report->record) : 0,
+          errhint("%s", report->remedy));
 }
 
 static void poll_lease(void) {
-  static TimestampTz last_record_poll;
-  tenure_pending_grant* grant;
-  if (!attempt(tenure_gate_wait_for_grant(gate, 0, &grant, &error), "receive the lease")) return;
-  if (grant) {
-    accept_or_decline(grant);
-    tenure_free(grant);
-  } else if (tenure_shared_gate_check(shared_gate, NULL) != TENURE_REASON_NONE &&
-             TimestampDifferenceExceeds(last_record_poll, GetCurrentTimestamp(),
-                                        RECORD_POLL_INTERVAL_MS)) {
-    preempt_predecessor();
-    last_record_poll = GetCurrentTimestamp();
-  }
+  static TimestampTz last_check;
+  static LeaseState state;
+  uint64 request = pg_atomic_read_u64(&shared->last_request);
+  bool is_requested = request != pg_atomic_read_u64(&shared->last_response);
+  bool is_settled = RecoveryInProgress() ? state == STATE_STANDBY : node_id && is_gate_open();
+  bool is_promoted = state == STATE_STANDBY && !is_settled;
+  bool is_due = is_promoted || (!is_settled && has_elapsed(last_check, CHECK_INTERVAL_MS));
+  uint64 pending = pending_epoch();
+  if (!pending && !is_requested && !is_due) return;
+
+  Report report = advance(pending);
+  last_check = GetCurrentTimestamp();
+  state = report.state;
+  shared->is_misconfigured = state == STATE_MISCONFIGURED;
+  log_obstacle(&report);
+  report_publish(&report, request);
 }
 
 // Returns a flushed position that follows every commit, including asynchronous ones. It comes from
@@ -181,43 +301,33 @@ static void hand_over(void) {
   int32_t status;
   while ((status = tenure_gate_set_record(gate, accepted.epoch, bytes(text), &error)) ==
              TENURE_ERR_UNAVAILABLE &&
-         !TimestampDifferenceExceeds(start, GetCurrentTimestamp(), SHUTDOWN_STEP_TIMEOUT_MS))
-    pg_usleep(POLL_INTERVAL_MS * 1000L);
+         !has_elapsed(start, SHUTDOWN_STEP_TIMEOUT_MS))
+    wait_for_next_poll();
   if (attempt(status, "record the end of WAL for the next primary"))
-    ereport(LOG, errmsg("releasing the lease \"%s\"", lease_key),
+    ereport(LOG, errmsg("releasing the lease \"%s\"", lease_key()),
             errdetail("The handover record is \"%s\".", text));
   attempt(tenure_gate_resign(gate, SHUTDOWN_STEP_TIMEOUT_MS, &error), "release the lease");
-}
-
-// Returns false once the worker must exit.
-static bool wait_for_next_poll(void) {
-  WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, POLL_INTERVAL_MS,
-            PG_WAIT_EXTENSION);
-  ResetLatch(MyLatch);
-  if (ConfigReloadPending) {
-    ConfigReloadPending = false;
-    ProcessConfigFile(PGC_SIGHUP);
-  }
-  return !ShutdownRequestPending;
 }
 
 void pg_tenure_worker_main(Datum argument) {
   pqsignal(SIGHUP, SignalHandlerForConfigReload);
   pqsignal(SIGTERM, SignalHandlerForShutdownRequest);
   BackgroundWorkerUnblockSignals();
-  open_gate();
-
-  while (RecoveryInProgress() && wait_for_next_poll()) continue;
-  if (!ShutdownRequestPending) start_campaign();
+  require(tenure_log_set(TENURE_LOG_LEVEL_WARN, write_log, NULL, &error), "set up logging");
 
   MemoryContextSwitchTo(AllocSetContextCreate(TopMemoryContext, "pg_tenure", ALLOCSET_SMALL_SIZES));
-  while (wait_for_next_poll()) {
+  while (!ShutdownRequestPending) {
+    if (ConfigReloadPending) {
+      ConfigReloadPending = false;
+      ProcessConfigFile(PGC_SIGHUP);
+    }
     poll_lease();
     MemoryContextReset(CurrentMemoryContext);
+    wait_for_next_poll();
   }
 
-  if (accepted.epoch != 0) hand_over();
-  attempt(tenure_node_close(node, SHUTDOWN_STEP_TIMEOUT_MS, &error), "close the Tenure node");
+  if (is_campaigning && accepted.epoch != 0) hand_over();
+  if (node_id) close_node();
   // With status 0 the postmaster would not restart a worker that was terminated on its own.
   proc_exit(1);
 }

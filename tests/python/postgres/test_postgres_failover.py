@@ -97,7 +97,7 @@ def test_backends_reject_commits_while_only_the_worker_is_paused(start_pair):
 
 
 @on_both_services
-def test_deposed_primary_stays_closed_when_it_wins_the_lease_again(start_pair):
+def test_deposed_primary_stays_closed_although_the_lease_is_free(start_pair):
     old, new = start_pair()
     old.stop(signal.SIGQUIT)
     new.promote()
@@ -105,7 +105,7 @@ def test_deposed_primary_stays_closed_when_it_wins_the_lease_again(start_pair):
     new.stop()
     with Workload(old) as load:
         old.start()
-        old.wait_logged("declined the lease")
+        old.wait_state("stale")
         load.wait(old, acknowledged=False)
         assert old.log.count(OTHER_TIMELINE) == 1
         new.start()
@@ -132,7 +132,7 @@ def test_switchover_to_a_lagging_standby_is_rejected(start_pair):
         load.wait(old, acknowledged=True)
         old.stop()
         new.promote()
-        new.wait_logged("declined the lease")
+        new.wait_state("stale")
         assert MISSING_WAL in new.log
         assert load.lost(new)
 
@@ -147,7 +147,7 @@ def test_switchover_to_a_lagging_standby_is_rejected(start_pair):
 
 def test_tenure_switchover_is_rejected(start_pair, lease_service):
     old, new = start_pair()
-    command = [*COMMAND, "gate", "switchover", "postgres/primary"]
+    command = [*COMMAND, "gate", "switchover", old.status()["lease_key"]]
     command += ["--connect", lease_service.address]
 
     def is_rejected():
@@ -197,7 +197,7 @@ def test_only_one_of_two_promoted_standbys_opens(start_pair, start_postgres):
     first.wait_writable()
     first.stop(signal.SIGQUIT)
     second.promote()
-    second.wait_logged("declined the lease")
+    second.wait_state("stale")
     assert OTHER_TIMELINE in second.log
     assert second.rejects()
 
@@ -208,7 +208,7 @@ def test_override_applies_to_one_record(start_pair):
     new.wait_writable()
     new.stop()
     epoch = re.findall(r'is now "epoch=(\d+)', new.log)[-1]
-    old.wait_logged(f"set tenure.override_epoch to '{epoch}'")
+    old.wait_logged(f"SET tenure.override_epoch = '{epoch}'")
     old.configure({"tenure.override_epoch": epoch})
     old.wait_writable()
 
@@ -216,9 +216,49 @@ def test_override_applies_to_one_record(start_pair):
     new.start()
     new.wait_writable()
     new.stop()
-    declined = old.log.count("declined the lease")
-    wait_until(lambda: old.log.count("declined the lease") > declined)
+    old.wait_state("stale")
     assert old.rejects()
+
+
+@on_both_services
+def test_promoted_standby_needs_the_managers_authority(start_pair):
+    old, new = start_pair()
+    new.configure({"tenure.manager_command": ""})
+    new.wait_state("misconfigured", "tenure.manager_command is not set")
+    with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match="cannot promote"):
+        new.execute("SELECT tenure_pre_promote()")
+    new.promote()
+    refusals = {
+        old.start_time_command: "runs another server",
+        f"{new.start_time_command}; false": "has not chosen this server",
+        "echo nonsense": "printed no start time: nonsense",
+        "sleep 600": "no response in",
+    }
+    for command, reason in refusals.items():
+        new.configure({"tenure.manager_command": command})
+        new.wait_state("unauthorized", reason)
+        old.wait_writable()
+    assert "accepted the lease" not in new.log
+    new.configure({"tenure.manager_command": new.start_time_command})
+    new.wait_writable()
+    assert old.rejects()
+
+
+def test_copy_with_the_primarys_node_id_cannot_take_a_free_lease(start_postgres):
+    primary = start_postgres("a")
+    primary.wait_writable()
+    inherited = {
+        "tenure.config_file": primary.config_file,
+        "tenure.manager_command": primary.start_time_command,
+    }
+    copy = start_postgres("copy", **inherited)
+    copy.wait_state("unauthorized", "runs another server")
+    primary.wait_writable()
+    with paused([primary.worker()]):
+        primary.wait_fenced()
+        copy.wait_state("unauthorized")
+    primary.wait_writable()
+    assert "accepted the lease" not in copy.log
 
 
 def test_clients_find_the_server_that_holds_the_lease(start_pair):

@@ -17,7 +17,14 @@ from pgservers import Workload, paused, retry
 from waiting import wait_until
 
 pytestmark = pytest.mark.suite("postgres")
+on_all_versions = pytest.mark.parametrize(
+    "installation", ["system", "16", "17", "18"], indirect=True
+)
 
+FORCE_PARALLEL = (
+    "SELECT set_config(name, 'on', false) FROM pg_settings "
+    "WHERE name IN ('force_parallel_mode', 'debug_parallel_query')"
+)
 REJECTED = [
     "INSERT INTO t VALUES (1)",
     "SET synchronous_commit = off; INSERT INTO t VALUES (1)",
@@ -33,11 +40,11 @@ REJECTED = [
     "TRUNCATE other",
     "SELECT * FROM t FOR UPDATE",
     "SELECT pg_logical_emit_message(true, 'prefix', 'text')",
-    "SET force_parallel_mode = on; CREATE TABLE u AS SELECT * FROM t",
+    f"{FORCE_PARALLEL}; CREATE TABLE u AS SELECT * FROM t",
 ]
 PASSING = [
     "SELECT count(*) FROM t",
-    "SET force_parallel_mode = on; SELECT count(*) FROM t",
+    f"{FORCE_PARALLEL}; SELECT count(*) FROM t",
     "SELECT nextval('numbers')",
     "NOTIFY channel",
     "VACUUM other",
@@ -54,6 +61,7 @@ def server(start_postgres):
     return server
 
 
+@on_all_versions
 def test_fenced_server_rejects_exactly_the_documented_statements(server):
     server.retry("CREATE TABLE IF NOT EXISTS other (); CREATE SEQUENCE IF NOT EXISTS numbers")
     server.retry("SELECT nextval('numbers')")
@@ -62,6 +70,7 @@ def test_fenced_server_rejects_exactly_the_documented_statements(server):
     retry(lambda: server.execute(prepared) or server.execute(prepare), "a prepared transaction")
     with paused([server.worker()]):
         server.wait_fenced()
+        assert server.execute("SHOW transaction_read_only") == ["on"]
         assert [query for query in REJECTED if not server.rejects(query)] == []
         for query in PASSING:
             server.execute(query)
@@ -93,6 +102,8 @@ def test_session_from_a_fenced_period_can_write_after_the_gate_reopens(server):
 
 @pytest.mark.parametrize("lease_service", ["tenure", "etcd"], indirect=True)
 def test_gate_reopens_after_an_outage_of_the_lease_service(server):
+    # The last holder needs no manager.
+    server.configure({"tenure.manager_command": "false"})
     with server.disconnected("lease"):
         wait_until(lambda: server.log.count("cannot read the handover record"))
         server.wait_fenced()
@@ -114,6 +125,7 @@ def test_gate_reopens_after_a_process_is_killed(server, process, how):
     assert not load.lost(server)
 
 
+@on_all_versions
 def test_backend_that_is_terminated_with_a_permit_does_not_block_the_drain(start_postgres):
     server = start_postgres("a", synchronous_standby_names="absent", **{"tenure.lease_ttl": "10s"})
     terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event='SyncRep'"
@@ -167,11 +179,30 @@ def test_logical_replication_stops_while_fenced(server, start_postgres, is_prepa
 
 @pytest.mark.parametrize("config", ["node_id = a\n", "connect = 127.0.0.1:1\n"])
 def test_incomplete_configuration_keeps_the_gate_closed(server, config):
+    complete = server.config_file.read_text()
     server.stop()
     server.config_file.write_text(config)
     server.start()
     server.wait_logged("set node_id, and either connect or etcd")
     assert server.rejects()
+    server.config_file.write_text(f"{complete}gate.mode = disabled\n")
+    server.wait_state("misconfigured", "use tenure.mode")
+    assert server.rejects()
+    server.config_file.write_text(complete)
+    server.wait_writable()
+
+
+def test_mode_changes_without_the_worker(server):
+    with paused([server.worker()]):
+        for mode in "disabled", "log-only":
+            server.wait_fenced()
+            server.configure({"tenure.mode": mode})
+            server.wait_writable()
+            assert server.execute("SHOW transaction_read_only") == ["off"]
+            assert ("block-write would not acknowledge" in server.log) == (mode == "log-only")
+            server.execute("SELECT tenure_pre_promote()")
+            server.configure({"tenure.mode": "block-write"})
+        server.wait_fenced()
 
 
 @pytest.mark.parametrize("service_name", ["tenure", "etcd"])

@@ -40,7 +40,8 @@ SETTINGS = {
 class Installation:
     programs: Path
     libraries: Path
-    # A cleanly stopped database with an empty table `t`. A copy can start as primary or standby.
+    # A cleanly stopped database with the extension's functions and an empty table `t`. A copy can
+    # start as primary or standby.
     template: Path
 
 
@@ -53,7 +54,74 @@ class LeaseService:
         return f"etcd = http://{address}" if self.setting == "etcd" else f"connect = {address}"
 
 
-class Server:
+class Database:
+    """The files and the SQL interface of a server, whoever starts it."""
+
+    def __init__(self, root: Path, name: str) -> None:
+        self.name = name
+        self.data, self._log = root / name, root / f"{name}.log"
+        self.config_file = root / f"{name}.conf"
+        self.address = free_address()
+        self.host, self.port = self.address.split(":")
+
+    @property
+    def log(self) -> str:
+        return self._log.read_text(errors="replace")
+
+    def wait_logged(self, text: str) -> None:
+        wait_until(lambda: text in self.log, f"{self.name} logs {text!r}")
+
+    def connect(self) -> psycopg.Connection:
+        return psycopg.connect(host=self.host, port=self.port, user="postgres", autocommit=True)
+
+    def execute(self, query: str) -> list[object]:
+        """Runs a query in a new session, and returns the first column of its result."""
+        with self.connect() as connection:
+            cursor = connection.execute(query)
+            return [row[0] for row in cursor] if cursor.description else []
+
+    def retry(self, query: str) -> list[object]:
+        """Repeats an idempotent query until it succeeds. Overload can close a gate at any time."""
+        return retry(lambda: self.execute(query), f"{self.name} executes {query}")
+
+    def promote(self) -> None:
+        assert self.execute(f"SELECT pg_promote(true, {int(LIMIT)})") == [True]
+
+    def rows(self) -> set[object]:
+        return set(self.retry("SELECT id FROM t"))
+
+    def rejects(self, query: str = "INSERT INTO t VALUES (-1)") -> bool:
+        """Returns whether the extension rolls the query back."""
+        try:
+            self.execute(query)
+        except psycopg.errors.ReadOnlySqlTransaction as error:
+            return "does not hold the lease" in str(error)
+        except psycopg.OperationalError:
+            pass
+        return False
+
+    def wait_writable(self) -> None:
+        self.retry("INSERT INTO t VALUES (0)")
+
+    def wait_fenced(self) -> None:
+        wait_until(self.rejects, f"{self.name} rejects commits")
+
+    def wait_streaming(self) -> None:
+        query = "SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'"
+        wait_until(lambda: self.execute(query), f"{self.name} has a standby")
+
+    def status(self) -> dict[str, str | None]:
+        return self.retry("SELECT to_json(tenure_status())")[0]
+
+    def wait_state(self, state: str, reason: str = "") -> dict[str, str | None]:
+        def matching():
+            status = self.status()
+            return status["state"] == state and reason in (status["reason"] or "") and status
+
+        return wait_until(matching, f"{self.name} is {state} {reason}")
+
+
+class Server(Database):
     """A server, which runs without the extension if ``service`` is None."""
 
     def __init__(
@@ -65,11 +133,8 @@ class Server:
         primary: Server | None,
         settings: dict[str, object],
     ) -> None:
-        self.name, self._installation = name, installation
-        self.data, self._log = root / name, root / f"{name}.log"
-        self.config_file = root / f"{name}.conf"
-        self.address = free_address()
-        self.host, self.port = self.address.split(":")
+        super().__init__(root, name)
+        self._installation = installation
         self.links: dict[str, Proxy] = {}
         self.process: subprocess.Popen[bytes] | None = None
         native.run(["cp", "-a", installation.template, self.data])
@@ -82,7 +147,8 @@ class Server:
             self.configure(
                 {
                     "shared_preload_libraries": "pg_tenure",
-                    "dynamic_library_path": f"{installation.libraries}:$libdir",
+                    # This manager has lost track, and calls every server the primary.
+                    "tenure.manager_command": self.start_time_command,
                     "tenure.config_file": self.config_file,
                     "tenure.lease_ttl": min(scaled_ms(3000), 10000),
                 }
@@ -94,19 +160,17 @@ class Server:
             (self.data / "standby.signal").touch()
         self.configure(settings)
 
+    @property
+    def start_time_command(self) -> str:
+        psql = f"{self._installation.programs}/psql -XAt -h {self.host} -p {self.port} -U postgres"
+        return f'{psql} -c "SELECT pg_postmaster_start_time()"'
+
     def configure(self, settings: dict[str, object]) -> None:
         """Changes settings, and reloads them if the server is running."""
         with (self.data / "postgresql.conf").open("a") as file:
             file.writelines(f"{name} = '{value}'\n" for name, value in settings.items())
         if self.process:
             self.process.send_signal(signal.SIGHUP)
-
-    @property
-    def log(self) -> str:
-        return self._log.read_text(errors="replace")
-
-    def wait_logged(self, text: str) -> None:
-        wait_until(lambda: text in self.log, f"{self.name} logs {text!r}")
 
     # Processes
 
@@ -169,47 +233,6 @@ class Server:
             self.links[link].partitioned = False
             self.links[link].disconnect()
 
-    # SQL
-
-    def connect(self) -> psycopg.Connection:
-        return psycopg.connect(host=self.host, port=self.port, user="postgres", autocommit=True)
-
-    def execute(self, query: str) -> list[object]:
-        """Runs a query in a new session, and returns the first column of its result."""
-        with self.connect() as connection:
-            cursor = connection.execute(query)
-            return [row[0] for row in cursor] if cursor.description else []
-
-    def retry(self, query: str) -> list[object]:
-        """Repeats an idempotent query until it succeeds. Overload can close a gate at any time."""
-        return retry(lambda: self.execute(query), f"{self.name} executes {query}")
-
-    def promote(self) -> None:
-        assert self.execute(f"SELECT pg_promote(true, {int(LIMIT)})") == [True]
-
-    def rows(self) -> set[object]:
-        return set(self.retry("SELECT id FROM t"))
-
-    def rejects(self, query: str = "INSERT INTO t VALUES (-1)") -> bool:
-        """Returns whether the extension rolls the query back."""
-        try:
-            self.execute(query)
-        except psycopg.errors.ReadOnlySqlTransaction as error:
-            return "does not hold the lease" in str(error)
-        except psycopg.OperationalError:
-            pass
-        return False
-
-    def wait_writable(self) -> None:
-        self.retry("INSERT INTO t VALUES (0)")
-
-    def wait_fenced(self) -> None:
-        wait_until(self.rejects, f"{self.name} rejects commits")
-
-    def wait_streaming(self) -> None:
-        query = "SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'"
-        wait_until(lambda: self.execute(query), f"{self.name} has a standby")
-
 
 def retry(action, what: str):
     """Repeats ``action`` until it is neither rejected nor disconnected, and returns its result."""
@@ -240,7 +263,7 @@ class Attempt:
     """An INSERT that was acknowledged or rejected. Lost connections are not recorded."""
 
     row: int
-    server: Server
+    server: Database
     is_acknowledged: bool
     sent: float
     completed: float
@@ -249,7 +272,7 @@ class Attempt:
 class Workload:
     """One client per server. Each stays with its server, as if it had not noticed a failover."""
 
-    def __init__(self, *servers: Server) -> None:
+    def __init__(self, *servers: Database) -> None:
         self.attempts: list[Attempt] = []
         self._rows = itertools.count(1)
         self._stopped = threading.Event()
@@ -265,7 +288,7 @@ class Workload:
         for client in self._clients:
             client.join(LIMIT)
 
-    def _run(self, server: Server) -> None:
+    def _run(self, server: Database) -> None:
         while not self._stopped.wait(0.05):
             with contextlib.suppress(psycopg.OperationalError), server.connect() as connection:
                 while not self._stopped.wait(0.01):
@@ -276,7 +299,7 @@ class Workload:
                     attempt = Attempt(row, server, is_acknowledged, sent, time.monotonic())
                     self.attempts.append(attempt)
 
-    def wait(self, server: Server, *, acknowledged: bool) -> None:
+    def wait(self, server: Database, *, acknowledged: bool) -> None:
         """Waits until ``server`` has acknowledged, or rejected, 20 more commits."""
         start, wanted = time.monotonic(), (server, acknowledged)
 
@@ -286,10 +309,10 @@ class Workload:
 
         wait_until(lambda: count() >= 20, f"commits on {server.name} with {acknowledged=}")
 
-    def acknowledged(self, server: Server) -> list[Attempt]:
+    def acknowledged(self, server: Database) -> list[Attempt]:
         return [a for a in self.attempts.copy() if a.server is server and a.is_acknowledged]
 
-    def late(self, old: Server, new: Server) -> list[Attempt]:
+    def late(self, old: Database, new: Database) -> list[Attempt]:
         """Returns the commits that ``old`` acknowledged after ``new`` had acknowledged one.
 
         Only commits *sent* after that count, so a delayed response cannot look like split brain.
@@ -297,7 +320,7 @@ class Workload:
         takeover = self.acknowledged(new)[0].completed
         return [attempt for attempt in self.acknowledged(old) if attempt.sent > takeover]
 
-    def lost(self, survivor: Server) -> set[int]:
+    def lost(self, survivor: Database) -> set[int]:
         """Returns the acknowledged rows that ``survivor`` lacks."""
         acknowledged = {a.row for a in self.attempts.copy() if a.is_acknowledged}
         return acknowledged - survivor.rows()
