@@ -55,14 +55,19 @@ static void stop(RedisModuleCtx* ctx) {
   host_stop(ctx);
 }
 
-// Redis has already waited for its replicas, so closing the replica switches over without loss.
+static void close_replica(void) {
+  tenure_error err;
+  if (tenure_replica_close(replica, SHUTDOWN_TIMEOUT_MS, &err) != TENURE_OK)
+    RedisModule_Log(NULL, "warning", "tenure: cannot leave the group cleanly: %s", err.message);
+  tenure_node_close(node, SHUTDOWN_TIMEOUT_MS, NULL);
+}
+
+// Closing a primary switches over. Unless Redis has waited for its replicas, it sends them its last
+// writes only after this event, so the switchover must come later still.
 static void on_shutdown(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t phase, void* data) {
   if (!is_running) return;
   stop(ctx);
-  tenure_error err;
-  if (tenure_replica_close(replica, SHUTDOWN_TIMEOUT_MS, &err) != TENURE_OK)
-    RedisModule_Log(ctx, "warning", "cannot leave the group cleanly: %s", err.message);
-  tenure_node_close(node, SHUTDOWN_TIMEOUT_MS, NULL);
+  atexit(close_replica);
 }
 
 // The setting tenure.disabled. It is not a command, so that the ACL for CONFIG protects it and
