@@ -80,10 +80,13 @@ static bool has_keys(RedisModuleCtx* ctx) {
 
 tenure_position position_read(RedisModuleCtx* ctx) {
   RedisModuleServerInfoData* info = RedisModule_GetServerInfo(ctx, "replication");
+  const uint64_t offset = RedisModule_ServerInfoGetFieldUnsigned(info, "master_repl_offset", NULL);
+  // A primary that has had no replica since it started saves no offset in its snapshots.
+  if (is_reloaded && offset == 0 && !server_is_primary(ctx))
+    log_kind = TENURE_POSITION_KIND_UNKNOWN;
   update_epoch(ctx, info);
   // With `repl-diskless-load swapdb`, a partial resynchronization can follow a failed load.
   if (info_equals(info, "master_link_status", "up")) log_kind = TENURE_POSITION_KIND_AT;
-  const uint64_t offset = RedisModule_ServerInfoGetFieldUnsigned(info, "master_repl_offset", NULL);
   RedisModule_FreeServerInfo(ctx, info);
   tenure_position position = {sizeof position, log_kind, log_epoch, offset};
   if (log_epoch == 0)

@@ -82,6 +82,27 @@ def test_append_only_group_restarts_with_all_confirmed_writes(start_group, fault
     assert (outcome.confirmed_lost, outcome.two_primaries_s) == (0, 0), outcome
 
 
+def test_lone_primary_restarts_from_its_snapshots(start_group):
+    group = start_group(*SNAPSHOTS)
+    primary = group.wait_converged()
+    group.stop(*group.others(primary))
+    for value in ("first", "second"):
+        group.write("SET", "k", value)
+        group.stop(primary)
+        group.start(primary)
+        assert group.read("k") == value
+
+
+def test_shutdown_that_does_not_wait_for_replicas_hands_over_its_last_write(start_group):
+    group = start_group(*APPEND_ONLY)
+    primary = group.write("SET", "k", "earlier")
+    with connect(group.address(primary)) as client:
+        client.send_packed_command([b"SET k last\r\nSHUTDOWN NOW\r\n"])
+        assert group.processes[primary].wait(LIMIT) == 0
+    group.kill(primary)
+    assert (group.read("k"), group.failovers()) == ("last", 0)
+
+
 def test_group_with_default_snapshots_restarts_after_a_power_failure(start_group):
     group = start_group(*SNAPSHOTS)
     assert group.status()["persistence"] == "none"
