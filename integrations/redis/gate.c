@@ -4,7 +4,7 @@
 // end of an event loop iteration. A primary therefore holds a permit at all times, and replaces it
 // before and after each poll. If the gate rejects the new permit, CLIENT PAUSE WRITE holds back all
 // writes, including expiry and eviction. If the old permit's verdict is uncertain, the module shuts
-// down all sockets, which is the only way to withhold a buffered reply.
+// down the clients' sockets, which is the only way to withhold a buffered reply.
 
 #include <sys/socket.h>
 
@@ -23,12 +23,16 @@ static bool has_written;
 static long long changes_since_save;
 
 // CLIENT KILL is not usable here: it would free the client whose command is running.
-void gate_disconnect_all(RedisModuleCtx* ctx) {
+void gate_disconnect_clients(RedisModuleCtx* ctx) {
   if (is_disconnected) return;
   is_disconnected = true;
   RedisModuleCallReply* reply = checked(RedisModule_Call(ctx, "CLIENT", "c", "LIST"));
   char* list = reply_text(reply);
-  for (char* at = list; (at = strstr(at, " fd=")); at += 4) shutdown(atoi(at + 4), SHUT_RDWR);
+  for (char* at = list; (at = strstr(at, " fd=")); at += strlen(" fd=")) {
+    // Replicas get no replies, and may need the log to catch up.
+    const char* flags = strstr(at, " flags=") + strlen(" flags=");
+    if (flags[0] != 'S') shutdown(atoi(at + strlen(" fd=")), SHUT_RDWR);
+  }
   free(list);
   RedisModule_FreeCallReply(reply);
 }
@@ -59,7 +63,7 @@ static void release_permit(RedisModuleCtx* ctx) {
     tenure_group_nothing_written(&permit);
   }
   has_permit = has_written = false;
-  if (!is_held) gate_disconnect_all(ctx);
+  if (!is_held) gate_disconnect_clients(ctx);
 }
 
 void gate_renew_permit(RedisModuleCtx* ctx) {
@@ -83,7 +87,7 @@ bool gate_may_replicate(void) { return gate_has_permit() && !RedisModule_AvoidRe
 static void on_write(RedisModuleCtx* ctx) {
   if (!is_primary) return;
   has_written = true;
-  if (!has_permit || !tenure_group_may_commit(&permit)) gate_disconnect_all(ctx);
+  if (!has_permit || !tenure_group_may_commit(&permit)) gate_disconnect_clients(ctx);
 }
 
 static int on_key_change(RedisModuleCtx* ctx, int type, const char* event, RedisModuleString* key) {

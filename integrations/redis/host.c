@@ -40,7 +40,7 @@ static struct {
 
 static void replicate_from(RedisModuleCtx* ctx, const char* address) {
   // As Sentinel does, disconnect the clients of a demoted primary, so that they find the new one.
-  if (assigned_role == ROLE_PRIMARY) gate_disconnect_all(ctx);
+  if (assigned_role == ROLE_PRIMARY) gate_disconnect_clients(ctx);
   assigned_role = ROLE_REPLICA;
   const char* colon = strrchr(address, ':');
   // Redis takes an IPv6 address without its brackets.

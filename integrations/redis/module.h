@@ -51,7 +51,7 @@ void gate_look_for_writes(RedisModuleCtx* ctx);
 bool gate_has_permit(void);
 // Returns whether the module may add a record of its own to the replication stream.
 bool gate_may_replicate(void);
-void gate_disconnect_all(RedisModuleCtx* ctx);
+void gate_disconnect_clients(RedisModuleCtx* ctx);
 
 // position.c: the log position
 
