@@ -17,6 +17,7 @@ static const struct required_setting {
 } required_settings[] = {
     {"cluster-enabled", "no", "no", "Redis Cluster elects its own primaries"},
     {"replica-read-only", "yes", "yes", "a replica would acknowledge writes without the lease"},
+    {"replica-announced", "yes", "yes", "clients can discover every replica of a group"},
     {"repl-backlog-ttl", "0", "3600", "a primary without a backlog does not advance its offset"},
 };
 
