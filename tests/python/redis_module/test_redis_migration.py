@@ -31,7 +31,7 @@ def disable(group, name, value="yes"):
     return group.call(name, "CONFIG", "SET", "tenure.disabled", value)
 
 
-@pytest.mark.parametrize("how", ["load", "restart"])
+@pytest.mark.parametrize("how", ["load", "restart", "restart from AOF"])
 def test_migration_from_sentinel_loses_nothing(start_group, how):
     def add_module(name):
         if how == "load":
@@ -50,9 +50,10 @@ def test_migration_from_sentinel_loses_nothing(start_group, how):
             add_module(name)
             load.wait_progress([primary])
         add_module(primary)
-        create_group(group.operator, NAMES, primary)
+        create_group(group.operator, NAMES, primary=primary, force=is_append_only)
 
-    options = (*SNAPSHOTS, "--enable-module-command", "yes")
+    is_append_only = how.endswith("AOF")
+    options = (*(APPEND_ONLY if is_append_only else SNAPSHOTS), "--enable-module-command", "yes")
     group = start_group(*options, manager=Manager.SENTINEL, down_after_ms=30_000)
     outcome = measure(group, migrate)
     assert (outcome.lost, outcome.two_primaries_s) == (0, 0), outcome

@@ -106,11 +106,11 @@ def module_options(address: str, **settings: object) -> list[str]:
     return ["--loadmodule", str(MODULE), *(str(word) for pair in settings.items() for word in pair)]
 
 
-def create_group(operator: tenure.Node, names: Sequence[str], primary: str | None = None) -> None:
+def create_group(operator: tenure.Node, names: Sequence[str], **options: Any) -> None:
     """Creates the replica group, once its servers have registered."""
     lease_ttl = FAILURE_TIMEOUT_MS / 1_000
     wait_for(
-        lambda: [operator.groups.create(GROUP, names, primary=primary, lease_ttl=lease_ttl)],
+        lambda: [operator.groups.create(GROUP, names, lease_ttl=lease_ttl, **options)],
         "the group",
     )
 
