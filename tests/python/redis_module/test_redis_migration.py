@@ -22,6 +22,7 @@ from redis_group import (
 
 from docpages import examples
 from docshell import run_shell
+from tenure import Error
 from waiting import LIMIT
 
 pytestmark = [pytest.mark.suite("redis"), pytest.mark.all_servers]
@@ -50,6 +51,10 @@ def test_migration_from_sentinel_loses_nothing(start_group, how):
             add_module(name)
             load.wait_progress([primary])
         add_module(primary)
+        if is_append_only:
+            wait_for(lambda: len(group.operator.servers.list()) == len(NAMES), "the servers")
+            with pytest.raises(Error, match=f"better copy.*positions: .*{primary} 0:0"):
+                group.operator.groups.create(GROUP, NAMES, primary=primary)
         create_group(group.operator, NAMES, primary=primary, force=is_append_only)
 
     is_append_only = how.endswith("AOF")

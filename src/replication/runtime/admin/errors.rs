@@ -95,11 +95,12 @@ pub(super) fn with_positions(
             describe_positions(table, group, &page.group(group.id).cloned().unwrap_or_default())
         }
         None => {
+            let group = match command {
+                RouteCommand::CreateGroup(spec) => Some(spec.name.as_str()),
+                _ => named_group(command),
+            };
             let describe = |name: &str| {
-                Some(format!(
-                    "{name} {}",
-                    table.nodes.get(name)?.spec.host(named_group(command)?)?.position?
-                ))
+                Some(format!("{name} {}", table.nodes.get(name)?.spec.host(group?)?.position?))
             };
             named_nodes(command).into_iter().filter_map(describe).collect::<Vec<_>>().join(", ")
         }
