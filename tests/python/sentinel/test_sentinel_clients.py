@@ -22,12 +22,13 @@ from cluster import free_address
 pytestmark = pytest.mark.suite("redis")
 
 NODE = TARGET / "tools/node"
+NODE_CLIENTS = ("ioredis", "ioredis+detector", "node-redis")
 PROGRAMS = {
-    "node": [NODE / "bin/node", "writer.cjs"],
+    **{client: [NODE / "bin/node", "writer.cjs", client] for client in NODE_CLIENTS},
     "python": [sys.executable, "writer.py"],
     "worker": [sys.executable, "-m", "celery", "--app=writer", "worker", "--pool=solo"],
 }
-CLIENTS = frozenset({"redis-py", "Celery", "ioredis", "ioredis+detector", "node-redis"})
+CLIENTS = frozenset({"redis-py", "Celery", *NODE_CLIENTS})
 # Under either manager, these wait on their connection to a frozen primary until it resumes.
 WITHOUT_TIMEOUT = frozenset({"ioredis"})
 
