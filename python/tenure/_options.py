@@ -398,7 +398,7 @@ class AlterableGroupOptions(TypedDict, total=False):
     """What a server keeps in a crash: everything that it has confirmed or reported (`fsync`),
     all but the end of its log (`buffered`), or nothing (`none`). Decides whether the group
     elects a primary after all replicas have lost records. Defaults to `fsync` in `sync` mode,
-    and to `buffered` in `async` mode.
+    and to `buffered` in `async` mode, unless a host declares that it keeps less.
     """
     size: int | None
     """Target number of replicas. Lowering it removes no replica. Defaults to the number of
@@ -463,7 +463,7 @@ class GroupSettings(TypedDict):
     """What a server keeps in a crash: everything that it has confirmed or reported (`fsync`),
     all but the end of its log (`buffered`), or nothing (`none`). Decides whether the group
     elects a primary after all replicas have lost records. Defaults to `fsync` in `sync` mode,
-    and to `buffered` in `async` mode.
+    and to `buffered` in `async` mode, unless a host declares that it keeps less.
     """
     size: int
     """Target number of replicas. Lowering it removes no replica. Defaults to the number of

@@ -178,7 +178,10 @@ impl Command {
 
     /// Returns whether the command runs until it is stopped, and logs what it does.
     pub fn is_server(&self) -> bool {
-        matches!(self, Command::Node(_) | Command::Sql(sql::Action::Serve(_)) | Command::Sentinel(_))
+        matches!(
+            self,
+            Command::Node(_) | Command::Sql(sql::Action::Serve(_)) | Command::Sentinel(_)
+        )
     }
 
     /// Returns whether the command installs its own signal handlers.
