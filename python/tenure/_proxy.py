@@ -79,11 +79,14 @@ def _socket_links(source_port: int, target_port: int) -> set[str]:
 
     The links in ``/proc/PID/fd`` point to strings of that form.
     """
-    rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:])
+    # On a busy machine, splitting every line would delay the connection until its caller gives up.
+    lines = Path("/proc/net/tcp").read_text().splitlines()
+    source = f":{source_port:04X}"
+    rows = (line.split() for line in lines if source in line)
     return {
         f"socket:[{row[9]}]"
         for row in rows
-        if row[1].endswith(f":{source_port:04X}") and row[2].endswith(f":{target_port:04X}")
+        if row[1].endswith(source) and row[2].endswith(f":{target_port:04X}")
     }
 
 
