@@ -7,8 +7,9 @@
 #define SHUTDOWN_TIMEOUT_MS 10000
 // The server's clients wait while the module is being disabled, and Tenure may be down.
 #define DISABLE_TIMEOUT_MS 500
-// Redis prefers the lowest priority and Tenure the highest, so one is this number minus the other.
-#define PRIORITY_SUM 10000
+// Redis prefers the lowest priority and Tenure the highest, so one is this number divided by the
+// other. The default is 100 in both.
+#define PRIORITY_PRODUCT 10000
 
 static tenure_node node;
 static tenure_replica replica;
@@ -32,7 +33,7 @@ static void on_info(RedisModuleInfoCtx* info, int is_crash_report) {
 
 static uint32_t tenure_priority(long replica_priority) {
   if (replica_priority == 0) return 0;
-  return replica_priority < PRIORITY_SUM ? PRIORITY_SUM - replica_priority : 1;
+  return replica_priority < PRIORITY_PRODUCT ? PRIORITY_PRODUCT / replica_priority : 1;
 }
 
 static void follow_settings(RedisModuleCtx* ctx) {
