@@ -51,11 +51,13 @@ def test_migration_from_sentinel_loses_nothing(start_group, how):
             add_module(name)
             load.wait_progress([primary])
         add_module(primary)
-        if is_append_only:
-            wait_for(lambda: len(group.operator.servers.list()) == len(NAMES), "the servers")
+        wait_for(lambda: len(group.operator.servers.list()) == len(NAMES), "the servers")
+        # Only Redis 8 restores its offset together with an append-only file.
+        lacks_offset = is_append_only and group.info(primary)["master_repl_offset"] == "0"
+        if lacks_offset:
             with pytest.raises(Error, match=f"better copy.*positions: .*{primary} 0:0"):
                 group.operator.groups.create(GROUP, NAMES, primary=primary)
-        create_group(group.operator, NAMES, primary=primary, force=is_append_only)
+        create_group(group.operator, NAMES, primary=primary, force=lacks_offset)
 
     is_append_only = how.endswith("AOF")
     options = (*(APPEND_ONLY if is_append_only else SNAPSHOTS), "--enable-module-command", "yes")
