@@ -8,10 +8,12 @@ import os
 import resource
 import signal
 import subprocess
+import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from tenure.errors import UnsupportedError
 from tenure.shards import key_slot
 
 
@@ -115,7 +117,10 @@ class Adapter(abc.ABC):
         The default sets the process's file size limit to 0. Override it if the server writes from
         other processes or through ``mmap``.
         """
-        resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (0, 0))
+        if sys.platform == "linux":
+            resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (0, 0))
+        else:
+            raise UnsupportedError("cannot fail a disk: that requires Linux; override failed_disk")
         yield
 
     @abc.abstractmethod
