@@ -47,7 +47,7 @@ pub use acl::{
     ACL_MAX, AclOp, AclOutcome, AclQuery, AclQueryResult, AclTable, Caller, ClientOp, ClientUsage,
     Permission, Resource,
 };
-pub(crate) use acl::{Demand, check_quota_of, quota_of};
+pub(crate) use acl::{Demand, check_quota_of, missing_serve, quota_of};
 #[cfg(test)]
 pub(crate) use admission::LATEST_LEVEL_MARKER;
 pub(crate) use bounds::limit_to_usize;

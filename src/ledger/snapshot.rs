@@ -109,14 +109,14 @@ struct KeyGroupImage {
 
 /// A portable 64-bit checksum of a byte stream. Not cryptographically secure.
 #[derive(Clone, Copy)]
-struct SnapshotDigest(u64);
+pub(super) struct SnapshotDigest(pub(super) u64);
 
 impl SnapshotDigest {
-    fn new() -> SnapshotDigest {
+    pub(super) fn new() -> SnapshotDigest {
         SnapshotDigest(0x9e37_79b9_7f4a_7c15)
     }
 
-    fn add(&mut self, bytes: &[u8]) {
+    pub(super) fn add(&mut self, bytes: &[u8]) {
         let mut word = |w: u64| {
             // Folded multiplication, as in wyhash.
             let product = u128::from(self.0 ^ w) * u128::from(0xe703_7ed1_a0b4_28dbu64);

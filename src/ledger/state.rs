@@ -165,6 +165,11 @@ impl Ledger {
         lock(&self.common.components.acl).table()
     }
 
+    /// Returns the ACL of the last [`super::AclOp::SetDefault`].
+    pub(crate) fn default_acl(&self) -> Arc<AclTable> {
+        lock(&self.common.components.acl).default_table()
+    }
+
     /// Returns the combined resource usage of all sessions with this name.
     pub(crate) fn usage(&self, name: &str) -> ClientUsage {
         self.common.sessions.names().usage(name)

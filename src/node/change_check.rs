@@ -70,7 +70,7 @@ pub(crate) fn handle_check(
     let verdict = match origin {
         CallOrigin::Member => check_on_local_host(context, change, timeout)?,
         CallOrigin::Client { name, acl } => {
-            acl.check_request(name.as_deref(), change)?;
+            acl.check_catalog_change(name.as_deref(), &change.op)?;
             // Report every failure as `Unavailable`, so that the client tries another member.
             check_on_any_host(context, change, timeout)
                 .map_err(|error| unavailable(error.message().to_owned()))?

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use super::delivery::HostDelivery;
+use super::denials::DenialLog;
 use super::event::Event;
 use super::history::EventHistory;
 use super::stores::SessionSecretStore;
@@ -54,6 +55,7 @@ pub(crate) struct NodeContext {
     pub(super) urgent_sessions: Mutex<BTreeSet<u64>>,
     /// Number of releases that await a response. Closing the node waits for them.
     pub(super) releases_in_flight: AtomicUsize,
+    pub(super) denials: DenialLog,
     /// Set while a shard host, the component that serves this node's shards, is running.
     pub(crate) has_shard_host: AtomicBool,
     /// Set when the machine is restored or cloned, until the hosts have registered as new ones.
@@ -118,6 +120,7 @@ impl NodeContext {
             workers: WorkerPool::unbounded("tenure-worker"),
             releases_in_flight: AtomicUsize::new(0),
             urgent_sessions: Mutex::default(),
+            denials: DenialLog::default(),
             has_shard_host: AtomicBool::new(false),
             has_restored_hosts: AtomicBool::new(false),
             routing_version: Default::default(),

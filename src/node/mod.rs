@@ -18,6 +18,7 @@ pub(crate) mod context;
 pub(crate) mod convert;
 mod core;
 pub(crate) mod delivery;
+mod denials;
 #[cfg(feature = "cluster")]
 mod drain;
 pub(crate) mod event;

@@ -46,7 +46,7 @@ pub(crate) trait Proposal: Clone + Into<Op> {
 /// A planner and its copy of replicated state. Created when this node is elected, and dropped when
 /// it loses the lock.
 pub(crate) trait ElectedPlanner {
-    /// Name of the election lock.
+    /// Name of the election lock, until [`PlannerElection::set_key`] changes it.
     const KEY: &'static [u8];
     type Op: Proposal;
     /// The component that owns the election. Passed to each call.
@@ -78,6 +78,7 @@ pub(crate) trait ElectedPlanner {
 /// [`PlannerElection::elect`], or a closed owner could be re-elected.
 pub(crate) struct PlannerElection<P: ElectedPlanner> {
     session: Session,
+    key: Vec<u8>,
     /// Wakes the owner's thread.
     wake: Arc<WakeSignal>,
     /// Set if the owner has no thread and is polled instead.
@@ -103,12 +104,21 @@ impl<P: ElectedPlanner> PlannerElection<P> {
         let (last_poll_ns, last_attempt_ns) = (None, None);
         PlannerElection {
             session,
+            key: P::KEY.to_vec(),
             wake,
             manual,
             term: None,
             lock_request: None,
             last_poll_ns,
             last_attempt_ns,
+        }
+    }
+
+    /// Campaigns for the lock `key` from now on.
+    pub(crate) fn set_key(&mut self, key: Vec<u8>) {
+        if self.key != key {
+            self.resign();
+            self.key = key;
         }
     }
 
@@ -144,7 +154,7 @@ impl<P: ElectedPlanner> PlannerElection<P> {
             return None;
         }
         self.lock_request = None;
-        response.and_then(Result::ok)
+        response?.inspect_err(|error| self.session.context.log_denial(error)).ok()
     }
 
     /// Requests the lock if a request is due and the lock appears free.
@@ -153,19 +163,19 @@ impl<P: ElectedPlanner> PlannerElection<P> {
             return None;
         }
         self.last_poll_ns = Some(now_ns);
-        let holder = self.session.holder_local(P::KEY).ok().and_then(|local| local.holder);
+        let holder = self.session.holder_local(&self.key).ok().and_then(|local| local.holder);
         let held = holder.is_some_and(|h| !h.remaining.is_zero());
         if held && self.last_attempt_ns.is_some_and(|at| now_ns < at + FORCED_ATTEMPT_INTERVAL_NS) {
             return None;
         }
         self.last_attempt_ns = Some(now_ns);
-        PlannerLockRequest::send(&self.session, P::KEY, &self.wake)
+        PlannerLockRequest::send(&self.session, &self.key, &self.wake)
     }
 
     /// Releases the lock. If a lock request is still pending, its grant is released on arrival.
     pub(crate) fn resign(&mut self) {
         if let Some(term) = self.term.take() {
-            self.session.release_later(P::KEY, term.token);
+            self.session.release_later(&self.key, term.token);
         }
         self.lock_request = None;
     }
@@ -210,7 +220,7 @@ impl<P: ElectedPlanner> PlannerElection<P> {
 /// already returned that grant.
 struct PlannerLockRequest {
     session: Session,
-    key: &'static [u8],
+    key: Vec<u8>,
     response: Mutex<Option<Result<Token>>>,
 }
 
@@ -218,12 +228,12 @@ impl PlannerLockRequest {
     /// Requests the lock without queueing. Returns `None` if the session is not open.
     fn send(
         session: &Session,
-        key: &'static [u8],
+        key: &[u8],
         wake: &Arc<WakeSignal>,
     ) -> Option<Arc<PlannerLockRequest>> {
         let lock_request = Arc::new(PlannerLockRequest {
             session: session.clone(),
-            key,
+            key: key.to_vec(),
             response: Mutex::default(),
         });
         let (shared, wake) = (lock_request.clone(), wake.clone());
@@ -246,7 +256,7 @@ impl PlannerLockRequest {
 impl Drop for PlannerLockRequest {
     fn drop(&mut self) {
         if let Some(Ok(token)) = self.take() {
-            self.session.release_later(self.key, token);
+            self.session.release_later(&self.key, token);
         }
     }
 }

@@ -385,6 +385,7 @@ pub(super) fn describe_positions(
         if let Some(host) = table.host(group, node)
             && let Some(position) = host.position
             && host.has_data
+            && table.nodes.get(node).is_some_and(|row| row.may_replicate(&group.name))
         {
             positions.push(format!("{node} {position} (not in the group)"));
         }

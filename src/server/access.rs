@@ -17,8 +17,8 @@ use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, Result};
 use crate::consensus::QueueBounds;
 use crate::ledger::{
-    AclTable, Caller, ClaimOp, ClientOp, ComponentOp, Demand, Ledger, Op, Outcome, Rejection,
-    Request, check_quota_of, check_tick, quota_of,
+    AclOp, AclTable, Caller, ClaimOp, ClientOp, ComponentOp, Demand, Ledger, Op, Outcome,
+    Rejection, Request, check_quota_of, check_tick, quota_of,
 };
 use crate::net::{Connection, ConnectionRejection, ConnectionRejectionReason, Party};
 
@@ -230,6 +230,18 @@ impl ClientAccess {
         Arc::new(self.configured.with_quotas_of(&cluster))
     }
 
+    /// Returns the operation that records this member's configured ACL, if the ledger needs it.
+    /// Members' files differ during a rolling change, so only the leader replaces a recorded one.
+    pub fn default_acl_update(
+        &self,
+        recorded: &AclTable,
+        is_leader: impl FnOnce() -> bool,
+    ) -> Option<AclOp> {
+        let text = self.configured.text();
+        let is_due = recorded.text() != text && (recorded.text().is_empty() || is_leader());
+        is_due.then(|| AclOp::SetDefault(text.to_owned()))
+    }
+
     /// Checks a client's request against its permissions and quota, counting pending requests.
     /// Session secrets in the request must already have been converted by
     /// `client_sessions::hash_secrets`.
@@ -244,7 +256,7 @@ impl ClientAccess {
         request: &Request,
     ) -> std::result::Result<AdmittedRequest, Denial> {
         let acl = self.effective_acl(ledger);
-        acl.check_request(client, request).map_err(Denial::Rejected)?;
+        acl.check_request(ledger, client, request).map_err(Denial::Rejected)?;
         check_session_name(client, &request.op).map_err(Denial::Rejected)?;
         self.check_claim(&request.op).map_err(Denial::Rejected)?;
         let is_free = client.is_none() && Demand::of(request).is_none();
@@ -357,7 +369,7 @@ fn check_session_name(client: Option<&str>, op: &Op) -> Result<()> {
 mod tests {
     use super::*;
     use crate::base::{SessionId, SystemClock};
-    use crate::ledger::{AclOp, LogEntry, LogId, Params, Permission, Spec, Stamp};
+    use crate::ledger::{LogEntry, LogId, Params, Permission, Spec, Stamp};
 
     fn apply(ledger: &mut Ledger, request: Request) -> Outcome {
         let log_id = LogId { term: 1, index: ledger.applied().index + 1 };

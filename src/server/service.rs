@@ -48,6 +48,9 @@ use crate::net::{
     self, AdminCommand, Connection, ConnectionHandler, ConnectionRejection, Party, ResponseFuture,
 };
 
+/// Timeout of the operation that records the member's `acl_file`.
+const DEFAULT_ACL_TIMEOUT: Duration = Duration::from_secs(10);
+
 pub(crate) struct ClientService {
     access: ClientAccess,
     observer: Arc<dyn ClientObserver>,
@@ -60,6 +63,8 @@ pub(crate) struct ClientService {
     /// Set once this process has completed a linearizable read on behalf of a client. Until then, a
     /// member that has just joined or restarted may have an outdated ACL.
     caught_up: AtomicBool,
+    /// Allows one [`crate::ledger::AclOp::SetDefault`] in flight.
+    default_acl_update: Arc<Semaphore>,
     /// Number of client operations that have failed, by status.
     rejected: Mutex<BTreeMap<&'static str, u64>>,
 }
@@ -88,6 +93,7 @@ impl ClientService {
             scheduler: ReadScheduler::default(),
             member: OnceLock::new(),
             caught_up: AtomicBool::new(false),
+            default_acl_update: Arc::new(Semaphore::new(1)),
             rejected: Mutex::default(),
         }
     }
@@ -294,13 +300,15 @@ impl ClientService {
         let may_run = self.sessions.may_run(&from, &ops);
         ops.iter_mut().for_each(|request| hash_secrets(&from, request));
         let client = certified_name(&from);
-        let admit = |ledger: &Ledger| -> Vec<_> {
-            ops.iter().map(|request| self.access.admit(ledger, client, request)).collect()
+        let admit = |ledger: &Ledger| {
+            let admitted = ops.iter().map(|request| self.access.admit(ledger, client, request));
+            (Vec::from_iter(admitted), ledger.default_acl())
         };
-        let admitted = match member.read_local(admit) {
+        let (admitted, default_acl) = match member.read_local(admit) {
             Ok(admitted) => admitted,
             Err(error) => return reject(error),
         };
+        self.update_default_acl(&member, &default_acl);
         // Submit before creating the future, so that requests execute in arrival order.
         let submit = |((request, may_run), admitted): ((Request, bool), _)| {
             if !may_run {
@@ -348,6 +356,17 @@ impl ClientService {
             }
             reply(&ClientResponse { leader: member.leader(), results, query_result: None })
         })
+    }
+
+    /// Records this member's `acl_file` in the ledger, ahead of the client operations that depend
+    /// on it. After a failure, the next operation tries again.
+    fn update_default_acl(&self, member: &ConsensusHandle, recorded: &AclTable) {
+        if let Some(op) = self.access.default_acl_update(recorded, || member.leader().is_none())
+            && let Ok(permit) = self.default_acl_update.clone().try_acquire_owned()
+        {
+            let request = Request { session: SessionId::default(), seq: 0, op: op.into() };
+            member.submit_early(request, DEFAULT_ACL_TIMEOUT, Box::new(move |_| drop(permit)));
+        }
     }
 
     /// Repeats the quota check after a linearizable read, and executes the operation if the check

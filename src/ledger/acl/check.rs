@@ -4,11 +4,12 @@
 
 use crate::base::escape::escape;
 use crate::base::mutant::mutant;
-use crate::base::{Error, Result, Status};
+use crate::base::{Error, Key, Result, SessionId, Status};
 
 use super::super::catalog::{self, CatalogOp, CatalogStep};
 use super::super::claims::ClaimOp;
 use super::super::command::{Op, Request};
+use super::super::component::LedgerAccess;
 use super::super::components::{ComponentOp, ComponentQuery};
 use super::super::gates::{GATES_WATCH_KEY, GateOp, GateQuery};
 use super::super::gossip::{GOSSIP_WATCH_KEY, GossipOp};
@@ -16,13 +17,22 @@ use super::super::history::HISTORY_WATCH_KEY;
 use super::super::issued_leases::IssuedLeaseOp;
 use super::super::reads::Query;
 use super::super::schedules::{OrchOp, OrchQuery};
+use super::super::state::Ledger;
 use super::super::view::KeyPattern;
 use super::op::AclOp;
 use super::table::{AclTable, Permission};
-use crate::ledger::replication::{GROUP_LOCK_PREFIX, ROUTES_WATCH_KEY, RouteOp, RouteQuery};
+use crate::ledger::replication::{ROUTES_WATCH_KEY, is_shard_host_lock};
 
 /// The empty prefix, which denotes all names.
 pub(super) const ALL: &[u8] = b"";
+
+/// The sender of a request, and the member's copy of the ledger.
+#[derive(Clone, Copy)]
+pub(super) struct RequestSender<'a> {
+    pub(super) ledger: &'a Ledger,
+    pub(super) client: Option<&'a str>,
+    pub(super) session: SessionId,
+}
 
 impl AclTable {
     /// Checks that a client has `permission` on `name`. An empty name requires the permission
@@ -36,22 +46,33 @@ impl AclTable {
         permission: Permission,
         name: &[u8],
     ) -> Result<()> {
-        if self.allows(client, permission, name) || mutant!("permission-not-checked") {
+        if self.allows(client, permission, name)
+            || permission == Permission::Read && self.is_own_balancer_key(client, name)
+            || mutant!("permission-not-checked")
+        {
             return Ok(());
         }
-        let scope = match name {
-            _ if permission == Permission::Admin => String::new(),
-            ALL => " on all names".to_owned(),
-            name => format!(" on \"{}\"", escape(name)),
-        };
-        Err(forbidden(client, &format!("lacks the `{}` permission{scope}", permission.as_str())))
+        Err(missing_permission(client, permission, name))
     }
 
-    /// Authorizes a request. A client may always renew and release what it already holds.
+    /// Authorizes a request. The caller must check that the client owns the request's session.
     ///
     /// # Errors
     /// Same as [`AclTable::require`].
-    pub(crate) fn check_request(&self, client: Option<&str>, request: &Request) -> Result<()> {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(crate) fn check_request(
+        &self,
+        ledger: &Ledger,
+        client: Option<&str>,
+        request: &Request,
+    ) -> Result<()> {
+        let sender = RequestSender { ledger, client, session: request.session };
+        let require_lock = |key: &Key| {
+            if key.is_reserved() && is_shard_host_lock(key) && !self.allows_all() {
+                return self.check_server_lock(sender, key);
+            }
+            self.require(client, Permission::Lock, key.as_bytes())
+        };
         if let Op::Component(ComponentOp::Acl(AclOp::Set(text))) = &request.op {
             self.require(client, Permission::Admin, ALL)?;
             return check_no_lockout(client, text);
@@ -62,39 +83,27 @@ impl AclTable {
                 "operation",
                 "a client cannot set its own name, permissions or quota; only a member can",
             )),
-            Op::OpenSession { .. } | Op::TakeOver { .. } | Op::Tick => self.require_any(client),
-            Op::Acquire { key, .. } | Op::HandOver { key, .. } => {
-                self.require(client, Permission::Lock, key.as_bytes())
+            Op::Component(ComponentOp::Acl(AclOp::SetDefault(_))) => {
+                Err(Error::invalid("operation", "only a member can record its `acl_file`"))
             }
-            Op::AcquireAll { keys, .. } => keys
-                .iter()
-                .try_for_each(|key| self.require(client, Permission::Lock, key.as_bytes())),
+            Op::OpenSession { .. } | Op::TakeOver { .. } | Op::Tick => self.require_any(client),
+            Op::Acquire { key, .. } | Op::HandOver { key, .. } => require_lock(key),
+            Op::AcquireAll { keys, .. } => {
+                keys.iter().try_for_each(require_lock)?;
+                self.require_any(client)
+            }
             Op::Component(ComponentOp::IssuedLeases(
                 IssuedLeaseOp::Promote { lease_key, .. }
                 | IssuedLeaseOp::Extend { lease_key, .. }
                 | IssuedLeaseOp::Acknowledge { lease_key, .. },
-            )) => self.require(client, Permission::Lock, lease_key.as_bytes()),
+            )) => require_lock(lease_key),
             Op::ForceRelease { key, .. } | Op::Revoke { key, .. } => {
                 self.require(client, Permission::Revoke, key.as_bytes())
             }
             Op::Component(ComponentOp::Schedules(op)) => self.check_schedule_op(client, op),
             Op::Component(ComponentOp::Acl(_)) => self.require(client, Permission::Admin, ALL),
-            Op::Component(ComponentOp::Routes(op)) => match op {
-                RouteOp::Join { .. }
-                | RouteOp::Leave(_)
-                | RouteOp::Dropped(_)
-                | RouteOp::Report { .. }
-                | RouteOp::OpenElection { .. } => {
-                    self.require(client, Permission::Lock, GROUP_LOCK_PREFIX)
-                }
-                RouteOp::Command { .. } => self.require(client, Permission::Admin, ALL),
-                // These operations need no permission. When the ledger applies them, it checks that
-                // the caller is the group's primary, or holds the rebalancer's lock.
-                RouteOp::Primary { .. } | RouteOp::Rebalance { .. } => Ok(()),
-            },
-            Op::Component(ComponentOp::Claims(ClaimOp::Claim { job, .. })) => {
-                self.require(client, Permission::Lock, job.as_bytes())
-            }
+            Op::Component(ComponentOp::Routes(op)) => self.check_route_op(sender, op),
+            Op::Component(ComponentOp::Claims(ClaimOp::Claim { job, .. })) => require_lock(job),
             Op::Component(ComponentOp::Gossip(op)) => match op {
                 GossipOp::Join { .. } => self.require(client, Permission::Lock, GOSSIP_WATCH_KEY),
                 GossipOp::Keys(_) => self.require(client, Permission::Admin, ALL),
@@ -103,33 +112,64 @@ impl AclTable {
             Op::Component(ComponentOp::Gates(op)) => match op {
                 GateOp::Campaign { lease_key, .. }
                 | GateOp::Deregister { lease_key }
-                | GateOp::SetRecord { lease_key, .. } => {
-                    self.require(client, Permission::Lock, lease_key.as_bytes())
-                }
+                | GateOp::SetRecord { lease_key, .. } => require_lock(lease_key),
                 GateOp::Switchover { .. } => self.require(client, Permission::Admin, ALL),
                 // On apply, the ledger checks that the switchover command is addressed to this
                 // session.
-                GateOp::Accept { .. } | GateOp::Report { .. } => Ok(()),
+                GateOp::Accept { lease_key, .. } | GateOp::Report { lease_key, .. } => {
+                    self.unless_own(sender, || require_lock(lease_key))
+                }
             },
             Op::Component(ComponentOp::Catalog(op)) => match op {
                 CatalogOp::Open { .. } | CatalogOp::Close { .. } => {
                     self.require(client, Permission::Lock, catalog::CATALOG_WATCH_KEY)
                 }
                 // The ledger ignores the report unless the session is a catalog host.
-                CatalogOp::Report { .. } => Ok(()),
-                CatalogOp::Commit { steps, .. } => {
-                    self.require_any(client)?;
-                    steps.iter().try_for_each(|step| self.check_catalog_step(client, step))
-                }
+                CatalogOp::Report { .. } => self.unless_own(sender, || {
+                    self.require(client, Permission::Lock, catalog::CATALOG_WATCH_KEY)
+                }),
+                CatalogOp::Commit { .. } => self.check_catalog_change(client, &request.op),
             },
-            Op::RenewSession
-            | Op::CloseSession
-            | Op::Cancel { .. }
-            | Op::Release { .. }
-            | Op::ReleaseAll
-            | Op::Renew { .. }
-            | Op::Annotate { .. } => Ok(()),
+            // A session can be closed only once, and opening it required a permission.
+            Op::CloseSession if request.session != SessionId::default() => Ok(()),
+            Op::RenewSession | Op::CloseSession | Op::ReleaseAll => {
+                self.unless_own(sender, || self.require_any(client))
+            }
+            Op::Cancel { keys, .. } => self.unless_own(sender, || {
+                keys.iter().try_for_each(require_lock)?;
+                self.require_any(client)
+            }),
+            Op::Release { key, .. } | Op::Renew { key, .. } | Op::Annotate { key, .. } => {
+                self.unless_own(sender, || require_lock(key))
+            }
         }
+    }
+
+    /// Authorizes an operation that affects only what the sender's session already has. `check` is
+    /// waived, so that a client that has lost a permission can finish its work. For a client that
+    /// has lost all permissions, that ends with its last lock.
+    pub(super) fn unless_own(
+        &self,
+        RequestSender { ledger, client, session }: RequestSender<'_>,
+        check: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        let has_locks = || ledger.usage(&ledger.common.session_name(session)).locks > 0;
+        if session != SessionId::default() && (self.has_any_permission(client) || has_locks()) {
+            return Ok(());
+        }
+        check()
+    }
+
+    /// Authorizes a [`CatalogOp::Commit`].
+    ///
+    /// # Errors
+    /// Same as [`AclTable::require`]; [`Status::InvalidArgument`] for any other operation.
+    pub(crate) fn check_catalog_change(&self, client: Option<&str>, op: &Op) -> Result<()> {
+        self.require_any(client)?;
+        let Op::Component(ComponentOp::Catalog(CatalogOp::Commit { steps, .. })) = op else {
+            return Err(Error::invalid("operation", "is not a catalog change"));
+        };
+        steps.iter().try_for_each(|step| self.check_catalog_step(client, step))
     }
 
     fn require_any(&self, client: Option<&str>) -> Result<()> {
@@ -192,9 +232,8 @@ impl AclTable {
             Query::Component(ComponentQuery::Gossip(_)) => {
                 self.require(client, Permission::Lock, GOSSIP_WATCH_KEY)
             }
-            Query::Component(ComponentQuery::Routes(RouteQuery::Revision)) => Ok(()),
-            Query::Component(ComponentQuery::Routes(_)) => {
-                self.require(client, Permission::Read, ROUTES_WATCH_KEY)
+            Query::Component(ComponentQuery::Routes(query)) => {
+                self.check_route_query(client, query)
             }
             Query::Component(ComponentQuery::Gates(GateQuery::Record(lease_key))) => {
                 self.require(client, Permission::Read, lease_key.as_bytes())
@@ -233,10 +272,11 @@ impl AclTable {
                 Ok(())
             }
             KeyPattern::Key(key) if key.as_bytes().starts_with(ROUTES_WATCH_KEY) => {
-                self.require(client, Permission::Read, ROUTES_WATCH_KEY)
+                self.check_scope_watch(client, key)
             }
             KeyPattern::Key(key) => self.require(client, Permission::Read, key.as_bytes()),
-            KeyPattern::Prefix(prefix) => self.require(client, Permission::Read, prefix),
+            KeyPattern::Prefix(prefix) if self.may_read_prefix(client, prefix) => Ok(()),
+            KeyPattern::Prefix(prefix) => Err(missing_permission(client, Permission::Read, prefix)),
         }
     }
 }
@@ -256,7 +296,21 @@ fn check_no_lockout(client: Option<&str>, text: &str) -> Result<()> {
     Err(Error::invalid("acl", reason))
 }
 
-fn forbidden(client: Option<&str>, reason: &str) -> Error {
+/// Returns the error for a client that lacks `permission` on `name`.
+pub(super) fn missing_permission(
+    client: Option<&str>,
+    permission: Permission,
+    name: &[u8],
+) -> Error {
+    let scope = match name {
+        _ if permission == Permission::Admin => String::new(),
+        ALL => " on all names".to_owned(),
+        name => format!(" on \"{}\"", escape(name)),
+    };
+    forbidden(client, &format!("lacks the `{}` permission{scope}", permission.as_str()))
+}
+
+pub(super) fn forbidden(client: Option<&str>, reason: &str) -> Error {
     let subject =
         client.map_or("a client without a certificate".to_owned(), |c| format!("client {c}"));
     Error::new(

@@ -15,8 +15,10 @@ use super::super::components::{ComponentQuery, ComponentResult};
 use super::super::gates::{GateQuery, GateQueryResult};
 use super::super::issued_leases::{IssuedLeasePage, IssuedLeaseQuery};
 use super::super::reads::{Query, QueryResult};
+use super::super::replication::ROUTES_WATCH_KEY;
 use super::super::state::Ledger;
 use super::check::ALL;
+use super::groups::VisibleRoutes;
 use super::table::{AclTable, Permission};
 
 impl Ledger {
@@ -32,6 +34,14 @@ impl Ledger {
             self.query_readable(acl, client, query).unwrap_or_else(|| self.query(query));
         if !acl.allows(client, Permission::Read, ALL) {
             remove_unreadable(acl, client, &mut result);
+        }
+        if let Query::Component(ComponentQuery::Routes(query)) = query
+            && let QueryResult::Component(ComponentResult::Routes(result)) = &mut result
+            && !acl.allows(client, Permission::Read, ROUTES_WATCH_KEY)
+        {
+            let routes = lock(&self.common.components.routes);
+            let readable = acl.groups(client, Permission::Read);
+            VisibleRoutes { table: routes.table(), client, readable }.filter(query, result);
         }
         result
     }
@@ -115,10 +125,11 @@ fn remove_unreadable(acl: &AclTable, client: Option<&str>, result: &mut QueryRes
         | QueryResult::Component(
             ComponentResult::Schedules(_)
             | ComponentResult::Acl(_)
-            | ComponentResult::Routes(_)
             | ComponentResult::Gossip(_)
             | ComponentResult::Gates(GateQueryResult::Record(_)),
         )
+        // Filtered by `query_as`.
+        | QueryResult::Component(ComponentResult::Routes(_))
         // Contains no names.
         | QueryResult::Counts(_) => {}
     }

@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `table`, `state` | the parsed ACL, and the component that stores it |
 //! | `check` | the permission that each operation, query and watch requires |
+//! | `groups` | the same for replica groups, and the part of the routing table that a client sees |
 //! | `filter` | removes from query results what a client may not read |
 //! | `quotas` | quotas for sessions, locks and wait queues |
 //! | `charges` | quotas for the tables of the components |
@@ -20,6 +21,7 @@
 mod charges;
 mod check;
 mod filter;
+mod groups;
 mod op;
 mod quotas;
 mod state;
@@ -30,6 +32,7 @@ mod tests;
 
 pub use charges::Resource;
 pub(super) use charges::{Amounts, Item};
+pub(crate) use groups::missing_serve;
 pub use op::{AclOp, AclOutcome, AclQuery, AclQueryResult, Caller, ClientOp, ClientUsage};
 pub(crate) use quotas::{Demand, check_quota_of, quota_of};
 pub use state::Acl;

@@ -46,6 +46,10 @@ pub enum AclOp {
     /// quotas also come from that file.
     #[n(0)]
     Set(#[n(0)] String),
+    /// Records the text of a member's `acl_file`. While the ACL has no permission rules, the ledger
+    /// derives the servers' permissions on groups from this text.
+    #[n(1)]
+    SetDefault(#[n(0)] String),
 }
 
 /// The outcome of an [`AclOp`].

@@ -25,13 +25,17 @@ pub enum AclImage {
     /// Charged items.
     #[n(1)]
     Charges(#[n(0)] Vec<(Item, Charge)>),
+    /// The text of the default ACL.
+    #[n(2)]
+    DefaultText(#[n(0)] String),
 }
 
-/// The ACL, both as the operator's text and in parsed form, and the items charged to each client.
+/// The ACL, and the items charged to each client.
 #[derive(Debug, Default)]
 pub struct Acl {
-    text: String,
     table: Arc<AclTable>,
+    /// See [`AclOp::SetDefault`].
+    default: Arc<AclTable>,
     pub(super) charges: Charges,
 }
 
@@ -40,11 +44,20 @@ impl Acl {
         self.table.clone()
     }
 
-    fn replace(&mut self, text: &str) {
-        // The text was validated before it was logged, but possibly by a newer version. Lines that
-        // this version cannot parse grant no permissions.
-        (self.text, self.table) = (text.to_owned(), Arc::new(AclTable::parse_lenient(text)));
+    pub(crate) fn default_table(&self) -> Arc<AclTable> {
+        self.default.clone()
     }
+
+    /// Returns the ACL from which the servers' permissions are derived.
+    pub(crate) fn server_table(&self) -> Arc<AclTable> {
+        if self.table.allows_all() { self.default_table() } else { self.table() }
+    }
+}
+
+/// The text was validated before it was logged, but possibly by a newer version. Lines that this
+/// version cannot parse grant no permissions.
+fn parse_stored(text: &str) -> Arc<AclTable> {
+    Arc::new(AclTable::parse_lenient(text))
 }
 
 impl Component for Acl {
@@ -55,7 +68,7 @@ impl Component for Acl {
     type Image = AclImage;
 
     fn check(op: &AclOp) -> Result<()> {
-        let AclOp::Set(text) = op;
+        let (AclOp::Set(text) | AclOp::SetDefault(text)) = op;
         AclTable::parse(text).map(drop)
     }
 
@@ -68,14 +81,16 @@ impl Component for Acl {
         op: &AclOp,
         _: &mut ComponentContext<'_>,
     ) -> std::result::Result<AclOutcome, Rejection> {
-        let AclOp::Set(text) = op;
-        self.replace(text);
+        match op {
+            AclOp::Set(text) => self.table = parse_stored(text),
+            AclOp::SetDefault(text) => self.default = parse_stored(text),
+        }
         Ok(AclOutcome::Set)
     }
 
     fn query(&self, query: &AclQuery, cx: &QueryContext<'_>) -> AclQueryResult {
         match query {
-            AclQuery::Text => AclQueryResult::Text(self.text.clone()),
+            AclQuery::Text => AclQueryResult::Text(self.table.text().to_owned()),
             AclQuery::Usage => AclQueryResult::Usage(cx.ledger.usages()),
         }
     }
@@ -85,8 +100,11 @@ impl Component for Acl {
     fn recover(&mut self, _: Recovery, _: &mut ComponentContext<'_>) {}
 
     fn write_snapshot(&self, out: &mut dyn FnMut(AclImage) -> Result<()>) -> Result<()> {
-        if !self.text.is_empty() {
-            out(AclImage::Text(self.text.clone()))?;
+        if !self.table.text().is_empty() {
+            out(AclImage::Text(self.table.text().to_owned()))?;
+        }
+        if !self.default.text().is_empty() {
+            out(AclImage::DefaultText(self.default.text().to_owned()))?;
         }
         let charges = self.charges.by_item.iter().map(|(k, v)| (k.clone(), v.clone()));
         split(charges, PART_ITEMS, |part| out(AclImage::Charges(part)))
@@ -94,7 +112,8 @@ impl Component for Acl {
 
     fn load_snapshot_part(&mut self, image: AclImage) {
         match image {
-            AclImage::Text(text) => self.replace(&text),
+            AclImage::Text(text) => self.table = parse_stored(&text),
+            AclImage::DefaultText(text) => self.default = parse_stored(&text),
             AclImage::Charges(part) => {
                 part.into_iter().for_each(|(item, charge)| self.charges.insert(item, charge));
             }

@@ -5,6 +5,8 @@ use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result};
 
 use super::super::key_range::KeyRange;
+use super::super::replication::{ClientKind, GROUP_LOCK_PREFIX, GroupSet, ServerPermissions};
+use super::super::snapshot::SnapshotDigest;
 
 /// Maximum size of the ACL text, in bytes.
 pub const ACL_MAX: usize = 64 << 10;
@@ -29,16 +31,19 @@ pub enum Permission {
     Admin,
     /// Modify catalog objects.
     Ddl,
+    /// Be a server of replica groups, receive their replicas automatically, and rebalance them.
+    Serve,
 }
 
 impl Permission {
-    pub(super) const ALL: [Permission; 6] = [
+    pub(super) const ALL: [Permission; 7] = [
         Permission::Read,
         Permission::Lock,
         Permission::Revoke,
         Permission::Schedule,
         Permission::Admin,
         Permission::Ddl,
+        Permission::Serve,
     ];
 
     /// Returns the permission's keyword in the ACL syntax.
@@ -50,6 +55,7 @@ impl Permission {
             Permission::Schedule => "schedule",
             Permission::Admin => "admin",
             Permission::Ddl => "ddl",
+            Permission::Serve => "serve",
         }
     }
 }
@@ -77,10 +83,26 @@ struct AclRule {
     client: ClientPattern,
     /// The rule applies to names with this prefix.
     prefix: String,
+    /// True if the rule names one group, and so applies to no longer name.
+    is_exact: bool,
     permissions: Vec<Permission>,
 }
 
 impl AclRule {
+    fn matches(&self, name: &[u8]) -> bool {
+        let rest = name.strip_prefix(self.prefix.as_bytes());
+        rest.is_some_and(|rest| rest.is_empty() || !self.is_exact)
+    }
+
+    /// Returns the groups to which the rule applies, as a pattern of a [`GroupSet`].
+    fn group_pattern(&self) -> Option<String> {
+        match strip_group_prefix(&self.prefix) {
+            Some(group) if self.is_exact => Some(group.to_owned()),
+            Some(prefix) => Some(format!("{prefix}*")),
+            None => self.matches(GROUP_LOCK_PREFIX).then(|| "*".to_owned()),
+        }
+    }
+
     fn includes(&self, permission: Permission) -> bool {
         let includes = |granted| {
             granted == permission
@@ -100,6 +122,7 @@ struct QuotaRule {
 /// The permissions and quotas of all clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AclTable {
+    text: String,
     rules: Vec<AclRule>,
     quotas: Vec<QuotaRule>,
 }
@@ -116,9 +139,10 @@ impl AclTable {
     /// batch      quota     50%
     /// ```
     ///
-    /// A trailing `*` in a client name matches any suffix. The second column is always a prefix:
+    /// A trailing `*` in a client name matches any suffix. The second column is a prefix:
     /// `order` also matches `orders/1`, and `*` matches everything. The prefix applies to the names
-    /// of locks, leases, jobs, schedules, budgets, catalog objects and sessions.
+    /// of locks, leases, jobs, schedules, budgets, catalog objects and sessions. As an exception,
+    /// `tenure/group/NAME` matches only that group, unless it ends with `*`.
     ///
     /// If the text has no permission rules, everything is allowed. Otherwise, anything that no rule
     /// allows is denied.
@@ -132,7 +156,7 @@ impl AclTable {
             let reason = format_args!("{} bytes exceeds the limit of {ACL_MAX}", text.len());
             return Err(Error::invalid("acl", reason));
         }
-        let mut table = AclTable::default();
+        let mut table = AclTable { text: text.to_owned(), ..AclTable::default() };
         for (number, line) in text.lines().enumerate() {
             table.parse_line(line).map_err(|reason| {
                 Error::invalid("acl", format_args!("line {}: {reason}", number + 1))
@@ -149,7 +173,7 @@ impl AclTable {
 
     /// Parses previously validated text. Lines that this version cannot parse grant nothing.
     pub(super) fn parse_lenient(text: &str) -> AclTable {
-        let mut table = AclTable::default();
+        let mut table = AclTable { text: text.to_owned(), ..AclTable::default() };
         for line in text.lines() {
             // Fail closed. A table without rules allows everything, so replace an unknown line with
             // a rule that grants nothing.
@@ -157,6 +181,7 @@ impl AclTable {
                 table.rules.push(AclRule {
                     client: ClientPattern(String::new()),
                     prefix: String::new(),
+                    is_exact: false,
                     permissions: Vec::new(),
                 });
             }
@@ -209,8 +234,20 @@ impl AclTable {
         if permissions.contains(&Permission::Admin) && !prefix.is_empty() {
             return Err("`admin` applies to the whole cluster; grant it on *".to_owned());
         }
-        self.rules.push(AclRule { client, prefix: prefix.to_owned(), permissions });
+        let group = strip_group_prefix(name_pattern);
+        if permissions.contains(&Permission::Serve) && group.is_none() {
+            return Err("`serve` applies to groups; grant it on tenure/group/NAME, or on \
+                        tenure/group/* for all groups"
+                .to_owned());
+        }
+        let is_exact = group.is_some_and(|name| !name.is_empty() && !name.ends_with('*'));
+        self.rules.push(AclRule { client, prefix: prefix.to_owned(), is_exact, permissions });
         Ok(())
+    }
+
+    /// Returns the text from which the permissions were parsed.
+    pub(crate) fn text(&self) -> &str {
+        &self.text
     }
 
     /// Returns whether the table has no permission rules and no quota rules.
@@ -220,7 +257,7 @@ impl AclTable {
 
     /// Combines this table's permissions with the quotas of `other`.
     pub(crate) fn with_quotas_of(&self, other: &AclTable) -> AclTable {
-        AclTable { rules: self.rules.clone(), quotas: other.quotas.clone() }
+        AclTable { quotas: other.quotas.clone(), ..self.clone() }
     }
 
     /// Returns whether the table has no permission rules, in which case everything is allowed.
@@ -232,17 +269,69 @@ impl AclTable {
     /// certificate, or `None` if it has no certificate. An empty `name` requires the permission on
     /// all names.
     pub(crate) fn allows(&self, client: Option<&str>, permission: Permission, name: &[u8]) -> bool {
-        self.allows_all()
-            || self.rules.iter().any(|rule| {
-                rule.client.matches(client)
-                    && name.starts_with(rule.prefix.as_bytes())
-                    && rule.includes(permission)
-            })
+        self.allows_all() || self.granting(client, permission).any(|rule| rule.matches(name))
+    }
+
+    /// Returns whether a client may read all names that start with `prefix`.
+    pub(super) fn may_read_prefix(&self, client: Option<&str>, prefix: &[u8]) -> bool {
+        self.prefixes(client, Permission::Read).any(|own| prefix.starts_with(own.as_bytes()))
+    }
+
+    /// Returns the rules that grant `permission` to a client.
+    fn granting(
+        &self,
+        client: Option<&str>,
+        permission: Permission,
+    ) -> impl Iterator<Item = &AclRule> {
+        self.rules
+            .iter()
+            .filter(move |rule| rule.client.matches(client) && rule.includes(permission))
+    }
+
+    /// Returns the groups on which a client has `permission`.
+    pub(crate) fn groups(&self, client: Option<&str>, permission: Permission) -> GroupSet {
+        if self.allows_all() {
+            return GroupSet::all();
+        }
+        GroupSet(self.granting(client, permission).filter_map(AclRule::group_pattern).collect())
+    }
+
+    /// Returns the permissions to record in the row of the server `name`.
+    pub(crate) fn server_permissions(
+        &self,
+        name: &str,
+        client: Option<ClientKind>,
+    ) -> Option<ServerPermissions> {
+        (!self.allows_all()).then(|| match client {
+            Some(ClientKind::Certified) => self.client_permissions(Some(name)),
+            Some(ClientKind::Anonymous) => self.client_permissions(None),
+            None => self.permissions_on(GroupSet::all(), GroupSet::all()),
+        })
+    }
+
+    pub(super) fn client_permissions(&self, client: Option<&str>) -> ServerPermissions {
+        self.permissions_on(
+            self.groups(client, Permission::Serve),
+            self.groups(client, Permission::Lock),
+        )
+    }
+
+    fn permissions_on(&self, serve: GroupSet, lock: GroupSet) -> ServerPermissions {
+        let mut digest = SnapshotDigest::new();
+        serve.0.iter().for_each(|pattern| digest.add(pattern.as_bytes()));
+        // A client keeps its locks when it loses a permission. The ID depends on the rules, so that
+        // the remaining servers then move to another lock.
+        for rule in self.rules.iter().filter(|rule| rule.includes(Permission::Serve)) {
+            digest.add(rule.client.0.as_bytes());
+            digest.add(rule.prefix.as_bytes());
+            digest.add(&[rule.is_exact.into()]);
+        }
+        ServerPermissions { serve, lock, balancer_id: digest.0 }
     }
 
     /// Returns the range of names under `prefix` that a client may read.
     pub(super) fn readable<'a>(&'a self, client: Option<&str>, prefix: &'a [u8]) -> KeyRange<'a> {
-        if self.allows(client, Permission::Read, prefix) {
+        if self.may_read_prefix(client, prefix) {
             return KeyRange::prefix(prefix);
         }
         let parts = self.prefixes(client, Permission::Read).map(str::as_bytes);
@@ -255,9 +344,8 @@ impl AclTable {
         client: Option<&str>,
         permission: Permission,
     ) -> impl Iterator<Item = &str> {
-        let applies =
-            move |rule: &&AclRule| rule.client.matches(client) && rule.includes(permission);
-        let granted = self.rules.iter().filter(applies).map(|rule| rule.prefix.as_str());
+        let rules = self.granting(client, permission).filter(|rule| !rule.is_exact);
+        let granted = rules.map(|rule| rule.prefix.as_str());
         granted.chain(self.allows_all().then_some(""))
     }
 
@@ -272,6 +360,11 @@ impl AclTable {
         let rule = self.quotas.iter().find(|quota| quota.client.matches(Some(client)));
         rule.map_or(DEFAULT_QUOTA_PERCENT, |quota| quota.percent)
     }
+}
+
+fn strip_group_prefix(name: &str) -> Option<&str> {
+    let (prefix, group) = name.split_at_checked(GROUP_LOCK_PREFIX.len())?;
+    (prefix.as_bytes() == GROUP_LOCK_PREFIX).then_some(group)
 }
 
 fn pattern(client: &str) -> std::result::Result<ClientPattern, String> {

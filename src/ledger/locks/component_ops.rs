@@ -188,6 +188,15 @@ impl OpContext<'_> {
         has_changed
     }
 
+    /// Notifies the routing table that the current operation has changed the ACL.
+    fn apply_acl_to_routes(&mut self) {
+        let routes = &self.common.components.routes;
+        let acl = lock(&self.common.components.acl).server_table();
+        self.with_component(routes, SessionId(0), None, LockReads::NONE, |routes, cx| {
+            routes.apply_acl(&acl, cx);
+        });
+    }
+
     /// Calls [`Component::recover`] on every component.
     pub(crate) fn recover_components(&mut self, recovery: Recovery) {
         for component in self.common.components.all() {
@@ -231,9 +240,13 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         op: &ComponentOp,
     ) -> Outcome {
         let components = &self.common().components;
-        components
+        let outcome = components
             .run(op, &mut SessionRunner { stripes: self, session, caller })
-            .map_or_else(Outcome::Rejected, Outcome::Component)
+            .map_or_else(Outcome::Rejected, Outcome::Component);
+        if let ComponentOp::Acl(_) = op {
+            self.cx.apply_acl_to_routes();
+        }
+        outcome
     }
 }
 

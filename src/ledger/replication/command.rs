@@ -27,6 +27,13 @@ impl RouteChange<'_> {
         {
             return Err(RouteRejection::Changed { rev });
         }
+        if let RouteCommand::Switchover { group, node }
+        | RouteCommand::AcceptLoss { group, node: Some(node) }
+        | RouteCommand::Failover { group, to: Some(node), .. } = command
+            && self.table().group(group).is_some_and(|row| self.table().is_forbidden(row, node))
+        {
+            return Err(RouteRejection::NotPermitted);
+        }
         match command {
             RouteCommand::DefineShards(shards) => self.define_shards(*shards),
             RouteCommand::CreateGroup(group) => self.create_group(group),

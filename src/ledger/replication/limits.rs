@@ -33,7 +33,7 @@ pub(super) fn check_op(op: &RouteOp) -> Result<()> {
                     | RouteCommand::Switchover { .. }
                     | RouteCommand::Abort(_)
             );
-            if !is_allowed || lock.key.as_bytes() != BALANCER_KEY {
+            if !is_allowed || !lock.key.as_bytes().starts_with(BALANCER_KEY) {
                 return Err(Error::invalid(
                     "command",
                     "the rebalancer may only migrate shards, change a replica, switch over or \

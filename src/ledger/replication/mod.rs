@@ -28,6 +28,7 @@ mod group;
 mod limits;
 mod migration;
 mod op;
+mod permissions;
 mod row;
 mod scope;
 mod shard;
@@ -63,6 +64,7 @@ pub use op::{
     GroupSpec, MigrationOp, PositionReport, PrimaryOp, ProgressPage, RouteCommand, RouteOp,
     RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection,
 };
+pub use permissions::{ClientKind, GroupSet, ServerPermissions};
 pub use row::{PageCursor, RouteRow, RouteSettings};
 pub use scope::RouteScope;
 pub use shard::range::{ShardRange, format_ranges, parse_ranges};
@@ -117,6 +119,7 @@ pub const ROUTES_WATCH_KEY: &[u8] = b"tenure/routes";
 /// Key prefix of the load report locks. A node publishes its load in the metadata of such a lock.
 pub const LOAD_LOCK_PREFIX: &[u8] = b"tenure/load/";
 /// Key of the lock that elects the rebalancer, the node that plans migrations automatically.
+/// With an ACL, it is the prefix of one such lock for each set of groups that servers may serve.
 pub const BALANCER_KEY: &[u8] = b"tenure/balance";
 
 /// Returns whether `key` is a group lock, a load report lock or the rebalancer's lock. The hosts
@@ -126,7 +129,7 @@ pub fn is_shard_host_lock(key: &Key) -> bool {
     let name = key.as_bytes();
     name.starts_with(GROUP_LOCK_PREFIX)
         || name.starts_with(LOAD_LOCK_PREFIX)
-        || name == BALANCER_KEY
+        || name.starts_with(BALANCER_KEY)
 }
 
 /// Returns the key of the lock held by a group's primary; `None` if `group` is not a valid name.

@@ -641,6 +641,9 @@ pub enum RouteRejection {
     /// The group is being dropped.
     #[n(38)]
     Dropping,
+    /// The rebalancer or a server lacks the `serve` permission on a group.
+    #[n(39)]
+    NotPermitted,
 }
 
 /// Result of an operation on the routing table.

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 
+use super::super::acl::{AclTable, Permission};
 use super::super::component::{
     Component, ComponentContext, Eligibility, LedgerAccess, LockChange, LockEffect, QueryContext,
 };
@@ -13,13 +14,14 @@ use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::{
-    FinishedMigration, GroupId, GroupPhase, GroupProgress, GroupRow, Migration, MigrationKind,
-    MigrationOutcome, MigrationStep, NodeRow, PageCursor, ProcessIdentity, ProgressPage,
-    PromiseUse, REPORTS_MAX, ROUTES_WATCH_KEY, ReplicaId, RouteCommand, RouteOp, RouteOutcome,
-    RoutePage, RouteQuery, RouteQueryResult, RouteRejection, RouteRow, RouteSettings, RouteTable,
-    ShardRange, group_lock_key, group_of, limits,
+    ClientKind, FinishedMigration, GroupId, GroupPhase, GroupProgress, GroupRow, GroupSet,
+    Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow, PageCursor,
+    ProcessIdentity, ProgressPage, PromiseUse, REPORTS_MAX, ROUTES_WATCH_KEY, ReplicaId,
+    RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection,
+    RouteRow, RouteSettings, RouteTable, ShardRange, group_lock_key, group_of, limits,
 };
 use crate::base::mutant::mutant;
+use crate::base::sync::lock;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
 
@@ -312,6 +314,22 @@ impl RouteChange<'_> {
 impl Routes {
     pub(in crate::ledger) fn table(&self) -> &RouteTable {
         &self.table
+    }
+
+    /// Brings the table in line with a new ACL.
+    pub(in crate::ledger) fn apply_acl(&mut self, acl: &AclTable, cx: &mut ComponentContext<'_>) {
+        if self.table.rev == 0 {
+            return;
+        }
+        let update = |change: &mut RouteChange<'_>| {
+            change.update_permissions(acl);
+            change.changed = true;
+            change.effects.changed_scopes.extend(change.routes.table.nodes.keys().cloned());
+        };
+        self.change(LedgerTime::from_millis(cx.now), Some(cx.ledger), update).1.apply(cx);
+        // Clients may now see other rows, so they must read the table again.
+        self.changes.clear();
+        self.compacted_rev = self.table.rev;
     }
 
     /// Freezes the table after a forced recovery. The recovered table may lack changes that hosts
@@ -649,11 +667,16 @@ impl Component for Routes {
             current: (token != Token::default()).then_some(token),
         });
         let next_id = || cx.ledger.next_token().0;
+        let acl = || lock(cx.ledger.acl()).server_table();
+        let client = cx.caller.map(|caller| caller.name.as_deref());
         let (result, effects) =
             self.change(LedgerTime::from_millis(now), Some(cx.ledger), |change| {
                 Ok(match op {
                     RouteOp::Join { spec, exited } => {
-                        change.join(requester?, spec, *exited, &is_alive)
+                        let kind = client.map(|name| {
+                            name.map_or(ClientKind::Anonymous, |_| ClientKind::Certified)
+                        });
+                        change.join(requester?, (kind, &acl()), spec, *exited, &is_alive)
                     }
                     RouteOp::Leave(process) => change.leave(requester?.1, *process),
                     RouteOp::Dropped(group) => change.record_drop(requester?.1, group),
@@ -668,6 +691,10 @@ impl Component for Routes {
                         change.execute(command, *expected, holder.is_some(), &next_id)
                     }
                     RouteOp::Rebalance { command, expected, .. } => lock_check.and_then(|()| {
+                        let groups = client.map_or_else(GroupSet::all, |name| {
+                            acl().groups(name, Permission::Serve)
+                        });
+                        change.table().check_rebalance(&groups, command)?;
                         change.execute(command, Some(*expected), holder.is_some(), &next_id)
                     }),
                     RouteOp::Primary { lock, step } => {

@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::permissions::NOT_PERMITTED;
 use super::{
     FinishedMigration, GroupId, GroupReplica, GroupRow, HISTORY_MAX, HostSpec, HostStage,
     Migration, MigrationKind, NodeRow, NodeState, Persistence, RANGES_MAX, RouteRow, RouteSettings,
@@ -183,9 +184,12 @@ impl RouteTable {
         self.host(group, node).map_or(0, |host| host.priority)
     }
 
-    /// Returns why a running node's host reports itself unhealthy.
+    /// Returns why a running node's host reports itself unhealthy, or may not serve the group.
     pub fn unhealthy(&self, group: &GroupRow, node: &str) -> Option<&str> {
         self.nodes.get(node)?.session_in(&group.name)?;
+        if self.is_forbidden(group, node) {
+            return Some(NOT_PERMITTED);
+        }
         self.host(group, node)?.unhealthy.as_deref()
     }
 
@@ -205,9 +209,9 @@ impl RouteTable {
         })
     }
 
-    /// Returns false if the node cannot read its position in `group`.
+    /// Returns false if the node cannot read its position in `group`, or may not report it.
     pub fn can_report(&self, group: &GroupRow, node: &str) -> bool {
-        !self.is_failing(group, node, "position")
+        !self.is_failing(group, node, "position") && !self.is_forbidden(group, node)
     }
 
     /// Returns whether a replica could replace the group's primary without that primary's help.

@@ -249,6 +249,7 @@ fn operations() -> Vec<CostRow<Op>> {
 
         Component(C::Acl(AclOp::Set(_))) =>
             Component(C::Acl(AclOp::Set("ops * admin".into())));
+        Component(C::Acl(AclOp::SetDefault(_))) => AclOp::SetDefault("ops * admin".into()).into();
         Component(C::Claims(ClaimOp::Claim { .. })) => ScaledLedger::claim("job");
 
         Component(C::Routes(RouteOp::Join { .. })) => probe::join_routes(NodeSpec::default());
@@ -300,6 +301,12 @@ fn operations() -> Vec<CostRow<Op>> {
         // `HistoryOp` is an empty enum, so `Op::Tick` serves as a placeholder.
         Component(C::History(_)) => Op::Tick;
     }
+}
+
+/// Returns a sample of every variant of every operation.
+pub(in crate::ledger) fn every_operation() -> Vec<Op> {
+    let mut fixture = ScaledLedger::new(SIZES[0]);
+    operations().iter().map(|row| (row.build)(&mut fixture)).collect()
 }
 
 fn queries() -> Vec<CostRow<Query>> {

@@ -3,3 +3,5 @@
 mod bounds;
 #[allow(clippy::unwrap_used)]
 mod cost;
+
+pub(super) use cost::every_operation;

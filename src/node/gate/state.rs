@@ -452,7 +452,11 @@ impl GateState {
                 } else {
                     campaign.back_off(self.context.now());
                 }
-                tracing::warn!(gate = self.name, %error, "cannot acquire the gate's lease");
+                if error.status() == Status::Forbidden {
+                    self.context.log_denial(error);
+                } else {
+                    tracing::warn!(gate = self.name, %error, "cannot acquire the gate's lease");
+                }
                 return true;
             }
         };

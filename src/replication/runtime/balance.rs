@@ -5,6 +5,7 @@
 //! commands to the ledger. Each command carries the token of the rebalancer lock, and the revision
 //! of the routing table that the plan was based on. The ledger can therefore reject a command if
 //! its sender has lost the lock, or if the affected table rows have changed since that revision.
+//! With an ACL, each set of groups has its own lock; see `ledger::replication::permissions`.
 //!
 //! The work runs as tasks on the shard worker pool, because calls to the ledger may block.
 
@@ -21,7 +22,8 @@ use crate::base::sync::lock;
 use crate::base::{Key, LedgerTime, LocalTime, Result, Token};
 use crate::engine::LedgerReader;
 use crate::ledger::replication::{
-    FinishedMigration, MigrationKind, RouteOp, RouteOutcome, RouteSettings, RouteTable, ShardRange,
+    FinishedMigration, GroupSet, MigrationKind, RouteOp, RouteOutcome, RouteSettings, RouteTable,
+    ShardRange,
 };
 use crate::ledger::{Outcome, RequiredLock, replication};
 use crate::node::options::LockOptions;
@@ -190,13 +192,21 @@ impl BalanceRunner {
         let now = core.now();
         let plan_due = lock(&self.schedule).next_plan <= now;
         if let Err(error) = self.report(core) {
+            core.session.context.log_denial(&error);
             tracing::debug!(node = core.session.name(), %error, "cannot publish the load report");
         }
         if !plan_due {
             return;
         }
+        let assignment = assignment(lock(&core.state).driver.table(), core.session.name());
         let mut election = lock(&self.election);
-        let is_elected = election.elect(now.0.as_nanos() as u64).is_some();
+        let is_elected = if let Some((key, _)) = assignment {
+            election.set_key(key);
+            election.elect(now.0.as_nanos() as u64).is_some()
+        } else {
+            election.resign();
+            false
+        };
         if is_elected {
             election.run(core);
         }
@@ -258,6 +268,14 @@ impl BalanceRunner {
         let election = lock(&self.election);
         let elected = election.planner().and_then(|planner| planner.balancer.clone());
         elected.unwrap_or_else(|| Balancer::new(core.options.clone()))
+    }
+}
+
+/// Returns the rebalancer lock for which a server may campaign, and the groups that it covers.
+fn assignment(table: &RouteTable, node: &str) -> Option<(Vec<u8>, GroupSet)> {
+    match &table.nodes.get(node)?.permissions {
+        Some(permissions) => Some((permissions.balancer_key()?, permissions.serve.clone())),
+        None => Some((replication::BALANCER_KEY.to_vec(), GroupSet::all())),
     }
 }
 
@@ -348,9 +366,12 @@ impl ElectedPlanner for ElectedBalancer {
             return Ok((Vec::new(), None));
         }
         let Some(state) = self.input(core, now)? else { return Ok((Vec::new(), None)) };
+        let Some((key, groups)) = assignment(&state.table, core.session.name()) else {
+            return Ok((Vec::new(), None));
+        };
         let loads = read_loads(core)?;
         let balancer = self.balancer.get_or_insert_with(|| Balancer::new(core.options.clone()));
-        let plan = balancer.plan(&state.table, &state.primaries, &loads, state.clock);
+        let plan = balancer.plan_for(&groups, &state.table, &state.primaries, &loads, state.clock);
         if !plan.commands.is_empty() || !plan.notes.is_empty() {
             let commands = plan.commands.len();
             let notes = plan.notes.join("; ");
@@ -363,8 +384,7 @@ impl ElectedPlanner for ElectedBalancer {
         }
         let RouteTable { settings, rev, .. } = state.table;
         schedule.planned = PlannedState { settings, rev, has_repairs: plan.has_repairs };
-        let rebalancer_lock =
-            RequiredLock { key: Key::new(replication::BALANCER_KEY)?, token: self.token };
+        let rebalancer_lock = RequiredLock { key: Key::new(&key)?, token: self.token };
         let propose =
             |command| RouteOp::Rebalance { lock: rebalancer_lock.clone(), command, expected: rev };
         Ok((plan.commands.into_iter().map(propose).collect(), None))

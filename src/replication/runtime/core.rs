@@ -29,9 +29,10 @@ use crate::base::{
 use crate::engine::{Engine, LedgerReader};
 use crate::ledger::queries::RoutesRevision;
 use crate::ledger::replication::{
-    FailsafeEndpoint, GroupId, NodeSpec, ProcessIdentity, RouteOp, RouteOutcome, RouteRejection,
+    ClientKind, FailsafeEndpoint, GroupId, NodeRow, NodeSpec, ProcessIdentity, RouteOp,
+    RouteOutcome, RouteRejection, RouteTable,
 };
-use crate::ledger::{ComponentOutcome, KeyPattern, Outcome, replication};
+use crate::ledger::{ComponentOutcome, KeyPattern, Outcome, missing_serve, replication};
 use crate::node::Node;
 use crate::node::convert::unexpected;
 use crate::node::delivery::check_may_block;
@@ -536,6 +537,9 @@ impl ReplicationCore {
         driver.set_draining(context.draining.load(SeqCst));
         let row = driver.table().nodes.get(self.session.name());
         *lock(&context.shard_node_state) = row.map(|row| row.state);
+        if let Some(row) = row {
+            self.log_missing_permissions(row, driver.table());
+        }
         let is_neighbor = |other: &ProcessIdentity| {
             other.id != self.process.id
                 && other.namespace == self.process.namespace
@@ -553,6 +557,18 @@ impl ReplicationCore {
             tracing::error!(node = self.session.name(), %error, "cannot register the node");
         }
         state.logged_rejection = rejection;
+    }
+
+    /// Logs the first group on which this server lacks `serve`. No request fails if the server is
+    /// merely passed over as a spare.
+    fn log_missing_permissions(&self, row: &NodeRow, table: &RouteTable) {
+        let Some(permissions) = &row.permissions else { return };
+        let client = (row.client == Some(ClientKind::Certified)).then_some(row.name.as_str());
+        let joined = table.groups_of(&row.name).map(|group| group.name.as_str());
+        let group = row.spec.hosted_groups().chain(joined).find(|group| !row.may_receive(group));
+        if group.is_some() || permissions.serve.is_empty() {
+            self.session.context.log_denial(&missing_serve(client, group));
+        }
     }
 
     /// Transfers the primary roles of `hosts` and clears their registration. Stops waiting after

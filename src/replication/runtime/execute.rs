@@ -43,6 +43,7 @@ pub(super) struct PositionQueue {
 
 impl ReplicationCore {
     fn complete(&self, call: CallId, result: Result<CallResult>) {
+        let result = result.inspect_err(|error| self.session.context.log_denial(error));
         let result = result.unwrap_or_else(CallResult::Failed);
         lock(&self.inputs).push(DriverInput::Completed(call, result));
         self.wake.raise();

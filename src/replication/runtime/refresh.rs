@@ -146,6 +146,7 @@ impl ReplicationCore {
     }
 
     fn complete_read(&self, scope: Option<RouteScope>, result: Result<TableRead>) {
+        let result = result.inspect_err(|error| self.session.context.log_denial(error));
         lock(&self.state).refresh.completed = Some((scope, result));
         self.wake.raise();
     }

@@ -23,8 +23,8 @@ use super::load::LoadReport;
 use super::spread::LoadSpreader;
 use crate::base::LedgerTime;
 use crate::ledger::replication::{
-    GroupId, GroupReplica, GroupRow, Migration, MigrationKind, MigrationStep, NodeRow, NodeState,
-    Placement, Replacement, ReplicaChange, RouteCommand, RouteTable,
+    GroupId, GroupReplica, GroupRow, GroupSet, Migration, MigrationKind, MigrationStep, NodeRow,
+    NodeState, Placement, Replacement, ReplicaChange, RouteCommand, RouteTable,
 };
 use crate::replication::context::GroupPrimary;
 use crate::replication::options::ShardOptions;
@@ -58,6 +58,8 @@ pub struct Balancer {
 /// The input and the partial plan of one round.
 pub(crate) struct BalanceRound<'a> {
     pub(crate) table: &'a RouteTable,
+    /// The groups that the plan may touch.
+    pub(crate) permitted: &'a GroupSet,
     primaries: &'a BTreeMap<String, GroupPrimary>,
     /// Ledger time.
     pub(crate) now: LedgerTime,
@@ -75,6 +77,7 @@ pub(crate) struct BalanceRound<'a> {
 
 impl<'a> BalanceRound<'a> {
     fn new(
+        permitted: &'a GroupSet,
         table: &'a RouteTable,
         primaries: &'a BTreeMap<String, GroupPrimary>,
         now: LedgerTime,
@@ -85,6 +88,7 @@ impl<'a> BalanceRound<'a> {
             rows.iter().enumerate().map(|(index, row)| (row.name.as_str(), index)).collect();
         let mut round = BalanceRound {
             table,
+            permitted,
             primaries,
             now,
             copies: MigrationLimiter::new(rows.len(), max_migrations),
@@ -126,10 +130,11 @@ impl<'a> BalanceRound<'a> {
         self.table.groups.get(&group).and_then(|group| self.primary_index(group))
     }
 
-    /// Returns whether a group has a primary that can reach the ledger, and is neither `busy` nor
-    /// paused.
+    /// Returns whether a group is `permitted`, has a primary that can reach the ledger, and is
+    /// neither `busy` nor paused.
     pub(crate) fn is_available(&self, group: &GroupRow) -> bool {
         !self.busy.contains(&group.id)
+            && self.permitted.contains(&group.name)
             && !group.is_paused
             && !group.is_served_on_promises()
             && self.primary_index(group).is_some()
@@ -187,8 +192,33 @@ impl Balancer {
         loads: &BTreeMap<String, LoadReport>,
         now: LedgerTime,
     ) -> BalancePlan {
-        let mut round =
-            BalanceRound::new(table, primaries, now, self.options.balance_max_migrations);
+        self.plan_for(&GroupSet::all(), table, primaries, loads, now)
+    }
+
+    /// Like [`Balancer::plan`], for a rebalancer that may serve only the groups in `permitted`. The
+    /// plan is empty while a server runs that may serve these and more, because two rebalancers
+    /// could undo each other's work.
+    pub(crate) fn plan_for(
+        &mut self,
+        permitted: &GroupSet,
+        table: &RouteTable,
+        primaries: &BTreeMap<String, GroupPrimary>,
+        loads: &BTreeMap<String, LoadReport>,
+        now: LedgerTime,
+    ) -> BalancePlan {
+        let running = table.nodes.values().filter(|node| node.session.is_some());
+        let mut others = running.filter_map(|node| Some(&node.permissions.as_ref()?.serve));
+        if others.any(|other| other.is_superset(permitted) && !permitted.is_superset(other)) {
+            self.update_down_since(table, now);
+            return BalancePlan::default();
+        }
+        let mut round = BalanceRound::new(
+            permitted,
+            table,
+            primaries,
+            now,
+            self.options.balance_max_migrations,
+        );
         self.plan_repairs(&mut round);
         self.spreader.observe(&self.options, &round, primaries, loads);
         if table.settings.balance {
@@ -241,6 +271,9 @@ impl Balancer {
             let Some((group, change)) = table.groups.get(id).zip(row.replica_change()) else {
                 continue;
             };
+            if !round.permitted.contains(&group.name) {
+                continue;
+            }
             let is_lost = |node: &str| self.is_lost(node, group.settings.replace_after, now);
             let is_departing = |node: &str| is_lost(node) || decommissioning.contains(node);
             let is_futile = match row.step {

@@ -210,7 +210,11 @@ impl LoadSpreader {
             LoadBin {
                 load: group.load,
                 variance: group.variance,
-                capacity: f64::from(weight.unwrap_or(1_000)) / 1_000.0,
+                capacity: if round.permitted.contains(&group.row.name) {
+                    f64::from(weight.unwrap_or(1_000)) / 1_000.0
+                } else {
+                    0.0
+                },
                 node: round.primary_index(group.row).unwrap_or(0),
                 is_source,
                 is_target: is_source
@@ -221,10 +225,13 @@ impl LoadSpreader {
         groups.iter().map(bin).collect()
     }
 
-    /// Returns one empty bin per node. Only active nodes with a session have capacity.
+    /// Returns one empty bin per node. Only active nodes with a session have capacity, and only if
+    /// they may serve some of the round's groups.
     fn node_bins(&self, round: &BalanceRound<'_>) -> Vec<LoadBin> {
         let bin = |(node, row): (usize, &&NodeRow)| {
-            let is_available = row.state == NodeState::Active && row.session.is_some();
+            let is_available = row.state == NodeState::Active
+                && row.session.is_some()
+                && row.may_serve(|groups| groups.overlaps(round.permitted));
             LoadBin {
                 capacity: if is_available {
                     f64::from(row.spec.weight.max(1)) / 1_000.0
@@ -246,7 +253,18 @@ impl LoadSpreader {
         let unowned: Vec<u32> = unowned.flat_map(|(range, _)| range.shards()).collect();
         // No data is copied, so the per-node migration limit does not apply.
         let mut limiter = MigrationLimiter::new(round.rows.len(), u32::MAX);
-        let mut bins = LoadBins::new(self.group_bins(round, groups), &mut limiter);
+        let mut bins = self.group_bins(round, groups);
+        let has_target = |bins: &[LoadBin]| bins.iter().any(|bin| bin.is_target);
+        let is_possible = !unowned.is_empty() && has_target(&bins);
+        for (bin, group) in bins.iter_mut().zip(groups) {
+            bin.is_target &= round.permitted.is_all() && round.table.may_migrate(None, group.row);
+        }
+        if is_possible && !has_target(&bins) {
+            let note = "cannot assign shards: the servers lack the `serve` permission on \
+                        tenure/group/*; assign them with `tenure shard migrate`";
+            round.plan.notes.push(note.to_owned());
+        }
+        let mut bins = LoadBins::new(bins, &mut limiter);
         let mut counts = vec![0; groups.len()];
         for shard in &unowned {
             let Some(to) = bins.add_to_emptiest(f64::from(self.loads.get(*shard).mean)) else {
@@ -329,7 +347,10 @@ impl LoadSpreader {
         let mut chosen = Vec::new();
         let table = round.table;
         let choose = |bins: &LoadBins<'_>, from: usize, min_gap: f64| {
-            let to = bins.targets().next().filter(|to| bins.gap(from, *to) > min_gap)?;
+            let is_permitted =
+                |to: &usize| table.may_migrate(Some(groups[from].row), groups[*to].row);
+            let to =
+                bins.targets().find(is_permitted).filter(|to| bins.gap(from, *to) > min_gap)?;
             let max_load = bins.max_transfer(from, to, min_gap);
             let surplus = bins.surplus(from, to);
             let max_ranges =

@@ -7,9 +7,10 @@ use std::time::Duration;
 use crate::base::{LedgerTime, Rng, SeededRng, SessionId, Token};
 use crate::ledger::replication::ReplicationMode;
 use crate::ledger::replication::{
-    FinishedMigration, GroupId, GroupPhase, GroupReplica, GroupRow, GroupSettings, HostSpec,
-    Migration, MigrationKind, MigrationOutcome, NodeRow, NodeSpec, NodeState, Placement, Promotion,
-    ReplicaChange, RouteCommand, RouteRow, RouteSettings, RouteTable, ShardRange,
+    FinishedMigration, GroupId, GroupPhase, GroupReplica, GroupRow, GroupSet, GroupSettings,
+    HostSpec, Migration, MigrationKind, MigrationOutcome, NodeRow, NodeSpec, NodeState, Placement,
+    Promotion, ReplicaChange, RouteCommand, RouteRow, RouteSettings, RouteTable, ServerPermissions,
+    ShardRange,
 };
 use crate::replication::{
     BalancePlan, Balancer, GroupPrimary, LoadReport, LoadWeights, NodeLoad, ShardLoad, ShardOptions,
@@ -317,6 +318,33 @@ fn planner_is_deterministic_and_does_not_oscillate() {
     // margin, so allow one late command.
     assert!(late <= 1, "{late} commands in the last 20 rounds of 4 runs");
     assert_eq!(steady(5, 1.0, 1), steady(5, 1.0, 1));
+}
+
+#[test]
+fn plans_stay_within_each_tenant() {
+    let set = |groups: [&str; 2]| GroupSet(groups.map(str::to_owned).into());
+    let tenants = [set(["g1", "g3"]), set(["g2", "g4"])];
+    let mut model = BalanceModel::new(70);
+    for (number, shards) in (1..).zip([0..48, 0..0, 0..0, 48..64]) {
+        let (name, serve) = (model.start(number), tenants[(number as usize - 1) % 2].clone());
+        model.node(&name).permissions = Some(ServerPermissions { serve, ..Default::default() });
+        model.group(number as u32, &[number], shards);
+    }
+    let targets = |model: &BalanceModel, permitted: &GroupSet| {
+        let BalanceModel { table, primaries, loads, now, .. } = model;
+        let plan = model.balancer.clone().plan_for(permitted, table, primaries, loads, *now);
+        BTreeSet::from_iter(plan.commands.into_iter().map(|command| match command {
+            RouteCommand::Migrate { to, .. } => to,
+            other => panic!("{other:?}"),
+        }))
+    };
+    assert_eq!(targets(&model, &tenants[0]), ["g3".to_owned()].into());
+    assert_eq!(targets(&model, &tenants[1]), ["g2".to_owned()].into());
+    // A rebalancer that may serve all groups keeps the tenants apart too.
+    (0..10).for_each(|_| drop(model.round()));
+    let owned = |id| model.table.owned(GroupId(id));
+    assert_eq!((owned(1) + owned(3), owned(2) + owned(4)), (48, 16));
+    assert!(owned(2) > 0 && owned(3) > 0);
 }
 
 #[test]

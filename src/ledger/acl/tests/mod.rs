@@ -27,6 +27,10 @@ batch      quota     50%
 web*       quota     5%
 ";
 
+fn empty_ledger() -> Ledger {
+    Ledger::new(crate::ledger::Params::default())
+}
+
 fn table(text: &str) -> AclTable {
     AclTable::parse(text).unwrap()
 }
@@ -67,6 +71,7 @@ fn parse_errors_name_the_line() {
         ("web * lok", "line 1: unknown permission \"lok\"; expected one of read, lock, revoke"),
         ("w*b * lock", "line 1: w*b: `*` is allowed only at the end"),
         ("ops x/ admin", "line 1: `admin` applies to the whole cluster"),
+        ("db pay serve", "line 1: `serve` applies to groups; grant it on tenure/group/NAME"),
         ("web * lock", "no client could change the ACL"),
         ("web quota 0%", "line 1: quota 0% is not between 1% and 100%"),
         ("web quota 101%", "line 1: quota 101% is not between"),
@@ -168,9 +173,13 @@ fn each_operation_requires_its_permission() {
     for (permission, op) in protected() {
         let request = session_request(op);
         for granted in Permission::ALL {
-            let names = if granted == Permission::Admin { "*" } else { "x*" };
+            let names = match granted {
+                Permission::Admin => "*",
+                Permission::Serve => "tenure/group/x",
+                _ => "x*",
+            };
             let table = table(&format!("web {names} {}\nops * admin", granted.as_str()));
-            let result = table.check_request(Some("web"), &request);
+            let result = table.check_request(&empty_ledger(), Some("web"), &request);
             assert_eq!(
                 result.is_ok(),
                 granted == permission,
@@ -181,11 +190,71 @@ fn each_operation_requires_its_permission() {
                 assert_eq!(error.status(), Status::Forbidden);
                 assert!(error.message().contains(permission.as_str()), "{error}");
             }
-            assert!(table.check_request(Some("other"), &request).is_err());
+            assert!(table.check_request(&empty_ledger(), Some("other"), &request).is_err());
         }
         let elsewhere = table("web y* lock revoke schedule\nops * admin");
-        assert!(elsewhere.check_request(Some("web"), &request).is_err(), "other names");
-        assert!(table("").check_request(None, &request).is_ok(), "an empty ACL allows everything");
+        assert!(
+            elsewhere.check_request(&empty_ledger(), Some("web"), &request).is_err(),
+            "other names"
+        );
+        assert!(
+            table("").check_request(&empty_ledger(), None, &request).is_ok(),
+            "an empty ACL allows everything"
+        );
+    }
+}
+
+#[test]
+fn no_operation_is_admitted_without_a_permission() {
+    let (table, ledger) = (table("ops * admin"), empty_ledger());
+    for op in crate::ledger::tests::every_operation() {
+        let is_for_members =
+            matches!(op, Op::Client(_) | Op::Component(ComponentOp::Acl(AclOp::SetDefault(_))));
+        for session in [SessionId(0), SessionId(1)] {
+            let expected = match op {
+                Op::CloseSession if session.0 != 0 => Ok(()),
+                _ if is_for_members => Err(Status::InvalidArgument),
+                _ => Err(Status::Forbidden),
+            };
+            let request = Request { session, seq: 0, op: op.clone() };
+            for client in [Some("stranger"), None] {
+                let result = table.check_request(&ledger, client, &request);
+                assert_eq!(result.map_err(|error| error.status()), expected, "{request:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn operation_without_names_still_needs_a_permission() {
+    for op in [
+        Op::AcquireAll { keys: Vec::new(), spec: Spec::default(), wait_ms: None, req: 1 },
+        Op::Cancel { keys: Vec::new(), req: 1 },
+        CatalogOp::Commit { id: 1, steps: Vec::new(), seed: 1 }.into(),
+        crate::ledger::bounds_probe::position_reports(0),
+    ] {
+        let request = session_request(op);
+        let result = table("ops * admin").check_request(&empty_ledger(), Some("web"), &request);
+        assert!(result.is_err(), "{request:?}");
+    }
+}
+
+#[test]
+fn rule_for_a_group_matches_no_longer_name() {
+    let table =
+        table("a tenure/group/pay serve revoke\nb tenure/group/pay* serve revoke\nops * admin");
+    for (client, is_prefix) in [(Some("a"), false), (Some("b"), true)] {
+        for permission in [Permission::Serve, Permission::Revoke, Permission::Read] {
+            assert!(table.allows(client, permission, b"tenure/group/pay"));
+            assert_eq!(table.allows(client, permission, b"tenure/group/pay2"), is_prefix);
+            assert_eq!(table.groups(client, permission).contains("pay2"), is_prefix);
+        }
+        let prefix = b"tenure/group/pay";
+        assert_eq!(
+            table.check_watch(client, &KeyPattern::Prefix(prefix.into())).is_ok(),
+            is_prefix
+        );
+        assert_eq!(table.readable(client, prefix).contains(&key("tenure/group/pay2")), is_prefix);
     }
 }
 
@@ -195,11 +264,12 @@ fn client_cannot_remove_its_own_admin_permission() {
     let table = table("ops * admin");
     let set =
         |text: &str| session_request(Op::Component(ComponentOp::Acl(AclOp::Set(text.into()))));
-    let rejected = table.check_request(Some("ops"), &set("osp * admin")).unwrap_err();
+    let rejected =
+        table.check_request(&empty_ledger(), Some("ops"), &set("osp * admin")).unwrap_err();
     assert_eq!(rejected.status(), Status::InvalidArgument);
     assert!(rejected.message().contains("would remove your own `admin` permission"), "{rejected}");
-    table.check_request(Some("ops"), &set("op* * admin")).unwrap();
-    table.check_request(Some("ops"), &set("")).unwrap();
+    table.check_request(&empty_ledger(), Some("ops"), &set("op* * admin")).unwrap();
+    table.check_request(&empty_ledger(), Some("ops"), &set("")).unwrap();
     assert!(
         table
             .check_query(Some("ops"), &Query::Component(ComponentQuery::Acl(AclQuery::Text)))
@@ -207,13 +277,24 @@ fn client_cannot_remove_its_own_admin_permission() {
     );
 
     let first = AclTable::default();
-    assert!(first.check_request(None, &set("ops * admin")).is_err(), "without a certificate");
-    first.check_request(None, &set("* * lock admin")).unwrap();
+    assert!(
+        first.check_request(&empty_ledger(), None, &set("ops * admin")).is_err(),
+        "without a certificate"
+    );
+    first.check_request(&empty_ledger(), None, &set("* * lock admin")).unwrap();
 }
 
 // A client whose permissions were removed must still be able to release its locks.
 #[test]
-fn renewal_and_release_need_no_permission() {
+fn lock_holder_needs_no_permission_to_renew_and_release() {
+    let mut holding = empty_ledger();
+    let entry = crate::ledger::LogEntry { ops: setup_requests(), ..Default::default() };
+    holding.apply(
+        crate::ledger::LogId { term: 1, index: 1 },
+        &entry,
+        &mut Vec::new(),
+        &mut Vec::new(),
+    );
     let (table, token) = (table("ops * admin"), Token(1));
     let own = [
         Op::RenewSession,
@@ -225,11 +306,13 @@ fn renewal_and_release_need_no_permission() {
         Op::Annotate { key: key("x"), token, metadata: Vec::new() },
     ];
     for op in own {
-        table.check_request(Some("web"), &session_request(op)).unwrap();
+        table.check_request(&holding, Some("web"), &session_request(op)).unwrap();
     }
     let open = Op::OpenSession { secret: 1, name: "web".into(), ttl_ms: 1000 };
-    assert!(table.check_request(Some("web"), &session_request(open.clone())).is_err());
-    table.check_request(Some("ops"), &session_request(open)).unwrap();
+    assert!(
+        table.check_request(&empty_ledger(), Some("web"), &session_request(open.clone())).is_err()
+    );
+    table.check_request(&empty_ledger(), Some("ops"), &session_request(open)).unwrap();
 }
 
 #[test]
@@ -317,7 +400,9 @@ fn events_are_filtered_by_read_permission() {
 #[test]
 fn rename_requires_ddl_permission_on_both_names() {
     let table = table("web x* ddl\nhost tenure/catalog lock\nops * admin");
-    let allows = |client, op| table.check_request(Some(client), &session_request(op)).is_ok();
+    let allows = |client, op| {
+        table.check_request(&empty_ledger(), Some(client), &session_request(op)).is_ok()
+    };
     assert!(allows("web", rename("x", "x1")) && !allows("web", rename("x", "y")));
     let open =
         CatalogOp::Open { seq: 1, kinds: Vec::new(), position: None, seed: 1, checks: false };
@@ -331,7 +416,8 @@ fn only_participants_can_read_gossip_keys() {
     let join = GossipOp::Join { address: "h:1".into(), secret: GossipSecret::default() };
     let rotate = GossipOp::Keys(GossipKeyOp::Rotate(GossipSecret([1; 32])));
     let (join, rotate) = (session_request(join.into()), session_request(rotate.into()));
-    let allows = |client, request| table.check_request(Some(client), request).is_ok();
+    let allows =
+        |client, request| table.check_request(&empty_ledger(), Some(client), request).is_ok();
     assert!(allows("web", &join) && !allows("metrics", &join));
     assert!(allows("ops", &rotate) && !allows("web", &rotate));
 

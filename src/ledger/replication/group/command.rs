@@ -91,6 +91,9 @@ impl RouteChange<'_> {
         if node.state != NodeState::Active {
             return Err(RouteRejection::NotActive);
         }
+        if !node.may_replicate(&group.name) {
+            return Err(RouteRejection::NotPermitted);
+        }
         if has_shards && !node.spec.stores_shards() {
             return Err(RouteRejection::WrongHost);
         }
@@ -332,10 +335,15 @@ impl RouteChange<'_> {
         {
             return Err(RouteRejection::DecommissionInProgress);
         }
-        let (_, unplaceable) =
+        let (replacements, unplaceable) =
             Placement::new(self.table(), removed.iter().copied()).plan_replacements();
         if !unplaceable.is_empty() {
             return Err(RouteRejection::TooFewNodes);
+        }
+        if !replacements.iter().all(|planned| self.table().has_balancer(&planned.group))
+            && nodes.iter().any(|node| node.permissions.is_some())
+        {
+            return Err(RouteRejection::NotPermitted);
         }
         for node in nodes {
             let empty = self.table().groups_of(&node.name).next().is_none();

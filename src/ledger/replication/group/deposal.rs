@@ -12,10 +12,11 @@ use super::tally::ElectionTally;
 use crate::base::Token;
 use crate::base::mutant::mutant;
 use crate::ledger::replication::op::RouteOpResult;
+use crate::ledger::replication::permissions::NOT_PERMITTED;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    Deposal, ElectionBasis, FailoverBackoff, GroupPhase, GroupProgress, GroupRow, RouteRejection,
-    group_lock_key,
+    Deposal, ElectionBasis, FailoverBackoff, GroupId, GroupPhase, GroupProgress, GroupRow,
+    RouteRejection, group_lock_key,
 };
 
 /// Longest backoff between two replacements of a primary that cannot serve.
@@ -80,6 +81,23 @@ impl RouteChange<'_> {
         self.back_off(&mut group);
         group.deposal = Some(Deposal::Fault);
         self.depose(group)
+    }
+
+    /// Deposes a primary that has lost its permission, if another replica can take over. An ACL
+    /// that excludes all of a group's servers by mistake thus leaves the primary in place.
+    pub(crate) fn depose_forbidden_primary(&mut self, id: GroupId) {
+        let table = self.table();
+        let is_due = |group: &&GroupRow| {
+            !group.is_paused
+                && group.incumbent().is_some_and(|primary| table.is_forbidden(group, &primary.node))
+        };
+        let Some(mut group) = table.groups.get(&id).filter(is_due).cloned() else { return };
+        let progress = self.progress(id).clone();
+        if self.survivors(&group, &progress).count_regular().is_ok() {
+            group.primary_fault = Some(NOT_PERMITTED.to_owned());
+            group.deposal = Some(Deposal::Fault);
+            _ = self.depose(group);
+        }
     }
 
     /// Deposes the primary of `epoch` for an operator.

@@ -78,6 +78,7 @@ impl<'a> Placement<'a> {
             Some(_) => self.table.owned(group.id) == 0,
         };
         has_same_host
+            && node.may_receive(&group.name)
             && node.spec.check_supports(&group.name, &group.settings).is_ok()
             && host.stage == HostStage::Open
             && !node.is_dropping(&group.name)

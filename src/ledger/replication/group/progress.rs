@@ -169,12 +169,15 @@ impl RouteChange<'_> {
             return Err(RouteRejection::NoNode);
         }
         for report in reports {
+            self.depose_forbidden_primary(report.group);
             let group = self.table().groups.get(&report.group);
             let Some(mut group) = group.filter(|group| group.replica(name).is_some()).cloned()
             else {
                 continue;
             };
-            if self.table().host(&group, name).is_none_or(|host| host.id != report.replica_id) {
+            if self.table().host(&group, name).is_none_or(|host| host.id != report.replica_id)
+                || self.table().is_forbidden(&group, name)
+            {
                 continue;
             }
             let unchanged = group.clone();

@@ -6,10 +6,12 @@
 
 use crate::base::SessionId;
 use crate::base::mutant::mutant;
+use crate::ledger::AclTable;
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    GroupRow, HostSpec, HostStage, NODES_MAX, NodeRow, NodeSpec, NodeState, RouteRejection,
+    ClientKind, GroupRow, HostSpec, HostStage, NODES_MAX, NodeRow, NodeSpec, NodeState,
+    RouteRejection,
 };
 
 impl RouteChange<'_> {
@@ -18,6 +20,7 @@ impl RouteChange<'_> {
     pub(crate) fn join(
         &mut self,
         (session, name): (SessionId, &str),
+        (client, acl): (Option<ClientKind>, &AclTable),
         spec: &NodeSpec,
         exited: Option<u64>,
         is_alive: &dyn Fn(SessionId) -> bool,
@@ -56,7 +59,9 @@ impl RouteChange<'_> {
         let spec = NodeSpec { hosts, weight: spec.weight.max(1), ..spec.clone() };
         let only_errors = NodeSpec { errors: spec.errors.clone(), ..old.spec.clone() } == spec;
         let is_same_session = old.session == session;
-        let node = NodeRow { name: name.to_owned(), session, spec, ..old.clone() };
+        let permissions = acl.server_permissions(name, client);
+        let node =
+            NodeRow { name: name.to_owned(), session, spec, client, permissions, ..old.clone() };
         if !is_same_session || !only_errors {
             self.replace_node(&old, node);
         } else if node != old {

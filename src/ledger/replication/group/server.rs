@@ -8,7 +8,8 @@ use serde::Serialize;
 use crate::base::SessionId;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::ledger::replication::{
-    GroupSettings, Persistence, ReplicaPosition, ReplicationMode, RouteRejection,
+    ClientKind, GroupSettings, Persistence, ReplicaPosition, ReplicationMode, RouteRejection,
+    ServerPermissions,
 };
 
 /// The priority of a server that sets none.
@@ -250,6 +251,12 @@ pub struct NodeRow {
     /// Table revision at which anything in the row last changed.
     #[n(6)]
     pub changed_rev: u64,
+    /// `None` for a member of the cluster, which has every permission.
+    #[cbor(n(7), decode_with = "tagged::optional")]
+    pub client: Option<ClientKind>,
+    /// `None` if the cluster has no ACL.
+    #[cbor(n(8), decode_with = "tagged::optional")]
+    pub permissions: Option<ServerPermissions>,
 }
 
 impl NodeRow {
@@ -264,6 +271,7 @@ impl NodeRow {
             |error: &&CallbackError| error.group.as_ref().is_none_or(|name| name == group);
         self.state != new.state
             || self.session != new.session
+            || self.permissions != new.permissions
             || self.spec.process != new.spec.process
             || self.spec.host(group) != new.spec.host(group)
             || self.spec.errors.iter().filter(concerns_group).ne(new

@@ -3,3 +3,4 @@
 mod commands;
 mod election;
 mod fixture;
+mod permissions;

@@ -2,8 +2,9 @@
 
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Status};
+use crate::ledger::missing_serve;
 use crate::ledger::replication::{
-    AbortReason, GroupRow, NodeSpec, Placement, ProgressPage, ReplicaChange, RouteCommand,
+    AbortReason, GroupRow, NodeRow, NodeSpec, Placement, ProgressPage, ReplicaChange, RouteCommand,
     RouteRejection, RouteTable, SettingsConflict, SpecDifference,
 };
 use crate::replication::explain::describe_positions;
@@ -193,9 +194,34 @@ fn existing_group_message(command: Option<&RouteCommand>, table: &RouteTable) ->
 pub(crate) fn unplaceable_groups(table: &RouteTable, nodes: &[String]) -> Vec<String> {
     let (_, groups) = Placement::new(table, nodes.iter().map(String::as_str)).plan_replacements();
     let describe = |group: &GroupRow| {
-        format!("too few nodes remain for group {} ({} replicas)", group.name, group.settings.size)
+        let GroupRow { name, settings, .. } = group;
+        let is_passed_over =
+            |node: &NodeRow| node.spec.host(name).is_some() && !node.may_receive(name);
+        let nodes = if table.nodes.values().any(is_passed_over) {
+            "nodes with the `serve` permission"
+        } else {
+            "nodes"
+        };
+        format!("too few {nodes} remain for group {name} ({} replicas)", settings.size)
     };
     groups.into_iter().map(describe).collect()
+}
+
+/// Names the server and the group for which a permission is missing.
+fn not_permitted_error(command: Option<&RouteCommand>, table: &RouteTable) -> Error {
+    let nodes = command.map(named_nodes).unwrap_or_default();
+    let group = match command {
+        Some(RouteCommand::CreateGroup(spec)) => Some(spec.name.as_str()),
+        Some(RouteCommand::Decommission(_)) => {
+            let groups = nodes.iter().flat_map(|node| table.groups_of(node));
+            groups.map(|group| group.name.as_str()).find(|group| !table.has_balancer(group))
+        }
+        _ => command.and_then(named_group),
+    };
+    let is_excluded = |node: &&str| {
+        table.nodes.get(*node).zip(group).is_some_and(|(row, group)| !row.may_replicate(group))
+    };
+    missing_serve(nodes.iter().copied().find(is_excluded).or(nodes.first().copied()), group)
 }
 
 /// Converts a rejection into an error. `command` is the rejected command, if any.
@@ -304,6 +330,7 @@ pub(crate) fn rejection_error(
         RouteRejection::Dropping => {
             error(Status::Busy, "the group is being dropped; wait until it has gone".to_owned())
         }
+        RouteRejection::NotPermitted => not_permitted_error(command, table),
         RouteRejection::WrongHost => invalid(&format!(
             "replica: {node} was started for another group, or its host cannot store shards"
         )),

@@ -1,0 +1,239 @@
+//! Authorization for replica groups. The ACL names a group by its lock, `tenure/group/NAME`.
+//!
+//! A client may act in a group if it has `serve` on that name, or if it has `lock` and is one of
+//! the group's replicas. A registration or a report can cover several groups. It is admitted if any
+//! of them is permitted, so that one missing permission does not stop a server's other groups. The
+//! ledger then ignores the rest; see `replication::permissions`.
+#![deny(clippy::wildcard_enum_match_arm)]
+
+use super::check::{ALL, RequestSender, forbidden, missing_permission};
+use super::table::{AclTable, Permission};
+use crate::base::sync::lock;
+use crate::base::{Error, Key, Result};
+use crate::ledger::component::LedgerAccess;
+use crate::ledger::replication::{
+    BALANCER_KEY, FinishedMigration, GROUP_LOCK_PREFIX, GroupId, GroupSet, LOAD_LOCK_PREFIX,
+    NodeRow, ROUTES_WATCH_KEY, RouteOp, RouteQuery, RouteQueryResult, RouteRow, RouteTable,
+    group_of, scope_watch_key,
+};
+
+fn acl_name(group: &str) -> Vec<u8> {
+    [GROUP_LOCK_PREFIX, group.as_bytes()].concat()
+}
+
+/// Returns the error for a client that lacks `serve` on `group`, or else on every group.
+pub(crate) fn missing_serve(client: Option<&str>, group: Option<&str>) -> Error {
+    match group {
+        Some(group) => missing_permission(client, Permission::Serve, &acl_name(group)),
+        None => forbidden(client, "lacks the `serve` permission on its groups (tenure/group/NAME)"),
+    }
+}
+
+impl RequestSender<'_> {
+    fn node_name(&self) -> String {
+        self.client.map_or_else(|| self.ledger.common.session_name(self.session), str::to_owned)
+    }
+
+    fn with_table<R>(&self, read: impl FnOnce(&RouteTable) -> R) -> R {
+        read(lock(&self.ledger.common.components.routes).table())
+    }
+}
+
+impl AclTable {
+    pub(super) fn check_route_op(&self, sender: RequestSender<'_>, op: &RouteOp) -> Result<()> {
+        let client = sender.client;
+        match op {
+            _ if self.allows_all() => Ok(()),
+            RouteOp::Join { spec, .. } => {
+                self.require_server(client, spec.hosted_groups())?;
+                if spec.stores_shards() {
+                    // Such a server redirects requests to any group, and balances by load.
+                    self.require(client, Permission::Read, ROUTES_WATCH_KEY)?;
+                    self.require(client, Permission::Read, LOAD_LOCK_PREFIX)?;
+                }
+                Ok(())
+            }
+            RouteOp::Leave(_) | RouteOp::Dropped(_) => {
+                self.unless_own(sender, || self.require_server(client, []))
+            }
+            RouteOp::Report { reports, .. } => sender.with_table(|table| {
+                let groups = reports.iter().filter_map(|report| table.groups.get(&report.group));
+                // The error must not reveal the groups' names.
+                self.require_server(client, groups.map(|group| group.name.as_str()))
+                    .map_err(|_| missing_serve(client, None))
+            }),
+            RouteOp::OpenElection { group, .. } => {
+                match sender.with_table(|table| Some(table.groups.get(group)?.name.clone())) {
+                    Some(name) if self.allows(client, Permission::Read, &acl_name(&name)) => {
+                        self.require_group(sender, &name)
+                    }
+                    // The error must not reveal the name.
+                    _ => Err(forbidden(
+                        client,
+                        &format!("lacks the `serve` permission on group {group}"),
+                    )),
+                }
+            }
+            RouteOp::Primary { lock, .. } => {
+                self.require_group(sender, group_of(&lock.key).unwrap_or_default())
+            }
+            // The groups that the command touches depend on the table, so the ledger checks them.
+            RouteOp::Rebalance { lock, .. } => self.require_balancer(client, &lock.key),
+            RouteOp::Command { .. } => self.require(client, Permission::Admin, ALL),
+        }
+    }
+
+    /// Authorizes the use of a group's lock, a load report's lock or a rebalancer's lock.
+    pub(super) fn check_server_lock(&self, sender: RequestSender<'_>, key: &Key) -> Result<()> {
+        if let Some(group) = group_of(key) {
+            return self.require_group(sender, group);
+        }
+        match key.as_bytes().strip_prefix(LOAD_LOCK_PREFIX) {
+            Some(node) if node == sender.node_name().as_bytes() => {
+                self.require_server(sender.client, [])
+            }
+            Some(_) => Err(forbidden(sender.client, "may report only its own load")),
+            None => self.require_balancer(sender.client, key),
+        }
+    }
+
+    fn require_group(&self, sender: RequestSender<'_>, group: &str) -> Result<()> {
+        let (name, node) = (acl_name(group), sender.node_name());
+        let is_replica =
+            |table: &RouteTable| table.group(group).is_some_and(|row| row.replica(&node).is_some());
+        if self.allows(sender.client, Permission::Lock, &name) && sender.with_table(is_replica) {
+            return Ok(());
+        }
+        self.require(sender.client, Permission::Serve, &name)
+    }
+
+    /// Checks that a client may be a replica of one of `groups`, or of any group if there are none.
+    fn require_server<'a>(
+        &self,
+        client: Option<&str>,
+        groups: impl IntoIterator<Item = &'a str>,
+    ) -> Result<()> {
+        let mut permitted = self.groups(client, Permission::Serve);
+        permitted.0.extend(self.groups(client, Permission::Lock).0);
+        let groups = Vec::from_iter(groups);
+        if groups.is_empty() && !permitted.is_empty()
+            || groups.iter().any(|group| permitted.contains(group))
+        {
+            return Ok(());
+        }
+        Err(missing_serve(client, groups.first().copied()))
+    }
+
+    fn require_balancer(&self, client: Option<&str>, key: &Key) -> Result<()> {
+        if self.is_own_balancer_key(client, key.as_bytes()) {
+            return Ok(());
+        }
+        Err(forbidden(client, &format!("lacks the `serve` permission on the groups of {key}")))
+    }
+
+    pub(super) fn is_own_balancer_key(&self, client: Option<&str>, key: &[u8]) -> bool {
+        key.starts_with(BALANCER_KEY)
+            && self.client_permissions(client).balancer_key().is_some_and(|own| own == key)
+    }
+
+    pub(super) fn check_route_query(&self, client: Option<&str>, query: &RouteQuery) -> Result<()> {
+        if *query == RouteQuery::Revision
+            || self.allows(client, Permission::Read, ROUTES_WATCH_KEY)
+            || !self.groups(client, Permission::Read).is_empty()
+        {
+            return Ok(());
+        }
+        if let RouteQuery::Scope(scope) = query {
+            return Err(missing_serve(client, scope.groups.keys().next().map(String::as_str)));
+        }
+        self.require(client, Permission::Read, ROUTES_WATCH_KEY)
+    }
+
+    pub(super) fn check_scope_watch(&self, client: Option<&str>, key: &Key) -> Result<()> {
+        let is_own = client.is_none_or(|name| key.as_bytes() == scope_watch_key(name));
+        if is_own && self.has_any_permission(client) {
+            return Ok(());
+        }
+        self.require(client, Permission::Read, ROUTES_WATCH_KEY)
+    }
+}
+
+/// The part of the routing table that a client without `read` on the whole table sees.
+pub(super) struct VisibleRoutes<'a> {
+    pub(super) table: &'a RouteTable,
+    pub(super) client: Option<&'a str>,
+    /// The groups on which the client has `read`.
+    pub(super) readable: GroupSet,
+}
+
+impl VisibleRoutes<'_> {
+    pub(super) fn filter(&self, query: &RouteQuery, result: &mut RouteQueryResult) {
+        let is_deleted_node = |row: &RouteRow| matches!(row, RouteRow::NodeDeleted(_));
+        match result {
+            // It is no longer known who may see the name of a deleted node.
+            RouteQueryResult::Rows(page)
+                if matches!(query, RouteQuery::Changes(_))
+                    && page.rows.iter().any(is_deleted_node) =>
+            {
+                *result = RouteQueryResult::Compacted;
+            }
+            RouteQueryResult::Rows(page) => page.rows.retain_mut(|row| self.filter_row(row)),
+            RouteQueryResult::Progress(page) => page.groups.retain(|row| self.has_id(row.group)),
+            RouteQueryResult::Compacted => {}
+        }
+    }
+
+    /// A replica that has lost its permission still sees the group, and so learns of its deposal.
+    fn has_group(&self, name: &str) -> bool {
+        self.readable.contains(name)
+            || self.client.and_then(|client| self.table.group(name)?.replica(client)).is_some()
+    }
+
+    fn has_id(&self, id: GroupId) -> bool {
+        self.table.groups.get(&id).is_some_and(|group| self.has_group(&group.name))
+    }
+
+    /// A server is visible as soon as it could join a visible group. Its row does not change when
+    /// it joins, so an incremental reader would otherwise miss it.
+    fn has_node(&self, node: &NodeRow) -> bool {
+        node.permissions
+            .iter()
+            .flat_map(|p| [&p.serve, &p.lock])
+            .any(|groups| groups.overlaps(&self.readable))
+            || self.table.groups_of(&node.name).any(|group| self.has_group(&group.name))
+    }
+
+    /// Removes the invisible parts of a row. Returns false if nothing is left.
+    fn filter_row(&self, row: &mut RouteRow) -> bool {
+        match row {
+            RouteRow::Node(node) if self.client == Some(&node.name) => true,
+            RouteRow::Node(node) => {
+                // An anonymous client must find its own row as it registered it.
+                if self.client.is_some() {
+                    let is_visible = |group: Option<&str>| group.is_none_or(|g| self.has_group(g));
+                    node.spec.hosts.retain(|host| is_visible(host.group.as_deref()));
+                    node.spec.errors.retain(|error| is_visible(error.group.as_deref()));
+                    node.drops.retain(|group| self.has_group(group));
+                }
+                self.has_node(node)
+            }
+            RouteRow::Group(group) => {
+                if !self.has_group(&group.name) {
+                    // The client may have a copy from when it could see the group.
+                    *row = RouteRow::GroupDeleted(group.id);
+                }
+                true
+            }
+            RouteRow::Migration(row) | RouteRow::Finished(FinishedMigration { row, .. }) => {
+                self.has_id(row.group()) || self.has_id(row.target())
+            }
+            // These rows contain only numbers, or the name that the query gave.
+            RouteRow::Settings(_)
+            | RouteRow::Shards(..)
+            | RouteRow::NodeDeleted(_)
+            | RouteRow::GroupDeleted(_)
+            | RouteRow::MigrationDeleted(_)
+            | RouteRow::Revision(_) => true,
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! What the ACL allows each server, as the routing table records it.
+//!
+//! A member checks the sender of a request, but placements and elections also choose servers that
+//! have sent nothing. Each server's row therefore holds its permissions. The ledger derives them
+//! when the server registers, and again in the log entry that changes the ACL, so no decision uses
+//! outdated permissions.
+//!
+//! Servers that may serve the same groups elect one rebalancer, under a lock that no other client
+//! can acquire. A tenant thus neither depends on another tenant's rebalancer nor can block it.
+
+use std::collections::BTreeSet;
+
+use super::state::RouteChange;
+use super::{BALANCER_KEY, GroupId, GroupRow, NodeRow, RouteCommand, RouteRejection, RouteTable};
+use crate::base::tagged::{Decode, Encode};
+use crate::ledger::AclTable;
+
+/// Why a replica without a permission on its group cannot serve.
+pub(super) const NOT_PERMITTED: &str = "the server lacks the `serve` permission on this group";
+
+/// A set of groups. Each pattern is an exact name, or a prefix followed by `*`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(transparent)]
+pub struct GroupSet(#[n(0)] pub(crate) BTreeSet<String>);
+
+impl GroupSet {
+    /// Returns the set of all groups.
+    pub fn all() -> GroupSet {
+        GroupSet(BTreeSet::from(["*".to_owned()]))
+    }
+
+    pub(crate) fn is_all(&self) -> bool {
+        self.0.contains("*")
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn contains(&self, group: &str) -> bool {
+        self.0.contains(group) || self.contains_prefix(group)
+    }
+
+    fn contains_prefix(&self, prefix: &str) -> bool {
+        self.0.iter().filter_map(|own| own.strip_suffix('*')).any(|own| prefix.starts_with(own))
+    }
+
+    fn contains_pattern(&self, pattern: &str) -> bool {
+        self.0.contains(pattern)
+            || self.contains_prefix(pattern.strip_suffix('*').unwrap_or(pattern))
+    }
+
+    pub(crate) fn is_superset(&self, other: &GroupSet) -> bool {
+        other.0.iter().all(|pattern| self.contains_pattern(pattern))
+    }
+
+    pub(crate) fn overlaps(&self, other: &GroupSet) -> bool {
+        other.0.iter().any(|pattern| self.contains_pattern(pattern))
+            || self.0.iter().any(|pattern| other.contains_pattern(pattern))
+    }
+}
+
+/// How the ACL identifies a server that is a client of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum ClientKind {
+    /// By its name, which is that of its certificate.
+    #[n(0)]
+    Certified,
+    /// It has no certificate, and matches only the client pattern `*`.
+    #[n(1)]
+    Anonymous,
+}
+
+/// A server's permissions on groups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ServerPermissions {
+    /// The groups on which it has `serve`.
+    #[n(0)]
+    pub serve: GroupSet,
+    /// The groups on which it has `lock`. Only an operator can add it to these.
+    #[n(1)]
+    pub lock: GroupSet,
+    /// Identifies the rebalancer of the groups in `serve`.
+    #[n(2)]
+    pub balancer_id: u64,
+}
+
+impl ServerPermissions {
+    /// Returns the key of the lock that elects the rebalancer; `None` without any `serve`.
+    pub(crate) fn balancer_key(&self) -> Option<Vec<u8>> {
+        let suffix = format!("/{:016x}", self.balancer_id);
+        (!self.serve.is_empty()).then(|| [BALANCER_KEY, suffix.as_bytes()].concat())
+    }
+}
+
+impl NodeRow {
+    /// Returns whether the groups on which the server has `serve` pass `test`. Without an ACL, they
+    /// always do.
+    pub(crate) fn may_serve(&self, test: impl FnOnce(&GroupSet) -> bool) -> bool {
+        self.permissions.as_ref().is_none_or(|permissions| test(&permissions.serve))
+    }
+
+    /// Returns whether the server may get the data of `group` without an operator's command.
+    pub(crate) fn may_receive(&self, group: &str) -> bool {
+        self.may_serve(|groups| groups.contains(group))
+    }
+
+    /// Returns whether the server may be a replica of `group`.
+    pub(crate) fn may_replicate(&self, group: &str) -> bool {
+        self.may_receive(group) || self.permissions.as_ref().is_some_and(|p| p.lock.contains(group))
+    }
+}
+
+impl RouteTable {
+    /// Returns whether a running server could be the rebalancer of `group`.
+    pub(crate) fn has_balancer(&self, group: &str) -> bool {
+        self.nodes.values().any(|node| node.session.is_some() && node.may_receive(group))
+    }
+
+    /// Returns whether the ACL has excluded a server from `group`.
+    pub(super) fn is_forbidden(&self, group: &GroupRow, node: &str) -> bool {
+        self.nodes.get(node).is_some_and(|node| !node.may_replicate(&group.name))
+    }
+
+    /// Returns whether shards of `from` may move to `to` without an operator's command. Unassigned
+    /// shards could be meant for any group.
+    pub(crate) fn may_migrate(&self, from: Option<&GroupRow>, to: &GroupRow) -> bool {
+        self.nodes_of(to).all(|node| node.may_serve(|groups| allows_migration(groups, from, to)))
+    }
+
+    /// Checks a command of a rebalancer that may serve `groups`: every group that the command
+    /// touches, and every server to which it gives data.
+    pub(super) fn check_rebalance(
+        &self,
+        groups: &GroupSet,
+        command: &RouteCommand,
+    ) -> Result<(), RouteRejection> {
+        let is_permitted = match command {
+            RouteCommand::Migrate { ranges, to, .. } => {
+                let to = self.group(to).ok_or(RouteRejection::NoGroup)?;
+                self.parts(ranges).all(|(_, owner)| {
+                    let from = owner.and_then(|id| self.groups.get(&id));
+                    allows_migration(groups, from, to) && self.may_migrate(from, to)
+                })
+            }
+            RouteCommand::ChangeReplica { group, change } => {
+                let added = change.added().and_then(|node| self.nodes.get(node));
+                groups.contains(group) && added.is_none_or(|node| node.may_receive(group))
+            }
+            RouteCommand::Switchover { group, .. } => groups.contains(group),
+            RouteCommand::Abort(id) => self.migrations.get(id).is_none_or(|row| {
+                [row.group(), row.target()].iter().all(|id| groups.contains(self.group_name(*id)))
+            }),
+            _ => false,
+        };
+        if is_permitted { Ok(()) } else { Err(RouteRejection::NotPermitted) }
+    }
+}
+
+fn allows_migration(groups: &GroupSet, from: Option<&GroupRow>, to: &GroupRow) -> bool {
+    groups.contains(&to.name) && from.map_or(groups.is_all(), |from| groups.contains(&from.name))
+}
+
+impl RouteChange<'_> {
+    /// Records the servers' permissions under a new ACL.
+    pub(super) fn update_permissions(&mut self, acl: &AclTable) {
+        let mut affected: BTreeSet<GroupId> = BTreeSet::new();
+        for node in Vec::from_iter(self.table().nodes.values().cloned()) {
+            let permissions = acl.server_permissions(&node.name, node.client);
+            if permissions != node.permissions {
+                affected.extend(self.table().groups_of(&node.name).map(|group| group.id));
+                self.put_node(NodeRow { permissions, ..node });
+            }
+        }
+        for id in affected {
+            self.depose_forbidden_primary(id);
+            self.evaluate_election(id);
+        }
+    }
+}
