@@ -1,9 +1,7 @@
 //! What every command is given: its output, its settings and a way to reach the cluster.
 
 use std::ops::Deref;
-use std::path::Path;
 use std::time::Duration;
-use std::{fs, io};
 
 use tenure::base::interrupt::uninterruptible;
 use tenure::node::Node;
@@ -104,23 +102,4 @@ impl Drop for Client {
 pub fn open_node(settings: &Settings) -> Result<Node> {
     let config = settings.to_config()?;
     Ok(tenure::http::open(&config, || Node::open(&config))?)
-}
-
-/// Reads a UTF-8 file that is named on the command line. `-` is standard input.
-///
-/// # Errors
-/// An I/O error, or a usage error if the file is not UTF-8.
-pub fn read_text(path: &Path) -> Result<String> {
-    let mut bytes = Vec::new();
-    let read = if path == Path::new("-") {
-        io::copy(&mut io::stdin(), &mut bytes)
-    } else {
-        fs::File::open(path).and_then(|mut file| io::copy(&mut file, &mut bytes))
-    };
-    let path = path.display();
-    read.map_err(|error| Error::io(format_args!("read {path}"), &error))?;
-    String::from_utf8(bytes).map_err(|error| {
-        let offset = error.utf8_error().valid_up_to();
-        Error::usage(format!("cannot read {path}: byte {offset} is not UTF-8"))
-    })
 }

@@ -7,6 +7,7 @@
 mod commands;
 mod context;
 mod error;
+mod files;
 mod job;
 mod logging;
 mod name;

@@ -24,12 +24,18 @@ const ERASE_LINE: &str = "\r\x1b[K";
 /// The methods that print results fail if standard output cannot be written.
 pub struct Output {
     json: bool,
+    is_stdout_reserved: Cell<bool>,
     last_progress: Cell<Option<Instant>>,
 }
 
 impl Output {
     pub fn new(json: bool) -> Output {
-        Output { json, last_progress: Cell::new(None) }
+        Output { json, is_stdout_reserved: Cell::new(false), last_progress: Cell::new(None) }
+    }
+
+    /// Sends further results to standard error, because standard output carries a file.
+    pub fn reserve_stdout(&self) {
+        self.is_stdout_reserved.set(true);
     }
 
     /// Returns whether `--json` was given.
@@ -75,6 +81,10 @@ impl Output {
     /// Prints trusted text exactly as it is.
     pub fn raw(&self, text: impl AsRef<[u8]>) -> Result<()> {
         self.progress_done();
+        if self.is_stdout_reserved.get() {
+            write_stderr(&String::from_utf8_lossy(text.as_ref()));
+            return Ok(());
+        }
         let mut stdout = io::stdout().lock();
         stdout.write_all(text.as_ref()).and_then(|()| stdout.flush()).map_err(|error| {
             match error.kind() {

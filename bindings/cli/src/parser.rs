@@ -2,12 +2,13 @@
 
 use std::ffi::OsString;
 
+use clap::builder::{PathBufValueParser, TypedValueParser, ValueParser};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches};
 
 use crate::commands::Command;
 use crate::error::Exit;
-use crate::{logging, settings};
+use crate::{files, logging, settings};
 
 const COMMON_OPTIONS: &str = "Common options";
 
@@ -67,7 +68,18 @@ impl Invocation {
 
 /// Returns the definition of the whole command line.
 pub fn definition() -> clap::Command {
-    with_set_option(CommandLine::command())
+    with_set_option(with_named_paths(CommandLine::command()))
+}
+
+/// Makes every `PathBuf` argument reject streams. See [`files`].
+fn with_named_paths(command: clap::Command) -> clap::Command {
+    let restrict = |argument: Arg| {
+        if argument.get_value_parser().type_id() != ValueParser::path_buf().type_id() {
+            return argument;
+        }
+        argument.value_parser(PathBufValueParser::new().try_map(files::named_path))
+    };
+    command.mut_args(restrict).mut_subcommands(with_named_paths)
 }
 
 /// Adds `--set` to the command and to every subcommand. If `--set` were a global clap option, the

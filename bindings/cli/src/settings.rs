@@ -5,17 +5,17 @@
 //! because they occur in normal use: `tenure lock` sets some, and Kubernetes sets several for a
 //! service named `tenure`.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::env::{self, VarError};
 use std::fmt::Display;
-use std::path::{Path, PathBuf};
 
 use tenure::base::Config;
 use tenure::base::config::SETTINGS;
 use tenure::base::suggestions::did_you_mean;
 
-use crate::context::read_text;
 use crate::error::{Error, Result};
+use crate::files::{InputFile, NOT_A_STREAM, STANDARD_STREAM};
 
 /// Settings that only a member has. If any of them is set, the configuration describes a member.
 const MEMBER_ROLE: [&str; 4] = ["data_dir", "listen", "peers", "seeds"];
@@ -43,8 +43,11 @@ pub struct Sources {
     #[arg(long, global = true, value_name = "HOST:PORT,...")]
     connect: Option<String>,
     /// Read settings from FILE, one `key = value` per line [env: TENURE_CONFIG]
-    #[arg(long, global = true, value_name = "FILE")]
-    config: Option<PathBuf>,
+    #[arg(long, global = true, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
+    config: Option<InputFile>,
+    /// The settings in the file, which may be a stream that can be read only once.
+    #[arg(skip)]
+    loaded: OnceCell<Settings>,
     /// The values of `--set`.
     #[arg(skip)]
     pub assignments: Vec<String>,
@@ -69,13 +72,21 @@ impl Sources {
         self.apply_flags(settings)
     }
 
-    /// Returns the settings from the file and the environment.
-    fn ambient(&self) -> Result<Settings> {
+    fn file_settings(&self) -> Result<&Settings> {
+        if let Some(settings) = self.loaded.get() {
+            return Ok(settings);
+        }
         let mut settings = Settings::default();
         let from_environment = env::var_os("TENURE_CONFIG").filter(|path| !path.is_empty());
-        if let Some(path) = self.config.clone().or(from_environment.map(PathBuf::from)) {
-            settings.load(&path)?;
+        if let Some(file) = self.config.clone().or(from_environment.map(InputFile::from)) {
+            settings.load(&file)?;
         }
+        Ok(self.loaded.get_or_init(|| settings))
+    }
+
+    /// Returns the settings from the file and the environment.
+    fn ambient(&self) -> Result<Settings> {
+        let mut settings = self.file_settings()?.clone();
         for setting in SETTINGS {
             let name = variable_name(setting.name);
             if let Some(value) = variable(&name)? {
@@ -116,6 +127,9 @@ impl Settings {
         if !is_setting(name) {
             return Err(unknown(name));
         }
+        if value == STANDARD_STREAM && is_path(name) {
+            return Err(Error::usage(format!("{name}: {NOT_A_STREAM}")));
+        }
         Config::new().set(name, value)?;
         self.0.insert(name.to_owned(), value.to_owned());
         Ok(())
@@ -152,12 +166,11 @@ impl Settings {
         self.set(name.trim(), value.trim())
     }
 
-    fn load(&mut self, path: &Path) -> Result<()> {
-        for (line, number) in read_text(path)?.lines().map(str::trim).zip(1..) {
+    fn load(&mut self, file: &InputFile) -> Result<()> {
+        for (line, number) in file.read_text()?.lines().map(str::trim).zip(1..) {
             if !line.is_empty() && !line.starts_with('#') {
-                self.assign(line).map_err(|error| {
-                    located(format_args!("{}, line {number}", path.display()), &error)
-                })?;
+                self.assign(line)
+                    .map_err(|error| located(format_args!("{file}, line {number}"), &error))?;
             }
         }
         Ok(())
@@ -181,6 +194,10 @@ fn variable_name(setting: &str) -> String {
 
 fn is_setting(name: &str) -> bool {
     SETTINGS.iter().any(|setting| setting.name == name)
+}
+
+fn is_path(setting: &str) -> bool {
+    setting.starts_with("tls_") || setting.ends_with("_file") || setting.ends_with("_dir")
 }
 
 fn unknown(name: &str) -> Error {

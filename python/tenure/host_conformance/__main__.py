@@ -15,6 +15,18 @@ from tenure.conformance import TIMEOUT_S
 from tenure.host_conformance import Adapter, HostFailure, Inconclusive, checks, run
 
 
+def _run_file(file: str) -> dict[str, object]:
+    """Runs a Python file or a stream, and returns its global variables."""
+    if file != "-" and Path(file).is_file():
+        sys.path.insert(0, str(Path(file).resolve().parent))
+        return runpy.run_path(file)
+    # runpy opens its file twice, so it cannot read a stream.
+    with tempfile.NamedTemporaryFile(suffix=".py") as copy:
+        copy.write(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes())
+        copy.flush()
+        return runpy.run_path(copy.name)
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Runs the command and returns its exit status."""
     parser = argparse.ArgumentParser(
@@ -25,7 +37,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "adapter",
         metavar="FILE[:NAME]",
-        help="Python file, and the name of the Adapter instance in it (default: adapter)",
+        help="Python file (- for standard input), and its Adapter instance (default: adapter)",
     )
     parser.add_argument(
         "--only", default="", help="run only the checks whose names contain this string"
@@ -39,10 +51,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     options = parser.parse_args(arguments)
     file, _, name = options.adapter.partition(":")
-    if not Path(file).is_file():
+    if file != "-" and not (Path(file).is_file() or Path(file).is_fifo()):
         parser.error(f"cannot load the adapter: {file} is not a file")
-    sys.path.insert(0, str(Path(file).resolve().parent))
-    adapter = runpy.run_path(file).get(name := name or "adapter")
+    adapter = _run_file(file).get(name := name or "adapter")
     if not isinstance(adapter, Adapter):
         parser.error(f"cannot load the adapter: {file} must set `{name}` to an Adapter instance")
     selected = [check for check in checks(adapter) if options.only in str(check)]

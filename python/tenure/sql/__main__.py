@@ -39,7 +39,10 @@ def _parser() -> argparse.ArgumentParser:
 
 def _settings(args: argparse.Namespace) -> dict[str, str]:
     """Returns the client settings, with the same precedence as in the ``tenure`` command."""
-    text = Path(args.config).read_text(encoding="utf-8") if args.config else ""
+    if args.config == "-":
+        text = sys.stdin.buffer.read().decode()
+    else:
+        text = Path(args.config).read_text(encoding="utf-8") if args.config else ""
     lines = [line for line in map(str.strip, text.splitlines()) if line and line[0] != "#"]
     variables = {name: os.environ.get(f"TENURE_{name.replace('.', '_').upper()}") for name in NAMES}
     settings = dict(map(_assignment, lines))
@@ -54,6 +57,9 @@ def _settings(args: argparse.Namespace) -> dict[str, str]:
             "cannot connect: no cluster address is configured; "
             "pass --connect HOST:PORT,... or set TENURE_CONNECT"
         )
+    for name in _FILE_SETTINGS:
+        if settings.get(name) == "-":
+            raise ValueError(f"{name}: a standard stream cannot be used here; pass a path")
     # Make the paths absolute, because the PostgreSQL server has a different working directory.
     paths = {name: os.path.realpath(settings[name]) for name in _FILE_SETTINGS if name in settings}
     return settings | paths

@@ -12,9 +12,8 @@
 //! the mutex of its applied state for long.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fmt::Display;
 use std::io::Read;
-use std::path::Path;
 use std::sync::Arc;
 
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
@@ -92,13 +91,13 @@ impl SnapshotFile {
         Ok(bytes)
     }
 
-    /// Reads and verifies the file at `path`.
+    /// Reads and verifies a file. Errors refer to it as `name`.
     ///
     /// # Errors
     /// [`Status::Io`], and the errors of [`SnapshotFile::decode`].
-    pub fn read(path: &Path) -> Result<SnapshotFile> {
-        let action = format!("cannot read snapshot {}", path.display());
-        let bytes = read_if_snapshot(path).map_err(|cause| Error::io(&action, &cause))?;
+    pub fn read(file: impl Read, name: impl Display) -> Result<SnapshotFile> {
+        let action = format!("cannot read a snapshot from {name}");
+        let bytes = read_if_snapshot(file).map_err(|cause| Error::io(&action, &cause))?;
         SnapshotFile::decode(&bytes)
             .map_err(|cause| Error::new(cause.status(), format!("{action}: {}", cause.message())))
     }
@@ -182,9 +181,9 @@ impl SnapshotFile {
 
 /// Reads a file. Stops after the magic number if the number is wrong, because a file that is not a
 /// snapshot may be very large.
-fn read_if_snapshot(path: &Path) -> std::io::Result<Vec<u8>> {
-    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
-    (&file).take(MAGIC.len() as u64).read_to_end(&mut bytes)?;
+fn read_if_snapshot(mut file: impl Read) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    file.by_ref().take(MAGIC.len() as u64).read_to_end(&mut bytes)?;
     if bytes == MAGIC {
         file.read_to_end(&mut bytes)?;
     }

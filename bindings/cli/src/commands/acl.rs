@@ -1,11 +1,10 @@
 //! `tenure acl`: shows and changes the permissions and quotas of clients.
 
-use std::path::{Path, PathBuf};
-
 use serde_json::Value;
 
-use crate::context::{Context, read_text};
+use crate::context::Context;
 use crate::error::{Error, Exit, Result};
+use crate::files::InputFile;
 use crate::output::notice;
 
 const NO_ACL: &str = "no ACL is set: every client has all permissions, unless the member that it \
@@ -20,7 +19,8 @@ pub enum Action {
     /// Each line is `CLIENT PREFIX PERMISSION...` or `CLIENT quota PERCENT%`.
     Set {
         /// The new ACL, or - for standard input
-        file: PathBuf,
+        #[arg(value_hint = clap::ValueHint::FilePath)]
+        file: InputFile,
     },
     /// Remove the ACL, including all quotas
     Remove,
@@ -51,15 +51,14 @@ fn show(context: &Context) -> Result<()> {
     }
 }
 
-fn set(file: &Path, context: &Context) -> Result<()> {
-    let acl = read_text(file)?;
+fn set(file: &InputFile, context: &Context) -> Result<()> {
+    let acl = file.read_text()?;
     // An empty ACL permits everything. An empty file is usually the output of a failed shell
     // pipeline, so reject it.
     if acl.trim().is_empty() {
         return Err(Error::usage(format!(
-            "cannot replace the ACL: {} is empty; run `tenure acl remove` to give every client \
-             all permissions",
-            file.display()
+            "cannot replace the ACL: {file} is empty; run `tenure acl remove` to give every \
+             client all permissions"
         )));
     }
     context.connect()?.set_acl(&acl)?;

@@ -12,6 +12,7 @@ use tenure::statements::{Column, SqlValue, StatementResult, Statements};
 
 use crate::context::Context;
 use crate::error::{Error, Exit, Result};
+use crate::files::claim_stdin;
 use crate::name::Name;
 use crate::output::{Output, notice};
 use crate::{signals, time};
@@ -82,6 +83,7 @@ fn join_unquoted(arguments: Vec<String>) -> Vec<String> {
 
 /// Returns the lines of standard input, without blank lines and comments.
 fn input_lines() -> Result<impl Iterator<Item = Result<String>>> {
+    claim_stdin()?;
     if io::stdin().is_terminal() {
         notice("enter one statement per line; press Ctrl-D to exit");
     }

@@ -1,8 +1,5 @@
 //! `tenure snapshot`: backs up a cluster, and restores it after all data directories are lost.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tenure::base::{SystemClock, interrupt};
@@ -10,6 +7,7 @@ use tenure::node::{RestoreOptions, SnapshotFile, SnapshotStatus, restore_snapsho
 
 use crate::context::Context;
 use crate::error::{Error, Exit, Result};
+use crate::files::{Destination, InputFile, OutputFile};
 use crate::output::align;
 use crate::time::local_time;
 
@@ -57,13 +55,15 @@ pub enum Action {
     /// snapshot includes secrets, so saving it requires the admin permission, and only the file's
     /// owner can read the file.
     Save {
-        /// The file to create or replace atomically
-        file: PathBuf,
+        /// The file to create or replace atomically, or - for standard output
+        #[arg(value_hint = clap::ValueHint::FilePath)]
+        file: OutputFile,
     },
     /// Verify a snapshot and show its contents, without contacting a cluster
     Status {
-        /// A file from `tenure snapshot save`
-        file: PathBuf,
+        /// A file from `tenure snapshot save`, or - for standard input
+        #[arg(value_hint = clap::ValueHint::FilePath)]
+        file: InputFile,
     },
     /// Create the first member of a new cluster from a snapshot
     ///
@@ -74,8 +74,9 @@ pub enum Action {
 
 #[derive(clap::Args)]
 pub struct RestoreArgs {
-    /// A file from `tenure snapshot save`
-    file: PathBuf,
+    /// A file from `tenure snapshot save`, or - for standard input
+    #[arg(value_hint = clap::ValueHint::FilePath)]
+    file: InputFile,
     /// The member's name
     #[arg(long, value_name = "NAME")]
     node_id: Option<String>,
@@ -94,35 +95,33 @@ pub struct RestoreArgs {
 pub fn run(action: Action, context: &Context) -> Result<Exit> {
     match action {
         Action::Save { file } => save(&file, context)?,
-        Action::Status { file } => print_status(&SnapshotFile::read(&file)?.status(), context)?,
+        Action::Status { file } => print_status(&read(&file)?.status(), context)?,
         Action::Restore(args) => restore(&args, context)?,
     }
     Ok(Exit::SUCCESS)
 }
 
-fn save(path: &Path, context: &Context) -> Result<()> {
+fn read(file: &InputFile) -> Result<SnapshotFile> {
+    Ok(SnapshotFile::read(file.open_binary()?, file)?)
+}
+
+fn save(file: &OutputFile, context: &Context) -> Result<()> {
+    let failed = |error| Error::io(format_args!("write snapshot {file}"), &error);
+    let destination = file.open().map_err(failed)?;
+    if destination.is_terminal() {
+        return Err(Error::usage(
+            "cannot write a snapshot to a terminal; redirect the output, and run kubectl exec or \
+             ssh without -t",
+        ));
+    }
+    if matches!(destination, Destination::Stdout(_)) {
+        context.out.reserve_stdout();
+    }
     let bytes = context.connect()?.snapshot()?;
     // Verify first, so that a bad snapshot never replaces a good one.
     let status = SnapshotFile::decode(&bytes)?.status();
-    write_atomically(path, &bytes)
-        .map_err(|error| Error::io(format_args!("write snapshot {}", path.display()), &error))?;
+    destination.write(&bytes).map_err(failed)?;
     print_status(&status, context)
-}
-
-/// Durably replaces the file at `path` with a new file that has mode 0600.
-fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    // Reject special files. Otherwise the rename below would replace a device such as /dev/null, or
-    // a link such as /dev/stdout.
-    if fs::symlink_metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
-        return Err(io::Error::other("it is not a regular file"));
-    }
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let directory = parent.unwrap_or(Path::new("."));
-    let mut temporary = tempfile::NamedTempFile::new_in(directory)?;
-    temporary.write_all(bytes)?;
-    temporary.as_file().sync_all()?;
-    temporary.persist(path)?;
-    File::open(directory)?.sync_all()
 }
 
 fn print_status(status: &SnapshotStatus, context: &Context) -> Result<()> {
@@ -164,7 +163,7 @@ fn restore(args: &RestoreArgs, context: &Context) -> Result<()> {
         context.out.progress(format_args!("waiting {seconds} s for the old leases to expire"));
         interrupt::sleep(wait)
     };
-    let (snapshot, config) = (SnapshotFile::read(&args.file)?, settings.to_config()?);
+    let (snapshot, config) = (read(&args.file)?, settings.to_config()?);
     let member = restore_snapshot(snapshot, &config, options, &SystemClock, &mut pause)?;
     let (node, cluster) = (&member.node, &member.cluster);
     let lines = [

@@ -17,11 +17,12 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 use x509_parser::time::ASN1Time;
 
-use crate::context::read_text;
 use crate::error::{Error, Result};
 
 const CA_DAYS: u16 = 3650;
 const SECONDS_PER_DAY: i64 = 86_400;
+/// A new certificate is valid from this long ago, so that a machine with a slow clock accepts it.
+const BACKDATING_S: i64 = 300;
 
 /// The paths of a certificate and its private key.
 pub struct Files {
@@ -81,7 +82,9 @@ impl CertificateAuthority {
     /// function selects the certificate that matches the private key.
     pub fn read(files: &Files) -> Result<CertificateAuthority> {
         let (key_path, path) = (files.key.display(), files.certificate.display());
-        let key = KeyPair::from_pem(&read_text(&files.key)?).map_err(|error| {
+        let key = fs::read_to_string(&files.key)
+            .map_err(|error| Error::io(format_args!("read {key_path}"), &error))?;
+        let key = KeyPair::from_pem(&key).map_err(|error| {
             let cause = format_args!("{error}; expected an unencrypted PKCS #8 key");
             invalid(format_args!("read {key_path}"), cause)
         })?;
@@ -112,13 +115,14 @@ impl CertificateAuthority {
 /// Returns the parameters of a certificate that is valid for `days` from now.
 fn parameters(common_name: &str, days: u16) -> Result<CertificateParams> {
     let now = Timestamp::now().as_second();
-    let after = |days: u16| {
-        ASN1Time::from_timestamp(now + i64::from(days) * SECONDS_PER_DAY)
+    let after = |seconds: i64| {
+        ASN1Time::from_timestamp(now + seconds)
             .map(|time| time.to_datetime())
             .map_err(|error| invalid("set the validity period", error))
     };
     let mut params = CertificateParams::default();
-    (params.not_before, params.not_after) = (after(0)?, after(days)?);
+    params.not_before = after(-BACKDATING_S)?;
+    params.not_after = after(i64::from(days) * SECONDS_PER_DAY)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
     Ok(params)
@@ -134,7 +138,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Reads the first certificate in a file.
+    /// Reads the identity of a file's first certificate, and the earliest expiry in the file.
     pub fn read(path: &Path) -> Result<Summary> {
         let malformed =
             || invalid(format_args!("read {}", path.display()), "expected a PEM certificate");
@@ -147,7 +151,9 @@ impl Summary {
             GeneralName::URI(uri) => Some((*uri).to_owned()),
             _ => None,
         });
-        let expiry_ms = certificate.validity().not_after.timestamp() * 1000;
+        let ends =
+            pems.iter().flat_map(Pem::parse_x509).map(|c| c.validity().not_after.timestamp());
+        let expiry_ms = ends.min().ok_or_else(malformed)? * 1000;
         let remaining_ms = expiry_ms - Timestamp::now().as_millisecond();
         Ok(Summary { uri, days_left: remaining_ms.div_euclid(SECONDS_PER_DAY * 1000) })
     }
