@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -12,9 +13,10 @@ import time
 from pathlib import Path
 
 import pytest
+import yaml
 
 from docpages import examples
-from kubelet import MANIFESTS, Kubelet, manifest
+from kubelet import MANIFESTS, RESTORE, Kubelet, manifest
 from machine import needs_root
 from netns import Network
 from paths import DEV_BUILD, ROOT
@@ -30,8 +32,9 @@ def test_manifests_match_the_kubernetes_schema(tmp_path):
         command = [Path(sys.executable).with_name("kubernetes-validate"), "--strict", *paths]
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
-    result = validate(*MANIFESTS)
-    assert (result.returncode, result.stdout.count(" passed ")) == (0, len(MANIFESTS)), result
+    paths = [*MANIFESTS, *RESTORE.iterdir()]
+    result = validate(*paths)
+    assert (result.returncode, result.stdout.count(" passed ")) == (0, len(paths)), result
     misspelled = tmp_path / "misspelled.yaml"
     misspelled.write_text(MANIFESTS[-1].read_text().replace("fsGroup", "fsGruop"))
     assert validate(misspelled).returncode != 0
@@ -52,6 +55,8 @@ def test_manifests_agree_with_each_other():
         port["name"]: port["containerPort"] for port in container["ports"]
     }
     assert container["securityContext"]["readOnlyRootFilesystem"]
+    claim = yaml.safe_load((RESTORE / "claim.yaml").read_text())
+    assert [claim["spec"]] == [volume["spec"] for volume in STATEFUL_SET["volumeClaimTemplates"]]
     image = (ROOT / "deploy/Containerfile").read_text()
     assert "USER {runAsUser}:{runAsGroup}\n".format(**pod["spec"]["securityContext"]) in image
 
@@ -187,6 +192,37 @@ def test_member_whose_volume_is_lost_is_replaced(deployment):
     kubelet.delete(MEMBERS[0])
     deployment.start(MEMBERS[0])
     deployment.wait_until_healthy()
+    assert deployment.next_token() > token
+
+
+@pytest.mark.suite("faults")
+def test_backup_is_restored_after_all_volumes_are_lost(deployment, tmp_path):
+    def run(pod, script):
+        script, count = re.subn(
+            f"kubectl exec (-i )?{pod.name} --", shlex.join(pod.enter()), script
+        )
+        assert count
+        subprocess.run(["bash", "-ec", script], cwd=tmp_path, check=True)
+
+    kubelet, acl = deployment.kubelet, "admin * admin lock"
+    run(deployment.admin, f"echo '{acl}' | kubectl exec -i tenure-admin -- tenure acl set -")
+    run(deployment.admin, *examples("kubernetes-backup"))
+    token = deployment.next_token()
+    kubelet.delete(*MEMBERS, force=True)
+    for name in MEMBERS:
+        shutil.rmtree(kubelet.volume(name, "data"))
+
+    pod = kubelet.start("tenure-restore", yaml.safe_load((RESTORE / "pod.yaml").read_text()))
+    run(pod, *re.findall(".* snapshot restore .*", *examples("kubernetes-restore")))
+    kubelet.delete(pod.name, force=True)
+    deployment.start(MEMBERS[0])
+    for name in MEMBERS[1:]:
+        join_token = deployment.tenure("member", "join-token", name).strip()
+        kubelet.secrets["tenure-join"] = {"token": join_token.encode()}
+        deployment.start(name)
+    deployment.tenure("shard", "confirm")
+    deployment.wait_until_healthy()
+    assert deployment.tenure("acl", "show").strip() == acl
     assert deployment.next_token() > token
 
 

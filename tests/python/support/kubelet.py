@@ -26,6 +26,7 @@ from volumes import apply_fs_group, create_disk, write_secret
 from waiting import LIMIT, wait_until
 
 MANIFESTS = sorted((ROOT / "deploy/kubernetes").glob("*.yaml"))
+RESTORE = ROOT / "deploy/kubernetes/restore"
 IMAGE_TOOLS = ("sh", "cat", "sleep", "curl")
 """The programs of the base image that the manifests and the tests use."""
 RUNTIME_TOOLS = ("umount", "env", "setpriv")
@@ -168,10 +169,13 @@ class Pod:
 
     def exec(self, *command: str, **options: Any) -> subprocess.Popen[str]:
         """Starts a command in the container, as ``kubectl exec`` does."""
-        enter = ["nsenter", f"--target={self._pid}", "--mount", "--net", "--pid"]
         return subprocess.Popen(
-            [*enter, *self._as_user(), *command], stdout=subprocess.PIPE, text=True, **options
+            [*self.enter(), *command], stdout=subprocess.PIPE, text=True, **options
         )
+
+    def enter(self) -> list[str]:
+        """Returns the command prefix that runs a program in the container."""
+        return ["nsenter", f"--target={self._pid}", "--mount", "--net", "--pid", *self._as_user()]
 
     def run(self, *command: str) -> tuple[int, str]:
         """Runs a command in the container, and returns its exit status and its output."""
@@ -226,7 +230,10 @@ class Pod:
         source = self._kubelet.volume(self.name, mount["name"])
         target = self._kubelet.image / mount["mountPath"].lstrip("/")
         target.mkdir(parents=True, exist_ok=True)
-        if any(volume["name"] == mount["name"] for volume in self._spec["volumes"]):
+        volume = next((v for v in self._spec["volumes"] if v["name"] == mount["name"]), {})
+        if claim := volume.get("persistentVolumeClaim"):
+            source = self._kubelet.root / claim["claimName"]
+        if "secret" in volume:
             self.sync_secrets()
         else:
             if not source.exists():
