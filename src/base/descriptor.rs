@@ -38,6 +38,13 @@ pub(super) fn identity(fd: RawFd) -> io::Result<(u64, u64)> {
     }
 }
 
+/// Returns the number of descriptors that the process may open, if it is known.
+pub fn limit() -> Option<u64> {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the pointer refers to a live `rlimit`.
+    (unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } == 0).then_some(limit.rlim_cur)
+}
+
 /// Moves `fd` to a descriptor above 2, if necessary. A host that daemonizes closes descriptors 0 to
 /// 2, and later writes to them or reopens its own files there.
 pub(crate) fn move_above_stdio(fd: OwnedFd) -> io::Result<OwnedFd> {

@@ -18,6 +18,8 @@ pub mod key;
 pub mod level;
 pub mod log_level;
 pub(crate) mod mutant;
+#[cfg(feature = "cluster")]
+pub mod pending;
 pub mod permissions;
 pub(crate) mod platform;
 pub mod process;

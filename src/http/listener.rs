@@ -1,12 +1,10 @@
 //! Built-in HTTP/1.1 server for the operations endpoint. It runs on a dedicated thread and serves
 //! one request per connection.
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::os::fd::AsRawFd;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -18,17 +16,20 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::{Notify, Semaphore, oneshot};
-use tokio::task::AbortHandle;
 
 use super::{OpsRequest, OpsResponse, access, dispatch};
 use crate::base::close_on_fork::CloseOnFork;
+use crate::base::pending::{PendingConnection, PendingConnections};
 use crate::base::sync::lock;
 use crate::base::thread::JoinHandle;
 use crate::base::{Config, Error, Result, process};
 use crate::node::{Node, WeakNode};
 
-/// Maximum number of concurrent connections. Further connections wait to be accepted.
-const MAX_CONNECTIONS: usize = 64;
+/// Maximum number of concurrent connections. A further connection evicts one of them.
+const MAX_CONNECTIONS: usize = 128;
+/// Maximum number of concurrent handlers that may block.
+const MAX_HANDLERS: usize = 64;
+const LISTEN_BACKLOG: i32 = 1024;
 /// Maximum size of the request line and headers, in bytes.
 const HEAD_MAX: usize = 8 << 10;
 /// Timeout for reading the request head, and again for writing the response.
@@ -64,6 +65,8 @@ struct ServedNode {
     /// Empty until the node is open.
     node: OnceLock<WeakNode>,
     is_loopback: bool,
+    /// A running handler outlives an evicted connection, so handlers need a limit of their own.
+    handlers: Arc<Semaphore>,
 }
 
 /// A running listener. Dropping it releases the address.
@@ -98,6 +101,7 @@ impl OpsListener {
         let served = Arc::new(ServedNode {
             settings: config.clone(),
             node: OnceLock::new(),
+            handlers: Arc::new(Semaphore::new(MAX_HANDLERS)),
             is_loopback: addresses.iter().all(|address| address.ip().is_loopback()),
         });
         let (stop, stopped) = oneshot::channel();
@@ -120,6 +124,7 @@ impl OpsListener {
 
 fn bind(addresses: &[SocketAddr]) -> std::io::Result<TcpListener> {
     let listener = TcpListener::bind(addresses)?;
+    socket2::SockRef::from(&listener).listen(LISTEN_BACKLOG)?;
     listener.set_nonblocking(true)?;
     // If the host has closed its standard streams, the socket may have descriptor 0, 1 or 2, and
     // would receive the host's output. A duplicate always gets a descriptor above 2.
@@ -159,7 +164,7 @@ fn run(stopped: oneshot::Receiver<()>, serve: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .thread_name("tenure-ops")
-        .max_blocking_threads(MAX_CONNECTIONS)
+        .max_blocking_threads(MAX_HANDLERS)
         .build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
@@ -181,31 +186,22 @@ async fn accept(listener: TcpListener, served: &Arc<ServedNode>) {
         Err(error) => return tracing::error!(%error, "cannot serve ops_listen"),
     };
     let _fork_guard = CloseOnFork::new(&listener);
-    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    // The connections, in order of arrival. A connection's flag is set once its request line and
-    // headers have arrived.
-    let mut open: VecDeque<(AbortHandle, Arc<AtomicBool>)> = VecDeque::new();
+    // Probes and metrics need no token, so no connection counts as authenticated.
+    let connections = PendingConnections::new(MAX_CONNECTIONS);
     loop {
-        match listener.accept().await.and_then(|(stream, _)| move_above_stdio(stream)) {
-            Ok(stream) => {
-                open.retain(|(task, has_request)| {
-                    !task.is_finished() && !has_request.load(Relaxed)
+        let accepted = listener.accept().await;
+        match accepted.and_then(|(stream, peer)| Ok((move_above_stdio(stream)?, peer))) {
+            Ok((stream, peer)) => {
+                let (evict, evicted) = oneshot::channel();
+                let (pending, victim) = connections.admit(Some(peer.ip()), evict);
+                drop(victim);
+                let serving = serve(served.clone(), stream, pending);
+                tokio::spawn(async move {
+                    tokio::select! {
+                        () = serving => {}
+                        _ = evicted => {}
+                    }
                 });
-                // Idle connections must not delay health probes, so evict the oldest idle
-                // connection when the connection limit is reached.
-                if slots.available_permits() == 0
-                    && let Some((idle, _)) = open.pop_front()
-                {
-                    idle.abort();
-                }
-                let Ok(slot) = slots.clone().acquire_owned().await else { return };
-                let (served, has_request) = (served.clone(), Arc::new(AtomicBool::new(false)));
-                let flag = has_request.clone();
-                let task = tokio::spawn(async move {
-                    serve(served, stream, flag).await;
-                    drop(slot);
-                });
-                open.push_back((task.abort_handle(), has_request));
                 // Let the new task read a request that has already arrived, so that its connection
                 // is not evicted as idle.
                 tokio::task::yield_now().await;
@@ -226,17 +222,17 @@ fn move_above_stdio(stream: tokio::net::TcpStream) -> std::io::Result<tokio::net
     tokio::net::TcpStream::from_std(stream.into_std()?.try_clone()?)
 }
 
-/// Serves one request, and sets `has_request` when the request line and headers have arrived.
+/// Serves one request.
 async fn serve(
     served: Arc<ServedNode>,
     stream: tokio::net::TcpStream,
-    has_request: Arc<AtomicBool>,
+    pending: PendingConnection<oneshot::Sender<()>>,
 ) {
     let fork_guard = CloseOnFork::new(&stream);
     let responded = Arc::new(Notify::new());
     let notify = responded.clone();
     let service = service_fn(move |request: Request<Incoming>| {
-        has_request.store(true, Relaxed);
+        pending.advance();
         let (served, notify) = (served.clone(), notify.clone());
         async move {
             let response = respond(served, request.into_parts().0).await;
@@ -258,12 +254,19 @@ async fn serve(
 }
 
 async fn respond(served: Arc<ServedNode>, head: Parts) -> Response<String> {
-    let response = if head.uri.path().starts_with("/health") && head.method != "POST" {
+    let path = head.uri.path();
+    let may_block = head.method == "POST" || path.starts_with("/health/replica/");
+    let response = if path.starts_with("/health") && !may_block {
         served.handle(&head)
     } else {
         // The other routes may block, so they run on a separate thread: health probes must stay
         // responsive in the meantime.
-        let result = tokio::task::spawn_blocking(move || served.handle(&head)).await;
+        let slot = served.handlers.clone().acquire_owned().await;
+        let handle = move || {
+            let _slot = slot;
+            served.handle(&head)
+        };
+        let result = tokio::task::spawn_blocking(handle).await;
         result.unwrap_or_else(|_| OpsResponse::text(500, "the request handler panicked"))
     };
     let mut sent = Response::new(response.body);

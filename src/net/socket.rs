@@ -3,8 +3,6 @@
 //! Sockets are kept off descriptors 0 to 2. Otherwise a host that has closed its standard streams
 //! could write log output into a connection.
 
-#![allow(unsafe_code)]
-
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
@@ -13,7 +11,7 @@ use std::time::Duration;
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::base::descriptor::move_above_stdio;
+use crate::base::descriptor::{self, move_above_stdio};
 use crate::base::{Error, Result, platform};
 
 /// TCP socket options. `TCP_NODELAY` is always enabled.
@@ -45,13 +43,9 @@ const RESERVED_DESCRIPTORS: u64 = 192;
 /// Returns whether the process is close to its file descriptor limit. The kernel allocates the
 /// lowest free descriptor, so if `stream` has a high descriptor, nearly all descriptors are in use.
 pub(super) fn is_low_on_fds(stream: &TcpStream) -> bool {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the pointer refers to a live `rlimit`.
-    if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } != 0 {
-        return false;
-    }
-    let reserved = RESERVED_DESCRIPTORS.min(limit.rlim_cur / 2);
-    u64::try_from(stream.as_raw_fd()).is_ok_and(|fd| fd >= limit.rlim_cur - reserved)
+    let Some(limit) = descriptor::limit() else { return false };
+    let reserved = RESERVED_DESCRIPTORS.min(limit / 2);
+    u64::try_from(stream.as_raw_fd()).is_ok_and(|fd| fd >= limit - reserved)
 }
 
 /// Creates a TCP socket for the address family of `address`.
@@ -97,7 +91,7 @@ pub(super) fn prepare(stream: TcpStream, options: &TcpOptions) -> Result<TcpStre
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
+#[allow(clippy::unwrap_used, unsafe_code)]
 mod tests {
     use super::*;
 

@@ -18,8 +18,8 @@ use crate::error::SqlError;
 const MAX_CONNECTIONS: usize = 32;
 /// Maximum number of connections per user. It applies only if the server has a user file.
 const MAX_CONNECTIONS_PER_USER: usize = MAX_CONNECTIONS / 2;
-/// Maximum number of connections that have not authenticated yet.
-const MAX_UNAUTHENTICATED: usize = 64;
+/// How long an eviction waits for the connection to close.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent queries.
 const MAX_CONCURRENT_QUERIES: usize = 4;
 /// Maximum number of concurrent queries of one user in the user file.
@@ -67,17 +67,14 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Registers a connection. Returns `None` during shutdown, or if too many connections have not
-    /// authenticated yet.
+    /// Registers a connection. Returns `None` during shutdown.
     ///
     /// # Errors
     /// Fails if the socket cannot be duplicated.
     pub fn admit(self: &Arc<Self>, socket: &TcpStream) -> io::Result<Option<ClientEntry>> {
         let socket = socket.try_clone()?;
         let mut state = lock(&self.state);
-        let unauthenticated =
-            state.clients.values().filter(|client| client.secret.is_none()).count();
-        if state.is_stopping || unauthenticated >= MAX_UNAUTHENTICATED {
+        if state.is_stopping {
             return Ok(None);
         }
         let id = state.last_id.checked_add(1).unwrap_or(1);
@@ -85,6 +82,17 @@ impl Clients {
         let client = Client { socket, secret: None, user: None, running: CancelToken::default() };
         state.clients.insert(id, client);
         Ok(Some(ClientEntry { clients: Arc::clone(self), id }))
+    }
+
+    /// Closes a connection, unless it has logged in meanwhile. Waits for the connection's thread,
+    /// so that a flood cannot start threads faster than they exit.
+    pub fn evict(&self, id: i32) {
+        let state = lock(&self.state);
+        if let Some(client) = state.clients.get(&id).filter(|client| client.secret.is_none()) {
+            let _ = client.socket.shutdown(Shutdown::Both);
+            let is_open = |state: &mut ClientsState| state.clients.contains_key(&id);
+            drop(self.released.wait_timeout_while(state, EVICTION_TIMEOUT, is_open));
+        }
     }
 
     /// Cancels a connection's running statement if `secret` matches.

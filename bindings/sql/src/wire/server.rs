@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use socket2::SockRef;
+use tenure::base::pending::{PendingConnection, PendingConnections};
 use tenure::node::Node;
 
 use super::clients::{ClientEntry, Clients};
@@ -17,6 +19,9 @@ use crate::engine::syntax::STACK_SIZE;
 
 /// Delay after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// Maximum number of connections that have not authenticated yet.
+const MAX_UNAUTHENTICATED: usize = 128;
+const LISTEN_BACKLOG: i32 = 1024;
 
 /// Authentication and TLS options.
 #[derive(Debug, Default)]
@@ -55,6 +60,7 @@ impl Listener {
             files.map(|(chain, key)| CertificateFiles::open(chain, key)).transpose()?;
         let listen_error = |error: io::Error| format!("cannot listen on {address}: {error}");
         let listener = TcpListener::bind(address).map_err(listen_error)?;
+        SockRef::from(&listener).listen(LISTEN_BACKLOG).map_err(listen_error)?;
         let address = listener.local_addr().map_err(listen_error)?;
         if users.is_none() && !address.ip().is_loopback() {
             return Err(format!(
@@ -93,12 +99,17 @@ impl Listener {
 }
 
 fn accept(listener: &TcpListener, server: &Arc<Server>) {
+    let logins = PendingConnections::new(MAX_UNAUTHENTICATED);
     loop {
         let accepted = listener.accept().and_then(|(socket, peer)| {
             let Some(entry) = server.clients.admit(&socket)? else { return Ok(()) };
+            let (pending, victim) = logins.admit(Some(peer.ip()), entry.id());
+            if let Some(victim) = victim {
+                server.clients.evict(victim);
+            }
             let server = Arc::clone(server);
             let thread = std::thread::Builder::new().name("sql-client".to_owned());
-            let serve = move || serve(&server, &entry, socket, peer);
+            let serve = move || serve(&server, &entry, pending, socket, peer);
             thread.stack_size(STACK_SIZE).spawn(serve).map(drop)
         });
         if let Err(error) = accepted {
@@ -108,8 +119,14 @@ fn accept(listener: &TcpListener, server: &Arc<Server>) {
     }
 }
 
-fn serve(server: &Server, entry: &ClientEntry, socket: TcpStream, peer: SocketAddr) {
-    match startup::handshake(server, entry, socket) {
+fn serve(
+    server: &Server,
+    entry: &ClientEntry,
+    pending: PendingConnection<i32>,
+    socket: TcpStream,
+    peer: SocketAddr,
+) {
+    match startup::handshake(server, entry, pending, socket) {
         Ok(Some((channel, login))) => Session::run(server, entry, channel, login),
         // The login was rejected, or the connection was a cancel request.
         Ok(None) => {}

@@ -15,6 +15,7 @@ use pgwire::messages::startup::{Authentication, BackendKeyData, SecretKey};
 use pgwire::messages::{PgWireBackendMessage, PgWireFrontendMessage, ProtocolVersion};
 use pgwire::tokio::server::negotiate_tls;
 use socket2::{SockRef, TcpKeepalive};
+use tenure::base::pending::PendingConnection;
 use tenure::base::{Rng, SystemRng};
 use tenure::statements::UserClass;
 
@@ -45,6 +46,7 @@ pub struct Login {
 pub fn handshake(
     server: &Server,
     entry: &ClientEntry,
+    pending: PendingConnection<i32>,
     socket: TcpStream,
 ) -> io::Result<Option<(Channel, Login)>> {
     let deadline = Instant::now() + LOGIN_TIMEOUT;
@@ -58,6 +60,7 @@ pub fn handshake(
         let Some(mut framed) = negotiate_tls::<()>(socket, acceptor).await? else {
             return Ok(None);
         };
+        pending.advance();
         match framed.next().await.transpose().map_err(protocol_violation)? {
             Some(PgWireFrontendMessage::Startup(startup)) => {
                 protocol_negotiation(&mut framed, &startup).await.map_err(protocol_violation)?;
@@ -85,7 +88,7 @@ pub fn handshake(
     } else {
         let scram = scram.unwrap_or_default();
         log_in(server.users.as_ref(), parameters, |verifier| {
-            authenticate(&mut channel, &scram, verifier, deadline).is_ok()
+            authenticate(&mut channel, &pending, &scram, verifier, deadline).is_ok()
         })
     };
     let login = login.and_then(|login| {
@@ -137,6 +140,7 @@ fn log_in(
 /// Relays the messages of pgwire's SCRAM exchange.
 fn authenticate(
     channel: &mut Channel,
+    pending: &PendingConnection<i32>,
     scram: &ScramServerAuth,
     verifier: Verifier,
     deadline: Instant,
@@ -144,6 +148,7 @@ fn authenticate(
     let mut request = |step| {
         channel.send(PgWireBackendMessage::Authentication(step))?;
         channel.flush()?;
+        pending.advance();
         match channel.read(MAX_MESSAGE_BYTES, Some(deadline))? {
             PgWireFrontendMessage::PasswordMessageFamily(response) => Ok(response),
             _ => Err(PgWireError::InvalidSASLState),
