@@ -181,12 +181,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.node }} is slow"
           runbook_url: *runbook_url
+      # Members raise this alert for their clients too, such as the database servers.
       - alert: TenureCertificateExpires
         expr: max by (job, id, node, subject) (tenure_alert_active{id="certificate_expires"})
-        for: 1h
+        for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.node }} expires within 14 days"
+          summary: "The certificate of {{ $labels.node }} has expired, or expires within 14 days"
           runbook_url: *runbook_url
       - alert: TenureCertificateReload
         expr: max by (job, id, node, subject) (tenure_alert_active{id="certificate_reload"})

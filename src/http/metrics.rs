@@ -386,8 +386,16 @@ fn add_connection_metrics(table: &mut MetricTable, status: &ReportedStatus, node
     );
     table.gauge(
         "certificate_expiry_seconds",
-        "Time until this process's certificate expires.",
+        "Time until this process's certificate chain expires.",
         net.certificate_expires_s.map(|remaining| remaining as f64),
+    );
+    table.gauges(
+        "client_certificate_expiry_seconds",
+        "Time until the certificate chain of a client of this member expires.",
+        labeled(
+            "node",
+            net.client_certificates.iter().map(|c| (c.name.clone(), c.expires_s as f64)),
+        ),
     );
 }
 

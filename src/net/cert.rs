@@ -1,4 +1,4 @@
-//! Extracts the identity and expiry time from an X.509 certificate. rustls verifies the chain.
+//! Extracts the identity and the validity period from an X.509 certificate.
 
 use std::fmt;
 
@@ -18,11 +18,15 @@ pub struct Certificate {
     pub cluster: String,
     /// The node or client that the certificate identifies.
     pub party: Party,
-    /// Expiry time, in seconds since the Unix epoch. The certificate is invalid from that second
-    /// on.
-    pub not_after_s: u64,
-    /// SHA-256 of the whole certificate, as printed by `openssl x509 -fingerprint -sha256`.
-    pub fingerprint: [u8; 32],
+}
+
+/// SHA-256 of a whole certificate, as printed by `openssl x509 -fingerprint -sha256`.
+pub(super) type Fingerprint = [u8; 32];
+
+pub(super) fn fingerprint(der: &[u8]) -> Fingerprint {
+    let mut fingerprint = [0; 32];
+    fingerprint.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, der).as_ref());
+    fingerprint
 }
 
 impl Certificate {
@@ -45,11 +49,7 @@ impl Certificate {
         let (cluster, party) = name(uri).ok_or_else(|| {
             rejected(format!("{} does not identify a node or client", sanitized(uri)))
         })?;
-        let not_after_s =
-            not_after(der).ok_or_else(|| rejected("malformed validity period".to_owned()))?;
-        let mut fingerprint = [0; 32];
-        fingerprint.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, der).as_ref());
-        Ok(Certificate { cluster, party, not_after_s, fingerprint })
+        Ok(Certificate { cluster, party })
     }
 }
 
@@ -87,24 +87,35 @@ fn element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     Some((tag, content, rest))
 }
 
-/// Returns a certificate's expiry time, in seconds since the Unix epoch. The field is
-/// `Certificate.tbsCertificate.validity.notAfter` (RFC 5280, section 4.1).
-fn not_after(der: &[u8]) -> Option<u64> {
-    let (_, certificate, _) = element(der)?;
-    let (_, mut rest, _) = element(certificate)?;
-    let (tag, _, after) = element(rest)?;
-    // Skip the optional version field, which has the explicit tag 0.
-    if tag == 0xa0 {
-        rest = after;
+/// A validity period, in seconds since the Unix epoch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Validity {
+    pub not_before_s: u64,
+    /// The certificate is invalid from this second on.
+    pub not_after_s: u64,
+}
+
+impl Validity {
+    /// Reads `Certificate.tbsCertificate.validity` (RFC 5280, section 4.1).
+    pub fn parse(der: &[u8]) -> Option<Validity> {
+        let (_, certificate, _) = element(der)?;
+        let (_, mut rest, _) = element(certificate)?;
+        let (tag, _, after) = element(rest)?;
+        // Skip the optional version field, which has the explicit tag 0.
+        if tag == 0xa0 {
+            rest = after;
+        }
+        // Skip the serial number, signature algorithm and issuer.
+        for _ in 0..3 {
+            rest = element(rest)?.2;
+        }
+        let (_, validity, _) = element(rest)?;
+        let (tag, time, rest) = element(validity)?;
+        // Some CAs are valid from a date before the Unix epoch.
+        let not_before_s = seconds(tag, time).unwrap_or(0);
+        let (tag, time, _) = element(rest)?;
+        Some(Validity { not_before_s, not_after_s: seconds(tag, time)? })
     }
-    // Skip the serial number, signature algorithm and issuer.
-    for _ in 0..3 {
-        rest = element(rest)?.2;
-    }
-    let (_, validity, _) = element(rest)?;
-    let (_, _, rest) = element(validity)?;
-    let (tag, time, _) = element(rest)?;
-    seconds(tag, time)
 }
 
 /// Converts a UTCTime (`YYMMDDHHMMSSZ`) or GeneralizedTime (`YYYYMMDDHHMMSSZ`) to seconds since
@@ -197,7 +208,7 @@ mod tests {
     proptest! {
         #[test]
         fn parser_never_panics(bytes: Vec<u8>) {
-            let _ = not_after(&bytes);
+            let _ = Validity::parse(&bytes);
             let _ = seconds(0x17, &bytes);
             prop_assert!(Certificate::parse(&CertificateDer::from(bytes)).is_err());
         }
@@ -210,10 +221,10 @@ mod tests {
             let uri = rcgen::SanType::URI("tenure://c/n".try_into().unwrap());
             params.subject_alt_names = vec![uri];
             let mut der = params.self_signed(&key).unwrap().der().to_vec();
-            prop_assert_eq!(not_after(&der), Some(1_935_792_000));
+            prop_assert_eq!(Validity::parse(&der).unwrap().not_after_s, 1_935_792_000);
             let at = at % der.len();
             der[at] = to;
-            let _ = not_after(&der);
+            let _ = Validity::parse(&der);
             let _ = Certificate::parse(&CertificateDer::from(der));
         }
     }

@@ -31,7 +31,7 @@ use super::budget::MemoryBudget;
 use super::frame::{self, Method};
 use super::hello::{ConnectionClass, ConnectionRejection, Hello};
 use super::now;
-use super::tls::Certificate;
+use super::tls::SignedCertificate;
 
 /// [`Connection::responses_sent`] waits while more than this many bytes are unsent.
 const BACKLOG: usize = 64 << 10;
@@ -154,7 +154,7 @@ pub struct RemoteIdentity {
     /// The peer's address, as reported by the transport.
     pub address: String,
     /// The peer's certificate, or `None` without TLS.
-    pub certificate: Option<Certificate>,
+    pub certificate: Option<SignedCertificate>,
 }
 
 /// Which side of a connection this process is on.

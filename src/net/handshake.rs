@@ -8,7 +8,7 @@
 //! any request is served:
 //!
 //! 1. If TLS is configured, the two sides complete a mutual TLS 1.3 handshake. Each side rejects a
-//!    revoked certificate.
+//!    chain in which a certificate is revoked or expired.
 //! 2. The dialler sends a [`Hello`] with its protocol versions, cluster name, cluster incarnation
 //!    and identity, and the node that it expects to reach.
 //! 3. If a shared secret is configured, the acceptor sends a challenge and the dialler replies with
@@ -27,9 +27,10 @@
 //! the number of concurrent incoming handshakes.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::Acceptor;
 
 use crate::base::codec::{self, EnvelopeHeader, EnvelopeKind, HEADER};
 use crate::base::{Error, NodeId, Result, Status};
@@ -41,8 +42,9 @@ use super::hello::{
     sanitized,
 };
 use super::secret::{Challenge, Proof, Prover, Secret};
-use super::tls::{Certificate, Tls};
+use super::tls::{SignedCertificate, Tls};
 use super::transport::Duplex;
+use super::trust::CertificateUsage;
 use super::{AllowedParties, NetCore, TransportSecurity, lock, protocol_check};
 
 #[derive(Clone, Debug)]
@@ -72,7 +74,7 @@ impl From<Error> for HandshakeError {
     }
 }
 
-type SecuredStream = (Box<dyn Duplex>, Option<Certificate>);
+type SecuredStream = (Box<dyn Duplex>, Option<SignedCertificate>);
 
 /// Classifies a TLS handshake error. A TLS alert or an invalid certificate is a rejection, whereas
 /// a broken connection is an ordinary failure.
@@ -100,26 +102,15 @@ fn tls_failure(address: &str, e: &std::io::Error) -> HandshakeError {
 }
 
 fn identity(
+    shared: &NetCore,
     tls: &Tls,
-    certificates: Option<&[CertificateDer<'_>]>,
-) -> std::result::Result<Option<Certificate>, HandshakeError> {
-    let Some(leaf) = certificates.and_then(<[_]>::first) else {
-        return Err(ConnectionRejection::new(
-            ConnectionRejectionReason::Certificate,
-            "the peer presented no certificate",
-        )
-        .into());
-    };
-    let certificate = Certificate::parse(leaf).map_err(|e| {
-        ConnectionRejection::new(ConnectionRejectionReason::Certificate, e.message())
-    })?;
-    if tls.is_revoked(&certificate) {
-        return Err(ConnectionRejection::new(
-            ConnectionRejectionReason::Certificate,
-            format!("the certificate of {certificate} has been revoked"),
-        )
-        .into());
-    }
+    chain: Option<&[CertificateDer<'_>]>,
+    usage: CertificateUsage,
+) -> std::result::Result<Option<SignedCertificate>, HandshakeError> {
+    let certificate = tls
+        .verify(chain.unwrap_or_default(), usage)
+        .map_err(|cause| ConnectionRejection::new(ConnectionRejectionReason::Certificate, cause))?;
+    shared.check_peer(tls, &certificate)?;
     Ok(Some(certificate))
 }
 
@@ -171,9 +162,9 @@ async fn send_frame(stream: &mut Box<dyn Duplex>, frame: &[u8], address: &str) -
 fn check_certificate(
     own: &Hello,
     hello: &Hello,
-    certificate: Option<&Certificate>,
+    certificate: Option<&SignedCertificate>,
 ) -> std::result::Result<(), ConnectionRejection> {
-    match certificate {
+    match certificate.map(|signed| &signed.identity) {
         Some(c) if c.cluster != own.cluster => Err(ConnectionRejection::new(
             ConnectionRejectionReason::Certificate,
             format!(
@@ -211,7 +202,8 @@ pub(super) async fn dial(
                 .connect(name, stream)
                 .await
                 .map_err(|e| tls_failure(address, &e))?;
-            let certificate = identity(tls, secured.get_ref().1.peer_certificates())?;
+            let chain = secured.get_ref().1.peer_certificates();
+            let certificate = identity(shared, tls, chain, CertificateUsage::Server)?;
             (Box::new(secured), certificate)
         }
         TransportSecurity::Loopback | TransportSecurity::Insecure => (stream, None),
@@ -346,22 +338,25 @@ async fn challenge(
 
 /// Runs the acceptor's side of the handshake: reads the hello and replies with a welcome or a
 /// rejection. If `low_on_fds` is set, file descriptors are nearly exhausted and only members are
-/// accepted.
+/// accepted. `advance` is called for each complete message before authentication.
 pub(super) async fn accept(
     shared: &NetCore,
     stream: Box<dyn Duplex>,
     address: &str,
     (allowed, low_on_fds): (AllowedParties, bool),
+    advance: impl Fn(),
 ) -> std::result::Result<(Box<dyn Duplex>, RemoteIdentity), HandshakeError> {
     let uses_tls = matches!(shared.security, TransportSecurity::Tls(_));
     let stream = protocol_check::check(stream, uses_tls).await?;
     let (mut stream, certificate): SecuredStream = match &shared.security {
         TransportSecurity::Tls(tls) => {
-            let secured = TlsAcceptor::from(tls.server())
-                .accept(stream)
-                .await
-                .map_err(|e| tls_failure(address, &e))?;
-            let certificate = identity(tls, secured.get_ref().1.peer_certificates());
+            let failed = |e| tls_failure(address, &e);
+            let started =
+                LazyConfigAcceptor::new(Acceptor::default(), stream).await.map_err(failed)?;
+            advance();
+            let secured = started.into_stream(tls.server()).await.map_err(failed)?;
+            let chain = secured.get_ref().1.peer_certificates();
+            let certificate = identity(shared, tls, chain, CertificateUsage::Client);
             let mut stream: Box<dyn Duplex> = Box::new(secured);
             if let Err(HandshakeError::Rejected(rejection)) = &certificate {
                 // Without a reply, the dialler would mistake the rejection for an outage.
@@ -374,6 +369,7 @@ pub(super) async fn accept(
         TransportSecurity::Loopback | TransportSecurity::Insecure => (stream, None),
     };
     let (_, frame) = read_frame(&mut stream, address).await?;
+    advance();
     let auth = match &shared.settings.secret {
         Some(secret) => {
             Some((secret, challenge(shared, secret, &mut stream, &frame, address).await?))
@@ -422,7 +418,7 @@ fn check_endpoint(shared: &NetCore, hello: &Hello) -> std::result::Result<(), Co
 fn validate_hello(
     shared: &NetCore,
     frame: &[u8],
-    certificate: Option<&Certificate>,
+    certificate: Option<&SignedCertificate>,
     (allowed, low_on_fds): (AllowedParties, bool),
 ) -> std::result::Result<(Hello, Hello), ConnectionRejection> {
     let hello = Hello::decode(EnvelopeKind::NetHello, frame)?;

@@ -5,6 +5,8 @@
 //! | `frame` | wire format; sizes are checked before the payload is buffered |
 //! | `hello`, `handshake` | mutual identification and typed rejections |
 //! | `cert`, `tls` | certificate identities and certificate reloading |
+//! | `trust`, `verifier` | verification of certificate chains |
+//! | `peer_certificates` | rechecks of open connections; expiry of clients' certificates |
 //! | `secret` | shared-secret authentication for plaintext connections |
 //! | `admin` | administrative commands sent to the leader |
 //! | `health` | member health, as reported to clients |
@@ -36,6 +38,7 @@ mod handshake;
 mod health;
 mod hello;
 mod peer;
+mod peer_certificates;
 mod protocol_check;
 mod seal;
 mod secret;
@@ -45,20 +48,23 @@ pub mod simulated_network;
 mod socket;
 mod tls;
 mod transport;
+mod trust;
+mod verifier;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
-use tokio::task::AbortHandle;
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::base::code::code_enum;
+use crate::base::pending::PendingConnections;
 use crate::base::sync::lock;
 use crate::base::{Error, FeatureLevel, NodeId, Result, Rng, Status, task};
 
@@ -78,11 +84,13 @@ pub use hello::{
     PROTOCOL_MIN, Party, PartyRole,
 };
 pub use peer::{LinkState, Peer};
+pub use peer_certificates::ClientCertificate;
 pub use seal::{DatagramSealer, ENVELOPE};
 pub use secret::Secret;
 pub use socket::TcpOptions;
-pub use tls::{Tls, TlsFiles};
+pub use tls::{Tls, TlsFiles, TlsOwner};
 pub use transport::{Duplex, Tcp, Transport, TransportListener};
+pub use trust::{CertificateUsage, ChainLink, check_external_chain};
 
 /// Transport security mode.
 #[derive(Clone, Debug)]
@@ -115,8 +123,7 @@ pub struct NetSettings {
     /// Handshake timeout, for both incoming and outgoing connections.
     pub handshake_timeout: Duration,
     /// Maximum number of concurrent incoming handshakes per listen address. At the limit, a new
-    /// connection evicts the oldest handshake if that handshake has run for at least
-    /// [`HANDSHAKE_MIN`]. Otherwise the new connection is closed immediately.
+    /// connection evicts another; see [`PendingConnections`].
     pub max_handshakes: usize,
     /// Once this many connections are open, only members are accepted.
     pub max_connections: usize,
@@ -205,8 +212,12 @@ code_enum! {
 pub struct NetStatus {
     /// `tls`, `loopback`, or the unsafe option `insecure`.
     pub security: SecurityMode,
-    /// Seconds until this process's certificate expires. Negative once it has expired.
+    /// Seconds until this process's certificate chain expires. Negative once it has expired.
     pub certificate_expires_s: Option<i64>,
+    /// The certificate in that chain that expires first.
+    pub certificate_link: Option<ChainLink>,
+    /// The clients that were recently rejected as expired, and those that expire next.
+    pub client_certificates: Vec<ClientCertificate>,
     /// The error from the last certificate reload, or `None` if it succeeded.
     pub reload_error: Option<String>,
     /// Number of open connections.
@@ -242,7 +253,7 @@ pub(crate) struct NetCore {
     connection_closed: Notify,
     peers: Mutex<Vec<Weak<peer::PeerCore>>>,
     rejected: Mutex<BTreeMap<ConnectionRejectionReason, (u64, Instant)>>,
-    reload_error: Mutex<Option<Error>>,
+    expired_clients: Mutex<peer_certificates::ExpiredClients>,
     closing: watch::Sender<bool>,
 }
 
@@ -256,6 +267,13 @@ pub(crate) fn now() -> Instant {
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 impl NetCore {
+    fn tls(&self) -> Option<&Tls> {
+        match &self.security {
+            TransportSecurity::Tls(tls) => Some(tls),
+            TransportSecurity::Loopback | TransportSecurity::Insecure => None,
+        }
+    }
+
     fn own_hello(&self) -> Hello {
         lock(&self.hello).clone()
     }
@@ -338,15 +356,12 @@ impl NetCore {
     }
 
     /// Returns a connection's maximum age: the configured limit or the remaining validity of the
-    /// peer's certificate, whichever is shorter. Returns `None` without TLS.
+    /// peer's certificate chain, whichever is shorter. Returns `None` without TLS.
     fn max_age(&self, connection: &Connection) -> Option<Duration> {
-        let TransportSecurity::Tls(tls) = &self.security else { return None };
-        let certificate = connection.remote().certificate.as_ref();
-        Some(
-            certificate
-                .map_or(Duration::ZERO, |c| tls.remaining_validity(c))
-                .min(self.settings.max_age),
-        )
+        let tls = self.tls()?;
+        let expiry = tls.peer_expiry(connection.remote().certificate.as_ref()?);
+        let remaining_s = u64::try_from(expiry.expires_s(tls.now())).unwrap_or(0);
+        Some(Duration::from_secs(remaining_s).min(self.settings.max_age))
     }
 
     /// Returns the age at which the dialler replaces a connection: 80% or 90% of the maximum age,
@@ -468,13 +483,17 @@ impl Net {
             connection_closed: Notify::new(),
             peers: Mutex::default(),
             rejected: Mutex::default(),
-            reload_error: Mutex::default(),
+            expired_clients: Mutex::default(),
             closing: watch::Sender::new(false),
         });
         if let TransportSecurity::Tls(tls) = &shared.security {
             task::spawn_on(
                 &shared.runtime,
-                reload(Arc::downgrade(&shared), tls.clone(), shared.settings.reload_interval),
+                peer_certificates::supervise(
+                    Arc::downgrade(&shared),
+                    tls.clone(),
+                    shared.settings.reload_interval,
+                ),
             );
         }
         task::spawn_on(&shared.runtime, budget::enforce_budget(Arc::downgrade(&shared)));
@@ -589,12 +608,10 @@ impl Net {
         let shared = &self.0;
         NetStatus {
             security: shared.security.mode(),
-            certificate_expires_s: if let TransportSecurity::Tls(tls) = &shared.security {
-                Some(tls.expiry_s())
-            } else {
-                None
-            },
-            reload_error: lock(&shared.reload_error).as_ref().map(|e| e.message().to_owned()),
+            certificate_expires_s: shared.tls().map(|tls| tls.own_expiry().expires_s(tls.now())),
+            certificate_link: shared.tls().map(|tls| tls.own_expiry().link),
+            client_certificates: self.client_certificates(),
+            reload_error: shared.tls().and_then(Tls::reload_error),
             connections: lock(&shared.connections).len(),
             established: shared.last_connection_id.load(Relaxed),
             unreachable: shared
@@ -629,62 +646,13 @@ impl Net {
     }
 }
 
-async fn reload(shared: Weak<NetCore>, tls: Arc<Tls>, interval: Duration) {
-    loop {
-        sleep(interval).await;
-        let Some(shared) = shared.upgrade() else { return };
-        let outcome = tls.reload();
-        let mut last_error = lock(&shared.reload_error);
-        if let Err(error) = &outcome
-            && last_error.as_ref() != Some(error)
-        {
-            tracing::warn!(
-                "cannot reload the TLS files; keeping the current certificates: {}",
-                error.message()
-            );
-        }
-        *last_error = outcome.err();
-        drop(last_error);
-        let open: Vec<Connection> = lock(&shared.connections).values().cloned().collect();
-        for connection in open {
-            if connection.remote().certificate.as_ref().is_some_and(|c| tls.is_revoked(c)) {
-                connection
-                    .close(Error::new(Status::Refused, "the peer's certificate has been revoked"));
-            }
-        }
-    }
-}
-
-/// A handshake runs for at least this long before a newer connection may evict it.
-const HANDSHAKE_MIN: Duration = Duration::from_millis(250);
-
-struct PendingHandshake {
-    id: u64,
-    since: Instant,
-    task: AbortHandle,
-}
-
-/// In-progress handshakes for one listen address, oldest first.
-type PendingHandshakes = Arc<Mutex<VecDeque<PendingHandshake>>>;
-
-/// Removes a handshake from the pending list when its task exits, for any reason.
-struct HandshakeGuard {
-    handshakes: PendingHandshakes,
-    id: u64,
-}
-
-impl Drop for HandshakeGuard {
-    fn drop(&mut self) {
-        lock(&self.handshakes).retain(|pending| pending.id != self.id);
-    }
-}
-
 async fn accept(
     shared: Arc<NetCore>,
     mut listener: Box<dyn TransportListener>,
     allowed: AllowedParties,
 ) {
-    let (mut closing, handshakes) = (shared.closing.subscribe(), PendingHandshakes::default());
+    let mut closing = shared.closing.subscribe();
+    let handshakes = PendingConnections::new(shared.settings.max_handshakes);
     loop {
         let accepted = tokio::select! {
             biased;
@@ -692,13 +660,16 @@ async fn accept(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, address)) => start_handshake(
-                &shared,
-                &handshakes,
-                stream,
-                address,
-                (allowed, listener.is_low_on_fds()),
-            ),
+            Ok((stream, address)) => {
+                start_handshake(
+                    &shared,
+                    &handshakes,
+                    stream,
+                    address,
+                    (allowed, listener.is_low_on_fds()),
+                )
+                .await
+            }
             Err(error) => {
                 // The usual cause is a lack of file descriptors or memory. Sleep to avoid a busy
                 // loop.
@@ -709,31 +680,33 @@ async fn accept(
     }
 }
 
-/// Starts the handshake for an accepted connection, or closes the connection if too many handshakes
-/// are in progress.
-fn start_handshake(
+/// Starts the handshake for an accepted connection. Closes another connection if too many
+/// handshakes are in progress.
+async fn start_handshake(
     shared: &Arc<NetCore>,
-    handshakes: &PendingHandshakes,
+    handshakes: &PendingConnections<oneshot::Sender<()>>,
     stream: Box<dyn Duplex>,
     address: String,
     (allowed, low_on_fds): (AllowedParties, bool),
 ) {
-    let mut pending = lock(handshakes);
-    if pending.len() >= shared.settings.max_handshakes {
-        match pending.front() {
-            // The aborted task locks `handshakes` when it exits, and this thread holds that lock.
-            // There is no deadlock, because `abort` does not wait for the task.
-            Some(oldest) if oldest.since.elapsed() >= HANDSHAKE_MIN => oldest.task.abort(),
-            _ => return,
-        }
-        pending.pop_front();
-    }
-    let id = shared.accepted.fetch_add(1, Relaxed);
-    let handshake = HandshakeGuard { handshakes: handshakes.clone(), id };
+    shared.accepted.fetch_add(1, Relaxed);
+    let (evict, evicted) = oneshot::channel();
+    let host = address.parse::<SocketAddr>().ok().map(|address| address.ip());
+    let (handshake, victim) = handshakes.admit(host, evict);
     let shared = shared.clone();
-    let task = task::spawn_on(&shared.runtime.clone(), async move {
-        let handshaking = handshake::accept(&shared, stream, &address, (allowed, low_on_fds));
-        let result = tokio::time::timeout(shared.settings.handshake_timeout, handshaking).await;
+    task::spawn_on(&shared.runtime.clone(), async move {
+        let handshaking =
+            handshake::accept(&shared, stream, &address, (allowed, low_on_fds), || {
+                handshake.advance()
+            });
+        let result = tokio::select! {
+            biased;
+            result = tokio::time::timeout(shared.settings.handshake_timeout, handshaking) => result,
+            _ = evicted => {
+                let cause = "too many handshakes are in progress";
+                Ok(Err(ConnectionRejection::new(ConnectionRejectionReason::Busy, cause).into()))
+            }
+        };
         drop(handshake);
         match result {
             Ok(Ok((stream, remote))) => {
@@ -752,7 +725,11 @@ fn start_handshake(
             Err(_) => tracing::debug!(address, "the handshake timed out"),
         }
     });
-    pending.push_back(PendingHandshake { id, since: now(), task: task.abort_handle() });
+    if let Some(victim) = victim {
+        drop(victim);
+        // Let the victim close its descriptor, and the other handshakes advance.
+        tokio::task::yield_now().await;
+    }
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -26,7 +27,7 @@ use super::breaker::CircuitBreaker;
 use super::connection::Connection;
 use super::handshake::{self, HandshakeError};
 use super::hello::ConnectionClass;
-use super::{NetCore, TransportSecurity, now};
+use super::{NetCore, Tls, TransportSecurity, now};
 
 /// Grace period for in-flight requests on a connection that was replaced because of its age.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -383,6 +384,7 @@ impl LinkTask {
                 self.publish(LinkState::Down { error: Status::Closed.into() });
                 return;
             }
+            let renewal = OptionFuture::from(shared.tls().map(Tls::renewal));
             match self.attempt(address_index).await {
                 Ok(connection) => {
                     let was_idle = matches!(*self.state.borrow(), LinkState::Idle { .. });
@@ -397,6 +399,11 @@ impl LinkTask {
                     tokio::select! {
                         biased;
                         _ = connection.closed() => self.publish(LinkState::Connecting),
+                        // The peer learns of a new certificate only from a handshake.
+                        Some(()) = renewal => {
+                            old = Some(connection);
+                            continue;
+                        }
                         () = sleep(shared.dialler_age(&connection)) => {
                             old = Some(connection);
                             continue;

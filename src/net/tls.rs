@@ -10,27 +10,27 @@ use std::fs;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
-use rustls::crypto::{CryptoProvider, verify_tls13_signature};
+use rustls::client::Resumption;
+use rustls::crypto::ring::{default_provider, sign::any_supported_type};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::sign::CertifiedKey;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::{ClientConfig, ServerConfig};
+use tokio::sync::watch;
 
 use crate::base::permissions::{self, Protection};
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Result, Status};
 
-pub use super::cert::Certificate;
+use super::cert::{Certificate, Fingerprint};
 use super::hello::Party;
+use super::trust::{CertificateUsage, ChainEntry, SignedChain, Trust, unix_time};
+use super::verifier::ChainVerifier;
 
-/// Maximum number of bytes read from each file.
+/// Maximum size of each file, in bytes.
 const FILE_MAX: u64 = 1 << 20;
 const ALPN: &[u8] = b"tenure/1";
 
@@ -51,22 +51,86 @@ pub struct TlsFiles {
 /// the file was replaced or rewritten.
 type FileStamp = (u64, u64, u64, i64, i64);
 
+impl TlsFiles {
+    fn stamps(&self) -> Vec<Option<FileStamp>> {
+        let paths = [&self.ca, &self.certificate, &self.key].into_iter().chain(&self.revoked);
+        paths.map(|path| fs::metadata(path).ok().as_ref().map(stamp_of)).collect()
+    }
+}
+
+/// The process that a certificate must be valid for.
+#[derive(Clone, Debug)]
+pub struct TlsOwner {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The process's identity.
+    pub party: Party,
+    /// Whether the process accepts connections, in addition to opening them.
+    pub listens: bool,
+}
+
+impl TlsOwner {
+    /// Applies the checks that a peer would apply to this process's chain.
+    fn verify(
+        &self,
+        key: &CertifiedKey,
+        trust: &Trust,
+        now: UnixTime,
+    ) -> std::result::Result<SignedChain, String> {
+        let own = SignedCertificate::verify(&key.cert, trust, CertificateUsage::Client, now)?;
+        if own.identity.cluster != self.cluster || own.identity.party != self.party {
+            return Err(format!(
+                "the certificate is for {}, but this is {} of cluster {}",
+                own.identity, self.party, self.cluster
+            ));
+        }
+        if self.listens {
+            SignedCertificate::verify(&key.cert, trust, CertificateUsage::Server, now)?;
+        }
+        trust.check(&own.chain, now).map(|()| own.chain)
+    }
+}
+
+/// A certificate that one of the cluster's CAs has signed.
+#[derive(Clone, Debug)]
+pub struct SignedCertificate {
+    pub(super) identity: Certificate,
+    chain: SignedChain,
+}
+
+impl SignedCertificate {
+    fn verify(
+        chain: &[CertificateDer<'_>],
+        trust: &Trust,
+        usage: CertificateUsage,
+        now: UnixTime,
+    ) -> std::result::Result<SignedCertificate, String> {
+        let leaf = chain.first().ok_or("the peer presented no certificate")?;
+        let identity = Certificate::parse(leaf).map_err(|error| error.message().to_owned())?;
+        let chain = trust.verify(chain, usage, now).map_err(|error| usage.explain(&error))?;
+        Ok(SignedCertificate { identity, chain })
+    }
+}
+
 #[derive(Clone)]
 struct LoadedCertificates {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
-    own: Certificate,
-    revoked: HashSet<[u8; 32]>,
-    stamps: Vec<FileStamp>,
+    key: Arc<CertifiedKey>,
+    own: SignedChain,
+    trust: Trust,
 }
 
 /// The active TLS configuration. Thread-safe.
 pub struct Tls {
     files: TlsFiles,
-    cluster: String,
-    party: Party,
+    owner: TlsOwner,
     clock: Arc<dyn Clock>,
-    loaded: Mutex<Arc<LoadedCertificates>>,
+    loaded: watch::Sender<LoadedCertificates>,
+    /// The stamps of the loaded files, or `None` if the last reload failed. The lock serializes
+    /// reloads.
+    stamps: Mutex<Option<Vec<Option<FileStamp>>>>,
+    reload_error: Mutex<Option<Error>>,
 }
 
 impl fmt::Debug for Tls {
@@ -80,74 +144,29 @@ struct TlsClock(Arc<dyn Clock>);
 
 impl TimeProvider for TlsClock {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(UnixTime::since_unix_epoch(Duration::from_nanos(self.0.realtime_ns())))
+        Some(unix_time(&*self.0))
     }
 }
 
-/// Verifies the server's certificate chain but not its host name. The handshake checks the identity
-/// in the certificate instead.
-#[derive(Debug)]
-struct ChainVerifier {
-    roots: Arc<RootCertStore>,
-    provider: Arc<CryptoProvider>,
+fn invalid(path: &Path, cause: impl fmt::Display) -> Error {
+    Error::new(Status::Refused, format!("cannot load {}: {cause}", path.display()))
 }
 
-impl ServerCertVerifier for ChainVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        now: UnixTime,
-    ) -> std::result::Result<ServerCertVerified, rustls::Error> {
-        let certificate = ParsedCertificate::try_from(end_entity)?;
-        let algorithms = self.provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(
-            &certificate,
-            &self.roots,
-            intermediates,
-            now,
-            algorithms,
-        )?;
-        Ok(ServerCertVerified::assertion())
+fn read(path: &Path, protection: Protection) -> Result<Vec<u8>> {
+    // Reloading a pipe would block the network thread.
+    if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
+        return Err(invalid(path, "it is not a regular file"));
     }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("only TLS 1.3 is supported".to_owned()))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(
-            message,
-            certificate,
-            signature,
-            &self.provider.signature_verification_algorithms,
-        )
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
-}
-
-fn read(path: &Path, protection: Protection) -> Result<(Vec<u8>, FileStamp)> {
     let failed = |e: std::io::Error| Error::io(format_args!("cannot read {}", path.display()), &e);
-    let file = permissions::open(path, protection)?;
-    let metadata = file.metadata().map_err(failed)?;
     let mut bytes = Vec::new();
-    file.take(FILE_MAX).read_to_end(&mut bytes).map_err(failed)?;
-    Ok((bytes, stamp_of(&metadata)))
+    permissions::open(path, protection)?
+        .take(FILE_MAX + 1)
+        .read_to_end(&mut bytes)
+        .map_err(failed)?;
+    if bytes.len() as u64 > FILE_MAX {
+        return Err(invalid(path, format_args!("the file exceeds {FILE_MAX} bytes")));
+    }
+    Ok(bytes)
 }
 
 fn stamp_of(metadata: &fs::Metadata) -> FileStamp {
@@ -156,7 +175,7 @@ fn stamp_of(metadata: &fs::Metadata) -> FileStamp {
 
 /// Parses one hexadecimal fingerprint per line. Colons are optional, and `#` starts a comment. On
 /// error, returns the number of the first invalid line.
-fn fingerprints(text: &[u8]) -> std::result::Result<HashSet<[u8; 32]>, usize> {
+fn fingerprints(text: &[u8]) -> std::result::Result<HashSet<Fingerprint>, usize> {
     let mut parsed = HashSet::new();
     for (number, line) in text.split(|b| *b == b'\n').enumerate() {
         let digits: Vec<u8> = line
@@ -184,206 +203,184 @@ fn fingerprints(text: &[u8]) -> std::result::Result<HashSet<[u8; 32]>, usize> {
     Ok(parsed)
 }
 
-fn load_revoked(files: &TlsFiles) -> Result<(HashSet<[u8; 32]>, Option<FileStamp>)> {
-    let Some(path) = &files.revoked else { return Ok((HashSet::new(), None)) };
-    let (text, stamp) = read(path, Protection::Integrity)?;
-    let revoked = fingerprints(&text).map_err(|line| {
+fn load_revoked(files: &TlsFiles) -> Result<HashSet<Fingerprint>> {
+    let Some(path) = &files.revoked else { return Ok(HashSet::new()) };
+    fingerprints(&read(path, Protection::Integrity)?).map_err(|line| {
         let cause = "expected a SHA-256 fingerprint of 64 hexadecimal digits";
-        Error::new(Status::Refused, format!("cannot load {}: line {line}: {cause}", path.display()))
-    })?;
-    Ok((revoked, Some(stamp)))
-}
-
-fn load(files: &TlsFiles, clock: &Arc<dyn Clock>) -> Result<LoadedCertificates> {
-    let invalid = |path: &Path, cause: &dyn fmt::Display| {
-        Error::new(Status::Refused, format!("cannot load {}: {cause}", path.display()))
-    };
-    let (ca, a) = read(&files.ca, Protection::Integrity)?;
-    let (chain, c) = read(&files.certificate, Protection::Integrity)?;
-    let (key, k) = read(&files.key, Protection::Secret)?;
-    let mut stamps = vec![a, c, k];
-    let (revoked, stamp) = load_revoked(files)?;
-    stamps.extend(stamp);
-
-    let mut roots = RootCertStore::empty();
-    for root in CertificateDer::pem_slice_iter(&ca) {
-        let root = root.map_err(|e| invalid(&files.ca, &e))?;
-        roots.add(root).map_err(|e| invalid(&files.ca, &e))?;
-    }
-    if roots.is_empty() {
-        return Err(invalid(&files.ca, &"the file contains no certificate"));
-    }
-    let roots = Arc::new(roots);
-    let chain = CertificateDer::pem_slice_iter(&chain)
-        .collect::<std::result::Result<Vec<_>, _>>()
-        .map_err(|e| invalid(&files.certificate, &e))?;
-    let Some(leaf) = chain.first() else {
-        return Err(invalid(&files.certificate, &"the file contains no certificate"));
-    };
-    let own = Certificate::parse(leaf).map_err(|e| invalid(&files.certificate, &e.message()))?;
-    // Omit the underlying error, so that no key material can end up in a log.
-    let key = PrivateKeyDer::from_pem_slice(&key)
-        .map_err(|_| invalid(&files.key, &"the file contains no PEM private key"))?;
-
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let signer = provider
-        .key_provider
-        .load_private_key(key.clone_key())
-        .map_err(|_| invalid(&files.key, &"the private key is invalid or unsupported"))?;
-    CertifiedKey::new(chain.clone(), signer)
-        .keys_match()
-        .map_err(|_| invalid(&files.key, &"the private key does not match the certificate"))?;
-
-    let now: Arc<dyn TimeProvider> = Arc::new(TlsClock(clock.clone()));
-    let failed =
-        |e: &dyn fmt::Display| Error::new(Status::Refused, format!("cannot configure TLS: {e}"));
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
-        .build()
-        .map_err(|e| failed(&e))?;
-    let mut server = ServerConfig::builder_with_details(provider.clone(), now.clone())
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|e| failed(&e))?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(chain.clone(), key.clone_key())
-        .map_err(|e| failed(&e))?;
-    server.alpn_protocols = vec![ALPN.to_vec()];
-    server.send_tls13_tickets = 0;
-    let mut client = ClientConfig::builder_with_details(provider.clone(), now)
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|e| failed(&e))?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ChainVerifier { roots, provider }))
-        .with_client_auth_cert(chain, key)
-        .map_err(|e| failed(&e))?;
-    client.alpn_protocols = vec![ALPN.to_vec()];
-    client.resumption = Resumption::disabled();
-    client.enable_sni = false;
-    Ok(LoadedCertificates {
-        server: Arc::new(server),
-        client: Arc::new(client),
-        own,
-        revoked,
-        stamps,
+        invalid(path, format_args!("line {line}: {cause}"))
     })
 }
 
+fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    let certificates = CertificateDer::pem_slice_iter(&read(path, Protection::Integrity)?)
+        .collect::<std::result::Result<Vec<_>, _>>()
+        .map_err(|e| invalid(path, e))?;
+    if certificates.is_empty() {
+        return Err(invalid(path, "the file contains no certificate"));
+    }
+    Ok(certificates)
+}
+
+fn load_key(files: &TlsFiles) -> Result<Arc<CertifiedKey>> {
+    let chain = load_certificates(&files.certificate)?;
+    // Omit the underlying error, so that no key material can end up in a log.
+    let key = PrivateKeyDer::from_pem_slice(&read(&files.key, Protection::Secret)?)
+        .map_err(|_| invalid(&files.key, "the file contains no PEM private key"))?;
+    let signer = any_supported_type(&key)
+        .map_err(|_| invalid(&files.key, "the private key is invalid or unsupported"))?;
+    let key = CertifiedKey::new(chain, signer);
+    key.keys_match().map_err(|error| match error {
+        rustls::Error::InvalidCertificate(cause) => {
+            invalid(&files.certificate, format_args!("invalid certificate: {cause}"))
+        }
+        _ => invalid(&files.key, "the private key does not match the certificate"),
+    })?;
+    Ok(Arc::new(key))
+}
+
+/// Loads `tls_ca`, and builds the configuration if `key` is valid under it.
+fn configure(
+    files: &TlsFiles,
+    owner: &TlsOwner,
+    clock: &Arc<dyn Clock>,
+    key: Arc<CertifiedKey>,
+    revoked: HashSet<Fingerprint>,
+) -> Result<LoadedCertificates> {
+    let mut trust = Trust::default();
+    for root in load_certificates(&files.ca)? {
+        trust.add_root(&root).map_err(|e| invalid(&files.ca, e))?;
+    }
+    trust.revoked = revoked;
+    let own = owner
+        .verify(&key, &trust, unix_time(&**clock))
+        .map_err(|cause| invalid(&files.certificate, cause))?;
+
+    let provider = Arc::new(default_provider());
+    let algorithms = provider.signature_verification_algorithms;
+    let verifier = Arc::new(ChainVerifier { trust: trust.clone(), algorithms });
+    let resolver = Arc::new(SingleCertAndKey::from(key.clone()));
+    let now: Arc<dyn TimeProvider> = Arc::new(TlsClock(clock.clone()));
+    let failed = |e| Error::new(Status::Refused, format!("cannot configure TLS: {e}"));
+    let mut server = ServerConfig::builder_with_details(provider.clone(), now.clone())
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .map_err(failed)?
+        .with_client_cert_verifier(verifier.clone())
+        .with_cert_resolver(resolver.clone());
+    server.alpn_protocols = vec![ALPN.to_vec()];
+    server.send_tls13_tickets = 0;
+    let mut client = ClientConfig::builder_with_details(provider, now)
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .map_err(failed)?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_client_cert_resolver(resolver);
+    client.alpn_protocols = vec![ALPN.to_vec()];
+    client.resumption = Resumption::disabled();
+    client.enable_sni = false;
+    Ok(LoadedCertificates { server: Arc::new(server), client: Arc::new(client), key, own, trust })
+}
+
 impl Tls {
-    /// Loads the certificate files for `party` in `cluster`.
+    /// Loads the certificate files of `owner`.
     ///
     /// # Errors
-    /// [`Status::Io`] if a file cannot be read. [`Status::Refused`] if the certificate is for
-    /// another identity or cluster, has expired, or does not match its key. The message names the
-    /// file.
-    pub fn open(
-        files: TlsFiles,
-        cluster: &str,
-        party: &Party,
-        clock: Arc<dyn Clock>,
-    ) -> Result<Tls> {
-        let loaded = load(&files, &clock)?;
-        let tls = Tls {
-            files,
-            cluster: cluster.to_owned(),
-            party: party.clone(),
-            clock,
-            loaded: Mutex::new(Arc::new(loaded)),
+    /// [`Status::Io`] if a file cannot be read. [`Status::Refused`] if the certificate does not
+    /// match its key, or if a peer with the same CAs and revocation list would reject it. The
+    /// message names the file.
+    pub fn open(files: TlsFiles, owner: TlsOwner, clock: Arc<dyn Clock>) -> Result<Tls> {
+        let stamps = Mutex::new(Some(files.stamps()));
+        let loaded = configure(&files, &owner, &clock, load_key(&files)?, load_revoked(&files)?)?;
+        let loaded = watch::Sender::new(loaded);
+        Ok(Tls { files, owner, clock, loaded, stamps, reload_error: Mutex::default() })
+    }
+
+    /// Calls [`Tls::reload`] if a file has changed, or if the last reload has failed.
+    pub(super) fn reload_if_changed(&self) {
+        let Ok(loaded) = self.stamps.try_lock().map(|stamps| stamps.clone()) else { return };
+        if loaded != Some(self.files.stamps()) {
+            self.reload();
+        }
+    }
+
+    /// Reloads the files, and logs the outcome.
+    pub(super) fn reload(&self) {
+        let mut loaded_stamps = lock(&self.stamps);
+        let stamps = self.files.stamps();
+        let error = self.apply_files().err();
+        *loaded_stamps = error.is_none().then_some(stamps);
+        let is_new = std::mem::replace(&mut *lock(&self.reload_error), error.clone()) != error;
+        match error {
+            None => tracing::info!("reloaded the TLS files"),
+            Some(error) if is_new => tracing::warn!(
+                "cannot reload a TLS file; keeping its previous version: {}",
+                error.message()
+            ),
+            Some(_) => {}
+        }
+    }
+
+    /// Applies as many of the files as possible, so that a faulty renewal cannot delay a revocation
+    /// or the removal of a CA.
+    fn apply_files(&self) -> Result<()> {
+        let mut current = self.loaded.borrow().clone();
+        let revocations = load_revoked(&self.files).map(|revoked| current.trust.revoked = revoked);
+        let with_key = |key| {
+            configure(&self.files, &self.owner, &self.clock, key, current.trust.revoked.clone())
         };
-        tls.check(&tls.current().own)?;
-        Ok(tls)
-    }
-
-    fn current(&self) -> Arc<LoadedCertificates> {
-        self.lock().clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Arc<LoadedCertificates>> {
-        // The lock guards a single pointer, so a panic cannot leave it inconsistent.
-        lock(&self.loaded)
-    }
-
-    fn check(&self, own: &Certificate) -> Result<()> {
-        let invalid = |cause: String| {
-            Error::new(
-                Status::Refused,
-                format!("cannot load {}: {cause}", self.files.certificate.display()),
-            )
+        let (loaded, outcome) = match load_key(&self.files).and_then(with_key) {
+            Ok(loaded) => (loaded, revocations),
+            Err(error) => (with_key(current.key.clone()).unwrap_or(current), Err(error)),
         };
-        if own.cluster != self.cluster || own.party != self.party {
-            return Err(invalid(format!(
-                "the certificate is for {own}, but this is {} of cluster {}",
-                self.party, self.cluster
-            )));
-        }
-        if self.expires_in_s(own) <= 0 {
-            return Err(invalid(format!(
-                "the certificate expired {} s ago",
-                -self.expires_in_s(own)
-            )));
-        }
-        Ok(())
+        self.loaded.send_replace(loaded);
+        outcome
     }
 
-    fn expires_in_s(&self, own: &Certificate) -> i64 {
-        let now = self.clock.realtime_ns() / 1_000_000_000;
-        i64::try_from(own.not_after_s)
-            .unwrap_or(i64::MAX)
-            .saturating_sub(i64::try_from(now).unwrap_or(i64::MAX))
+    pub(super) fn reload_error(&self) -> Option<String> {
+        lock(&self.reload_error).as_ref().map(|error| error.message().to_owned())
     }
 
-    /// Reloads the files if any has changed, and returns whether a reload happened.
-    ///
-    /// A reload can fail, for example when the certificate has been replaced but its key has not.
-    /// The old certificates then stay in use, but the revocation list is still updated if its file
-    /// is valid.
-    ///
-    /// # Errors
-    /// Same as [`Tls::open`].
-    pub fn reload(&self) -> Result<bool> {
-        let current = self.current();
-        let paths = [&self.files.ca, &self.files.certificate, &self.files.key]
-            .into_iter()
-            .chain(&self.files.revoked);
-        let changed = paths.zip(&current.stamps).any(|(path, stamp)| {
-            fs::metadata(path).map_or(true, |metadata| stamp_of(&metadata) != *stamp)
-        });
-        if changed {
-            let loaded = load(&self.files, &self.clock)
-                .and_then(|loaded| self.check(&loaded.own).map(|()| loaded));
-            let loaded = match loaded {
-                Ok(loaded) => loaded,
-                Err(error) => {
-                    if let Ok((revoked, _)) = load_revoked(&self.files) {
-                        let current = LoadedCertificates::clone(&current);
-                        *self.lock() = Arc::new(LoadedCertificates { revoked, ..current });
-                    }
-                    return Err(error);
-                }
-            };
-            *self.lock() = Arc::new(loaded);
-        }
-        Ok(changed)
+    /// Returns a future that completes once the certificate now in use has been replaced.
+    pub(super) fn renewal(&self) -> impl Future<Output = ()> {
+        let mut changes = self.loaded.subscribe();
+        let key = changes.borrow().key.clone();
+        async move { drop(changes.wait_for(|loaded| loaded.key.cert != key.cert).await) }
     }
 
-    /// Returns whether a certificate has been revoked.
-    pub fn is_revoked(&self, certificate: &Certificate) -> bool {
-        self.current().revoked.contains(&certificate.fingerprint)
+    pub(super) fn now(&self) -> UnixTime {
+        unix_time(&*self.clock)
     }
 
-    /// Returns the seconds until this process's certificate expires. Negative once it has expired.
-    pub fn expiry_s(&self) -> i64 {
-        self.expires_in_s(&self.current().own)
+    /// See [`Trust::verify`].
+    pub(super) fn verify(
+        &self,
+        chain: &[CertificateDer<'_>],
+        usage: CertificateUsage,
+    ) -> std::result::Result<SignedCertificate, String> {
+        SignedCertificate::verify(chain, &self.loaded.borrow().trust, usage, self.now())
+    }
+
+    /// See [`Trust::check`].
+    pub(super) fn check(&self, peer: &SignedCertificate) -> std::result::Result<(), String> {
+        let checked = self.loaded.borrow().trust.check(&peer.chain, self.now());
+        checked.map_err(|cause| format!("cannot trust {}: {cause}", peer.identity))
+    }
+
+    /// Returns the certificate in a peer's chain that expires first.
+    pub(super) fn peer_expiry(&self, peer: &SignedCertificate) -> ChainEntry {
+        self.loaded.borrow().trust.first_to_expire(&peer.chain, self.now())
+    }
+
+    /// Returns the certificate in this process's chain that expires first.
+    pub(super) fn own_expiry(&self) -> ChainEntry {
+        let loaded = self.loaded.borrow();
+        loaded.trust.first_to_expire(&loaded.own, self.now())
     }
 
     pub(super) fn server(&self) -> Arc<ServerConfig> {
-        self.current().server.clone()
+        self.loaded.borrow().server.clone()
     }
 
     pub(super) fn client(&self) -> Arc<ClientConfig> {
-        self.current().client.clone()
-    }
-
-    /// Returns the remaining validity of `certificate`, in whole seconds.
-    pub(super) fn remaining_validity(&self, certificate: &Certificate) -> Duration {
-        Duration::from_secs(u64::try_from(self.expires_in_s(certificate)).unwrap_or(0))
+        self.loaded.borrow().client.clone()
     }
 }

@@ -103,6 +103,15 @@ impl Node {
         self.cluster_engine()?.snapshot(self.0.context.clock.realtime_ns() / 1_000)
     }
 
+    /// Reloads the TLS files without waiting for the periodic check. The log and the status report
+    /// the outcome. Does nothing without TLS.
+    #[doc(hidden)]
+    pub fn reload_tls(&self) {
+        if let Some(net) = self.cluster_engine().ok().and_then(ClusterEngine::endpoint) {
+            net.reload_tls();
+        }
+    }
+
     /// Returns whether access to the cluster is restricted. That is the case if this node uses TLS
     /// or a shared secret, or is a member that enforces an ACL. A service that exposes this node's
     /// data must then authenticate its own users. Never fails and contacts no other node.

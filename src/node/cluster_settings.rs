@@ -12,7 +12,9 @@ use crate::client;
 use crate::consensus::{ElectionTiming, NodeAddresses};
 use crate::engine::MemberOptions;
 use crate::ledger::AclTable;
-use crate::net::{self, Party, Secret, Tcp, TcpOptions, Tls, TlsFiles, TransportSecurity};
+use crate::net::{
+    self, Party, Secret, Tcp, TcpOptions, Tls, TlsFiles, TlsOwner, TransportSecurity,
+};
 
 /// Returns whether these settings make the node a member of a cluster.
 pub(super) fn is_member(config: &Config) -> Result<bool> {
@@ -175,12 +177,12 @@ fn security(config: &Config, party: &Party, clock: &Arc<dyn Clock>) -> Result<Tr
     }
     let [ca, certificate, key] = files.map(PathBuf::from);
     let revoked = Some(config.get("tls_revoked")?).filter(|f| !f.is_empty()).map(PathBuf::from);
-    let tls = Tls::open(
-        TlsFiles { ca, certificate, key, revoked },
-        config.get("cluster_id")?,
-        party,
-        clock.clone(),
-    )?;
+    let owner = TlsOwner {
+        cluster: config.get("cluster_id")?.to_owned(),
+        party: party.clone(),
+        listens: matches!(party, Party::Node(_)) || !config.get("failsafe_listen")?.is_empty(),
+    };
+    let tls = Tls::open(TlsFiles { ca, certificate, key, revoked }, owner, clock.clone())?;
     Ok(TransportSecurity::Tls(Arc::new(tls)))
 }
 

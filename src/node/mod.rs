@@ -80,7 +80,10 @@ pub use crate::gossip::{PeerChange, PeerState};
 pub use crate::ledger::HANDOVER_RECORD_MAX;
 pub use crate::ledger::{ACL_MAX, ClientUsage, LockMode, REVOKE_REASON_MAX};
 #[cfg(feature = "cluster")]
-pub use crate::net::{MemberHealth, SecurityMode};
+#[doc(hidden)]
+pub use crate::net::{CertificateUsage, check_external_chain};
+#[cfg(feature = "cluster")]
+pub use crate::net::{ChainLink, ClientCertificate, MemberHealth, SecurityMode};
 pub use clocks::ClockStatus;
 #[cfg(feature = "cluster")]
 pub use cluster::{GossipKeyChange, JOIN_TOKEN_TTL_MAX, JOIN_TOKEN_TTL_MIN};

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::base::json;
 use crate::gate::{DenialReason, GateMode, GatePhase, GateStatus};
-use crate::net::SecurityMode;
+use crate::net::{ChainLink, ClientCertificate, SecurityMode};
 
 /// See [`crate::node::NodeReport`].
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -137,6 +137,10 @@ pub(crate) struct ReportedNet {
     pub connections: usize,
     pub rejected: BTreeMap<String, u64>,
     pub certificate_expires_s: Option<i64>,
+    #[serde(deserialize_with = "or_default")]
+    pub certificate_link: Option<ChainLink>,
+    #[serde(deserialize_with = "or_default")]
+    pub client_certificates: Vec<ClientCertificate>,
     pub reload_error: Option<String>,
 }
 
@@ -249,6 +253,8 @@ impl From<ClusterStatus> for ReportedCluster {
                 connections: net.connections,
                 rejected: net.rejected,
                 certificate_expires_s: net.certificate_expires_s,
+                certificate_link: net.certificate_link,
+                client_certificates: net.client_certificates,
                 reload_error: net.reload_error,
             }),
         }

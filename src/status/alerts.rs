@@ -11,16 +11,15 @@ use super::format::{
     count, escaped, format_duration, list, name_argument, name_list, responding_members,
     shell_quote,
 };
-use super::group_alerts;
+use super::history_alerts;
 use super::view::{GateRow, MemberRole, MemberRow, PhaseReason, ScheduleRow, StatusView};
+use super::{certificate_alerts, group_alerts};
 use crate::catalog::CatalogHostRow;
 use crate::gate::{DenialReason, GateMode};
-use crate::node::{LeaseState, MemberHealth, ProcessInfo};
+use crate::node::{LeaseState, MemberHealth};
 use crate::orchestrator::RunState;
 use crate::replication::GroupStatus;
 
-/// Alert when a certificate expires in fewer than this many seconds.
-const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
 /// Alert when p99 fsync latency exceeds this.
 const SLOW_FSYNC: Duration = Duration::from_millis(50);
 
@@ -125,8 +124,8 @@ pub const RULES: [AlertRule; 34] = [
     rule("renewal_late", AlertLevel::Warning, renewal_late),
     rule("clock_unreliable", AlertLevel::Warning, clock_unreliable),
     rule("disk_slow", AlertLevel::Warning, disk_slow),
-    rule("certificate_expires", AlertLevel::Warning, certificate_expires),
-    rule("certificate_reload", AlertLevel::Warning, certificate_reload),
+    rule("certificate_expires", AlertLevel::Warning, certificate_alerts::expires),
+    rule("certificate_reload", AlertLevel::Warning, certificate_alerts::reload),
     rule("schedule_failed", AlertLevel::Warning, schedule_failed),
     rule("schedule_stuck", AlertLevel::Warning, schedule_stuck),
     rule("schedule_missed", AlertLevel::Warning, schedule_missed),
@@ -201,7 +200,7 @@ fn doctor(member: &MemberRow) -> String {
 }
 
 /// Quotes a path for a suggested command. A member of another version may not report the path.
-fn path_argument(path: Option<&str>) -> String {
+pub(super) fn path_argument(path: Option<&str>) -> String {
     shell_quote(path.unwrap_or("PATH"))
 }
 
@@ -210,7 +209,7 @@ fn server(gate: &GateRow) -> &str {
 }
 
 /// Returns a finding about `node`. Its text tells the operator to run `fix` on that node's machine.
-fn machine_finding(node: &str, title: String, text: &str, fix: String) -> Finding {
+pub(super) fn machine_finding(node: &str, title: String, text: &str, fix: String) -> Finding {
     let text = format!("{text} Run the suggested command on the machine of {}.", escaped(node));
     Finding { node: Some(node.to_owned()), subject: None, title, text, fix: Some(fix) }
 }
@@ -441,42 +440,6 @@ fn disk_slow(status: &StatusView) -> Vec<Finding> {
     status.members.iter().filter_map(finding).collect()
 }
 
-fn certificate_expires(status: &StatusView) -> Vec<Finding> {
-    let finding = |member: &MemberRow| {
-        let remaining_s =
-            member.certificate_expires_s.filter(|remaining| *remaining < CERTIFICATE_WARNING_S)?;
-        let when = match u64::try_from(remaining_s) {
-            Ok(remaining_s) => {
-                format!("expires in {}", format_duration(Duration::from_secs(remaining_s)))
-            }
-            Err(_) => "has expired".to_owned(),
-        };
-        let title = format!("The certificate of {} {when}", escaped(&member.name));
-        let text = "Replace the certificate files. They are reloaded within 10 seconds, without a \
-                    restart.";
-        let certificate = path_argument(member.process.tls_cert.as_deref());
-        let fix = format!("openssl x509 -enddate -noout -in {certificate}");
-        Some(machine_finding(&member.name, title, text, fix))
-    };
-    status.members.iter().filter_map(finding).collect()
-}
-
-fn certificate_reload(status: &StatusView) -> Vec<Finding> {
-    let finding = |member: &MemberRow| {
-        let error = member.reload_error.as_ref()?;
-        let title = format!("{} cannot reload its certificate", escaped(&member.name));
-        let text = format!("The previous certificate remains in use: {error}.");
-        let ProcessInfo { tls_ca, tls_cert, .. } = &member.process;
-        let fix = format!(
-            "openssl verify -CAfile {} {}",
-            path_argument(tls_ca.as_deref()),
-            path_argument(tls_cert.as_deref())
-        );
-        Some(machine_finding(&member.name, title, &text, fix))
-    };
-    status.members.iter().filter_map(finding).collect()
-}
-
 fn ops_listen_failed(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| {
         let error = member.ops_listen_error.as_ref()?;
@@ -670,7 +633,7 @@ fn safe_setting(option: &str) -> String {
 mod tests {
     use super::*;
     use crate::base::SessionId;
-    use crate::node::EngineKind;
+    use crate::node::{EngineKind, ProcessInfo};
     use crate::replication::{
         CallbackError, GroupSettings, LossStatus, Problem, ProblemCode, ReplicaState, ReplicaStatus,
     };

@@ -3,6 +3,7 @@
 //! copy, and queries a member instead.
 
 pub mod alerts;
+mod certificate_alerts;
 pub mod events;
 mod format;
 mod gates;
@@ -378,6 +379,9 @@ fn members(
         row.ops_listen_error = report.ops_listen_error.clone();
         row.hung_checks = report.hung_checks.clone();
         row.certificate_expires_s = net.and_then(|net| net.certificate_expires_s);
+        row.certificate_link = net.and_then(|net| net.certificate_link);
+        row.client_certificates =
+            net.map(|net| net.client_certificates.clone()).unwrap_or_default();
         row.reload_error = net.and_then(|net| net.reload_error.clone());
         row.version = status.version.clone();
         row.level = status.level;

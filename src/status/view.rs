@@ -14,10 +14,12 @@ use crate::base::code::code_enum;
 use crate::base::json;
 use crate::catalog::CatalogHostRow;
 use crate::gate::{DenialReason, GateMode};
-use crate::node::{EngineKind, EventLevel, LeaseState, MemberHealth, ProcessInfo};
+use crate::node::{
+    ChainLink, ClientCertificate, EngineKind, EventLevel, LeaseState, MemberHealth, ProcessInfo,
+};
 use crate::orchestrator::RunState;
 use crate::replication::GroupStatus;
-use crate::status::NodeCallbackError;
+use crate::status::{GroupHistory, NodeCallbackError};
 
 /// Schema version.
 pub const SCHEMA: u32 = 1;
@@ -180,6 +182,12 @@ pub struct MemberRow {
     pub hung_checks: Vec<String>,
     /// Seconds until the member's certificate expires. Negative if it has expired.
     pub certificate_expires_s: Option<i64>,
+    /// The certificate in the member's chain to which `certificate_expires_s` refers.
+    #[serde(skip)]
+    pub certificate_link: Option<ChainLink>,
+    /// The member's clients whose certificates have expired or expire next.
+    #[serde(skip)]
+    pub client_certificates: Vec<ClientCertificate>,
     /// Why the member could not reload its changed certificate files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reload_error: Option<String>,

@@ -7,6 +7,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tenure::base::permissions::{self, Protection};
+use tenure::node::{CertificateUsage, check_external_chain};
 use tokio_rustls::TlsAcceptor;
 
 const MAX_PASSWORD_BYTES: usize = 4096;
@@ -32,7 +33,8 @@ pub fn read_certificate(certificate: &Path, key: &Path) -> Result<TlsAcceptor, S
     let (chain, secret) =
         (read(certificate, Protection::Integrity)?, read(key, Protection::Secret)?);
     let configure = || -> Result<ServerConfig, Box<dyn std::error::Error>> {
-        let chain = CertificateDer::pem_slice_iter(&chain).collect::<Result<_, _>>()?;
+        let chain = CertificateDer::pem_slice_iter(&chain).collect::<Result<Vec<_>, _>>()?;
+        check_external_chain(&chain, CertificateUsage::Server)?;
         Ok(ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_no_client_auth()

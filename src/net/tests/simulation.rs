@@ -285,7 +285,8 @@ pub fn with_tls(
         key: write(key.serialize_pem()),
         revoked: None,
     };
-    let tls = Tls::open(files, cluster, party, Arc::new(crate::base::SystemClock)).unwrap();
+    let owner = TlsOwner { cluster: cluster.clone(), party: party.clone(), listens: true };
+    let tls = Tls::open(files, owner, Arc::new(crate::base::SystemClock)).unwrap();
     NetProcessBuilder { security: TransportSecurity::Tls(Arc::new(tls)), ..builder }
 }
 
@@ -312,4 +313,17 @@ async fn aged_tls_connections_are_replaced_whether_busy_or_idle() {
     sleep(3_600 * SECOND).await;
     echo().await.unwrap();
     assert_eq!((a.net.status().established, a.net.status().connections), (3, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn expired_client_is_forgotten_after_an_hour() {
+    let (directory, ca) = (tempfile::tempdir().unwrap(), certificate_authority());
+    let network = SimulatedNetwork::new(Box::new(SeededRng::new(3)));
+    let a = with_tls(process_on(&network, "a"), &ca, directory.path()).build();
+    let rejection = (a.net.0.tls().unwrap().own_expiry(), crate::net::now());
+    a.net.0.expired_clients.lock().unwrap().insert("db".to_owned(), rejection);
+    sleep(3_500 * SECOND).await;
+    assert_eq!(a.net.status().client_certificates.len(), 1);
+    sleep(200 * SECOND).await;
+    assert_eq!(a.net.status().client_certificates, []);
 }

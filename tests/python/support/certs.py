@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import os
 import subprocess
+import tempfile
+import time
 from pathlib import Path
+from typing import Any
 
 from cluster import Cluster, Member
 from waiting import LIMIT
@@ -21,69 +24,95 @@ def openssl(*arguments: str, stdin: str = "") -> None:
     )
 
 
-class CertificateAuthority:
-    """Certificate authority that keeps its files and the certificates it issues in a directory."""
+_CA_CONFIG = """
+[ca]
+default_ca = ca
+database = {work}/index
+new_certs_dir = {work}
+rand_serial = yes
+default_md = sha256
+policy = policy
+x509_extensions = extensions
+[policy]
+commonName = supplied
+[extensions]
+{extensions}
+"""
 
-    def __init__(self, root: Path, name: str = "ca") -> None:
+
+class CertificateAuthority:
+    """Certificate authority that keeps its files and the certificates it issues in a directory.
+
+    With a ``parent``, it is an intermediate CA. Periods are in days from now, and may be fractions.
+    """
+
+    def __init__(
+        self,
+        root: Path,
+        name: str = "ca",
+        days: float = 3650,
+        parent: CertificateAuthority | None = None,
+    ) -> None:
         root.mkdir(parents=True, exist_ok=True)
         self.root = root
         self.certificate = root / f"{name}.pem"
-        self._key = root / f"{name}.key"
-        openssl(
-            *(
-                "req",
-                "-x509",
-                "-newkey",
-                "ec",
-                "-pkeyopt",
-                "ec_paramgen_curve:P-256",
-                "-nodes",
-                "-days",
-                "3650",
-            ),
-            *("-subj", f"/CN={name}", "-keyout", str(self._key), "-out", str(self.certificate)),
-        )
+        self.anchor: Path = parent.anchor if parent else self.certificate
+        extensions = "basicConstraints = critical, CA:true\nkeyUsage = keyCertSign"
+        (parent or self)._sign(self.certificate, extensions, -30, days)
 
-    def issue(self, name: str, *uris: str, days: int = 30) -> dict[str, str]:
+    def _sign(self, target: Path, extensions: str, start: float, end: float) -> None:
+        def date(days: float) -> str:
+            return time.strftime("%y%m%d%H%M%SZ", time.gmtime(time.time() + days * 86400))
+
+        with tempfile.TemporaryDirectory(dir=self.root) as work:
+            key, request, signed, config = (
+                f"{work}/{name}" for name in ("key", "csr", "pem", "cnf")
+            )
+            Path(work, "index").touch()
+            Path(config).write_text(_CA_CONFIG.format(work=work, extensions=extensions))
+            openssl(
+                *("req", "-new", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"),
+                *("-subj", f"/CN={target.stem}", "-keyout", key, "-out", request),
+            )
+            issuer = [
+                f"-cert={self.certificate}",
+                f"-keyfile={self.certificate.with_suffix('.key')}",
+            ]
+            openssl(
+                *("ca", "-batch", "-notext", "-config", config, "-in", request, "-out", signed),
+                *("-startdate", date(start), "-enddate", date(end)),
+                *(["-selfsign", "-keyfile", key] if target == self.certificate else issuer),
+            )
+            if self.certificate != self.anchor:
+                Path(signed).write_text(Path(signed).read_text() + self.certificate.read_text())
+            os.chmod(key, 0o600)
+            os.replace(key, target.with_suffix(".key"))
+            os.replace(signed, target)
+
+    def issue(
+        self,
+        name: str,
+        *uris: str,
+        start: float = -30,
+        days: float = 30,
+        usage: str = "serverAuth, clientAuth",
+    ) -> dict[str, str]:
         """Issues a certificate with these URI SANs and returns the TLS settings that use it.
 
         Replaces any files issued earlier under ``name``: first the key, then the certificate.
         """
-        key, request, certificate, extensions = (
-            self.root / f"{name}.{suffix}" for suffix in ("key", "csr", "pem", "ext")
-        )
-        new_key, new_certificate = self.root / f"{name}.key.new", self.root / f"{name}.pem.new"
-        alternatives = ",".join(f"URI:{uri}" for uri in uris)
-        usage = "extendedKeyUsage = serverAuth, clientAuth\n"
-        extensions.write_text(usage + (f"subjectAltName = {alternatives}\n" if uris else ""))
-        openssl(
-            *("req", "-new", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"),
-            *("-subj", f"/CN={name}", "-keyout", str(new_key), "-out", str(request)),
-        )
-        openssl(
-            *(
-                "x509",
-                "-req",
-                "-in",
-                str(request),
-                "-CA",
-                str(self.certificate),
-                "-CAkey",
-                str(self._key),
-                "-CAcreateserial",
-            ),
-            *("-days", str(days), "-extfile", str(extensions), "-out", str(new_certificate)),
-        )
-        new_key.chmod(0o600)
-        os.replace(new_key, key)
-        os.replace(new_certificate, certificate)
-        return {"tls_ca": str(self.certificate), "tls_cert": str(certificate), "tls_key": str(key)}
+        extensions = f"extendedKeyUsage = {usage}\n"
+        if uris:
+            extensions += "subjectAltName = " + ",".join(f"URI:{uri}" for uri in uris)
+        certificate, key = self.root / f"{name}.pem", self.root / f"{name}.key"
+        self._sign(certificate, extensions, start, days)
+        return {"tls_ca": str(self.anchor), "tls_cert": str(certificate), "tls_key": str(key)}
 
-    def member(self, node: str, days: int = 30) -> dict[str, str]:
-        return self.issue(node, f"tenure://tenure/{node}", days=days)
+    def member(self, node: str, **options: Any) -> dict[str, str]:
+        return self.issue(node, f"tenure://tenure/{node}", **options)
 
-    def client(self, name: str) -> dict[str, str]:
-        return self.issue(f"client-{name}", f"tenure://tenure/client/{name}")
+    def client(self, name: str, **options: Any) -> dict[str, str]:
+        return self.issue(f"client-{name}", f"tenure://tenure/client/{name}", **options)
 
 
 class TlsCluster(Cluster):

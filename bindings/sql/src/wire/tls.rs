@@ -11,6 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tenure::base::permissions::{self, Protection};
 use tenure::base::sync::lock;
+use tenure::node::{CertificateUsage, check_external_chain};
 
 /// ALPN protocol name.
 const ALPN_PROTOCOL: &[u8] = b"postgresql";
@@ -31,7 +32,13 @@ pub struct Certificate {
 pub struct CertificateFiles {
     certificate: PathBuf,
     key: PathBuf,
-    current: Mutex<(Option<[SystemTime; 2]>, Certificate)>,
+    current: Mutex<LoadedCertificate>,
+}
+
+struct LoadedCertificate {
+    certificate: Certificate,
+    modified_times: Option<[SystemTime; 2]>,
+    reload_error: Option<String>,
 }
 
 impl CertificateFiles {
@@ -40,7 +47,11 @@ impl CertificateFiles {
     /// # Errors
     /// Fails if a file is unreadable or invalid.
     pub fn open(certificate: PathBuf, key: PathBuf) -> Result<CertificateFiles, String> {
-        let current = Mutex::new((modified_times(&certificate, &key), read(&certificate, &key)?));
+        let current = Mutex::new(LoadedCertificate {
+            modified_times: modified_times(&certificate, &key),
+            certificate: read(&certificate, &key)?,
+            reload_error: None,
+        });
         Ok(CertificateFiles { certificate, key, current })
     }
 
@@ -49,14 +60,21 @@ impl CertificateFiles {
     pub fn current(&self) -> Certificate {
         let mut current = lock(&self.current);
         let modified_times = modified_times(&self.certificate, &self.key);
-        if modified_times.is_some() && modified_times != current.0 {
-            current.0 = modified_times;
+        if modified_times.is_some() && modified_times != current.modified_times {
+            // A failure is retried, because time or a chmod can make the same files valid.
             match read(&self.certificate, &self.key) {
-                Ok(certificate) => current.1 = certificate,
-                Err(error) => tracing::warn!("{error}; keeping the previous certificate"),
+                Ok(certificate) => {
+                    *current =
+                        LoadedCertificate { certificate, modified_times, reload_error: None };
+                }
+                Err(error) if current.reload_error.as_ref() == Some(&error) => {}
+                Err(error) => {
+                    tracing::warn!("{error}; keeping the previous certificate");
+                    current.reload_error = Some(error);
+                }
             }
         }
-        current.1.clone()
+        current.certificate.clone()
     }
 }
 
@@ -75,6 +93,8 @@ fn read(certificate: &PathBuf, key: &PathBuf) -> Result<Certificate, String> {
     let pem = read(certificate, Protection::Integrity)?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let chain = chain.map_err(|e| load_error(certificate, &e))?;
+    check_external_chain(&chain, CertificateUsage::Server)
+        .map_err(|e| load_error(certificate, &e))?;
     let secret = PrivateKeyDer::from_pem_slice(&read(key, Protection::Secret)?)
         .map_err(|e| load_error(key, &e))?;
     let mut scram = ScramServerAuth::new();

@@ -16,6 +16,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use tonic::Code;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
@@ -23,6 +25,7 @@ use super::auth::{Login, MemberChannel};
 use super::rpc::UnaryRequest;
 use crate::base::permissions::{self, Protection};
 use crate::base::{Config, Error, Result, Status};
+use crate::net::{CertificateUsage, check_external_chain};
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before the first hedged attempt. It doubles with each further attempt.
@@ -201,7 +204,14 @@ fn tls(config: &Config) -> Result<Option<ClientTlsConfig>> {
     };
     let certificate = read("tls_cert", Protection::Integrity)?;
     let identity = match (certificate, read("tls_key", Protection::Secret)?) {
-        (Some(certificate), Some(key)) => Some(Identity::from_pem(certificate, key)),
+        (Some(certificate), Some(key)) => {
+            // tonic reports malformed PEM.
+            let chain: Vec<_> =
+                CertificateDer::pem_slice_iter(&certificate).map_while(|der| der.ok()).collect();
+            check_external_chain(&chain, CertificateUsage::Client)
+                .map_err(|cause| Error::invalid("tls_cert", cause))?;
+            Some(Identity::from_pem(certificate, key))
+        }
         (Some(_), None) => return Err(Error::invalid("tls_cert", "requires tls_key")),
         (None, Some(_)) => return Err(Error::invalid("tls_key", "requires tls_cert")),
         (None, None) => None,
