@@ -1,16 +1,18 @@
 //! Interruption by SIGINT, SIGTERM and SIGHUP.
 //!
 //! A signal makes the command's current wait fail. The command then unwinds, which closes its
-//! session and restores the terminal, and the process terminates with that signal.
+//! session and restores the terminal, and the process terminates with that signal. A server
+//! instead receives the signals as [`ServerSignals`].
 
 use std::sync::OnceLock;
-use std::sync::mpsc::{self, Receiver};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use libc::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tenure::base::interrupt::{self, InterruptPoll};
+use tenure::node::Node;
 
 use crate::error::{Error, Result};
 use crate::os;
@@ -27,9 +29,12 @@ pub fn termination_signals() -> impl Iterator<Item = i32> {
     [SIGINT, SIGTERM, SIGHUP].into_iter().filter(|&signal| !os::is_ignored(signal))
 }
 
-/// Starts one thread that calls `handler` for each termination signal.
-fn handle(handler: impl FnMut(i32) + Send + 'static) -> Result<()> {
-    Signals::new(termination_signals())
+/// Starts one thread that calls `handler` whenever one of `signals` arrives.
+fn handle(
+    signals: impl Iterator<Item = i32>,
+    handler: impl FnMut(i32) + Send + 'static,
+) -> Result<()> {
+    Signals::new(signals)
         .and_then(|mut signals| {
             let thread = thread::Builder::new().name("tenure-signals".to_owned());
             thread.spawn(move || signals.forever().for_each(handler))
@@ -41,7 +46,7 @@ fn handle(handler: impl FnMut(i32) + Send + 'static) -> Result<()> {
 /// Makes termination signals interrupt the calling thread.
 pub fn watch() -> Result<()> {
     let command = thread::current();
-    handle(move |signal| {
+    handle(termination_signals(), move |signal| {
         interrupt(signal);
         command.unpark();
         thread::sleep(UNWIND_TIMEOUT);
@@ -49,12 +54,33 @@ pub fn watch() -> Result<()> {
     })
 }
 
-/// Returns a channel that receives a message for each termination signal. For a server, these
-/// signals are not interruptions but the normal way to stop.
-pub fn shutdown_requests() -> Result<Receiver<()>> {
-    let (sender, requests) = mpsc::channel();
-    handle(move |_| _ = sender.send(()))?;
-    Ok(requests)
+/// The signals of a server: SIGINT and SIGTERM request a shutdown, and SIGHUP a reload.
+pub struct ServerSignals(Receiver<i32>);
+
+impl ServerSignals {
+    pub fn install() -> Result<ServerSignals> {
+        let (sender, received) = mpsc::channel();
+        // A reload is harmless, so SIGHUP is handled even under nohup(1).
+        handle(termination_signals().chain([SIGHUP]), move |signal| _ = sender.send(signal))?;
+        Ok(ServerSignals(received))
+    }
+
+    /// Handles the next signal, if it arrives within `timeout`. Returns whether to shut down.
+    pub fn should_stop(&self, node: &Node, timeout: Duration) -> bool {
+        match self.0.recv_timeout(timeout) {
+            Ok(SIGHUP) => {
+                tracing::info!(target: "tenure", "received SIGHUP; reloading any TLS files");
+                node.reload_tls();
+                false
+            }
+            received => received != Err(RecvTimeoutError::Timeout),
+        }
+    }
+
+    /// Handles signals until a shutdown is requested.
+    pub fn wait_for_stop(&self, node: &Node) {
+        while !self.should_stop(node, Duration::MAX) {}
+    }
 }
 
 /// Interrupts the command, which then terminates with `signal`.

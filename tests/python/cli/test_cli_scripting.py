@@ -228,7 +228,7 @@ def test_dev_node_starts_and_cleans_up(tmp_path):
             assert live.read() == b"live\n"
         assert list(tmp_path.iterdir())
     finally:
-        server.send_signal(signal.SIGHUP)
+        server.send_signal(signal.SIGTERM)
         _, err = server.communicate(timeout=LIMIT)
     assert server.returncode == 0
     assert {line.split()[1] for line in err.splitlines()} == {"INFO"}, err

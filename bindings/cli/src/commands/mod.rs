@@ -33,7 +33,7 @@ use crate::error::{Exit, Result};
 #[derive(clap::Subcommand)]
 pub enum Command {
     // Running members and programs.
-    /// Run a cluster member until SIGTERM, SIGINT or SIGHUP
+    /// Run a cluster member until SIGTERM or SIGINT
     Node(node::Args),
     /// Run a program while holding a lock
     Lock(lock::Args),

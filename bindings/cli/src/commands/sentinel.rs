@@ -7,7 +7,7 @@ use tenure_sentinel::{Address, ServerOptions};
 
 use crate::context::Context;
 use crate::error::{Error, Exit, Result};
-use crate::signals;
+use crate::signals::ServerSignals;
 
 #[derive(clap::Subcommand)]
 pub enum Action {
@@ -41,7 +41,7 @@ pub struct ServeArgs {
 }
 
 pub fn run(Action::Serve(args): Action, context: &Context) -> Result<Exit> {
-    let shutdown = signals::shutdown_requests()?;
+    let signals = ServerSignals::install()?;
     let client = context.connect()?;
     let options = ServerOptions {
         password_file: args.password_file,
@@ -57,6 +57,6 @@ pub fn run(Action::Serve(args): Action, context: &Context) -> Result<Exit> {
         &json!({ "event": "started", "listen": address }),
         format_args!("listening on {address}: redis-cli -h {host} -p {port} SENTINEL MASTERS"),
     )?;
-    let _ = shutdown.recv();
+    signals.wait_for_stop(&client);
     Ok(Exit::SUCCESS)
 }

@@ -12,7 +12,7 @@ use tenure_sql::{Listener, ServerOptions, Verifier};
 
 use crate::context::Context;
 use crate::error::{Error, Exit, Result};
-use crate::signals;
+use crate::signals::ServerSignals;
 
 /// How long a shutdown waits for the connections to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,7 +57,7 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
 }
 
 fn serve(args: ServeArgs, context: &Context) -> Result<()> {
-    let shutdown = signals::shutdown_requests()?;
+    let signals = ServerSignals::install()?;
     let client = context.connect()?;
     let options = ServerOptions { users: args.users, certificate: args.tls_cert.zip(args.tls_key) };
     let listener = Listener::open(Node::clone(&client), &args.listen, options)
@@ -67,7 +67,7 @@ fn serve(args: ServeArgs, context: &Context) -> Result<()> {
         &json!({ "event": "started", "listen": address }),
         format_args!("listening on {address}: psql -h {} -p {}", address.ip(), address.port()),
     )?;
-    let _ = shutdown.recv();
+    signals.wait_for_stop(&client);
     listener.stop(CLOSE_TIMEOUT);
     Ok(())
 }

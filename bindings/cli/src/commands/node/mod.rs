@@ -3,7 +3,6 @@
 mod systemd;
 
 use std::fmt::Display;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -15,7 +14,8 @@ use crate::context::{Context, open_node};
 use crate::error::{Error, Exit, Result};
 use crate::output::Output;
 use crate::settings::Settings;
-use crate::{signals, time};
+use crate::signals::ServerSignals;
+use crate::time;
 
 /// Interval between checks of the member's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -30,9 +30,9 @@ const DETAILS: &str = "\
 To bootstrap a cluster, start all initial members with the same --peers, which must list all of \
 them, or with the same --seeds. Later members join through --seeds.
 
-SIGTERM, SIGINT and SIGHUP shut the member down gracefully: a leader first transfers its \
-leadership. Health probes are served at http://127.0.0.1:7080/health/ready (change with --set \
-ops_listen=...).";
+SIGTERM and SIGINT shut the member down gracefully: a leader first transfers its leadership. \
+SIGHUP reloads the TLS files. Health probes are served at http://127.0.0.1:7080/health/ready \
+(change with --set ops_listen=...).";
 
 #[derive(clap::Args)]
 #[command(after_help = DETAILS)]
@@ -68,7 +68,7 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, context: &Context) -> Result<Exit> {
-    let shutdown = signals::shutdown_requests()?;
+    let signals = ServerSignals::install()?;
     let mut settings = member_settings(args, context)?;
     let _temporary = if args.dev { apply_dev_defaults(&mut settings)? } else { None };
     check_required(&settings)?;
@@ -77,7 +77,7 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     let mut manager = ServiceManager::new();
     let served = reporter
         .started(&settings, args.dev)
-        .and_then(|()| serve(&node, &shutdown, &reporter, &mut manager));
+        .and_then(|()| serve(&node, &signals, &reporter, &mut manager));
     manager.stopping();
     shut_down(&node, args.close_timeout);
     served.and(reporter.report(json!({ "event": "closed" }), "closed")).map(|()| Exit::SUCCESS)
@@ -142,7 +142,7 @@ fn check_required(settings: &Settings) -> Result<()> {
 /// Reports the leader and the members each time they change, until a shutdown is requested.
 fn serve(
     node: &Node,
-    shutdown: &Receiver<()>,
+    signals: &ServerSignals,
     reporter: &Reporter<'_>,
     manager: &mut ServiceManager,
 ) -> Result<()> {
@@ -168,7 +168,7 @@ fn serve(
             reporter.cluster(&view, cluster.term)?;
             reported = Some(view);
         }
-        if shutdown.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
+        if signals.should_stop(node, POLL_INTERVAL) {
             return Ok(());
         }
     }
