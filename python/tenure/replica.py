@@ -197,6 +197,8 @@ class Problem(TypedDict):
     """The kind of problem, for programs. Later releases may add codes."""
     message: str
     """The details, for operators."""
+    command: str | None
+    """The command that resolves the problem, if any. ``message`` says what it would lose."""
 
 
 class ReplicaStatus(TypedDict):
@@ -248,11 +250,12 @@ class GroupStatus(GroupSettings):
     """
 
     name: str
-    state: Literal["serving", "promoting", "electing", "blocked", "frozen"]
+    state: Literal["serving", "suspended", "promoting", "electing", "blocked", "frozen"]
     """Whether the group has a primary, and if not, why.
 
     A group is ``blocked`` if the reports so far allow no safe election, and ``frozen`` until an
-    operator confirms the routing table after a forced recovery.
+    operator confirms the routing table after a forced recovery. A ``suspended`` primary has lost
+    its lease, and resumes unless an election starts first.
     """
     primary: str | None
     """The primary, if one has been promoted and holds the lease or serves on promises."""

@@ -63,6 +63,21 @@ pub fn printable(message: &str) -> String {
     text
 }
 
+/// Formats a name as an argument of the `tenure` command, which unescapes it.
+pub fn name_argument(name: &str) -> String {
+    shell_quote(&escape(name.as_bytes()))
+}
+
+/// Quotes a shell argument if needed, so that a name cannot inject shell code into a suggested
+/// command.
+pub fn shell_quote(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@,+=".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
 fn push_visible(text: &mut String, c: char) {
     // Writing to a String cannot fail.
     let _ = match c {

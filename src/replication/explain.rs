@@ -2,13 +2,14 @@
 
 use std::fmt;
 
+use super::remedy::{frozen_problem, primary_problem, why_no_primary};
 use super::status::{Explanation, Problem, ProblemCode, TableView};
+use crate::base::escape::name_argument;
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, LedgerTime, NodeId, Result};
 use crate::ledger::replication::{
-    ElectionBasis, ElectionBlocker, GroupId, GroupPhase, GroupProgress, GroupReplica, GroupRow,
-    Migration, MigrationStep, NodeRow, NodeState, Placement, ProgressPage, ReplicaChange,
-    ReplicaPosition, RouteTable,
+    GroupId, GroupProgress, GroupReplica, GroupRow, Migration, MigrationStep, NodeRow, NodeState,
+    Placement, ProgressPage, ReplicaChange, ReplicaPosition, RouteTable,
 };
 
 /// What to explain.
@@ -74,7 +75,7 @@ impl fmt::Display for ExplainSubject<'_> {
 
 impl ProblemCode {
     pub(crate) fn with(self, message: impl Into<String>) -> Problem {
-        Problem { code: self, message: message.into() }
+        Problem { code: self, message: message.into(), command: None }
     }
 }
 
@@ -93,10 +94,8 @@ impl TableView<'_> {
     ) -> Vec<Explanation> {
         let table = self.table;
         if table.settings.frozen {
-            let message = "frozen after a cluster recovery, so no group has a primary; compare the \
-                           routing table with the data on the servers, then run `tenure shard \
-                           confirm`";
-            return vec![ProblemCode::Frozen.with(message).of(ExplainSubject::All)];
+            let message = "frozen after a cluster recovery, so no group has a primary";
+            return vec![frozen_problem(message).of(ExplainSubject::All)];
         }
         let mut explanations = Vec::new();
         for group in table.groups.values().filter(|group| subject.covers_group(&group.name)) {
@@ -123,14 +122,17 @@ impl TableView<'_> {
     pub(crate) fn group_problems(&self, group: &GroupRow, page: &ProgressPage) -> Vec<Problem> {
         let no_progress = GroupProgress::default();
         let progress = page.group(group.id).unwrap_or(&no_progress);
+        let name = name_argument(&group.name);
         if group.is_dropping {
             let message = "being dropped: waiting until a server confirms that the primary has \
                            stopped, or until all servers have stopped";
-            return vec![ProblemCode::Dropping.with(message)];
+            let command = format!("tenure group drop {name} --force");
+            let effect = "does not wait, although the primary may still be accepting writes";
+            return vec![ProblemCode::Dropping.with(message).suggest(command, effect)];
         }
         let mut problems = Vec::new();
         if let Some(primary) = self.primaries.get(&group.name) {
-            problems.extend(primary_problem(self.table, group, page.clock));
+            problems.extend(primary_problem(self.table, group, progress, page.clock));
             let problem = |replica| {
                 replica_problem(replica, &primary.node, progress)
                     .or_else(|| lag_problem(group, replica, progress, page.clock))
@@ -153,11 +155,8 @@ impl TableView<'_> {
             }
         }
         if group.is_paused && problems.iter().all(|problem| problem.code != ProblemCode::Paused) {
-            let message = format!(
-                "automatic failover and repair are paused; run `tenure group resume {}`",
-                group.name
-            );
-            problems.push(ProblemCode::Paused.with(message));
+            let problem = ProblemCode::Paused.with("automatic failover and repair are paused");
+            problems.push(problem.suggest(format!("tenure group resume {name}"), "resumes them"));
         }
         if let Some(successor) = &group.successor {
             let message = format!("switching over to {successor}, which must catch up first");
@@ -264,31 +263,6 @@ fn failsafe_problem(table: &RouteTable, group: &GroupRow, primary: &str) -> Opti
     Some(ProblemCode::FailsafeUnarmed.with(message))
 }
 
-/// Says why a primary that cannot serve still has its role.
-fn primary_problem(table: &RouteTable, group: &GroupRow, now: LedgerTime) -> Option<Problem> {
-    let fault = group.primary_fault.as_ref()?;
-    let command = format!("tenure group failover {}", group.name);
-    let has_successor = group.others().any(|replica| table.can_take_over(group, replica));
-    let outlook = match group.backoff {
-        _ if group.deposal.is_some() || group.successor.is_some() => {
-            "it is being replaced".to_owned()
-        }
-        _ if has_successor && group.is_paused => {
-            format!("the group is paused; `{command}` replaces it")
-        }
-        Some(backoff) if has_successor && backoff.until > now => format!(
-            "its predecessor failed too, so the failover waits {} s; `{command}` does not wait",
-            (backoff.until - now).as_secs()
-        ),
-        _ => format!(
-            "it stays until a replica can take over within the loss bound; `{command} --force` \
-             accepts a larger loss"
-        ),
-    };
-    let primary = group.last_primary()?;
-    Some(ProblemCode::PrimaryFailing.with(format!("{primary} cannot serve: {fault}; {outlook}")))
-}
-
 fn lag_problem(
     group: &GroupRow,
     replica: &GroupReplica,
@@ -314,9 +288,15 @@ fn replica_problem(
     let node = &replica.node;
     let cause = match progress.position(node) {
         _ if replica.session.is_none() => "it is down".to_owned(),
-        Some(position) if progress.position(primary) == Some(position) => {
-            format!("it has the primary's position ({position}), but that is not confirmed yet")
+        Some(position @ ReplicaPosition::At(log)) if progress.has_diverged(node, log) => {
+            let position = progress.describe(node, position);
+            format!("it must discard records that the primary lacks (position: {position})")
         }
+        // Reports are not simultaneous, so a replica can seem to be ahead.
+        Some(ReplicaPosition::At(log)) if Some(log) >= progress.primary_position => {
+            format!("the primary has not confirmed its position ({log}) yet")
+        }
+        Some(ReplicaPosition::Unknown) => "it cannot determine its position".to_owned(),
         Some(position) => format!("it is behind the primary (position: {position})"),
         None => "it has not reported its position".to_owned(),
     };
@@ -333,29 +313,6 @@ fn replica_problem(
         return None;
     };
     Some(problem)
-}
-
-fn why_no_primary(table: &RouteTable, group: &GroupRow, progress: &GroupProgress) -> Problem {
-    if let Some(promotion) = group.serving() {
-        let node = &promotion.node;
-        return ProblemCode::LeaseLost.with(if group.is_armed() {
-            format!("no known primary: {node} has lost its lease, but may be serving on promises")
-        } else {
-            format!("no primary: {node} has lost its lease")
-        });
-    }
-    if let GroupPhase::Elected(elect) = &group.phase {
-        return ProblemCode::Promoting
-            .with(format!("no primary: {} is being promoted", elect.node));
-    }
-    if table.settings.frozen {
-        return ProblemCode::Frozen.with(format!(
-            "no primary: the routing table is frozen after a cluster recovery; compare it with the \
-             data on the servers, then run `tenure shard confirm`; positions: {}",
-            describe_positions(table, group, progress)
-        ));
-    }
-    explain_election(table, group, progress)
 }
 
 /// Lists the positions of a group's replicas, and of the other servers that were opened for it.
@@ -377,6 +334,7 @@ pub(super) fn describe_positions(
             _ if table.unhealthy(group, node).is_some() => " (unhealthy)",
             _ if table.priority(group, node) == 0 => " (priority 0)",
             _ if !replica.is_proven() && group.last_promotion.is_some() => " (unproven)",
+            _ if !replica.in_sync => " (out of sync)",
             _ => "",
         };
         positions.push(format!("{node} {position}{state}"));
@@ -391,50 +349,6 @@ pub(super) fn describe_positions(
         }
     }
     positions.join(", ")
-}
-
-/// Explains a blocked election. Includes the replicas' positions, which an operator needs in order
-/// to choose a remedy.
-fn explain_election(table: &RouteTable, group: &GroupRow, progress: &GroupProgress) -> Problem {
-    let Some(blocker) = table.election_blocker(group, progress) else {
-        let mut message = "no primary: an election is in progress".to_owned();
-        let failed: Vec<_> =
-            group.members().into_iter().filter(|node| progress.has_failed(node)).collect();
-        if !failed.is_empty() {
-            message += &format!("; {} could not serve as primary", failed.join(", "));
-        }
-        return ProblemCode::Electing.with(message);
-    };
-    let positions = describe_positions(table, group, progress);
-    let remedy = match blocker {
-        ElectionBlocker::BetterCopy { .. } => {
-            "; name that replica instead, or repeat the command with --force"
-        }
-        _ if matches!(group.basis, ElectionBasis::AcceptedLoss(_)) => {
-            "; a data loss has been accepted, so the chosen replica will be elected unless the \
-             replicas that have the data return first"
-        }
-        ElectionBlocker::MissingReports(_) | ElectionBlocker::BehindFloor(_) => {
-            "; restore a replica that has the data, or accept the loss"
-        }
-        ElectionBlocker::NeedsFirstPrimary(_) => " with `tenure group switchover GROUP --to NODE`",
-        ElectionBlocker::NoEligibleReplica(_) => {
-            "; repair one, or elect it anyway with `tenure group accept-loss GROUP`"
-        }
-        ElectionBlocker::Paused => {
-            "; run `tenure group resume GROUP` or `tenure group failover GROUP`"
-        }
-    };
-    let remedy = remedy.replace("GROUP", &group.name);
-    let code = match blocker {
-        ElectionBlocker::MissingReports(_) => ProblemCode::MissingReports,
-        ElectionBlocker::BehindFloor(_) => ProblemCode::BehindFloor,
-        ElectionBlocker::NeedsFirstPrimary(_) => ProblemCode::NeedsFirstPrimary,
-        ElectionBlocker::BetterCopy { .. } => ProblemCode::BetterCopy,
-        ElectionBlocker::NoEligibleReplica(_) => ProblemCode::NoEligibleReplica,
-        ElectionBlocker::Paused => ProblemCode::Paused,
-    };
-    code.with(format!("no primary: {blocker}{remedy}; positions: {positions}"))
 }
 
 fn explain_decommission(table: &RouteTable, group: &GroupRow, node: &str) -> String {

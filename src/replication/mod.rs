@@ -18,6 +18,7 @@ mod explain;
 mod group;
 mod latency;
 mod options;
+mod remedy;
 mod reports;
 mod runtime;
 mod shard;

@@ -24,12 +24,14 @@ use crate::ledger::replication::{
 pub enum GroupState {
     /// A primary has been promoted, and holds the lease or serves on promises.
     Serving,
+    /// The primary has lost its lease, and resumes unless an election starts first.
+    Suspended,
     /// A replica has been chosen, and is being promoted.
     Promoting,
     /// The group is electing a primary.
     #[default]
     Electing,
-    /// The reports so far allow no safe election.
+    /// The reports so far allow no safe election, or all servers are down.
     Blocked,
     /// No election is held until an operator confirms the routing table.
     Frozen,
@@ -40,6 +42,7 @@ impl GroupState {
     pub fn as_str(self) -> &'static str {
         match self {
             GroupState::Serving => "serving",
+            GroupState::Suspended => "suspended",
             GroupState::Promoting => "promoting",
             GroupState::Electing => "electing",
             GroupState::Blocked => "blocked",
@@ -246,6 +249,8 @@ pub struct Problem {
     pub code: ProblemCode,
     /// The details, for operators.
     pub message: String,
+    /// The command that resolves the problem, if there is one. `message` says what it would lose.
+    pub command: Option<String>,
 }
 
 /// A [`Problem`] with its subject.
@@ -594,6 +599,8 @@ impl TableView<'_> {
         let is_blocked = |progress| self.table.election_blocker(group, progress).is_some();
         match group.phase {
             GroupPhase::Serving if self.primaries.contains_key(&group.name) => GroupState::Serving,
+            GroupPhase::Serving if group.is_down() => GroupState::Blocked,
+            GroupPhase::Serving if group.incumbent().is_some() => GroupState::Suspended,
             GroupPhase::Elected(_) => GroupState::Promoting,
             GroupPhase::Electing if self.table.settings.frozen => GroupState::Frozen,
             GroupPhase::Electing if progress.is_some_and(is_blocked) => GroupState::Blocked,

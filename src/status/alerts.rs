@@ -697,7 +697,7 @@ mod tests {
     }
 
     fn problem(code: ProblemCode) -> Problem {
-        Problem { code, message: "y has a problem".to_owned() }
+        code.with("y has a problem")
     }
 
     /// A healthy three-member cluster.

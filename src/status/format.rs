@@ -1,27 +1,9 @@
 //! Formatting of durations, counts, lists and shell arguments for operators.
 
-use std::time::Duration;
-
 use crate::base::escape::escape;
-
-const SECOND: u64 = 1_000;
-const MINUTE: u64 = 60 * SECOND;
-const HOUR: u64 = 60 * MINUTE;
-const DAY: u64 = 24 * HOUR;
-
-/// Formats a duration, such as `0.4 s`, `41 s`, `6 min`, `3 h` or `61 days`.
-pub fn format_duration(time: Duration) -> String {
-    let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let rounded = |unit: u64| ms.saturating_add(unit / 2) / unit;
-    match ms {
-        0..SECOND if !ms.is_multiple_of(100) => format!("{ms} ms"),
-        0..10_000 => format!("{}.{} s", ms / SECOND, ms % SECOND / 100),
-        _ if ms < 90 * SECOND => format!("{} s", rounded(SECOND)),
-        _ if ms < 90 * MINUTE => format!("{} min", rounded(MINUTE)),
-        _ if ms < 48 * HOUR => format!("{} h", rounded(HOUR)),
-        _ => format!("{} days", rounded(DAY)),
-    }
-}
+pub(super) use crate::base::escape::{name_argument, shell_quote};
+pub(super) use crate::base::text::count;
+pub use crate::base::text::format_duration;
 
 /// Formats a list as `a, b and c`.
 pub(super) fn list<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
@@ -52,21 +34,6 @@ pub(super) fn escaped(name: &str) -> String {
 pub(super) fn name_list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let names: Vec<String> = names.into_iter().map(escaped).collect();
     list(names.iter().map(String::as_str))
-}
-
-/// Formats a name as an argument of the `tenure` command, which unescapes it.
-pub(super) fn name_argument(name: &str) -> String {
-    shell_quote(&escaped(name))
-}
-
-/// Quotes a shell argument if needed, so that a name cannot inject shell code into a suggested
-/// command.
-pub(super) fn shell_quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@,+=".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

@@ -47,14 +47,31 @@ fn group_finding(status: &StatusView, group: &GroupStatus, title: String, effect
         subject: Some(group.name.clone()),
         title,
         text: format!("{effect}{details}"),
-        fix: command(status, &format!("group status {}", name_argument(&group.name))),
+        fix: history(status, group),
+    }
+}
+
+/// An alert has the group's status in its text, so it suggests the history, which has the cause.
+fn history(status: &StatusView, group: &GroupStatus) -> Option<String> {
+    command(status, &format!("group history {}", name_argument(&group.name)))
+}
+
+/// Returns the command that makes a group serve again. Its first problem says why it does not.
+fn remedy(status: &StatusView, group: &GroupStatus) -> Option<String> {
+    let suggested = group.problems.first().and_then(|problem| problem.command.as_deref());
+    match suggested.and_then(|suggested| suggested.split_once(' ')) {
+        // Commands about groups need a quorum.
+        _ if status.leader.is_none() => command(status, "member list"),
+        Some((_program, arguments)) => command(status, arguments),
+        None => history(status, group),
     }
 }
 
 pub(super) fn no_primary(status: &StatusView) -> Vec<Finding> {
     let finding = |group: &GroupStatus| {
         let title = format!("Group {} has no primary", escaped(&group.name));
-        group_finding(status, group, title, "The group rejects writes.")
+        let finding = group_finding(status, group, title, "The group rejects writes.");
+        Finding { fix: remedy(status, group), ..finding }
     };
     status.known_groups().filter(|group| group.primary.is_none()).map(finding).collect()
 }
@@ -64,11 +81,15 @@ pub(super) fn below_min_in_sync(status: &StatusView) -> Vec<Finding> {
         let running = group.replicas.iter().filter(|r| r.alive && r.in_sync).count();
         let title = format!("Group {} cannot acknowledge writes", escaped(&group.name));
         let consequence = format!(
-            "Writes wait until {} replicas are running and in sync; currently {running}.",
+            "Writes wait until {} replicas are running and in sync; currently {running}. Start \
+             or repair a replica. The suggested command accepts writes with fewer copies, which \
+             the next failure may lose.",
             group.settings.min_in_sync
         );
+        let name = name_argument(&group.name);
+        let fix = command(status, &format!("group alter {name} --min-in-sync {}", running.max(1)));
         (running < group.settings.min_in_sync as usize)
-            .then(|| group_finding(status, group, title, &consequence))
+            .then(|| Finding { fix, ..group_finding(status, group, title, &consequence) })
     };
     status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
 }
@@ -79,7 +100,7 @@ pub(super) fn under_replicated(status: &StatusView) -> Vec<Finding> {
         let title = format!("Group {} is under-replicated", escaped(&group.name));
         let consequence = format!(
             "In sync: {current} of {}. If the primary fails, an automatic failover may not be \
-             possible.",
+             possible. Start or repair a replica, or start an empty server as a spare.",
             count(group.settings.size.into(), "replica"),
         );
         is_under_replicated(group).then(|| group_finding(status, group, title, &consequence))
@@ -90,6 +111,7 @@ pub(super) fn under_replicated(status: &StatusView) -> Vec<Finding> {
 pub(super) fn callback_failing(status: &StatusView) -> Vec<Finding> {
     let failing = status.callback_errors.iter().flatten().filter(|row| row.error.is_failing);
     let finding = |NodeCallbackError { node, error }: &NodeCallbackError| {
+        let argument = name_argument(node);
         let group = match &error.group {
             None => String::new(),
             Some(group) => format!(" for group {}", escaped(group)),
@@ -98,8 +120,12 @@ pub(super) fn callback_failing(status: &StatusView) -> Vec<Finding> {
             node: Some(node.clone()),
             subject: error.group.clone(),
             title: format!("The {} callback of {} is failing", error.callback, escaped(node)),
-            text: format!("Last error{group}: {}", error.message),
-            fix: command(status, "exec 'SHOW CALLBACK_ERRORS'"),
+            text: format!(
+                "Repair the server. The suggested command keeps primaries off it until `tenure \
+                 server restore {argument}`. Last error{group}: {}",
+                error.message
+            ),
+            fix: command(status, &format!("server evacuate {argument}")),
         }
     };
     failing.map(finding).collect()
@@ -109,7 +135,8 @@ pub(super) fn primary_failing(status: &StatusView) -> Vec<Finding> {
     let finding = |group: &GroupStatus| {
         let title = format!("The primary of group {} cannot serve", escaped(&group.name));
         let effect = "It holds the lease, and has not been replaced.";
-        Finding { node: group.primary.clone(), ..group_finding(status, group, title, effect) }
+        let fix = remedy(status, group);
+        Finding { node: group.primary.clone(), fix, ..group_finding(status, group, title, effect) }
     };
     let with_primary = status.known_groups().filter(|group| group.primary.is_some());
     with_primary.filter(|group| group.primary_fault.is_some()).map(finding).collect()
@@ -127,7 +154,7 @@ pub(super) fn unbounded_loss(status: &StatusView) -> Vec<Finding> {
                 format_duration(loss.age),
                 loss.reason,
             ),
-            fix: command(status, "events"),
+            fix: history(status, group),
         })
     };
     status.known_groups().filter_map(finding).collect()
@@ -153,8 +180,8 @@ pub(super) fn failsafe_in_use(status: &StatusView) -> Vec<Finding> {
         let title = format!("Group {} depends on its failsafe", escaped(&group.name));
         let effect = "The primary cannot renew its lease, and serves on the promises of its \
                       replicas. It stops if it loses contact with any of them.";
-        // `group status` needs a quorum, and the fault is not in the group.
-        let fix = command(status, "status");
+        // The history needs a quorum, and the fault is not in the group.
+        let fix = command(status, "member list");
         Finding { node: group.primary.clone(), fix, ..group_finding(status, group, title, effect) }
     };
     let groups = status.known_groups();
@@ -168,7 +195,8 @@ pub(super) fn failsafe_unarmed(status: &StatusView) -> Vec<Finding> {
         let title = format!("The failsafe of group {} is not armed", escaped(&group.name));
         let effect = "Writes stop if the cluster becomes unavailable. Check that every server \
                       sets failsafe_listen, and that the others can reach that address.";
-        group_finding(status, group, title, effect)
+        let fix = Some("failsafe_listen = 0.0.0.0:7379".to_owned());
+        Finding { fix, ..group_finding(status, group, title, effect) }
     };
     let groups = status.known_groups();
     groups.filter(|group| has_problem(group, ProblemCode::FailsafeUnarmed)).map(finding).collect()

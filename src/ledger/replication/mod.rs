@@ -39,7 +39,9 @@ mod tests;
 
 pub(crate) use group::command::SpecDifference;
 pub use group::election::{REPORT_WAIT, UNSAFE_WAIT};
+pub use group::events::{EventSummary, GroupCounts, LeaseLapse};
 pub use group::failsafe::PromiseUse;
+pub use group::outlook::{ExpectedLoss, OperatorChoice};
 pub use group::placement::{Placement, Replacement};
 pub use group::position::{LogPosition, PositionHistory, ReplicaPosition};
 pub use group::progress::{GroupProgress, ReplicaProgress};

@@ -281,7 +281,7 @@ def test_group_behind_its_floor_waits_until_the_loss_is_accepted(member, admin, 
     db.crash("a", "b")
     db.start("a")
     db.start("b", backup)
-    wait_for_problem(admin, "which the group once held", "accept the loss")
+    wait_for_problem(admin, "which the group once held", "tenure group accept-loss g1")
     assert not any(server.was_promoted() for server in db.servers.values())
     wait_until(lambda: replica_status(admin, "b")["data"] == "known")
     with pytest.raises(tenure.errors.UnsafeError, match="force"):

@@ -59,6 +59,11 @@ impl GroupRow {
             && self.others().any(|replica| replica.is_promising && replica.session.is_some())
     }
 
+    /// Returns whether no server of the group has a session.
+    pub fn is_down(&self) -> bool {
+        self.replicas.iter().all(|replica| replica.session.is_none())
+    }
+
     /// Returns the promotion of the primary, unless there is none or it is suspended.
     pub fn primary(&self) -> Option<&Promotion> {
         if self.lease.is_some() || self.is_served_on_promises() { self.serving() } else { None }

@@ -138,6 +138,14 @@ impl GroupProgress {
         }
     }
 
+    /// Returns whether a log has records that the last primary's log lacks.
+    pub fn has_diverged(&self, node: &str, position: LogPosition) -> bool {
+        match self.epochs.rank(node, ReplicaPosition::At(position)) {
+            LogRank::Shares(shared) => shared != position,
+            rank => matches!(rank, LogRank::Foreign(_)),
+        }
+    }
+
     pub(super) fn known_positions(&self) -> impl Iterator<Item = ReplicaPosition> {
         self.replicas.values().filter_map(|report| report.last_known)
     }

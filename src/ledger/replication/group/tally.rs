@@ -351,6 +351,12 @@ impl<'a> ElectionTally<'a> {
         Ok((winner, result))
     }
 
+    /// Returns the bound on the loss from electing `reporter`, if its data would let it win.
+    pub(super) fn bound_for(&self, reporter: &Reporter<'_>) -> Option<Duration> {
+        let could_win = self.has_enough() && self.qualifies(reporter) && !self.is_restored();
+        self.max_loss(reporter).filter(|_| could_win)
+    }
+
     /// Returns the bound on the lost writes that the reports prove.
     fn max_loss(&self, winner: &Reporter<'_>) -> Option<Duration> {
         let Some(promotion) = &self.group.last_promotion else { return Some(Duration::ZERO) };
@@ -538,7 +544,7 @@ impl<'a> ElectionTally<'a> {
 
     /// An accepted loss gives up the copies of the replicas that are down. A new group gives up
     /// none.
-    fn is_at_stake(&self, replica: &GroupReplica) -> bool {
+    pub(super) fn is_at_stake(&self, replica: &GroupReplica) -> bool {
         self.group.last_promotion.is_none() || replica.session.is_some()
     }
 

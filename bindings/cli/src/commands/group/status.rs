@@ -35,7 +35,7 @@ pub(super) fn print(mut groups: Vec<GroupStatus>, out: &Output) -> Result<Exit> 
 fn print_replicas(group: &GroupStatus, out: &Output) -> Result<()> {
     let rows: Vec<Value> = group.replicas.iter().map(row).collect();
     out.table(&rows, COLUMNS, "no replicas")?;
-    group.problems.iter().try_for_each(|problem| out.text(&problem.message))?;
+    problem_lines(group).iter().try_for_each(|line| out.text(line))?;
     pending_lease_ttl(group).map_or(Ok(()), |note| out.text(note))?;
     if let Some(loss) = &group.last_loss {
         let age = format_duration(loss.age);
@@ -55,6 +55,12 @@ fn print_replicas(group: &GroupStatus, out: &Output) -> Result<()> {
     Ok(())
 }
 
+/// Returns a group's problems, with each further clause of a problem on an indented line.
+pub fn problem_lines(group: &GroupStatus) -> Vec<String> {
+    let clauses = group.problems.iter().flat_map(|problem| problem.message.split("; ").enumerate());
+    clauses.map(|(at, clause)| format!("{}{clause}", if at == 0 { "" } else { "  " })).collect()
+}
+
 fn row(replica: &ReplicaStatus) -> Value {
     json!({
         "replica": Name::new(&replica.node),
@@ -71,7 +77,7 @@ pub fn summary(group: &GroupStatus) -> String {
     let mut parts = vec![group.settings.mode.as_str().to_owned()];
     parts.push(match group.primary.as_ref().zip(group.epoch) {
         Some((primary, epoch)) => format!("primary {}, epoch {epoch}", Name::new(primary)),
-        None => "no primary".to_owned(),
+        None => format!("no primary, {}", group.state.as_str()),
     });
     if group.primary_fault.is_some() {
         parts.push("cannot serve".to_owned());
