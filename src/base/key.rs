@@ -76,6 +76,12 @@ impl Key {
         is_reserved(self.as_bytes())
     }
 
+    /// Returns whether an operator's listing of the locks with `prefix` omits this lock. The
+    /// library's own locks are listed only for a prefix that starts with [`RESERVED`].
+    pub fn is_hidden(&self, prefix: &[u8]) -> bool {
+        self.is_reserved() && !is_reserved(prefix)
+    }
+
     /// Returns the error for a host's attempt to acquire a reserved lock.
     #[cold]
     pub fn reserved(name: &[u8]) -> Error {

@@ -117,6 +117,10 @@ impl fmt::Display for GateEvent {
                     remaining_ns / 1_000_000
                 )
             }
+            // A reset leaves the gate as if it had never had a lease.
+            GateEvent::Lost { epoch, reason: DenialReason::NeverGranted } => {
+                write!(f, "closed, epoch {epoch} given up")
+            }
             GateEvent::Lost { epoch, reason } => write!(f, "closed, epoch {epoch} lost: {reason}"),
             GateEvent::SteppingDown { epoch } => write!(f, "stepping down from epoch {epoch}"),
             GateEvent::Overrun { epoch, in_flight } => {

@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::event::{Event, LossReason};
+use super::gate::group_of_gate;
 use crate::base::code::code_enum;
 use crate::base::escape::escape;
 use crate::base::sync::lock;
@@ -85,8 +86,12 @@ pub(super) struct EventHistory(Mutex<EventHistoryState>);
 impl EventHistory {
     pub(super) fn record(&self, event: &Event, now_ms: u64) {
         let mut state = lock(&self.0);
-        if let Event::Lost { reason, .. } = event {
+        if let Event::Lost { key, reason, .. } = event {
             *state.loss_counts.entry(reason.as_str()).or_default() += 1;
+            // Internal locks mean nothing to an operator. A group's gate has its own event.
+            if key.is_reserved() {
+                return;
+            }
             // A session can lose thousands of locks at once, so record one event per burst.
             let last = state.last_loss.replace((*reason, now_ms));
             if last.is_some_and(|(r, at)| {
@@ -142,11 +147,12 @@ fn describe(event: &Event) -> Option<(EventLevel, String)> {
         Event::Lost { key, reason, .. } => {
             (EventLevel::Warning, format!("Lock {key} was lost: {}.", reason.as_str()))
         }
+        Event::RevokeRequested { key, .. } if key.is_reserved() => return None,
         Event::RevokeRequested { key, by, .. } => {
             let by = if by.is_empty() { "An operator" } else { by };
             (EventLevel::Busy, format!("{by} requested the release of lock {key}."))
         }
-        Event::Gate { name, event, .. } => describe_gate(&escape(name.as_bytes()), event)?,
+        Event::Gate { name, event, .. } => describe_gate(name, event)?,
         Event::ShardMigration { id, event, note } => {
             let level = if *event == "aborted" { EventLevel::Warning } else { EventLevel::Busy };
             let event = event.replace('_', " ");
@@ -159,24 +165,33 @@ fn describe(event: &Event) -> Option<(EventLevel, String)> {
 }
 
 fn describe_gate(name: &str, event: &GateEvent) -> Option<(EventLevel, String)> {
+    let group = group_of_gate(name);
+    let name = escape(group.unwrap_or(name).as_bytes());
+    let (gate, owner) = match group {
+        Some(_) => (format!("The gate of group {name}"), format!("group {name}")),
+        None => (format!("Gate {name}"), format!("gate {name}")),
+    };
     Some(match event {
         GateEvent::Granted { epoch, .. } => {
-            (EventLevel::Ok, format!("Gate {name} opened, epoch {epoch}."))
+            (EventLevel::Ok, format!("{gate} opened, epoch {epoch}."))
         }
         GateEvent::AtRisk { epoch, .. } => {
-            (EventLevel::Warning, format!("Lease renewal for gate {name} is late, epoch {epoch}."))
+            (EventLevel::Warning, format!("Lease renewal for {owner} is late, epoch {epoch}."))
+        }
+        GateEvent::Lost { epoch, reason: DenialReason::NeverGranted } => {
+            (EventLevel::Info, format!("{gate} closed: epoch {epoch} was given up."))
         }
         GateEvent::Lost { epoch, reason } => {
-            let expected = matches!(reason, DenialReason::Closed | DenialReason::NeverGranted);
+            let expected = *reason == DenialReason::Closed;
             let level = if expected { EventLevel::Info } else { EventLevel::Critical };
-            (level, format!("Gate {name} closed: {reason}, epoch {epoch}."))
+            (level, format!("{gate} closed: {reason}, epoch {epoch}."))
         }
         GateEvent::Overrun { epoch, in_flight } => {
             let text = format!("{in_flight} writes outlived the lease of {name}, epoch {epoch}.");
             (EventLevel::Critical, text)
         }
         GateEvent::SteppingDown { epoch } => {
-            (EventLevel::Busy, format!("Gate {name} is stepping down from epoch {epoch}."))
+            (EventLevel::Busy, format!("{gate} is stepping down from epoch {epoch}."))
         }
         GateEvent::Drained { .. } | GateEvent::ClockFallback | GateEvent::Rejected(_) => {
             return None;

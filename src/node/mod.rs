@@ -530,7 +530,7 @@ impl Node {
     /// down; [`Status::InvalidArgument`] for an invalid name or setting.
     pub fn gate(&self, name: &str, overrides: &Config) -> Result<Gate> {
         self.0.context.check()?;
-        if name.starts_with(gate::GROUP_GATE_PREFIX) {
+        if gate::group_of_gate(name).is_some() {
             let cause = "names that start with g/ are reserved for replica groups; write to a \
                          group through its replica, or choose another name";
             return Err(Error::invalid("gate", cause));

@@ -23,7 +23,7 @@ use super::gate::execute_gate_op;
 use super::granter::serialize_key;
 use super::wake::Deadline;
 use crate::base::code::code_enum;
-use crate::base::escape::escape;
+use crate::base::escape::{escape, name_argument};
 use crate::base::suggestions::did_you_mean_name;
 use crate::base::{Error, Key, NodeId, Result, Status, Token, interrupt};
 use crate::engine::LedgerReader;
@@ -98,7 +98,12 @@ impl Node {
     pub fn gate_leases(&self) -> Result<Vec<GateLease>> {
         self.0.context.check()?;
         check_may_block()?;
-        let mut rows = read_gate_leases(&self.0.context.engine)?;
+        let ledger = &self.0.context.engine;
+        let mut rows = read_gate_leases(ledger)?;
+        for lock in ledger.locks(GROUP_LOCK_PREFIX, None, LISTED_LEASES_MAX)? {
+            let gate = group_of(&lock.key).map(super::gate::gate_of_group);
+            rows.push(row(gate.unwrap_or_default(), lock));
+        }
         rows.retain(|row| row.holder.is_some() || !row.candidates.is_empty());
         Ok(rows)
     }
@@ -241,7 +246,7 @@ impl Node {
     fn resolve_lease_key(&self, name: &[u8]) -> Result<Key> {
         let key = Key::new(name)
             .map_err(|e| Error::new(e.status(), e.message().replace("key", "gate")))?;
-        if let Some(group) = group_of(&key) {
+        if let Some(group) = group_of(&key).map(name_argument) {
             let message = format!(
                 "cannot switch over {key}: it is a replica group's lease; run `tenure group \
                  switchover {group}` instead"
@@ -282,17 +287,13 @@ fn find_leases(ledger: &impl LedgerReader, name: &[u8]) -> Result<Vec<Campaigned
     ledger.read(LeasesNamed { name: name.to_vec(), limit })
 }
 
-/// Returns the leases of all registered gates, held or not, followed by the leases of replica
-/// groups.
+/// Returns the leases of all registered gates, held or not. The gates of replica groups are not
+/// registered.
 pub(super) fn read_gate_leases(ledger: &impl LedgerReader) -> Result<Vec<GateLease>> {
     let mut rows = Vec::new();
     for CampaignedLease { lease_key: key, gate } in find_leases(ledger, b"")? {
         let unused = LockView { key: key.clone(), holders: vec![], waiters: vec![], delay_ms: 0 };
         rows.push(row(gate, ledger.lock(&key)?.unwrap_or(unused)));
-    }
-    for lock in ledger.locks(GROUP_LOCK_PREFIX, None, LISTED_LEASES_MAX)? {
-        let gate = group_of(&lock.key).map(|group| format!("g/{group}"));
-        rows.push(row(gate.unwrap_or_default(), lock));
     }
     Ok(rows)
 }

@@ -340,7 +340,9 @@ fn scan_locks(
     let page_size = limit.clamp(*LOCK_PAGE_SIZE.start(), *LOCK_PAGE_SIZE.end());
     loop {
         let page = reader.locks(prefix, after.as_ref(), page_size)?;
-        page.iter().for_each(|lock| append_rows(lock, &mut rows));
+        page.iter()
+            .filter(|lock| !lock.key.is_hidden(prefix))
+            .for_each(|lock| append_rows(lock, &mut rows));
         if page.len() < page_size || rows.len() >= limit {
             return Ok(rows);
         }

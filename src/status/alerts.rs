@@ -304,10 +304,7 @@ fn writes_rejected(status: &StatusView) -> Vec<Finding> {
 
 fn gate_no_holder(status: &StatusView) -> Vec<Finding> {
     let mut by_lease = BTreeMap::new();
-    // The gates of replica groups, whose names start with `g/`, are covered by `group_no_primary`.
-    for gate in
-        status.gates.iter().filter(|g| g.lease == LeaseState::Free && !g.name.starts_with("g/"))
-    {
+    for gate in status.gates.iter().filter(|gate| gate.lease == LeaseState::Free) {
         by_lease.insert(gate.lease_key.as_deref().unwrap_or_default(), gate);
     }
     let finding = |(lease_key, gate): (&str, &GateRow)| {
@@ -389,7 +386,8 @@ fn no_fault_tolerance(status: &StatusView) -> Vec<Finding> {
 }
 
 fn renewal_late(status: &StatusView) -> Vec<Finding> {
-    let late = status.gates.iter().filter(|gate| gate.renewal_late && gate.is_open());
+    let gates = status.gates.iter().chain(&status.group_gates);
+    let late = gates.filter(|gate| gate.renewal_late && gate.is_open());
     let finding = |gate: &GateRow| Finding {
         node: gate.node.clone(),
         subject: Some(gate.name.clone()),
@@ -424,7 +422,7 @@ fn clock_unreliable(status: &StatusView) -> Vec<Finding> {
         )
         .then(|| Finding { subject: Some(gate.name.clone()), ..finding })
     };
-    status.gates.iter().filter_map(finding).collect()
+    status.gates.iter().chain(&status.group_gates).filter_map(finding).collect()
 }
 
 fn disk_slow(status: &StatusView) -> Vec<Finding> {
@@ -921,11 +919,11 @@ mod tests {
         status.gates[1].rejected_recent = 9;
         status.gates.push(GateRow {
             lease: LeaseState::Held,
-            ..gate("g/bills", "x", ObservedPhase::Unknown)
+            ..gate("bills", "x", ObservedPhase::Unknown)
         });
         status
             .gates
-            .push(GateRow { rejected_recent: 9, ..gate("g/bills", "b", ObservedPhase::Closed) });
+            .push(GateRow { rejected_recent: 9, ..gate("bills", "b", ObservedPhase::Closed) });
         assert_eq!(ids(&status), [] as [&str; 0]);
     }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::alerts::AlertLevel;
 use super::view::{GateRow, ObservedPhase, PhaseReason};
 use crate::gate::GatePhase;
+use crate::node::gate::group_of_gate;
 use crate::node::reported::ReportedGate;
 use crate::node::{LeaseState, LedgerLease};
 
@@ -56,6 +57,14 @@ pub(super) fn last_seen_row(gate: &GateRow, age: Duration) -> GateRow {
         mode: gate.mode,
         ..GateRow::default()
     }
+}
+
+/// Removes the gates of replica groups from `gates`, and returns them under their groups' names.
+pub(super) fn take_group_gates(gates: &mut Vec<GateRow>) -> Vec<GateRow> {
+    let taken = gates.extract_if(.., |gate| group_of_gate(&gate.name).is_some());
+    taken
+        .filter_map(|gate| Some(GateRow { name: group_of_gate(&gate.name)?.to_owned(), ..gate }))
+        .collect()
 }
 
 /// Combines the gates that processes have reported with the leases that the ledger records. Without

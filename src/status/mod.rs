@@ -37,6 +37,7 @@ use crate::base::escape::escape;
 use crate::base::sync::lock;
 use crate::base::{Config, Error, Result, Status};
 use crate::gate::GatePhase;
+use crate::node::gate::group_of_gate;
 use crate::node::report::MemberReportResult;
 use crate::node::reported::{ReportedMember, ReportedNode};
 use crate::node::{EngineKind, LedgerLease, LockMode, MemberHealth, Node, SecurityMode};
@@ -210,7 +211,8 @@ fn from_reports(
             member.unreachable_for = Some(Duration::from_millis(own.now_ms.saturating_sub(*at_ms)));
         }
     }
-    let gates = gate_rows(own, &reports, &members, history);
+    let mut gates = gate_rows(own, &reports, &members, history);
+    let group_gates = gates::take_group_gates(&mut gates);
     let gates = gates::merge(gates, ledger_leases(&reports), leader.is_some());
     let levels = reports.values().filter_map(|(report, _)| report.status.ledger_level.clone());
     let oldest_release = levels.max_by_key(|(level, _)| *level);
@@ -234,6 +236,7 @@ fn from_reports(
             .is_some_and(|net| net.security == Some(SecurityMode::Tls)),
         members,
         gates,
+        group_gates,
         events: newest(events),
         ..StatusView::default()
     }
@@ -385,7 +388,8 @@ fn members(
         row.reload_error = net.and_then(|net| net.reload_error.clone());
         row.version = status.version.clone();
         row.level = status.level;
-        row.gates = status.gates.iter().filter(|gate| gate.phase == Some(GatePhase::Open)).count();
+        let gates = status.gates.iter().filter(|gate| group_of_gate(&gate.name).is_none());
+        row.gates = gates.filter(|gate| gate.phase == Some(GatePhase::Open)).count();
         row.poisoned = status.poisoned.clone();
         row.skipped_entries = status.skipped_entries;
         row.unsafe_options = status.unsafe_options.clone();

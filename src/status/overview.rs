@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use super::EVENTS_SHOWN;
 use super::group_alerts::is_healthy;
-use super::ledger_events::LedgerEvent;
+use super::ledger_events::{LedgerEvent, read_events};
+use super::timeline::{GroupHistory, read_histories};
 use crate::base::clock::NS_PER_MS;
+use crate::base::key::RESERVED;
 use crate::base::{Key, Result};
 use crate::engine::{LedgerReader, LocalLedger};
 use crate::ledger::catalog::CatalogHostRow;
@@ -106,7 +109,7 @@ pub struct RouteOverview {
 /// An operator's summary of the ledger, read from this node's copy, which may be stale.
 #[derive(Clone, Debug, Default)]
 pub struct LedgerOverview {
-    /// Number of grants.
+    /// Number of grants. The overview omits the library's own locks.
     pub held: u64,
     /// Number of waiting requests, or `None` on a lock service.
     pub waiting: Option<u64>,
@@ -147,11 +150,12 @@ impl Node {
         let ledger = LocalLedger(&context.engine);
         let counts = ledger.counts()?;
         let (waiting, busiest) = busiest(&ledger, b"", locks).ok().unzip();
+        let (own_held, own_waiting) = count_reserved(&ledger).unwrap_or_default();
         let orchestrator = ledger.orchestrator_status().ok();
         let schedules = orchestrator.as_ref().map(|status| schedules(context, &ledger, status));
         Ok(LedgerOverview {
-            held: counts.locks.saturating_sub(waiting.unwrap_or(0)),
-            waiting,
+            held: counts.locks.saturating_sub(waiting.unwrap_or(0) + own_held),
+            waiting: waiting.map(|waiting| waiting.saturating_sub(own_waiting)),
             last_token: counts.last_token,
             busiest: busiest.unwrap_or_default(),
             schedules: schedules.unwrap_or_default(),
@@ -200,6 +204,22 @@ fn shorten<T>(rows: &mut Vec<T>, is_optional: impl Fn(&T) -> bool) {
     rows.sort_by_key(&is_optional);
     let required = rows.partition_point(|row| !is_optional(row));
     rows.truncate(required.max(OVERVIEW_STATUSES_MAX));
+}
+
+/// Counts the grants and the waiting requests of the library's own locks.
+fn count_reserved(ledger: &LocalLedger<'_>) -> Result<(u64, u64)> {
+    let (mut held, mut waiting, mut after) = (0, 0, None);
+    loop {
+        let page = ledger.locks(RESERVED, after.as_ref(), PAGE_MAX as usize)?;
+        for lock in &page {
+            held += lock.holders.len() as u64;
+            waiting += lock.waiters.len() as u64;
+        }
+        if page.len() < PAGE_MAX as usize {
+            return Ok((held, waiting));
+        }
+        after = page.last().map(|lock| lock.key.clone());
+    }
 }
 
 fn busiest(ledger: &LocalLedger<'_>, prefix: &[u8], limit: usize) -> Result<(u64, Vec<BusyLock>)> {

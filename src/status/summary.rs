@@ -20,7 +20,8 @@ pub(super) fn health(status: &StatusView) -> HealthRow {
     let unreadable = is_unreadable.then(|| {
         "Cannot read the ledger; a client needs the read permission on all keys.".to_owned()
     });
-    let sentences = unreadable.into_iter().chain(describe_gates(status));
+    let sentences =
+        unreadable.into_iter().chain(describe_groups(status)).chain(describe_gates(status));
     let text = Vec::from_iter(sentences.chain([describe_members(status)])).join(" ");
     HealthRow { level, headline, text }
 }
@@ -45,7 +46,9 @@ fn without_leader(status: &StatusView) -> HealthRow {
 fn headline(status: &StatusView) -> (AlertLevel, String) {
     let urgent = status.alerts.iter().filter(|alert| alert.level >= AlertLevel::Warning).count();
     let alerts = count(urgent as u64, "alert");
-    let is_any_open = status.gates.iter().any(|gate| gate.is_open());
+    let is_any_open = status.gates.iter().chain(&status.group_gates).any(|gate| gate.is_open());
+    let has_leases =
+        status.gates.iter().any(|gate| gate.is_active()) || status.known_groups().next().is_some();
     let (level, headline) = match urgent {
         _ if status.alerts.iter().any(|alert| OUTAGES.contains(&alert.id)) => {
             return (AlertLevel::Critical, format!("Rejecting writes. {alerts}."));
@@ -60,13 +63,22 @@ fn headline(status: &StatusView) -> (AlertLevel, String) {
             (AlertLevel::Ok, "No alerts in this process.")
         }
         0 if status.is_cluster() && !status.ledger_known => (AlertLevel::Info, "Health unknown."),
-        0 if status.counts.locks == Some(0) && !status.gates.iter().any(|g| g.is_active()) => {
+        0 if status.counts.locks == Some(0) && !has_leases => {
             (AlertLevel::Ok, "No locks or leases are held.")
         }
         0 if !status.gates.iter().all(|gate| gate.is_open()) => (AlertLevel::Ok, "No alerts."),
         0 => (AlertLevel::Ok, "Healthy."),
     };
     (level, headline.to_owned())
+}
+
+/// Returns a sentence that counts the groups that have a primary, if there are any groups.
+fn describe_groups(status: &StatusView) -> Option<String> {
+    let total = status.counts.groups.unwrap_or(status.known_groups().count() as u64);
+    // The status lists every unhealthy group.
+    let without = status.known_groups().filter(|group| group.primary.is_none()).count();
+    let with = total.saturating_sub(without as u64);
+    (total != 0).then(|| format!("Groups: {with} of {total} with a primary."))
 }
 
 /// Returns a sentence that counts the gates in each state, if there are any gates.

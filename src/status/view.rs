@@ -73,7 +73,11 @@ pub struct StatusView {
     /// The gates of the members and of this process, and the gate leases that the ledger records
     /// for other servers. Excludes standby gates, whose lease another server holds.
     pub gates: Vec<GateRow>,
-    /// Locks, longest wait queue first.
+    /// The gates of replica groups that the members and this process have reported, each under its
+    /// group's name. They only raise alerts, and are not in `gates`.
+    #[serde(skip)]
+    pub group_gates: Vec<GateRow>,
+    /// Locks, longest wait queue first. Like the counts, the list omits the library's own locks.
     pub locks: Vec<LockRow>,
     /// Schedules.
     pub schedules: Vec<ScheduleRow>,

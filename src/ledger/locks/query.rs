@@ -224,8 +224,18 @@ impl Stripe {
     /// Returns the `limit` smallest keys of this stripe that are in `range`. The result is not
     /// necessarily sorted.
     pub(crate) fn keys(&self, range: &KeyRange<'_>, limit: usize) -> Vec<Key> {
+        self.keys_where(range, limit, |_| true)
+    }
+
+    fn keys_where(
+        &self,
+        range: &KeyRange<'_>,
+        limit: usize,
+        is_wanted: impl Fn(&Key) -> bool,
+    ) -> Vec<Key> {
         let needed = if self.index.keys.is_empty() { usize::MAX } else { limit };
-        let mut keys: Vec<Key> = self.entries_in(range).take(needed).map(|(key, _)| key).collect();
+        let mut keys: Vec<Key> =
+            self.entries_in(range).map(|(key, _)| key).filter(is_wanted).take(needed).collect();
         if keys.len() > limit {
             keys.select_nth_unstable(limit);
             keys.truncate(limit);
@@ -235,7 +245,7 @@ impl Stripe {
 
     /// Returns the number of waiters for keys with this prefix, and the `limit` keys with the
     /// longest queues, each with its queue length. With `include_uncontended`, keys without waiters
-    /// fill any remaining places in the list.
+    /// fill any remaining places in the list. The list omits hidden keys; see [`Key::is_hidden`].
     pub(crate) fn busiest(
         &self,
         prefix: &[u8],
@@ -252,12 +262,14 @@ impl Stripe {
             [] => self.index.waiting,
             _ => contended().map(|(length, _)| u64::from(length)).sum(),
         };
+        let shown = || contended().filter(|(_, key)| !key.is_hidden(prefix));
         let mut queues: Vec<(u32, Key)> =
-            contended().take(limit).map(|(length, key)| (length, key.clone())).collect();
+            shown().take(limit).map(|(length, key)| (length, key.clone())).collect();
         if include_uncontended && queues.len() < limit {
-            let listed: BTreeSet<&Key> = contended().map(|(_, key)| key).collect();
-            let others = self.keys(&range, limit).into_iter().filter(|key| !listed.contains(key));
-            queues.extend(others.map(|key| (0, key)));
+            let listed: BTreeSet<&Key> = shown().map(|(_, key)| key).collect();
+            let others = self
+                .keys_where(&range, limit, |key| !key.is_hidden(prefix) && !listed.contains(key));
+            queues.extend(others.into_iter().map(|key| (0, key)));
         }
         sort_queues(&mut queues, limit);
         (total, queues)

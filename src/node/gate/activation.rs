@@ -18,7 +18,17 @@ use crate::node::session::Session;
 use crate::node::wake::Deadline;
 
 /// The name of a group's gate is this prefix, followed by the group's name.
-pub(in crate::node) const GROUP_GATE_PREFIX: &str = "g/";
+const GROUP_GATE_PREFIX: &str = "g/";
+
+/// Returns the name of a group's gate.
+pub(crate) fn gate_of_group(group: &str) -> String {
+    format!("{GROUP_GATE_PREFIX}{group}")
+}
+
+/// Returns the group to which a gate belongs. Operators know such a gate by the group's name.
+pub(crate) fn group_of_gate(gate: &str) -> Option<&str> {
+    gate.strip_prefix(GROUP_GATE_PREFIX)
+}
 
 impl Gate {
     /// Creates the gate of a replica group. The gate starts closed. It ignores the node's unsafe
@@ -36,7 +46,7 @@ impl Gate {
         safe.set("gate.clock", "boottime")?;
         safe.set("gate.start_open", "false")?;
         safe.set("gate.trust_receipt", "false")?;
-        let gate = Gate::open(registry, session, &format!("{GROUP_GATE_PREFIX}{group}"), &safe)?;
+        let gate = Gate::open(registry, session, &gate_of_group(group), &safe)?;
         gate.state.is_managed.store(true, SeqCst);
         Ok(gate)
     }

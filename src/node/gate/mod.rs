@@ -24,7 +24,7 @@ mod switchover;
 mod tests;
 mod watchdog;
 
-pub(super) use self::activation::GROUP_GATE_PREFIX;
+pub(crate) use self::activation::{gate_of_group, group_of_gate};
 pub use self::handover::PendingGrant;
 pub(crate) use self::registry::GateRegistry;
 pub(super) use self::switchover::execute_gate_op;
@@ -191,7 +191,11 @@ impl Gate {
             DenialReason::Poisoned => Status::Poisoned,
             _ => Status::Denied,
         };
-        Error::new(status, format!("gate {} is closed: {reason}", self.state.name()))
+        let message = match group_of_gate(self.state.name()) {
+            Some(group) => format!("the gate of group {group} is closed: {reason}"),
+            None => format!("gate {} is closed: {reason}", self.state.name()),
+        };
+        Error::new(status, message)
     }
 
     /// Fails if `epoch` is lower than the highest epoch that this gate has seen. Use this check to

@@ -18,6 +18,7 @@ use std::time::Duration;
 use super::campaign::{CampaignId, GateCampaign, OnGrant, PromisedLease};
 use super::epoch_writer::EpochWriter;
 use super::grace::GracePeriods;
+use super::group_of_gate;
 use super::registry::{GateLeaseIndex, GateRegistry};
 use super::watchdog::Watchdog;
 use crate::base::mutant::mutant;
@@ -32,6 +33,14 @@ use crate::node::context::NodeContext;
 use crate::node::event::Event;
 use crate::node::options::LockOptions;
 use crate::node::session::{Leader, LeaderView, Session};
+
+/// Logs a line about a gate, under the name of its group if it has one.
+macro_rules! log {
+    ($level:ident, $gate:expr, $($line:tt)+) => {{
+        let group = group_of_gate(&$gate.name);
+        tracing::$level!(group, gate = group.is_none().then_some(&*$gate.name), $($line)+)
+    }};
+}
 
 /// Delay before the keeper retries a gate whose publisher is locked.
 const BUSY_RETRY_NS: u64 = 2_000_000;
@@ -157,9 +166,9 @@ impl GateState {
                 self.context.wake.raise();
             }
             if event.is_warning() {
-                tracing::warn!(gate = self.name, "{event}");
+                log!(warn, self, "{event}");
             } else {
-                tracing::info!(gate = self.name, "{event}");
+                log!(info, self, "{event}");
             }
         }
         result
@@ -226,10 +235,7 @@ impl GateState {
     }
 
     fn abort(&self, event: &GateEvent) -> ! {
-        tracing::error!(
-            gate = self.name,
-            "{event}: aborting the process as configured by gate.on_expiry"
-        );
+        log!(error, self, "{event}: aborting the process as configured by gate.on_expiry");
         std::process::abort()
     }
 
@@ -243,7 +249,7 @@ impl GateState {
     pub(in crate::node) fn ping_watchdog(&self) {
         self.last_ping_ns.store(self.context.clock.boottime_ns(), SeqCst);
         if self.watchdog_expired.swap(false, SeqCst) {
-            tracing::info!(gate = self.name, "watchdog pings have resumed");
+            log!(info, self, "watchdog pings have resumed");
             self.session.state.renew_now();
         }
     }
@@ -265,7 +271,7 @@ impl GateState {
             self.clock_anomaly_ns.store(self.context.clock.boottime_ns(), SeqCst);
         }
         if let Err(error) = self.step(|publisher, _, events| publisher.invalidate(reason, events)) {
-            tracing::debug!(gate = self.name, %error, "cannot invalidate the lease");
+            log!(debug, self, %error, "cannot invalidate the lease");
         }
         let grant = campaign
             .as_mut()
@@ -286,8 +292,9 @@ impl GateState {
             && since_ping_ns > self.watchdog_timeout_ns
             && !self.watchdog_expired.swap(true, SeqCst)
         {
-            tracing::warn!(
-                gate = self.name,
+            log!(
+                warn,
+                self,
                 "no watchdog ping for {} ms; closing the gate and suspending renewals",
                 since_ping_ns / 1_000_000
             );
@@ -455,7 +462,7 @@ impl GateState {
                 if error.status() == Status::Forbidden {
                     self.context.log_denial(error);
                 } else {
-                    tracing::warn!(gate = self.name, %error, "cannot acquire the gate's lease");
+                    log!(warn, self, %error, "cannot acquire the gate's lease");
                 }
                 return true;
             }
@@ -515,7 +522,7 @@ impl GateState {
             return;
         };
         if let Err(error) = stored {
-            tracing::warn!(gate = self.name, %error, "cannot open the gate");
+            log!(warn, self, %error, "cannot open the gate");
         }
         if stored.is_ok() && !self.is_watchdog_expired() && self.extend(token, token) {
             return campaign.activate(token);
@@ -544,7 +551,7 @@ impl GateState {
         let granted =
             self.step(|publisher, now, events| publisher.grant(epoch.0, ttl_ns, sent, now, events));
         if let Err(error) = &granted {
-            tracing::warn!(gate = self.name, %error, "the gate rejected the lease's epoch");
+            log!(warn, self, %error, "the gate rejected the lease's epoch");
         }
         granted.is_ok()
     }
@@ -658,7 +665,7 @@ impl GateState {
                 publisher.shorten(lease.epoch.0, lease.ttl_ns, lease.sent, now, events)
             });
             if !is_promised && let Err(error) = publisher.revoke(DenialReason::Expired, events) {
-                tracing::debug!(gate = self.name, %error, "cannot drop the gate's lease");
+                log!(debug, self, %error, "cannot drop the gate's lease");
             }
             now.moment.boottime_ns.saturating_add(remaining_ns)
         })
@@ -698,7 +705,7 @@ impl GateState {
     pub(super) fn withdraw(&self) {
         self.stop_campaign(|publisher, events| {
             if let Err(error) = publisher.reset(events) {
-                tracing::debug!(gate = self.name, %error, "cannot drop the gate's lease");
+                log!(debug, self, %error, "cannot drop the gate's lease");
             }
         });
     }

@@ -457,7 +457,13 @@ impl SessionState {
             0..LOSSES_LOGGED_MAX => {
                 let renewal_error = lock(&self.renewal_error).as_ref().map(Error::to_string);
                 let (session, token, reason) = (self.name.as_str(), token.0, reason.as_str());
-                tracing::warn!(session, %key, token, reason, renewal_error, "a lock was lost")
+                if let Some(group) = ledger::replication::group_of(key) {
+                    tracing::warn!(group, token, reason, renewal_error, "the lease was lost");
+                } else if key.is_reserved() {
+                    tracing::debug!(session, %key, token, reason, "an internal lock was lost");
+                } else {
+                    tracing::warn!(session, %key, token, reason, renewal_error, "a lock was lost");
+                }
             }
             LOSSES_LOGGED_MAX => tracing::warn!(
                 session = self.name,

@@ -17,7 +17,7 @@ use crate::ledger::queries::RoutesRevision;
 use crate::ledger::replication::{FailsafeEndpoint, RouteOp};
 use crate::ledger::{ComponentOp, Op, Request, replication};
 use crate::node::event::Event;
-use crate::node::gate::{Gate, GateRegistry};
+use crate::node::gate::{Gate, GateRegistry, group_of_gate};
 use crate::node::table_feed::read_progress;
 use crate::replication::{
     CallId, CallResult, DriverCommand, HostCall, MigrationEvent, MigrationNotice,
@@ -223,7 +223,8 @@ impl ReplicationCore {
         let stored = self.session.context.epochs.persist_all(&epochs);
         for (gate, epoch, node) in &observed {
             if let Err(error) = stored.clone().and_then(|()| gate.observe(epoch.0, node)) {
-                tracing::warn!(gate = gate.name(), %error, "cannot record the new primary's epoch");
+                let group = group_of_gate(gate.name());
+                tracing::warn!(group, %error, "cannot record the new primary's epoch");
             }
         }
     }

@@ -19,7 +19,11 @@ const COLUMNS: [&str; 7] =
 #[derive(clap::Subcommand)]
 pub enum Action {
     /// List gate leases, their holders and candidates
-    List,
+    List {
+        /// Also list the internal gates of replica groups
+        #[arg(long)]
+        all: bool,
+    },
     /// Hand a gate's lease or a group's primary role over to another node
     ///
     /// The holder drains its gate and hands the lease over, so the successor does not wait for the
@@ -41,12 +45,12 @@ pub struct SwitchoverArgs {
 
 pub fn run(action: Action, context: &Context) -> Result<Exit> {
     match action {
-        Action::List => list(context),
+        Action::List { all } => list(all, context),
         Action::Switchover(args) => switch_over(&args, context),
     }
 }
 
-fn list(context: &Context) -> Result<Exit> {
+fn list(all: bool, context: &Context) -> Result<Exit> {
     let row = |lease: GateLease| {
         let candidates: Vec<Name> = lease.candidates.iter().map(Name::new).collect();
         json!({
@@ -60,7 +64,9 @@ fn list(context: &Context) -> Result<Exit> {
                 if context.out.is_json() { json!(candidates) } else { json!(candidates.len()) },
         })
     };
-    let rows: Vec<Value> = context.connect()?.gate_leases()?.into_iter().map(row).collect();
+    let leases = context.connect()?.gate_leases()?.into_iter();
+    let rows: Vec<Value> =
+        leases.filter(|lease| all || !lease.key.is_reserved()).map(row).collect();
     context.out.table(&rows, &COLUMNS, "no gates")?;
     Ok(Exit::SUCCESS)
 }

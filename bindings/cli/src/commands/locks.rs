@@ -33,7 +33,7 @@ pub enum Action {
 
 #[derive(clap::Args)]
 pub struct ListArgs {
-    /// List only keys with this prefix
+    /// List only keys with this prefix; Tenure's own locks need the prefix tenure/
     prefix: Option<Name>,
     /// List at most N locks [default: all]
     #[arg(long, value_name = "N")]
@@ -75,12 +75,13 @@ fn list(args: ListArgs, context: &Context) -> Result<()> {
 
 fn read_locks(node: &Node, prefix: &Name, limit: usize) -> Result<Vec<LockInfo>> {
     let mut locks: Vec<LockInfo> = Vec::new();
+    let mut after = None;
     while locks.len() < limit {
-        let after = locks.last().map(|lock| &lock.key);
-        let page =
-            node.locks_after(prefix.as_bytes(), after, PAGE_SIZE.min(limit - locks.len()))?;
+        let page = node.locks_after(prefix.as_bytes(), after.as_ref(), PAGE_SIZE)?;
         let is_last = page.len() < PAGE_SIZE;
-        locks.extend(page);
+        after = page.last().map(|lock| lock.key.clone());
+        let shown = page.into_iter().filter(|lock| !lock.key.is_hidden(prefix.as_bytes()));
+        locks.extend(shown.take(limit - locks.len()));
         if is_last {
             break;
         }
