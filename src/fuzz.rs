@@ -91,7 +91,8 @@ pub(crate) fn promise_samples() -> Vec<Vec<u8>> {
     let nonce = RequestNonce { process: u64::MAX, call: 7 };
     let group = GroupId(1);
     let epoch = Token(300);
-    let wanted = vec![WantedPromise { group, epoch, standing: PrimaryStanding::Promised }];
+    let wanted =
+        vec![WantedPromise { group, epoch, standing: PrimaryStanding::Promised, written: None }];
     let position = Some(LogPosition { epoch: epoch.0, offset: 1 << 40 });
     let promises = vec![Promise { group, epoch, replica_id: ReplicaId(9), position }];
     let messages = [

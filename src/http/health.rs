@@ -1,13 +1,19 @@
 //! Node health checks for probes and load balancers.
 
+use std::time::Duration;
+
 use super::access::Audience;
 use super::{OpsRequest, OpsResponse};
 use crate::base::escape::printable;
 use crate::gate::GatePhase;
+use crate::node::gate::gate_of_group;
 use crate::node::{Node, NotReady};
+use crate::replication::ReplicaHealth;
 
 /// The paths of the readiness probe.
 pub(super) const READINESS_PATHS: [&str; 3] = ["/health/ready", "/healthz", "/health"];
+
+const NO_REPLICA: &str = "no replica of such a group in this process";
 
 /// Describes why a node is not ready. Anyone can read the text, so it must not contain names or
 /// addresses.
@@ -20,6 +26,7 @@ fn line(reason: NotReady) -> &'static str {
         }
         NotReady::Learner => "learner: this member is catching up and cannot vote yet",
         NotReady::NoQuorum => "no_quorum: no known leader can reach a quorum",
+        NotReady::NotReplicating => "not_replicating: the replica is disconnected or out of sync",
     }
 }
 
@@ -55,4 +62,43 @@ pub(super) fn gate(node: &Node, name: &str) -> OpsResponse {
     let (status, word) = if is_open { (200, "open") } else { (503, "closed") };
     let response = OpsResponse::text(status, word).with_header("Tenure-Epoch", gate.epoch);
     if is_open { response.with_header("Tenure-Remaining-Ms", gate.remaining_ms) } else { response }
+}
+
+/// Reports whether this process is the primary of `group`, and can serve writes.
+pub(super) fn primary(node: &Node, group: &str) -> OpsResponse {
+    match gate(node, &gate_of_group(group)) {
+        OpsResponse { status: 404, .. } => OpsResponse::text(404, NO_REPLICA),
+        response => response,
+    }
+}
+
+/// Reports whether this process's replica of `group` should receive reads. The parameter `lag`
+/// bounds its lag, in seconds.
+pub(super) fn replica(node: &Node, group: &str, request: &OpsRequest<'_>) -> OpsResponse {
+    let seconds = |text: &str| Duration::try_from_secs_f64(text.parse().ok()?).ok();
+    let max_lag = match request.parameter("lag").as_deref().map(seconds) {
+        Some(None) => return OpsResponse::text(400, "lag: expected seconds, such as 2 or 0.5"),
+        max_lag => max_lag.flatten(),
+    };
+    let is_leaving = |reason: &NotReady| {
+        matches!(reason, NotReady::Closed | NotReady::Draining | NotReady::Decommissioned)
+    };
+    if let Some(reason) = node.not_ready().into_iter().find(is_leaving) {
+        return OpsResponse::text(503, line(reason));
+    }
+    let reason = match node.probe_replica(group, max_lag) {
+        ReplicaHealth::Replicating => return OpsResponse::text(200, "replicating"),
+        ReplicaHealth::Absent => return OpsResponse::text(404, NO_REPLICA),
+        ReplicaHealth::Primary => "primary: this server is the primary",
+        ReplicaHealth::Detached => "detached: the replica follows no primary",
+        ReplicaHealth::Disconnected => "disconnected: the replica cannot reach its primary",
+        ReplicaHealth::OutOfSync => "out_of_sync: the replica is not in the in-sync set",
+        ReplicaHealth::Unhealthy => "unhealthy: the host reports itself unhealthy",
+        ReplicaHealth::Syncing => "syncing: the replica is not known to have the primary's log",
+        ReplicaHealth::UnknownLag => "unknown_lag: the primary's position is not known",
+        ReplicaHealth::Lagging(lag) => {
+            &format!("lagging: the replica has lacked a write for {:.1} s", lag.as_secs_f64())
+        }
+    };
+    OpsResponse::text(503, reason)
 }

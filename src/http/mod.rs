@@ -145,7 +145,8 @@ impl OpsResponse {
 }
 
 /// Handles a request for `node`. A drain blocks until it finishes or times out. Status and metrics
-/// requests may wait briefly for other members. Health checks do not block.
+/// requests may wait briefly for other members. So may a replica probe with a lag bound. Other
+/// health checks do not block.
 ///
 /// The caller is responsible for access control, except that a drain always requires the token from
 /// `ops_token_file`.
@@ -182,9 +183,11 @@ fn dispatch(node: Option<&Node>, request: &OpsRequest<'_>, audience: Audience) -
         "/metrics" => metrics_page(node, request, audience),
         "/status" => json(&*status::view(node, request.parameter("cluster").is_some())),
         "/status/locks" => locks(node, request),
-        _ => match path.strip_prefix("/health/gate/") {
-            Some(name) => health::gate(node, &decoded(name)),
-            None => OpsResponse::text(404, "not found"),
+        _ => match path.strip_prefix("/health/").and_then(|probe| probe.split_once('/')) {
+            Some(("gate", name)) => health::gate(node, &decoded(name)),
+            Some(("primary", group)) => health::primary(node, &decoded(group)),
+            Some(("replica", group)) => health::replica(node, &decoded(group), request),
+            _ => OpsResponse::text(404, "not found"),
         },
     }
 }

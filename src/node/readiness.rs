@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::Node;
-use super::gate::GROUP_GATE_PREFIX;
+use super::gate::group_of_gate;
 use crate::base::sync::lock;
 use crate::engine::ClusterEngine;
 use crate::ledger::replication::NodeState;
@@ -23,6 +23,8 @@ pub enum NotReady {
     /// The node knows of no leader with a quorum, or the cluster is not responding. This does not
     /// apply while failsafe keeps one of the node's groups serving.
     NoQuorum,
+    /// Each of the node's replicas is disconnected from its primary, or is out of sync.
+    NotReplicating,
 }
 
 impl Node {
@@ -30,7 +32,12 @@ impl Node {
     /// writes.
     pub(crate) fn is_unwritable(&self, gate: &str) -> bool {
         let groups = lock(&self.0.context.unwritable_groups);
-        gate.strip_prefix(GROUP_GATE_PREFIX).is_some_and(|group| groups.contains(group))
+        group_of_gate(gate).is_some_and(|group| groups.contains(group))
+    }
+
+    /// Returns false while the node's session cannot be renewed.
+    pub(crate) fn is_cluster_responding(&self) -> bool {
+        !self.0.context.engine.needs_quorum() || self.0.session.state.is_responding()
     }
 
     /// Returns the reasons why this node should not receive work, or an empty list if it is ready.
@@ -51,8 +58,7 @@ impl Node {
         let shard_state = *lock(&context.shard_node_state);
         let is_draining =
             context.draining.load(SeqCst) || shard_state == Some(NodeState::Evacuating);
-        let is_responding = !context.engine.needs_quorum() || self.0.session.state.is_responding();
-        let has_quorum = has_leader && is_responding;
+        let has_quorum = has_leader && self.is_cluster_responding();
         let reasons = [
             (is_draining, NotReady::Draining),
             (
@@ -61,6 +67,7 @@ impl Node {
             ),
             (is_learner, NotReady::Learner),
             (!has_quorum && !context.subsystems.serve_without_quorum(), NotReady::NoQuorum),
+            (context.subsystems.have_only_stale_data(), NotReady::NotReplicating),
         ];
         reasons.into_iter().filter_map(|(applies, reason)| applies.then_some(reason)).collect()
     }

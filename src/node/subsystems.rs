@@ -35,6 +35,11 @@ pub(crate) trait NodeSubsystem: Send + Sync {
         false
     }
 
+    /// Returns whether the subsystem stores replicas, all of which are known to be stale.
+    fn has_only_stale_data(&self) -> bool {
+        false
+    }
+
     /// Waits until the subsystem has transferred its responsibilities to other nodes. The transfer
     /// happens while the node is draining. Returns a message for each responsibility that remains.
     fn drain(&self, _deadline: &Deadline) -> Vec<String> {
@@ -112,6 +117,12 @@ impl SubsystemRegistry {
     pub(super) fn serve_without_quorum(&self) -> bool {
         let open = lock(&self.open).clone();
         open.iter().filter_map(Weak::upgrade).any(|subsystem| subsystem.serves_without_quorum())
+    }
+
+    /// Returns whether [`NodeSubsystem::has_only_stale_data`] holds for any subsystem.
+    pub(super) fn have_only_stale_data(&self) -> bool {
+        let open = lock(&self.open).clone();
+        open.iter().filter_map(Weak::upgrade).any(|subsystem| subsystem.has_only_stale_data())
     }
 
     /// Calls [`NodeSubsystem::drain`] on every subsystem.

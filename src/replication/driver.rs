@@ -357,6 +357,16 @@ impl ReplicationDriver {
         self.groups.get(group).is_some_and(ReplicaMachine::is_suspended)
     }
 
+    /// Returns the state machine of this node's replica of a group.
+    pub(super) fn machine(&self, group: &str) -> Option<&ReplicaMachine> {
+        self.groups.get(group)
+    }
+
+    /// Returns whether a group's host reports itself unhealthy, which the ledger may not know.
+    pub(super) fn is_unhealthy(&self, group: &str) -> bool {
+        self.registration.host(Some(group)).is_some_and(|host| host.spec.unhealthy.is_some())
+    }
+
     /// Returns the primaries known to this node, by group name; see [`GroupRow::primary`].
     pub fn primaries(&self) -> &BTreeMap<String, GroupPrimary> {
         &self.primaries

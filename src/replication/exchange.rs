@@ -52,6 +52,9 @@ pub(crate) struct WantedPromise {
     pub(crate) epoch: Token,
     #[n(2)]
     pub(crate) standing: PrimaryStanding,
+    /// The end of the primary's client writes, from which the replica computes its own lag.
+    #[cbor(n(3), decode_with = "tagged::optional")]
+    pub(crate) written: Option<LogPosition>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -126,7 +126,14 @@ pub fn view_with_timeout(node: &Node, timeout: Duration) -> Arc<StatusView> {
 /// Builds a status. If `timeout` is set, queries the other members and waits that long for their
 /// reports.
 fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) -> StatusView {
-    let own = ReportedNode::from(node.report());
+    let mut own = ReportedNode::from(node.report());
+    // Nobody tells a client that the leader in its cached member list has lost the quorum.
+    if own.status.engine == EngineKind::Client
+        && !node.is_cluster_responding()
+        && let Some(cluster) = &mut own.status.cluster
+    {
+        cluster.leader = None;
+    }
     let queries_members = timeout.is_some() && own.status.cluster.is_some();
     // `member_reports` fails if the node has stopped or the caller is inside a callback. The status
     // then covers only this process.
@@ -145,7 +152,7 @@ fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) ->
     {
         add_ledger(&mut status, overview);
     } else {
-        status.groups = node.groups_in_outage();
+        status.groups = node.own_groups();
     }
     status.alerts = alerts::active_alerts(&status);
     let before = std::mem::take(&mut history.since);

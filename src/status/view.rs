@@ -83,8 +83,11 @@ pub struct StatusView {
     pub schedules: Vec<ScheduleRow>,
     /// The replica groups, sorted by name. Lists every unhealthy group, and healthy groups up to a
     /// total of 200. Null if the groups cannot be read, for example without a quorum. A server
-    /// then lists its own groups that have failsafe.
+    /// then lists its own groups, as far as it knows their state.
     pub groups: Option<Vec<GroupStatus>>,
+    /// The counters of every group, and the timeline of each listed group. Empty if the ledger
+    /// cannot be read.
+    pub group_histories: BTreeMap<String, GroupHistory>,
     /// The last error of each host callback on each node: every callback that is still failing,
     /// then past errors up to a total of 200. Null if the errors cannot be read.
     pub callback_errors: Option<Vec<NodeCallbackError>>,

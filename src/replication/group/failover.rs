@@ -225,6 +225,22 @@ impl ReplicaMachine {
         was_up != is_up
     }
 
+    /// Returns whether the link to the primary has been down for longer than a reconnection takes.
+    pub(crate) fn is_link_down(&self, now: LocalTime) -> bool {
+        self.link_down_since.is_some_and(|since| now - since >= LINK_REPORT_DELAY)
+    }
+
+    /// Returns this replica's lag, if the primary's requests for promises show it.
+    pub(crate) fn lag(&self, group: &GroupRow, now: LocalTime) -> Option<Duration> {
+        let position = self.sampler.position()?.log();
+        let since = self.promiser.written(group, now)?.behind_since(position);
+        // Until the next read of its position is overdue, the replica has probably advanced.
+        let read_at = self.sampler.issued_at?;
+        let until =
+            if now - read_at < 2 * group.settings.report_interval() { read_at } else { now };
+        Some(since.map_or(Duration::ZERO, |since| until - since))
+    }
+
     /// Returns the epoch in which this node is the winner or the primary.
     pub(crate) fn lease_epoch(&self) -> Option<Token> {
         match &self.lease {

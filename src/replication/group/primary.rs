@@ -126,7 +126,16 @@ impl PrimaryMachine {
         };
         self.switchover.step(group, &self.lag, fault, context);
         self.update_standing(group, has_lease, context);
-        self.promises.step(group, self.standing, self.in_sync.is_lagging(), context);
+        if self.is_open {
+            self.lapses.step(group, self.epoch, has_lease, self.standing, context);
+        }
+        self.promises.step(
+            group,
+            self.standing,
+            self.lag.written(),
+            self.in_sync.is_lagging(),
+            context,
+        );
     }
 
     /// A primary that is cut off from the ledger keeps its role only while it does not need the

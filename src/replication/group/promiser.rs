@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::base::mutant::mutant;
 use crate::base::{LocalTime, SessionId, Token};
-use crate::ledger::replication::{GroupRow, PromiseUse};
+use crate::ledger::replication::{GroupRow, PositionHistory, PromiseUse};
 use crate::replication::context::PollContext;
 use crate::replication::exchange::{PrimaryStanding, WantedPromise};
 
@@ -28,6 +28,8 @@ pub(crate) struct Promiser {
     last: Option<GivenPromise>,
     /// The last promise to a primary that could serve.
     last_serving: Option<GivenPromise>,
+    /// The end of the primary's client writes, at the times of its requests.
+    written: PositionHistory<LocalTime>,
 }
 
 impl Promiser {
@@ -40,6 +42,11 @@ impl Promiser {
     }
 
     pub(crate) fn record(&mut self, wanted: &WantedPromise, ttl: Duration, now: LocalTime) {
+        if let Some(written) = wanted.written
+            && self.written.last().is_none_or(|(_, last)| last < written)
+        {
+            self.written.push(now, written);
+        }
         self.last =
             Some(GivenPromise { epoch: wanted.epoch, until: now + ttl, standing: wanted.standing });
         if wanted.standing != PrimaryStanding::Unable {
@@ -51,6 +58,16 @@ impl Promiser {
     pub(crate) fn standing(&self, group: &GroupRow, now: LocalTime) -> Option<PrimaryStanding> {
         let last = self.last?;
         (group.incumbent()?.epoch == last.epoch && now < last.until).then_some(last.standing)
+    }
+
+    /// Returns the history of the incumbent's writes, unless it is older than one TTL.
+    pub(crate) fn written(
+        &self,
+        group: &GroupRow,
+        now: LocalTime,
+    ) -> Option<&PositionHistory<LocalTime>> {
+        self.standing(group, now)?;
+        group.is_in_epoch(self.written.last()?.1).then_some(&self.written)
     }
 
     /// Returns the time until which the incumbent's word shows that it needs no lease.

@@ -29,7 +29,7 @@ use std::time::Duration;
 use crate::base::mutant::mutant;
 use crate::base::{Error, LocalTime, Token};
 use crate::ledger::replication::{
-    GroupReplica, GroupRow, PrimaryOp, PromiseUse, Promotion, ReplicationMode,
+    GroupReplica, GroupRow, LogPosition, PrimaryOp, PromiseUse, Promotion, ReplicationMode,
 };
 use crate::replication::calls::CallPacer;
 use crate::replication::command::DriverCommand;
@@ -81,13 +81,15 @@ impl PromiseCollector {
         &mut self,
         group: &GroupRow,
         standing: PrimaryStanding,
+        written: Option<LogPosition>,
         is_lagging: bool,
         context: &mut PollContext<'_>,
     ) {
         let Some(promotion) = group.serving() else { return };
         let ttl = promotion.lease_ttl;
         if context.table.has_failsafe(group) && context.is_due(self.next_request) {
-            self.request(group, promotion, standing, context);
+            let wanted = WantedPromise { group: group.id, epoch: self.epoch, standing, written };
+            self.request(group, promotion, wanted, context);
         }
         self.track_joiner(group, ttl, standing, context);
         if promotion.promises == PromiseUse::Possible && !is_lagging {
@@ -100,7 +102,7 @@ impl PromiseCollector {
         &mut self,
         group: &GroupRow,
         promotion: &Promotion,
-        standing: PrimaryStanding,
+        wanted: WantedPromise,
         context: &mut PollContext<'_>,
     ) {
         let mut interval = promotion.lease_ttl / REQUESTS_PER_TTL;
@@ -118,7 +120,7 @@ impl PromiseCollector {
         context.wake_at(self.next_request);
         for replica in group.others() {
             let batch = context.promise_requests.entry(replica.node.clone()).or_default();
-            batch.wanted.push(WantedPromise { group: group.id, epoch: self.epoch, standing });
+            batch.wanted.push(wanted);
             batch.timeout = batch.timeout.max(promotion.lease_ttl);
         }
     }

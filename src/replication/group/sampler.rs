@@ -92,7 +92,7 @@ pub(crate) struct PositionSampler {
     group_rev: Option<u64>,
     interval: Duration,
     /// Time at which the last read was issued; `None` if a read is due now.
-    issued_at: Option<LocalTime>,
+    pub(super) issued_at: Option<LocalTime>,
 }
 
 impl PositionSampler {

@@ -17,6 +17,7 @@ use super::execute::PositionQueue;
 use super::gates::GroupGates;
 use super::hints::PrimaryHints;
 use super::open_host::{OpenHost, new_replica_id};
+use super::probe::RecentProgress;
 use super::refresh::TableRefresh;
 use super::writes::PendingWrites;
 use crate::base::change_feed::FeedReadyCallback;
@@ -141,6 +142,7 @@ pub(super) struct ReplicationCore {
     pub(super) writes: PendingWrites,
     pub(super) inputs: Mutex<Vec<DriverInput>>,
     pub(super) positions: Mutex<PositionQueue>,
+    pub(super) recent_progress: RecentProgress,
     process: ProcessIdentity,
     /// Watch on the routing table.
     pub(super) table_feed: Mutex<LockFeed>,
@@ -239,6 +241,7 @@ impl ReplicationCore {
             writes: PendingWrites::new(session.context.clock.clone(), wake.clone()),
             inputs: Mutex::default(),
             positions: Mutex::default(),
+            recent_progress: RecentProgress::default(),
             process,
             pool: WorkerPool::unbounded("tenure-replica"),
             wake,

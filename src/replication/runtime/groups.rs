@@ -1,6 +1,7 @@
 //! What a node knows about its groups from its own copy of the routing table, and resignation.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Shards;
@@ -19,7 +20,8 @@ use crate::node::delivery::check_may_block;
 use crate::node::table_feed::read_progress;
 use crate::replication::exchange::PrimaryStanding;
 use crate::replication::{
-    ExplainSubject, Explanation, GroupStatus, ProblemCode, ReplicaRole, ReplicaState, TableView,
+    ExplainSubject, Explanation, GroupState, GroupStatus, ProblemCode, ReplicaRole, ReplicaState,
+    TableView,
 };
 
 impl ReplicationCore {
@@ -37,7 +39,7 @@ impl ReplicationCore {
         }
     }
 
-    fn is_responding(&self) -> bool {
+    pub(super) fn is_responding(&self) -> bool {
         !self.engine().needs_quorum() || self.session.state.is_responding()
     }
 
@@ -65,6 +67,7 @@ impl ReplicationCore {
     ) -> GroupStatus {
         let driver = &state.driver;
         let table = driver.table();
+        let may_resume = row.incumbent().is_some();
         let mut row = row.clone();
         let mut primary = driver.primaries().get(&row.name).cloned();
         let needs_promises =
@@ -82,6 +85,9 @@ impl ReplicationCore {
         let primaries = BTreeMap::from_iter(primary.map(|primary| (row.name.clone(), primary)));
         let view = TableView { table, primaries: &primaries };
         let mut status = view.group(&row, page, &state.hints.unreachable(table));
+        if may_resume && status.primary.is_none() {
+            status.state = GroupState::Suspended;
+        }
         if needs_promises && status.primary.is_some() {
             // The primary could not serve if an in-sync replica had stopped or fallen behind.
             let unreported =
@@ -91,15 +97,20 @@ impl ReplicationCore {
         status
     }
 
-    /// Returns this node's groups that have failsafe, while the ledger does not respond.
-    pub(super) fn groups_in_outage(&self) -> Vec<GroupStatus> {
-        if self.check_open().is_err() || self.is_responding() {
-            return Vec::new();
-        }
+    /// Returns this node's groups. While the ledger does not respond, the node knows the state only
+    /// of those that have failsafe, or whose suspended primary it is.
+    pub(super) fn own_groups(self: &Arc<Self>) -> Vec<GroupStatus> {
+        let page = self.recent_progress();
         let state = lock(&self.state);
         let table = state.driver.table();
-        let groups = table.groups_of(self.session.name()).filter(|group| table.has_failsafe(group));
-        groups.map(|group| self.local_status(&state, group, &ProgressPage::default())).collect()
+        let is_known = |group: &&GroupRow| {
+            page.is_some()
+                || !self.is_responding() && table.has_failsafe(group)
+                || state.driver.is_suspended(&group.name)
+        };
+        let groups = table.groups_of(self.session.name()).filter(is_known);
+        let page = page.clone().unwrap_or_default();
+        groups.map(|group| self.local_status(&state, group, &page)).collect()
     }
 
     /// Returns whether one of this node's groups is serving, and would continue without the ledger.

@@ -9,6 +9,7 @@ mod groups;
 mod hints;
 mod host;
 mod open_host;
+mod probe;
 mod reads;
 mod refresh;
 mod replica;
@@ -22,6 +23,7 @@ mod writes;
 
 pub use self::admin::{BalanceMode, Groups, PlanScenario, PlannedChange, Servers, ShardPlan};
 pub use self::host::{ReplicaHost, ShardHost};
+pub(crate) use self::probe::ReplicaHealth;
 pub use self::replica::Replica;
 pub use self::routing::{Redirect, RouteGroup, RouteRange, RouteReplica, Routing, ShardLocation};
 pub use self::shards::Shards;

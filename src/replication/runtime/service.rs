@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::core::{ReplicationCore, ServiceHosts};
 use super::open_host::OpenHost;
+use super::probe::ReplicaHealth;
 use super::reads::ReplicaReads;
 use crate::base::sync::lock;
 use crate::base::thread::{self, JoinHandle};
@@ -35,14 +36,21 @@ pub(super) struct ReplicationService {
 struct HostingCore(Mutex<Weak<ReplicationCore>>);
 
 impl Node {
-    /// Returns what this server knows about its own failsafe groups during an outage, sorted by
-    /// name.
-    pub(crate) fn groups_in_outage(&self) -> Option<Vec<GroupStatus>> {
+    fn hosting_core(&self) -> Option<Arc<ReplicationCore>> {
         self.0.context.check().ok()?;
-        let core = lock(&self.attached::<HostingCore>().0).upgrade()?;
-        let mut groups = core.groups_in_outage();
+        lock(&self.attached::<HostingCore>().0).upgrade().filter(|core| core.check_open().is_ok())
+    }
+
+    /// Returns what this server knows about its own groups, sorted by name.
+    pub(crate) fn own_groups(&self) -> Option<Vec<GroupStatus>> {
+        let mut groups = self.hosting_core()?.own_groups();
         groups.sort_by(|a, b| a.name.cmp(&b.name));
         (!groups.is_empty()).then_some(groups)
+    }
+
+    /// Judges this server's replica of `group`. With `max_lag`, may wait briefly for the ledger.
+    pub(crate) fn probe_replica(&self, group: &str, max_lag: Option<Duration>) -> ReplicaHealth {
+        self.hosting_core().map_or(ReplicaHealth::Absent, |core| core.probe(group, max_lag))
     }
 }
 
@@ -172,6 +180,10 @@ impl NodeSubsystem for ReplicationService {
 
     fn serves_without_quorum(&self) -> bool {
         self.core.has_armed_group()
+    }
+
+    fn has_only_stale_data(&self) -> bool {
+        self.core.has_only_stale_replicas()
     }
 
     fn drain(&self, deadline: &Deadline) -> Vec<String> {

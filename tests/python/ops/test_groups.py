@@ -5,6 +5,7 @@ from __future__ import annotations
 import concurrent.futures
 import contextlib
 import json
+import re
 
 import pytest
 
@@ -20,6 +21,7 @@ pytestmark = pytest.mark.suite("integration")
 LEASE_TTL = scaled(10.0)
 PATIENT = ["--lease-ttl", LEASE_TTL]
 LOCK = "tenure/group/orders"
+ABOUT_PAST_FAILOVERS = {"group_failover", "group_flapping", "group_bounded_loss"}
 
 
 class Server:
@@ -113,6 +115,7 @@ class Group:
     def wait_for_alerts(self, *ids):
         def found():
             alerts = [a for a in self.status()["alerts"] if a["id"].startswith(("group", "call"))]
+            alerts = [alert for alert in alerts if alert["id"] not in ABOUT_PAST_FAILOVERS]
             return [alerts] if tuple(alert["id"] for alert in alerts) == ids else None
 
         return wait_until(found, f"the alerts are {ids}")[0]
@@ -180,6 +183,46 @@ def test_position_and_lag_are_shown_everywhere(group):
     group.wait_for_alerts()
 
 
+def test_group_appears_under_one_name(group):
+    group.create("ab")
+    with group.client.acquire("user-lock"):
+
+        def counts():
+            return [group.status()["counts"][name] for name in ("locks", "waiting")]
+
+        wait_until(lambda: counts() == [1, 0], "only the user's lock is counted")
+        assert "user-lock" in group.ok("locks", "list", "--limit", 1)
+        views = [json.dumps([group.status(), *map(group.rows, ("LOCKS", "WAITERS", "GATES"))])]
+        views += [server.node.ops("/status").body for server in group.servers.values()]
+        views += [group.ok(noun, "list") for noun in ("locks", "gate")]
+    assert re.findall(r"g/orders|tenure/\w+", " ".join(views)) == []
+    assert LOCK in group.ok("locks", "list", "tenure/")
+    assert "g/orders" in group.ok("gate", "list", "--all")
+    wait_until(lambda: LOCK in group.client.ops("/status/locks?prefix=tenure/").body)
+    wait_until(lambda: re.search(r"\norders +● serving +a ", group.ok("top", "--once")))
+
+    def replica_view():
+        status = json.loads(group.servers["b"].node.ops("/status").body)
+        return status["health"]["level"], [g["primary"] for g in status["groups"] or []]
+
+    wait_until(lambda: replica_view() == ("ok", ["a"]), "a replica shows its group as healthy")
+
+
+def test_probes_tell_the_primary_from_a_connected_replica(group):
+    def codes(probe):
+        return [server.node.ops(f"/health/{probe}").status for server in group.servers.values()]
+
+    group.create("ab", "--failure-timeout", 4 * LIMIT)
+    wait_until(lambda: codes("primary/orders") == [200, 503])
+    wait_until(lambda: codes("replica/orders?lag=0.5") == [503, 200])
+    assert codes("primary/other") == codes("replica/other") == [404, 404]
+    for lag in ("16MB", "-1", "nan", "1e99", ""):
+        assert codes(f"replica/orders?lag={lag}") == [400, 400]
+    group.servers["b"].replica.report_link(False)
+    wait_until(lambda: codes("ready") == [200, 503])
+    assert codes("replica/orders") == [503, 503]
+
+
 def test_new_group_is_not_in_sync_before_its_first_synchronization(group):
     for name in "abc":
         group.start(name, is_paused=True)
@@ -233,8 +276,9 @@ def test_every_failover_states_its_loss(group):
         "the alert lists the positions",
     )
     assert group.status()["health"]["level"] == "critical"
+    assert "loses all of the group's data" in group.run("group", "status").stdout
     assert group.ok("group", "accept-loss", "orders", "b").startswith("b is the primary of orders")
-    newest = group.rows("EVENTS LIKE 'tenure/group/%'")[0]
+    newest = next(row for row in group.rows("EVENTS LIKE 'orders%'") if row["kind"] == "failover")
     assert (newest["kind"], newest["max_loss_ms"]) == ("failover", None)
     assert "any number of writes may be lost" in newest["text"]
     (alert,) = group.wait_for_alerts("group_unbounded_loss")

@@ -359,7 +359,7 @@ class RedisGroup:
         """Returns the HTTP status of a load balancer's check for the primary."""
         connection = http.client.HTTPConnection(self.address(f"{name}-ops"), timeout=TIMEOUT_S)
         with contextlib.closing(connection):
-            connection.request("GET", f"/health/gate/g/{GROUP}")
+            connection.request("GET", f"/health/primary/{GROUP}")
             return connection.getresponse().status
 
     def status(self) -> Any:
