@@ -170,7 +170,15 @@ def test_once_prints_one_frame_without_a_terminal(address):
     assert (live.returncode, "use --once" in live.stderr) == (64, True)
 
 
-@pytest.mark.parametrize("view", ["gates", "replicas", "locks", "schedules"])
+def test_long_name_does_not_displace_other_columns(address):
+    with tenure.connect(address, node_id="long") as node, node.acquire("a" * 200 + "-end"):
+        run_until(
+            lambda result: re.search(r"^a{17}…a{6}-end +long ", result.stdout, re.MULTILINE),
+            *("top", "--once", "--view", "locks", "--connect", address, *LONG_TIMEOUTS),
+        )
+
+
+@pytest.mark.parametrize("view", ["groups", "gates", "replicas", "locks", "schedules"])
 def test_unreachable_cluster_is_shown_as_unknown(view):
     shown = tenure_command("top", "--once", "--view", view, "--connect", "127.0.0.1:1").stdout
     assert shown.endswith(f"unknown: the {view} cannot be read\n")

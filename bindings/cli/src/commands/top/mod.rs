@@ -33,9 +33,9 @@ pub struct Args {
     /// Print one frame as plain text and exit
     #[arg(long)]
     once: bool,
-    /// Initial view
-    #[arg(long, value_enum, default_value_t = View::Gates)]
-    view: View,
+    /// Initial view [default: groups if there are any, otherwise gates]
+    #[arg(long, value_enum)]
+    view: Option<View>,
 }
 
 pub fn run(args: &Args, context: &Context) -> Result<Exit> {

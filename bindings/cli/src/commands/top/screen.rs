@@ -17,13 +17,22 @@ use tenure::status::view::{LockRow, StatusView};
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use super::tables::{Table, View, shape};
+use crate::commands::group::status::problem_lines;
+use crate::name::Name;
 use crate::output::align;
 
 const KEY_HELP: &str =
-    "[g]ates [r]eplicas [l]ocks [s]chedules [m]embers  / find  ↑↓ ⏎ queue  q quit";
+    "grou[p]s [r]eplicas [g]ates [l]ocks [s]chedules [m]embers  / find  ↑↓ ⏎  q quit";
+
+/// Maximum width of a column other than the last, so that a long name does not displace the others.
+const COLUMN_MAX: usize = 28;
 
 /// A status that is older than this is marked as stale.
 const STALE_AFTER: Duration = Duration::from_secs(3);
+
+/// The alerts whose command can lose writes, and must not be shown without its explanation.
+const LOSSY_FIXES: [&str; 3] =
+    ["group_no_primary", "group_primary_failing", "group_below_min_in_sync"];
 
 const STYLES: [(AlertLevel, Style); 4] = [
     (AlertLevel::Ok, Style::new().green()),
@@ -32,18 +41,23 @@ const STYLES: [(AlertLevel, Style); 4] = [
     (AlertLevel::Critical, Style::new().red()),
 ];
 
-/// Returns a whole frame, without clipping and without the parts that need a keyboard.
-pub fn plain_frame(status: &StatusView, view: View) -> Vec<String> {
+/// Returns a whole frame, without the parts that need a keyboard.
+pub fn plain_frame(status: &StatusView, view: Option<View>) -> Vec<String> {
+    let view = view.unwrap_or(View::default_for(status));
     let table = Table::new(view, status, Duration::ZERO);
     let mut lines = banner(status, Duration::ZERO);
     lines.push(String::new());
     lines.extend(table_lines(&table));
     lines.extend(note(&table));
+    if view == View::Groups {
+        lines.extend(table.rows.iter().flat_map(|row| problems(status, &row[0])));
+    }
     lines
 }
 
 pub struct Screen {
-    view: View,
+    /// `None` until the user or a complete status has decided it.
+    view: Option<View>,
     filter: String,
     is_typing: bool,
     selection: ListState,
@@ -53,7 +67,7 @@ pub struct Screen {
 }
 
 impl Screen {
-    pub fn new(view: View) -> Screen {
+    pub fn new(view: Option<View>) -> Screen {
         let no_colour = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Screen {
             view,
@@ -76,6 +90,7 @@ impl Screen {
             KeyCode::Backspace if self.is_typing => _ = self.filter.pop(),
             KeyCode::Char(c) if self.is_typing => self.filter.push(c),
             KeyCode::Char('q') => return ControlFlow::Break(()),
+            KeyCode::Char('p') => self.show(View::Groups),
             KeyCode::Char('g') => self.show(View::Gates),
             KeyCode::Char('r') => self.show(View::Replicas),
             KeyCode::Char('l') => self.show(View::Locks),
@@ -91,12 +106,16 @@ impl Screen {
     }
 
     fn show(&mut self, view: View) {
-        (self.view, self.selection, self.shows_queue) = (view, ListState::default(), false);
+        (self.view, self.selection, self.shows_queue) = (Some(view), ListState::default(), false);
     }
 
     /// Draws a status that was received `age` ago.
     pub fn draw(&mut self, frame: &mut Frame<'_>, status: &StatusView, age: Duration) {
-        let table = self.filtered(Table::new(self.view, status, age));
+        let view = self.view.unwrap_or(View::default_for(status));
+        if status.groups.is_some() {
+            self.view = Some(view);
+        }
+        let table = self.filtered(Table::new(view, status, age));
         let selected = self.selection.selected().unwrap_or(0);
         self.selection.select(table.rows.len().checked_sub(1).map(|last| selected.min(last)));
 
@@ -107,6 +126,12 @@ impl Screen {
         above.extend([String::new(), rows.remove(0)]);
         let mut below = Vec::from_iter(note(&table));
         below.extend(self.expanded_lock(status, &table).into_iter().flat_map(queue).take(third));
+        if view == View::Groups
+            && let Some(row) = self.selection.selected().and_then(|at| table.rows.get(at))
+        {
+            let width = frame.area().width.into();
+            below.extend(problems(status, &row[0]).iter().flat_map(|line| wrapped(line, width)));
+        }
 
         let height = |lines: &[String]| u16::try_from(lines.len()).unwrap_or(u16::MAX);
         let [body, footer] =
@@ -134,7 +159,7 @@ impl Screen {
 
     /// Returns the lock whose wait queue is shown.
     fn expanded_lock<'a>(&self, status: &'a StatusView, table: &Table) -> Option<&'a LockRow> {
-        let is_shown = self.view == View::Locks && self.shows_queue;
+        let is_shown = self.view == Some(View::Locks) && self.shows_queue;
         let key = table.rows.get(self.selection.selected().filter(|_| is_shown)?)?.first()?;
         status.locks.iter().find(|lock| lock.key == *key)
     }
@@ -168,8 +193,10 @@ fn banner(status: &StatusView, age: Duration) -> Vec<String> {
     }
     let alerts = status.alerts.iter();
     let alerts = alerts.map(|alert| match &alert.fix {
-        Some(fix) => format!("  {} {}: {fix}", shape(alert.level), alert.title),
-        None => format!("  {} {}", shape(alert.level), alert.title),
+        Some(fix) if !LOSSY_FIXES.contains(&alert.id) => {
+            format!("  {} {}: {fix}", shape(alert.level), alert.title)
+        }
+        _ => format!("  {} {}", shape(alert.level), alert.title),
     });
     [headline].into_iter().chain(alerts).collect()
 }
@@ -177,7 +204,11 @@ fn banner(status: &StatusView, age: Duration) -> Vec<String> {
 /// Returns the heading, followed by the rows.
 fn table_lines(table: &Table) -> Vec<String> {
     let heading = table.columns.iter().map(|column| (*column).to_owned()).collect();
-    let rows = table.rows.iter().map(|row| row.iter().map(|cell| printable(cell)).collect());
+    let cell = |(at, text): (usize, &String)| {
+        let text = printable(text);
+        if at + 1 == table.columns.len() { text } else { abbreviated(text) }
+    };
+    let rows = table.rows.iter().map(|row| row.iter().enumerate().map(cell).collect());
     align(&[heading].into_iter().chain(rows).collect::<Vec<_>>())
 }
 
@@ -189,6 +220,37 @@ fn note(table: &Table) -> Option<String> {
         (true, true) => Some(format!("no {}", table.subject)),
         (true, false) => None,
     }
+}
+
+/// Returns the problems of the group whose escaped name is `name`, under a heading.
+fn problems(status: &StatusView, name: &str) -> Vec<String> {
+    let mut unhealthy = status.known_groups().filter(|group| !group.problems.is_empty());
+    let Some(group) = unhealthy.find(|group| Name::new(&group.name).to_string() == name) else {
+        return Vec::new();
+    };
+    [vec![String::new(), format!("group {name}:")], problem_lines(group)].concat()
+}
+
+/// Breaks a line between words, because clipping would hide what a command loses.
+fn wrapped(line: &str, width: usize) -> Vec<String> {
+    let mut lines = vec![String::new()];
+    for word in line.split_inclusive(' ') {
+        match lines.last_mut() {
+            Some(last) if last.width() + word.width() <= width => last.push_str(word),
+            _ => lines.push(format!("    {word}")),
+        }
+    }
+    lines
+}
+
+/// Shortens a cell in the middle, because generated names often differ only at the end.
+fn abbreviated(text: String) -> String {
+    if text.width() <= COLUMN_MAX {
+        return text;
+    }
+    let tail_at = text.char_indices().nth_back(COLUMN_MAX / 3).map_or(0, |(at, _)| at);
+    let (head, tail) = text.split_at(tail_at);
+    clipped(head.to_owned(), COLUMN_MAX.saturating_sub(tail.width())) + tail
 }
 
 fn queue(lock: &LockRow) -> Vec<String> {

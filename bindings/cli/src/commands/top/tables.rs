@@ -1,5 +1,6 @@
 //! The table that each view of `tenure top` shows.
 
+use std::cmp::Reverse;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -17,11 +18,19 @@ const BAR_WIDTH: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum View {
-    Gates,
+    Groups,
     Replicas,
+    Gates,
     Locks,
     Schedules,
     Members,
+}
+
+impl View {
+    /// Returns the view to show until the user chooses one.
+    pub fn default_for(status: &StatusView) -> View {
+        if status.known_groups().next().is_some() { View::Groups } else { View::Gates }
+    }
 }
 
 pub struct Table {
@@ -37,6 +46,12 @@ impl Table {
     /// Builds the table of `view` from a status that is `age` old.
     pub fn new(view: View, status: &StatusView, age: Duration) -> Table {
         match view {
+            View::Groups => Table {
+                subject: "groups",
+                columns: &["GROUP", "STATE", "PRIMARY", "IN-SYNC", "LAG", "FAILOVERS", "FAILSAFE"],
+                rows: group_rows(status),
+                is_complete: status.groups.is_some(),
+            },
             View::Gates => Table {
                 subject: "gates",
                 columns: &[
@@ -111,6 +126,34 @@ fn bar(remaining: Duration, ttl: Option<Duration>) -> String {
     let share = remaining.div_duration_f64(ttl).min(1.0);
     let filled = (share * BAR_WIDTH as f64).round() as usize;
     format!("{}{} ", "█".repeat(filled), "░".repeat(BAR_WIDTH - filled))
+}
+
+/// Lists the groups with the most severe alerts first.
+fn group_rows(status: &StatusView) -> Vec<Vec<String>> {
+    let level = |group: &GroupStatus| {
+        let subject = Some(Name::new(&group.name).to_string());
+        let alerts = status.alerts.iter().filter(|alert| alert.id.starts_with("group_"));
+        let levels = alerts.filter(|alert| alert.subject == subject).map(|alert| alert.level);
+        levels.max().unwrap_or_default()
+    };
+    let mut groups = Vec::from_iter(status.known_groups().map(|group| (level(group), group)));
+    groups.sort_by_key(|(level, _)| Reverse(*level));
+    groups.into_iter().map(|(level, group)| group_row(status, group, level)).collect()
+}
+
+fn group_row(status: &StatusView, group: &GroupStatus, level: AlertLevel) -> Vec<String> {
+    let state = if group.primary_fault.is_some() { "cannot serve" } else { group.state.as_str() };
+    // An unknown lag may be the highest.
+    let slowest = group.replicas.iter().max_by_key(|replica| replica.lag.unwrap_or(Duration::MAX));
+    vec![
+        Name::new(&group.name).to_string(),
+        format!("{} {state}{}", shape(level), if group.paused { ", paused" } else { "" }),
+        or_dash(group.primary.as_ref().map(Name::new)),
+        format!("{} of {}", group.in_sync_count(), group.settings.size),
+        or_dash(slowest.and_then(lag)),
+        or_dash(status.group_histories.get(&group.name).map(|history| history.counts.failovers)),
+        group.failsafe.as_str().replace('_', " "),
+    ]
 }
 
 fn replica_rows(status: &GroupStatus) -> impl Iterator<Item = Vec<String>> {
