@@ -260,7 +260,7 @@ timeline: server ## redraw the README's failover timeline from a run of the demo
 
 screenshots: python ## regenerate the status page screenshots in docs/
 	@$(SETUP) browser
-	@$(PY) tests/python/support/screenshots.py docs/images/status-page
+	@PYTHONPATH=tests/python/rigs $(PY) tests/python/support/screenshots.py docs/images/status-page
 
 ##@ Installation (PROFILE=dist builds slowly, with link-time optimization)
 

@@ -25,6 +25,7 @@ pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
         "/leases.js" => (SCRIPT, include_str!("page/leases.js")),
         "/graphics.js" => (SCRIPT, include_str!("page/graphics.js")),
         "/format.js" => (SCRIPT, include_str!("page/format.js")),
+        "/timeline.js" => (SCRIPT, include_str!("page/timeline.js")),
         "/work.js" => (SCRIPT, include_str!("page/work.js")),
         "/lit-html/lit-html.js" => (SCRIPT, include_str!("page/lit-html/lit-html.js")),
         "/lit-html/directive.js" => (SCRIPT, include_str!("page/lit-html/directive.js")),
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     /// Size budget for all files together, in bytes.
-    const MAX_BYTES: usize = 63_000;
+    const MAX_BYTES: usize = 72_000;
 
     fn files(folder: &Path, paths: &mut Vec<PathBuf>) {
         for entry in fs::read_dir(folder).unwrap() {

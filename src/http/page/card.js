@@ -11,6 +11,10 @@ export const card = (id, title, note, content) => html`<section class="card" id=
     note ? html` <small>${note}</small>` : nothing
   }</h2>${content}</section>`;
 
+/** Renders a message, in which backticks enclose commands. */
+export const prose = (text) => String(text ?? "").split(/`(tenure [^`]*)`(?= |[.;,]|$)/)
+  .map((part, i) => (i % 2 ? html`<code>${part}</code>` : part));
+
 export const placeholder = (text) => html`<div class="empty">${text}</div>`;
 
 /** Renders a table, or a placeholder if the list is missing, empty or filtered out. */

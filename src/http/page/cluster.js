@@ -1,13 +1,16 @@
 /** Cluster sections: health summary, alerts, members and events. */
 
 import { html, nothing } from "./lit-html/lit-html.js";
-import { card, list, placeholder, table } from "./card.js";
-import { command, matches } from "./controls.js";
+import { card, list, placeholder, prose, table } from "./card.js";
+import { command, matches, shortened } from "./controls.js";
 import { shape, state } from "./graphics.js";
 import { clock, count, plural, SECOND, duration, latency } from "./format.js";
 
 const SLOW_FSYNC_US = 50_000;
 const CERTIFICATE_WARNING_S = 14 * 86_400;
+
+const ALERTS_SHOWN = 6;
+const EVENTS_SHOWN = 8;
 
 const COUNTERS = [
   ["locks held", "locks"],
@@ -30,11 +33,13 @@ export function summary(health, counts) {
 
 export function alerts(items, now) {
   if (!list(items).length) return nothing;
-  return html`<ul class="alerts" aria-label="Alerts">${list(items).map((item) =>
+  const [shown, more] = shortened("alerts", list(items), ALERTS_SHOWN);
+  return html`<ul class="alerts" aria-label="Alerts">${shown.map((item) =>
     html`<li class=${item.level ?? "info"}>${shape(item.level, 16)}<div>
       <h2>${item.title ?? item.id}${
-        item.since ? html` <small>for ${duration(now - item.since)}</small>` : nothing
-      }</h2><p>${item.text}</p></div>${item.fix ? command(item.fix) : nothing}</li>`)}</ul>`;
+        item.since ? html` <small>seen for ${duration(now - item.since)}</small>` : nothing
+      }</h2><p>${prose(item.text)}</p></div>${item.fix ? command(item.fix) : nothing}</li>`)
+  }</ul>${more}`;
 }
 
 /** Counts the healthy members. Without a leader, only the reachable members can be counted. */
@@ -88,9 +93,11 @@ export function members(all) {
 }
 
 export function events(all, now) {
-  const latest = list(all).toSorted((a, b) => b[0] - a[0]);
+  const sorted = list(all).toSorted((a, b) => b[0] - a[0]);
+  const [latest, more] = shortened("events", sorted, EVENTS_SHOWN);
   return card("events", "Recent events", "", latest.length
     ? html`<ul class="events">${latest.map(([at, level, text]) =>
-        html`<li><time>${clock(at, now)}</time>${shape(level, 13)}<span>${text}</span></li>`)}</ul>`
+        html`<li><time>${clock(at, now)}</time>${shape(level, 13)}<span>${prose(text)}</span>
+        </li>`)}</ul>${more}`
     : placeholder(Array.isArray(all) ? "No events yet." : "Unknown."));
 }

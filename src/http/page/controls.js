@@ -5,7 +5,7 @@ import { html, nothing } from "./lit-html/lit-html.js";
 export const ui = {
   /** Search text. Empty shows everything. */
   find: "",
-  /** IDs of the expanded rows. */
+  /** IDs of the rows and lists that the user has toggled. */
   open: new Set(),
   /** Whether the lock list is expanded. */
   allLocks: false,
@@ -45,8 +45,15 @@ export function toggle(event, id) {
 }
 
 /** Label of an expandable row. The row handles clicks; the button is for keyboard users. */
-export const expander = (id, text) =>
-  html`<button class="expander" aria-expanded=${ui.open.has(id)}><b>${text}</b></button>`;
+export const expander = (id, text, isOpen = ui.open.has(id)) =>
+  html`<button class="expander" aria-expanded=${isOpen}><b title=${text}>${text}</b></button>`;
+
+/** Returns the first `limit` rows, and a button that shows the others. */
+export function shortened(id, rows, limit) {
+  if (rows.length <= limit || ui.open.has(id)) return [rows, nothing];
+  return [rows.slice(0, limit), html`<p class="rest"><button @click=${
+    (event) => toggle(event, id)}>Show ${rows.length - limit} more</button></p>`];
+}
 
 /** Detail row, shown below an expanded row. */
 export const detailRow = (id, columns, inside) =>

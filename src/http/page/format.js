@@ -10,6 +10,7 @@ const UNKNOWN = "–";
 /** Formats a duration in ms. */
 export function duration(ms) {
   if (ms == null) return UNKNOWN;
+  if (ms >= 1 && ms < 100) return `${Math.round(ms)} ms`;
   if (ms < 10 * SECOND) return `${(ms / SECOND).toFixed(1)} s`;
   if (ms < 90 * SECOND) return `${Math.round(ms / SECOND)} s`;
   if (ms < 90 * MINUTE) return `${Math.round(ms / MINUTE)} min`;
@@ -32,12 +33,17 @@ export const count = (n) =>
 /** Formats a number with a singular or plural noun. */
 export const plural = (n, one, many) => `${count(n)} ${n === 1 ? one : many}`;
 
-/** Formats a time of day, with seconds if recent and the weekday if ambiguous. */
+// Creating a formatter is slow, and each redraw formats the times of every group.
+const [TIME, SECONDS, WEEKDAY, DATE] =
+  [{}, { second: "2-digit" }, { weekday: "short" }, { day: "numeric", month: "short" }].map(
+    (more) => new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", ...more }));
+
+/** Formats a time of day, with seconds if recent and the day if ambiguous. */
 export function clock(ms, now) {
   if (ms == null) return UNKNOWN;
   const ago = now - ms;
-  const detail = ago < HOUR ? { second: "2-digit" } : ago > 20 * HOUR ? { weekday: "short" } : {};
-  return new Date(ms).toLocaleString("en-GB", { hour: "2-digit", minute: "2-digit", ...detail });
+  const form = ago < HOUR ? SECONDS : ago > 6 * DAY ? DATE : ago > 20 * HOUR ? WEEKDAY : TIME;
+  return form.format(ms);
 }
 
 /** Quotes a shell argument. Names are untrusted, and must not inject code into a pasted command. */

@@ -1,10 +1,16 @@
 /** Replica group section. */
 
 import { html, nothing } from "./lit-html/lit-html.js";
-import { card, list, table } from "./card.js";
-import { matches } from "./controls.js";
+import { card, list, placeholder, prose } from "./card.js";
+import { expander, matches, shortened, tenure, toggle, ui } from "./controls.js";
 import { state } from "./graphics.js";
-import { count, duration } from "./format.js";
+import { clock, count, duration, nameArgument, plural } from "./format.js";
+import { bar, lastGap, reasons } from "./timeline.js";
+
+const GROUPS_SHOWN = 10;
+/** If there are no more groups than this, they start expanded. */
+const GROUPS_EXPANDED = 3;
+const SEVERITIES = ["critical", "warning", "ok"];
 
 const DATA = { empty: "no data", resyncing: "resyncing", unreported: "not reported" };
 
@@ -12,37 +18,82 @@ const position = (p) => `${p.epoch ?? "–"}:${p.offset ?? "–"}`;
 
 const LEVELS = { primary: "ok", in_sync: "ok", down: "critical", unknown: "info" };
 
-const replicaState = ({ state: name }) =>
-  name ? state(LEVELS[name] ?? "warning", String(name).replaceAll("_", " ")) : state("info", "unknown");
+const replicaState = ({ state: name, unhealthy, link_down: isCut }) => state(
+  unhealthy || isCut ? "warning" : LEVELS[name ?? "unknown"] ?? "warning",
+  String(name ?? "unknown").replaceAll("_", " "));
 
-const groupCell = (g) => html`<td rowspan=${list(g.replicas).length}><b>${g.name}</b>
-  ${g.primary ? nothing : state("critical", "no primary")}<span class="sub">${g.mode}${
-    g.state && g.state !== "serving" ? `, ${g.state}` : ""}${
+const settings = (g) => html`<span class="sub">${g.mode}${
+    g.state && g.state !== "serving" ? `, ${g.state}` : ""}${g.paused ? ", paused" : ""}${
     g.failsafe && g.failsafe !== "off" ? `, failsafe ${g.failsafe}`.replace("_", " ") : ""}${
-    g.floor ? `, floor ${position(g.floor)}` : ""}${
-    g.max_loss_ms ? `, a failover may lose ${g.max_loss_ms / 1000} s` : ""}</span>${
-  list(g.unsafe_options).map((o) => html`<span class="sub warning">unsafe: ${o}</span>`)}</td>`;
+    g.primary && g.max_loss_ms ? `, a failover may lose ${g.max_loss_ms / 1000} s` : ""
+  }</span>${list(g.unsafe_options).map((o) =>
+    html`<span class="sub warning">unsafe: ${o}</span>`)}`;
 
 const error = (e) => html`<span class="sub ${e.is_failing ? "critical" : ""}">${e.callback} ${
   e.is_failing ? "is failing" : "failed earlier"}: ${e.message}</span>`;
 
-const replicaRow = (group, r, i) => html`<tr>${i ? nothing : groupCell(group)}
+const replicaRow = (r) => html`<tr>
   <td><bdi>${r.node}</bdi> <bdi class="soft mid">${r.address}</bdi>${list(r.errors).map(error)}</td>
   <td>${replicaState(r)}</td>
   <td class="right nowrap">${r.position ? position(r.position) : DATA[r.data] ?? "unknown"}</td>
   <td class="right nowrap">${duration(r.lag_ms)}</td>
-  <td class="right nowrap mid">${count(r.lag_offset)}</td></tr>`;
+  <td class="right nowrap wide">${count(r.lag_offset)}</td></tr>`;
+
+const problem = ({ message }) => html`<div class="problem">${
+  String(message ?? "").split("; ").map((clause) => html`<p>${prose(clause)}</p>`)}</div>`;
+
+const details = (g, spans, now) => html`<div class="details"><div>
+    <table><thead><tr><th>Replica</th><th>State</th><th class="right">Position</th>
+      <th class="right">Lag</th><th class="right wide">Offset lag</th></tr></thead>
+      <tbody>${list(g.replicas).map(replicaRow)}</tbody></table>${
+    g.floor ? html`<p class="sub">floor ${position(g.floor)}</p>` : nothing}${
+    list(g.problems).map(problem)}${tenure(`group history ${nameArgument(g.name ?? "")}`)}
+  </div><div>${reasons(`spans ${g.name}`, spans, now)}</div></div>`;
+
+const totals = (counts) => [
+  counts?.failovers && plural(counts.failovers, "failover", "failovers"),
+  counts?.lossy_failovers && `${count(counts.lossy_failovers)} with possible loss`,
+  counts?.switchovers && plural(counts.switchovers, "switchover", "switchovers"),
+].filter(Boolean).join(", ");
+
+function group(g, history, startsOpen, now) {
+  const id = `${startsOpen ? "collapsed" : "expanded"} group ${g.name}`;
+  const isOpen = ui.open.has(id) !== startsOpen;
+  const spans = list(history?.timeline);
+  const replicas = list(g.replicas);
+  const inSync = replicas.filter((r) => LEVELS[r.state] === "ok").length;
+  const label = !g.primary ? "no primary" : g.primary_fault ? "cannot serve" : "serving";
+  return html`<div class="group"><div class="opens" @click=${(event) => toggle(event, id)}>
+    <div class="title"><div>${expander(id, g.name, isOpen)}${settings(g)}</div>
+      <div>${state(g.level, label)}<span class="sub">${inSync} of ${
+        g.size ?? replicas.length} in sync</span></div></div>
+    <div>${spans.length ? html`${bar(spans, now)}<p class="axis small"><span>${
+      clock(spans[0].from_ms, now)}</span><span>${totals(history.counts)}</span><span>now</span>
+      </p>` : html`<bdi>${g.primary}</bdi>`}${isOpen ? nothing : lastGap(spans, now)}</div>
+  </div>${isOpen ? details(g, spans, now) : nothing}</div>`;
+}
+
+/** Returns the level of a group's most severe alert. */
+function levelOf(g, alerts) {
+  const own = alerts.filter((a) => a.subject === g.name && a.id?.startsWith("group_"));
+  const level = SEVERITIES.find((severity) => own.some((a) => a.level === severity));
+  return g.primary ? level ?? "ok" : "critical";
+}
 
 /** Renders the groups, if there may be any. `failure` is set while the status is stale. */
-export function groups({ groups: all, engine, counts }, failure) {
+export function groups(status, failure) {
+  const { groups: all, group_histories: histories, counts } = status;
   const rows = list(all);
-  if (!rows.length && (all || engine === "lock_service")) return nothing;
-  const shown = rows.filter((g) => matches(g.name, ...list(g.replicas).map((r) => r.node)));
-  const note = counts?.groups > rows.length ? `the least healthy of ${count(counts.groups)}` : "";
-  return card("groups", "Replica groups", note, table({
-    all: failure ? null : all, shown,
-    head: html`<th>Group</th><th>Replica</th><th>State</th><th class="right">Position</th>
-      <th class="right">Lag</th><th class="right mid">Offset lag</th>`,
-    row: shown.map((g) => list(g.replicas).map((r, i) => replicaRow(g, r, i))),
-  }));
+  if (!rows.length && (all || status.engine === "lock_service")) return nothing;
+  const found = rows.filter((g) => matches(g.name, ...list(g.replicas).map((r) => r.node)))
+    .map((g) => ({ ...g, level: levelOf(g, list(status.alerts)) }))
+    .sort((a, b) => SEVERITIES.indexOf(a.level) - SEVERITIES.indexOf(b.level));
+  const [shown, more] = shortened("groups", found, GROUPS_SHOWN);
+  const startsOpen = found.length <= GROUPS_EXPANDED;
+  const note = counts?.groups > rows.length ? `the least healthy of ${count(counts.groups)}`
+    : "who was primary when; short periods are widened";
+  return card("groups", "Replica groups", note,
+    failure || !all ? placeholder("Unknown.")
+    : !found.length ? placeholder(html`No matches for “${ui.find}”.`)
+    : html`${shown.map((g) => group(g, histories?.[g.name], startsOpen, status.now_ms))}${more}`);
 }

@@ -171,7 +171,7 @@ const login = () => html`<main><form class="card login" @submit=${unlock}>
 /** Renders a status. `failure` replaces the summary while the server is unreachable. */
 const page = (s, failure) => html`<main class=${failure ? "stale" : ""}>
   ${summary(failure ?? s.health, s.counts)}${failure ? nothing : alerts(s.alerts, s.now_ms)}
-  ${groups(s, failure)}${gates(s.gates)}
+  ${groups(s, failure)}${s.groups?.length && !s.gates?.length ? nothing : gates(s.gates)}
   <div class="pair">${members(s.members)}${events(s.events, s.now_ms)}</div>
   ${locks(s.locks, s.found, s.counts?.locks)}${schedules(s.schedules, s.now_ms)}
   ${shards(s)}

@@ -7,11 +7,12 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from model_group import ModelGroup
 
 import tenure
-from busycluster import SlowDatabase
 from cluster import Cluster, free_address
 from shell import COMMAND
+from slowdatabase import SlowDatabase
 from statuspage import open_browser
 from waiting import LIMIT, wait_until
 
@@ -84,4 +85,27 @@ def test_database_that_is_a_client_of_the_cluster(tmp_path: Path) -> None:
         browser.wait("#locks .more code", "locks release")
         run(browser.text("#locks .more code"))
         wait_until(lambda: not grant.held, "the lock is released")
+        assert browser.errors() == []
+
+
+def test_blocked_group_is_resolved_from_the_page(tmp_path: Path) -> None:
+    address = free_address()
+    with (
+        Cluster(tmp_path / "ledger", 1, ops_listen=address) as cluster,
+        open_browser(tmp_path / "profile") as browser,
+        ModelGroup(tmp_path, "ab", cluster=cluster) as group,
+    ):
+        group.form("async", lease_ttl=8)
+        group.switch("b", cut_from=["a"])
+        group.wait_in_sync("a")
+        group.kill("a")
+        browser.get(f"http://{address}/")
+        browser.wait("#groups .problem", "elects b now, and loses every write after")
+        browser.wait("#groups .events li:first-child", "no primary")
+        run(browser.text(".alerts .critical .command code"))
+        browser.wait("#groups .term", "b")
+        browser.wait("#groups .axis", "with possible loss")
+        assert browser.text("#groups .term") == "a"
+        for internal in ("g/orders", "tenure/"):
+            assert internal not in browser.text()
         assert browser.errors() == []

@@ -179,6 +179,43 @@ def test_groups_show_positions_lag_and_errors(browser: Browser, server: StatusSe
     assert browser.text("#groups") == ""
 
 
+@pytest.mark.parametrize("width", [1280, 390])
+def test_timeline_shows_a_short_gap_and_its_reason(
+    browser: Browser, server: StatusServer, width: int
+) -> None:
+    """The gap lasts for two seconds of a day."""
+    browser.set_display(width=width)
+    show(browser, server, "healthy")
+    first, gap, last = browser.find_elements("css selector", "#groups :is(.term, .gap)")
+    assert (first.text, last.text) == ("kv-2", "kv-1")
+    assert first.rect["x"] < gap.rect["x"] < last.rect["x"]
+    assert first.rect["width"] > last.rect["width"] > gap.rect["width"] >= 3
+    for text in ("no primary for 2.0 s", "the lease of kv-2 expired", "at most 7 s", "1 failover"):
+        assert text in browser.text("#groups")
+    browser.find_element("css selector", "#groups .expander").click()
+    assert browser.text("#groups .details") == ""
+    assert "no primary for 2.0 s: the lease of kv-2 expired" in browser.text("#groups")
+
+
+@pytest.mark.parametrize("width", [1280, 800, 390])
+def test_hundred_groups_with_long_names(browser: Browser, server: StatusServer, width: int) -> None:
+    status = json.loads(json.dumps(server.statuses["healthy"]).replace("kv-", "W" * 63))
+    names = [f"{number:W>64}" for number in range(100)]
+    status["groups"] = [{**status["groups"][0], "name": name} for name in names]
+    status["groups"][77]["primary"] = None
+    status["group_histories"] = dict.fromkeys(names, status["group_histories"]["carts"])
+    server.statuses["healthy"] = status
+    browser.set_display(width=width)
+    show(browser, server, "healthy")
+    assert browser.text("#groups .expander") == names[77]
+    assert len(browser.find_elements("css selector", ".group")) == 10
+    browser.find_element("css selector", "#groups > .rest button").click()
+    assert len(browser.find_elements("css selector", ".group svg.row")) == 100
+    browser.find_element("css selector", ".find").send_keys("W42")
+    browser.wait("#groups .details", f"group history {names[42]}")
+    assert browser.execute_script(WIDTH) == width
+
+
 def test_any_field_may_be_missing(browser: Browser, server: StatusServer) -> None:
     """The page renders the remaining fields, and never shows "undefined", "null" or "NaN"."""
     show(browser, server, "degraded")

@@ -239,7 +239,7 @@ class ModelGroup:
         self.start(names)
         self.wait_for_servers(names, "alive")
         self.operator.groups.create(self.name, list(names), primary=names[0], mode=mode, **settings)
-        self.wait_for_writes(10, on=names[0])
+        self.wait_for_writes(10, on=names[:1])
         self.wait_in_sync(names)
 
     def command(self, *arguments: object) -> str:
