@@ -22,19 +22,19 @@ use super::sync::lock;
 const DESCRIPTORS_PER_CONNECTION: u64 = 8;
 
 #[derive(Debug)]
-struct Entry<T> {
+struct PendingEntry<T> {
     host: Option<IpAddr>,
     stage: u8,
     handle: T,
 }
 
 #[derive(Debug)]
-struct Table<T> {
+struct PendingTable<T> {
     last_id: u64,
-    entries: BTreeMap<u64, Entry<T>>,
+    entries: BTreeMap<u64, PendingEntry<T>>,
 }
 
-impl<T> Table<T> {
+impl<T> PendingTable<T> {
     fn evict(&mut self) -> Option<T> {
         let mut rows: Vec<_> =
             self.entries.iter().map(|(id, entry)| (entry.host, entry.stage, *id)).collect();
@@ -57,7 +57,7 @@ impl<T> Table<T> {
 #[derive(Debug)]
 pub struct PendingConnections<T> {
     limit: usize,
-    table: Arc<Mutex<Table<T>>>,
+    table: Arc<Mutex<PendingTable<T>>>,
 }
 
 impl<T> PendingConnections<T> {
@@ -65,7 +65,7 @@ impl<T> PendingConnections<T> {
     pub fn new(limit: usize) -> PendingConnections<T> {
         let share = descriptor::limit().unwrap_or(u64::MAX) / DESCRIPTORS_PER_CONNECTION;
         let limit = limit.min(usize::try_from(share).unwrap_or(limit));
-        let table = Table { last_id: 0, entries: BTreeMap::new() };
+        let table = PendingTable { last_id: 0, entries: BTreeMap::new() };
         PendingConnections { limit, table: Arc::new(Mutex::new(table)) }
     }
 
@@ -75,7 +75,7 @@ impl<T> PendingConnections<T> {
         let victim = if table.entries.len() >= self.limit { table.evict() } else { None };
         table.last_id += 1;
         let id = table.last_id;
-        table.entries.insert(id, Entry { host, stage: 0, handle });
+        table.entries.insert(id, PendingEntry { host, stage: 0, handle });
         (PendingConnection { table: self.table.clone(), id }, victim)
     }
 }
@@ -83,7 +83,7 @@ impl<T> PendingConnections<T> {
 /// A connection can be evicted until this is dropped.
 #[derive(Debug)]
 pub struct PendingConnection<T> {
-    table: Arc<Mutex<Table<T>>>,
+    table: Arc<Mutex<PendingTable<T>>>,
     id: u64,
 }
 
