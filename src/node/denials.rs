@@ -15,6 +15,15 @@ const QUIET_PERIOD: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(super) struct DenialLog(Mutex<BTreeMap<String, LocalTime>>);
 
+impl DenialLog {
+    /// Records a denial, and returns whether it is new.
+    fn insert(&self, message: &str, now: LocalTime) -> bool {
+        let mut recent = lock(&self.0);
+        recent.retain(|_, last| now < *last + QUIET_PERIOD);
+        recent.insert(message.to_owned(), now).is_none()
+    }
+}
+
 impl NodeContext {
     /// Logs `error` if it reports a missing permission, once for all retries.
     pub(crate) fn log_denial(&self, error: &Error) {
@@ -22,12 +31,21 @@ impl NodeContext {
             return;
         }
         let now = LocalTime::now(&*self.clock);
-        let mut recent = lock(&self.denials.0);
-        recent.retain(|_, last| now < *last + QUIET_PERIOD);
-        let is_new = recent.insert(error.message().to_owned(), now).is_none();
-        drop(recent);
-        if is_new {
+        if self.denials.insert(error.message(), now) {
             tracing::warn!(node = self.id.as_str(), "{}", error.message());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn denial_is_logged_again_only_after_a_quiet_minute() {
+        let log = DenialLog::default();
+        let is_new =
+            [0, 59, 118, 178].map(|s| log.insert("denied", LocalTime(Duration::from_secs(s))));
+        assert_eq!(is_new, [true, false, false, true]);
     }
 }
