@@ -313,6 +313,7 @@ fn entry(data: &[u8]) {
         &mut ledgers,
         1,
         &LogEntry {
+            unix_ms: 0,
             stamp: Stamp { term: 1, instance_id: 1, ticks_ms: 1 },
             ops: vec![open(1), open(2)],
         },
@@ -327,7 +328,7 @@ fn entry_seeds() -> Vec<Vec<u8>> {
     vec![
         body(
             EnvelopeKind::Entry,
-            &LogEntry { stamp: Stamp { term: 1, instance_id: 1, ticks_ms: 700 }, ops },
+            &LogEntry { unix_ms: 0, stamp: Stamp { term: 1, instance_id: 1, ticks_ms: 700 }, ops },
         ),
         body(EnvelopeKind::Entry, &LogEntry::default()),
     ]
@@ -385,7 +386,11 @@ fn program(data: &[u8]) {
     for (index, step) in data.chunks_exact(6).take(400).enumerate() {
         ticks_ms += u64::from(step[5]) * 3;
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms };
-        apply(&mut ledgers, index as u64 + 1, &LogEntry { stamp, ops: vec![operation(step)] });
+        apply(
+            &mut ledgers,
+            index as u64 + 1,
+            &LogEntry { unix_ms: 0, stamp, ops: vec![operation(step)] },
+        );
     }
     check_determinism(&ledgers);
 }
@@ -429,7 +434,7 @@ fn snapshot_seeds() -> Vec<Vec<u8>> {
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: index as u64 };
         ledger.apply(
             LogId { term: 1, index: index as u64 + 1 },
-            &LogEntry { stamp, ops: vec![operation(step)] },
+            &LogEntry { unix_ms: 0, stamp, ops: vec![operation(step)] },
             &mut Vec::new(),
             &mut Vec::new(),
         );

@@ -1,7 +1,47 @@
-//! String truncation.
+//! Text for operators: durations, counts and truncation.
+
+use std::time::Duration;
+
+const SECOND: u64 = 1_000;
+const MINUTE: u64 = 60 * SECOND;
+const HOUR: u64 = 60 * MINUTE;
+const DAY: u64 = 24 * HOUR;
+
+/// Formats a duration, such as `0.4 s`, `41 s`, `6 min`, `3 h` or `61 days`.
+pub fn format_duration(time: Duration) -> String {
+    let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let rounded = |unit: u64| ms.saturating_add(unit / 2) / unit;
+    match ms {
+        0..SECOND if !ms.is_multiple_of(100) => format!("{ms} ms"),
+        0..10_000 => format!("{}.{} s", ms / SECOND, ms % SECOND / 100),
+        _ if ms < 90 * SECOND => format!("{} s", rounded(SECOND)),
+        _ if ms < 90 * MINUTE => format!("{} min", rounded(MINUTE)),
+        _ if ms < 48 * HOUR => format!("{} h", rounded(HOUR)),
+        _ => format!("{} days", rounded(DAY)),
+    }
+}
+
+/// Formats a count with a singular or plural noun, such as `1 write` or `3 writes`.
+pub(crate) fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
 
 /// Truncates `text` to at most `max` bytes, on a character boundary.
 pub(crate) fn truncated(text: &str, max: usize) -> &str {
     let end = (0..=text.len().min(max)).rev().find(|at| text.is_char_boundary(*at));
     &text[..end.unwrap_or(0)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_formatted_compactly() {
+        let spans = [7, 400, 2_700, 41_000, 6 * MINUTE, 5 * HOUR, 61 * DAY]
+            .map(Duration::from_millis)
+            .map(format_duration);
+        assert_eq!(spans, ["7 ms", "0.4 s", "2.7 s", "41 s", "6 min", "5 h", "61 days"]);
+        assert_eq!([count(1, "write"), count(2, "write")], ["1 write", "2 writes"]);
+    }
 }

@@ -180,7 +180,10 @@ impl SessionEvent {
                 ),
             ),
             // Clients learn about switchover commands through a watch.
-            Event::Changed(_) | Event::Wake { .. } | Event::SwitchoverRequested { .. } => {
+            Event::Changed(_)
+            | Event::Recorded(_)
+            | Event::Wake { .. }
+            | Event::SwitchoverRequested { .. } => {
                 return None;
             }
         })

@@ -7,6 +7,7 @@
 //! openraft's types and serialization are private to this module. They appear in no other module,
 //! file format or network message.
 
+mod audit;
 mod change;
 mod core;
 mod election;

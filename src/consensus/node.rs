@@ -11,11 +11,12 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use super::audit;
 use super::core::{MemberCore, RaftRole};
 use super::errors::{error_for_callers, fatal, unavailable};
 use super::log::disk_space::DiskSpace;
 use super::log::encoding::RaftPosition;
-use super::log::{RaftLog, snapshot, snapshot_file};
+use super::log::{RaftLog, snapshot};
 use super::members::change_tracker::ClusterChangeTracker;
 use super::members::roster::NodeInstance;
 use super::members::{addresses, discovery, health, seeds};
@@ -42,7 +43,7 @@ use crate::base::thread::JoinHandle;
 use crate::base::timekeeping::TimingCriticalGuard;
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Error, Result, Status as Code, process};
-use crate::ledger::{Ledger, Request};
+use crate::ledger::{CommandSource, Ledger, Request};
 use crate::net::{AdminCommand, MemberHealth};
 use crate::store::{ClockMarkFile, LogStore, StateStore};
 
@@ -466,7 +467,7 @@ impl Consensus {
     /// # Errors
     /// See [`Consensus::read`]. Also any storage error.
     pub fn export_snapshot(&self) -> Result<Vec<Vec<u8>>> {
-        self.run(snapshot_file::export(self.core.clone()))
+        self.run(audit::export_snapshot(self.core.clone(), self.own_source()))
     }
 
     /// Reads the locally applied ledger, which may be stale.
@@ -490,7 +491,12 @@ impl Consensus {
     /// many join tokens or removed data directories, and [`Code::Unavailable`] if no leader
     /// completes the command in time.
     pub fn admin(&self, command: AdminCommand) -> Result<()> {
-        self.run(members::admin(self.core.clone(), command))
+        self.run(audit::admin(self.core.clone(), command, self.own_source()))
+    }
+
+    /// Returns the source under which the history records this process's commands.
+    pub fn own_source(&self) -> CommandSource {
+        CommandSource::local(&self.core.me.name)
     }
 
     /// Sends `payload` to [`ConsensusObserver::handle_call`] on the peer named `only`, or on all
@@ -626,8 +632,8 @@ impl ConsensusHandle {
     ///
     /// # Errors
     /// See [`Consensus::export_snapshot`].
-    pub async fn export_snapshot(&self) -> Result<Vec<Vec<u8>>> {
-        snapshot_file::export(self.core()?).await
+    pub async fn export_snapshot(&self, source: CommandSource) -> Result<Vec<Vec<u8>>> {
+        audit::export_snapshot(self.core()?, source).await
     }
 
     /// See [`Consensus::read_local`].
@@ -647,12 +653,20 @@ impl ConsensusHandle {
         Ok(now().saturating_duration_since(at))
     }
 
+    /// See [`Consensus::own_source`].
+    ///
+    /// # Errors
+    /// [`Code::Closed`].
+    pub fn own_source(&self) -> Result<CommandSource> {
+        Ok(CommandSource::local(&self.core()?.me.name))
+    }
+
     /// Async version of [`Consensus::admin`].
     ///
     /// # Errors
     /// See [`Consensus::admin`].
-    pub async fn admin(&self, command: AdminCommand) -> Result<()> {
-        members::admin(self.core()?, command).await
+    pub async fn admin(&self, command: AdminCommand, source: CommandSource) -> Result<()> {
+        audit::admin(self.core()?, command, source).await
     }
 
     /// Returns the member's status.

@@ -87,6 +87,7 @@ impl OutcomeDelivery {
                 Event::Lost { .. }
                 | Event::SessionEnded { .. }
                 | Event::Wake { .. }
+                | Event::Recorded(_)
                 | Event::SwitchoverRequested { .. }
                 | Event::RevokeRequested { .. }
                 | Event::Changed(_) => {

@@ -14,9 +14,9 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, KeyRef, Result, SessionId, Status, Token};
 use crate::ledger::{
-    AllStripes, BusiestLocks, ClockPeriod, CommonState, HashedKey, KeyPattern, KeyRange,
-    LIST_ALL_THRESHOLD, LedgerCounts, LedgerReading, LockView, NEVER, Op, OpContext, OpTime,
-    Outcome, Params, Query, QueryResult, Request, RequestOrigin, Spec, Stripe, StripeSet,
+    AllStripes, BusiestLocks, ClockPeriod, CommandSource, CommonState, HashedKey, KeyPattern,
+    KeyRange, LIST_ALL_THRESHOLD, LedgerCounts, LedgerReading, LockView, NEVER, Op, OpContext,
+    OpTime, Outcome, Params, Query, QueryResult, Request, RequestOrigin, Spec, Stripe, StripeSet,
     WatchStart, first_locks, limit_to_usize, merge_busiest, page, schedules, stripe_of,
 };
 
@@ -209,9 +209,11 @@ impl MemoryEngine {
         }
         // Read the clock after locking the stripes. Otherwise another thread could first update a
         // stripe with a later time than the time read here.
+        let now = self.now();
+        self.common.set_wall_clock(now, self.clock.realtime_ns() / NS_PER_MS);
         let mut stripes_view = AllStripes {
             stripes: &mut all,
-            cx: OpContext::new(&self.common, OpTime::At(self.now()), true),
+            cx: OpContext::new(&self.common, OpTime::At(now), true),
         };
         let result = change(&mut stripes_view);
         let cx = stripes_view.cx;
@@ -260,6 +262,8 @@ impl MemoryEngine {
         if let Op::Component(_) = request.op {
             request.check()?;
         }
+        let audited = request.audited(|| CommandSource::local("this process"));
+        let request = audited.as_ref().unwrap_or(request);
         self.with_all_stripes(|stripes_view| self.run_on_all_stripes(stripes_view, request, park))
     }
 

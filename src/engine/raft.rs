@@ -588,6 +588,9 @@ impl Backend for RaftEngine {
     }
 
     fn submit(&self, request: &Request, done: Completion) {
+        if let Some(audited) = request.audited(|| self.consensus.own_source()) {
+            return self.consensus.submit(audited, done);
+        }
         let Some((op, wait_ms)) = wait_params(request) else {
             return match &request.op {
                 // A release without a sequence number may be acknowledged before it commits,

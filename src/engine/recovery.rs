@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::raft::{INCARNATION, REMOVED};
-use crate::base::{Config, Error, Result, Rng, Status, SystemRng};
+use crate::base::{Clock, Config, Error, Result, Rng, Status, SystemClock, SystemRng};
 use crate::consensus::{Survivor, SurvivorStatus};
 use crate::store::disk::Disk;
 use crate::store::{DataDir, DirectoryOwner, RedbState, StateStore, Wal};
@@ -61,6 +61,7 @@ fn commit(
     survivor.recover(
         state,
         (incarnation, known_token),
+        SystemClock.realtime_ns() / 1_000,
         &[(INCARNATION, &incarnation.to_le_bytes()), (REMOVED, &[])],
     )?;
     survivor.close()

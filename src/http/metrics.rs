@@ -17,9 +17,9 @@ use crate::node::reported::{ReportedGate, ReportedNode, ReportedStatus};
 use crate::node::{ClusterRole, EngineKind, Node, NodeMetrics, RaftMetrics};
 use crate::replication::{GroupStatus, ReplicaStatus};
 use crate::status;
-use crate::status::NodeCallbackError;
 use crate::status::alerts::RULES;
 use crate::status::view::StatusView;
+use crate::status::{GroupHistory, NodeCallbackError};
 
 /// The samples of one metric, each with its labels.
 type Series<T> = Vec<(Vec<(&'static str, String)>, T)>;
@@ -213,6 +213,7 @@ fn table(report: &ReportedNode, cluster: &StatusView, node_metrics: NodeMetrics)
     let (status, mut table) = (&report.status, MetricTable::default());
     add_gate_metrics(&mut table, report);
     add_group_metrics(&mut table, cluster);
+    add_group_counters(&mut table, cluster);
     add_replica_metrics(&mut table, cluster);
     add_cluster_metrics(&mut table, status, cluster);
     add_connection_metrics(&mut table, status, &node_metrics);
@@ -547,6 +548,32 @@ fn add_group_metrics(table: &mut MetricTable, cluster: &StatusView) {
         "callback_failing",
         "1 if the last call of a host callback failed, and 0 once it has succeeded again.",
         cluster.callback_errors.iter().flatten().map(sample).collect(),
+    );
+}
+
+fn add_group_counters(table: &mut MetricTable, cluster: &StatusView) {
+    let each = |value: fn(&GroupHistory) -> u64| {
+        labeled("group", cluster.group_histories.iter().map(|(name, h)| (name.clone(), value(h))))
+    };
+    table.counters(
+        "group_failovers",
+        "Number of unplanned changes of primary.",
+        each(|history| history.counts.failovers),
+    );
+    table.counters(
+        "group_lossy_failovers",
+        "Number of failovers that may have lost acknowledged writes.",
+        each(|history| history.counts.lossy_failovers),
+    );
+    table.counters(
+        "group_switchovers",
+        "Number of planned changes of primary.",
+        each(|history| history.counts.switchovers),
+    );
+    table.counters(
+        "group_failsafe_uses",
+        "Number of periods without a lease in which the primary served on promises.",
+        each(|history| history.counts.failsafe_uses),
     );
 }
 

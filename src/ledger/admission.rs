@@ -3,6 +3,7 @@
 //! Every field has a size limit, and every entry is test-decoded before it is written. This
 //! guarantees that any logged entry can be applied, included in a snapshot and restored.
 
+use super::history::AuditedOp;
 use crate::base::codec::{self, EnvelopeKind};
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Error, FeatureLevel, Key, Result, Status};
@@ -42,6 +43,7 @@ impl Request {
                 | Op::Tick => true,
                 Op::Component(op) => op.is_idempotent(),
                 Op::Client(client) => client.op.is_idempotent(),
+                Op::Audited(audited) => self.unwrapped(audited).is_idempotent(),
                 _ => false,
             }
     }
@@ -54,7 +56,7 @@ impl Request {
     pub fn result_of_retry(&self, result: Result<Outcome>) -> Result<Outcome> {
         // A session's cached outcomes end with the session. So do its locks and waiters, but not
         // the changes that it has made to a component.
-        let outlives_session = matches!(self.op, Op::Component(_) | Op::Client(_));
+        let outlives_session = matches!(self.op, Op::Component(_) | Op::Client(_) | Op::Audited(_));
         match result {
             Ok(Outcome::Rejected(Rejection::NoSession)) if outlives_session => {
                 Err(Error::from(Rejection::NoSession).after_unknown_outcome())
@@ -73,6 +75,7 @@ impl Op {
             Op::OpenSession { .. } | Op::Acquire { .. } | Op::AcquireAll { .. } => true,
             Op::Component(op) => op.grows_state(),
             Op::Client(client) => client.op.grows_state(),
+            Op::Audited(audited) => audited.to_op().grows_state(),
             _ => false,
         }
     }
@@ -87,12 +90,18 @@ impl Op {
             }
             Op::Component(op) => op.feature_level(),
             Op::Client(client) => client.op.feature_level(),
+            Op::Audited(audited) => audited.to_op().feature_level(),
             _ => FeatureLevel::FIRST,
         }
     }
 }
 
 impl Request {
+    /// Returns the request that [`Request::audited`] has wrapped.
+    pub(super) fn unwrapped(&self, audited: &AuditedOp) -> Request {
+        Request { op: audited.to_op(), ..*self }
+    }
+
     /// Returns the encoded size of the request, in bytes.
     pub fn encoded_len(&self) -> usize {
         codec::length(self)
@@ -114,6 +123,10 @@ impl Request {
             Op::Annotate { metadata, .. } => check_bytes("metadata", metadata, METADATA_MAX),
             Op::HandOver { to, .. } => check_bytes("to", to, NODE_ID_MAX),
             Op::Component(op) => op.check(),
+            Op::Audited(audited) => {
+                audited.source.check()?;
+                self.unwrapped(audited).check()
+            }
             Op::Client(client) => {
                 client.caller.name.iter().try_for_each(|name| check_node_name("client", name))?;
                 client.op.check()

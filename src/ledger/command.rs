@@ -4,6 +4,7 @@
 //! All types here are persisted. Within a codec version, variants and fields are append-only. All
 //! times are in milliseconds on the ledger clock.
 
+use super::history::AuditedOp;
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, SessionId, Token};
 
@@ -16,6 +17,8 @@ use super::components::ComponentOp;
 pub struct LogEntry {
     /// When the entry was proposed.
     pub stamp: Stamp,
+    /// The proposer's wall clock, in Unix ms. It only dates the history's events.
+    pub unix_ms: u64,
     /// The operations, in the order in which they are applied.
     pub ops: Vec<Request>,
 }
@@ -244,4 +247,7 @@ pub enum Op {
     /// Like `Component`, but subject to a client's permissions and quota. The member that admits a
     /// client's operation converts it to this form.
     Client(Box<ClientOp>),
+    /// An administrative operation that the history records with its sender. The node that admits
+    /// the operation converts it to this form; see [`Request::audited`].
+    Audited(Box<AuditedOp>),
 }

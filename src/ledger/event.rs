@@ -2,6 +2,7 @@
 
 use crate::base::{Key, SessionId, Token};
 
+use super::history::HistoryEntry;
 use super::outcome::{TerminationReason, WaitAbortReason};
 use super::view::HolderChange;
 
@@ -72,6 +73,8 @@ pub enum Event {
         /// The node's session; 0 addresses the orchestrator's driver.
         session: SessionId,
     },
+    /// The history has recorded an event that belongs in the node's log.
+    Recorded(Box<HistoryEntry>),
     /// A switchover command was issued to a session. The session's node must fetch the command.
     SwitchoverRequested {
         /// The session that holds the gate's lease.

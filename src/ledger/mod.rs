@@ -71,8 +71,8 @@ pub use gates::{
     SwitchoverResult,
 };
 pub use history::{
-    HISTORY_WATCH_KEY, HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage,
-    HistoryQuery,
+    AuditedOp, CommandSource, HISTORY_WATCH_KEY, HistoryEntry, HistoryEvent, HistoryKind,
+    HistoryOp, HistoryOutcome, HistoryPage, HistoryQuery, HistoryRange, TIMELINES_MAX,
 };
 pub use issued_leases::{
     IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeasePage, IssuedLeaseQuery,

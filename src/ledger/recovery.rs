@@ -66,6 +66,14 @@ pub enum Recovery {
 }
 
 impl Recovery {
+    /// Describes the recovery for the history.
+    pub(super) fn description(self) -> &'static str {
+        match self {
+            Recovery::Survivor => "the cluster was recovered from one surviving member",
+            Recovery::Snapshot { .. } => "the cluster was restored from a snapshot",
+        }
+    }
+
     /// Returns a value for `counter` that is above all values that the lost entries can have used.
     pub(super) fn advance(self, counter: u64) -> u64 {
         match self {
@@ -111,10 +119,10 @@ impl Ledger {
     ///
     /// Future tokens exceed `last_known_token` by at least `steps` * 2^32. The caller picks `steps`
     /// at random, so that two members that are both recovered by mistake are unlikely to issue the
-    /// same tokens.
-    pub fn recover(&mut self, last_known_token: u64, steps: u64) {
+    /// same tokens. `now_us` is the time of the recovery, in Unix µs.
+    pub fn recover(&mut self, last_known_token: u64, steps: u64, now_us: u64) {
         let last_token = self.common.last_token().max(last_known_token) + steps * COUNTER_GAP;
-        self.force_recovery(Recovery::Survivor, last_token);
+        self.force_recovery(Recovery::Survivor, last_token, now_us);
     }
 
     /// Recovers a ledger that was saved at `saved_us`. Both times are in Unix µs.
@@ -122,10 +130,11 @@ impl Ledger {
     pub fn recover_snapshot(&mut self, last_known_token: u64, saved_us: u64, now_us: u64) {
         let recovery = Recovery::Snapshot { saved_us, now_us };
         let last_token = recovery.advance(self.common.last_token());
-        self.force_recovery(recovery, last_token.max(last_known_token + COUNTER_GAP));
+        self.force_recovery(recovery, last_token.max(last_known_token + COUNTER_GAP), now_us);
     }
 
-    fn force_recovery(&mut self, recovery: Recovery, last_token: u64) {
+    fn force_recovery(&mut self, recovery: Recovery, last_token: u64, now_us: u64) {
+        self.common.set_wall_clock(self.clock.now(), now_us / 1_000);
         self.generation += 1;
         self.common.set_last_token(last_token);
         self.common.sessions.index().serial += SESSION_GAP;

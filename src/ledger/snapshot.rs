@@ -553,6 +553,7 @@ mod tests {
         let key = Key::new(b"k").unwrap();
         let op = Op::Annotate { key, token: crate::base::Token(1), metadata };
         let entry = LogEntry {
+            unix_ms: 0,
             stamp: Stamp { term: 1, instance_id: 1, ticks_ms: 1 },
             ops: vec![Request { session: SessionId(0), seq: 0, op }],
         };
@@ -567,6 +568,7 @@ mod tests {
         let mut ledger = Ledger::new(Params::default());
         for (request, index) in requests.zip(1..) {
             let entry = LogEntry {
+                unix_ms: 0,
                 stamp: Stamp { term: 1, instance_id: 1, ticks_ms: index },
                 ops: vec![request],
             };
@@ -653,6 +655,7 @@ mod tests {
             let mut restored = restore.finish().unwrap();
             for index in 7..10 {
                 let entry = LogEntry {
+                    unix_ms: 0,
                     stamp: Stamp { term: 1, instance_id: 1, ticks_ms: index * 1_000 },
                     ops: vec![request(SessionId(0), Op::Tick)],
                 };
@@ -705,7 +708,7 @@ mod tests {
             index += 1;
             let ops = vec![Request { session: SessionId(0), seq: 0, op }];
             let mut outcomes = Vec::new();
-            let entry = LogEntry { stamp: Stamp::default(), ops };
+            let entry = LogEntry { unix_ms: 0, stamp: Stamp::default(), ops };
             ledger.apply(LogId { term: 1, index }, &entry, &mut outcomes, &mut Vec::new());
             outcomes[0]
         };

@@ -101,6 +101,7 @@ impl Ledger {
             "an entry must not advance the clock by more than max_step_ms"
         );
         debug_assert!(now == before || entry.stamp.term == at.term, "a stale stamp added time");
+        self.common.set_wall_clock(now, entry.unix_ms);
         let mut all_stripes = AllStripes {
             stripes: &mut self.stripes,
             cx: OpContext::new(&self.common, OpTime::At(now), true),

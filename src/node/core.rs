@@ -25,7 +25,7 @@ use super::session::{Session, SessionObserver, SessionState, Takeover};
 use super::wake::WakeSignal;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
-use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
+use crate::base::{Error, Key, LocalTime, Moment, Result, SessionId, Status, Token};
 #[cfg(feature = "cluster")]
 use crate::engine::CallOrigin;
 use crate::engine::{EventSink, LocalRead};
@@ -280,6 +280,8 @@ pub(super) struct NodeEventSink {
     wake: OnceLock<Arc<WakeSignal>>,
     /// Cluster changes received before the sink was connected.
     early_changes: Mutex<Vec<String>>,
+    /// When the sink was connected.
+    connected_at: OnceLock<LocalTime>,
 }
 
 impl NodeEventSink {
@@ -291,6 +293,7 @@ impl NodeEventSink {
 
     pub(super) fn connect(&self, core: &Arc<NodeCore>) {
         let mut early = lock(&self.early_changes);
+        let _ = self.connected_at.set(LocalTime::now(&*core.context.clock));
         let _ = self.core.set(Arc::downgrade(core));
         early.drain(..).for_each(|change| core.context.record_cluster_change(&change));
     }
@@ -307,6 +310,15 @@ impl EventSink for NodeEventSink {
             ledger::Event::SessionEnded { session, reason } => {
                 if let Some(state) = core.session(session) {
                     state.handle_termination(session, reason.into());
+                }
+            }
+            ledger::Event::Recorded(entry) => {
+                let clock = &*core.context.clock;
+                let age_ms = (clock.realtime_ns() / 1_000_000).saturating_sub(entry.unix_ms);
+                let uptime = self.connected_at.get().map(|at| LocalTime::now(clock) - *at);
+                // A member that starts applies old entries again, and has logged those before.
+                if Some(Duration::from_millis(age_ms)) <= uptime {
+                    super::ledger_history::log(&entry);
                 }
             }
             ledger::Event::Wake { session } => core.context.subsystems.schedules_changed(session),

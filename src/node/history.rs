@@ -26,7 +26,7 @@ pub enum EventScope {
     Node,
     /// The event is cluster-wide. Every member records it with identical text.
     Cluster,
-    /// The event is also recorded in the ledger; see [`super::LedgerEvent`].
+    /// The event is also recorded in the ledger; see [`super::ledger_events::LedgerEvent`].
     Ledger,
 }
 

@@ -27,6 +27,8 @@ pub(crate) mod gate;
 mod granter;
 mod history;
 mod keeper;
+pub mod ledger_events;
+pub(crate) mod ledger_history;
 #[cfg(feature = "cluster")]
 mod ledger_leases;
 mod once;

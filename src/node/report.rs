@@ -127,8 +127,6 @@ pub struct NodeMetrics {
 /// State cached between operator requests.
 #[derive(Default)]
 pub(crate) struct OperationsState {
-    /// Wall clock time minus ledger time. `None` until first measured.
-    pub(crate) wall_clock_offset_ms: Mutex<Option<u64>>,
     /// Per-node state of the modules that are built on top of `node`, keyed by type.
     attached: Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>,
 }

@@ -51,6 +51,6 @@ pub use shard::reads::{ReadDecision, ReadIndexCache, ReadLevel, ReadTicket};
 pub(crate) use status::TableView;
 pub use status::{
     Explanation, FailsafeState, GroupState, GroupStatus, LossStatus, MigrationStatus,
-    MigrationSubject, Migrations, Problem, ProblemCode, RangeStatus, ReplicaData, ReplicaRole,
-    ReplicaState, ReplicaStatus, ServerStatus,
+    MigrationSubject, Migrations, Problem, ProblemCode, RangeStatus, RecentEvents, ReplicaData,
+    ReplicaRole, ReplicaState, ReplicaStatus, ServerStatus,
 };

@@ -12,10 +12,10 @@ use super::context::GroupPrimary;
 use crate::base::LedgerTime;
 use crate::base::json::{millis, optional_micros, optional_millis};
 use crate::ledger::replication::{
-    CallbackError, GroupId, GroupPhase, GroupProgress, GroupReplica, GroupRow, GroupSettings,
-    HostStage, LogPosition, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow,
-    NodeState, ProgressPage, ReplicaPosition, ReplicationMode, RouteTable, ShardRange,
-    format_ranges,
+    CallbackError, EventSummary, GroupCounts, GroupId, GroupPhase, GroupProgress, GroupReplica,
+    GroupRow, GroupSettings, HostStage, LogPosition, Migration, MigrationKind, MigrationOutcome,
+    MigrationStep, NodeRow, NodeState, ProgressPage, ReplicaPosition, ReplicationMode, RouteTable,
+    ShardRange, format_ranges,
 };
 
 /// Whether a group has a primary, and if not, why.
@@ -312,6 +312,30 @@ pub struct LossStatus {
     pub reason: &'static str,
 }
 
+/// How often, and how long ago on the ledger clock, the events occurred that raise alerts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecentEvents {
+    /// The totals since the group was created.
+    pub counts: GroupCounts,
+    /// The last three failovers, newest first.
+    pub failovers: Vec<Duration>,
+    /// The last failover that may have lost writes within a bound.
+    pub bounded_loss: Option<Duration>,
+    /// The end of the last period in which the primary served on promises.
+    pub failsafe_use: Option<Duration>,
+}
+
+impl RecentEvents {
+    fn new(events: &EventSummary, now: LedgerTime) -> RecentEvents {
+        RecentEvents {
+            counts: events.counts,
+            failovers: events.failovers.iter().map(|at| now - *at).collect(),
+            bounded_loss: events.bounded_loss.map(|at| now - at),
+            failsafe_use: events.failsafe_use.map(|at| now - at),
+        }
+    }
+}
+
 /// The state of a replica group. Positions come from the replicas' last reports. By default, a
 /// replica reports about every 1.25 s while its position is changing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -344,6 +368,9 @@ pub struct GroupStatus {
     pub primary_fault: Option<String>,
     /// The last failover that had no bound on the lost writes.
     pub last_loss: Option<LossStatus>,
+    /// A summary of the group's history. It is not part of the JSON.
+    #[serde(skip)]
+    pub recent: RecentEvents,
     /// Number of shards that the group owns.
     pub shards: u32,
     /// The settings. In JSON, each is a field of the group.
@@ -573,6 +600,7 @@ impl TableView<'_> {
                 age: page.clock - loss.at,
                 reason: loss.rule.loss_reason(),
             }),
+            recent: progress.map(|p| RecentEvents::new(&p.events, page.clock)).unwrap_or_default(),
             shards: self.table.owned(group.id),
             settings: group.settings,
             unsafe_options: group.settings.unsafe_options(),

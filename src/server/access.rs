@@ -17,8 +17,8 @@ use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, Result};
 use crate::consensus::QueueBounds;
 use crate::ledger::{
-    AclOp, AclTable, Caller, ClaimOp, ClientOp, ComponentOp, Demand, Ledger, Op, Outcome,
-    Rejection, Request, check_quota_of, check_tick, quota_of,
+    AclOp, AclTable, Caller, ClaimOp, ClientOp, CommandSource, ComponentOp, Demand, Ledger, Op,
+    Outcome, Rejection, Request, check_quota_of, check_tick, quota_of,
 };
 use crate::net::{Connection, ConnectionRejection, ConnectionRejectionReason, Party};
 
@@ -208,6 +208,17 @@ pub(super) fn certified_name(connection: &Connection) -> Option<&str> {
     }
 }
 
+/// Returns the source under which the history records a client's commands.
+pub(super) fn command_source(connection: &Connection) -> CommandSource {
+    let remote = connection.remote();
+    let (Party::Node(name) | Party::Client(name)) = &remote.hello.party;
+    CommandSource {
+        name: name.clone(),
+        is_verified: remote.certificate.is_some(),
+        address: Some(remote.address.clone()),
+    }
+}
+
 impl ClientAccess {
     pub fn new(
         configured: Arc<AclTable>,
@@ -373,7 +384,7 @@ mod tests {
 
     fn apply(ledger: &mut Ledger, request: Request) -> Outcome {
         let log_id = LogId { term: 1, index: ledger.applied().index + 1 };
-        let entry = LogEntry { stamp: Stamp::default(), ops: vec![request] };
+        let entry = LogEntry { unix_ms: 0, stamp: Stamp::default(), ops: vec![request] };
         let mut outcomes = Vec::new();
         ledger.apply(log_id, &entry, &mut outcomes, &mut Vec::new());
         outcomes[0]

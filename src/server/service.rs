@@ -25,7 +25,9 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinError;
 
-use super::access::{AdmittedRequest, CALLS_MAX, ClientAccess, Denial, certified_name};
+use super::access::{
+    AdmittedRequest, CALLS_MAX, ClientAccess, Denial, certified_name, command_source,
+};
 use super::scheduler::ReadScheduler;
 use super::sessions::{ClientSessions, check_names, hash_secrets, stored_secret};
 use super::snapshots::ClientSnapshots;
@@ -319,7 +321,7 @@ impl ClientService {
             }
             match admitted {
                 Ok(admitted) => {
-                    ClientOperation::Submitted(submit(&member, request, timeout, admitted))
+                    ClientOperation::Submitted(submit(&member, &from, request, timeout, admitted))
                 }
                 Err(Denial::OverQuota(_)) => ClientOperation::OverQuota(request),
                 Err(Denial::Rejected(error)) => ClientOperation::Rejected(error),
@@ -362,9 +364,11 @@ impl ClientService {
     /// on it. After a failure, the next operation tries again.
     fn update_default_acl(&self, member: &ConsensusHandle, recorded: &AclTable) {
         if let Some(op) = self.access.default_acl_update(recorded, || member.leader().is_none())
+            && let Ok(source) = member.own_source()
             && let Ok(permit) = self.default_acl_update.clone().try_acquire_owned()
         {
             let request = Request { session: SessionId::default(), seq: 0, op: op.into() };
+            let request = request.audited(|| source).unwrap_or(request);
             member.submit_early(request, DEFAULT_ACL_TIMEOUT, Box::new(move |_| drop(permit)));
         }
     }
@@ -385,7 +389,7 @@ impl ClientService {
             admitted.map(|admitted| (request, admitted))
         };
         let (request, admitted) = member.read(admit).await.map_err(error_for_peers)??;
-        wait_for_result(submit(member, request, timeout, admitted)).await
+        wait_for_result(submit(member, from, request, timeout, admitted)).await
     }
 
     async fn query(
@@ -536,8 +540,9 @@ impl ClientService {
             Ok(member) => member,
             Err(error) => return reject(error),
         };
+        let source = command_source(from);
         Box::pin(async move {
-            member.admin(command).await.map_err(error_for_peers)?;
+            member.admin(command, source).await.map_err(error_for_peers)?;
             acknowledge(member.leader())
         })
     }
@@ -547,12 +552,14 @@ impl ClientService {
 /// lasts until the request is applied even if the client stops waiting.
 fn submit(
     member: &ConsensusHandle,
+    from: &Connection,
     request: Request,
     timeout: Duration,
     admitted: AdmittedRequest,
 ) -> oneshot::Receiver<Result<Outcome>> {
     let (sender, receiver) = oneshot::channel();
     let request = admitted.proposal(request);
+    let request = request.audited(|| command_source(from)).unwrap_or(request);
     let done = move |result: Result<Outcome>| {
         drop(sender.send(result.and_then(|outcome| admitted.result(outcome))));
     };

@@ -6,6 +6,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Mutex;
 
+use super::access::command_source;
 use crate::base::Result;
 use crate::base::sync::lock;
 use crate::client::SNAPSHOT_CHUNK_BYTES;
@@ -19,7 +20,7 @@ pub(super) struct ClientSnapshots(Mutex<HashMap<u64, VecDeque<Vec<u8>>>>);
 impl ClientSnapshots {
     /// Builds a snapshot for a connection, and discards the connection's earlier snapshot, if any.
     pub async fn start(&self, to: &Connection, member: &ConsensusHandle) -> Result<()> {
-        let parts = member.export_snapshot().await?;
+        let parts = member.export_snapshot(command_source(to)).await?;
         // Check that the connection is open while holding the mutex, so that `closed` cannot run
         // between the check and the insertion.
         let mut downloads = lock(&self.0);

@@ -195,7 +195,7 @@ impl CatalogSim {
     fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
         let log_id = LogId { term: 1, index: self.ledger.applied().index + 1 };
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.now_us / 1_000 };
-        let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
+        let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
         let (mut outcomes, mut replica_outcomes) = (Vec::new(), Vec::new());
         self.ledger.apply(log_id, &entry, &mut outcomes, &mut Vec::new());
         self.replica.apply(log_id, &entry, &mut replica_outcomes, &mut Vec::new());

@@ -13,7 +13,7 @@ use super::tasks;
 use super::workload::{self, Client};
 use super::world::{World, member_name};
 use crate::base::{Clock, Key, Result, Rng, SeededRng, SessionId, Status};
-use crate::ledger::{Op, Request};
+use crate::ledger::{CommandSource, Op, Request};
 use crate::net::AdminCommand;
 use crate::store::crash_disk;
 use crate::store::disk::Disk;
@@ -384,7 +384,9 @@ impl FaultInjector {
             return Err(Status::Closed.into());
         };
         let consensus = process.consensus.clone();
-        let response = process.machine.run(async move { consensus.admin(command).await });
+        let response = process
+            .machine
+            .run(async move { consensus.admin(command, CommandSource::local("operator")).await });
         timeout(COMMAND_TIMEOUT, response).await.unwrap_or_else(|_| Err(Status::Timeout.into()))
     }
 

@@ -9,8 +9,10 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::time::millis;
 use crate::base::{Error, Key, Result, Status};
 use crate::engine::LedgerReader;
+use crate::ledger::HistoryRange;
 use crate::ledger::schedules::RunInfo;
 use crate::ledger::{LockMode, LockView};
+use crate::node::ledger_events::read_events;
 use crate::node::{MemberHealth, Node, PeerState};
 use crate::replication::{GroupStatus, ReplicaStatus};
 use crate::replication::{MigrationStatus, RangeStatus};
@@ -47,7 +49,7 @@ pub(super) fn rows(
         Table::Alerts => alerts(node),
         Table::CallbackErrors => reader.callback_errors()?.iter().map(callback_error).collect(),
         Table::Changes => changes(node)?,
-        Table::Events => events(node, reader)?,
+        Table::Events => events(reader)?,
         Table::Groups => reader.groups(prefix)?.iter().map(group).collect(),
         Table::Hosts => hosts(node)?,
         Table::Objects => objects(node)?,
@@ -459,18 +461,19 @@ fn callback_error(NodeCallbackError { node, error }: &NodeCallbackError) -> Row 
     ]
 }
 
-fn events(node: &Node, reader: &LevelReader<'_>) -> Result<Vec<Row>> {
-    let events = node.read_events(reader, 0)?.events.into_iter().rev().map(|event| {
-        let (at_ms, _, text) = status::events::line(&event);
+fn events(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
+    let events = read_events(reader, HistoryRange::latest(u64::MAX))?.events;
+    let events = events.into_iter().rev().map(|event| {
         vec![
             SqlValue::integer(event.number),
-            SqlValue::Timestamp(at_ms as i64),
+            SqlValue::Timestamp(event.at_ms as i64),
             SqlValue::text(event.kind.as_str()),
-            SqlValue::text(event.name),
+            SqlValue::optional_text(event.name),
             SqlValue::optional_text(event.holder),
             SqlValue::optional_text(event.successor),
             event.max_loss.map_or(SqlValue::Null, SqlValue::milliseconds),
-            SqlValue::text(text),
+            SqlValue::text(event.text),
+            SqlValue::optional_text(event.caller),
         ]
     });
     Ok(events.collect())

@@ -233,7 +233,9 @@ impl Table {
         match self {
             Table::Changes => "Recent catalog changes, newest first",
             Table::CallbackErrors => "Last error of each replica or shard callback on each node",
-            Table::Events => "Failovers, switchovers, lost locks and failed runs, newest first",
+            Table::Events => {
+                "Commands, changes in groups, lost locks and failed runs, newest first"
+            }
             Table::Groups => "Replica groups",
             Table::Hosts => "Hosts that use the catalog",
             Table::Objects => "Catalog objects",
@@ -319,11 +321,12 @@ const EVENTS: &[Column] = &[
     integer("id", "sequence number"),
     timestamp("occurred", "time of the event"),
     text("kind", "event type, such as `failover`, `handed_over`, `lock_lost` or `run_failed`"),
-    text("name", "lock or schedule; `tenure/group/NAME` for a replica group"),
+    text("name", "replica group, lock or schedule; null for the whole cluster"),
     text("holder", "former holder or primary, or the node that executed the run"),
     text("successor", "new or intended holder or primary"),
     integer("max_loss_ms", "for a failover, longest span of lost writes; null if unbounded"),
     text("text", "description"),
+    text("caller", "process that sent the command"),
 ];
 
 const GROUPS: &[Column] = &[

@@ -100,7 +100,7 @@ const fn rule(
 }
 
 /// All alert rules, most severe first.
-pub const RULES: [AlertRule; 34] = [
+pub const RULES: [AlertRule; 38] = [
     rule("no_quorum", AlertLevel::Critical, no_quorum),
     rule("node_poisoned", AlertLevel::Critical, node_poisoned),
     rule("member_unreachable", AlertLevel::Critical, member_unreachable),
@@ -108,6 +108,7 @@ pub const RULES: [AlertRule; 34] = [
     rule("group_no_primary", AlertLevel::Critical, group_alerts::no_primary),
     rule("group_primary_failing", AlertLevel::Critical, group_alerts::primary_failing),
     rule("group_below_min_in_sync", AlertLevel::Critical, group_alerts::below_min_in_sync),
+    rule("group_flapping", AlertLevel::Critical, history_alerts::flapping),
     rule("gate_no_holder", AlertLevel::Critical, gate_no_holder),
     rule("writes_rejected", AlertLevel::Critical, writes_rejected),
     rule("writes_unguarded", AlertLevel::Critical, writes_unguarded),
@@ -115,11 +116,14 @@ pub const RULES: [AlertRule; 34] = [
     rule("disk_full", AlertLevel::Critical, disk_full),
     rule("no_fault_tolerance", AlertLevel::Warning, no_fault_tolerance),
     rule("group_unbounded_loss", AlertLevel::Warning, group_alerts::unbounded_loss),
+    rule("group_bounded_loss", AlertLevel::Warning, history_alerts::bounded_loss),
     rule("group_under_replicated", AlertLevel::Warning, group_alerts::under_replicated),
     rule("group_replica_degraded", AlertLevel::Warning, group_alerts::replica_degraded),
     rule("group_failsafe_in_use", AlertLevel::Warning, group_alerts::failsafe_in_use),
     rule("group_failsafe_unarmed", AlertLevel::Warning, group_alerts::failsafe_unarmed),
     rule("group_paused", AlertLevel::Warning, group_alerts::paused),
+    rule("group_failover", AlertLevel::Warning, history_alerts::failover),
+    rule("group_failsafe_used", AlertLevel::Warning, history_alerts::failsafe_used),
     rule("callback_failing", AlertLevel::Warning, group_alerts::callback_failing),
     rule("renewal_late", AlertLevel::Warning, renewal_late),
     rule("clock_unreliable", AlertLevel::Warning, clock_unreliable),
@@ -774,6 +778,13 @@ mod tests {
         ),
         (|s| group(s).primary = None, &["group_no_primary"]),
         (|s| group(s).primary_fault = Some("disk full".to_owned()), &["group_primary_failing"]),
+        (|s| group(s).recent.failovers = vec![Duration::from_secs(599); 2], &["group_failover"]),
+        (|s| group(s).recent.failovers = vec![Duration::from_secs(1_799); 3], &["group_flapping"]),
+        (|s| group(s).recent.failovers = vec![Duration::from_secs(1_800); 3], &[]),
+        (|s| group(s).recent.bounded_loss = Some(Duration::ZERO), &["group_bounded_loss"]),
+        (|s| group(s).recent.bounded_loss = Some(Duration::from_secs(3_600)), &[]),
+        (|s| group(s).recent.failsafe_use = Some(Duration::ZERO), &["group_failsafe_used"]),
+        (|s| group(s).recent.failsafe_use = Some(Duration::from_secs(600)), &[]),
         (|s| group(s).last_loss = Some(loss(3_599)), &["group_unbounded_loss"]),
         (|s| group(s).last_loss = Some(loss(3_600)), &[]),
         (|s| group(s).paused = true, &["group_paused"]),

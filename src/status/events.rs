@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::format::{count, format_duration};
-use crate::base::escape::escape;
+use crate::ledger::HistoryRange;
 use crate::node::reported::ReportedNode;
 use crate::node::{EngineKind, EventLevel, EventScope, Node};
-use crate::status::{LedgerEvent, LedgerEventKind};
+use crate::status::LedgerEvent;
 
 /// Identical cluster-wide events within this many milliseconds are treated as duplicates.
 const DEDUP_WINDOW_MS: u64 = 60_000;
@@ -38,15 +37,7 @@ pub struct ClusterEvents {
 #[serde(untagged)]
 pub enum ClusterEvent {
     /// An event that is replicated in the ledger.
-    Ledger {
-        /// The recorded event.
-        #[serde(flatten)]
-        event: LedgerEvent,
-        /// Severity.
-        level: EventLevel,
-        /// Description.
-        text: String,
-    },
+    Ledger(Box<LedgerEvent>),
     /// An event that a member keeps in memory.
     Member(MemberEvent),
 }
@@ -55,7 +46,7 @@ impl ClusterEvent {
     /// Returns the time of the event, in Unix milliseconds.
     pub fn at_ms(&self) -> u64 {
         match self {
-            ClusterEvent::Ledger { event, .. } => event.at_ms,
+            ClusterEvent::Ledger(event) => event.at_ms,
             ClusterEvent::Member(event) => event.at_ms,
         }
     }
@@ -134,90 +125,9 @@ pub(super) fn member_events<'a>(
     events
 }
 
-/// Returns the severity of a failover, and a statement of how many writes may have been lost.
-fn describe_loss(max_loss: Option<Duration>) -> (EventLevel, String) {
-    match max_loss {
-        Some(Duration::ZERO) => (EventLevel::Busy, "no acknowledged write was lost".to_owned()),
-        // Do not use `format_duration` here: its rounding could understate the bound.
-        Some(loss) => (
-            EventLevel::Warning,
-            format!("at most {} s of writes were lost", loss.as_millis() as f64 / 1e3),
-        ),
-        None => (EventLevel::Critical, "any number of writes may be lost".to_owned()),
-    }
-}
-
-/// Formats a ledger event for the status.
-pub(crate) fn line(event: &LedgerEvent) -> EventLine {
-    let LedgerEvent { name, reason, .. } = event;
-    let token = event.token.unwrap_or_default();
-    let [holder, successor] = [&event.holder, &event.successor]
-        .map(|id| escape(id.as_deref().unwrap_or_default().as_bytes()));
-    let subject = event.group().map_or_else(|| name.clone(), |group| format!("group {group}"));
-    let (level, text) = match event.kind {
-        LedgerEventKind::Failover => {
-            let (level, loss) = describe_loss(event.max_loss);
-            let change = match holder == successor {
-                true => format!("back to {successor}"),
-                false => format!("from {holder} to {successor}"),
-            };
-            (level, format!("Failover of {subject} {change}, epoch {token}: {loss} ({reason})."))
-        }
-        LedgerEventKind::RunFailed if event.holder.is_none() => {
-            (EventLevel::Warning, format!("A run of schedule {name} failed: {reason}"))
-        }
-        LedgerEventKind::RunFailed => {
-            (EventLevel::Warning, format!("A run of schedule {name} failed on {holder}: {reason}"))
-        }
-        LedgerEventKind::SwitchoverRequested => {
-            let to = if event.successor.is_none() { "the next candidate" } else { &successor };
-            let by = if reason.is_empty() { "An operator" } else { reason };
-            (
-                EventLevel::Busy,
-                format!("{by} requested a switchover of {subject} from {holder} to {to}."),
-            )
-        }
-        LedgerEventKind::HandedOver => {
-            // Round up, so that a short pause is not shown as none.
-            let downtime =
-                format_duration(event.downtime.unwrap_or_default() + Duration::from_micros(999));
-            let text = format!(
-                "Switchover of {subject} from {holder} to {successor} completed; writes were \
-                 rejected for {downtime}."
-            );
-            (EventLevel::Ok, text)
-        }
-        LedgerEventKind::SwitchoverFailed => (
-            EventLevel::Warning,
-            format!("Switchover of {subject} from {holder} failed: {reason}."),
-        ),
-        LedgerEventKind::LockLost => {
-            let is_requested = matches!(reason.as_str(), "forced" | "revoked" | "superseded");
-            let cause = match reason.as_str() {
-                "expired" => "it was not renewed in time",
-                "session_expired" => "its session expired",
-                "forced" => "an operator force-released it",
-                "revoked" => "it was revoked and not released in time",
-                "superseded" => {
-                    "another process took over the session, or the session did not release a \
-                     revoked gate lease in time"
-                }
-                other => other,
-            };
-            let more = match event.more {
-                0 => String::new(),
-                more => format!(", and {}", count(more, "more lock")),
-            };
-            let text = format!("{holder} lost the lock {name}, token {token}{more}: {cause}.");
-            (if is_requested { EventLevel::Busy } else { EventLevel::Warning }, text)
-        }
-    };
-    (event.at_ms, level, text)
-}
-
-/// Returns the members' recent events, and the ledger events with a sequence number above `after`.
+/// Returns the members' recent events, and the ledger events that `range` selects.
 /// Waits up to `timeout` for members to respond.
-pub fn events(node: &Node, after: u64, timeout: Duration) -> ClusterEvents {
+pub fn events(node: &Node, range: HistoryRange, timeout: Duration) -> ClusterEvents {
     let own = ReportedNode::from(node.report());
     // A node outside a cluster has no members to query.
     let responses = node.member_reports(timeout).unwrap_or_default().into_iter();
@@ -228,12 +138,11 @@ pub fn events(node: &Node, after: u64, timeout: Duration) -> ClusterEvents {
     }
     let reported = member_events(reports.iter().map(|(name, report)| (name.as_str(), report)));
     let mut events: Vec<ClusterEvent> = reported.into_iter().map(ClusterEvent::Member).collect();
-    let (last, error) = match node.ledger_events(after) {
+    let after = range.after;
+    let (last, error) = match node.ledger_events(range) {
         Ok(page) => {
-            events.extend(page.events.into_iter().map(|event| {
-                let (_, level, text) = line(&event);
-                ClusterEvent::Ledger { event, level, text }
-            }));
+            events
+                .extend(page.events.into_iter().map(|event| ClusterEvent::Ledger(Box::new(event))));
             (page.last, None)
         }
         Err(error) => (after, Some(error.message().to_owned())),
@@ -251,34 +160,6 @@ mod tests {
 
     fn report(events: Value) -> ReportedNode {
         serde_json::from_value(json!({"events": events, "status": {"engine": "raft"}})).unwrap()
-    }
-
-    #[test]
-    fn failover_states_how_much_may_have_been_lost() {
-        let failover = |max_loss_ms: Option<u64>| LedgerEvent {
-            number: 1,
-            at_ms: 5,
-            kind: LedgerEventKind::Failover,
-            name: "tenure/group/orders".to_owned(),
-            holder: Some("a".to_owned()),
-            token: Some(9),
-            reason: "b is at position 3:7".to_owned(),
-            more: 0,
-            successor: Some("b".to_owned()),
-            downtime: None,
-            max_loss: max_loss_ms.map(Duration::from_millis),
-        };
-        for (max_loss_ms, level, loss) in [
-            (Some(0), EventLevel::Busy, "no acknowledged write was lost"),
-            (Some(7_000), EventLevel::Warning, "at most 7 s of writes were lost"),
-            (Some(12_250), EventLevel::Warning, "at most 12.25 s of writes were lost"),
-            (None, EventLevel::Critical, "any number of writes may be lost"),
-        ] {
-            let text = format!(
-                "Failover of group orders from a to b, epoch 9: {loss} (b is at position 3:7)."
-            );
-            assert_eq!(line(&failover(max_loss_ms)), (5, level, text));
-        }
     }
 
     #[test]

@@ -15,11 +15,6 @@ pub(super) fn list<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
     }
 }
 
-/// Formats a count with a singular or plural noun, such as `1 write` or `3 writes`.
-pub(super) fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
 /// Formats the number of members that respond out of the total.
 pub(super) fn responding_members(responding: usize, total: usize) -> String {
     format!("{responding} of {total} members reachable")
@@ -41,13 +36,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_formatted_compactly() {
-        let spans = [7, 400, 2_700, 41_000, 6 * MINUTE, 5 * HOUR, 61 * DAY]
-            .map(Duration::from_millis)
-            .map(format_duration);
-        assert_eq!(spans, ["7 ms", "0.4 s", "2.7 s", "41 s", "6 min", "5 h", "61 days"]);
+    fn list_ends_with_and() {
         assert_eq!([list(["a"]), list(["a", "b", "c"]), list([])], ["a", "a, b and c", ""]);
-        assert_eq!([count(1, "write"), count(2, "write")], ["1 write", "2 writes"]);
     }
 
     #[test]

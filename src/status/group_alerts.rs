@@ -22,6 +22,7 @@ pub(super) fn is_healthy(group: &GroupStatus) -> bool {
         && !group.paused
         && !is_under_replicated(group)
         && recent_loss(group).is_none()
+        && !super::history_alerts::is_reported(group)
         && group.replicas.iter().all(|r| r.alive && r.unhealthy.is_none() && !r.link_down)
 }
 

@@ -8,19 +8,21 @@ pub mod events;
 mod format;
 mod gates;
 mod group_alerts;
-mod ledger_events;
+mod history_alerts;
 mod overview;
 mod reader;
 mod summary;
+mod timeline;
 pub mod view;
 
 pub use self::format::format_duration;
-pub use self::ledger_events::{LedgerEvent, LedgerEventKind, LedgerEvents};
 pub(crate) use self::overview::next_ticks;
 pub use self::overview::{
     BusyLock, GroupOverview, LedgerOverview, NodeCallbackError, RouteOverview, ScheduleOverview,
 };
 pub(crate) use self::reader::LevelReader;
+pub use self::timeline::{GroupHistory, TimelineSpan};
+pub use crate::node::ledger_events::{LedgerEvent, LedgerEventKind, LedgerEvents};
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -430,13 +432,15 @@ fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
     status.locks = overview.busiest.iter().map(lock_row).collect();
     status.hosts = overview.hosts;
     let known = std::mem::take(&mut status.events).into_iter();
-    status.events = newest(known.chain(overview.events.iter().rev().map(events::line)));
+    let recorded = overview.events.into_iter().rev().map(|e| (e.at_ms, e.level, e.text));
+    status.events = newest(known.chain(recorded));
     let now_ms = status.now_ms as i64;
     status.schedules = overview.schedules.into_iter().map(|s| schedule_row(s, now_ms)).collect();
     if let Some(routes) = overview.routes {
         status.migrations = routes.migrations.iter().map(migration_row).collect();
         status.shards = (routes.shards != 0).then(|| shard_map(&routes, &status.members));
         status.groups = Some(routes.statuses);
+        status.group_histories = routes.histories;
         status.callback_errors = Some(routes.callback_errors);
     }
 }

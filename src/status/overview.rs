@@ -1,12 +1,12 @@
 //! A summary of the ledger for operators: locks, schedules, groups and shards.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
 
 use super::EVENTS_SHOWN;
 use super::group_alerts::is_healthy;
-use super::ledger_events::{LedgerEvent, read_events};
 use super::timeline::{GroupHistory, read_histories};
 use crate::base::clock::NS_PER_MS;
 use crate::base::key::RESERVED;
@@ -17,9 +17,10 @@ use crate::ledger::queries::LiveCatalogHosts;
 use crate::ledger::replication::{CallbackError, GroupId, RouteTable};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Schedule, ScheduleInfo};
-use crate::ledger::{BusiestLocks, PAGE_MAX, Query, QueryResult};
+use crate::ledger::{BusiestLocks, HistoryRange, PAGE_MAX, Query, QueryResult};
 use crate::node::Node;
 use crate::node::context::NodeContext;
+use crate::node::ledger_events::{LedgerEvent, read_events};
 use crate::node::options::{Contenders, contenders};
 use crate::replication::{GroupStatus, MigrationStatus, RoutingSnapshot};
 
@@ -100,6 +101,8 @@ pub struct RouteOverview {
     /// The status of every unhealthy group, and of healthy groups up to a total of 200, sorted by
     /// name.
     pub statuses: Vec<GroupStatus>,
+    /// The counters of all groups, and the timelines of those in `statuses`, by name.
+    pub histories: BTreeMap<String, GroupHistory>,
     /// The error of every failing callback, followed by past errors up to a total of 200.
     pub callback_errors: Vec<NodeCallbackError>,
     /// Migrations in progress.
@@ -123,7 +126,7 @@ pub struct LedgerOverview {
     pub schedules: Vec<ScheduleOverview>,
     /// The groups and shards; `None` if they cannot be read.
     pub routes: Option<RouteOverview>,
-    /// The ledger's event history, oldest first.
+    /// The latest events of the history, oldest first.
     pub events: Vec<LedgerEvent>,
     /// The catalog hosts: the processes that have opened the schema catalog.
     pub hosts: Vec<CatalogHostRow>,
@@ -161,7 +164,9 @@ impl Node {
             schedules: schedules.unwrap_or_default(),
             orchestrator,
             routes: self.routes(&ledger).ok(),
-            events: self.read_events(&ledger, 0).unwrap_or_default().events,
+            events: read_events(&ledger, HistoryRange::latest(EVENTS_SHOWN as u64))
+                .unwrap_or_default()
+                .events,
             hosts: ledger.read(LiveCatalogHosts).unwrap_or_default(),
         })
     }
@@ -171,7 +176,15 @@ impl Node {
         let view = snapshot.view();
         let table = view.table;
         let mut statuses = snapshot.groups(ledger, table.groups.values())?;
+        // Prometheus would miss the first increase of a counter that appears only with it.
+        let counts = |group: &GroupStatus| GroupHistory {
+            timeline: Vec::new(),
+            counts: group.recent.counts,
+        };
+        let mut histories: BTreeMap<_, _> =
+            statuses.iter().map(|group| (group.name.clone(), counts(group))).collect();
         shorten(&mut statuses, is_healthy);
+        histories.extend(read_histories(ledger, &statuses)?);
         statuses.sort_by(|a, b| a.name.cmp(&b.name));
         let mut callback_errors = callback_errors(table);
         shorten(&mut callback_errors, |row| !row.error.is_failing);
@@ -192,6 +205,7 @@ impl Node {
             owners: listed_shards.map(|shard| table.owner(shard).and_then(group_index)).collect(),
             groups: groups.collect(),
             group_count: table.groups.len() as u64,
+            histories,
             statuses,
             callback_errors,
             migrations: view.migrations(snapshot.clock).open,

@@ -18,8 +18,8 @@ use crate::consensus;
 use crate::fuzz::promise_samples;
 use crate::gossip;
 use crate::ledger::{
-    ENTRY_MAX, FIELDS, Ledger, LogEntry, LogId, Params, Request, Restore, Stamp, session_request,
-    setup_requests,
+    CommandSource, ENTRY_MAX, FIELDS, Ledger, LogEntry, LogId, Params, Request, Restore, Stamp,
+    session_request, setup_requests,
 };
 use crate::net::{
     ConnectionClass, ConnectionRejection, ConnectionRejectionReason, DatagramSealer, Hello, Method,
@@ -56,14 +56,20 @@ const KINDS: &[RecordedKind] = &[
 ];
 
 fn entry(request: Request) -> LogEntry {
-    LogEntry { stamp: Stamp { term: 1, instance_id: 2, ticks_ms: 3 }, ops: vec![request] }
+    LogEntry {
+        unix_ms: 0,
+        stamp: Stamp { term: 1, instance_id: 2, ticks_ms: 3 },
+        ops: vec![request],
+    }
 }
 
 /// Returns the requests that populate a test ledger, followed by one request for each
-/// variable-length field of an operation.
+/// variable-length field of an operation. The administrative ones occur again with a sender.
 fn requests() -> Vec<Request> {
     let fields = FIELDS.iter().map(|field| session_request((field.op)(1)));
-    setup_requests().into_iter().chain(fields).collect()
+    let audited =
+        fields.clone().filter_map(|request| request.audited(|| CommandSource::local("a")));
+    setup_requests().into_iter().chain(fields).chain(audited).collect()
 }
 
 fn entries() -> Vec<Vec<u8>> {

@@ -51,7 +51,7 @@ pub fn restore() {
         outcomes.clear();
         ledger.apply(
             LogId { term: 1, index },
-            &LogEntry { stamp: Stamp::default(), ops },
+            &LogEntry { unix_ms: 0, stamp: Stamp::default(), ops },
             &mut outcomes,
             &mut events,
         );

@@ -7,6 +7,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use tenure::base::{Config, Key, SessionId, Status, Token};
 use tenure::http::{self, OpsRequest};
+use tenure::ledger::HistoryRange;
 use tenure::node::{self, Event, GossipKeyChange};
 use tenure::status;
 
@@ -134,7 +135,8 @@ impl Node {
     /// is above `after`.
     fn events(&self, py: Python<'_>, after: u64, timeout: &Bound<'_, PyAny>) -> PyResult<String> {
         let timeout = args::duration("timeout", timeout)?;
-        let events = self.call(py, |n| Ok(status::events::events(n, after, timeout)))?;
+        let range = HistoryRange { after, ..HistoryRange::latest(u64::MAX) };
+        let events = self.call(py, |n| Ok(status::events::events(n, range.clone(), timeout)))?;
         to_json(py, &events)
     }
 

@@ -171,10 +171,11 @@ impl Survivor {
         &mut self,
         store: &dyn StateStore,
         (incarnation, known_token): (u128, u64),
+        now_us: u64,
         values: &[(&str, &[u8])],
     ) -> Result<()> {
         let member = self.check(known_token)?;
-        self.state.ledger.recover(known_token, (incarnation % RECOVERY_STEPS) as u64 + 1);
+        self.state.ledger.recover(known_token, (incarnation % RECOVERY_STEPS) as u64 + 1, now_us);
         // Place the snapshot one entry past the log, so that the next start discards the whole log.
         self.last.index += 1;
         self.committed_end = self.last.index + 1;

@@ -297,7 +297,8 @@ async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
         let mut stamper = lock(&core.stamper);
         if core.is_sole_voter() { stamper.stamp_as_sole_voter(term) } else { stamper.stamp(term) }
     };
-    let entry = LogEntry { stamp, ops: std::mem::take(&mut batch.requests) };
+    let unix_ms = lock(&core.stamper).unix_ms();
+    let entry = LogEntry { stamp, unix_ms, ops: std::mem::take(&mut batch.requests) };
     let encoded = RaftProposal::operations(&entry);
     batch.requests = entry.ops;
     let proposal = match encoded {

@@ -62,6 +62,11 @@ impl Stamper {
         self.sum_ns / NS_PER_MS
     }
 
+    /// Returns the wall-clock time, in Unix ms.
+    pub fn unix_ms(&self) -> u64 {
+        self.clock.realtime_ns() / NS_PER_MS
+    }
+
     /// Returns a stamp for an entry proposed in `term`.
     pub fn stamp(&mut self, term: u64) -> Stamp {
         Stamp { term, instance_id: self.instance_id, ticks_ms: self.ticks_ms() }
@@ -215,6 +220,7 @@ mod tests {
         fn apply(&mut self, stamper: &mut Stamper, op: Op) {
             self.index += 1;
             let entry = LogEntry {
+                unix_ms: 0,
                 stamp: stamper.stamp_as_sole_voter(1),
                 ops: vec![Request { session: SessionId(0), seq: 0, op }],
             };

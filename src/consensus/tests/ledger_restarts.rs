@@ -77,6 +77,7 @@ impl RestartRun {
         let sent_ms = self.now_ms();
         self.index += 1;
         let entry = LogEntry {
+            unix_ms: 0,
             stamp: self.stamper.stamp_as_sole_voter(1),
             ops: vec![Request { session, seq: 0, op: op.clone() }],
         };
@@ -172,7 +173,11 @@ impl RestartRun {
         while more {
             // The ledger clock is still catching up, so I-38 cannot be checked yet.
             self.index += 1;
-            let entry = LogEntry { stamp: self.stamper.stamp_as_sole_voter(1), ops: Vec::new() };
+            let entry = LogEntry {
+                unix_ms: 0,
+                stamp: self.stamper.stamp_as_sole_voter(1),
+                ops: Vec::new(),
+            };
             let mut events = Vec::new();
             self.ledger.apply(
                 LogId { term: 1, index: self.index },

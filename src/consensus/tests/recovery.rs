@@ -66,7 +66,7 @@ async fn recovered_survivor_serves_alone_and_rejects_former_members() {
         let disk = rig.machines[0].crash_disk.clone().unwrap();
         let (log, state) = stores(&disk, rig.machines[0].disk_id).unwrap();
         let mut survivor = Survivor::read(Box::new(log), &state, rig.machines[0].disk_id).unwrap();
-        survivor.recover(&state, (99, 0), &[]).unwrap();
+        survivor.recover(&state, (99, 0), 0, &[]).unwrap();
         survivor.close().unwrap();
         drop(state);
 

@@ -108,7 +108,10 @@ impl AclTable {
                 GossipOp::Join { .. } => self.require(client, Permission::Lock, GOSSIP_WATCH_KEY),
                 GossipOp::Keys(_) => self.require(client, Permission::Admin, ALL),
             },
-            Op::Component(ComponentOp::History(op)) => match *op {},
+            Op::Audited(_) | Op::Component(ComponentOp::History(_)) => Err(Error::invalid(
+                "operation",
+                "only a member can record a command in the history",
+            )),
             Op::Component(ComponentOp::Gates(op)) => match op {
                 GateOp::Campaign { lease_key, .. }
                 | GateOp::Deregister { lease_key }

@@ -98,7 +98,9 @@ fn remove_unreadable(acl: &AclTable, client: Option<&str>, result: &mut QueryRes
     match result {
         QueryResult::Held(grants) => grants.retain(|grant| can_read(grant.key.as_bytes())),
         QueryResult::Component(ComponentResult::History(page)) => {
-            page.entries.retain(|entry| can_read(entry.event.name.as_bytes()));
+            page.entries.retain(|entry| {
+                entry.event.name.as_ref().is_some_and(|name| can_read(name.as_bytes()))
+            });
         }
         QueryResult::Component(ComponentResult::Gates(GateQueryResult::Commands(commands))) => {
             commands.retain(|command| can_read(command.lease_key.as_bytes()));

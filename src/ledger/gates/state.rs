@@ -195,14 +195,6 @@ impl GateCampaigns {
             is_accepted: false,
             result: None,
         };
-        let by = cx.requester.as_ref().map_or_else(String::new, |(_, name)| name.clone());
-        cx.record_switchover(
-            lease_key,
-            (holder.session, holder.token),
-            HistoryKind::SwitchoverRequested,
-            to,
-            by,
-        );
         self.commands.insert(lease_key.clone(), command);
         cx.switchover_session = Some(holder.session);
         GateOutcome::Issued { command_id: self.revision }
@@ -245,15 +237,22 @@ impl GateCampaigns {
         let Some(command) = command else { return GateOutcome::Done };
         command.result = Some(result.clone());
         let (kind, to, note) = match result {
-            SwitchoverResult::HandedOver { to, downtime_us } => {
-                (HistoryKind::HandedOver { downtime_us: *downtime_us }, to.clone(), String::new())
-            }
+            SwitchoverResult::HandedOver { to, downtime_us } => (
+                HistoryKind::HandedOver { downtime_us: *downtime_us, after_fault: false },
+                to,
+                None,
+            ),
             SwitchoverResult::Failed(reason) => {
-                (HistoryKind::SwitchoverFailed, command.to.clone(), reason.clone())
+                (HistoryKind::SwitchoverFailed, &command.to, Some(reason.clone()))
             }
         };
-        let holder = (command.session, command.token);
-        cx.record_switchover(lease_key, holder, kind, &to, note);
+        cx.history_events.push(HistoryEvent {
+            holder: Some(cx.ledger.session_name(command.session)),
+            token: Some(command.token),
+            successor: Some(to.clone()).filter(|to| !to.is_empty()),
+            note,
+            ..HistoryEvent::new(kind, Some(lease_key.clone()))
+        });
         self.revision += 1;
         GateOutcome::Done
     }
@@ -329,28 +328,6 @@ fn view(lease_key: &Key, command: &StoredSwitchover, now: u64) -> SwitchoverComm
         remaining_ms: command.deadline.saturating_sub(now),
         is_accepted: command.is_accepted,
         result: command.result.clone(),
-    }
-}
-
-impl ComponentContext<'_> {
-    /// Records a switchover event in the history. `session` and `token` identify the lease holder.
-    fn record_switchover(
-        &mut self,
-        lease_key: &Key,
-        (session, token): (SessionId, Token),
-        kind: HistoryKind,
-        successor: &str,
-        note: String,
-    ) {
-        let (holder, successor) = (self.ledger.session_name(session), successor.to_owned());
-        self.history_events.push(HistoryEvent {
-            kind,
-            name: lease_key.clone(),
-            holder,
-            token,
-            successor,
-            note,
-        });
     }
 }
 

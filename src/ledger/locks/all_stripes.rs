@@ -69,6 +69,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         let common = self.common();
         let outcome = match &request.op {
             Op::Tick => Outcome::Ticked,
+            Op::Audited(audited) => return self.execute_audited(request, audited),
             // These two arms handle component requests without a sequence number. The last arm
             // handles component requests that have a sequence number, and uses the session's
             // outcome cache to deduplicate retries.
@@ -232,6 +233,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             | Op::TakeOver { .. }
             | Op::ForceRelease { .. }
             | Op::Revoke { .. }
+            | Op::Audited(_)
             | Op::Tick => Outcome::Ticked,
         }
     }

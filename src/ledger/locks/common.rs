@@ -65,6 +65,8 @@ pub(crate) struct CommonState {
     next_deadline: CachePadded<AtomicU64>,
     pub(crate) components: Components,
     pub(crate) floors: RecoveryFloors,
+    /// Unix time minus ledger time, in ms, modulo 2^64. Every log entry sets it anew.
+    wall_offset_ms: AtomicU64,
 }
 
 impl CommonState {
@@ -84,7 +86,18 @@ impl CommonState {
             next_deadline: CachePadded(AtomicU64::new(NEVER)),
             components: Components::default(),
             floors: RecoveryFloors::default(),
+            wall_offset_ms: AtomicU64::new(0),
         }
+    }
+
+    /// Sets the Unix time that corresponds to the ledger time `now`. Both are in ms.
+    pub(crate) fn set_wall_clock(&self, now: u64, unix_ms: u64) {
+        self.wall_offset_ms.store(unix_ms.wrapping_sub(now), Relaxed);
+    }
+
+    /// Converts the current ledger time to Unix time, in ms.
+    pub(crate) fn unix_ms(&self, now: u64) -> u64 {
+        now.wrapping_add(self.wall_offset_ms.load(Relaxed))
     }
 
     #[inline(always)]

@@ -3,6 +3,7 @@
 
 use std::sync::Mutex;
 
+use super::super::command::{Op, Request};
 use crate::base::sync::lock;
 use crate::base::{Key, LedgerTime, SessionId, Token};
 
@@ -12,7 +13,7 @@ use super::super::component::{
 };
 use super::super::components::{ComponentOp, ComponentQuery, ComponentResult, ComponentRunner};
 use super::super::event::Event;
-use super::super::history::{HistoryEvent, HistoryKind};
+use super::super::history::{AuditedOp, HistoryEvent, HistoryKind, has_succeeded};
 use super::super::outcome::{Outcome, TerminationReason};
 use super::super::params::Params;
 use super::super::recovery::{Recovery, RecoveryFloors};
@@ -119,7 +120,7 @@ impl OpContext<'_> {
         // Unlock before `add_to_history`, which locks another component.
         drop(state);
         self.lock_effects.extend(cx.lock_effects);
-        cx.history_events.into_iter().for_each(|event| self.add_to_history(event));
+        cx.history_events.into_iter().for_each(|event| self.add_to_history(event, None));
         let mut to_wake = cx.to_wake;
         to_wake.sort_unstable();
         to_wake.dedup();
@@ -129,11 +130,19 @@ impl OpContext<'_> {
         result
     }
 
-    /// Appends an event to the history and notifies the history's watchers.
-    fn add_to_history(&mut self, event: HistoryEvent) {
+    /// Appends an event to the history, under a reserved sequence number or the next one, and
+    /// notifies the history's watchers.
+    fn add_to_history(&mut self, event: HistoryEvent, seq: Option<u64>) {
         let (now, common) = (self.now(), self.common);
+        // The holder of a lock and the worker of a run log these events themselves.
+        let is_logged = !matches!(event.kind, HistoryKind::LockLost(_) | HistoryKind::RunFailed);
         let mut history = lock(&common.components.history);
-        history.add(event, now);
+        if let Some(entry) =
+            history.add(event, seq, LedgerTime::from_millis(now), common.unix_ms(now))
+            && is_logged
+        {
+            self.events.push(Event::Recorded(Box::new(entry.clone())));
+        }
         let watched = history.watch_revision();
         drop(history);
         if let Some((key, revision)) = watched {
@@ -150,14 +159,15 @@ impl OpContext<'_> {
         token: Token,
         reason: TerminationReason,
     ) {
-        self.add_to_history(HistoryEvent {
-            kind: HistoryKind::LockLost(reason),
-            name: key.clone(),
-            holder: self.common.session_name(session),
-            token,
-            successor: String::new(),
-            note: String::new(),
-        });
+        // An internal lock means nothing to an operator. A group records its own lease.
+        if !key.is_reserved() {
+            let event = HistoryEvent {
+                holder: Some(self.common.session_name(session)).filter(|name| !name.is_empty()),
+                token: Some(token),
+                ..HistoryEvent::new(HistoryKind::LockLost(reason), Some(key.clone()))
+            };
+            self.add_to_history(event, None);
+        }
         self.events.push(Event::Lost { session, key, token, reason });
     }
 
@@ -232,6 +242,28 @@ impl OpContext<'_> {
 }
 
 impl<S: StripeSet> AllStripes<'_, '_, S> {
+    /// Applies an administrative operation, and records it unless it is rejected or is a retry.
+    #[cold]
+    pub(super) fn execute_audited(&mut self, request: &Request, audited: &AuditedOp) -> Outcome {
+        let common = self.common();
+        let request = request.unwrapped(audited);
+        // The other operations are applied whatever their sequence number is.
+        let is_retry = matches!(request.op, Op::Component(_) | Op::Client(_))
+            && common.sessions.has_seen_seq(request.session, request.seq);
+        let event = audited.event(&lock(&common.components.acl));
+        let Some(mut event) = event.filter(|_| !is_retry) else {
+            return self.execute(&request);
+        };
+        // The command is listed before its effects, with the state that it found.
+        lock(&common.components.routes).add_group_state(&mut event);
+        let seq = lock(&common.components.history).next_seq();
+        let outcome = self.execute(&request);
+        if has_succeeded(outcome) {
+            self.cx.add_to_history(event, Some(seq));
+        }
+        outcome
+    }
+
     /// Applies a component operation. `session` is 0 if the request has no session.
     pub(super) fn execute_component(
         &mut self,

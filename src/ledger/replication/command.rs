@@ -164,12 +164,21 @@ impl RouteChange<'_> {
             PrimaryOp::Exclude { node } => self.exclude(group, node),
             PrimaryOp::RemoveReplica(id) => self.remove_replica(*id, group),
             PrimaryOp::ConfirmMembership { holders, .. } => self.confirm_membership(group, holders),
-            PrimaryOp::RequestSwitchover(node) => self.request_switchover(group, node),
+            PrimaryOp::RequestSwitchover(node) => {
+                let outcome = self.request_switchover(group.clone(), node)?;
+                if group.successor.as_ref() != Some(node) && !group.is_last_primary(node) {
+                    let reason = self.why_handing_over(&group);
+                    let kind = HistoryKind::SwitchoverRequested;
+                    self.record_switchover(&group, kind, node.clone(), reason);
+                }
+                Ok(outcome)
+            }
+            PrimaryOp::ReportLapse(lapse) => self.record_lapse(&group, *lapse),
             PrimaryOp::HandOver { position, pause, .. } => self.hand_over(group, *position, *pause),
             PrimaryOp::CancelSwitchover(reason) => {
                 if let Some(successor) = group.successor.take() {
                     let kind = HistoryKind::SwitchoverFailed;
-                    self.record_event(&group, kind, &successor, lock.token, reason.clone());
+                    self.record_switchover(&group, kind, successor, reason.clone());
                     self.put_group(GroupRow { switchover_error: Some(reason.clone()), ..group });
                 }
                 Ok(self.done())

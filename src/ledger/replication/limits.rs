@@ -216,6 +216,7 @@ fn check_primary_op(step: &PrimaryOp) -> Result<()> {
         | PrimaryOp::HandOver { .. }
         | PrimaryOp::SetFault { fault: None, .. }
         | PrimaryOp::StepDown
+        | PrimaryOp::ReportLapse(_)
         | PrimaryOp::RaiseFloor { .. } => Ok(()),
     }
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::super::issued_leases::RequiredLock;
 use super::{
-    AbortReason, GroupConfig, GroupId, GroupProgress, LogPosition, NodeSpec, PageCursor,
-    ReplicaChange, ReplicaId, ReplicaPosition, ReplicationMode, RouteRow, RouteScope,
+    AbortReason, GroupConfig, GroupId, GroupProgress, LeaseLapse, LogPosition, NodeSpec,
+    PageCursor, ReplicaChange, ReplicaId, ReplicaPosition, ReplicationMode, RouteRow, RouteScope,
     SettingsConflict, ShardRange,
 };
 use crate::base::tagged::{self, Decode, Encode};
@@ -439,6 +439,9 @@ pub enum PrimaryOp {
         #[n(1)]
         rev: u64,
     },
+    /// Records a lapse of the lease in the history. The ledger cannot observe its own outages.
+    #[n(15)]
+    ReportLapse(#[n(0)] LeaseLapse),
 }
 
 /// A step of a shard migration.

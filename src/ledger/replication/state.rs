@@ -8,7 +8,7 @@ use super::super::acl::{AclTable, Permission};
 use super::super::component::{
     Component, ComponentContext, Eligibility, LedgerAccess, LockChange, LockEffect, QueryContext,
 };
-use super::super::history::HistoryEvent;
+use super::super::history::{HistoryEvent, HistoryKind};
 use super::super::issued_leases::RequiredLock;
 use super::super::parts::split;
 use super::super::recovery::Recovery;
@@ -237,7 +237,11 @@ impl RouteChange<'_> {
     pub(super) fn put_group_unversioned(&mut self, row: GroupRow) {
         let id = row.id;
         self.log_change(RouteKey::Group(id));
-        self.routes.table.put(RouteRow::Group(GroupRow { changed_rev: self.rev, ..row }));
+        let old = self.table().groups.get(&id).cloned();
+        self.routes.table.put(RouteRow::Group(GroupRow { changed_rev: self.rev, ..row.clone() }));
+        if let Some(old) = old {
+            self.record_row_change(&old, &row);
+        }
         self.notify_hosts(id);
     }
 
@@ -293,6 +297,7 @@ impl RouteChange<'_> {
         self.log_change(RouteKey::Migration(row.id));
         self.log_change(RouteKey::Finished(row.id));
         self.notify_hosts(row.group());
+        self.record_migration(&row, end);
         self.routes.table.migrations.remove(&row.id);
         let row = Migration { rev: self.rev, ..row };
         self.routes.table.add_to_history(FinishedMigration { row, end, ended_at: self.now });
@@ -380,9 +385,10 @@ impl Routes {
         for progress in self.progress.values_mut() {
             let group = progress.group;
             let floor = progress.floor;
+            let events = progress.events.after_recovery();
             // Any replica may have been promoted in the changes that were lost, so the epoch
             // history is void.
-            *progress = GroupProgress { group, floor, ..Default::default() };
+            *progress = GroupProgress { group, floor, events, ..Default::default() };
         }
         self.timers.clear();
         // The nodes' cached copies of the table may contain the lost changes. Force the nodes to
@@ -726,7 +732,13 @@ impl Component for Routes {
         }
     }
 
-    fn recover(&mut self, recovery: Recovery, _: &mut ComponentContext<'_>) {
+    fn recover(&mut self, recovery: Recovery, cx: &mut ComponentContext<'_>) {
+        for group in self.table.groups.values() {
+            let mut event =
+                group.event(HistoryKind::Recovered, Some(recovery.description().into()));
+            self.add_group_state(&mut event);
+            cx.history_events.push(event);
+        }
         self.freeze(recovery);
     }
 

@@ -473,9 +473,12 @@ impl OrchestratorState {
             && let Ok(name) = Key::new(r.schedule.as_bytes())
         {
             let note = format!("{}: {}", state.as_str(), truncate_message(message));
-            let (holder, successor) = (r.node.clone(), String::new());
-            let kind = HistoryKind::RunFailed;
-            cx.history_events.push(HistoryEvent { kind, name, holder, token, successor, note });
+            cx.history_events.push(HistoryEvent {
+                holder: Some(r.node.clone()).filter(|node| !node.is_empty()),
+                token: (token != Token::default()).then_some(token),
+                note: Some(note),
+                ..HistoryEvent::new(HistoryKind::RunFailed, Some(name))
+            });
         }
         let has_started = r.attempt > 0 && state != RunState::Succeeded;
         let tasks =

@@ -21,8 +21,11 @@ fn propose(ledger: &mut Ledger, request: Request, field_name: &str) -> bool {
         return false;
     }
     let index = ledger.applied().index + 1;
-    let entry =
-        LogEntry { stamp: Stamp { term: 1, instance_id: 1, ticks_ms: index }, ops: vec![request] };
+    let entry = LogEntry {
+        unix_ms: 0,
+        stamp: Stamp { term: 1, instance_id: 1, ticks_ms: index },
+        ops: vec![request],
+    };
     let mut logged = Vec::new();
     entry.encode_into(&mut logged).unwrap();
     let decoded: LogEntry =

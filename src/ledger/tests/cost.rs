@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::{Key, SessionId, Token, codec, work};
-use crate::ledger::HistoryQuery;
 use crate::ledger::bounds_probe::{self as probe, SESSION};
 use crate::ledger::catalog::{CatalogOp, CatalogQuery};
 use crate::ledger::gossip::GossipQuery;
@@ -23,6 +22,7 @@ use crate::ledger::replication::{
 };
 use crate::ledger::schedules::{AttemptOutcome, OrchOp, OrchQuery, WindowStatus};
 use crate::ledger::*;
+use crate::ledger::{CommandSource, HistoryOp, HistoryQuery, HistoryRange};
 
 const SIZES: [u64; 2] = [100, 100_000];
 const TTL_MS: u32 = 3_600_000;
@@ -87,7 +87,7 @@ impl ScaledLedger {
     fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
         self.index += 1;
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: 0 };
-        let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
+        let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
         let (at, mut outcomes) = (LogId { term: 1, index: self.index }, Vec::new());
         self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
         outcomes[0]
@@ -298,8 +298,11 @@ fn operations() -> Vec<CostRow<Op>> {
         });
         Component(C::Catalog(CatalogOp::Close { .. })) =>
             probe::catalog(CatalogOp::Close { registration: 1 });
-        // `HistoryOp` is an empty enum, so `Op::Tick` serves as a placeholder.
-        Component(C::History(_)) => Op::Tick;
+        Component(C::History(_)) => Op::from(HistoryOp {
+            source: CommandSource::local("a"), command: text(), error: None,
+        });
+        Op::Audited(_) => probe::session_request(probe::route_command(RouteCommand::Balance(true)))
+            .audited(|| CommandSource::local("a")).unwrap().op;
     }
 }
 
@@ -331,7 +334,9 @@ fn queries() -> Vec<CostRow<Query>> {
             Component(C::IssuedLeases(IssuedLeaseQuery { prefix: f.last_keys(), limit: 10 }));
         Component(C::Claims(_)) =>
             Component(C::Claims(ClaimQuery { prefix: f.last_keys(), limit: 10 }));
-        Component(C::History(_)) => Component(C::History(HistoryQuery { after: 0 }));
+        Component(C::History(_)) =>
+            Component(C::History(HistoryQuery::Range(HistoryRange::latest(100)))),
+            Component(C::History(HistoryQuery::Timelines(vec!["g".into()])));
         Component(C::Acl(AclQuery::Text)) => Component(C::Acl(AclQuery::Text));
         Component(C::Acl(AclQuery::Usage)) => Component(C::Acl(AclQuery::Usage));
 
@@ -410,7 +415,7 @@ fn measure_all(size: u64) -> Vec<Cost> {
     costs.push(Cost { name: "watch".into(), steps, result_bytes: 0 });
     for row in operations() {
         let op = (row.build)(&mut fixture);
-        assert!((row.is_match)(&op) || op == Op::Tick, "{}", row.name);
+        assert!((row.is_match)(&op), "{}", row.name);
         // These operations release all of a session's locks, which takes O(N) for `SESSION`.
         let releases_all_locks = matches!(op, Op::CloseSession | Op::ReleaseAll);
         let session = if releases_all_locks { fixture.new_session() } else { SESSION };

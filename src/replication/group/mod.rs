@@ -6,6 +6,7 @@ pub(super) mod failover;
 mod health;
 pub(super) mod in_sync;
 mod lag;
+mod lapse;
 pub(super) mod primary;
 pub(super) mod promiser;
 pub(super) mod promises;

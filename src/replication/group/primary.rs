@@ -1,12 +1,14 @@
 //! [`PrimaryMachine`]: the duties of a promoted primary, for one epoch.
 //!
-//! Four state machines share these duties: one maintains the in-sync set, one watches the
-//! primary's health, one collects promises, and one runs switchovers.
+//! Five state machines share these duties: one maintains the in-sync set, one watches the
+//! primary's health, one collects promises, one reports lapses of the lease, and one runs
+//! switchovers.
 
 use super::acks::AckRule;
 use super::health::{PrimaryFault, PrimaryHealth};
 use super::in_sync::InSyncSet;
 use super::lag::LagMeter;
+use super::lapse::LapseReporter;
 use super::promises::PromiseCollector;
 use super::sampler::PositionSample;
 use super::switchover::SwitchoverMachine;
@@ -27,6 +29,7 @@ pub(crate) struct PrimaryMachine {
     in_sync: InSyncSet,
     health: PrimaryHealth,
     promises: PromiseCollector,
+    lapses: LapseReporter,
     /// The time since which some writes have been waiting for a change in the ledger.
     needs_ledger_since: Option<LocalTime>,
     /// What the primary tells its replicas.
@@ -51,6 +54,7 @@ impl PrimaryMachine {
             sample: None,
             needs_ledger_since: None,
             promises: PromiseCollector::new(epoch, now),
+            lapses: LapseReporter::default(),
             standing: PrimaryStanding::Unable,
         }
     }
@@ -84,6 +88,8 @@ impl PrimaryMachine {
             self.in_sync.pacer.complete(call, completion, now);
         } else if self.promises.pacer.awaits(call) {
             self.promises.pacer.complete(call, completion, now);
+        } else if self.lapses.pacer.awaits(call) {
+            self.lapses.on_result(call, completion, now);
         } else if self.health.pacer.awaits(call) {
             self.health.pacer.complete(call, completion, now);
         } else {

@@ -337,6 +337,7 @@ impl Cluster {
     /// writes.
     fn check_promotion(&mut self, old: &GroupRow, group: &GroupRow) {
         let HistoryEvent { kind: event, note, .. } = self.promotion_event(group.epoch().unwrap());
+        let note = note.unwrap();
         self.checks.events.push(event);
         let bound_ms =
             if let HistoryKind::Failover { max_loss_ms } = event { max_loss_ms } else { Some(0) };

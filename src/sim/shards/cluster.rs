@@ -23,7 +23,8 @@ use crate::ledger::replication::{
 };
 use crate::ledger::{
     ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, HistoryEvent,
-    HistoryQuery, Ledger, LogEntry, LogId, Op, Outcome, Params, Query, QueryResult, Request, Stamp,
+    HistoryQuery, HistoryRange, Ledger, LogEntry, LogId, Op, Outcome, Params, Query, QueryResult,
+    Request, Stamp,
 };
 use crate::replication::{GroupPrimary, MigrationNotice, ShardOptions};
 
@@ -249,7 +250,7 @@ impl Cluster {
     pub fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
         let log_id = LogId { term: 1, index: self.ledger.applied().index + 1 };
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.now_us / 1_000 };
-        let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
+        let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
         self.ledger.apply(log_id, &entry, &mut outcomes, &mut events);
         if !matches!(outcomes[0], Outcome::Ticked | Outcome::Renewed { .. }) || !events.is_empty() {
@@ -356,16 +357,9 @@ impl Cluster {
 
     /// Returns the event that the ledger's history has for the promotion that started `epoch`.
     pub fn promotion_event(&self, epoch: Token) -> HistoryEvent {
-        let query = |after| match self
-            .ledger
-            .query(&Query::Component(ComponentQuery::History(HistoryQuery { after })))
-        {
-            QueryResult::Component(ComponentResult::History(page)) => page,
-            other => panic!("{other:?}"),
-        };
-        let event = query(query(0).last - 1).entries.remove(0).event;
-        assert_eq!(event.token, epoch, "{event:?}");
-        event
+        let page = self.ledger.read(HistoryQuery::Range(HistoryRange::latest(64))).unwrap();
+        let mut events = page.entries.into_iter().map(|entry| entry.event);
+        events.find(|event| event.token == Some(epoch)).unwrap()
     }
 
     /// Reads the whole table again, after the ledger has been replaced.

@@ -411,7 +411,7 @@ fn restored_table_waits_out_the_promises_of_a_lost_epoch() {
     c.isolate_primary();
     let last_token = c.ledger.last_token().0;
     c.ledger = backup.finish().unwrap();
-    c.ledger.recover(last_token, 1);
+    c.ledger.recover(last_token, 1, 0);
     c.reload_table();
     c.run_until("the registration", 2 * SECOND, |c| c.group().replicas[1].session.is_some());
     c.execute(RouteCommand::Confirm).unwrap();

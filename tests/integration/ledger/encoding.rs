@@ -84,15 +84,15 @@ fn golden_bytes_of_an_entry() {
         .zip(1..)
         .map(|(op, seq)| Request { session: SessionId(6), seq, op })
         .collect();
-    let entry = LogEntry { stamp: Stamp { term: 1, instance_id: 2, ticks_ms: 3 }, ops };
+    let entry = LogEntry { stamp: Stamp { term: 1, instance_id: 2, ticks_ms: 3 }, unix_ms: 4, ops };
     let bytes = codec::encode(EnvelopeKind::Entry, &entry).unwrap();
     let text: String = bytes[codec::HEADER..].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(text, GOLDEN, "version {} of the codec must not change", codec::VERSION);
     assert_eq!(codec::decode::<LogEntry>(EnvelopeKind::Entry, &bytes, 1 << 20).unwrap(), entry);
 }
 
-const GOLDEN: &str = "0102030c06010001016e02060201060302060403016b00fb102700000107000506050401016b\
-    01fb1027010000010905060603016b020102fb1027000100000506070501016b05060806016bfb2c01060907060a\
+const GOLDEN: &str = "010203040c06010001016e02060201060302060403016b00fb10270000010700050605040101\
+    6b01fb1027010000010905060603016b020102fb1027000100000506070501016b05060806016bfb2c01060907060a\
     08016bfb2c0104060b09016b01fb2c0100060c0a";
 
 /// The snapshot contains every kind of lock state.
@@ -127,7 +127,7 @@ fn golden_digest_of_a_snapshot() {
     assert!(b.ledger.lock(&key("s")).unwrap().delay_ms > 0 && b.holders("k") == [c]);
     assert_eq!(
         b.ledger.state_hash().unwrap(),
-        17_478_035_958_451_661_771,
+        2_283_949_582_904_949_316,
         "version {} of the codec must not change",
         codec::VERSION
     );

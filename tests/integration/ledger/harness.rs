@@ -34,7 +34,7 @@ impl Harness {
         let mut outcomes = Vec::new();
         self.ledger.apply(
             self.at,
-            &LogEntry { stamp: self.stamp, ops },
+            &LogEntry { unix_ms: 0, stamp: self.stamp, ops },
             &mut outcomes,
             &mut self.events,
         );

@@ -316,7 +316,7 @@ fn tokens_always_increase() {
     }
     let known = last.0 + 1_000;
     let held = b.hold(a, "held", &manual(4_000));
-    b.ledger.recover(known, 1);
+    b.ledger.recover(known, 1, 0);
     assert_eq!(b.request(a, Op::RenewSession), Outcome::Rejected(Rejection::NoSession));
     let a = b.open(2, 10_000);
     assert!(a.0 >> 24 > 1 << 28, "session IDs are not reused either");

@@ -53,7 +53,7 @@ impl Harness {
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
         self.ledger.apply(
             self.at,
-            &LogEntry { stamp, ops: vec![Request { session, seq, op }] },
+            &LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq, op }] },
             &mut outcomes,
             &mut Vec::new(),
         );

@@ -523,7 +523,7 @@ proptest! {
                 step.actions.iter().flat_map(|a| script.request(a, step.has_seq)).collect();
             // The model has no components. The replica comparison below covers them.
             ops.retain(|r| !matches!(r.op, Op::Component(_)));
-            let entry = LogEntry { stamp, ops };
+            let entry = LogEntry { unix_ms: 0, stamp, ops };
             let want = model.apply(at.term, &stamp, &entry.ops);
             let got = apply(&mut one, at, &entry);
             prop_assert_eq!(&got, &want, "step {}: {:?}", i, &entry);
@@ -574,7 +574,7 @@ proptest! {
             let (at, stamp) = stamper.next(step);
             let ops: Vec<Request> =
                 step.actions.iter().flat_map(|a| script.request(a, step.has_seq)).collect();
-            let entry = LogEntry { stamp, ops };
+            let entry = LogEntry { unix_ms: 0, stamp, ops };
             let want = apply(&mut one, at, &entry);
             prop_assert_eq!(
                 &apply(&mut many, at, &entry), &want, "step {}, many stripes: {:?}", i, &entry
@@ -621,7 +621,7 @@ proptest! {
                 has_seq: false, actions: vec![]
             };
             let (at, stamp) = stamper.next(&quiet);
-            apply(&mut one, at, &LogEntry { stamp, ops: vec![] });
+            apply(&mut one, at, &LogEntry { unix_ms: 0, stamp, ops: vec![] });
         }
         let counts = one.counts();
         prop_assert_eq!((counts.locks, counts.keys, counts.sessions), (0, 0, 0));

@@ -63,6 +63,7 @@ impl World {
     fn request(&mut self, session: SessionId, op: Op) -> Outcome {
         self.index += 1;
         let entry = LogEntry {
+            unix_ms: 0,
             stamp: Stamp { term: self.term, instance_id: self.instance, ticks_ms: self.now },
             ops: vec![Request { session, seq: 0, op }],
         };

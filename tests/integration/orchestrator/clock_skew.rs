@@ -202,7 +202,8 @@ impl BareLedger {
         self.index += 1;
         self.now += 10;
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.now };
-        let entry = LogEntry { stamp, ops: vec![Request { session: self.worker, seq: 0, op }] };
+        let entry =
+            LogEntry { unix_ms: 0, stamp, ops: vec![Request { session: self.worker, seq: 0, op }] };
         let mut outcomes = Vec::new();
         self.ledger.apply(
             LogId { term: 1, index: self.index },

@@ -152,7 +152,7 @@ impl World {
         self.index += 1;
         let stamp = Stamp { term: self.term, instance_id: self.instance, ticks_ms: self.now };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
-        let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
+        let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
         self.ledger.apply(
             LogId { term: self.term, index: self.index },
             &entry,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tenure::base::Status;
 use tenure::gate::{GroupPermit, Verdict};
+use tenure::ledger::HistoryRange;
 use tenure::replication::ReplicationMode::{Async, Sync};
 use tenure::replication::{
     BalanceMode, CallbackError, GroupConfig, Replica, ReplicationMode, ShardOptions,
@@ -178,7 +179,7 @@ fn furthest_replica_takes_over_after_a_crash() {
         assert_eq!(c.write(), Verdict::Held, "{mode:?}");
         assert!(c.host.records("g").starts_with(&acknowledged));
         wait_until("b follows c", || b.host.records("g") == c.host.records("g"));
-        let events = cluster.member.ledger_events(0).unwrap().events;
+        let events = cluster.member.ledger_events(HistoryRange::latest(100)).unwrap().events;
         let event = events.iter().find(|event| event.kind.as_str() == "failover").unwrap();
         let bound_ms = if mode == Sync { 0 } else { 5_000 + scaled_ms(30_000) };
         assert_eq!(
@@ -256,9 +257,12 @@ fn drain_and_close_switch_over() {
         b.node.close(*LIMIT).unwrap();
         drop(a.begin_write());
         assert!(a.host.records("g").starts_with(&acknowledged));
-        let events = cluster.member.ledger_events(0).unwrap().events;
-        let kinds: Vec<_> = events.iter().map(|event| event.kind.as_str()).collect();
-        assert_eq!(kinds, ["handed_over", "handed_over"], "{mode:?}");
+        let events = cluster.member.ledger_events(HistoryRange::latest(100)).unwrap().events;
+        let kinds = events.iter().map(|event| event.kind.as_str());
+        let kinds: Vec<_> =
+            kinds.filter(|kind| !["command", "group_changed"].contains(kind)).collect();
+        let switchover = ["switchover_requested", "handed_over"];
+        assert_eq!(kinds, [&["first_primary"][..], &switchover, &switchover].concat(), "{mode:?}");
     }
 }
 

@@ -74,7 +74,9 @@ def test_forced_releases_and_elections_are_reported_but_normal_releases_are_not(
             return rows if any(row.get("name") == "taken" for row in rows) else None
 
         rows = wait_until(events_with_loss, "the loss is reported")
-    (taken,) = [row for row in rows if row.get("name") == "taken"]
+    command, taken = [row for row in rows if row.get("name") == "taken"]
+    assert (command["caller"], command["reason"]) == ("x", "locks release taken")
+    assert "no certificate" in command["text"]
     assert (taken["reason"], taken["holder"], taken["token"]) == ("forced", "x", kept.token)
     assert not [row for row in rows if row.get("name") == "plain"]
     (elected,) = [row for row in rows if "is the leader in term" in row["text"]]

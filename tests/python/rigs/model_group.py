@@ -194,11 +194,12 @@ class ModelGroup:
         return {"node_id": name, **self.cluster.ca.client(name)}
 
     def _connect(self) -> None:
+        self._admin = self._credentials("admin")
         self.operator = tenure.connect(
             self._addresses,
             request_timeout=scaled(10.0),
             session_ttl=LIMIT,
-            **self._credentials("admin"),
+            **self._admin,
         )
         self.operator.wait_ready(timeout=LIMIT)
 
@@ -244,7 +245,9 @@ class ModelGroup:
 
     def command(self, *arguments: object) -> str:
         """Runs the ``tenure`` command, which must succeed."""
-        result = tenure_command("--connect", ",".join(self._addresses), *LONG_TIMEOUTS, *arguments)
+        options = [f"--set={name}={value}" for name, value in self._admin.items()]
+        options += ["--connect", ",".join(self._addresses), *LONG_TIMEOUTS]
+        result = tenure_command(*options, *arguments)
         assert result.returncode == 0, result
         return result.stdout
 
@@ -280,7 +283,7 @@ class ModelGroup:
 
     def promotions(self) -> list[dict[str, Any]]:
         """Returns the events of all failovers and switchovers. It is too expensive to poll."""
-        for event in values(self.command("events", "--json")):
+        for event in values(self.command("events", "--json", "--limit", 10_000)):
             if (
                 event.get("kind") in ("failover", "handed_over")
                 and event["successor"] in self.servers

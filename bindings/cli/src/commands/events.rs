@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tenure::base::escape::escape;
-use tenure::ledger::HISTORY_WATCH_KEY;
+use tenure::ledger::{HISTORY_WATCH_KEY, HistoryRange};
 use tenure::status::events::{ClusterEvent, MemberEvent, SeenEvents, events};
 
 use crate::context::Context;
@@ -35,10 +35,11 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     let mut seen = SeenEvents::default();
     let (mut after, mut limit, mut last_error) = (0, args.limit, None);
     loop {
-        let mut page = events(&client, after, args.timeout);
+        let range = HistoryRange { after, ..HistoryRange::latest(limit as u64) };
+        let mut page = events(&client, range, args.timeout);
         signals::check()?;
         page.events.retain(|event| match event {
-            ClusterEvent::Ledger { .. } => true,
+            ClusterEvent::Ledger(_) => true,
             ClusterEvent::Member(event) => seen.insert(event),
         });
         let skipped = page.events.len().saturating_sub(limit);
@@ -48,7 +49,7 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
         if let Some(error) = page.error.as_ref()
             && page.error != last_error
         {
-            out.error("UNAVAILABLE", format_args!("cannot read lock and run events: {error}"));
+            out.error("UNAVAILABLE", format_args!("cannot read the history: {error}"));
         }
         let Some(watch) = &watch else {
             return Ok(if page.error.is_some() { Exit::UNAVAILABLE } else { Exit::SUCCESS });
@@ -61,10 +62,14 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
 }
 
 /// Escapes the node IDs in an event. The event's text and lock key are already escaped.
-fn escape_names(mut event: ClusterEvent) -> ClusterEvent {
+pub(super) fn escape_names(mut event: ClusterEvent) -> ClusterEvent {
     let names: Vec<&mut String> = match &mut event {
-        ClusterEvent::Ledger { event, .. } => {
-            event.holder.iter_mut().chain(&mut event.successor).collect()
+        ClusterEvent::Ledger(event) => {
+            let positions = std::mem::take(&mut event.positions).into_iter();
+            event.positions = positions.map(|(node, at)| (escape(node.as_bytes()), at)).collect();
+            let names =
+                [&mut event.holder, &mut event.successor, &mut event.caller, &mut event.group];
+            names.into_iter().flatten().collect()
         }
         ClusterEvent::Member(event) => event.member.iter_mut().collect(),
     };
@@ -80,8 +85,7 @@ fn line(event: &ClusterEvent) -> String {
         ClusterEvent::Member(MemberEvent { member: Some(member), text, .. }) => {
             format!("{time}  {member}: {text}")
         }
-        ClusterEvent::Member(MemberEvent { text, .. }) | ClusterEvent::Ledger { text, .. } => {
-            format!("{time}  {text}")
-        }
+        ClusterEvent::Member(MemberEvent { text, .. }) => format!("{time}  {text}"),
+        ClusterEvent::Ledger(event) => format!("{time}  {}", event.text),
     }
 }

@@ -61,7 +61,8 @@ impl Fixture {
     fn apply(&mut self, request: Request) -> Outcome {
         let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
-        let (entry, mut outcomes) = (LogEntry { stamp, ops: vec![request] }, Vec::new());
+        let (entry, mut outcomes) =
+            (LogEntry { unix_ms: 0, stamp, ops: vec![request] }, Vec::new());
         self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
         outcomes[0]
     }

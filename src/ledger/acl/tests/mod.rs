@@ -15,8 +15,8 @@ use super::super::{
 use super::*;
 use crate::base::{Key, SessionId, Status, Token};
 use crate::ledger::ClaimPage;
-use crate::ledger::HistoryQuery;
 use crate::ledger::gossip::GossipQuery;
+use crate::ledger::{HistoryQuery, HistoryRange};
 
 const TEXT: &str = "
 # client   prefix    permissions
@@ -208,8 +208,12 @@ fn each_operation_requires_its_permission() {
 fn no_operation_is_admitted_without_a_permission() {
     let (table, ledger) = (table("ops * admin"), empty_ledger());
     for op in crate::ledger::tests::every_operation() {
-        let is_for_members =
-            matches!(op, Op::Client(_) | Op::Component(ComponentOp::Acl(AclOp::SetDefault(_))));
+        let is_for_members = matches!(
+            op,
+            Op::Client(_)
+                | Op::Audited(_)
+                | Op::Component(ComponentOp::History(_) | ComponentOp::Acl(AclOp::SetDefault(_)))
+        );
         for session in [SessionId(0), SessionId(1)] {
             let expected = match op {
                 Op::CloseSession if session.0 != 0 => Ok(()),
@@ -383,11 +387,12 @@ fn events_are_filtered_by_read_permission() {
     let entry = crate::ledger::LogEntry { ops, ..Default::default() };
     let at = crate::ledger::LogId { term: 1, index: 1 };
     ledger.apply(at, &entry, &mut Vec::new(), &mut Vec::new());
-    let query = Query::Component(ComponentQuery::History(HistoryQuery { after: 0 }));
+    let query =
+        Query::Component(ComponentQuery::History(HistoryQuery::Range(HistoryRange::latest(100))));
     table.check_query(Some("web"), &query).unwrap();
     let seen = |client| match ledger.query_as(&table, Some(client), &query) {
         QueryResult::Component(ComponentResult::History(page)) => {
-            page.entries.into_iter().map(|entry| entry.event.name).collect::<Vec<_>>()
+            page.entries.into_iter().map(|entry| entry.event.name.unwrap()).collect::<Vec<_>>()
         }
         _ => unreachable!(),
     };

@@ -43,7 +43,7 @@ impl CatalogLedger {
     fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
         let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
-        let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
+        let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
         let mut outcomes = Vec::new();
         self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
         outcomes[0]
@@ -448,7 +448,7 @@ fn host_resumes_from_its_position_or_reloads() {
         panic!("the batches were compacted")
     };
     assert_eq!((page.incarnation, page.records.len(), page.records[0].version), (7, 1, 2));
-    c.ledger.recover(0, 1);
+    c.ledger.recover(0, 1, 0);
     let outcome = c.open("h", &["collection"], at(7, 1));
     let CatalogOutcome::Opened { version, reset: true } = outcome else { panic!("{outcome:?}") };
     assert!(version > 2, "versions increase across a recovery");

@@ -25,7 +25,8 @@ impl ClaimsFixture {
         let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
         let ops = ops.into_iter().map(|op| Request { session: SessionId(0), seq: 0, op });
-        let (mut outcomes, entry) = (Vec::new(), LogEntry { stamp, ops: ops.collect() });
+        let (mut outcomes, entry) =
+            (Vec::new(), LogEntry { unix_ms: 0, stamp, ops: ops.collect() });
         self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
         outcomes
     }

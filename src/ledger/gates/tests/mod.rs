@@ -6,8 +6,8 @@ use super::super::{
 };
 use super::{GateOp, GateOutcome, GateRejection, SwitchoverResult};
 use crate::base::{Key, SessionId, Token};
-use crate::ledger::HistoryQuery;
 use crate::ledger::queries::{HandoverRecordOf, LatestCommand};
+use crate::ledger::{HistoryQuery, HistoryRange};
 
 /// A ledger with a manual clock, in which session `a` holds the lease.
 struct GatesFixture {
@@ -40,7 +40,7 @@ impl GatesFixture {
     fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
         let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
-        let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
+        let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
         let mut outcomes = Vec::new();
         self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
         outcomes[0]
@@ -75,7 +75,7 @@ impl GatesFixture {
     }
 
     fn history(&self) -> Vec<HistoryKind> {
-        let page = self.ledger.read(HistoryQuery { after: 0 }).unwrap();
+        let page = self.ledger.read(HistoryQuery::Range(HistoryRange::latest(100))).unwrap();
         page.entries.iter().map(|entry| entry.event.kind).collect()
     }
 }
@@ -120,11 +120,7 @@ fn switchover_command_expires_after_its_deadline() {
         GateOp::Report { lease_key: lease_key(), command_id: second, result: result.clone() },
     );
     assert_eq!(fixture.result(), Some(result));
-    let requested = HistoryKind::SwitchoverRequested;
-    assert_eq!(
-        fixture.history(),
-        [requested, requested, HistoryKind::HandedOver { downtime_us: 7 }]
-    );
+    assert_eq!(fixture.history(), [HistoryKind::HandedOver { downtime_us: 7, after_fault: false }]);
 }
 
 // I-14.

@@ -25,7 +25,7 @@ impl GossipLedger {
     fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
         let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
-        let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
+        let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
         let mut outcomes = Vec::new();
         self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
         outcomes[0]
@@ -128,7 +128,7 @@ fn forced_recovery_invalidates_copies() {
     let mut c = GossipLedger::new();
     c.join("a", 1);
     let lost_rev = c.page(0).rev + 1_000;
-    c.ledger.recover(0, 1);
+    c.ledger.recover(0, 1, 0);
     assert!(c.page(lost_rev).floor > lost_rev);
 }
 

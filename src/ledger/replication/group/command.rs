@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::base::mutant::mutant;
+use crate::ledger::history::HistoryKind;
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
@@ -184,6 +185,7 @@ impl RouteChange<'_> {
         {
             return;
         }
+        self.record(group, group.event(HistoryKind::GroupDropped, None));
         self.remove_group(group.id);
         group.replicas.iter().for_each(|replica| self.release_replica(&replica.node, group));
     }

@@ -28,16 +28,14 @@ use std::time::Duration;
 
 use super::tally::{ElectionTally, Reporter};
 use crate::base::mutant::mutant;
-use crate::base::time::{micros, millis};
 use crate::base::{LedgerTime, SessionId, Token};
-use crate::ledger::history::{HistoryEvent, HistoryKind};
+use crate::ledger::history::HistoryKind;
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    Deposal, ElectionBasis, ElectionResult, ElectionRule, GroupId, GroupPhase, GroupProgress,
-    GroupReplica, GroupRow, NodeRow, PositionHistory, PrimaryElect, PromiseUse, Promotion,
-    PromotionCause, ReplicaPosition, ReplicationMode, RouteRejection, UnboundedLoss,
-    group_lock_key,
+    ElectionBasis, ElectionResult, ElectionRule, GroupId, GroupPhase, GroupProgress, GroupReplica,
+    GroupRow, NodeRow, PositionHistory, PrimaryElect, PromiseUse, Promotion, PromotionCause,
+    ReplicationMode, RouteRejection, UnboundedLoss, group_lock_key,
 };
 
 /// How long an election that has enough reports waits for the remaining ones.
@@ -78,8 +76,10 @@ impl RouteChange<'_> {
         if is_held {
             return Err(RouteRejection::HasPrimary);
         }
-        if group.successor.take().is_some() {
-            group.switchover_error = Some("the group lost its primary".to_owned());
+        if let Some(successor) = group.successor.take() {
+            let reason = "the group lost its primary".to_owned();
+            group.switchover_error = Some(reason.clone());
+            self.record_switchover(&group, HistoryKind::SwitchoverFailed, successor, reason);
         }
         if group.phase == GroupPhase::Serving {
             self.progress(id).vacant_since = Some(self.now);
@@ -207,11 +207,20 @@ impl RouteChange<'_> {
             Some(first) if group.settings.unclean_election => Some(first + UNSAFE_WAIT),
             _ => None,
         };
-        let Ok((winner, result)) = tally.count(unclean_at.is_some_and(|at| at <= now)) else {
-            let progress = self.progress(id);
-            progress.first_report_at = first_report_at;
-            progress.enough_since = None;
-            return self.set_timer(id, unclean_at.filter(|at| *at > now));
+        let (winner, result) = match tally.count(unclean_at.is_some_and(|at| at <= now)) {
+            Ok(count) => count,
+            Err(blocker) => {
+                // Every election lacks reports at first, which is not worth an event.
+                let blocked_at = first_report_at.map(|first| first + group.settings.lease_ttl);
+                if blocked_at.is_some_and(|at| at <= now) {
+                    self.record_blocker(&group, &blocker);
+                }
+                let progress = self.progress(id);
+                progress.first_report_at = first_report_at;
+                progress.enough_since = None;
+                let timers = unclean_at.into_iter().chain(blocked_at);
+                return self.set_timer(id, timers.filter(|at| *at > now).min());
+            }
         };
         let elect_at = self.election_time(&group, &progress, &tally, &winner, result);
         if elect_at > now {
@@ -441,56 +450,5 @@ impl RouteChange<'_> {
         self.set_phase(group, GroupPhase::Serving);
         self.finish_catch_up(id, &elect.node);
         Ok(self.done())
-    }
-
-    fn record_promotion_event(&mut self, group: &GroupRow, elect: &PrimaryElect, epoch: Token) {
-        let Some(former) = group.last_primary() else { return };
-        let kind = match elect.cause {
-            PromotionCause::Switchover { pause } => {
-                let downtime = pause.saturating_add(self.now - elect.since);
-                HistoryKind::HandedOver { downtime_us: micros(downtime) }
-            }
-            PromotionCause::Election(result) => {
-                HistoryKind::Failover { max_loss_ms: result.max_loss.map(millis) }
-            }
-        };
-        // The history truncates long notes, so the most important parts come first.
-        let mut notes = Vec::new();
-        if let PromotionCause::Election(result) = elect.cause {
-            if result.max_loss.is_none() {
-                notes.push(result.rule.loss_reason().to_owned());
-            } else if !result.keeps_confirmed_writes {
-                notes.push("writes confirmed by a majority may be lost".to_owned());
-            }
-        }
-        notes.push(match elect.position {
-            ReplicaPosition::At(log) => format!("{} is at position {log}", elect.node),
-            other => format!("{} reported \"{other}\"", elect.node),
-        });
-        if let Some(last) = self.progress(group.id).primary_position.take() {
-            notes.push(format!("{former} last reported {last}"));
-        }
-        if matches!(group.deposal, Some(Deposal::Requested(_))) {
-            notes.push("an operator requested the failover".to_owned());
-        }
-        if let Some(fault) = &group.primary_fault {
-            notes.push(format!("{former} could not serve: {fault}"));
-        }
-        self.record_event(group, kind, &elect.node, epoch, notes.join("; "));
-    }
-
-    /// Appends an event about a group's primary and its successor to the ledger's history.
-    pub(crate) fn record_event(
-        &mut self,
-        group: &GroupRow,
-        kind: HistoryKind,
-        successor: &str,
-        token: Token,
-        note: String,
-    ) {
-        let Some(holder) = group.last_primary().map(str::to_owned) else { return };
-        let successor = successor.to_owned();
-        let event = |name| HistoryEvent { kind, name, holder, token, successor, note };
-        self.effects.events.extend(group_lock_key(&group.name).map(event));
     }
 }

@@ -15,8 +15,8 @@ use crate::base::{LedgerTime, SessionId};
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    GroupId, GroupPhase, GroupRow, LogPosition, PositionHistory, PositionReport, ReplicaPosition,
-    RouteRejection,
+    EventSummary, GroupId, GroupPhase, GroupRow, LogPosition, PositionHistory, PositionReport,
+    ReplicaPosition, RouteRejection,
 };
 
 /// The latest report of one replica.
@@ -96,6 +96,9 @@ pub struct GroupProgress {
     /// The end of the last lock-delay of the group's lock.
     #[cbor(n(11), decode_with = "tagged::optional")]
     pub(crate) lock_delayed_until: Option<LedgerTime>,
+    /// A summary of the group's events.
+    #[n(12)]
+    pub events: EventSummary,
 }
 
 impl GroupProgress {

@@ -81,6 +81,7 @@ impl RouteChange<'_> {
             self.table().groups_of(name).filter(|group| old.differs_for(&new, &group.name));
         for mut group in Vec::from_iter(groups.cloned()) {
             let id = group.id;
+            self.record_health(&group, old, &new);
             let session = new.session_in(&group.name);
             let host_id = |node: &NodeRow| node.spec.host(&group.name).map(|host| host.id);
             let is_restart = host_id(old) != host_id(&new);

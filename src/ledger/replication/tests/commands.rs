@@ -460,7 +460,7 @@ fn recovered_table_is_frozen_until_confirmed() {
     .unwrap();
     ["n1", "n2"].iter().for_each(|node| c.stop(node));
     let before = c.table();
-    c.ledger.recover(0, 1);
+    c.ledger.recover(0, 1, 0);
     assert!(c.table().rev > before.rev + (1 << 31), "the revision must jump past cached copies");
     assert_eq!(c.query(RouteQuery::Changes(before.rev)), RouteQueryResult::Compacted);
 

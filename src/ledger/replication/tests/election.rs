@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use super::fixture::{MAX_LOSS_MS, PROMOTION_TIMEOUT_MS, RoutesFixture, TTL_MS};
 use crate::base::time::millis;
-use crate::ledger::HistoryQuery;
 use crate::ledger::replication::ReplicaPosition::{At, Empty, Resyncing, Unknown};
 use crate::ledger::replication::ReplicationMode::{Async, Sync};
 use crate::ledger::replication::*;
@@ -14,6 +13,7 @@ use crate::ledger::{
     ComponentQuery, ComponentResult, HistoryKind, Op, Outcome, Query, QueryResult, RenewalMode,
     Spec,
 };
+use crate::ledger::{HistoryQuery, HistoryRange};
 
 const NODES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 
@@ -59,14 +59,17 @@ impl RoutesFixture {
     /// bound on the time span of the lost writes, in ms.
     fn reported_loss_ms(&mut self) -> Option<u64> {
         self.promote(1);
-        let result = self
-            .ledger
-            .query(&Query::Component(ComponentQuery::History(HistoryQuery { after: 0 })));
+        let result = self.ledger.query(&Query::Component(ComponentQuery::History(
+            HistoryQuery::Range(HistoryRange::latest(100)),
+        )));
         let QueryResult::Component(ComponentResult::History(page)) = result else { panic!() };
-        match page.entries.last().unwrap().event.kind {
-            HistoryKind::Failover { max_loss_ms } => max_loss_ms,
-            other => panic!("{other:?}"),
-        }
+        let bounds = page.entries.iter().filter_map(|entry| match entry.event.kind {
+            HistoryKind::Failover { max_loss_ms } => Some((entry.event.token, max_loss_ms)),
+            _ => None,
+        });
+        let (epoch, bound) = bounds.max().unwrap();
+        assert_eq!(epoch, page.entries.last().unwrap().event.token);
+        bound
     }
 }
 
@@ -346,7 +349,7 @@ fn election_after_a_forced_recovery_needs_every_replica_and_keeps_the_floor() {
     let mut c = serving(Sync, 3);
     c.propose(1, PrimaryOp::Exclude { node: "n3".into() }).unwrap();
     c.report_offsets(&[("n1", 5), ("n2", 5)]);
-    c.ledger.recover(0, 1);
+    c.ledger.recover(0, 1, 0);
     c.execute(RouteCommand::Confirm).unwrap();
     ["n1", "n2"].iter().for_each(|node| c.start(node));
     c.report_offsets(&[("n1", 5), ("n2", 5)]);
@@ -427,7 +430,7 @@ fn loss_bound_covers_every_lag_limit_and_the_ttl_of_the_epoch() {
 #[test]
 fn frozen_table_collects_reports_but_elects_only_once_confirmed() {
     let mut c = serving(Sync, 2);
-    c.ledger.recover(0, 1);
+    c.ledger.recover(0, 1, 0);
     ["n1", "n2"].iter().for_each(|node| c.start(node));
     c.report_offsets(&[("n1", 5), ("n2", 6)]);
     c.advance(1_000);
@@ -529,7 +532,7 @@ fn abort_does_not_remove_the_best_copy_of_a_blocked_group() {
 #[test]
 fn accepted_loss_waits_for_a_running_replica_that_has_never_reported() {
     let mut c = serving(Sync, 2);
-    c.ledger.recover(0, 1);
+    c.ledger.recover(0, 1, 0);
     c.execute(RouteCommand::Confirm).unwrap();
     ["n1", "n2"].iter().for_each(|node| c.start(node));
     c.report(1, "n2", Empty);

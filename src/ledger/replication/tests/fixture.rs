@@ -45,7 +45,7 @@ impl RoutesFixture {
     pub(super) fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
         let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
-        let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
+        let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
         self.ledger.apply(at, &entry, &mut outcomes, &mut events);
         for event in events {

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use super::errors::unknown_group_error;
 use super::{Administrator, migration_result};
-use crate::base::{Error, LedgerTime, Result, Status};
+use crate::base::{Error, LedgerTime, NodeId, Result, Status};
+use crate::ledger::HistoryRange;
 use crate::ledger::replication::{
     GroupConfig, GroupPhase, GroupSpec, ReplicaChange, RouteCommand, RouteTable,
 };
 use crate::node::Node;
+use crate::node::ledger_events::{LedgerEvent, read_events};
 use crate::replication::{ExplainSubject, GroupStatus, TableView};
 
 /// Administers the cluster's replica groups. May be used from any thread.
@@ -222,6 +224,23 @@ impl Groups {
         let snapshot = self.admin.read()?;
         let found = snapshot.groups(self.admin.engine()?, snapshot.table.group(group))?.pop();
         found.ok_or_else(|| unknown_group_error(group, &snapshot.table))
+    }
+
+    /// Returns the last `limit` events of a group's history, oldest first. The group may have been
+    /// dropped.
+    ///
+    /// # Errors
+    /// See [`Groups`].
+    pub fn history(&self, group: &str, limit: u32) -> Result<Vec<LedgerEvent>> {
+        NodeId::from_argument("group", group)?;
+        let range =
+            HistoryRange { group: Some(group.to_owned()), ..HistoryRange::latest(limit.into()) };
+        let events = read_events(self.admin.engine()?, range)?.events;
+        if events.is_empty() {
+            // Reports a misspelled name or a missing permission.
+            self.status(group)?;
+        }
+        Ok(events)
     }
 
     /// Returns the status of all groups, sorted by name.

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 use super::super::oracle::{Service, read_group};
 use super::super::{Deployment, SECOND, faults, run};
+use crate::ledger::{HistoryKind, HistoryQuery, HistoryRange};
 
 /// Injects each kind of outage in turn, and lets the members recover.
 async fn inject_outages(deployment: &Arc<Deployment>) {
@@ -110,4 +111,25 @@ fn promises_expire_while_the_machine_is_suspended() {
         assert!(successor.len() == 1 && successor != [primary]);
         assert_eq!(deployment.primaries(), successor);
     });
+}
+
+#[test]
+fn outages_are_recorded_with_their_length_and_effect() {
+    for seed in [0, 2] {
+        run(seed, async |deployment| {
+            deployment.members.iter().for_each(|member| deployment.inject(faults::PAUSE, member));
+            sleep(6 * SECOND).await;
+            deployment.heal(&deployment.names());
+            sleep(4 * SECOND).await;
+            let query = || HistoryQuery::Range(HistoryRange::latest(100));
+            let page = deployment.read_ledger(|ledger| ledger.read(query()).unwrap()).unwrap();
+            let lapses = page.entries.iter().filter_map(|entry| match entry.event.kind {
+                HistoryKind::LeaseLapsed { duration, downtime } => Some((duration, downtime)),
+                _ => None,
+            });
+            let [(duration, downtime)] = Vec::from_iter(lapses)[..] else { panic!("{page:#?}") };
+            assert!((4 * SECOND..8 * SECOND).contains(&duration), "{duration:?}");
+            assert_eq!(downtime, if deployment.has_failsafe { Duration::ZERO } else { duration });
+        });
+    }
 }

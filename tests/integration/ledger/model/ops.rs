@@ -295,7 +295,7 @@ impl Model {
                 }
             }
             Op::HandOver { key, token, to } => self.hand_over(id, key, *token, to),
-            Op::Component(_) | Op::Client(_) => {
+            Op::Component(_) | Op::Client(_) | Op::Audited(_) => {
                 unreachable!("the model does not support component operations")
             }
             Op::OpenSession { .. }

@@ -1,5 +1,6 @@
 //! `tenure group`: shows, creates and changes replica groups.
 
+mod history;
 mod settings;
 pub(super) mod status;
 
@@ -27,6 +28,16 @@ pub enum Action {
         group: Option<Id>,
         #[command(flatten)]
         wait: wait::WaitOption,
+    },
+    /// List a group's failovers, elections and commands, with their reasons and callers
+    ///
+    /// The oldest event comes first. The history of a dropped group remains available.
+    History {
+        /// Group name
+        group: Id,
+        /// Show the last N events
+        #[arg(long, value_name = "N", default_value_t = 50)]
+        limit: u32,
     },
     /// Create a group from servers that are running or about to start
     Create(Create),
@@ -184,6 +195,9 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
                 groups.as_ref().is_ok_and(|groups| groups.iter().all(|g| g.primary.is_some()))
             };
             status::print(wait.poll(query, have_primaries)??, out)
+        }
+        Action::History { group, limit } => {
+            history::print(groups.history(group.as_str(), *limit)?, out)
         }
         Action::Create(args) => {
             create(args, &client.groups().force(args.force), &client.servers(), out)
