@@ -308,6 +308,25 @@ int32_t tenure_groups_status(tenure_node node,
                              tenure_error *err);
 
 /**
+ * Reports a group's failovers, elections and commands as a JSON array, oldest first.
+ *
+ * @param node Node handle.
+ * @param group Group name. The group may have been dropped.
+ * @param limit Maximum number of events. The latest ones are returned.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_groups_history(tenure_node node,
+                              tenure_bytes group,
+                              uint32_t limit,
+                              char **out_text,
+                              size_t *out_len,
+                              tenure_error *err);
+
+/**
  * Reports the status of all groups as a JSON array, sorted by name.
  *
  * @param node Node handle.

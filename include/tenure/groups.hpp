@@ -125,6 +125,10 @@ class Groups {
   Result<std::string> status(std::string_view group) const {
     return detail::get_text(tenure_groups_status, node_, group);
   }
+  /// Reports the last `limit` events of a group's history as JSON, oldest first.
+  Result<std::string> history(std::string_view group, uint32_t limit = 50) const {
+    return detail::get_text(tenure_groups_history, node_, group, limit);
+  }
   /// Reports the status of all groups as JSON.
   Result<std::string> list() const { return detail::get_text(tenure_groups_list, node_); }
 

@@ -8,7 +8,7 @@ from tenure._aio_threads import to_thread
 from tenure._help import ALTERABLE_GROUP_SETTINGS, GROUP_SETTINGS, with_options
 from tenure._noncopyable import NonCopyable
 from tenure._typing import Unpack
-from tenure.groups import AlterableGroupOptions, GroupOptions, ServerStatus
+from tenure.groups import AlterableGroupOptions, GroupOptions, LedgerEvent, ServerStatus
 from tenure.groups import Groups as _SyncGroups
 from tenure.groups import Servers as _SyncServers
 from tenure.replica import GroupStatus
@@ -128,6 +128,10 @@ class Groups(NonCopyable):
     async def status(self, group: str) -> GroupStatus:
         """Returns a group's status. The read is linearizable."""
         return await to_thread(self._sync.status, group)
+
+    async def history(self, group: str, *, limit: int = 50) -> list[LedgerEvent]:
+        """Returns a group's last ``limit`` events, oldest first, even if it has been dropped."""
+        return await to_thread(self._sync.history, group, limit=limit)
 
     async def list(self) -> list[GroupStatus]:
         """Returns the status of all groups, sorted by name."""

@@ -38,6 +38,7 @@ __all__ = [
     "GroupOptions",
     "GroupSettings",
     "Groups",
+    "LedgerEvent",
     "ServerStatus",
     "Servers",
 ]
@@ -83,6 +84,27 @@ class ServerStatus(TypedDict):
     errors: list[CallbackError]
     process: int
     """Random ID of the registered process. It changes when the server restarts."""
+
+
+class LedgerEvent(TypedDict):
+    """An event of the history. ``docs/reference/history.md`` describes the fields and the kinds."""
+
+    number: int
+    at_ms: int
+    kind: str
+    level: Literal["ok", "info", "busy", "warning", "critical"]
+    text: str
+    name: str | None
+    group: str | None
+    caller: str | None
+    holder: str | None
+    token: int | None
+    reason: str | None
+    more: int
+    successor: str | None
+    downtime_us: int | None
+    max_loss_ms: int | None
+    positions: dict[str, str]
 
 
 class Groups(NonCopyable):
@@ -227,6 +249,11 @@ class Groups(NonCopyable):
         """Returns a group's status. The read is linearizable."""
         status: GroupStatus = json.loads(self._core.status(group))
         return status
+
+    def history(self, group: str, *, limit: int = 50) -> list[LedgerEvent]:
+        """Returns a group's last ``limit`` events, oldest first, even if it has been dropped."""
+        events: list[LedgerEvent] = json.loads(self._core.history(group, limit))
+        return events
 
     def list(self) -> list[GroupStatus]:
         """Returns the status of all groups, sorted by name."""

@@ -428,6 +428,35 @@ pub unsafe extern "C" fn tenure_groups_status(
     })
 }
 
+/// Reports a group's failovers, elections and commands as a JSON array, oldest first.
+///
+/// @param node Node handle.
+/// @param group Group name. The group may have been dropped.
+/// @param limit Maximum number of events. The latest ones are returned.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_groups_history(
+    node: tenure_node,
+    group: tenure_bytes,
+    limit: u32,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(node.id, err, |n: NodeObject| {
+        let out = TextOut::new(out_text, out_len)?;
+        // SAFETY: guaranteed by the caller.
+        let group = unsafe { text(group, "group", NAME_MAX)? };
+        let report = json(&n.node.groups().history(group, limit)?)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(&report) }
+    })
+}
+
 /// Reports the status of all groups as a JSON array, sorted by name.
 ///
 /// @param node Node handle.

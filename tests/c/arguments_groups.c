@@ -48,6 +48,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_failover(n, g, a, 0, 0, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_accept_loss(n, g, a, 0, 0, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_status(n, g, &o.text, &o.length, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_history(n, g, 5, &o.text, &o.length, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_list(n, &o.text, &o.length, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_servers_evacuate(n, a, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_servers_restore(n, a, err));
@@ -74,6 +75,7 @@ int main(void) {
     INVALID(tenure_groups_accept_loss(node, bad[i], a, 0, 0, &o.text, &o.length, err));
     INVALID(tenure_groups_accept_loss(node, g, bad[i], 0, 0, &o.text, &o.length, err));
     INVALID(tenure_groups_status(node, bad[i], &o.text, &o.length, err));
+    INVALID(tenure_groups_history(node, bad[i], 5, &o.text, &o.length, err));
     INVALID(tenure_servers_evacuate(node, bad[i], err));
     INVALID(tenure_servers_restore(node, bad[i], err));
     INVALID(tenure_servers_decommission(node, &bad[i], 1, err));
@@ -93,11 +95,16 @@ int main(void) {
   INVALID(tenure_groups_accept_loss(node, g, a, unknown_flag, 0, &o.text, &o.length, err));
   INVALID(tenure_groups_wait(node, 99, 0, err));
   INVALID(tenure_groups_status(node, g, NULL, &o.length, err));
+  INVALID(tenure_groups_history(node, g, 5, NULL, &o.length, err));
   INVALID(tenure_groups_list(node, NULL, &o.length, err));
   INVALID(tenure_servers_decommission(node, NULL, 1, err));
   INVALID(tenure_servers_list(node, NULL, &o.length, err));
 
   OK(tenure_groups_drop(node, g, TENURE_GROUPS_FORCE, err));
+  char *history = NULL;
+  OK(tenure_groups_history(node, g, 50, &history, NULL, err));
+  CHECK(strstr(history, "ran: group drop") != NULL);
+  tenure_free(history);
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
     const tenure_pair bad_value = {size.name, bad[i]};
     for (int field = 0; field < 5; field++) {

@@ -29,6 +29,7 @@ int main(void) {
   POISONS(tenure_groups_failover(node, g, a, 0, 0, &json, NULL, err));
   POISONS(tenure_groups_accept_loss(node, g, a, 0, 0, &json, NULL, err));
   POISONS(tenure_groups_status(node, g, &json, NULL, err));
+  POISONS(tenure_groups_history(node, g, 5, &json, NULL, err));
   POISONS(tenure_groups_list(node, &json, NULL, err));
   POISONS(tenure_servers_evacuate(node, a, err));
   POISONS(tenure_servers_restore(node, a, err));

@@ -154,6 +154,7 @@ static void administration(const tenure::Node& admin, const std::string& address
   WAIT_UNTIL(contains(groups.status("db"), R"("state":"blocked")"));
   CHECK(groups.accept_loss("db", std::nullopt, kLimit).value() == "b");
   CHECK(groups.drop("db", /*force=*/true) && groups.list().value() == "[]");
+  CHECK(contains(groups.history("db"), "ran: group accept-loss db"));
   WAIT_UNTIL(b.role() == ReplicaRole::Unassigned);
 }
 

@@ -149,6 +149,11 @@ impl Groups {
         to_json(py, &self.0.call(py, |groups| groups.status(group))?)
     }
 
+    fn history(&self, py: Python<'_>, group: &str, limit: &Bound<'_, PyAny>) -> PyResult<String> {
+        let limit = args::count("limit", limit)?;
+        to_json(py, &self.0.call(py, |groups| groups.history(group, limit))?)
+    }
+
     fn list(&self, py: Python<'_>) -> PyResult<String> {
         to_json(py, &self.0.call(py, replication::Groups::list)?)
     }

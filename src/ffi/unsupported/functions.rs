@@ -33,6 +33,7 @@ unsupported!(tenure_groups_pause(Handle, Bytes));
 unsupported!(tenure_groups_resume(Handle, Bytes));
 unsupported!(tenure_groups_accept_loss(Handle, Bytes, Bytes, u32, u64, Address, Address));
 unsupported!(tenure_groups_status(Handle, Bytes, Address, Address));
+unsupported!(tenure_groups_history(Handle, Bytes, u32, Address, Address));
 unsupported!(tenure_groups_list(Handle, Address, Address));
 unsupported!(tenure_node_ops(Handle, Bytes, Bytes, Bytes, Address, Address));
 unsupported!(tenure_orchestrator_open(Handle, Address, Address));

@@ -21,7 +21,7 @@ from idlehost import IdleHost
 from schemas import assert_matches
 from shell import LONG_TIMEOUTS, tenure_command
 from tenure.errors import AgainError, UnsafeError
-from tenure.groups import ServerStatus
+from tenure.groups import LedgerEvent, ServerStatus
 from tenure.replica import GroupStatus, ReplicaRole
 from tenure.shards import CopyProgress, Explanation, Migrations, RangeStatus, ShardPlan
 from waiting import LIMIT, wait_until
@@ -71,6 +71,9 @@ async def test_loss_is_accepted_only_in_a_blocked_group(api, client, admin, db):
     assert_matches(status, GroupStatus)
     assert (status["state"], status["primary"]) == ("blocked", None)
     assert await api(client.groups.accept_loss("g1", timeout=LIMIT)) == "b"
+    events = await api(client.groups.history("g1"))
+    assert_matches(events, list[LedgerEvent])
+    assert "group accept-loss g1" in {event["reason"] for event in events if event["caller"]}
     status = await api(client.groups.status("g1"))
     assert_matches(status, GroupStatus)
     assert status["last_loss"]["reason"]
