@@ -360,6 +360,7 @@ def test_owner_is_limited_by_the_acl_of_the_server_certificate(tmp_path):
             assert sqlstate_of(ada.execute, "CREATE COLLECTION pay/t AS ''") == "42501"
             ada.execute("CREATE COLLECTION web/t AS ''")
             assert [row["name"] for row in app.admin.execute("SHOW OBJECTS").dicts()] == ["web/t"]
+            assert 'user="ada" statement="CREATE' in server.stop().err
 
 
 def test_oversized_user_file_is_rejected(cluster, tmp_path):

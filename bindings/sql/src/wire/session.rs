@@ -44,6 +44,10 @@ const MAX_PORTALS: usize = 16;
 /// lot of memory, so that work must hold a slot.
 const SHORT_TEXT_BYTES: usize = 16 << 10;
 
+/// The tags of the commands that only read, or that control the session or its block.
+const SESSION_TAGS: &[&str] =
+    &["BEGIN", "COMMIT", "DISCARD ALL", "RELEASE", "RESET", "ROLLBACK", "SAVEPOINT", "SET", "SHOW"];
+
 /// Parameters that are reported to the client at startup and whenever they change.
 const REPORTED: &[&str] = &[
     "application_name",
@@ -440,6 +444,10 @@ impl<'s> Session<'s> {
 
     fn command(&mut self, text: &str) -> Outcome<(&'static str, Vec<Row>)> {
         let result = self.statements.execute(text).map_err(SqlError::from)?;
+        if !SESSION_TAGS.contains(&result.tag) {
+            // The cluster's history knows only this server as the caller.
+            tracing::info!(user = self.context.user, statement = result.tag, "ran a statement");
+        }
         if result.tag == "DISCARD ALL" {
             self.prepared.clear();
         }
