@@ -72,6 +72,12 @@ groups:
         annotations:
           summary: "Group {{ $labels.subject }} cannot acknowledge writes"
           runbook_url: *runbook_url
+      - alert: TenureGroupFlapping
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_flapping"})
+        labels: {severity: critical}
+        annotations:
+          summary: "Group {{ $labels.subject }} is flapping"
+          runbook_url: *runbook_url
       - alert: TenureGateNoHolder
         expr: max by (job, id, node, subject) (tenure_alert_active{id="gate_no_holder"})
         for: 30s
@@ -118,6 +124,12 @@ groups:
         annotations:
           summary: "Group {{ $labels.subject }} may have lost acknowledged writes"
           runbook_url: *runbook_url
+      - alert: TenureGroupBoundedLoss
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_bounded_loss"})
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.subject }} may have lost its latest writes"
+          runbook_url: *runbook_url
       - alert: TenureGroupUnderReplicated
         expr: max by (job, id, node, subject) (tenure_alert_active{id="group_under_replicated"})
         for: 5m
@@ -152,6 +164,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Group {{ $labels.subject }} is paused"
+          runbook_url: *runbook_url
+      - alert: TenureGroupFailover
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_failover"})
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.subject }} has failed over"
+          runbook_url: *runbook_url
+      - alert: TenureGroupFailsafeUsed
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_failsafe_used"})
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.subject }} has depended on its failsafe"
           runbook_url: *runbook_url
       - alert: TenureCallbackFailing
         expr: max by (job, id, node, subject) (tenure_alert_active{id="callback_failing"})

@@ -97,6 +97,20 @@ tests:
               summary: The failsafe of group users is not armed
               runbook_url: docs/operations/monitoring.md#group_failsafe_unarmed
 
+  - name: a group that is left paused raises an alert
+    interval: 1m
+    input_series:
+      - series: tenure_alert_active{id="group_paused", subject="carts"}
+        values: 1x70
+    alert_rule_test:
+      - eval_time: 61m
+        alertname: TenureGroupPaused
+        exp_alerts:
+          - exp_labels: {id: group_paused, subject: carts, severity: warning}
+            exp_annotations:
+              summary: Group carts is paused
+              runbook_url: docs/operations/monitoring.md#group_paused
+
   - name: a target that is down raises an alert, unless it belongs to another service
     interval: 15s
     input_series:
