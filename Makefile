@@ -255,8 +255,9 @@ docs: ## build the documentation site into build/docs, and check its links
 	@$(SETUP) docs
 	@$(PY) scripts/docs/build.py build/docs $(VENV)/iframe-worker.js
 
-timeline: server ## redraw the README's failover timeline from a run of the demo
+timeline: server ## redraw the README's timelines from runs of the demo
 	@$(DEMO) examples/demo/timeline.py docs/images/failover-timeline.svg
+	@$(DEMO) examples/demo/outage_timeline.py docs/images/outage-timeline.svg
 
 screenshots: python ## regenerate the status page screenshots in docs/
 	@$(SETUP) browser

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -39,9 +40,12 @@ def write(client: redis.Redis) -> bool:
 class Outage:
     """Runs the scenarios on three servers that are clients of a separate Tenure cluster."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, failsafe: bool = True) -> None:
+        self.failsafe = failsafe
         self.ledger = Ledger(directory / "tenure")
-        settings = [f"connect={','.join(self.ledger.addresses)}", "failsafe_listen=127.0.0.1:0"]
+        settings = [f"connect={','.join(self.ledger.addresses)}"]
+        if failsafe:
+            settings.append("failsafe_listen=127.0.0.1:0")
         self.servers = [
             Server(
                 directory / name,
@@ -56,7 +60,9 @@ class Outage:
         self.primary, *self.replicas = self.servers
         self.result = Result()
 
-    def run(self) -> Result:
+    @contextlib.contextmanager
+    def serving(self) -> Iterator[redis.Redis]:
+        """Starts the cluster and the group, and yields a client of the primary."""
         with self.ledger, contextlib.ExitStack() as cleanup:
             for server in self.servers:
                 cleanup.callback(server.kill)
@@ -64,6 +70,10 @@ class Outage:
             self.create_group()
             client = cleanup.enter_context(self.primary.client())
             wait_until(lambda: write(client), 60, "the first write")
+            yield client
+
+    def run(self) -> Result:
+        with self.serving() as client:
             echo(f"    {self.primary.name} is the primary, and failsafe is armed.")
             echo()
             echo("  1. Outage: all three Tenure members are killed (SIGKILL).")
@@ -82,7 +92,8 @@ class Outage:
             wait_until(lambda: len(operator.servers.list()) == len(NAMES), 60, "the servers")
             # An asynchronous write waits for no replica, so only the gate can stop it.
             operator.groups.create(GROUP, NAMES, primary=self.primary.name, mode="async")
-            wait_until(lambda: operator.groups.status(GROUP)["failsafe"] == "armed", 60, "failsafe")
+            state = "armed" if self.failsafe else "off"
+            wait_until(lambda: operator.groups.status(GROUP)["failsafe"] == state, 60, "failsafe")
 
     def kill_members(self, client: redis.Redis) -> None:
         for name in list(self.ledger.processes):
