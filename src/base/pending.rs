@@ -12,7 +12,7 @@
 //!    The listener's timeout ends the spared connections.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex};
 
 use super::descriptor;
@@ -20,6 +20,14 @@ use super::sync::lock;
 
 /// A listener may have one pending connection for this many descriptors of the process's limit.
 const DESCRIPTORS_PER_CONNECTION: u64 = 8;
+
+/// An IPv6 host can use any address of its /64 network, so they all count as one.
+fn host_of(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
+        address @ IpAddr::V4(_) => address,
+    }
+}
 
 #[derive(Debug)]
 struct PendingEntry<T> {
@@ -75,7 +83,7 @@ impl<T> PendingConnections<T> {
         let victim = if table.entries.len() >= self.limit { table.evict() } else { None };
         table.last_id += 1;
         let id = table.last_id;
-        table.entries.insert(id, PendingEntry { host, stage: 0, handle });
+        table.entries.insert(id, PendingEntry { host: host.map(host_of), stage: 0, handle });
         (PendingConnection { table: self.table.clone(), id }, victim)
     }
 }
@@ -122,5 +130,20 @@ mod tests {
         }
         drop(advanced);
         assert_eq!(pending.admit(other, "last").1, None);
+    }
+
+    #[test]
+    fn host_is_an_ipv6_network_or_a_mapped_ipv4_address() {
+        let pending = PendingConnections::new(8);
+        let mut open = Vec::new();
+        for n in 0..100 {
+            let (host, name) = match n {
+                10..15 => (format!("::ffff:10.0.0.{n}"), "client"),
+                _ => (format!("2001:db8::{n}"), "flood"),
+            };
+            let (connection, victim) = pending.admit(host.parse().ok(), name);
+            assert_ne!(victim, Some("client"));
+            open.push(connection);
+        }
     }
 }
