@@ -472,7 +472,7 @@ fn calls_with_short_timeouts_leave_an_unresponsive_member() {
 
 #[test]
 #[ignore = "needs etcd; run by make test-etcd"]
-fn mutual_tls_verifies_both_sides() {
+fn mutual_tls_verifies_both_sides_and_follows_renewals() {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, pem: String| {
         let path = dir.path().join(name);
@@ -489,7 +489,8 @@ fn mutual_tls_verifies_both_sides() {
     };
     let (address, issuer, key) = (unique_address(), new_ca(), KeyPair::generate().unwrap());
     let host = address.split(':').next().unwrap().to_owned();
-    let certificate = CertificateParams::new([host]).unwrap().signed_by(&key, &issuer).unwrap();
+    let params = CertificateParams::new([host]).unwrap();
+    let certificate = params.signed_by(&key, &issuer).unwrap();
     let (ca, other_ca) = (write("ca", issuer.pem()), write("other", new_ca().pem()));
     let (cert, key) = (write("cert", certificate.pem()), write("key", key.serialize_pem()));
     let flags = [
@@ -505,7 +506,7 @@ fn mutual_tls_verifies_both_sides() {
     let anonymous = config.clone();
     config.set("tls_cert", &cert).unwrap();
     config.set("tls_key", &key).unwrap();
-    adapter(&config, "probe");
+    let running = adapter(&config, "probe");
     let node = Node::open(&config).unwrap();
     node.session().try_acquire_token(b"k", &LockOptions::default()).unwrap();
     node.close(*LIMIT).unwrap();
@@ -514,4 +515,12 @@ fn mutual_tls_verifies_both_sides() {
     config.set("tls_ca", &other_ca).unwrap();
     let error = Node::open(&config).err().unwrap();
     assert!(error.message().contains("invalid peer certificate"), "{error}");
+
+    drop(server);
+    let (issuer, key) = (new_ca(), KeyPair::generate().unwrap());
+    write("ca", issuer.pem());
+    write("cert", params.signed_by(&key, &issuer).unwrap().pem());
+    write("key", key.serialize_pem());
+    let _server = Server::spawn(format!("https://{address}"), &[unique_url()], 0, &flags);
+    wait_until("the client uses the new files", || running.holder(b"k", *LIMIT).is_ok());
 }

@@ -11,8 +11,8 @@
 use std::error::Error as _;
 use std::future::Future;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -22,8 +22,9 @@ use tonic::Code;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
 use super::auth::{Login, MemberChannel};
-use super::rpc::UnaryRequest;
+use super::rpc::{RangeRequest, UnaryRequest};
 use crate::base::permissions::{self, Protection};
+use crate::base::sync::lock;
 use crate::base::{Config, Error, Result, Status};
 use crate::net::{CertificateUsage, check_external_chain};
 
@@ -33,12 +34,14 @@ const HEDGE_DELAY: Duration = Duration::from_millis(200);
 /// Interval and timeout of the HTTP/2 pings that detect a dead connection. By default, etcd
 /// disconnects a client that pings more often than every 5 s.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the TLS files are checked for changes.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A client of one etcd cluster. Clones share their connections.
 #[derive(Clone)]
 pub(super) struct EtcdClient {
     /// The URL and connection of each member. Never empty.
-    members: Arc<[(String, MemberChannel)]>,
+    members: Arc<[(String, Mutex<MemberChannel>)]>,
     /// Index of the member that receives the first attempt.
     preferred: Arc<AtomicUsize>,
 }
@@ -57,7 +60,7 @@ impl Drop for RotateOnDrop<'_> {
         let _ = self.client.preferred.compare_exchange(self.index, next, Relaxed, Relaxed);
         // An auth token names a Raft index, and etcd waits for that index before it checks the
         // token. A rebuilt cluster therefore does not reject an old token: it never responds.
-        self.client.members[self.index].1.forget_token();
+        self.client.channel(self.index).forget_token();
     }
 }
 
@@ -68,14 +71,65 @@ impl EtcdClient {
         let members = endpoints.iter().map(|endpoint| {
             let url = endpoint.uri().to_string();
             let channel = MemberChannel { channel: endpoint.connect_lazy(), login: login.cloned() };
-            (url.trim_end_matches('/').to_owned(), channel)
+            (url.trim_end_matches('/').to_owned(), Mutex::new(channel))
         });
         EtcdClient { members: members.collect(), preferred: Arc::default() }
     }
 
     /// Returns the connection to the member that responded last.
     pub(super) fn preferred_channel(&self) -> MemberChannel {
-        self.members[self.preferred.load(Relaxed)].1.clone()
+        self.channel(self.preferred.load(Relaxed))
+    }
+
+    fn channel(&self, index: usize) -> MemberChannel {
+        lock(&self.members[index].1).clone()
+    }
+
+    /// Reconnects whenever the TLS files differ from `loaded`. Never returns.
+    pub(super) async fn follow_tls_files(
+        self,
+        config: Config,
+        mut loaded: TlsContents,
+        probe: RangeRequest,
+    ) {
+        let mut last_error = None;
+        loop {
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            let error = self.reload(&config, &mut loaded, &probe).await.err();
+            if error != last_error
+                && let Some(error) = &error
+            {
+                tracing::warn!(
+                    "cannot reload the TLS files for etcd; keeping their previous version: {}",
+                    error.message()
+                );
+            }
+            last_error = error;
+        }
+    }
+
+    /// Uses changed files only once etcd has answered `probe` with them, so that a faulty or
+    /// half-written file cannot cut the node off.
+    async fn reload(
+        &self,
+        config: &Config,
+        loaded: &mut TlsContents,
+        probe: &RangeRequest,
+    ) -> Result<()> {
+        let files = TlsContents::read(config)?;
+        if files == *loaded {
+            return Ok(());
+        }
+        let new = EtcdClient::new(&endpoints(config, &files)?, self.channel(0).login.as_ref());
+        tokio::time::timeout(CONNECT_TIMEOUT, new.send(probe.clone()))
+            .await
+            .map_err(|_| Error::new(Status::Unavailable, "etcd did not respond"))??;
+        for (index, (_, channel)) in self.members.iter().enumerate() {
+            *lock(channel) = new.channel(index);
+        }
+        *loaded = files;
+        tracing::info!("reloaded the TLS files for etcd");
+        Ok(())
     }
 
     pub(super) async fn send<R: UnaryRequest>(&self, request: R) -> Result<R::Response> {
@@ -97,7 +151,7 @@ impl EtcdClient {
         let mut is_recovering = false;
         loop {
             let index = (first + started) % count;
-            let response = attempt(self.members[index].1.clone());
+            let response = attempt(self.channel(index));
             in_flight.push(async move { (index, response.await) });
             started += 1;
             // Hedging continues after every member has been tried. A member forwards a write to the
@@ -160,14 +214,14 @@ fn cause(status: &tonic::Status) -> String {
     root.map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
-/// Parses the `etcd` setting and reads the TLS files. Returns at least one endpoint.
-pub(super) fn endpoints(config: &Config) -> Result<Vec<Endpoint>> {
+/// Parses the `etcd` setting. Returns at least one endpoint.
+pub(super) fn endpoints(config: &Config, files: &TlsContents) -> Result<Vec<Endpoint>> {
     // Other errors quote the endpoint, which would reveal the password.
     if config.get("etcd")?.contains('@') {
         let cause = "must not contain credentials; set etcd_user and etcd_password_file";
         return Err(Error::invalid("etcd", cause));
     }
-    let tls = tls(config)?;
+    let tls = tls(files)?;
     config.get("etcd")?.split(',').map(|address| endpoint(address.trim(), tls.as_ref())).collect()
 }
 
@@ -195,19 +249,42 @@ fn endpoint(address: &str, tls: Option<&ClientTlsConfig>) -> Result<Endpoint> {
     })
 }
 
-fn tls(config: &Config) -> Result<Option<ClientTlsConfig>> {
-    let read = |name: &str, protection| match config.get(name)? {
-        "" => Ok(None),
-        path => permissions::read(Path::new(path), protection).map(Some).map_err(|e| {
-            Error::new(e.status(), format!("{name}: {}", e.message())).with_errno(e.os_errno())
-        }),
-    };
-    let certificate = read("tls_cert", Protection::Integrity)?;
-    let identity = match (certificate, read("tls_key", Protection::Secret)?) {
+/// The contents of the TLS files that are configured.
+#[derive(PartialEq, Eq)]
+pub(super) struct TlsContents {
+    ca: Option<Vec<u8>>,
+    certificate: Option<Vec<u8>>,
+    key: Option<Vec<u8>>,
+}
+
+impl TlsContents {
+    /// Returns whether TLS is in use, with regular files. Reading a pipe again would block.
+    pub(super) fn can_reload(&self, config: &Config) -> bool {
+        let mut paths = ["tls_ca", "tls_cert", "tls_key"].into_iter().flat_map(|s| config.get(s));
+        self.ca.is_some() && paths.all(|path| path.is_empty() || Path::new(path).is_file())
+    }
+
+    pub(super) fn read(config: &Config) -> Result<TlsContents> {
+        let read = |name: &str, protection| match config.get(name)? {
+            "" => Ok(None),
+            path => permissions::read(Path::new(path), protection).map(Some).map_err(|e| {
+                Error::new(e.status(), format!("{name}: {}", e.message())).with_errno(e.os_errno())
+            }),
+        };
+        Ok(TlsContents {
+            certificate: read("tls_cert", Protection::Integrity)?,
+            key: read("tls_key", Protection::Secret)?,
+            ca: read("tls_ca", Protection::Integrity)?,
+        })
+    }
+}
+
+fn tls(files: &TlsContents) -> Result<Option<ClientTlsConfig>> {
+    let identity = match (&files.certificate, &files.key) {
         (Some(certificate), Some(key)) => {
             // tonic reports malformed PEM.
             let chain: Vec<_> =
-                CertificateDer::pem_slice_iter(&certificate).map_while(|der| der.ok()).collect();
+                CertificateDer::pem_slice_iter(certificate).map_while(|der| der.ok()).collect();
             check_external_chain(&chain, CertificateUsage::Client)
                 .map_err(|cause| Error::invalid("tls_cert", cause))?;
             Some(Identity::from_pem(certificate, key))
@@ -217,7 +294,7 @@ fn tls(config: &Config) -> Result<Option<ClientTlsConfig>> {
         (None, None) => None,
     };
     let tls = ClientTlsConfig::new().timeout(CONNECT_TIMEOUT);
-    match (read("tls_ca", Protection::Integrity)?.map(Certificate::from_pem), identity) {
+    match (files.ca.as_ref().map(Certificate::from_pem), identity) {
         (Some(ca), Some(identity)) => Ok(Some(tls.ca_certificate(ca).identity(identity))),
         (Some(ca), None) => Ok(Some(tls.ca_certificate(ca))),
         (None, Some(_)) => Err(Error::invalid("tls_cert", "requires tls_ca")),

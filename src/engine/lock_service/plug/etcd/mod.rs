@@ -19,7 +19,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
 use self::auth::Login;
-use self::client::{CONNECT_TIMEOUT, EtcdClient};
+use self::client::{CONNECT_TIMEOUT, EtcdClient, TlsContents};
 use self::lock::EtcdLock;
 use self::rpc::RangeRequest;
 use self::tokens::TokenHistory;
@@ -57,7 +57,8 @@ impl Etcd {
     /// [`Status::InvalidArgument`].
     pub fn connect(config: &Config, node: &str) -> Result<Etcd> {
         NodeId::new(node)?;
-        let endpoints = client::endpoints(config)?;
+        let tls = TlsContents::read(config)?;
+        let endpoints = client::endpoints(config, &tls)?;
         let login = Login::configured(config)?;
         let prefix = config.get("etcd_prefix")?.to_owned();
         let runtime = Builder::new_current_thread()
@@ -69,9 +70,13 @@ impl Etcd {
         process::spawn("tenure-etcd", move || _ = runtime.block_on(stopped))?;
         // A serializable read needs no quorum, so a node can open during an etcd election.
         let probe = RangeRequest { serializable: true, ..RangeRequest::key(format!("{prefix}@")) };
+        let config = config.clone();
         let client = run(&handle, CONNECT_TIMEOUT, async move {
             let client = EtcdClient::new(&endpoints, login.as_ref());
-            client.send(probe).await?;
+            client.send(probe.clone()).await?;
+            if tls.can_reload(&config) {
+                tokio::spawn(client.clone().follow_tls_files(config, tls, probe));
+            }
             Ok(client)
         })?;
         let tokens = Arc::new(TokenHistory::new(&prefix));
