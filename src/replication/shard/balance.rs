@@ -195,9 +195,9 @@ impl Balancer {
         self.plan_for(&GroupSet::all(), table, primaries, loads, now)
     }
 
-    /// Like [`Balancer::plan`], for a rebalancer that may serve only the groups in `permitted`. The
-    /// plan is empty while a server runs that may serve these and more, because two rebalancers
-    /// could undo each other's work.
+    /// Like [`Balancer::plan`], for a rebalancer that may serve only the groups in `permitted`. It
+    /// only repairs while a server runs that may serve these and more, because two rebalancers that
+    /// spread load could undo each other's work.
     pub(crate) fn plan_for(
         &mut self,
         permitted: &GroupSet,
@@ -208,10 +208,8 @@ impl Balancer {
     ) -> BalancePlan {
         let running = table.nodes.values().filter(|node| node.session.is_some());
         let mut others = running.filter_map(|node| Some(&node.permissions.as_ref()?.serve));
-        if others.any(|other| other.is_superset(permitted) && !permitted.is_superset(other)) {
-            self.update_down_since(table, now);
-            return BalancePlan::default();
-        }
+        let yields =
+            others.any(|other| other.is_superset(permitted) && !permitted.is_superset(other));
         let mut round = BalanceRound::new(
             permitted,
             table,
@@ -221,7 +219,7 @@ impl Balancer {
         );
         self.plan_repairs(&mut round);
         self.spreader.observe(&self.options, &round, primaries, loads);
-        if table.settings.balance {
+        if table.settings.balance && !yields {
             self.spreader.spread(&self.options, &mut round);
         }
         round.plan.commands.truncate(MAX_COMMANDS);

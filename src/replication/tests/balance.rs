@@ -678,3 +678,22 @@ fn each_group_replaces_a_replica_after_its_own_timeout() {
         [RouteCommand::ChangeReplica { group: "g2".into(), change }]
     );
 }
+
+#[test]
+fn rebalancer_leaves_only_load_to_one_with_more_permissions() {
+    let mut model = BalanceModel::new(64);
+    for number in 1..=4 {
+        let (name, serve) = (model.start(number), GroupSet::all());
+        model.node(&name).permissions = Some(ServerPermissions { serve, ..Default::default() });
+    }
+    model.group(1, &[1], 0..64);
+    model.group(2, &[2], 0..0);
+    let plan = |model: &BalanceModel| {
+        let BalanceModel { table, primaries, loads, now, .. } = model;
+        let permitted = GroupSet(["g*".to_owned()].into());
+        model.balancer.clone().plan_for(&permitted, table, primaries, loads, *now).commands
+    };
+    assert_eq!(plan(&model), []);
+    model.table.groups.get_mut(&GroupId(2)).unwrap().settings.size = 2;
+    assert!(matches!(plan(&model)[..], [RouteCommand::ChangeReplica { .. }]));
+}
