@@ -90,7 +90,8 @@ pub use secret::Secret;
 pub use socket::TcpOptions;
 pub use tls::{Tls, TlsFiles, TlsOwner};
 pub use transport::{Duplex, Tcp, Transport, TransportListener};
-pub use trust::{CertificateUsage, ChainLink, check_external_chain};
+pub(crate) use trust::EXPIRY_WARNING_S;
+pub use trust::{CertificateUsage, ChainExpiry, ChainLink, check_external_chain};
 
 /// Transport security mode.
 #[derive(Clone, Debug)]

@@ -13,12 +13,14 @@ use super::{
     Connection, ConnectionRejection, ConnectionRejectionReason, Net, NetCore, Party, Tls, now,
 };
 use crate::base::sync::lock;
-use crate::base::{Error, Status};
+use crate::base::{Error, Status, thread};
 
 /// Maximum number of connected clients in a status, and of expired ones.
 const CLIENTS_SHOWN: usize = 100;
 /// How long an expired client is reported after its last attempt to connect.
 const EXPIRED_RETENTION: Duration = Duration::from_secs(3600);
+/// Time between the two reads of `tls_ca` that must agree on the removal of a CA.
+const CA_REMOVAL_DELAY: Duration = Duration::from_secs(1);
 
 /// The expiry of a client's certificate chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,7 +79,10 @@ impl Net {
     /// while it reads the files.
     pub fn reload_tls(&self) {
         if let Some(tls) = self.0.tls() {
-            tls.reload();
+            if let Some(removal) = tls.reload(None) {
+                thread::sleep(CA_REMOVAL_DELAY);
+                tls.reload(Some(&removal));
+            }
             self.0.close_untrusted(tls);
         }
     }
@@ -113,8 +118,13 @@ impl Net {
 pub(super) async fn supervise(shared: Weak<NetCore>, tls: Arc<Tls>, interval: Duration) {
     loop {
         sleep(interval).await;
+        if shared.strong_count() > 0
+            && let Some(removal) = tls.reload_if_changed()
+        {
+            sleep(CA_REMOVAL_DELAY).await;
+            tls.reload(Some(&removal));
+        }
         let Some(shared) = shared.upgrade() else { return };
-        tls.reload_if_changed();
         shared.close_untrusted(&tls);
         lock(&shared.expired_clients).retain(|_, (_, at)| at.elapsed() < EXPIRED_RETENTION);
     }

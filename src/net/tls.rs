@@ -108,6 +108,7 @@ impl SignedCertificate {
         let leaf = chain.first().ok_or("the peer presented no certificate")?;
         let identity = Certificate::parse(leaf).map_err(|error| error.message().to_owned())?;
         let chain = trust.verify(chain, usage, now).map_err(|error| usage.explain(&error))?;
+        trust.check_root_start(&chain, now)?;
         Ok(SignedCertificate { identity, chain })
     }
 }
@@ -121,14 +122,19 @@ struct LoadedCertificates {
     trust: Trust,
 }
 
+/// The CAs in a `tls_ca` that lacks one of the loaded CAs. The file may be half written, so it
+/// applies only if a later read finds the same CAs.
+#[derive(PartialEq, Eq)]
+pub(super) struct CaRemoval(HashSet<Fingerprint>);
+
 /// The active TLS configuration. Thread-safe.
 pub struct Tls {
     files: TlsFiles,
     owner: TlsOwner,
     clock: Arc<dyn Clock>,
     loaded: watch::Sender<LoadedCertificates>,
-    /// The stamps of the loaded files, or `None` if the last reload failed. The lock serializes
-    /// reloads.
+    /// The stamps of the loaded files, or `None` if the last reload was incomplete. The lock
+    /// serializes reloads.
     stamps: Mutex<Option<Vec<Option<FileStamp>>>>,
     reload_error: Mutex<Option<Error>>,
 }
@@ -294,19 +300,26 @@ impl Tls {
         Ok(Tls { files, owner, clock, loaded, stamps, reload_error: Mutex::default() })
     }
 
-    /// Calls [`Tls::reload`] if a file has changed, or if the last reload has failed.
-    pub(super) fn reload_if_changed(&self) {
-        let Ok(loaded) = self.stamps.try_lock().map(|stamps| stamps.clone()) else { return };
-        if loaded != Some(self.files.stamps()) {
-            self.reload();
-        }
+    /// Calls [`Tls::reload`] if a file has changed, or if the last reload was incomplete.
+    pub(super) fn reload_if_changed(&self) -> Option<CaRemoval> {
+        let loaded = self.stamps.try_lock().ok()?.clone();
+        if loaded == Some(self.files.stamps()) { None } else { self.reload(None) }
     }
 
-    /// Reloads the files, and logs the outcome.
-    pub(super) fn reload(&self) {
+    /// Reloads the files, and logs the outcome. If they remove a CA, applies only the revocations,
+    /// and returns the removal for a later call to confirm as `expected`.
+    pub(super) fn reload(&self, expected: Option<&CaRemoval>) -> Option<CaRemoval> {
         let mut loaded_stamps = lock(&self.stamps);
         let stamps = self.files.stamps();
-        let error = self.apply_files().err();
+        let (loaded, error) = self.read_files();
+        let roots = CaRemoval(loaded.trust.root_fingerprints());
+        let keeps_roots = roots.0.is_superset(&self.loaded.borrow().trust.root_fingerprints());
+        if !keeps_roots && expected != Some(&roots) {
+            self.loaded.send_modify(|current| current.trust.revoked.extend(loaded.trust.revoked));
+            *loaded_stamps = None;
+            return Some(roots);
+        }
+        self.loaded.send_replace(loaded);
         *loaded_stamps = error.is_none().then_some(stamps);
         let is_new = std::mem::replace(&mut *lock(&self.reload_error), error.clone()) != error;
         match error {
@@ -317,11 +330,12 @@ impl Tls {
             ),
             Some(_) => {}
         }
+        None
     }
 
-    /// Applies as many of the files as possible, so that a faulty renewal cannot delay a revocation
+    /// Uses as many of the files as possible, so that a faulty renewal cannot delay a revocation
     /// or the removal of a CA.
-    fn apply_files(&self) -> Result<()> {
+    fn read_files(&self) -> (LoadedCertificates, Option<Error>) {
         let mut current = self.loaded.borrow().clone();
         let revocations = load_revoked(&self.files).map(|revoked| current.trust.revoked = revoked);
         let with_key = |key| {
@@ -331,8 +345,7 @@ impl Tls {
             Ok(loaded) => (loaded, revocations),
             Err(error) => (with_key(current.key.clone()).unwrap_or(current), Err(error)),
         };
-        self.loaded.send_replace(loaded);
-        outcome
+        (loaded, outcome.err())
     }
 
     pub(super) fn reload_error(&self) -> Option<String> {

@@ -2,7 +2,7 @@
 //!
 //! The decision has two steps. [`Trust::verify`] checks the signatures and the usage, which never
 //! change. [`Trust::check`] checks what can change while a connection is open: the CAs, the
-//! revocation list and the time. It needs no cryptography, so it is repeated for every connection.
+//! revocation list and expiry. It needs no cryptography, so it is repeated for every connection.
 //! A process applies both steps to its own certificate too.
 
 use std::collections::HashSet;
@@ -13,7 +13,10 @@ use webpki::{EndEntityCert, KeyUsage};
 
 use super::cert::{Fingerprint, Validity, fingerprint};
 use crate::base::code::code_enum;
-use crate::base::{Clock, SystemClock};
+use crate::base::{Clock, SystemClock, thread};
+
+/// A certificate causes warnings once it expires in fewer than this many seconds.
+pub(crate) const EXPIRY_WARNING_S: i64 = 14 * 86_400;
 
 code_enum! {
     /// The position of a certificate in its chain.
@@ -98,14 +101,18 @@ impl ChainEntry {
         self.validity.not_after_s.wrapping_sub(now.as_secs()).cast_signed()
     }
 
-    fn check_period(&self, now: UnixTime) -> Result<(), String> {
-        if self.expires_s(now) <= 0 {
-            Err(format!("the {} has expired; renew it", self.link.noun()))
-        } else if now.as_secs() < self.validity.not_before_s {
-            Err(format!("the {} is not valid yet; check the clocks", self.link.noun()))
-        } else {
-            Ok(())
+    fn check_start(&self, now: UnixTime) -> Result<(), String> {
+        if now.as_secs() < self.validity.not_before_s {
+            return Err(format!("the {} is not valid yet; check the clocks", self.link.noun()));
         }
+        Ok(())
+    }
+
+    fn check_expiry(&self, now: UnixTime) -> Result<(), String> {
+        if self.expires_s(now) <= 0 {
+            return Err(format!("the {} has expired; renew it", self.link.noun()));
+        }
+        Ok(())
     }
 }
 
@@ -139,7 +146,7 @@ impl Trust {
         usage: CertificateUsage,
         now: UnixTime,
     ) -> Result<SignedChain, webpki::Error> {
-        let usable = self.roots.iter().filter(|(_, root)| self.check_entry(root, now).is_ok());
+        let usable = self.roots.iter().filter(|(_, root)| self.is_usable(root, now));
         let usable: Vec<_> = usable.map(|(anchor, _)| anchor.clone()).collect();
         find_path(chain, &usable, usage, now).or_else(|error| {
             let all: Vec<_> = self.roots.iter().map(|(anchor, _)| anchor.clone()).collect();
@@ -149,8 +156,18 @@ impl Trust {
         })
     }
 
+    /// Checks that the CA's validity period has begun, as [`Trust::verify`] does for the rest of
+    /// the chain. This is not repeated, so that a clock that steps back closes no connection.
+    pub fn check_root_start(&self, chain: &SignedChain, now: UnixTime) -> Result<(), String> {
+        self.root(chain, now).map_or(Ok(()), |root| root.check_start(now))
+    }
+
+    pub fn root_fingerprints(&self) -> HashSet<Fingerprint> {
+        self.roots.iter().map(|(_, root)| root.fingerprint).collect()
+    }
+
     /// Checks that the chain's CA is still listed, and that no certificate in the chain is revoked
-    /// or outside its validity period.
+    /// or has expired.
     pub fn check(&self, chain: &SignedChain, now: UnixTime) -> Result<(), String> {
         let root = self.root(chain, now).ok_or("the CA has been removed from tls_ca")?;
         let mut entries = [&chain.leaf, root].into_iter().chain(&chain.intermediates);
@@ -166,14 +183,18 @@ impl Trust {
     fn root(&self, chain: &SignedChain, now: UnixTime) -> Option<&ChainEntry> {
         let roots = self.roots.iter().filter(|(anchor, _)| *anchor == chain.anchor);
         let roots = roots.map(|(_, root)| root);
-        roots.max_by_key(|root| (self.check_entry(root, now).is_ok(), root.expires_s(now)))
+        roots.max_by_key(|root| (self.is_usable(root, now), root.expires_s(now)))
+    }
+
+    fn is_usable(&self, root: &ChainEntry, now: UnixTime) -> bool {
+        root.check_start(now).is_ok() && self.check_entry(root, now).is_ok()
     }
 
     fn check_entry(&self, entry: &ChainEntry, now: UnixTime) -> Result<(), String> {
         if self.revoked.contains(&entry.fingerprint) {
             return Err(format!("the {} has been revoked", entry.link.noun()));
         }
-        entry.check_period(now)
+        entry.check_expiry(now)
     }
 }
 
@@ -201,6 +222,29 @@ pub(super) fn unix_time(clock: &dyn Clock) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_nanos(clock.realtime_ns()))
 }
 
+/// The certificate that expires first in the chain of a listener outside the cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct ChainExpiry(Option<ChainEntry>);
+
+impl ChainExpiry {
+    /// Logs a warning every hour while the `current` chain is about to expire, or has expired.
+    pub fn monitor(current: impl Fn() -> ChainExpiry) -> ! {
+        loop {
+            let now = unix_time(&SystemClock);
+            if let Some(entry) = current().0
+                && entry.expires_s(now) < EXPIRY_WARNING_S
+            {
+                let when = match u64::try_from(entry.expires_s(now)) {
+                    Ok(seconds @ 1..) => format!("expires within {} h", seconds.div_ceil(3600)),
+                    _ => "has expired".to_owned(),
+                };
+                tracing::warn!("the {} in --tls-cert {when}; renew it", entry.link.noun());
+            }
+            thread::sleep(Duration::from_secs(3600));
+        }
+    }
+}
+
 /// Checks a chain that is presented outside the cluster, to peers whose CAs are unknown.
 ///
 /// # Errors
@@ -209,12 +253,16 @@ pub(super) fn unix_time(clock: &dyn Clock) -> UnixTime {
 pub fn check_external_chain(
     chain: &[CertificateDer<'_>],
     usage: CertificateUsage,
-) -> Result<(), String> {
+) -> Result<ChainExpiry, String> {
     use webpki::Error::*;
+    let mut entries = Vec::new();
     let now = unix_time(&SystemClock);
     for (index, der) in chain.iter().enumerate() {
         let link = if index == 0 { ChainLink::Leaf } else { ChainLink::Intermediate };
-        ChainEntry::parse(link, der).map_err(|error| usage.explain(&error))?.check_period(now)?;
+        let entry = ChainEntry::parse(link, der).map_err(|error| usage.explain(&error))?;
+        entry.check_expiry(now)?;
+        entry.check_start(now)?;
+        entries.push(entry);
     }
     let issuers: Vec<_> = chain.iter().skip(1).flat_map(webpki::anchor_from_trusted_cert).collect();
     match find_path(chain, &issuers, usage, now) {
@@ -223,6 +271,6 @@ pub fn check_external_chain(
             Err("the certificate was not signed by a certificate that follows it".to_owned())
         }
         // Other TLS libraries accept more than webpki does, such as a self-signed CA as the leaf.
-        _ => Ok(()),
+        _ => Ok(ChainExpiry(entries.into_iter().min_by_key(|entry| entry.expires_s(now)))),
     }
 }

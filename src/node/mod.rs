@@ -83,7 +83,7 @@ pub use crate::ledger::HANDOVER_RECORD_MAX;
 pub use crate::ledger::{ACL_MAX, ClientUsage, LockMode, REVOKE_REASON_MAX};
 #[cfg(feature = "cluster")]
 #[doc(hidden)]
-pub use crate::net::{CertificateUsage, check_external_chain};
+pub use crate::net::{CertificateUsage, ChainExpiry, check_external_chain};
 #[cfg(feature = "cluster")]
 pub use crate::net::{ChainLink, ClientCertificate, MemberHealth, SecurityMode};
 pub use clocks::ClockStatus;

@@ -6,10 +6,8 @@ use std::time::Duration;
 use super::alerts::{Finding, machine_finding, path_argument};
 use super::format::{escaped, format_duration, name_argument};
 use super::view::{MemberRow, StatusView};
+use crate::net::EXPIRY_WARNING_S;
 use crate::node::{ChainLink, ClientCertificate};
-
-/// Alert when a certificate expires in fewer than this many seconds.
-const WARNING_S: i64 = 14 * 86_400;
 
 pub(super) fn expires(status: &StatusView) -> Vec<Finding> {
     let mut clients: Vec<&ClientCertificate> = Vec::new();
@@ -18,7 +16,7 @@ pub(super) fn expires(status: &StatusView) -> Vec<Finding> {
         let is_covered = |client: &ClientCertificate| {
             client.link == ChainLink::Root
                 && member.certificate_link == Some(ChainLink::Root)
-                && member.certificate_expires_s.is_some_and(|seconds| seconds < WARNING_S)
+                && member.certificate_expires_s.is_some_and(|seconds| seconds < EXPIRY_WARNING_S)
         };
         clients.extend(member.client_certificates.iter().filter(|client| !is_covered(client)));
     }
@@ -29,7 +27,7 @@ pub(super) fn expires(status: &StatusView) -> Vec<Finding> {
     for client in clients {
         by_name.entry(&client.name).or_insert(client);
     }
-    let expiring = by_name.into_values().filter(|client| client.expires_s < WARNING_S);
+    let expiring = by_name.into_values().filter(|client| client.expires_s < EXPIRY_WARNING_S);
     status.members.iter().filter_map(member_expires).chain(expiring.map(client_expires)).collect()
 }
 
@@ -52,7 +50,7 @@ fn remedy(link: ChainLink) -> String {
 }
 
 fn member_expires(member: &MemberRow) -> Option<Finding> {
-    let expires_s = member.certificate_expires_s.filter(|seconds| *seconds < WARNING_S)?;
+    let expires_s = member.certificate_expires_s.filter(|seconds| *seconds < EXPIRY_WARNING_S)?;
     let link = member.certificate_link.unwrap_or(ChainLink::Leaf);
     // `openssl x509` shows only the first certificate of a file.
     let (command, file) = match link {

@@ -7,7 +7,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tenure::base::permissions::{self, Protection};
-use tenure::node::{CertificateUsage, check_external_chain};
+use tenure::node::{CertificateUsage, ChainExpiry, check_external_chain};
 use tokio_rustls::TlsAcceptor;
 
 const MAX_PASSWORD_BYTES: usize = 4096;
@@ -29,18 +29,26 @@ pub fn read_password(path: &Path) -> Result<Arc<[u8]>, String> {
     }
 }
 
-pub fn read_certificate(certificate: &Path, key: &Path) -> Result<TlsAcceptor, String> {
+/// A loaded certificate.
+pub struct ListenerCertificate {
+    pub acceptor: TlsAcceptor,
+    pub expiry: ChainExpiry,
+}
+
+pub fn read_certificate(certificate: &Path, key: &Path) -> Result<ListenerCertificate, String> {
     let (chain, secret) =
         (read(certificate, Protection::Integrity)?, read(key, Protection::Secret)?);
-    let configure = || -> Result<ServerConfig, Box<dyn std::error::Error>> {
+    let configure = || -> Result<ListenerCertificate, Box<dyn std::error::Error>> {
         let chain = CertificateDer::pem_slice_iter(&chain).collect::<Result<Vec<_>, _>>()?;
-        check_external_chain(&chain, CertificateUsage::Server)?;
-        Ok(ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_protocol_versions(&[&rustls::version::TLS13])?
-            .with_no_client_auth()
-            .with_single_cert(chain, PrivateKeyDer::from_pem_slice(&secret)?)?)
+        let expiry = check_external_chain(&chain, CertificateUsage::Server)?;
+        let config =
+            ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+                .with_protocol_versions(&[&rustls::version::TLS13])?
+                .with_no_client_auth()
+                .with_single_cert(chain, PrivateKeyDer::from_pem_slice(&secret)?)?;
+        Ok(ListenerCertificate { acceptor: Arc::new(config).into(), expiry })
     };
-    configure().map(|config| Arc::new(config).into()).map_err(|error| {
+    configure().map_err(|error| {
         format!("cannot load {} with the key {}: {error}", certificate.display(), key.display())
     })
 }

@@ -7,17 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use tenure::node::Node;
+use tenure::node::{ChainExpiry, Node};
 use tenure::replication::ShardOptions;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
-use tokio_rustls::TlsAcceptor;
 
 use crate::address::Address;
 use crate::clients::{Class, ClientEntry, Clients};
-use crate::credentials::{read_certificate, read_password};
+use crate::credentials::{ListenerCertificate, read_certificate, read_password};
 use crate::discovery::Discovery;
 use crate::resp::{self, Protocol, Reply};
 use crate::session::Session;
@@ -65,7 +64,7 @@ struct Server {
     events: broadcast::Sender<Arc<[Event]>>,
     sentinels: Vec<Address>,
     password: Option<watch::Receiver<Arc<[u8]>>>,
-    tls: Option<watch::Receiver<TlsAcceptor>>,
+    tls: Option<watch::Receiver<ListenerCertificate>>,
 }
 
 /// Serves the groups of `node`'s cluster in the background, until the process exits. Returns the
@@ -88,6 +87,9 @@ pub fn serve(node: &Node, address: &str, options: ServerOptions) -> Result<Socke
     let tls = certificate
         .map(|(chain, key)| reloading(move || read_certificate(&chain, &key)))
         .transpose()?;
+    if let Some(tls) = tls.clone() {
+        spawn("sentinel-expiry", move || ChainExpiry::monitor(|| tls.borrow().expiry))?;
+    }
     sentinels.sort();
     sentinels.dedup();
     sentinels.retain(|sentinel| !sentinel.leads_to(address));
@@ -211,7 +213,7 @@ impl Server {
         SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
         let session = Session::new(id, self.password.as_ref().map(|p| Arc::clone(&p.borrow())));
         let deadline = Instant::now() + LOGIN_TIMEOUT;
-        match self.tls.as_ref().map(|tls| tls.borrow().clone()) {
+        match self.tls.as_ref().map(|tls| tls.borrow().acceptor.clone()) {
             Some(tls) => {
                 let stream = timeout_at(deadline, tls.accept(socket)).await??;
                 self.converse(stream, session, entry, deadline).await

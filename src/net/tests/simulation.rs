@@ -3,10 +3,12 @@
 use std::path::Path;
 
 use rcgen::{CertificateParams, CertifiedIssuer, KeyPair, SanType};
+use rustls::pki_types::UnixTime;
 use tempfile::NamedTempFile;
 
 use super::super::simulated_network::{LinkConditions, SimulatedNetwork};
 use super::super::transport::{Duplex, TransportFuture};
+use super::super::trust::{CertificateUsage, Trust};
 use super::*;
 
 pub struct ConnectedPair {
@@ -326,4 +328,40 @@ async fn expired_client_is_forgotten_after_an_hour() {
     assert_eq!(a.net.status().client_certificates.len(), 1);
     sleep(200 * SECOND).await;
     assert_eq!(a.net.status().client_certificates, []);
+}
+
+#[test]
+fn clock_that_steps_back_rejects_only_new_connections() {
+    let (ca, key, mut trust) =
+        (certificate_authority(), KeyPair::generate().unwrap(), Trust::default());
+    trust.add_root(ca.der()).unwrap();
+    let chain = [CertificateParams::default().signed_by(&key, &ca).unwrap().der().clone()];
+    let open = trust.verify(&chain, CertificateUsage::Client, UnixTime::now()).unwrap();
+    let past = UnixTime::since_unix_epoch(SECOND);
+    assert_eq!(trust.check(&open, past), Ok(()));
+    assert!(trust.verify(&chain, CertificateUsage::Client, past).is_err());
+    assert!(trust.check_root_start(&open, past).is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn ca_is_removed_only_if_two_reads_agree() {
+    let directory = tempfile::tempdir().unwrap();
+    let (own, other) = (certificate_authority(), certificate_authority());
+    let network = SimulatedNetwork::new(Box::new(SeededRng::new(3)));
+    let a = with_tls(process_on(&network, "a"), &own, directory.path()).build();
+    let mut files = directory.path().read_dir().unwrap().map(|entry| entry.unwrap().path());
+    let bundle = files.find(|path| std::fs::read_to_string(path).unwrap() == own.pem()).unwrap();
+    let mut params = CertificateParams::default();
+    params.subject_alt_names = vec![SanType::URI("tenure://tenure/b".try_into().unwrap())];
+    let peer = [params.signed_by(&KeyPair::generate().unwrap(), &other).unwrap().der().clone()];
+    let is_trusted_after = async |pem: String, time| {
+        std::fs::write(&bundle, pem).unwrap();
+        sleep(time).await;
+        a.net.0.tls().unwrap().verify(&peer, CertificateUsage::Client).is_ok()
+    };
+    let interval = NetSettings::default().reload_interval;
+    assert!(is_trusted_after(own.pem() + &other.pem(), interval + SECOND / 2).await);
+    assert!(is_trusted_after(own.pem(), interval).await, "the file may be half written");
+    assert!(is_trusted_after(own.pem() + &other.pem(), SECOND).await);
+    assert!(!is_trusted_after(own.pem(), interval + SECOND).await);
 }

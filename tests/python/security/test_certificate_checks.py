@@ -203,6 +203,19 @@ def test_other_listeners_verify_their_certificates(tmp_path, server):
         assert (result.returncode, cause in result.stderr) == (1, True), result
 
 
+@pytest.mark.parametrize("server", ["sql", "sentinel"])
+def test_other_listeners_warn_before_their_certificates_expire(tmp_path, server):
+    files = intermediate(CertificateAuthority(tmp_path), days=13).member("a")
+    options = [f"--tls-cert={files['tls_cert']}", f"--tls-key={files['tls_key']}"]
+    options += [f"--connect={free_address()}", f"--listen={free_address()}"]
+    with start(server, "serve", *options) as process:
+        try:
+            warning = "the intermediate certificate in --tls-cert expires within 312 h"
+            assert any(warning in line for line in process.stderr)
+        finally:
+            process.terminate()
+
+
 def test_etcd_client_verifies_its_certificate(tmp_path):
     files = CertificateAuthority(tmp_path).client("db", days=-1)
     with pytest.raises(tenure.InvalidArgumentError, match=r"tls_cert: .* expired"):

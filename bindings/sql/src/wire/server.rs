@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use socket2::SockRef;
 use tenure::base::pending::{PendingConnection, PendingConnections};
-use tenure::node::Node;
+use tenure::node::{ChainExpiry, Node};
 
 use super::clients::{ClientEntry, Clients};
 use super::session::Session;
@@ -38,7 +38,7 @@ pub struct Server {
     pub node: Node,
     pub clients: Arc<Clients>,
     pub users: Option<Users>,
-    pub certificate: Option<CertificateFiles>,
+    pub certificate: Option<Arc<CertificateFiles>>,
 }
 
 /// A server that accepts connections until it is stopped.
@@ -56,8 +56,9 @@ impl Listener {
     pub fn open(node: Node, address: &str, options: ServerOptions) -> Result<Listener, String> {
         let users = options.users.map(Users::open).transpose()?;
         let files = options.certificate;
-        let certificate =
-            files.map(|(chain, key)| CertificateFiles::open(chain, key)).transpose()?;
+        let certificate = files
+            .map(|(chain, key)| CertificateFiles::open(chain, key).map(Arc::new))
+            .transpose()?;
         let listen_error = |error: io::Error| format!("cannot listen on {address}: {error}");
         let listener = TcpListener::bind(address).map_err(listen_error)?;
         SockRef::from(&listener).listen(LISTEN_BACKLOG).map_err(listen_error)?;
@@ -79,6 +80,12 @@ impl Listener {
         }
         let clients = Arc::default();
         let server = Arc::new(Server { node, clients, users, certificate });
+        if let Some(files) = server.certificate.clone() {
+            let thread = std::thread::Builder::new().name("sql-expiry".to_owned());
+            thread
+                .spawn(move || ChainExpiry::monitor(|| files.current().expiry))
+                .map_err(|error| format!("cannot start the certificate thread: {error}"))?;
+        }
         let accepting = Arc::clone(&server);
         let thread = std::thread::Builder::new().name("sql-accept".to_owned());
         thread

@@ -11,7 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tenure::base::permissions::{self, Protection};
 use tenure::base::sync::lock;
-use tenure::node::{CertificateUsage, check_external_chain};
+use tenure::node::{CertificateUsage, ChainExpiry, check_external_chain};
 
 /// ALPN protocol name.
 const ALPN_PROTOCOL: &[u8] = b"postgresql";
@@ -26,6 +26,7 @@ pub struct Certificate {
     /// The SCRAM configuration. It offers channel binding to this certificate if the certificate's
     /// signature algorithm supports channel binding.
     pub scram: ScramServerAuth,
+    pub expiry: ChainExpiry,
 }
 
 /// The certificate and key files, which are reloaded when they change.
@@ -93,7 +94,7 @@ fn read(certificate: &PathBuf, key: &PathBuf) -> Result<Certificate, String> {
     let pem = read(certificate, Protection::Integrity)?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let chain = chain.map_err(|e| load_error(certificate, &e))?;
-    check_external_chain(&chain, CertificateUsage::Server)
+    let expiry = check_external_chain(&chain, CertificateUsage::Server)
         .map_err(|e| load_error(certificate, &e))?;
     let secret = PrivateKeyDer::from_pem_slice(&read(key, Protection::Secret)?)
         .map_err(|e| load_error(key, &e))?;
@@ -109,5 +110,5 @@ fn read(certificate: &PathBuf, key: &PathBuf) -> Result<Certificate, String> {
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, secret));
     let mut config = config.map_err(|e| load_error(certificate, &e))?;
     config.alpn_protocols = vec![ALPN_PROTOCOL.to_vec()];
-    Ok(Certificate { acceptor: Arc::new(config).into(), scram })
+    Ok(Certificate { acceptor: Arc::new(config).into(), scram, expiry })
 }
