@@ -50,6 +50,7 @@ slow=(
   next_member_may_move_before_the_previous_address_is_recorded
   restored_disk_is_rejected_after_a_full_cluster_restart
   rolling_restart_changes_every_address
+  shard_migrations_cannot_block_a_repair
 )
 
 skip() {

@@ -677,6 +677,11 @@ impl ConsensusHandle {
         Ok(status(&*self.core()?))
     }
 
+    /// Returns whether this member is the leader.
+    pub fn is_leader(&self) -> bool {
+        self.core().is_ok_and(|core| matches!(core.role(), RaftRole::Leader { .. }))
+    }
+
     /// Returns the leader's client address. Returns `None` if this member is the leader or no
     /// leader is known.
     pub fn leader(&self) -> Option<String> {

@@ -561,6 +561,11 @@ impl RaftEngine {
         self.consensus.read_local(|ledger| self.core.clients.effective_acl(ledger))
     }
 
+    /// Checks that the serving groups could continue under the ACL `text`.
+    pub fn check_new_acl(&self, text: &str) -> Result<()> {
+        self.consensus.read_local(|ledger| self.core.clients.check_new_acl(ledger, text))
+    }
+
     /// Returns the number of client operations that have failed on this member, by status name.
     pub fn rejected_operations(&self) -> BTreeMap<&'static str, u64> {
         self.core.clients.rejected_operations()

@@ -167,7 +167,7 @@ impl Ledger {
     }
 
     /// Returns the ACL of the last [`super::AclOp::SetDefault`].
-    pub(crate) fn default_acl(&self) -> Arc<AclTable> {
+    pub(crate) fn default_acl(&self) -> Option<Arc<AclTable>> {
         lock(&self.common.components.acl).default_table()
     }
 

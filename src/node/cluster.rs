@@ -139,11 +139,16 @@ impl Node {
     /// its `acl_file` setting. See `docs/operations/security.md`.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`], naming the invalid line; [`Status::Forbidden`] if a client
-    /// lacks `admin`; the common administration errors.
+    /// [`Status::InvalidArgument`], naming the invalid line, or a replica group that would lose
+    /// servers that it needs; [`Status::Forbidden`] if a client lacks `admin`; the common
+    /// administration errors.
     pub fn set_acl(&self, text: &str) -> Result<()> {
-        self.cluster_engine()?;
+        let engine = self.cluster_engine()?;
         AclTable::parse(text)?;
+        // A client's request is checked by the member that receives it.
+        if let Some(member) = engine.member() {
+            member.check_new_acl(text)?;
+        }
         let op = AclOp::Set(text.to_owned());
         match self.0.context.engine.execute_op(SessionId(0), op)? {
             Outcome::Component(ComponentOutcome::Acl(AclOutcome::Set)) => Ok(()),

@@ -8,7 +8,7 @@
 //! this member.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once};
 
 use tokio::sync::Semaphore;
 
@@ -96,10 +96,27 @@ impl ClientLoads {
     }
 }
 
+/// A value that is computed again only when the ledger has replaced the ACL that it depends on.
+#[derive(Default)]
+struct AclCache<T>(Mutex<Option<(Arc<AclTable>, T)>>);
+
+impl<T: Clone> AclCache<T> {
+    fn get(&self, acl: &Arc<AclTable>, compute: impl FnOnce() -> T) -> T {
+        let mut cached = lock(&self.0);
+        cached.take_if(|(source, _)| !Arc::ptr_eq(source, acl));
+        cached.get_or_insert_with(|| (acl.clone(), compute())).1.clone()
+    }
+}
+
 /// Enforces permissions and quotas on one member.
 pub(crate) struct ClientAccess {
     /// This member's configured ACL. Applies until the cluster defines permissions.
     configured: Arc<AclTable>,
+    /// `configured` with the cluster's quotas.
+    combined: AclCache<Arc<AclTable>>,
+    /// Whether the ledger's default ACL is `configured`.
+    is_recorded: AclCache<bool>,
+    file_review: Once,
     /// Connection limit of the member, across all clients.
     connections_max: usize,
     clock: Arc<dyn Clock>,
@@ -225,7 +242,15 @@ impl ClientAccess {
         connections_max: usize,
         clock: Arc<dyn Clock>,
     ) -> ClientAccess {
-        ClientAccess { configured, connections_max, clock, loads: Arc::default() }
+        ClientAccess {
+            configured,
+            combined: AclCache::default(),
+            is_recorded: AclCache::default(),
+            file_review: Once::new(),
+            connections_max,
+            clock,
+            loads: Arc::default(),
+        }
     }
 
     /// Returns the effective ACL. Normally this is the cluster's ACL. If the cluster defines no
@@ -238,18 +263,44 @@ impl ClientAccess {
         if cluster.is_empty() {
             return self.configured.clone();
         }
-        Arc::new(self.configured.with_quotas_of(&cluster))
+        self.combined.get(&cluster, || Arc::new(self.configured.with_quotas_of(&cluster)))
+    }
+
+    /// Checks that the serving groups could continue if `text` became the cluster's ACL.
+    pub fn check_new_acl(&self, ledger: &Ledger, text: &str) -> Result<()> {
+        let new = AclTable::parse(text)?;
+        let effective = if new.allows_all() { &*self.configured } else { &new };
+        effective.check_keeps_groups(ledger)
+    }
+
+    /// On the first call, logs an error if `acl_file` excludes servers that a group needs. The file
+    /// still applies, because ignoring it would grant permissions that it revokes.
+    pub fn review_acl_file(&self, ledger: &Ledger) {
+        self.file_review.call_once(|| {
+            if !self.configured.allows_all()
+                && ledger.acl().allows_all()
+                && let Err(error) = self.configured.check_keeps_groups(ledger)
+            {
+                tracing::error!(
+                    "correct acl_file, or override it with `tenure acl set FILE`: {}",
+                    error.message()
+                );
+            }
+        });
     }
 
     /// Returns the operation that records this member's configured ACL, if the ledger needs it.
     /// Members' files differ during a rolling change, so only the leader replaces a recorded one.
     pub fn default_acl_update(
         &self,
-        recorded: &AclTable,
+        recorded: Option<&Arc<AclTable>>,
         is_leader: impl FnOnce() -> bool,
     ) -> Option<AclOp> {
         let text = self.configured.text();
-        let is_due = recorded.text() != text && (recorded.text().is_empty() || is_leader());
+        let is_due = match recorded {
+            None => !text.is_empty(),
+            Some(acl) => !self.is_recorded.get(acl, || acl.text() == text) && is_leader(),
+        };
         is_due.then(|| AclOp::SetDefault(text.to_owned()))
     }
 
@@ -259,7 +310,8 @@ impl ClientAccess {
     ///
     /// # Errors
     /// A denial if a permission is missing, a quota is exceeded, the session name differs from the
-    /// certificate name, or the request claims a job's tick that is too far in the future.
+    /// certificate name, the request claims a job's tick that is too far in the future, or it sets
+    /// an ACL that would stop a group.
     pub fn admit(
         &self,
         ledger: &Ledger,
@@ -270,6 +322,9 @@ impl ClientAccess {
         acl.check_request(ledger, client, request).map_err(Denial::Rejected)?;
         check_session_name(client, &request.op).map_err(Denial::Rejected)?;
         self.check_claim(&request.op).map_err(Denial::Rejected)?;
+        if let Op::Component(ComponentOp::Acl(AclOp::Set(text))) = &request.op {
+            self.check_new_acl(ledger, text).map_err(Denial::Rejected)?;
+        }
         let is_free = client.is_none() && Demand::of(request).is_none();
         let reservation = (!is_free).then(|| self.reserve(ledger, &acl, client, request));
         Ok(AdmittedRequest {
@@ -404,6 +459,9 @@ mod tests {
         let acl = access.effective_acl(&ledger);
         assert!(!acl.allows(Some("web"), Permission::Lock, b"x"), "the configured ACL must apply");
         assert_eq!(acl.quota("ops"), 20);
+        assert!(Arc::ptr_eq(&acl, &access.effective_acl(&ledger)), "the ACL must be cached");
+        set_acl(&mut ledger, "ops quota 40%");
+        assert_eq!(access.effective_acl(&ledger).quota("ops"), 40);
         set_acl(&mut ledger, "web * admin");
         assert!(!access.effective_acl(&ledger).allows(Some("ops"), Permission::Admin, b""));
     }
@@ -464,5 +522,23 @@ mod tests {
         // The default quota is 10% of `CALLS_MAX`, or 12 slots, and one slot is in use.
         assert_eq!(slots("").available_permits(), 11);
         assert_eq!(slots("web quota 50%").available_permits(), 64);
+    }
+
+    #[test]
+    fn differing_acl_files_settle_on_that_of_the_leader() {
+        let members = [("ops * admin", false), ("", true)].map(|(text, is_leader)| {
+            let configured = Arc::new(AclTable::parse(text).unwrap());
+            (ClientAccess::new(configured, 100, Arc::new(SystemClock)), is_leader)
+        });
+        let (mut ledger, mut updates) = (Ledger::new(Params::default()), Vec::new());
+        for (access, is_leader) in members.iter().cycle().take(6) {
+            if let Some(op) =
+                access.default_acl_update(ledger.default_acl().as_ref(), || *is_leader)
+            {
+                updates.push(op.clone());
+                apply(&mut ledger, Request { session: SessionId(0), seq: 0, op: op.into() });
+            }
+        }
+        assert_eq!(updates, ["ops * admin", ""].map(|text| AclOp::SetDefault(text.into())));
     }
 }

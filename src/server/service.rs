@@ -105,6 +105,11 @@ impl ClientService {
         drop(self.member.set((member, watches)));
     }
 
+    /// See [`ClientAccess::check_new_acl`].
+    pub fn check_new_acl(&self, ledger: &Ledger, text: &str) -> Result<()> {
+        self.access.check_new_acl(ledger, text)
+    }
+
     /// Returns the effective ACL for this member's clients.
     pub fn effective_acl(&self, ledger: &Ledger) -> Arc<AclTable> {
         self.access.effective_acl(ledger)
@@ -303,6 +308,7 @@ impl ClientService {
         ops.iter_mut().for_each(|request| hash_secrets(&from, request));
         let client = certified_name(&from);
         let admit = |ledger: &Ledger| {
+            self.access.review_acl_file(ledger);
             let admitted = ops.iter().map(|request| self.access.admit(ledger, client, request));
             (Vec::from_iter(admitted), ledger.default_acl())
         };
@@ -310,7 +316,7 @@ impl ClientService {
             Ok(admitted) => admitted,
             Err(error) => return reject(error),
         };
-        self.update_default_acl(&member, &default_acl);
+        self.update_default_acl(&member, default_acl.as_ref());
         // Submit before creating the future, so that requests execute in arrival order.
         let submit = |((request, may_run), admitted): ((Request, bool), _)| {
             if !may_run {
@@ -362,8 +368,8 @@ impl ClientService {
 
     /// Records this member's `acl_file` in the ledger, ahead of the client operations that depend
     /// on it. After a failure, the next operation tries again.
-    fn update_default_acl(&self, member: &ConsensusHandle, recorded: &AclTable) {
-        if let Some(op) = self.access.default_acl_update(recorded, || member.leader().is_none())
+    fn update_default_acl(&self, member: &ConsensusHandle, recorded: Option<&Arc<AclTable>>) {
+        if let Some(op) = self.access.default_acl_update(recorded, || member.is_leader())
             && let Ok(source) = member.own_source()
             && let Ok(permit) = self.default_acl_update.clone().try_acquire_owned()
         {

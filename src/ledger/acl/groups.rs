@@ -10,6 +10,7 @@ use super::check::{ALL, RequestSender, forbidden, missing_permission};
 use super::table::{AclTable, Permission};
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result};
+use crate::ledger::Ledger;
 use crate::ledger::component::LedgerAccess;
 use crate::ledger::replication::{
     BALANCER_KEY, FinishedMigration, GROUP_LOCK_PREFIX, GroupId, GroupSet, LOAD_LOCK_PREFIX,
@@ -40,6 +41,23 @@ impl RequestSender<'_> {
 }
 
 impl AclTable {
+    /// Checks that this ACL would leave every serving group the servers that it needs.
+    pub(crate) fn check_keeps_groups(&self, ledger: &Ledger) -> Result<()> {
+        let routes = lock(&ledger.common.components.routes);
+        for group in routes.table().groups.values() {
+            if let Some(servers) = routes.table().needed_servers_excluded_by(self, group) {
+                let (name, servers) = (&group.name, servers.join(", "));
+                let reason = format_args!(
+                    "group {name} cannot serve or fail over if it loses {servers}; grant `serve` \
+                     on tenure/group/{name}, or first remove the replicas, drop the group or \
+                     revoke the certificates"
+                );
+                return Err(Error::invalid("acl", reason));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn check_route_op(&self, sender: RequestSender<'_>, op: &RouteOp) -> Result<()> {
         let client = sender.client;
         match op {

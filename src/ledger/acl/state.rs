@@ -34,8 +34,8 @@ pub enum AclImage {
 #[derive(Debug, Default)]
 pub struct Acl {
     table: Arc<AclTable>,
-    /// See [`AclOp::SetDefault`].
-    default: Arc<AclTable>,
+    /// See [`AclOp::SetDefault`]. `None` until a member has recorded its file.
+    default: Option<Arc<AclTable>>,
     pub(super) charges: Charges,
 }
 
@@ -44,13 +44,17 @@ impl Acl {
         self.table.clone()
     }
 
-    pub(crate) fn default_table(&self) -> Arc<AclTable> {
+    pub(crate) fn default_table(&self) -> Option<Arc<AclTable>> {
         self.default.clone()
     }
 
     /// Returns the ACL from which the servers' permissions are derived.
     pub(crate) fn server_table(&self) -> Arc<AclTable> {
-        if self.table.allows_all() { self.default_table() } else { self.table() }
+        if self.table.allows_all() {
+            self.default_table().unwrap_or_default()
+        } else {
+            self.table()
+        }
     }
 }
 
@@ -83,7 +87,7 @@ impl Component for Acl {
     ) -> std::result::Result<AclOutcome, Rejection> {
         match op {
             AclOp::Set(text) => self.table = parse_stored(text),
-            AclOp::SetDefault(text) => self.default = parse_stored(text),
+            AclOp::SetDefault(text) => self.default = Some(parse_stored(text)),
         }
         Ok(AclOutcome::Set)
     }
@@ -103,8 +107,8 @@ impl Component for Acl {
         if !self.table.text().is_empty() {
             out(AclImage::Text(self.table.text().to_owned()))?;
         }
-        if !self.default.text().is_empty() {
-            out(AclImage::DefaultText(self.default.text().to_owned()))?;
+        if let Some(default) = &self.default {
+            out(AclImage::DefaultText(default.text().to_owned()))?;
         }
         let charges = self.charges.by_item.iter().map(|(k, v)| (k.clone(), v.clone()));
         split(charges, PART_ITEMS, |part| out(AclImage::Charges(part)))
@@ -113,7 +117,7 @@ impl Component for Acl {
     fn load_snapshot_part(&mut self, image: AclImage) {
         match image {
             AclImage::Text(text) => self.table = parse_stored(&text),
-            AclImage::DefaultText(text) => self.default = parse_stored(&text),
+            AclImage::DefaultText(text) => self.default = Some(parse_stored(&text)),
             AclImage::Charges(part) => {
                 part.into_iter().for_each(|(item, charge)| self.charges.insert(item, charge));
             }

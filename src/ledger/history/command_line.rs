@@ -122,7 +122,9 @@ pub(super) fn acl_changes(op: &AclOp, acl: &Acl) -> String {
     };
     let (old, new) = match op {
         AclOp::Set(text) => (rules(acl.table().text()), rules(text)),
-        AclOp::SetDefault(text) => (rules(acl.default_table().text()), rules(text)),
+        AclOp::SetDefault(text) => {
+            (rules(acl.default_table().unwrap_or_default().text()), rules(text))
+        }
     };
     let added = new.difference(&old).map(|rule| format!("+ {rule}"));
     let removed = old.difference(&new).map(|rule| format!("- {rule}"));

@@ -272,10 +272,12 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         op: &ComponentOp,
     ) -> Outcome {
         let components = &self.common().components;
+        let server_acl = || lock(&components.acl).server_table();
+        let old_acl = matches!(op, ComponentOp::Acl(_)).then(server_acl);
         let outcome = components
             .run(op, &mut SessionRunner { stripes: self, session, caller })
             .map_or_else(Outcome::Rejected, Outcome::Component);
-        if let ComponentOp::Acl(_) = op {
+        if old_acl.is_some_and(|old| old != server_acl()) {
             self.cx.apply_acl_to_routes();
         }
         outcome

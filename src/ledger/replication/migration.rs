@@ -277,7 +277,9 @@ impl RouteChange<'_> {
         id: u64,
         max_pause: Option<Duration>,
     ) -> RouteOpResult {
-        if self.table().migrations.len() >= MIGRATIONS_MAX {
+        if matches!(kind, MigrationKind::Shards { .. })
+            && self.table().migrations.len() >= MIGRATIONS_MAX
+        {
             return Err(RouteRejection::Full);
         }
         let now = self.now;

@@ -82,7 +82,8 @@ pub const SHARDS_MAX: u32 = 1 << 20;
 pub const GROUPS_MAX: usize = 65_536;
 /// Maximum number of registered nodes.
 pub const NODES_MAX: usize = 65_536;
-/// Maximum number of migrations in progress.
+/// Number of migrations in progress at which no shard migration can start. A group can always start
+/// its one replica migration, so that other groups cannot block its repair.
 pub const MIGRATIONS_MAX: usize = 4_096;
 /// Maximum length of a group name, in bytes. The group's gate is named `g/` followed by the group
 /// name, so the limit leaves two bytes for that prefix.

@@ -11,7 +11,10 @@
 use std::collections::BTreeSet;
 
 use super::state::RouteChange;
-use super::{BALANCER_KEY, GroupId, GroupRow, NodeRow, RouteCommand, RouteRejection, RouteTable};
+use super::{
+    BALANCER_KEY, GroupId, GroupReplica, GroupRow, NodeRow, RouteCommand, RouteRejection,
+    RouteTable,
+};
 use crate::base::tagged::{Decode, Encode};
 use crate::ledger::AclTable;
 
@@ -86,6 +89,10 @@ pub struct ServerPermissions {
 }
 
 impl ServerPermissions {
+    fn may_replicate(&self, group: &str) -> bool {
+        self.serve.contains(group) || self.lock.contains(group)
+    }
+
     /// Returns the key of the lock that elects the rebalancer; `None` without any `serve`.
     pub(crate) fn balancer_key(&self) -> Option<Vec<u8>> {
         let suffix = format!("/{:016x}", self.balancer_id);
@@ -107,7 +114,7 @@ impl NodeRow {
 
     /// Returns whether the server may be a replica of `group`.
     pub(crate) fn may_replicate(&self, group: &str) -> bool {
-        self.may_receive(group) || self.permissions.as_ref().is_some_and(|p| p.lock.contains(group))
+        self.permissions.as_ref().is_none_or(|permissions| permissions.may_replicate(group))
     }
 }
 
@@ -120,6 +127,36 @@ impl RouteTable {
     /// Returns whether the ACL has excluded a server from `group`.
     pub(super) fn is_forbidden(&self, group: &GroupRow, node: &str) -> bool {
         self.nodes.get(node).is_some_and(|node| !node.may_replicate(&group.name))
+    }
+
+    /// Returns the running servers that `acl` would exclude from a serving group, if the group
+    /// would then stop serving, or would lose several possible primaries and could not fail over.
+    pub(in crate::ledger) fn needed_servers_excluded_by<'a>(
+        &self,
+        acl: &AclTable,
+        group: &'a GroupRow,
+    ) -> Option<Vec<&'a str>> {
+        let primary = &group.serving()?.node;
+        let (lost, kept): (Vec<_>, Vec<_>) = group
+            .replicas
+            .iter()
+            .filter(|replica| replica.session.is_some() && !self.is_forbidden(group, &replica.node))
+            .partition(|replica| {
+                let node = self.nodes.get(&replica.node);
+                node.and_then(|node| acl.server_permissions(&node.name, node.client))
+                    .is_some_and(|permissions| !permissions.may_replicate(&group.name))
+            });
+        let in_sync = |replicas: &[&GroupReplica]| replicas.iter().filter(|r| r.in_sync).count();
+        let candidates = |replicas: &[&GroupReplica]| {
+            replicas.iter().filter(|r| r.node == *primary || self.can_take_over(group, r)).count()
+        };
+        let can_elect = candidates(&kept) > 0
+            && !group.is_paused
+            && (!group.settings.require_majority || 2 * kept.len() >= group.replicas.len());
+        let is_needed = lost.iter().any(|replica| replica.node == *primary) && !can_elect
+            || in_sync(&lost) > 0 && in_sync(&kept) < group.settings.min_in_sync as usize
+            || candidates(&lost) > 1 && candidates(&kept) < 2;
+        is_needed.then(|| lost.iter().map(|replica| replica.node.as_str()).collect())
     }
 
     /// Returns whether shards of `from` may move to `to` without an operator's command. Unassigned
@@ -173,6 +210,7 @@ impl RouteChange<'_> {
             }
         }
         for id in affected {
+            self.discard_forbidden_choice(id);
             self.depose_forbidden_primary(id);
             self.evaluate_election(id);
         }

@@ -34,9 +34,9 @@ use super::counts::Counts;
 use super::trace::Trace;
 use super::{RunResult, seeding};
 use crate::base::sync::lock;
-use crate::base::{Result, Rng, SeededRng, simulated_thread, thread};
-use crate::ledger::Ledger;
+use crate::base::{Result, Rng, SeededRng, SessionId, simulated_thread, thread};
 use crate::ledger::replication::{GroupConfig, GroupSpec, ReplicationMode};
+use crate::ledger::{AclOp, Ledger, Request};
 use crate::net::simulated_network::{LinkConditions, SimulatedNetwork};
 use crate::node::Node;
 use crate::store::crash_disk::CrashDisk;
@@ -172,8 +172,14 @@ impl Deployment {
         loop {
             // Compare with the ledger, because a request that has timed out can still take effect.
             let acl = *lock(&self.acl);
-            if self.read_ledger(|ledger| ledger.acl().allows_all()) == Some(!acl.is_empty()) {
-                drop(node.set_acl(acl));
+            if self.read_ledger(|ledger| ledger.acl().allows_all()) == Some(!acl.is_empty())
+                && let Some(leader) = self.leader()
+                && let Some(member) = leader.consensus.get()
+            {
+                // `set_acl` refuses to exclude all servers, but an `acl_file` can still do so.
+                let op = AclOp::Set(acl.to_owned()).into();
+                let request = Request { session: SessionId(0), seq: 0, op };
+                member.submit_early(request, SECOND, Box::new(drop));
             }
             thread::sleep(SECOND / 4);
         }

@@ -128,6 +128,18 @@ def test_primary_that_loses_its_permission_is_replaced(tenants):
     tenants.wait_replicas("pay", *names)
 
 
+def test_acl_that_would_stop_a_group_is_rejected(tenants):
+    tenants.create("pay", "pay-a", "pay-b")
+    for node in (tenants.admin, tenants.cluster[0]):
+        with pytest.raises(tenure.InvalidArgumentError, match=r"group pay .* pay-a, pay-b; grant"):
+            node.admin.set_acl(ACL.replace("pay-*", "pya-*"))
+    tenants.admin.admin.set_acl(ACL + "shop-a tenure/group/shop serve")
+    tenants.create("shop", "shop-a")
+    # The members would fall back to their `acl_file`.
+    with pytest.raises(tenure.InvalidArgumentError, match=r"group shop .* shop-a"):
+        tenants.admin.admin.set_acl("")
+
+
 def test_forged_operations_on_another_group_are_rejected(tenants):
     tenants.admin.admin.set_acl(ACL + "blog-* * lock")
     tenants.create("pay", "pay-a")

@@ -6,7 +6,7 @@ use super::tally::{ElectionBlocker, ElectionTally};
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    ElectionBasis, GroupPhase, GroupProgress, GroupRow, ReplicaPosition, RouteRejection,
+    ElectionBasis, GroupId, GroupPhase, GroupProgress, GroupRow, ReplicaPosition, RouteRejection,
 };
 
 impl RouteChange<'_> {
@@ -105,12 +105,30 @@ impl RouteChange<'_> {
         self.choose(group, &node, ElectionBasis::AcceptedLoss)
     }
 
+    /// Discards an operator's choice of a server that has lost its permission on the group. The
+    /// election would otherwise wait for that server forever.
+    pub(crate) fn discard_forbidden_choice(&mut self, id: GroupId) {
+        if let Some(group) = self.table().groups.get(&id)
+            && let ElectionBasis::FirstPrimary(node) | ElectionBasis::AcceptedLoss(node) =
+                &group.basis
+            && self.table().is_forbidden(group, node)
+        {
+            let mut group = group.clone();
+            group.void_election_of(node);
+            group.discard_choice();
+            self.put_group(group);
+        }
+    }
+
     fn choose(
         &mut self,
         group: GroupRow,
         node: &str,
         basis: fn(String) -> ElectionBasis,
     ) -> RouteOpResult {
+        if self.table().is_forbidden(&group, node) {
+            return Err(RouteRejection::NotPermitted);
+        }
         let id = group.id;
         let progress = self.progress(id).clone();
         self.check_choice(&group, &progress, node)?;

@@ -29,6 +29,10 @@ pub(super) struct RoutesFixture {
 impl RoutesFixture {
     /// Creates a cluster with nodes `n1`, `n2`, ... and 16 shards.
     pub(super) fn new(nodes: usize) -> RoutesFixture {
+        RoutesFixture::with_shards(nodes, 16)
+    }
+
+    pub(super) fn with_shards(nodes: usize, shards: u32) -> RoutesFixture {
         let mut cluster = RoutesFixture {
             ledger: Ledger::new(Params::default()),
             ticks_ms: 1_000,
@@ -38,7 +42,7 @@ impl RoutesFixture {
         for n in 1..=nodes {
             cluster.start(&format!("n{n}"));
         }
-        cluster.execute(RouteCommand::DefineShards(16)).unwrap();
+        cluster.execute(RouteCommand::DefineShards(shards)).unwrap();
         cluster
     }
 

@@ -5,8 +5,8 @@ use super::fixture::RoutesFixture;
 use crate::base::{Key, SessionId, Status, Token};
 use crate::ledger::replication::*;
 use crate::ledger::{
-    AclOp, ClaimOp, ClientOp, ComponentOutcome, ComponentQuery, GateOp, Op, Outcome, Query,
-    Request, RequiredLock, Spec,
+    AclOp, AclTable, ClaimOp, ClientOp, ComponentOutcome, ComponentQuery, GateOp, Op, Outcome,
+    Query, Request, RequiredLock, Spec,
 };
 
 const ACL: &str = "
@@ -23,12 +23,18 @@ n6  * lock
 ";
 
 impl RoutesFixture {
-    fn tenants() -> RoutesFixture {
+    /// Registers six servers as clients.
+    fn clients() -> RoutesFixture {
         let mut c = RoutesFixture::new(6);
         for name in Vec::from_iter(c.sessions.keys().cloned()) {
             let join = RouteOp::Join { spec: Box::new(c.spec(&name)), exited: None };
             c.as_client(&name, join.into()).unwrap();
         }
+        c
+    }
+
+    fn tenants() -> RoutesFixture {
+        let mut c = RoutesFixture::clients();
         c.set_acl(ACL);
         c.group(1, &["n1", "n2"], 0, 3);
         c.group(2, &["n3", "n4"], 4, 7);
@@ -198,4 +204,58 @@ fn server_reads_only_its_own_groups() {
         };
         assert!(sees_g1("n2") && !sees_g1("n4"), "{query:?}");
     }
+}
+
+#[test]
+fn acl_may_exclude_only_servers_that_a_group_can_spare() {
+    let accepts = |c: &RoutesFixture, kept: &[&str]| {
+        let rules = Vec::from_iter(kept.iter().map(|name| format!("{name} tenure/group/g1 serve")));
+        let acl = AclTable::parse(&format!("ops * admin\n{}", rules.join("\n"))).unwrap();
+        acl.check_keeps_groups(&c.ledger).is_ok()
+    };
+    for &mode in ReplicationMode::ALL {
+        let mut c = RoutesFixture::clients();
+        let spec = GroupSpec { config: GroupConfig::new().mode(mode), ..GroupSpec::default() };
+        c.bootstrap(1, &["n1", "n2", "n3"], spec);
+        assert!(accepts(&c, &["n1", "n2"]) && accepts(&c, &["n2", "n3"]), "{mode:?}");
+        assert!(!accepts(&c, &[]) && !accepts(&c, &["n1"]) && !accepts(&c, &["n2"]), "{mode:?}");
+        c.stop("n3");
+        assert_eq!(accepts(&c, &["n1"]), mode == ReplicationMode::Async, "min_in_sync");
+        c.stop("n2");
+        assert!(accepts(&c, &["n1"]) && !accepts(&c, &["n2", "n3"]), "{mode:?}");
+    }
+}
+
+#[test]
+fn choice_of_a_server_ends_with_its_permission() {
+    let mut c = RoutesFixture::clients();
+    let spec = GroupSpec { primary: Some("n1".into()), ..GroupSpec::default() };
+    c.create(1, &["n1", "n2"], spec).unwrap();
+    c.report(1, "n1", ReplicaPosition::Empty);
+    c.set_acl(&ACL.replace("n1", "n5"));
+    c.report(1, "n2", ReplicaPosition::Empty);
+    assert_eq!(c.elected(1), "n2");
+}
+
+#[test]
+fn default_acl_that_does_not_apply_leaves_the_table_alone() {
+    let mut c = RoutesFixture::tenants();
+    let rev = c.table().rev;
+    c.apply(SessionId(0), AclOp::SetDefault(String::new()).into());
+    assert_eq!(c.table().rev, rev);
+    assert!(c.restored().ledger.default_acl().is_some());
+}
+
+#[test]
+fn shard_migrations_cannot_block_a_repair() {
+    let last = MIGRATIONS_MAX as u32;
+    let mut c = RoutesFixture::with_shards(4, last + 1);
+    c.group(1, &["n1"], 0, last);
+    c.bootstrap(2, &["n2"], GroupSpec::default());
+    c.bootstrap(3, &["n3"], GroupSpec::default());
+    for shard in 0..last {
+        c.execute(migrate(shard, "g2")).unwrap();
+    }
+    assert_eq!(c.execute(migrate(last, "g2")), Err(RouteRejection::Full));
+    c.execute(add("g3", "n4")).unwrap();
 }
