@@ -49,6 +49,8 @@ def record(*, failsafe: bool) -> Run:
             fault = pool.submit(interrupt, outage.ledger, start - START)
             for number in range((END - START) * WRITES_PER_SECOND):
                 sleep_until(start + number / WRITES_PER_SECOND)
+                if time.monotonic() >= start + END - START:
+                    break
                 if write(client):
                     run.acknowledged[int((time.monotonic() - start) / BAR_SECONDS)] += 1
                 else:
