@@ -18,6 +18,12 @@ impl Problem {
         Problem { command: Some(command.clone()), ..self.and(format_args!("`{command}` {effect}")) }
     }
 
+    /// Returns the `effect` that was passed to [`Problem::suggest`].
+    pub(crate) fn command_effect(&self) -> Option<&str> {
+        let quoted = format!("`{}` ", self.command.as_ref()?);
+        self.message.rsplit_once(&quoted).map(|(_, effect)| effect)
+    }
+
     fn and(self, clause: impl Display) -> Problem {
         Problem { message: format!("{}; {clause}", self.message), ..self }
     }

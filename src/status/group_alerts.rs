@@ -57,22 +57,31 @@ fn history(status: &StatusView, group: &GroupStatus) -> Option<String> {
     command(status, &format!("group history {}", name_argument(&group.name)))
 }
 
-/// Returns the command that makes a group serve again. Its first problem says why it does not.
-fn remedy(status: &StatusView, group: &GroupStatus) -> Option<String> {
-    let suggested = group.problems.first().and_then(|problem| problem.command.as_deref());
-    match suggested.and_then(|suggested| suggested.split_once(' ')) {
-        // Commands about groups need a quorum.
-        _ if status.leader.is_none() => command(status, "member list"),
-        Some((_program, arguments)) => command(status, arguments),
-        None => history(status, group),
+/// Returns a finding with the command that makes a group serve again. The group's first problem
+/// says why it does not.
+fn outage(status: &StatusView, group: &GroupStatus, title: String, effect: &str) -> Finding {
+    // Commands about groups need a quorum.
+    if status.leader.is_none() {
+        let fix = command(status, "member list");
+        return Finding { fix, ..group_finding(status, group, title, effect) };
     }
+    if let Some(problem) = group.problems.first()
+        && let Some(suggested) = &problem.command
+        && let Some((_program, arguments)) = suggested.split_once(' ')
+        && let Some(command_effect) = problem.command_effect()
+    {
+        // An operator may copy the command without reading the whole status, so its loss is first.
+        let effect = format!("{effect} The suggested command {command_effect}.");
+        let fix = command(status, arguments);
+        return Finding { fix, ..group_finding(status, group, title, &effect) };
+    }
+    group_finding(status, group, title, effect)
 }
 
 pub(super) fn no_primary(status: &StatusView) -> Vec<Finding> {
     let finding = |group: &GroupStatus| {
         let title = format!("Group {} has no primary", escaped(&group.name));
-        let finding = group_finding(status, group, title, "The group rejects writes.");
-        Finding { fix: remedy(status, group), ..finding }
+        outage(status, group, title, "The group rejects writes.")
     };
     status.known_groups().filter(|group| group.primary.is_none()).map(finding).collect()
 }
@@ -136,8 +145,7 @@ pub(super) fn primary_failing(status: &StatusView) -> Vec<Finding> {
     let finding = |group: &GroupStatus| {
         let title = format!("The primary of group {} cannot serve", escaped(&group.name));
         let effect = "It holds the lease, and has not been replaced.";
-        let fix = remedy(status, group);
-        Finding { node: group.primary.clone(), fix, ..group_finding(status, group, title, effect) }
+        Finding { node: group.primary.clone(), ..outage(status, group, title, effect) }
     };
     let with_primary = status.known_groups().filter(|group| group.primary.is_some());
     with_primary.filter(|group| group.primary_fault.is_some()).map(finding).collect()

@@ -277,6 +277,8 @@ def test_every_failover_states_its_loss(group):
     )
     assert group.status()["health"]["level"] == "critical"
     assert "loses all of the group's data" in group.run("group", "status").stdout
+    lead = group.wait_for_alerts("group_no_primary")[0]["text"].partition(" Status: ")[0]
+    assert "loses all of the group's data" in lead
     assert group.ok("group", "accept-loss", "orders", "b").startswith("b is the primary of orders")
     newest = next(row for row in group.rows("EVENTS LIKE 'orders%'") if row["kind"] == "failover")
     assert (newest["kind"], newest["max_loss_ms"]) == ("failover", None)
