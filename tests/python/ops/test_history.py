@@ -147,9 +147,8 @@ def test_blocked_election_is_explained_and_its_record_never_changes(tmp_path):
         assert "tenure/" not in group.command("events")
         for event in story:
             wait_for_log(group.cluster[0], event["text"])
-        gap = poll(lambda: [s for s in timeline(group) if s["to_ms"] == failover["at_ms"]], "gap")[
-            0
-        ]
+        end_ms = failover["at_ms"]
+        gap = poll(lambda: [s for s in timeline(group) if s["to_ms"] == end_ms], "the gap")[0]
         assert gap["primary"] is None
         assert gap["from_ms"] < lost["at_ms"]
         assert blocked["reason"] in gap["reason"]
@@ -176,6 +175,7 @@ def test_replacement_of_a_primary_with_a_failed_disk_is_a_failover(tmp_path):
         assert "a could not serve" in group.promotions()[-1]["text"]
         assert last(history(group), "primary_failing")["holder"] == "a"
         poll(lambda: "group_failover" in group.alerts(), "the failover raises an alert")
+        assert "latest failovers: " in group.command("group", "status", group.name)
 
 
 @contextlib.contextmanager

@@ -37,6 +37,14 @@ fn print_replicas(group: &GroupStatus, out: &Output) -> Result<()> {
     out.table(&rows, COLUMNS, "no replicas")?;
     problem_lines(group).iter().try_for_each(|line| out.text(line))?;
     pending_lease_ttl(group).map_or(Ok(()), |note| out.text(note))?;
+    if !group.recent.failovers.is_empty() {
+        let ages = Vec::from_iter(group.recent.failovers.iter().copied().map(format_duration));
+        out.text(format_args!(
+            "latest failovers: {} ago; `tenure group history {}` gives the reasons",
+            ages.join(", "),
+            Name::new(&group.name).shell_word()
+        ))?;
+    }
     if let Some(loss) = &group.last_loss {
         let age = format_duration(loss.age);
         out.text(format_args!("a failover {age} ago had no bound on its loss: {}", loss.reason))?;
