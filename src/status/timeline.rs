@@ -237,7 +237,7 @@ impl TimelineBuilder {
                 }
             }
             HistoryKind::ElectionBlocked => {
-                self.extend_gap(gap(format!("election blocked: {note}")))
+                self.extend_gap(gap(format!("the election was blocked: {note}")))
             }
             HistoryKind::Recovered => self.extend_gap(gap(note)),
             HistoryKind::PrimaryFailing => {

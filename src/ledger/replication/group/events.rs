@@ -162,7 +162,9 @@ impl RouteChange<'_> {
         if new.is_armed() && !old.is_armed() {
             changes.push("failsafe is armed".to_owned());
         } else if old.is_armed() && !new.is_armed() && new.incumbent().is_some() {
-            changes.push("failsafe is not armed, because a replica sends no promise".to_owned());
+            changes.push("failsafe is not armed".to_owned());
+            let silent = new.others().filter(|replica| !replica.is_promising);
+            changes.extend(silent.map(|replica| format!("{} sends no promise", replica.node)));
         }
         if let Some(backoff) = new.backoff.filter(|_| new.backoff != old.backoff) {
             let delay = format_duration(backoff.delay);
