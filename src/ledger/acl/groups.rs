@@ -146,7 +146,7 @@ impl AclTable {
         if self.is_own_balancer_key(client, key.as_bytes()) {
             return Ok(());
         }
-        Err(forbidden(client, &format!("lacks the `serve` permission on the groups of {key}")))
+        Err(forbidden(client, "lacks the `serve` permission on the groups of this rebalancer"))
     }
 
     pub(super) fn is_own_balancer_key(&self, client: Option<&str>, key: &[u8]) -> bool {

@@ -283,7 +283,8 @@ pub(crate) fn rejection_error(
             invalid(&format!("replica: {node} is down; start it, or choose a running replica"))
         }
         RouteRejection::NoNode => invalid(&format!(
-            "node: {} is not registered; a node registers shortly after it starts",
+            "node: {} is not registered; a node registers shortly after it starts, if it has the \
+             `serve` permission",
             command.map_or_else(String::new, |command| missing_nodes(command, table))
         )),
         RouteRejection::NotActive => error(
