@@ -28,25 +28,16 @@ class _Result:
     """Result of a lock request. If it is abandoned, any granted locks are released."""
 
     def __init__(self) -> None:
-        self._claim: _core.Claim | None = None
-        self._abandoned = False
+        self.claim: _core.Claim | None = None
+        self.abandoned = False
         self.error: Error | None = None
         self.arrived = Flag()
 
     def receive(self, claim: _core.Claim | None, error: Error | None) -> None:
-        self._claim, self.error = claim, error
-        if self._abandoned:
-            self.abandon()
+        self.claim, self.error = claim, error
+        if self.abandoned and claim is not None:
+            claim.release()
         self.arrived.set()
-
-    def assign(self, grants: Sequence[BaseGrant]) -> None:
-        if self._claim is not None:
-            self._claim.assign(grants)
-
-    def abandon(self) -> None:
-        self._abandoned = True
-        if self._claim is not None:
-            self._claim.release()
 
 
 def acquire(
@@ -68,24 +59,28 @@ def acquire(
     keys = [grant.key for grant in grants]
     result = _Result()
     tag = inbox().expect(result.receive)
+    op, is_assigned = None, False
     try:
         op = core.submit_acquire(tag, keys, ttl, timeout, options, owner_id)
-    except BaseException:
-        inbox().forget(tag)
-        raise
-    try:
         while not result.arrived.wait(POLL_INTERVAL_S):
             if stopped():
-                core.cancel(op)
-                result.abandon()
                 return False
         if isinstance(result.error, (BusyError, LockDelayError)):
             raise core.timeout_error(keys) from None
         if result.error is not None:
             raise result.error
-        result.assign(grants)
-    except BaseException:
-        core.cancel(op)
-        result.abandon()
-        raise
+        if result.claim is not None:
+            result.claim.assign(grants)
+        is_assigned = True
+    finally:
+        if not is_assigned:
+            # Signal handlers run at calls, and may raise again, so no call precedes the release.
+            # Even if the submission has raised, the request may have been granted.
+            result.abandoned = True
+            if result.claim is not None:
+                result.claim.release()
+            if op is None:
+                inbox().forget(tag)
+            else:
+                core.cancel(op)
     return True

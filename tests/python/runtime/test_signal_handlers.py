@@ -87,3 +87,30 @@ def test_exception_from_a_signal_handler_leaks_no_lock(start, request, environme
             "s.acquire('k', ttl=3600)", "s.acquire('k', ttl=3600).release()"
         )
     start(program, address).expect("free")
+
+
+INTERRUPTED_SUBMISSION = """
+import sys, time
+import tenure
+from tenure._inbox import inbox
+
+def interrupt(frame, event, function):
+    if event == "c_return" and function.__name__ == "submit_acquire":
+        while not node.locks():
+            time.sleep(0.01)
+        inbox().flush(60)
+        raise KeyboardInterrupt
+
+node = tenure.Node()
+sys.setprofile(interrupt)
+try:
+    node.election("k", ttl=3600).run(print)
+except KeyboardInterrupt:
+    while node.locks():
+        time.sleep(0.01)
+    print("free", flush=True)
+"""
+
+
+def test_lock_that_is_granted_before_its_submission_is_interrupted_is_released(start):
+    start(INTERRUPTED_SUBMISSION).expect("free")
