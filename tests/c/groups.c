@@ -161,8 +161,10 @@ static void maintain_servers(void) {
 static void accept_loss_and_drop(void) {
   crash(&b);
   crash(&a);
+  /* b loses its disk. With its data, it would be elected if a had time to report. */
+  __atomic_store_n(&b.epoch, 0, __ATOMIC_SEQ_CST);
   start(&b);
-  WAIT_UNTIL(reports("\"state\":\"blocked\"") && reports("\"alive\":true"));
+  WAIT_UNTIL(reports("tenure group accept-loss db b") && reports("\"state\":\"blocked\""));
   WAIT_UNTIL(role_of(&b) == TENURE_REPLICA_ROLE_DETACHED);
   OK(tenure_groups_accept_loss(admin, db, NO_BYTES, 0, wait_limit_ms(), fresh(&result), NULL, err));
   CHECK(strcmp(result, "b") == 0);

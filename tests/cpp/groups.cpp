@@ -150,7 +150,7 @@ static void administration(const tenure::Node& admin, const std::string& address
   servers.clear();
   WAIT_UNTIL(!contains(groups.status("db"), R"("alive":true)"));
   const Server b("b", address);
-  WAIT_UNTIL(contains(groups.status("db"), R"("data":"empty")"));
+  WAIT_UNTIL(contains(groups.status("db"), "tenure group accept-loss db b"));
   WAIT_UNTIL(contains(groups.status("db"), R"("state":"blocked")"));
   CHECK(groups.accept_loss("db", std::nullopt, kLimit).value() == "b");
   CHECK(groups.drop("db", /*force=*/true) && groups.list().value() == "[]");
