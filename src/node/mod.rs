@@ -82,6 +82,8 @@ pub use crate::gossip::{PeerChange, PeerState};
 pub use crate::ledger::HANDOVER_RECORD_MAX;
 pub use crate::ledger::{ACL_MAX, ClientUsage, LockMode, REVOKE_REASON_MAX};
 #[cfg(feature = "cluster")]
+pub(crate) use crate::net::EXPIRY_WARNING_S;
+#[cfg(feature = "cluster")]
 #[doc(hidden)]
 pub use crate::net::{CertificateUsage, ChainExpiry, check_external_chain};
 #[cfg(feature = "cluster")]

@@ -6,8 +6,7 @@ use std::time::Duration;
 use super::alerts::{Finding, machine_finding, path_argument};
 use super::format::{escaped, format_duration, name_argument};
 use super::view::{MemberRow, StatusView};
-use crate::net::EXPIRY_WARNING_S;
-use crate::node::{ChainLink, ClientCertificate};
+use crate::node::{ChainLink, ClientCertificate, EXPIRY_WARNING_S};
 
 pub(super) fn expires(status: &StatusView) -> Vec<Finding> {
     let mut clients: Vec<&ClientCertificate> = Vec::new();
