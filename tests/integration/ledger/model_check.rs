@@ -657,7 +657,13 @@ proptest! {
                     want
                 );
                 let events = model.take_events();
-                prop_assert_eq!(&log.take(), &events, "step {}: {:?}", i, &request);
+                let (recorded, others): (Vec<_>, Vec<_>) =
+                    log.take().into_iter().partition(|event| matches!(event, Event::Recorded(_)));
+                prop_assert_eq!(&others, &events, "step {}: {:?}", i, &request);
+                // The model has no history, but each accepted command must add one event to it.
+                let is_command = matches!(request.op, Op::ForceRelease { .. } | Op::Revoke { .. });
+                let is_recorded = is_command && !matches!(want, Outcome::Rejected(_));
+                prop_assert_eq!(recorded.len(), usize::from(is_recorded), "{:?}", &request);
                 script.record_outcome(&request, &want);
                 events.iter().for_each(|e| script.record_event(e));
                 prop_assert_eq!(engine.counts().unwrap().locks, model.locks_in_use());
