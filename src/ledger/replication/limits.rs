@@ -151,7 +151,7 @@ fn check_command(command: &RouteCommand) -> Result<()> {
         RouteCommand::Migrate { ranges, to, max_pause } => {
             if max_pause.is_some_and(|pause| pause < Duration::from_millis(1) || pause > PAUSE_MAX)
             {
-                let cause = format_args!("must be between 1 and {} ms", PAUSE_MAX.as_millis());
+                let cause = format!("must be between 1 and {} ms", PAUSE_MAX.as_millis());
                 return Err(Error::invalid("max_pause", cause));
             }
             check_transfer(ranges, to)
