@@ -16,11 +16,9 @@ tests=(
 
 # Zig provides the macOS system headers, which ring's C code needs.
 scripts/tools.sh zig
-cross_path=$tools/zig/bin:$PATH
-if ! rustup target add $triple >/dev/null 2>&1; then
-  scripts/tools.sh compilers
-  cross_path=$tools/compilers/bin:$cross_path
-fi
+# Releases are built with the minimum supported Rust version, which no other part of test-all uses.
+scripts/tools.sh compilers
+cross_path=$tools/compilers/bin:$tools/zig/bin:$PATH
 
 echo "portable: checking the Rust code, the headers and the Python package for macOS"
 PATH=$cross_path scripts/progress.sh \
