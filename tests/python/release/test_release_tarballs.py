@@ -111,6 +111,8 @@ def test_readme_and_replica_examples_are_included(installed):
 def test_redis_module_fails_over(unpacked, tmp_path, monkeypatch):
     module = unpacked(X86_64.tarball) / "lib/tenure/tenure_redis.so"
     monkeypatch.setattr(redis_group, "MODULE", module)
+    # The members run as `python -m tenure`, and a clean clone has no development build.
+    monkeypatch.setenv("PYTHONPATH", str(unpacked(X86_64.wheel)))
     with redis_group.RedisGroup(tmp_path) as group:
         group.kill(group.write("SET", "k", "v"))
         assert group.read("k") == "v"
