@@ -73,6 +73,7 @@ def test_add_subdirectory(tmp_path):
         assert_prints_version(tmp_path / f"with_{kind}")
 
 
+@pytest.mark.timeout(BUILD_TIMEOUT_S)
 @pytest.mark.parametrize("static", [False, pytest.param(True, marks=SLOW)])
 def test_pkg_config(prefix, tmp_path, static):
     environment = os.environ | {"PKG_CONFIG_PATH": str(prefix / "lib/pkgconfig")}
@@ -82,7 +83,8 @@ def test_pkg_config(prefix, tmp_path, static):
     if static:
         flags = [str(prefix / "lib/libtenure.a") if f == "-ltenure" else f for f in flags]
     out = tmp_path / "consumer"
-    run(["c++", "-std=c++17", CONSUMER / "main.cpp", "-o", out, *flags, f"-Wl,-rpath,{prefix}/lib"])
+    flags.append(f"-Wl,-rpath,{prefix}/lib")
+    run(["c++", "-std=c++17", CONSUMER / "main.cpp", "-o", out, *flags], seconds=BUILD_TIMEOUT_S)
     assert_prints_version(out)
 
 

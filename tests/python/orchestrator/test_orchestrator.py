@@ -17,6 +17,7 @@ START = "2026-01-01T00:00:00+00:00"
 
 
 @pytest.mark.suite("slow")
+@pytest.mark.timeout(20 * LIMIT)
 def test_month_of_minutely_runs_matches_the_golden_journal():
     with tenure.orchestrator.Simulation(START, seed=1) as sim:
         orch, count = sim.orchestrator(), 0
