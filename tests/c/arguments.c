@@ -722,7 +722,7 @@ static void gates(void) {
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_reset(g, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_ping_watchdog(g, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_ping_watchdog(n, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_hold(gate, key, 60000, empty, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_hold(gate, key, 120000, empty, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_hold(gate, key, UINT64_MAX, NO_BYTES, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_hold(g, key, 1000, empty, err));
   BAD_KEY(tenure_gate_hold(gate, k, 1000, empty, err));

@@ -44,7 +44,7 @@ int main(void) {
   canary.object.struct_size = sizeof canary.object;
   memcpy(&o, &canary, sizeof o);
 
-  tenure_node node = open_node("request_timeout_ms", "60000", NULL);
+  tenure_node node = open_node(NULL);
   tenure_catalog_opts opts = TENURE_CATALOG_OPTS_INIT;
   opts.kinds = kind, opts.user = &calls, opts.free = never_freed;
 #define OPEN(n) tenure_catalog_open(n, &opts, &o.catalog, err)

@@ -21,7 +21,7 @@ int main(void) {
   const tenure_bytes bad[] = {{NULL, 5}, {"x", SIZE_MAX}, {"\xff\xfe", 2}, {"", 0}};
   const uint32_t unknown_flag = 2;
   const tenure_replica_host host = idle_host();
-  const tenure_node node = open_node("node_id", "a", "session_ttl_ms", "60000", NULL);
+  const tenure_node node = open_node("node_id", "a", NULL);
   tenure_group_spec spec = TENURE_GROUP_SPEC_INIT;
   tenure_replica replica;
   memset(&canary, 0x5a, sizeof canary);

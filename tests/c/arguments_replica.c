@@ -51,7 +51,7 @@ int main(void) {
   const tenure_bytes db = text("db"), bad[] = {{NULL, 5}, {"x", SIZE_MAX}, {"\xff\xfe", 2}};
   const tenure_log_position start = {0, 0};
   tenure_replica_host host = idle_host();
-  tenure_node node = open_node("session_ttl_ms", "60000", NULL);
+  tenure_node node = open_node(NULL);
   tenure_replica r;
   int frees = 0;
   host.user = &frees, host.free = count_free;

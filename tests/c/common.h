@@ -66,6 +66,7 @@ static inline tenure_schedule singleton(const char *id, const char *kind, tenure
   task->kind = text(kind);
   schedule.id = text(id);
   schedule.scope = TENURE_RUN_SCOPE_SINGLETON;
+  schedule.lease_ms = 60000;
   schedule.tasks = task;
   schedule.task_count = 1;
   return schedule;
@@ -91,13 +92,18 @@ static inline tenure_orchestrator open_orchestrator(tenure_node node) {
  * in-memory. */
 static const char *data_root;
 
-/* Opens a node with these settings: name, value, ..., NULL. */
+/* Opens a node with these settings: name, value, ..., NULL. The other settings tolerate long
+ * stalls, such as those under valgrind. With the defaults, a stall of one second closes a gate. */
 static inline tenure_node open_node(const char *name, ...) {
   tenure_pair settings[16];
   tenure_node_opts opts = TENURE_NODE_OPTS_INIT;
   tenure_node node = {0};
   char path[1024];
   va_list rest;
+  opts.config = text(
+      "gate.refresh_window_ms = 10000\n"
+      "request_timeout_ms = 60000\n"
+      "session_ttl_ms = 60000\n");
   va_start(rest, name);
   for (; name != NULL; name = va_arg(rest, const char *)) {
     settings[opts.setting_count].name = text(name);

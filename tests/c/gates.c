@@ -92,8 +92,8 @@ static void held_lease(tenure_node node) {
   OK(tenure_gate_cell_of(gate, &cell, err));
   CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_resign(gate, 10, err));
   CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_cancel_drain(gate, err));
-  OK(tenure_gate_hold(gate, text("lease"), 10000, NO_BYTES, err));
-  CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_hold(gate, text("lease"), 10000, NO_BYTES, err));
+  OK(tenure_gate_hold(gate, text("lease"), 60000, NO_BYTES, err));
+  CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_hold(gate, text("lease"), 60000, NO_BYTES, err));
   OK(tenure_gate_wait(gate, wait_limit_ms(), &epoch, err));
   tenure_holder *holder = NULL;
   OK(tenure_session_holder(session_of(node), text("lease"), &holder, err));
@@ -107,9 +107,9 @@ static void held_lease(tenure_node node) {
   OK(tenure_gate_cancel_drain(gate, err));
   WAIT_UNTIL(tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
   CHECK(tenure_gate_finish(&p) == TENURE_VERDICT_HELD);
-  CHECK_STATUS(TENURE_ERR_UNAVAILABLE, tenure_gate_resign_to(gate, text("nobody"), 10000, err));
+  CHECK_STATUS(TENURE_ERR_UNAVAILABLE, tenure_gate_resign_to(gate, text("nobody"), 60000, err));
   CHECK(tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
-  OK(tenure_gate_resign(gate, 10000, err));
+  OK(tenure_gate_resign(gate, 60000, err));
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_DRAINING);
   OK(tenure_session_holder(session_of(node), text("lease"), fresh(&holder), err));
   CHECK(holder == NULL);
@@ -131,17 +131,17 @@ static void standby(tenure_node node) {
   static char *json;
   tenure_lock_opts options = TENURE_LOCK_OPTS_INIT;
   options.metadata = text("10.0.0.1:6379");
-  OK(tenure_session_open(node, text("incumbent"), 10000, &other, err));
+  OK(tenure_session_open(node, text("incumbent"), 60000, &other, err));
   OK(tenure_session_try_acquire(other, text("shard"), &options, &token, err));
   OK(tenure_gate_open(node, text("standby"), NULL, &gate, err));
   CHECK(holder_is(gate, "", 0));
-  OK(tenure_gate_hold(gate, text("shard"), 10000, text("10.0.0.2:6379"), err));
+  OK(tenure_gate_hold(gate, text("shard"), 60000, text("10.0.0.2:6379"), err));
   WAIT_UNTIL(holder_is(gate, "10.0.0.1:6379", 1));
   OK(tenure_gate_status(gate, fresh(&json), NULL, err));
   CHECK(strstr(json, "\"holder_hint\":\"incumbent\""));
   OK(tenure_session_release(other, text("shard"), token, err));
   WAIT_UNTIL(holder_is(gate, "10.0.0.2:6379", 1));
-  OK(tenure_gate_resign(gate, 10000, err));
+  OK(tenure_gate_resign(gate, 60000, err));
   WAIT_UNTIL(holder_is(gate, "", 0));
   tenure_session_free(other);
   tenure_gate_free(gate);
@@ -155,10 +155,10 @@ static void closed_while_campaigning(void) {
   uint64_t token;
   static tenure_lock_info *locks;
   size_t count;
-  OK(tenure_session_open(node, text("incumbent"), 10000, &other, err));
+  OK(tenure_session_open(node, text("incumbent"), 60000, &other, err));
   OK(tenure_session_try_acquire(other, text("taken"), NULL, &token, err));
   OK(tenure_gate_open(node, text("waiting"), NULL, &gate, err));
-  OK(tenure_gate_hold(gate, text("taken"), 10000, NO_BYTES, err));
+  OK(tenure_gate_hold(gate, text("taken"), 60000, NO_BYTES, err));
   WAIT_UNTIL(tenure_node_locks(node, text("taken"), text(""), 10, fresh(&locks), &count, NULL) ==
                  TENURE_OK &&
              count == 1 && locks->holders->waiters == 1);
@@ -171,7 +171,7 @@ static void closed_while_campaigning(void) {
 }
 
 static void record_rejects_hold(void) {
-  const tenure_node node = open_node("session_ttl_ms", "60000", NULL);
+  const tenure_node node = open_node(NULL);
   tenure_pending_grant *grant;
   tenure_gate gate;
   OK(tenure_gate_open(node, text("writes"), NULL, &gate, err));

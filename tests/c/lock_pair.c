@@ -39,7 +39,8 @@ __attribute__((noinline)) void measured(tenure_session session, unsigned long co
 int main(int argc, char **argv) {
   const unsigned long count = strtoul(argc > 1 ? argv[1] : "1", NULL, 10);
   uint64_t seed = 2, token;
-  const tenure_node node = open_node(NULL);
+  tenure_node node;
+  OK(tenure_node_open(NULL, &node, err));
   tenure_session own, other;
   OK(tenure_node_session(node, &own, err));
   OK(tenure_session_open(node, text("other"), 86400000, &other, err));

@@ -39,7 +39,7 @@ static int32_t work(void *user, tenure_task task, tenure_error *e) {
         memcmp(info.idempotency_key.ptr, "s//", 3) == 0);
   OK(tenure_task_check(task, &remaining, err));
   OK(tenure_task_stop_reason(task, 0, &reason, err));
-  CHECK(remaining > 0 && remaining <= 15000 && reason == TENURE_STOP_REASON_NONE &&
+  CHECK(remaining > 0 && remaining <= 60000 && reason == TENURE_STOP_REASON_NONE &&
         e->message[0] == 0);
   OK(tenure_task_progress(task, 500, err));
   OK(tenure_task_pace(task, 100, &reason, err));

@@ -8,7 +8,7 @@ static int32_t apply(void *user, const tenure_catalog_batch *batch, tenure_error
 
 #define POISONS(call)                                                                       \
   do {                                                                                      \
-    node = open_node("request_timeout_ms", "60000", NULL);                                  \
+    node = open_node(NULL);                                                                 \
     OK(tenure_catalog_open(node, &opts, &catalog, err));                                    \
     OK(tenure_catalog_change_begin(catalog, &change, err));                                 \
     OK(tenure_catalog_lease_open(catalog, &lease, err));                                    \
@@ -47,7 +47,7 @@ int main(void) {
   POISONS(tenure_catalog_lease_finish(lease, err));
 
   /* After a panic in its free function, a handle remains usable and can be freed again. */
-  node = open_node("request_timeout_ms", "60000", NULL);
+  node = open_node(NULL);
   OK(tenure_catalog_open(node, &opts, &catalog, err));
   OK(tenure_catalog_change_begin(catalog, &change, err));
   OK(tenure_catalog_lease_open(catalog, &lease, err));

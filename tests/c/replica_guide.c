@@ -21,7 +21,7 @@ static void db_start_epoch(void *db, uint64_t epoch) {
 #include "snippet_0.inc"
 
 int main(void) {
-  const tenure_node node = open_node("node_id", "a", "session_ttl_ms", "60000", NULL);
+  const tenure_node node = open_node("node_id", "a", NULL);
   const tenure_bytes name = text("a");
   tenure_group_spec group = TENURE_GROUP_SPEC_INIT;
   tenure_replica replica;

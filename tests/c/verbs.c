@@ -8,7 +8,7 @@
 
 static tenure_session open_session(tenure_node node, const char *name) {
   tenure_session s;
-  OK(tenure_session_open(node, text(name), 10000, &s, err));
+  OK(tenure_session_open(node, text(name), 60000, &s, err));
   return s;
 }
 
@@ -31,14 +31,14 @@ static void one_thread(void) {
   size_t needed;
   OK(tenure_session_holder(b, text("k"), fresh(&holder), err));
   CHECK(equals(holder->node, "one") && holder->token == t1 && holder->remaining_ms > 0 &&
-        holder->remaining_ms <= 10000);
+        holder->remaining_ms <= 60000);
   OK(tenure_session_holder(b, text("free"), fresh(&holder), err));
   CHECK(holder == NULL);
   OK(tenure_session_remaining(a, text("k"), t1, &remaining, err));
-  CHECK(remaining > 0 && remaining <= 10000);
+  CHECK(remaining > 0 && remaining <= 60000);
   OK(tenure_node_locks(node, text("k"), text(""), 10, fresh(&locks), &needed, err));
   CHECK(needed == 1 && equals(locks->key, "k") && equals(locks->holders->node, "one"));
-  OK(tenure_session_renew(a, text("k"), t1, 20000, &remaining, err));
+  OK(tenure_session_renew(a, text("k"), t1, 120000, &remaining, err));
   CHECK(remaining > 0);
 
   /* Exactly one caller claims each tick of a job, regardless of locks on the same key. */
@@ -163,7 +163,7 @@ static void on_done_try_blocking(void *user, int32_t status, uint64_t token,
   x->in_callback[2] = tenure_session_acquire_all(x->session, &key, 1, NULL, 10, &t, NULL);
   x->in_callback[3] = tenure_session_close(x->session, NULL);
   x->in_callback[4] = tenure_node_open(NULL, &n, NULL);
-  x->in_callback[5] = tenure_session_open(x->node, text("z"), 10000, &s, NULL);
+  x->in_callback[5] = tenure_session_open(x->node, text("z"), 60000, &s, NULL);
   x->in_callback[6] = tenure_node_dispatch(x->node, 1, NULL, NULL);
   CHECK(tenure_session_try_acquire(x->session, key, NULL, &t, NULL) == TENURE_OK);
   CHECK(tenure_session_remaining(x->session, key, t, &remaining, NULL) == TENURE_OK &&
@@ -346,7 +346,7 @@ static void watches(void) {
   OK(tenure_node_subscribe(node, on_watch, &holder, &sub, err));
 
   /* An election: campaign, proclaim, leader and contenders. */
-  OK(tenure_election_campaign(a, text("e"), text("v1"), 10000, 0, &t, err));
+  OK(tenure_election_campaign(a, text("e"), text("v1"), 60000, 0, &t, err));
   WAIT_UNTIL(atomic_load(&one.held) == 1 && atomic_load(&all.held) == 1);
   CHECK(strcmp(one.name, "one") == 0 && strcmp(one.text, "v1") == 0 &&
         atomic_load(&one.token) == t);
@@ -360,7 +360,7 @@ static void watches(void) {
   OK(tenure_session_require_ttl(a, text("e"), t, 1, &remaining, err));
   CHECK(remaining > 0);
   CHECK_STATUS(TENURE_ERR_EXPIRED,
-               tenure_session_require_ttl(a, text("e"), t, 60000, &remaining, err));
+               tenure_session_require_ttl(a, text("e"), t, 120000, &remaining, err));
   OK(tenure_session_loss_reason(a, t, &loss, err));
   CHECK(loss == TENURE_LOSS_REASON_NONE);
   uint64_t op;
@@ -390,7 +390,7 @@ static void watches(void) {
   uint8_t secret[TENURE_SECRET_SIZE];
   tenure_session c;
   OK(tenure_session_secret(b, secret, err));
-  OK(tenure_node_take_over(node, text("three"), 10000, (tenure_bytes){secret, sizeof secret}, true,
+  OK(tenure_node_take_over(node, text("three"), 60000, (tenure_bytes){secret, sizeof secret}, true,
                            &c, err));
   OK(tenure_session_inherited(c, &grants, &needed, err));
   CHECK(needed == 1 && equals(grants->key, "e"));
@@ -401,7 +401,7 @@ static void watches(void) {
   OK(tenure_session_release(c, text("e"), number, err));
   WAIT_UNTIL(atomic_load(&all.freed) >= 1);
   CHECK_STATUS(TENURE_ERR_EXPIRED,
-               tenure_node_take_over(node, text("four"), 10000,
+               tenure_node_take_over(node, text("four"), 60000,
                                      (tenure_bytes){secret, sizeof secret}, true, &c, err));
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   CHECK(atomic_load(&one.held) == 3);
@@ -422,11 +422,11 @@ static void logging(void) {
   tenure_node node = open_node(NULL);
   tenure_gate gate;
   OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
-  OK(tenure_gate_hold(gate, text("lease"), 10000, NO_BYTES, err));
+  OK(tenure_gate_hold(gate, text("lease"), 60000, NO_BYTES, err));
   WAIT_UNTIL(atomic_load(&lines) > 0);
   OK(tenure_log_set(TENURE_LOG_LEVEL_OFF, NULL, NULL, err));
   const int before = atomic_load(&lines);
-  OK(tenure_gate_resign(gate, 10000, err));
+  OK(tenure_gate_resign(gate, 60000, err));
   tenure_gate_free(gate);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);

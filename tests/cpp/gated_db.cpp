@@ -189,7 +189,10 @@ struct Primary {
     WAIT_UNTIL(replica->gate().check());
   }
 
-  tenure::Node node = tenure::Node::open({{"node_id", "a"}, {"session_ttl_ms", "60000"}}).value();
+  tenure::Node node = tenure::Node::open({{"node_id", "a"},
+                                          {"session_ttl_ms", "60000"},
+                                          {"gate.refresh_window_ms", "10000"}})
+                          .value();
   std::shared_ptr<Database> host = std::make_shared<Database>();
   std::optional<tenure::Replica> replica;
 };

@@ -44,7 +44,7 @@ static Outcome execute(Storage& storage, int writes) {
 
 struct Server {
   tenure::Node node = tenure::Node::open().value();
-  tenure::Gate gate = node.gate("writes").value();
+  tenure::Gate gate = node.gate("writes", {{"gate.refresh_window_ms", "10000"}}).value();
   Storage storage{gate};
 
   void grant_lease(uint64_t epoch) {

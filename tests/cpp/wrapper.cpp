@@ -290,7 +290,8 @@ static void watches() {
 
 static void gates() {
   auto node = must(tenure::Node::open());
-  auto gate = must(node.gate("g", {{"gate.drain_budget_ms", "1"}}));
+  auto gate =
+      must(node.gate("g", {{"gate.drain_budget_ms", "1"}, {"gate.refresh_window_ms", "10000"}}));
   if (auto permit = gate.enter()) CHECK(!"a gate that was never granted is open");
   CHECK(std::string_view(gate.enter().reason_name()) == "never_granted" &&
         gate.enter().finish() != tenure::Verdict::Held);
@@ -371,7 +372,7 @@ static void gates() {
 
 static void gate_events() {
   auto node = must(tenure::Node::open());
-  auto gate = must(node.gate("g"));
+  auto gate = must(node.gate("g", {{"gate.refresh_window_ms", "10000"}}));
   std::atomic<int> step{0};
   auto events = must(node.subscribe([&](const tenure::Event& e) {
     if (e.kind == tenure::EventKind::GateGranted) {
@@ -410,7 +411,7 @@ static void log() {
   };
   must(tenure::set_log(tenure::LogLevel::Trace, counted));
   auto node = must(tenure::Node::open());
-  auto gate = must(node.gate("logged"));
+  auto gate = must(node.gate("logged", {{"gate.refresh_window_ms", "10000"}}));
   CHECK(!must(gate.leader()));
   must(gate.hold("lease", 10s, "10.0.0.1:6379"));
   WAIT_UNTIL([&] {
@@ -451,7 +452,7 @@ static void fences(const std::string& directory) {
 static void granters() {
   auto controller = must(tenure::Node::open());
   auto server = must(tenure::Node::open());
-  auto gate = must(server.gate("master"));
+  auto gate = must(server.gate("master", {{"gate.refresh_window_ms", "10000"}}));
   {
     auto granter = must(tenure::Granter::open(controller, "controller", 10s, 0ms));
     CHECK(granter.is_leader() && granter.term() != 0);
