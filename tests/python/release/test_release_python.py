@@ -116,7 +116,6 @@ def test_arm_wheel_is_a_client_of_x86_members(start, tmp_path):
 
 
 @pytest.mark.timeout(0)
-@pytest.mark.timeout(6 * SLOW)
 def test_sdist_installs(build, description, monkeypatch, tmp_path):
     # Optimization would take much longer, and does not depend on the sdist's contents.
     monkeypatch.setenv("MATURIN_PEP517_ARGS", "--profile=dev")
