@@ -1,7 +1,7 @@
 #!/bin/sh
 # Prints the parts of pg_catalog that the server takes from PostgreSQL. PGHOST and related
 # variables must name a PostgreSQL 15 server whose template1 is unchanged since initdb:
-#   bindings/sql/postgresql15.sh > bindings/sql/src/engine/postgresql15.txt
+#   programs/sql/postgresql15.sh > programs/sql/src/engine/postgresql15.txt
 PGDATABASE=template1 exec psql -XAtq -F ' ' -v ON_ERROR_STOP=1 <<'SQL'
 SET search_path = pg_catalog;
 SELECT 'aggregates', string_agg(DISTINCT proname, ' ') FROM pg_proc WHERE prokind = 'a';
