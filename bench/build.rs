@@ -17,6 +17,6 @@ fn main() {
     let flags = ["-std=c++17", "-O2", "-Wall", "-Wextra", "-Werror", "-fPIC"];
     run(Command::new(compiler).args(flags).args(["-c", SOURCE, "-o", &object]));
     run(Command::new("ar").args(["crs", &format!("{out}/libreference.a"), &object]));
-    // The `#[link]` attributes are in src/lock/tables.rs, so that only the binary links C++ code.
+    // The `#[link]` attributes are in src/lock/tables.rs.
     println!("cargo::rustc-link-search=native={out}");
 }

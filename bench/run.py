@@ -29,21 +29,20 @@ DATA_DIR = "<data-dir>"
 # Artifacts that cargo builds, with the arguments that select them in an optimized profile.
 CARGO_ARTIFACTS = {
     "tenure-bench": ("--package=tenure-bench", "--bin=tenure-bench"),
-    "libtenure_bench": ("--package=tenure-bench", "--lib"),
-    "libtenure": ("--package=tenure", "--lib", "--features=tenure/capi"),
+    "libtenure": ("--package=tenure-c", "--lib"),
     "extension": ("--package=tenure-python", "--lib"),
     "command": ("--package=tenure-cli", "--bin=tenure"),
 }
-# The library that each C++ program links, and its sources.
+# The sources of each C++ program.
 CPP_PROGRAMS = {
-    "hot": ("libtenure_bench", ["gate/hot.cpp"]),
-    "drain": ("libtenure_bench", ["gate/drain.cpp"]),
-    "shared": ("libtenure_bench", ["gate/shared.cpp"]),
-    "group": ("libtenure", ["gate/group.cpp"]),
-    "routed": ("libtenure_bench", ["shards/routed.cpp"]),
-    "capi": ("libtenure", ["lock/capi.cpp", "lock/reference.cpp"]),
-    "catalog": ("libtenure", ["catalog/catalog.cpp"]),
-    "group-host": ("libtenure", ["groups/host.cpp"]),
+    "hot": ["gate/hot.cpp"],
+    "drain": ["gate/drain.cpp"],
+    "shared": ["gate/shared.cpp"],
+    "group": ["gate/group.cpp"],
+    "routed": ["shards/routed.cpp"],
+    "capi": ["lock/capi.cpp", "lock/reference.cpp"],
+    "catalog": ["catalog/catalog.cpp"],
+    "group-host": ["groups/host.cpp"],
 }
 
 
@@ -195,17 +194,12 @@ class Build:
     def build(self, benchmarks: list[Benchmark]) -> None:
         """Builds each artifact that the benchmarks need, once."""
         needs = {name for b in benchmarks for name in (b.program, *b.needs)}
-        needs |= {library for name, (library, _) in CPP_PROGRAMS.items() if name in needs}
-        if needs & {"kvgate", "redis-module"}:
+        if needs & {"kvgate", "redis-module", *CPP_PROGRAMS}:
             needs.add("libtenure")
         self.out.mkdir(parents=True, exist_ok=True)
 
         self.run_cargo(needs)
         if "libtenure" in needs:
-            # Every cargo build replaces libtenure.so, so the LTO library must come last.
-            if self.profile == "dist":
-                log("building libtenure with link-time optimization")
-                execute("scripts/dist-library.sh")
             execute("scripts/dev-prefix.sh", self.folder)
         steps = {
             "kvgate": self.build_kvgate,
@@ -229,13 +223,11 @@ class Build:
 
     def run_cargo(self, needs: set[str]) -> None:
         names = [name for name in CARGO_ARTIFACTS if name in needs]
-        if self.profile == "dist" and "libtenure" in names:
-            names.remove("libtenure")
         if not names:
             return
         if self.profile == "dev":
             # Selecting packages or features would invalidate the development build.
-            args = ["--workspace", "--lib", "--bins", "--examples"]
+            args = ["--workspace", "--lib", "--bins", "--examples", "--features=tenure-c/inject"]
         else:
             # A single command, because each new feature set recompiles the core.
             selection = dict.fromkeys(arg for name in names for arg in CARGO_ARTIFACTS[name])
@@ -284,19 +276,15 @@ class Build:
         (program,) = (
             message["executable"]
             for message in map(json.loads, cargo.stdout.splitlines())
-            if message.get("executable") and "rlib" in message["target"]["kind"]
+            if message.get("executable") and Path(message["manifest_path"]).parent == ROOT
         )
         self.commands["unit-tests"] = [program]
 
     def build_cpp(self, name: str) -> None:
-        library, sources = CPP_PROGRAMS[name]
-        if library == "libtenure":
-            lib = TARGET / "prefix" / self.folder / "lib"
-            standard, link = "-std=c++17", [lib / "libtenure.so", f"-Wl,-rpath,{lib}"]
-        else:
-            archive = self.cargo_dir / "libtenure_bench.a"
-            standard, link = "-std=c++20", [archive, "-lm", "-ldl", "-lgcc_s"]
-        flags = [standard, *COMPILER_FLAGS, "-pthread", f"-I{ROOT / 'include'}", f"-I{BENCH}"]
+        sources = CPP_PROGRAMS[name]
+        lib = TARGET / "prefix" / self.folder / "lib"
+        link = [lib / "libtenure.so", f"-Wl,-rpath,{lib}"]
+        flags = ["-std=c++20", *COMPILER_FLAGS, "-pthread", f"-I{ROOT / 'include'}", f"-I{BENCH}"]
         program = self.out / name
         execute(os.environ.get("CXX", "c++"), *flags, *sources, "-o", program, *link, cwd=BENCH)
         self.commands[name] = [program]

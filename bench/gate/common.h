@@ -1,8 +1,7 @@
 // Shared parts of the gate benchmarks: access to the library's gate, and clocks.
 #pragma once
-#include <linux/membarrier.h>
 #include <sched.h>
-#include <sys/syscall.h>
+#include <sys/mman.h>
 #include <time.h>
 #include <unistd.h>
 #include <x86intrin.h>
@@ -15,17 +14,11 @@
 #include <cstdlib>
 #include <mutex>
 #include <shared_mutex>
+#include <thread>
 #include <vector>
 
 #include "report.h"
-#include "tenure/permit.h"
-
-extern "C" {
-const tenure_gate_cell *bench_gate_open(uint32_t clock, uint32_t mode);
-void *bench_gate_share(const tenure_gate_cell *cell, uint32_t slots);
-uint64_t bench_gate_drain(const tenure_gate_cell *cell);
-int32_t bench_gate_reopen(const tenure_gate_cell *cell);
-}
+#include "tenure/node.hpp"
 
 inline uint64_t now_ns(clockid_t id) {
   timespec ts;
@@ -44,4 +37,59 @@ inline void pin(int cpu) {
 template <class T>
 inline void keep(T const &value) {
   asm volatile("" : : "r,m"(value) : "memory");
+}
+
+[[noreturn]] inline void fail(const char *message) {
+  fprintf(stderr, "%s\n", message);
+  std::_Exit(1);
+}
+
+// Returns whether `condition` becomes true within `seconds`.
+template <class Condition>
+bool eventually(int seconds, Condition condition) {
+  for (int i = 0; i < 100 * seconds; i++) {
+    if (condition()) return true;
+    std::this_thread::sleep_for(std::chrono::milliseconds(10));
+  }
+  return false;
+}
+
+// Opens a node whose gates use `clock`. The benchmarks occupy every core, and can delay its thread.
+inline tenure::Node open_node(const char *clock = "boottime") {
+  return tenure::Node::open(
+             {{"node_id", "a"}, {"gate.clock", clock}, {"gate.refresh_window_ms", "10000"}})
+      .value();
+}
+
+// Gives the gate a lease under a new epoch. The lease outlasts the benchmark.
+inline void grant(tenure::Gate &gate) {
+  static uint64_t epoch = 0;
+  if (!gate.heartbeat({++epoch, std::chrono::minutes(5), gate.next_nonce().value()})->accepted)
+    fail("a heartbeat was rejected");
+}
+
+inline tenure::Gate open_gate(tenure::Node &node, const char *mode = "block-write") {
+  tenure::Gate gate = node.gate(mode, {{"gate.mode", mode}}).value();
+  grant(gate);
+  return gate;
+}
+
+// Returns whether the gate has switched to the TSC, which it calibrates first.
+inline bool uses_tsc(const tenure::Gate &gate) {
+  const char *expected = R"("clock":"tsc")";
+  return eventually(3, [&] { return gate.status()->find(expected) != std::string::npos; });
+}
+
+// Shares the gate through a new mapping, and returns that.
+inline void *share(tenure::Gate &gate, uint32_t slots) {
+  void *memory = mmap(nullptr, tenure::SharedGate::size(slots), PROT_READ | PROT_WRITE,
+                      MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+  gate.share(tenure::SharedGate::init(memory, slots).value()).value();
+  return memory;
+}
+
+// Drains the gate. Returns the elapsed nanoseconds, or 0 on failure.
+inline uint64_t timed_drain(tenure::Gate &gate) {
+  const uint64_t start = now_ns(CLOCK_MONOTONIC);
+  return gate.drain(std::chrono::seconds(1)) ? now_ns(CLOCK_MONOTONIC) - start : 0;
 }

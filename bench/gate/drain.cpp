@@ -40,17 +40,15 @@ struct Counter {
 };
 
 struct Gate {
-  static inline const tenure_gate_cell *cell = nullptr;
+  static inline tenure::Gate *gate = nullptr;
   static bool enter(tenure_gate_permit *permit) {
-    return tenure_gate_enter(cell, permit) == TENURE_REASON_NONE;
+    return tenure_gate_enter(gate->cell(), permit) == TENURE_REASON_NONE;
   }
   static bool finish(tenure_gate_permit *permit) {
     return tenure_gate_finish(permit) == TENURE_VERDICT_HELD;
   }
-  static uint64_t drain() { return bench_gate_drain(cell); }
-  static void reopen() {
-    if (bench_gate_reopen(cell) != 0) exit(fprintf(stderr, "cannot reopen the gate\n"));
-  }
+  static uint64_t drain() { return timed_drain(*gate); }
+  static void reopen() { grant(*gate); }
 };
 
 struct Results {
@@ -114,8 +112,9 @@ static Results run(uint64_t write_ns, int drains) {
 
 int main(int argc, char **argv) {
   const int drains = argc > 1 ? atoi(argv[1]) : 4000;
-  Gate::cell = bench_gate_open(0, 2);
-  if (!Gate::cell) return fprintf(stderr, "cannot open a gate\n"), 1;
+  tenure::Node node = open_node();
+  tenure::Gate gate = open_gate(node);
+  Gate::gate = &gate;
   int exit_code = 0;
   for (uint64_t write_ns : {500ull, 5000ull, 50000ull}) {
     Results ref = run<Counter>(write_ns, drains), ours = run<Gate>(write_ns, drains);

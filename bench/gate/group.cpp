@@ -1,44 +1,10 @@
 // Compares a write to an `async` replica group with a plain gated write. They alternate in short
 // slices, so that changes in machine speed affect them equally.
-#include <tenure/replica.hpp>
-#include <thread>
-
-#include "common.h"
+#include "idle_host.h"
 
 using namespace std::chrono_literals;
 
 namespace {
-
-struct Host : tenure::ReplicaHost {
-  std::vector<tenure::ReplicationMode> modes() const override {
-    return {tenure::ReplicationMode::Async};
-  }
-  tenure::Result<tenure::Position> position(std::string_view) override {
-    return epoch != 0 ? tenure::Position::at(epoch, 1) : tenure::Position::empty();
-  }
-  tenure::Result<void> follow(std::string_view, const std::optional<tenure::Upstream>&,
-                              uint64_t) override {
-    return {};
-  }
-  tenure::Result<void> promote(std::string_view, uint64_t promoted) override {
-    epoch = promoted;
-    return {};
-  }
-  std::atomic<uint64_t> epoch{0};
-};
-
-[[noreturn]] void fail(const char* message) {
-  fprintf(stderr, "%s\n", message);
-  std::_Exit(1);
-}
-
-template <class Condition>
-void wait_until(Condition condition) {
-  for (int i = 0; !condition(); i++) {
-    if (i == 6000) fail("the group has no primary");
-    std::this_thread::sleep_for(10ms);
-  }
-}
 
 // Returns the mean duration of `write` in ns.
 template <class Write>
@@ -54,10 +20,10 @@ __attribute__((noinline)) double measure(Write write) {
 
 int main(int argc, char** argv) {
   const int rounds = argc > 1 ? atoi(argv[1]) : 301;
-  auto node = tenure::Node::open({{"node_id", "a"}, {"gate.refresh_window_ms", "10000"}}).value();
+  auto node = open_node();
   tenure::Gate owner = node.gate("plain").value();
   owner.hold("lease", 5s).value();
-  auto replica = tenure::Replica::open(node, "db", std::make_shared<Host>()).value();
+  auto replica = tenure::Replica::open(node, "db", std::make_shared<IdleHost>()).value();
   replica.start().value();
   wait_until([&] { return bool(node.groups().create("db", {"a"})); });
   const tenure::GateRef plain = owner;

@@ -117,13 +117,15 @@ static double timed(Loop loop, uint64_t n) {
 
 int main(int argc, char **argv) {
   const int rounds = argc > 1 ? atoi(argv[1]) : 301;
-  g_disabled = bench_gate_open(0, 0);
-  g_log_only = bench_gate_open(0, 1);
-  g_boottime = bench_gate_open(0, 2);
-  g_tsc = bench_gate_open(1, 2);
-  const bool tsc = g_tsc != nullptr;
-  g_shared = bench_gate_share(g_boottime, 2);
-  if (!g_disabled || !g_log_only || !g_shared) return fprintf(stderr, "cannot open a gate\n"), 1;
+  tenure::Node node = open_node(), tsc_node = open_node("tsc");
+  tenure::Gate disabled = open_gate(node, "disabled"), log_only = open_gate(node, "log-only");
+  tenure::Gate on_boottime = open_gate(node), on_tsc = open_gate(tsc_node);
+  g_disabled = disabled.cell();
+  g_log_only = log_only.cell();
+  g_boottime = on_boottime.cell();
+  g_tsc = on_tsc.cell();
+  g_shared = share(on_boottime, 2);
+  const bool tsc = uses_tsc(on_tsc);
   if (!tsc) fprintf(stderr, "the TSC is not usable here: skipping its results\n");
   pin(0);
   std::vector<uint64_t> n(CASES);

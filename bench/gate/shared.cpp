@@ -7,9 +7,9 @@
 
 int main(int argc, char **argv) {
   const int drains = argc > 1 ? atoi(argv[1]) : 1000;
-  const tenure_gate_cell *cell = bench_gate_open(0, 2);
-  void *shared = cell ? bench_gate_share(cell, 1000) : nullptr;
-  if (!shared) return fprintf(stderr, "cannot open a shared gate\n"), 1;
+  tenure::Node node = open_node();
+  tenure::Gate gate = open_gate(node);
+  void *shared = share(gate, 1000);
   const pid_t worker = fork();
   if (worker < 0) return perror("fork"), 1;
   for (tenure_gate_permit permit; worker == 0;) {
@@ -21,8 +21,9 @@ int main(int argc, char **argv) {
   std::vector<double> latencies_ms;
   for (int i = 0; i < drains; i++) {
     usleep(500);
-    const uint64_t elapsed_ns = bench_gate_drain(cell);
-    if (elapsed_ns == 0 || bench_gate_reopen(cell) != 0) break;
+    const uint64_t elapsed_ns = timed_drain(gate);
+    if (elapsed_ns == 0) break;
+    grant(gate);
     latencies_ms.push_back(double(elapsed_ns) / 1e6);
   }
   kill(worker, SIGKILL);

@@ -1,9 +1,6 @@
 // Compares a routed write, which first looks up the gate of a random shard, with a plain gated
 // write. They alternate in short slices, so that changes in machine speed affect them equally.
-#include "../gate/common.h"
-#include "tenure/route.h"
-
-extern "C" const tenure_routes *bench_routes_open(const tenure_gate_cell *cell, uint32_t shards);
+#include "../gate/idle_host.h"
 
 namespace {
 
@@ -48,16 +45,20 @@ int main(int argc, char **argv) {
   const int rounds = argc > 1 ? atoi(argv[1]) : 301;
   const uint64_t n = 4000;
   pin(0);
-  for (const uint32_t clock : {0u, 1u}) {
-    const tenure_gate_cell *cell = bench_gate_open(clock, 2);
-    const char *name = clock == 0 ? "boottime" : "tsc";
-    if (!cell) {
-      fprintf(stderr, "the clock %s is not usable here: skipping its results\n", name);
-      continue;
-    }
+  for (const char *name : {"boottime", "tsc"}) {
     for (const uint32_t shards : {16384u, 1u << 20}) {
-      const tenure_routes *routes = bench_routes_open(cell, shards);
-      if (!routes) return fprintf(stderr, "cannot create a routing table\n"), 1;
+      tenure::Node node = open_node(name);
+      const tenure::Gate gate = open_gate(node);
+      if (name == std::string_view("tsc") && !uses_tsc(gate))
+        return fprintf(stderr, "the TSC is not usable here: skipping its results\n"), 0;
+      auto service = tenure::Shards::open(node, std::make_shared<IdleHost>()).value();
+      service.start().value();
+      service.define(shards).value();
+      wait_until([&] { return bool(node.groups().create("db", {"a"})); });
+      service.migrate("0-" + std::to_string(shards - 1), "db").value();
+      wait_until([&] { return bool(service.enter(shards - 1)); });
+      const tenure_gate_cell *cell = gate.cell();
+      const tenure_routes *routes = service.routes().table();
       std::vector<double> ours, reference;
       for (int r = 0; r < rounds; r++) {
         reference.push_back(double(gated(cell, shards, n)) / double(n));

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use tenure::base::Config;
 use tenure::node::{LockOptions, Node, Session};
-use tenure_bench::report::{median, report};
+
+use crate::report::{median, report};
 
 /// Lock pairs, and bare syncs, per round.
 const SAMPLES_PER_ROUND: usize = 40;

@@ -4,6 +4,7 @@ mod cluster;
 mod durable;
 mod lock;
 mod plan;
+mod report;
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -9,7 +9,8 @@ use tenure::ledger::replication::{
     ReplicationMode, RouteRow, RouteSettings, RouteTable, ShardRange,
 };
 use tenure::replication::{Balancer, GroupPrimary, LoadReport, ShardLoad, ShardOptions};
-use tenure_bench::report::{median, report, target};
+
+use crate::report::{median, report, target};
 
 const SHARDS: u32 = 10_000;
 const NODES: u32 = 100;

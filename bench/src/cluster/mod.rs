@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 use ours::{Members, Preset};
 use servers::{Etcd, Servers, Zookeeper};
 use stats::{Medians, WorkloadStats};
-use tenure_bench::report::{report, target};
+
+use crate::report::{report, target};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::{BenchResult, BoxError};

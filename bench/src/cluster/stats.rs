@@ -1,6 +1,6 @@
 //! Collects samples over several rounds, and reads the resource usage of processes.
 
-use tenure_bench::report::{Reference, median, report};
+use crate::report::{Reference, median, report};
 
 /// Result of a workload: acquire-release pairs per second, and the latency and server CPU time per
 /// pair, in microseconds.

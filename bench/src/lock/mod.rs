@@ -11,7 +11,8 @@ use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::SeqCst};
 
 use tables::{Cpp, Ours, RustMap, Table, Workload};
-use tenure_bench::report::{median, report, target};
+
+use crate::report::{median, report, target};
 
 use crate::BenchResult;
 

@@ -8,9 +8,9 @@ use tenure::engine::{Backend, LedgerReader, MemoryEngine};
 use tenure::ledger::{
     Ledger, LogEntry, LogId, Op, Outcome, Params, RenewalMode, Request, Restore, Spec, Stamp,
 };
-use tenure_bench::report::{report, target};
 
 use super::tables::NullSink;
+use crate::report::{report, target};
 
 const LOCKS: u64 = 1_000_000;
 const SESSIONS: u64 = 1_000;
