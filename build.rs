@@ -1,24 +1,29 @@
-//! Gives the shared library its SONAME and keeps it mapped once loaded.
+//! Selects the implementation of `src/base/platform`, and rejects builds that would be unsafe.
 
 use std::env;
 
+/// Features that weaken the library for a test.
+const TEST_FEATURES: [&str; 2] = ["mutants", "portable"];
+
+fn has_feature(name: &str) -> bool {
+    env::var_os(format!("CARGO_FEATURE_{}", name.to_uppercase())).is_some()
+}
+
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    let var = |name: &str| env::var(name).unwrap_or_default();
 
-    // As in cargo-c, each 0.x minor version has its own SONAME.
-    let soname = match var("CARGO_PKG_VERSION_MAJOR").as_str() {
-        "0" => format!("libtenure.so.0.{}", var("CARGO_PKG_VERSION_MINOR")),
-        major => format!("libtenure.so.{major}"),
-    };
-    if var("CARGO_CFG_TARGET_OS") == "linux" {
-        // Not `rustc-cdylib-link-arg`: cargo passes that to dependent packages too, and the Python
-        // extension must not have the SONAME of the C library.
-        if env::var_os("CARGO_FEATURE_CAPI").is_some() {
-            println!("cargo::rustc-link-arg=-Wl,-soname,{soname}");
-        }
-        // The library's threads may outlive dlclose(), so its code must stay mapped.
-        println!("cargo::rustc-cdylib-link-arg=-Wl,-z,nodelete");
+    println!("cargo::rustc-check-cfg=cfg(linux_api)");
+    match env::var("CARGO_CFG_TARGET_OS").unwrap_or_default().as_str() {
+        "linux" if !has_feature("portable") => println!("cargo::rustc-cfg=linux_api"),
+        "linux" | "macos" => {}
+        // A lease is safe only on a clock that advances during a suspend, and POSIX does not
+        // guarantee such a clock.
+        other => println!("cargo::error=cannot build for {other}: Tenure needs Linux or macOS"),
     }
-    println!("cargo::metadata=include={}/include", var("CARGO_MANIFEST_DIR"));
+
+    if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
+        for feature in TEST_FEATURES.into_iter().filter(|feature| has_feature(feature)) {
+            println!("cargo::error=cannot build a release with the test feature `{feature}`");
+        }
+    }
 }

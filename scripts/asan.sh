@@ -23,7 +23,7 @@ echo "asan: building"
 # The sanitizer's reports need source locations.
 export CARGO_PROFILE_DEV_DEBUG=line-tables-only
 CARGO_TARGET_DIR=$target RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=address" scripts/progress.sh \
-  cargo build --target "$triple" -p tenure -p tenure-python --lib --features inject
+  cargo build --target "$triple" -p tenure-c -p tenure-python --features tenure-c/inject
 built=$target/$triple/debug
 
 echo "asan: C and C++"

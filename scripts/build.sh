@@ -9,7 +9,7 @@ target=${CARGO_TARGET_DIR:-target}
 
 # Cargo resolves the features of dev-dependencies only if it builds a test or an example. With
 # --examples this build has the same features as `cargo test`, so neither invalidates the other.
-scripts/progress.sh cargo build --lib --bins --examples
+scripts/progress.sh cargo build --lib --bins --examples --features tenure-c/inject
 
 site=$("$venv/bin/python" -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
 echo "$PWD/python" >"$site/tenure-dev.pth"

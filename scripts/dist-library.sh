@@ -5,14 +5,8 @@
 # Usage: dist-library.sh [minimal]
 set -euo pipefail
 cd "$(dirname "$0")/.."
-target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-# Cargo skips link-time optimization of a library that is also built as an rlib, and gives both
-# variants the same file name. A separate target directory keeps them from overwriting each other.
-build=$target/libtenure${1:+-$1}
-out=$target/dist${1:+-$1}
+profile=dist${1:+-$1}
+out=$(realpath -m "${CARGO_TARGET_DIR:-target}")/$profile
 
-scripts/progress.sh cargo rustc -p tenure --profile dist --target-dir "$build" --features capi \
-  ${1:+--no-default-features} --lib --crate-type cdylib,staticlib \
-  -- --print "native-static-libs=$build/dist/system-libraries"
-mkdir -p "$out"
-ln -f "$build"/dist/{libtenure.so,libtenure.a,system-libraries} "$out"
+scripts/progress.sh cargo rustc -p tenure-c --profile "$profile" ${1:+--no-default-features} \
+  -- --print "native-static-libs=$out/system-libraries"

@@ -10,8 +10,8 @@ triple=aarch64-apple-darwin
 # The tests of the code that calls src/base/platform, and of clusters on real sockets and disks.
 # Each entry is a substring of test names.
 tests=(
-  base:: crash_recovery:: engine::tests::raft ffi:: gate:: job:: net::socket node::delivery
-  store::dir store::disk
+  base:: crash_recovery:: engine::tests::raft gate:: hazard:: job:: net::socket node::delivery
+  store::dir store::disk table::
 )
 
 # Zig provides the macOS system headers, which ring's C code needs.
@@ -22,7 +22,7 @@ cross_path=$tools/compilers/bin:$tools/zig/bin:$PATH
 
 echo "portable: checking the Rust code, the headers and the Python package for macOS"
 PATH=$cross_path scripts/progress.sh \
-  cargo-zigbuild clippy --target $triple --features tenure/capi -- -D warnings
+  cargo-zigbuild clippy --target $triple -- -D warnings
 object=$(mktemp --suffix .o)
 trap 'rm -f "$object"' EXIT
 flags=(-target aarch64-macos -Wall -Wextra -Werror -I include -c -o "$object")

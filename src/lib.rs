@@ -60,9 +60,6 @@ pub(crate) mod consensus;
 #[doc(hidden)]
 pub mod engine;
 pub mod fence;
-#[cfg(feature = "capi")]
-#[doc(hidden)]
-pub mod ffi;
 #[cfg(any(test, tenure_fuzz))]
 #[doc(hidden)]
 pub mod fuzz;

@@ -54,8 +54,9 @@ int main(int argc, char **argv) {
       auto service = tenure::Shards::open(node, std::make_shared<IdleHost>()).value();
       service.start().value();
       service.define(shards).value();
-      wait_until([&] { return bool(node.groups().create("db", {"a"})); });
-      service.migrate("0-" + std::to_string(shards - 1), "db").value();
+      tenure::GroupOptions group;
+      group.shards = "0-" + std::to_string(shards - 1);
+      wait_until([&] { return bool(node.groups().create("db", {"a"}, group)); });
       wait_until([&] { return bool(service.enter(shards - 1)); });
       const tenure_gate_cell *cell = gate.cell();
       const tenure_routes *routes = service.routes().table();

@@ -39,8 +39,8 @@ else()
   endif()
   # Ninja needs a rule for every file that a program links, so the symlink is a byproduct too.
   add_custom_target(tenure_cargo
-    COMMAND "${CARGO}" rustc --quiet --locked -p tenure --lib --crate-type cdylib,staticlib
-            --features capi --profile ${TENURE_PROFILE} --target-dir "${_target}"
+    COMMAND "${CARGO}" build --quiet --locked -p tenure-c
+            --profile ${TENURE_PROFILE} --target-dir "${_target}"
     COMMAND "${CMAKE_COMMAND}" -E create_symlink "${_lib}/libtenure.so" "${_links}/${_soname}"
     WORKING_DIRECTORY "${_root}"
     BYPRODUCTS "${_lib}/libtenure.so" "${_lib}/libtenure.a" "${_links}/${_soname}"

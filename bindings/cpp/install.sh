@@ -3,7 +3,7 @@
 #
 # Usage: install.sh PREFIX [ARTIFACTS]
 #
-# ARTIFACTS is the output directory of `cargo build --release --features capi`, which contains
+# ARTIFACTS is the output directory of `cargo build --release`, which contains
 # libtenure.so, libtenure.a and tenure. The default is target/release.
 # The installation is relocatable, except that tenure.pc contains PREFIX.
 #

@@ -1,4 +1,4 @@
-// Generated from src/ffi by `make fix`. Do not edit.
+// Generated from bindings/c/src by `make fix`. Do not edit.
 /// @file
 /// The enums of the C API as scoped enums. Each is as stable as its C header.
 #ifndef TENURE_ENUMS_HPP

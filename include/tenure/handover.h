@@ -1,4 +1,4 @@
-/* Generated from src/ffi by `make fix`. Do not edit. */
+/* Generated from bindings/c/src by `make fix`. Do not edit. */
 /**
  * @file
  * Campaigns for a gate's lease in which the host accepts or declines each grant.

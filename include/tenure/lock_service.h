@@ -1,4 +1,4 @@
-/* Generated from src/ffi by `make fix`. Do not edit. */
+/* Generated from bindings/c/src by `make fix`. Do not edit. */
 /**
  * @file
  * Runs a node on an external lock service that the host provides. See docs/guides/plug-ins.md.

@@ -1,4 +1,4 @@
-/* Generated from src/ffi by `make fix`. Do not edit. */
+/* Generated from bindings/c/src by `make fix`. Do not edit. */
 /**
  * @file
  * The maintenance orchestrator: schedules, runs and task handlers. See

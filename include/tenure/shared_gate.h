@@ -1,4 +1,4 @@
-/* Generated from src/ffi by `make fix`. Do not edit. */
+/* Generated from bindings/c/src by `make fix`. Do not edit. */
 /**
  * @file
  * Shared gates: a gate's write path for servers with one process per worker.

@@ -36,24 +36,17 @@ build_source_packages() {
 # Usage: compile CPU
 compile() {
   local triple=$1-unknown-linux-gnu
-  local options=(--locked --profile "$profile" --target "$triple")
+  local options=(--locked --profile "$profile" --target "$triple" --target-dir "$work/programs")
   local output=$triple/${profile/#dev/debug}
 
+  step "$1: C library and command"
+  scripts/progress.sh cargo build "${options[@]}" -p tenure-c -p tenure-cli
   step "$1: wheel"
-  scripts/progress.sh "$venv/bin/maturin" build "${options[@]}" --target-dir "$work/programs" \
+  scripts/progress.sh "$venv/bin/maturin" build "${options[@]}" \
     --compatibility manylinux2014 --auditwheel check -o dist
-  step "$1: command"
-  # Selecting the extension too gives every dependency the features that it has in the wheel, so
-  # that none is compiled again.
-  scripts/progress.sh cargo build "${options[@]}" --target-dir "$work/programs" \
-    -p tenure-python -p tenure-cli --bin tenure
-  step "$1: C library"
-  # scripts/dist-library.sh explains the separate target directory.
-  scripts/progress.sh cargo rustc "${options[@]}" --target-dir "$work/library" \
-    -p tenure --features capi --lib --crate-type cdylib,staticlib
 
   mkdir -p "$work/$1/binaries"
-  ln "$work/programs/$output/tenure" "$work/library/$output"/libtenure.{so,a} "$work/$1/binaries"
+  ln "$work/programs/$output"/{tenure,libtenure.so,libtenure.a} "$work/$1/binaries"
 }
 
 # Installs the libraries, the command and the example configuration files under DESTDIR/usr.

@@ -35,7 +35,7 @@ pub mod sync;
 pub mod tagged;
 #[cfg(feature = "cluster")]
 pub(crate) mod task;
-pub(crate) mod text;
+pub mod text;
 pub mod thread;
 pub mod time;
 pub(crate) mod timekeeping;

@@ -4,9 +4,6 @@
 //! is the constant `false`. With the `mutants` feature, it is true if the environment has
 //! `TENURE_MUTANT=name`.
 
-#[cfg(all(feature = "mutants", not(debug_assertions)))]
-compile_error!("the `mutants` feature adds deliberate bugs and cannot be used in a release build");
-
 #[cfg(not(feature = "mutants"))]
 macro_rules! mutant {
     ($name:literal) => {

@@ -27,7 +27,7 @@ pub(crate) fn count(number: u64, noun: &str) -> String {
 }
 
 /// Truncates `text` to at most `max` bytes, on a character boundary.
-pub(crate) fn truncated(text: &str, max: usize) -> &str {
+pub fn truncated(text: &str, max: usize) -> &str {
     let end = (0..=text.len().min(max)).rev().find(|at| text.is_char_boundary(*at));
     &text[..end.unwrap_or(0)]
 }

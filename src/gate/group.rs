@@ -24,7 +24,6 @@ pub(crate) trait ReplicaWaiter: Send + Sync {
     fn submit(&self, permit: Permit, offset: u64, timeout: Duration, done: WriteCallback);
 
     /// Poisons the group's node.
-    #[cfg(feature = "capi")]
     fn poison_node(&self, reason: &str);
 }
 
@@ -100,6 +99,14 @@ impl GroupGate {
     /// The highest epoch seen, if `epoch` is lower.
     pub fn check_epoch(self, epoch: u64) -> Result<(), u64> {
         self.0.check_epoch(epoch)
+    }
+
+    /// Poisons the group's node, after a panic.
+    #[doc(hidden)]
+    pub fn poison_node(self, reason: &str) {
+        if let Some(waiter) = self.waiter() {
+            waiter.poison_node(reason);
+        }
     }
 
     /// Returns `None` once the replica has been closed, and in a forked child.
@@ -234,7 +241,19 @@ impl From<GroupGate> for RawGroupGate {
 pub struct RawGroupPermit {
     epoch: u64,
     zero: [u64; 2],
-    pub(crate) lease: RawPermit,
+    lease: RawPermit,
+}
+
+impl RawGroupPermit {
+    /// Moves the permit out, and leaves a released permit in its place.
+    ///
+    /// # Safety
+    /// See [`Permit::from_raw`].
+    #[allow(unsafe_code)]
+    pub unsafe fn take(&mut self) -> GroupPermit {
+        // SAFETY: guaranteed by the caller.
+        GroupPermit(unsafe { Permit::from_raw(std::mem::take(&mut self.lease)) })
+    }
 }
 
 impl From<GroupPermit> for RawGroupPermit {

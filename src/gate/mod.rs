@@ -71,11 +71,9 @@ pub(crate) use group::{ReplicaWaiter, wait_for_verdict};
 pub use lease::{GrantReply, Heartbeat, HeartbeatRejection, HeartbeatReply};
 pub use options::{ClockPolicy, GateMode, GateOptions, OnExpiry};
 pub use permit::{GateRef, Permit, RawPermit, Verdict};
-#[cfg(feature = "capi")]
-pub(crate) use platform::{process_barrier, register_barrier};
+pub use platform::{process_barrier, register_barrier};
 pub use publisher::{GateSetup, Publisher};
-#[cfg(feature = "capi")]
-pub(crate) use region::clock_address;
+pub use region::clock_address;
 pub use region::is_wiped_by_kernel;
 pub use route::{
     ROUTE_GATE_BITS, ROUTED_GATES, RouteCells, RouteDenial, RoutePermit, RoutePublisher, RouteRef,

@@ -168,7 +168,7 @@ pub(super) fn is_owned(cell: GateRef, offset: u32) -> bool {
 }
 
 /// Returns the address of the function with which the write path reads the clock.
-pub(crate) fn clock_address() -> u64 {
+pub fn clock_address() -> u64 {
     static ADDRESS: OnceLock<u64> = OnceLock::new();
     *ADDRESS.get_or_init(|| platform::gate_clock() as usize as u64)
 }

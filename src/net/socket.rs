@@ -123,7 +123,7 @@ mod tests {
             for fd in [dialled.as_raw_fd(), accepted.as_raw_fd()] {
                 assert!(fd > 2);
                 assert_eq!(get(fd, libc::IPPROTO_TCP, libc::TCP_NODELAY), 1);
-                #[cfg(all(target_os = "linux", not(feature = "portable")))]
+                #[cfg(linux_api)]
                 assert_eq!(get(fd, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT), 10_000);
                 assert_eq!(get(fd, libc::SOL_SOCKET, libc::SO_KEEPALIVE), 1);
                 // SAFETY: reads a flag of an open descriptor.

@@ -37,7 +37,7 @@ cc -std=c11 $flags -I"$root/tests/c" "$out/freed.c" $library -o "$out/freed" $sy
 # Require the report for the first field, which Rust code stores. Without instrumentation, only the
 # later memcpy of the message would be detected.
 if "$out/freed" 2> "$out/freed.log" || ! grep -q "^WRITE of size 4 " "$out/freed.log" ||
-  ! grep -q "src/ffi/error.rs" "$out/freed.log"; then
+  ! grep -q "bindings/c/src/error.rs" "$out/freed.log"; then
   echo "the sanitizer missed a deliberate use after free in the library" >&2
   exit 1
 fi

@@ -15,7 +15,7 @@ fi
 # The sanitizer's reports need source locations.
 export CARGO_PROFILE_DEV_DEBUG=line-tables-only
 (cd "$root" && RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=thread" CARGO_TARGET_DIR="$target" \
-  scripts/progress.sh cargo rustc -p tenure -Zbuild-std --target "$triple" --lib \
+  scripts/progress.sh cargo rustc -p tenure-c -Zbuild-std --target "$triple" --lib \
   --crate-type staticlib --features inject)
 library=$target/$triple/debug/libtenure.a
 out=$(mktemp -d)

@@ -8,18 +8,19 @@ use std::ffi::c_void;
 use std::mem::MaybeUninit;
 use std::time::Duration;
 
-use super::base::{TENURE_FOREVER, tenure_bytes};
-use crate::base::{Error, Result};
+use tenure::base::{Error, Result};
+
+use crate::base::{TENURE_FOREVER, tenure_bytes};
 
 impl tenure_bytes {
-    pub(super) const EMPTY: tenure_bytes = tenure_bytes { ptr: std::ptr::null(), len: 0 };
+    pub(crate) const EMPTY: tenure_bytes = tenure_bytes { ptr: std::ptr::null(), len: 0 };
 
-    pub(super) fn of(bytes: &[u8]) -> tenure_bytes {
+    pub(crate) fn of(bytes: &[u8]) -> tenure_bytes {
         tenure_bytes { ptr: bytes.as_ptr().cast(), len: bytes.len() }
     }
 
     /// Returns whether an optional argument is omitted. An empty string that is not NULL is given.
-    pub(super) fn is_omitted(self) -> bool {
+    pub(crate) fn is_omitted(self) -> bool {
         self.ptr.is_null() && self.len == 0
     }
 }
@@ -30,7 +31,7 @@ impl tenure_bytes {
 /// `input` must be `{NULL, 0}` or point to readable memory that remains unchanged for `'a`. The
 /// length is checked before anything is read.
 #[inline]
-pub(super) unsafe fn bytes<'a>(input: tenure_bytes, name: &str, max: usize) -> Result<&'a [u8]> {
+pub(crate) unsafe fn bytes<'a>(input: tenure_bytes, name: &str, max: usize) -> Result<&'a [u8]> {
     if input.len > max {
         return Err(too_long(name, input.len, max));
     }
@@ -48,7 +49,7 @@ pub(super) unsafe fn bytes<'a>(input: tenure_bytes, name: &str, max: usize) -> R
 ///
 /// # Safety
 /// As [`bytes`].
-pub(super) unsafe fn text<'a>(input: tenure_bytes, name: &str, max: usize) -> Result<&'a str> {
+pub(crate) unsafe fn text<'a>(input: tenure_bytes, name: &str, max: usize) -> Result<&'a str> {
     // SAFETY: guaranteed by the caller.
     let bytes = unsafe { bytes(input, name, max)? };
     std::str::from_utf8(bytes).map_err(|e| Error::invalid(name, e))
@@ -58,7 +59,7 @@ pub(super) unsafe fn text<'a>(input: tenure_bytes, name: &str, max: usize) -> Re
 ///
 /// # Safety
 /// As [`bytes`].
-pub(super) unsafe fn optional_text<'a>(
+pub(crate) unsafe fn optional_text<'a>(
     input: tenure_bytes,
     name: &str,
     max: usize,
@@ -74,7 +75,7 @@ pub(super) unsafe fn optional_text<'a>(
 ///
 /// # Safety
 /// `input` must be NULL or readable.
-pub(super) unsafe fn optional_value<T: Copy>(input: *const T, name: &str) -> Result<Option<T>> {
+pub(crate) unsafe fn optional_value<T: Copy>(input: *const T, name: &str) -> Result<Option<T>> {
     if !input.is_aligned() {
         return Err(invalid(name, "is misaligned"));
     }
@@ -87,7 +88,7 @@ pub(super) unsafe fn optional_value<T: Copy>(input: *const T, name: &str) -> Res
 /// # Safety
 /// `first` must point to `count` elements that remain unchanged for `'a`. The count is checked
 /// before anything is read.
-pub(super) unsafe fn array<'a, T>(first: *const T, count: usize, name: &str) -> Result<&'a [T]> {
+pub(crate) unsafe fn array<'a, T>(first: *const T, count: usize, name: &str) -> Result<&'a [T]> {
     if count == 0 {
         return Ok(&[]);
     }
@@ -104,7 +105,7 @@ pub(super) unsafe fn array<'a, T>(first: *const T, count: usize, name: &str) -> 
 ///
 /// # Safety
 /// `input` must be NULL or satisfy [`sized`], and everything it points to must be readable.
-pub(super) unsafe fn options<T: Copy>(
+pub(crate) unsafe fn options<T: Copy>(
     input: *const T,
     name: &str,
     min_size: usize,
@@ -114,7 +115,7 @@ pub(super) unsafe fn options<T: Copy>(
 }
 
 /// Returns `count` if it is in `1..=max`.
-pub(super) fn check_limit(name: &str, count: usize, max: usize) -> Result<usize> {
+pub(crate) fn check_limit(name: &str, count: usize, max: usize) -> Result<usize> {
     if !(1..=max).contains(&count) {
         return Err(Error::invalid(name, format_args!("{count} is not in the range 1 to {max}")));
     }
@@ -122,19 +123,19 @@ pub(super) fn check_limit(name: &str, count: usize, max: usize) -> Result<usize>
 }
 
 #[cold]
-pub(super) fn out_of_range(name: &str, value: i64) -> Error {
+pub(crate) fn out_of_range(name: &str, value: i64) -> Error {
     Error::invalid(name, format_args!("unknown value {value}"))
 }
 
 /// An out parameter, validated at the start of a call and written on success.
-pub(super) struct OutParameter<T>(*mut T);
+pub(crate) struct OutParameter<T>(*mut T);
 
 // SAFETY: the caller lends the location for the whole call, whichever thread runs it.
 unsafe impl<T: Send> Send for OutParameter<T> {}
 
 impl<T> OutParameter<T> {
     #[inline]
-    pub(super) fn required(target: *mut T, name: &str) -> Result<OutParameter<T>> {
+    pub(crate) fn required(target: *mut T, name: &str) -> Result<OutParameter<T>> {
         if target.is_null() {
             return Err(invalid(name, "is NULL"));
         }
@@ -142,7 +143,7 @@ impl<T> OutParameter<T> {
     }
 
     #[inline]
-    pub(super) fn optional(target: *mut T, name: &str) -> Result<OutParameter<T>> {
+    pub(crate) fn optional(target: *mut T, name: &str) -> Result<OutParameter<T>> {
         if !target.is_aligned() {
             return Err(invalid(name, "is misaligned"));
         }
@@ -153,7 +154,7 @@ impl<T> OutParameter<T> {
     ///
     /// # Safety
     /// The pointer must be NULL or point to a value.
-    pub(super) unsafe fn get(&self) -> Option<T>
+    pub(crate) unsafe fn get(&self) -> Option<T>
     where
         T: Copy,
     {
@@ -166,7 +167,7 @@ impl<T> OutParameter<T> {
     /// # Safety
     /// The pointer must be NULL or writable.
     #[inline]
-    pub(super) unsafe fn set(self, value: T) {
+    pub(crate) unsafe fn set(self, value: T) {
         if !self.0.is_null() {
             // SAFETY: guaranteed by the caller.
             unsafe { self.0.write(value) };
@@ -176,7 +177,7 @@ impl<T> OutParameter<T> {
 
 /// The opaque pointer that the host's callbacks receive.
 #[derive(Clone, Copy)]
-pub(super) struct UserPointer(pub(super) *mut c_void);
+pub(crate) struct UserPointer(pub(crate) *mut c_void);
 
 // SAFETY: the library never dereferences the pointer. The host is responsible for the thread safety
 // of the data that it points to.
@@ -188,23 +189,23 @@ impl UserPointer {
     /// Returns the pointer. A closure that calls this method captures the whole struct, which is
     /// `Send`. A closure that read the field would capture only the raw pointer, which is not
     /// `Send`.
-    pub(super) fn get(&self) -> *mut c_void {
+    pub(crate) fn get(&self) -> *mut c_void {
         self.0
     }
 }
 
 /// Converts a timeout. [`TENURE_FOREVER`] becomes `None`.
-pub(super) fn timeout(ms: u64) -> Option<Duration> {
+pub(crate) fn timeout(ms: u64) -> Option<Duration> {
     (ms != TENURE_FOREVER).then(|| Duration::from_millis(ms))
 }
 
 /// Exposes a string to the host without copying it.
-pub(super) fn borrow(text: &str) -> tenure_bytes {
+pub(crate) fn borrow(text: &str) -> tenure_bytes {
     tenure_bytes::of(text.as_bytes())
 }
 
 /// Rounds up to milliseconds, so that only a zero duration becomes 0.
-pub(super) fn ms_up(time: Duration) -> u64 {
+pub(crate) fn ms_up(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
@@ -215,7 +216,7 @@ pub(super) fn ms_up(time: Duration) -> u64 {
 /// `input` must be readable for as many bytes as its first field specifies. `T` must be a C struct
 /// that is valid when zeroed.
 #[inline]
-pub(super) unsafe fn sized<T: Copy>(input: *const T, name: &str, min_size: usize) -> Result<T> {
+pub(crate) unsafe fn sized<T: Copy>(input: *const T, name: &str, min_size: usize) -> Result<T> {
     let mut target = MaybeUninit::uninit();
     // SAFETY: guaranteed by the caller.
     unsafe { sized_in(&mut target, input, name, min_size) }.copied()
@@ -227,7 +228,7 @@ pub(super) unsafe fn sized<T: Copy>(input: *const T, name: &str, min_size: usize
 /// # Safety
 /// As [`sized`], and the struct must remain unchanged for `'a`.
 #[inline]
-pub(super) unsafe fn sized_in<'a, T: Copy>(
+pub(crate) unsafe fn sized_in<'a, T: Copy>(
     target: &'a mut MaybeUninit<T>,
     input: *const T,
     name: &str,
@@ -276,7 +277,7 @@ unsafe fn copy_resized<T: Copy>(
 }
 
 /// A size-prefixed output struct. No more than the caller's `struct_size` is written.
-pub(super) struct SizedOut<T> {
+pub(crate) struct SizedOut<T> {
     target: *mut T,
     size: usize,
 }
@@ -312,7 +313,7 @@ impl<T: Copy> SizedOut<T> {
 
 /// Rejects nonzero reserved fields, so that a later version can use them.
 #[inline]
-pub(super) fn reserved(name: &str, values: &[u64]) -> Result<()> {
+pub(crate) fn reserved(name: &str, values: &[u64]) -> Result<()> {
     if values.iter().fold(0, |all, value| all | value) != 0 {
         Err(invalid(name, "a reserved field is not 0"))
     } else {

@@ -49,8 +49,9 @@
 
 use std::ffi::{c_char, c_void};
 
-use super::guard::guard_or;
-use crate::base::{Error, Result, Status};
+use tenure::base::{Error, Result, Status};
+
+use crate::guard::guard_or;
 
 /// ABI version. It changes only when compiled programs would break. Opening a node or a fence fails
 /// with #TENURE_ERR_ABI_MISMATCH unless the header and the library agree on it.
@@ -141,7 +142,7 @@ pub extern "C" fn tenure_abi_version() -> u32 {
 
 /// Fails if the caller's header and the library disagree on a value. `what` names the value: the
 /// ABI version or a memory layout.
-pub(super) fn check_abi(what: &str, header: u64, library: u64) -> Result<()> {
+pub(crate) fn check_abi(what: &str, header: u64, library: u64) -> Result<()> {
     if header == library {
         return Ok(());
     }
@@ -152,6 +153,6 @@ pub(super) fn check_abi(what: &str, header: u64, library: u64) -> Result<()> {
     Err(Error::new(Status::AbiMismatch, text))
 }
 
-pub(super) fn check_abi_version(header: u32) -> Result<()> {
+pub(crate) fn check_abi_version(header: u32) -> Result<()> {
     check_abi("ABI version", header.into(), TENURE_ABI_VERSION.into())
 }

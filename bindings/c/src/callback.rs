@@ -4,15 +4,16 @@ use std::ffi::c_void;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-use super::args::UserPointer;
-use super::base::tenure_error;
-use super::error::error_to_c;
-use super::{foreign, inject};
-use crate::base::{Error, Result, Status, process};
+use tenure::base::{Error, Result, Status, process};
+
+use crate::args::UserPointer;
+use crate::base::tenure_error;
+use crate::error::error_to_c;
+use crate::{foreign, inject};
 
 /// A host callback and its `user` pointer. When the last reference to this struct is dropped, the
 /// host's `free` function is called on `user`.
-pub(super) struct HostCallback<F> {
+pub(crate) struct HostCallback<F> {
     call: F,
     user: UserPointer,
     free: Option<unsafe extern "C-unwind" fn(*mut c_void)>,
@@ -22,7 +23,7 @@ pub(super) struct HostCallback<F> {
 }
 
 impl<F> HostCallback<F> {
-    pub(super) fn new(
+    pub(crate) fn new(
         call: F,
         user: *mut c_void,
         free: Option<unsafe extern "C-unwind" fn(*mut c_void)>,
@@ -40,7 +41,7 @@ impl<F> HostCallback<F> {
     /// Runs `install`, which passes the callback to the Rust API. The library takes ownership of
     /// `user` first, because the Rust API may drop the callback before `install` returns, and that
     /// drop must free `user`. If `install` fails, ownership returns to the host.
-    pub(super) fn register(&self, install: impl FnOnce() -> Result<()>) -> Result<()> {
+    pub(crate) fn register(&self, install: impl FnOnce() -> Result<()>) -> Result<()> {
         self.owns_user.store(true, SeqCst);
         install().inspect_err(|_| self.owns_user.store(false, SeqCst))
     }
@@ -50,7 +51,7 @@ impl<F> HostCallback<F> {
     /// # Errors
     /// The status and message that the callback returned. [`Status::ServiceFailed`] for an
     /// exception or an unknown status.
-    pub(super) fn call(
+    pub(crate) fn call(
         &self,
         callback_name: &str,
         run: impl FnOnce(&F, *mut c_void, *mut tenure_error) -> i32,
@@ -82,7 +83,7 @@ impl<F> HostCallback<F> {
     }
 
     /// Like [`HostCallback::call`], but returns only the error message.
-    pub(super) fn call_for_message(
+    pub(crate) fn call_for_message(
         &self,
         callback_name: &str,
         run: impl FnOnce(&F, *mut c_void, *mut tenure_error) -> i32,
@@ -105,7 +106,7 @@ impl<F> Drop for HostCallback<F> {
 }
 
 /// Fails with the name of the first required callback that `argument` lacks.
-pub(super) fn require_functions(argument: &str, functions: &[(&str, bool)]) -> Result<()> {
+pub(crate) fn require_functions(argument: &str, functions: &[(&str, bool)]) -> Result<()> {
     match functions.iter().find(|(_, is_set)| !is_set) {
         Some((name, _)) => Err(Error::invalid(argument, format_args!("{name} is NULL"))),
         None => Ok(()),
@@ -119,8 +120,8 @@ macro_rules! host_call {
         $self.host.call(Self::NAME, |host, user, err| match host.$function {
             // SAFETY: the host provides the callback, and the arguments outlive the call.
             Some(function) => unsafe { function(user, $($argument,)* err) },
-            None => $crate::base::Status::Unsupported as i32,
+            None => tenure::base::Status::Unsupported as i32,
         })
     };
 }
-pub(super) use host_call;
+pub(crate) use host_call;

@@ -12,23 +12,24 @@ use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::args::{OutParameter, SizedOut, bytes, sized, text};
-use super::base::{tenure_bytes, tenure_error};
-use super::catalog_host::{
+use tenure::base::sync::lock;
+use tenure::base::{Error, Result, Status};
+use tenure::catalog::{
+    Catalog, CatalogChange, CatalogLease, CatalogObject, CatalogOptions, CatalogPosition,
+};
+
+use crate::args::{OutParameter, SizedOut, bytes, sized, text};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::catalog_host::{
     CATALOG_OPTS_MIN_SIZE, CatalogCallbacks, TEXT_MAX, read_step, tenure_catalog_opts,
     tenure_catalog_step,
 };
-use super::guard::{guard_blocking, guard_clone, guard_free, guard_on, guard_or};
-use super::host_slot::guard_free_with;
-use super::log::check_may_block;
-use super::node::{NodeObject, tenure_node};
-use super::table;
-use super::table::HandleObject;
-use crate::base::sync::lock;
-use crate::base::{Error, Result, Status};
-use crate::catalog::{
-    Catalog, CatalogChange, CatalogLease, CatalogObject, CatalogOptions, CatalogPosition,
-};
+use crate::guard::{guard_blocking, guard_clone, guard_free, guard_on, guard_or};
+use crate::host_slot::guard_free_with;
+use crate::log::check_may_block;
+use crate::node::{NodeObject, tenure_node};
+use crate::table;
+use crate::table::HandleObject;
 
 const COMMITTED_MIN_SIZE: usize = size_of::<tenure_catalog_committed>();
 

@@ -7,20 +7,21 @@
 use std::ffi::c_void;
 use std::sync::Arc;
 
-use super::args::{borrow, bytes, out_of_range, reserved, text};
-use super::base::{tenure_bytes, tenure_error};
-use super::callback::HostCallback;
-use super::host_slot::HostSlot;
-use super::schedule::reject_unused;
-use crate::base::{Error, Result, Status};
-use crate::catalog::{
+use tenure::base::{Error, Result, Status};
+use tenure::catalog::{
     CatalogBatch, CatalogEffect, CatalogStep, ObjectEdit, ObjectName, SchemaHost,
 };
 
-pub(super) const CATALOG_OPTS_MIN_SIZE: usize = size_of::<tenure_catalog_opts>();
+use crate::args::{borrow, bytes, out_of_range, reserved, text};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::callback::HostCallback;
+use crate::host_slot::HostSlot;
+use crate::schedule::reject_unused;
+
+pub(crate) const CATALOG_OPTS_MIN_SIZE: usize = size_of::<tenure_catalog_opts>();
 
 /// Maximum length of a step's strings. The ledger enforces tighter limits.
-pub(super) const TEXT_MAX: usize = 4096;
+pub(crate) const TEXT_MAX: usize = 4096;
 
 const DEFINITION_MAX: usize = 64 << 10;
 
@@ -33,8 +34,8 @@ const RENAME: i32 = tenure_catalog_action::Rename as i32;
 const DROP: i32 = tenure_catalog_action::Drop as i32;
 
 /// Adapts the C callbacks to [`SchemaHost`].
-pub(super) struct CatalogCallbacks {
-    pub(super) host: Arc<HostSlot<tenure_catalog_opts>>,
+pub(crate) struct CatalogCallbacks {
+    pub(crate) host: Arc<HostSlot<tenure_catalog_opts>>,
     has_check: bool,
 }
 
@@ -194,7 +195,7 @@ pub struct tenure_catalog_opts {
 ///
 /// # Safety
 /// All strings of the step must satisfy [`text`].
-pub(super) unsafe fn read_step(input: &tenure_catalog_step) -> Result<CatalogStep> {
+pub(crate) unsafe fn read_step(input: &tenure_catalog_step) -> Result<CatalogStep> {
     reserved("step", &input.reserved)?;
     // SAFETY: guaranteed by the caller.
     let read = |input, argument| unsafe { text(input, argument, TEXT_MAX) };
@@ -339,7 +340,7 @@ fn effect_to_c(effect: &CatalogEffect) -> tenure_catalog_effect {
 
 impl CatalogCallbacks {
     /// Validates the callbacks, and passes the adapter to `open`.
-    pub(super) fn register(
+    pub(crate) fn register(
         input: tenure_catalog_opts,
         open: impl FnOnce(Arc<CatalogCallbacks>) -> Result<()>,
     ) -> Result<()> {

@@ -6,16 +6,17 @@
 use std::ffi::c_char;
 use std::time::Duration;
 
-use super::args::{OutParameter, bytes, text};
-use super::base::{tenure_bytes, tenure_error};
-use super::guard::{guard_blocking, guard_clone};
-use super::log::check_may_block;
-use super::node::{NodeObject, tenure_node};
-use super::owned::{OwnedOut, TextOut, json};
-use crate::base::Error;
-use crate::base::ids::NODE_ID_MAX;
-use crate::base::key::KEY_MAX;
-use crate::node::{ACL_MAX, MemberHealth};
+use tenure::base::Error;
+use tenure::base::ids::NODE_ID_MAX;
+use tenure::base::key::KEY_MAX;
+use tenure::node::{ACL_MAX, MemberHealth};
+
+use crate::args::{OutParameter, bytes, text};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::guard::{guard_blocking, guard_clone};
+use crate::log::check_may_block;
+use crate::node::{NodeObject, tenure_node};
+use crate::owned::{OwnedOut, TextOut, json};
 
 /// Flag of tenure_node_remove_member(): remove the member even if that endangers the quorum.
 pub const TENURE_REMOVE_FORCE: u32 = 1;

@@ -3,17 +3,18 @@
 use std::ffi::c_char;
 use std::time::Duration;
 
-use super::args::{OutParameter, bytes, check_limit, timeout};
-use super::base::{tenure_bytes, tenure_error};
-use super::guard::{guard_clone, guard_on};
-use super::holders::{holder_to_c, tenure_holder};
-use super::log::check_may_block;
-use super::node::{NodeObject, tenure_node};
-use super::owned::{OwnedOut, TextOut, json};
-use super::session::{SessionObject, key_from_c, tenure_session};
-use crate::base::Token;
-use crate::base::key::KEY_MAX;
-use crate::node::{LockOptions, METADATA_MAX};
+use tenure::base::Token;
+use tenure::base::key::KEY_MAX;
+use tenure::node::{LockOptions, METADATA_MAX};
+
+use crate::args::{OutParameter, bytes, check_limit, timeout};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::guard::{guard_clone, guard_on};
+use crate::holders::{holder_to_c, tenure_holder};
+use crate::log::check_may_block;
+use crate::node::{NodeObject, tenure_node};
+use crate::owned::{OwnedOut, TextOut, json};
+use crate::session::{SessionObject, key_from_c, tenure_session};
 
 /// Campaigns in an election, waiting in FIFO order. An election is the lock of the same name: its
 /// holder is the leader, and the holder's metadata is the value that the leader proclaims

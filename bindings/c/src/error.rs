@@ -3,11 +3,12 @@
 use std::ffi::{CStr, c_char};
 use std::sync::OnceLock;
 
-use super::base::tenure_error;
-use super::guard::guard_or;
-use crate::base::status::{FATAL, MAYBE_APPLIED, RETRIABLE};
-use crate::base::text::truncated;
-use crate::base::{Error, Result, Status};
+use tenure::base::status::{FATAL, MAYBE_APPLIED, RETRIABLE};
+use tenure::base::text::truncated;
+use tenure::base::{Error, Result, Status};
+
+use crate::base::tenure_error;
+use crate::guard::guard_or;
 
 const _: () = assert!(
     TENURE_IS_RETRIABLE == RETRIABLE
@@ -80,7 +81,7 @@ fn names() -> &'static [(i32, std::ffi::CString, std::ffi::CString)] {
 
 /// Converts a result to a status, and fills in `err` unless it is NULL.
 #[inline]
-pub(super) fn report(err: *mut tenure_error, result: Result<()>) -> i32 {
+pub(crate) fn report(err: *mut tenure_error, result: Result<()>) -> i32 {
     match result {
         Ok(()) => {
             fill(err, Status::Ok, 0, 0, "");
@@ -91,7 +92,7 @@ pub(super) fn report(err: *mut tenure_error, result: Result<()>) -> i32 {
 }
 
 #[cold]
-pub(super) fn report_error(err: *mut tenure_error, e: &Error) -> i32 {
+pub(crate) fn report_error(err: *mut tenure_error, e: &Error) -> i32 {
     fill(err, e.status(), e.os_errno(), e.token(), e.message());
     if e.retry_after_ms() != 0 && !err.is_null() && err.is_aligned() {
         // SAFETY: as in `fill`.
@@ -100,7 +101,7 @@ pub(super) fn report_error(err: *mut tenure_error, e: &Error) -> i32 {
     e.status() as i32
 }
 
-pub(super) fn error_to_c(result: &Result<()>) -> tenure_error {
+pub(crate) fn error_to_c(result: &Result<()>) -> tenure_error {
     let mut out = tenure_error {
         struct_size: 256,
         status: 0,

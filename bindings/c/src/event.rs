@@ -2,17 +2,18 @@
 
 use std::ffi::c_void;
 
-use super::args::{OutParameter, UserPointer, borrow, bytes};
-use super::base::{TENURE_FOREVER, tenure_bytes, tenure_error};
-use super::guard::{guard_clone, guard_on};
-use super::node::{NodeObject, tenure_node};
-use super::reason::{phase_to_c, tenure_reason};
-use super::{foreign, inject};
-use crate::base::Error;
-use crate::base::clock::NS_PER_MS;
-use crate::base::key::KEY_MAX;
-use crate::gate::GateEvent;
-use crate::node::{Event, LossReason, WatchEvent};
+use tenure::base::Error;
+use tenure::base::clock::NS_PER_MS;
+use tenure::base::key::KEY_MAX;
+use tenure::gate::GateEvent;
+use tenure::node::{Event, LossReason, WatchEvent};
+
+use crate::args::{OutParameter, UserPointer, borrow, bytes};
+use crate::base::{TENURE_FOREVER, tenure_bytes, tenure_error};
+use crate::guard::{guard_clone, guard_on};
+use crate::node::{NodeObject, tenure_node};
+use crate::reason::{phase_to_c, tenure_reason};
+use crate::{foreign, inject};
 
 /// Receives the result of an asynchronous operation.
 ///
@@ -109,7 +110,7 @@ pub enum tenure_loss_reason {
     Restored = 11,
 }
 
-pub(super) fn loss_reason_to_c(reason: LossReason) -> tenure_loss_reason {
+pub(crate) fn loss_reason_to_c(reason: LossReason) -> tenure_loss_reason {
     match reason {
         LossReason::Expired => tenure_loss_reason::Expired,
         LossReason::SessionExpired => tenure_loss_reason::SessionExpired,

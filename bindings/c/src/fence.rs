@@ -5,15 +5,16 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
-use super::args::{OutParameter, bytes, text};
-use super::base::{check_abi_version, tenure_bytes, tenure_error};
-use super::guard::{guard, guard_clone, guard_free, guard_on};
-use super::log::{check_may_block, install_panic_hook};
-use super::table;
-use super::table::HandleObject;
-use crate::base::{Error, Result};
-use crate::fence;
-use crate::fence::{EpochFence, FenceGuard};
+use tenure::base::{Error, Result};
+use tenure::fence;
+use tenure::fence::{EpochFence, FenceGuard};
+
+use crate::args::{OutParameter, bytes, text};
+use crate::base::{check_abi_version, tenure_bytes, tenure_error};
+use crate::guard::{guard, guard_clone, guard_free, guard_on};
+use crate::log::{check_may_block, install_panic_hook};
+use crate::table;
+use crate::table::HandleObject;
 
 const PATH_MAX: usize = 4096;
 

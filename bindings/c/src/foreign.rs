@@ -10,7 +10,7 @@
 use std::ffi::{CStr, c_void};
 
 /// Runs a host callback. If it throws, logs the exception and returns `None`.
-pub(super) fn call<R>(callback_name: &str, function: impl FnOnce() -> R) -> Option<R> {
+pub(crate) fn call<R>(callback_name: &str, function: impl FnOnce() -> R) -> Option<R> {
     let result = call_without_logging(function);
     if result.is_none() {
         tracing::error!("ignoring an exception thrown by the host's {callback_name}");
@@ -19,7 +19,7 @@ pub(super) fn call<R>(callback_name: &str, function: impl FnOnce() -> R) -> Opti
 }
 
 /// Like [`call`], but without logging. Used for the log callback itself.
-pub(super) fn call_without_logging<F: FnOnce() -> R, R>(function: F) -> Option<R> {
+pub(crate) fn call_without_logging<F: FnOnce() -> R, R>(function: F) -> Option<R> {
     let mut job = ForeignCall { function: Some(function), result: None };
     let thrown = frame::enter(run::<F, R>, (&raw mut job).cast());
     if !thrown.is_null() {
@@ -73,7 +73,7 @@ mod frame {
     /// Calls `run(job)`, and returns the exception that it threw, or null.
     #[cfg(target_arch = "x86_64")]
     #[unsafe(naked)]
-    pub(super) extern "C-unwind" fn enter(run: CallTrampoline, job: *mut c_void) -> *mut c_void {
+    pub(crate) extern "C-unwind" fn enter(run: CallTrampoline, job: *mut c_void) -> *mut c_void {
         naked_asm!(
             ".pushsection .data.rel.ro.tenure_foreign, \"aw\"",
             ".balign 8",
@@ -103,7 +103,7 @@ mod frame {
     /// Calls `run(job)`, and returns the exception that it threw, or null.
     #[cfg(target_arch = "aarch64")]
     #[unsafe(naked)]
-    pub(super) extern "C-unwind" fn enter(run: CallTrampoline, job: *mut c_void) -> *mut c_void {
+    pub(crate) extern "C-unwind" fn enter(run: CallTrampoline, job: *mut c_void) -> *mut c_void {
         naked_asm!(
             ".pushsection .data.rel.ro.tenure_foreign, \"aw\"",
             ".balign 8",
@@ -179,7 +179,7 @@ mod frame {
     use super::{CallTrampoline, c_void};
 
     /// Calls `run(job)`. Exceptions are not caught on this platform.
-    pub(super) fn enter(run: CallTrampoline, job: *mut c_void) -> *mut c_void {
+    pub(crate) fn enter(run: CallTrampoline, job: *mut c_void) -> *mut c_void {
         run(job);
         std::ptr::null_mut()
     }

@@ -13,22 +13,23 @@ use std::ffi::c_char;
 use std::mem::offset_of;
 use std::time::Duration;
 
-use super::args::{
+use tenure::base::clock::NS_PER_MS;
+use tenure::base::{Config, Error, Result};
+use tenure::gate::{CounterSlot, GateCell, GateMode, Heartbeat, HeartbeatRejection, RawPermit};
+use tenure::node::{Gate, METADATA_MAX};
+
+use crate::args::{
     OutParameter, SizedOut, array, bytes, options, out_of_range, reserved, sized, text,
 };
-use super::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
-use super::guard::{guard_blocking, guard_clone, guard_on, guard_or};
-use super::log::check_may_block;
-use super::node::{NodeObject, apply_settings, tenure_node};
-use super::owned::{OwnedOut, TextOut, json};
-use super::reason::phase_to_c;
-use super::session::key_from_c;
-use super::table;
-use super::table::HandleObject;
-use crate::base::clock::NS_PER_MS;
-use crate::base::{Config, Error, Result};
-use crate::gate::{CounterSlot, GateCell, GateMode, Heartbeat, HeartbeatRejection, RawPermit};
-use crate::node::{Gate, METADATA_MAX};
+use crate::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
+use crate::guard::{guard_blocking, guard_clone, guard_on, guard_or};
+use crate::log::check_may_block;
+use crate::node::{NodeObject, apply_settings, tenure_node};
+use crate::owned::{OwnedOut, TextOut, json};
+use crate::reason::phase_to_c;
+use crate::session::key_from_c;
+use crate::table;
+use crate::table::HandleObject;
 
 /// Size of `tenure_gate_state` in its first release.
 const GATE_STATE_MIN_SIZE: usize = 104;
@@ -46,7 +47,7 @@ const GATE_OPTS_MIN_SIZE: usize = 24;
 const NAME_MAX: usize = 256;
 
 #[derive(Clone)]
-pub(super) struct GateObject(pub(super) Gate);
+pub(crate) struct GateObject(pub(crate) Gate);
 
 impl HandleObject for GateObject {
     const TYPE: u8 = 4;
@@ -708,7 +709,7 @@ pub extern "C" fn tenure_gate_free(gate: tenure_gate) {
 
 /// Fingerprint of the layout that inline code reads. Must equal `TENURE_GATE_LAYOUT_ID`. The first
 /// byte is the layout version, `TENURE_GATE_LAYOUT`.
-pub(super) const GATE_LAYOUT_ID: u64 = u64::from_be_bytes([
+pub(crate) const GATE_LAYOUT_ID: u64 = u64::from_be_bytes([
     2,
     offset_of!(GateCell, epoch) as u8,
     offset_of!(GateCell, boottime) as u8,

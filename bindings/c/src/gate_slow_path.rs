@@ -7,11 +7,12 @@
 use std::ffi::{c_char, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::reason::{tenure_reason, tenure_verdict};
-use crate::gate;
-use crate::gate::{
+use tenure::gate;
+use tenure::gate::{
     DenialReason, GateCell, GateRef, RawPermit, RouteDenial, SharedGate, Verdict, WriteClass,
 };
+
+use crate::reason::{tenure_reason, tenure_verdict};
 
 const ADMITTED: i32 = tenure_reason::None as i32;
 const HELD: i32 = tenure_verdict::Held as i32;
@@ -157,7 +158,7 @@ fn catch_panic<R>(fallback: R, body: impl FnOnce() -> R) -> R {
     })
 }
 
-pub(super) fn verdict_to_c(verdict: Verdict) -> i32 {
+pub(crate) fn verdict_to_c(verdict: Verdict) -> i32 {
     match verdict {
         Verdict::Held => HELD,
         Verdict::Uncertain => UNCERTAIN,

@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
-use super::args::{OutParameter, bytes, ms_up, text, timeout};
-use super::base::{tenure_bytes, tenure_error};
-use super::gate::{TENURE_HEARTBEAT_NONCE, tenure_heartbeat};
-use super::guard::{guard_blocking, guard_clone, guard_on, guard_or};
-use super::log::check_may_block;
-use super::node::{NodeObject, tenure_node};
-use super::owned::OwnedOut;
-use super::session::key_from_c;
-use super::table;
-use super::table::HandleObject;
-use crate::base::key::KEY_MAX;
-use crate::node::Granter;
+use tenure::base::key::KEY_MAX;
+use tenure::node::Granter;
+
+use crate::args::{OutParameter, bytes, ms_up, text, timeout};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::gate::{TENURE_HEARTBEAT_NONCE, tenure_heartbeat};
+use crate::guard::{guard_blocking, guard_clone, guard_on, guard_or};
+use crate::log::check_may_block;
+use crate::node::{NodeObject, tenure_node};
+use crate::owned::OwnedOut;
+use crate::session::key_from_c;
+use crate::table;
+use crate::table::HandleObject;
 
 const NAME_MAX: usize = 256;
 

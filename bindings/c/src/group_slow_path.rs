@@ -3,14 +3,15 @@
 use std::ffi::c_void;
 use std::time::Duration;
 
-use super::args::UserPointer;
-use super::foreign;
-use super::gate_slow_path::verdict_to_c;
-use super::guard::guard_or_poison;
-use super::host_slot::as_host_callback;
-use super::log::check_may_block;
-use crate::base::{Error, Result};
-use crate::gate::{GroupGate, GroupPermit, Permit, RawGroupPermit, RawPermit, Verdict};
+use tenure::base::{Error, Result};
+use tenure::gate::{GroupPermit, RawGroupPermit, Verdict};
+
+use crate::args::UserPointer;
+use crate::foreign;
+use crate::gate_slow_path::verdict_to_c;
+use crate::guard::guard_or_poison;
+use crate::host_slot::as_host_callback;
+use crate::log::check_may_block;
 
 pub type tenure_write_fn = Option<unsafe extern "C-unwind" fn(user: *mut c_void, verdict: i32)>;
 
@@ -64,41 +65,36 @@ pub unsafe extern "C" fn tenure_group_storage_failed_slow_v2(permit: *mut RawGro
 /// # Safety
 /// `permit` must be NULL, misaligned, or point to a permit that no other thread uses.
 unsafe fn take_permit(permit: *mut RawGroupPermit) -> GroupPermit {
-    let raw = if permit.is_null() || !permit.is_aligned() {
-        RawPermit::default()
-    } else {
-        // SAFETY: guaranteed by the caller.
-        std::mem::take(unsafe { &mut (*permit).lease })
-    };
-    // SAFETY: the caller's copy has been released.
-    GroupPermit(unsafe { Permit::from_raw(raw) })
+    let is_valid = !permit.is_null() && permit.is_aligned();
+    // SAFETY: guaranteed by the caller.
+    unsafe { if is_valid { (*permit).take() } else { RawGroupPermit::default().take() } }
 }
 
 /// Runs `body`. A panic poisons the permit's node, and yields `fallback`.
 fn guard_permit<R>(permit: GroupPermit, fallback: R, body: impl FnOnce(GroupPermit) -> R) -> R {
     let gate = permit.gate();
     let poison = |reason: &str| {
-        if let Some(waiter) = gate.and_then(GroupGate::waiter) {
-            waiter.poison_node(reason);
+        if let Some(gate) = gate {
+            gate.poison_node(reason);
         }
     };
     guard_or_poison(fallback, poison, || body(permit))
 }
 
 /// The host's callback for a verdict. Dropping this value runs the callback.
-pub(super) struct VerdictDelivery {
+pub(crate) struct VerdictDelivery {
     done: unsafe extern "C-unwind" fn(user: *mut c_void, verdict: i32),
     user: UserPointer,
     verdict: Verdict,
 }
 
 impl VerdictDelivery {
-    pub(super) fn new(done: tenure_write_fn, user: *mut c_void) -> Result<VerdictDelivery> {
+    pub(crate) fn new(done: tenure_write_fn, user: *mut c_void) -> Result<VerdictDelivery> {
         let done = done.ok_or_else(|| Error::invalid("done", "is NULL"))?;
         Ok(VerdictDelivery { done, user: UserPointer(user), verdict: Verdict::Uncertain })
     }
 
-    pub(super) fn send(mut self, verdict: Verdict) {
+    pub(crate) fn send(mut self, verdict: Verdict) {
         self.verdict = verdict;
     }
 }

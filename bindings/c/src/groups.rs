@@ -16,14 +16,15 @@
 use std::ffi::c_char;
 use std::time::Duration;
 
-use super::args::{OutParameter, optional_text, options, text};
-use super::base::{tenure_bytes, tenure_error, tenure_pair};
-use super::guard::guard_blocking;
-use super::node::{NodeObject, tenure_node};
-use super::owned::{TextOut, json};
-use super::schedule::{map_from_c, string_from_c, strings_from_c};
-use crate::base::{Error, Result};
-use crate::replication::{GroupConfig, GroupSpec, Groups, ShardRange, parse_ranges};
+use tenure::base::{Error, Result};
+use tenure::replication::{GroupConfig, GroupSpec, Groups, ShardRange, parse_ranges};
+
+use crate::args::{OutParameter, optional_text, options, text};
+use crate::base::{tenure_bytes, tenure_error, tenure_pair};
+use crate::guard::guard_blocking;
+use crate::node::{NodeObject, tenure_node};
+use crate::owned::{TextOut, json};
+use crate::schedule::{map_from_c, string_from_c, strings_from_c};
 
 /// Executes a command even if it discards a better copy of the data.
 pub const TENURE_GROUPS_FORCE: u32 = 1;
@@ -32,10 +33,10 @@ pub const TENURE_GROUPS_FORCE: u32 = 1;
 const GROUP_SPEC_MIN_SIZE: usize = 88;
 
 /// Bounds what is read from the caller. The core applies the real limit of each name.
-pub(super) const NAME_MAX: usize = 1024;
+pub(crate) const NAME_MAX: usize = 1024;
 
 /// The migration ID that stands for "no migration was needed".
-pub(super) const NO_MIGRATION: u64 = 0;
+pub(crate) const NO_MIGRATION: u64 = 0;
 
 /// Definition of a new group.
 #[repr(C)]
@@ -489,7 +490,7 @@ fn groups_with_flags(n: &NodeObject, flags: u32) -> Result<Groups> {
 
 /// # Safety
 /// As [`text`].
-pub(super) unsafe fn ranges_from_c(input: tenure_bytes, name: &str) -> Result<Vec<ShardRange>> {
+pub(crate) unsafe fn ranges_from_c(input: tenure_bytes, name: &str) -> Result<Vec<ShardRange>> {
     // SAFETY: guaranteed by the caller.
     parse_ranges(&unsafe { string_from_c(input, name)? })
 }

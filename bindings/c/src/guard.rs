@@ -5,15 +5,16 @@
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::base::tenure_error;
-use super::error::{report, report_error};
-use super::table::{self, HandleObject};
-use super::{inject, log};
-use crate::base::{Error, Result, Status};
+use tenure::base::{Error, Result, Status};
+
+use crate::base::tenure_error;
+use crate::error::{report, report_error};
+use crate::table::{self, HandleObject};
+use crate::{inject, log};
 
 /// Runs a body that needs no handle. Returns the body's status, and writes the details to `err`.
 #[inline]
-pub(super) fn guard(err: *mut tenure_error, body: impl FnOnce() -> Result<()>) -> i32 {
+pub(crate) fn guard(err: *mut tenure_error, body: impl FnOnce() -> Result<()>) -> i32 {
     let run = || {
         inject::call();
         report(err, body())
@@ -24,7 +25,7 @@ pub(super) fn guard(err: *mut tenure_error, body: impl FnOnce() -> Result<()>) -
 
 /// Runs a body on the object behind `handle`. A panic poisons the object's node.
 #[inline]
-pub(super) fn guard_on<T: HandleObject>(
+pub(crate) fn guard_on<T: HandleObject>(
     handle: u64,
     err: *mut tenure_error,
     body: impl FnOnce(&T) -> Result<()>,
@@ -45,7 +46,7 @@ pub(super) fn guard_on<T: HandleObject>(
 
 /// Like [`guard_on`], but passes a clone of the object to the body, so that the handle can be freed
 /// while the body blocks or runs callbacks.
-pub(super) fn guard_clone<T: HandleObject + Clone>(
+pub(crate) fn guard_clone<T: HandleObject + Clone>(
     handle: u64,
     err: *mut tenure_error,
     body: impl FnOnce(T) -> Result<()>,
@@ -67,7 +68,7 @@ pub(super) fn guard_clone<T: HandleObject + Clone>(
 }
 
 /// Like [`guard_clone`], but fails inside a callback, where blocking could deadlock.
-pub(super) fn guard_blocking<T: HandleObject + Clone>(
+pub(crate) fn guard_blocking<T: HandleObject + Clone>(
     handle: u64,
     err: *mut tenure_error,
     body: impl FnOnce(T) -> Result<()>,
@@ -75,12 +76,12 @@ pub(super) fn guard_blocking<T: HandleObject + Clone>(
     guard_clone(handle, err, |object| log::check_may_block().and_then(|()| body(object)))
 }
 
-pub(super) fn guard_free<T: HandleObject>(handle: u64) {
+pub(crate) fn guard_free<T: HandleObject>(handle: u64) {
     guard_or(false, || table::remove::<T>(handle));
 }
 
 /// Runs an infallible body, and returns `fallback` after a panic.
-pub(super) fn guard_or<R>(fallback: R, body: impl FnOnce() -> R) -> R {
+pub(crate) fn guard_or<R>(fallback: R, body: impl FnOnce() -> R) -> R {
     let run = AssertUnwindSafe(|| {
         inject::call();
         body()
@@ -92,7 +93,7 @@ pub(super) fn guard_or<R>(fallback: R, body: impl FnOnce() -> R) -> R {
 }
 
 /// Like [`guard_or`], but passes the message of a panic to `poison`.
-pub(super) fn guard_or_poison<R>(
+pub(crate) fn guard_or_poison<R>(
     fallback: R,
     poison: impl FnOnce(&str),
     body: impl FnOnce() -> R,
@@ -108,7 +109,7 @@ pub(super) fn guard_or_poison<R>(
 }
 
 /// Runs `body` and discards any panic.
-pub(super) fn catch_and_discard(body: impl FnOnce()) {
+pub(crate) fn catch_and_discard(body: impl FnOnce()) {
     if let Err(payload) = catch_unwind(AssertUnwindSafe(body)) {
         discard(payload);
     }

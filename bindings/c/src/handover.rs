@@ -11,13 +11,14 @@
 use std::ffi::c_char;
 use std::time::Duration;
 
-use super::args::bytes;
-use super::base::{tenure_bytes, tenure_error};
-use super::gate::{GateObject, tenure_gate};
-use super::guard::{guard_blocking, guard_on};
-use super::owned::{OwnedOut, TextOut};
-use super::session::key_from_c;
-use crate::node::{HANDOVER_RECORD_MAX, METADATA_MAX};
+use tenure::node::{HANDOVER_RECORD_MAX, METADATA_MAX};
+
+use crate::args::bytes;
+use crate::base::{tenure_bytes, tenure_error};
+use crate::gate::{GateObject, tenure_gate};
+use crate::guard::{guard_blocking, guard_on};
+use crate::owned::{OwnedOut, TextOut};
+use crate::session::key_from_c;
 
 /// Maximum length of a handover record, in bytes.
 pub const TENURE_HANDOVER_RECORD_MAX: usize = 256;

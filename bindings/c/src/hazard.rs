@@ -9,14 +9,14 @@ use std::ptr::null_mut;
 use std::sync::atomic::Ordering::{self, Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicPtr, AtomicUsize};
 
-pub(super) trait Pointer<T> {
+pub(crate) trait Pointer<T> {
     fn load(&self, order: Ordering) -> *mut T;
     fn store(&self, object: *mut T, order: Ordering);
     fn swap(&self, object: *mut T, order: Ordering) -> *mut T;
 }
 
 /// Number of objects that are retired but not yet destroyed.
-pub(super) trait Count {
+pub(crate) trait Count {
     fn load(&self, order: Ordering) -> usize;
     fn add(&self, objects: usize);
     fn subtract(&self, objects: usize);
@@ -60,7 +60,7 @@ shared_words!(AtomicPtr, AtomicUsize);
 /// `fence` is a memory fence that only the model checker needs, because the checker orders
 /// sequentially consistent accesses only at fences.
 #[inline(always)]
-pub(super) fn protect<T>(
+pub(crate) fn protect<T>(
     source: &impl Pointer<T>,
     hazard_slot: &impl Pointer<T>,
     fence: impl Fn(),
@@ -84,7 +84,7 @@ pub(super) fn protect<T>(
 /// `light` is the cheap side of an asymmetric memory barrier. It orders memory accesses only
 /// together with the expensive side, `heavy` in [`collect`].
 #[inline(always)]
-pub(super) fn leave<T>(
+pub(crate) fn leave<T>(
     hazard_slot: &impl Pointer<T>,
     retired_count: &impl Count,
     light: impl Fn(),
@@ -95,7 +95,7 @@ pub(super) fn leave<T>(
 }
 
 /// Retires the object in `source`.
-pub(super) fn unlink<T>(
+pub(crate) fn unlink<T>(
     source: &impl Pointer<T>,
     retired: &mut Vec<*mut T>,
     retired_count: &impl Count,
@@ -106,7 +106,7 @@ pub(super) fn unlink<T>(
 }
 
 /// Removes and returns the retired objects that have no reader. The caller destroys them.
-pub(super) fn collect<T>(
+pub(crate) fn collect<T>(
     retired: &mut Vec<*mut T>,
     retired_count: &impl Count,
     used: impl Fn(*mut T) -> bool,

@@ -1,14 +1,15 @@
 //! Queries for the holders and waiters of locks.
 
-use super::args::{OutParameter, bytes, check_limit, ms_up};
-use super::base::{tenure_bytes, tenure_error};
-use super::guard::guard_on;
-use super::lock::tenure_lock_mode;
-use super::node::{NodeObject, tenure_node};
-use super::owned::{Arena, OwnedOut};
-use super::session::{SessionObject, key_from_c, tenure_session};
-use crate::base::key::{KEY_MAX, Key};
-use crate::node::{Holder, LockMode, Waiter};
+use tenure::base::key::{KEY_MAX, Key};
+use tenure::node::{Holder, LockMode, Waiter};
+
+use crate::args::{OutParameter, bytes, check_limit, ms_up};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::guard::guard_on;
+use crate::lock::tenure_lock_mode;
+use crate::node::{NodeObject, tenure_node};
+use crate::owned::{Arena, OwnedOut};
+use crate::session::{SessionObject, key_from_c, tenure_session};
 
 /// A holder of a lock, or a waiter in its queue.
 #[repr(C)]
@@ -199,7 +200,7 @@ pub unsafe extern "C" fn tenure_node_locks(
     })
 }
 
-pub(super) fn holder_to_c(arena: &mut Arena, holder: Holder) -> tenure_holder {
+pub(crate) fn holder_to_c(arena: &mut Arena, holder: Holder) -> tenure_holder {
     let (mode, units, limit) = mode_to_c(holder.mode);
     tenure_holder {
         node: arena.bytes(holder.node),

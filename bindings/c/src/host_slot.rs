@@ -11,12 +11,13 @@ use std::cell::Cell;
 use std::ffi::c_void;
 use std::sync::{Arc, Condvar, Mutex};
 
-use super::base::tenure_error;
-use super::callback::HostCallback;
-use super::guard::guard_or;
-use super::table::{self, HandleObject};
-use crate::base::sync::lock;
-use crate::base::{Error, Result, Status};
+use tenure::base::sync::lock;
+use tenure::base::{Error, Result, Status};
+
+use crate::base::tenure_error;
+use crate::callback::HostCallback;
+use crate::guard::guard_or;
+use crate::table::{self, HandleObject};
 
 thread_local! {
     /// Number of host callbacks on this thread's stack.
@@ -25,7 +26,7 @@ thread_local! {
 
 /// Runs `run`, and marks this thread as being inside a host callback meanwhile. Such a thread must
 /// not wait for running callbacks, because it would wait for itself.
-pub(super) fn as_host_callback<R>(run: impl FnOnce() -> R) -> R {
+pub(crate) fn as_host_callback<R>(run: impl FnOnce() -> R) -> R {
     struct Leave;
     impl Drop for Leave {
         fn drop(&mut self) {
@@ -37,13 +38,13 @@ pub(super) fn as_host_callback<R>(run: impl FnOnce() -> R) -> R {
     run()
 }
 
-pub(super) fn in_host_callback() -> bool {
+pub(crate) fn in_host_callback() -> bool {
     DEPTH.get() != 0
 }
 
 /// Fails inside a host callback. Closing waits for running callbacks, so a callback that closed a
 /// handle would wait for itself.
-pub(super) fn check_may_close() -> Result<()> {
+pub(crate) fn check_may_close() -> Result<()> {
     if in_host_callback() {
         let message = "cannot close inside a host callback: it would deadlock; use another thread";
         return Err(Error::new(Status::WouldDeadlock, message));
@@ -52,7 +53,7 @@ pub(super) fn check_may_close() -> Result<()> {
 }
 
 /// Invalidates a handle, and then passes its object to `close`.
-pub(super) fn guard_free_with<T: HandleObject + Clone>(handle: u64, close: impl FnOnce(T)) {
+pub(crate) fn guard_free_with<T: HandleObject + Clone>(handle: u64, close: impl FnOnce(T)) {
     guard_or((), || {
         // The lookup fails in a forked child, which must leave the parent's object alone.
         let object = table::pin::<T>(handle).map(|object| object.clone());
@@ -67,7 +68,7 @@ struct SlotState<F> {
 }
 
 /// Holds a host's callbacks until [`HostSlot::release`].
-pub(super) struct HostSlot<F> {
+pub(crate) struct HostSlot<F> {
     state: Mutex<SlotState<F>>,
     returned: Condvar,
 }
@@ -85,7 +86,7 @@ impl<F> Drop for RunningCall<'_, F> {
 impl<F> HostSlot<F> {
     /// Passes a slot for `host` to `open`. The library owns the host's `user` pointer only if
     /// `open` succeeds.
-    pub(super) fn register(
+    pub(crate) fn register(
         host: Arc<HostCallback<F>>,
         open: impl FnOnce(&Arc<HostSlot<F>>) -> Result<()>,
     ) -> Result<()> {
@@ -95,7 +96,7 @@ impl<F> HostSlot<F> {
     }
 
     /// Like [`HostCallback::call`]. Fails with [`Status::Closed`] after [`HostSlot::release`].
-    pub(super) fn call(
+    pub(crate) fn call(
         &self,
         callback_name: &str,
         run: impl FnOnce(&F, *mut c_void, *mut tenure_error) -> i32,
@@ -113,7 +114,7 @@ impl<F> HostSlot<F> {
 
     /// Prevents further callbacks, waits for the running ones, and calls the host's `free`. In a
     /// host callback it does not wait, and the last callback to return calls `free`.
-    pub(super) fn release(&self) {
+    pub(crate) fn release(&self) {
         let mut state = lock(&self.state);
         let host = state.host.take();
         let must_wait = |state: &mut SlotState<F>| state.running != 0 && !in_host_callback();

@@ -14,7 +14,7 @@ mod armed {
         n.checked_sub(1)
     }
 
-    pub(in crate::ffi) fn call() {
+    pub(crate) fn call() {
         let n = CALL.get();
         if n > 0 {
             CALL.set(n - 1);
@@ -22,7 +22,7 @@ mod armed {
         }
     }
 
-    pub(in crate::ffi) fn callback() {
+    pub(crate) fn callback() {
         assert!(
             CALLBACK.fetch_update(SeqCst, SeqCst, count_down) != Ok(1),
             "injected into a callback"
@@ -45,12 +45,12 @@ mod armed {
 }
 
 #[cfg(feature = "inject")]
-pub(super) use armed::{call, callback};
+pub(crate) use armed::{call, callback};
 
 #[cfg(not(feature = "inject"))]
 #[inline(always)]
-pub(super) fn call() {}
+pub(crate) fn call() {}
 
 #[cfg(not(feature = "inject"))]
 #[inline(always)]
-pub(super) fn callback() {}
+pub(crate) fn callback() {}

@@ -1,14 +1,15 @@
-//! The C API. Each function validates its arguments, calls the Rust API in `crate::node` and
+//! The C API. Each function validates its arguments, calls the Rust API in `tenure::node` and
 //! reports the result. The headers in `include/tenure` are generated from these modules.
 //!
 //! Every function runs inside a [`guard`], so no panic reaches C. Objects are identified by handles
 //! from [`table`], so an invalid handle is never dereferenced. `docs/reference/c-api.md` is the
 //! user guide.
 
-#![allow(unsafe_code, non_camel_case_types)]
+#![allow(non_camel_case_types)]
 // Each function's contract is in its Doxygen comment, not under `# Safety`.
 #![allow(clippy::missing_safety_doc)]
-#![deny(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+// Without the `cluster` feature, some helpers have no callers.
+#![cfg_attr(not(feature = "cluster"), allow(dead_code, unused_imports))]
 
 mod args;
 mod base;

@@ -7,20 +7,21 @@ use std::ffi::c_void;
 use std::mem::MaybeUninit;
 use std::time::Duration;
 
-use super::args::{
-    OutParameter, UserPointer, bytes, check_limit, out_of_range, reserved, sized_in, text, timeout,
-};
-use super::base::{tenure_bytes, tenure_error};
-use super::error::error_to_c;
-use super::event::{loss_reason_to_c, tenure_done_fn, tenure_loss_reason};
-use super::guard::{guard_clone, guard_on};
-use super::log::check_may_block;
-use super::session::{SessionObject, key_from_c, tenure_session};
-use super::{foreign, inject};
-use crate::base::{Error, Result, Token};
-use crate::node::{
+use tenure::base::{Error, Result, Token};
+use tenure::node::{
     AcquireId, LockMode, LockOptions, LockTerms, METADATA_MAX, REVOKE_REASON_MAX, Renew,
 };
+
+use crate::args::{
+    OutParameter, UserPointer, bytes, check_limit, out_of_range, reserved, sized_in, text, timeout,
+};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::error::error_to_c;
+use crate::event::{loss_reason_to_c, tenure_done_fn, tenure_loss_reason};
+use crate::guard::{guard_clone, guard_on};
+use crate::log::check_may_block;
+use crate::session::{SessionObject, key_from_c, tenure_session};
+use crate::{foreign, inject};
 
 /// Size of `tenure_lock_opts` in its first release.
 const LOCK_OPTS_MIN_SIZE: usize = 64;
@@ -77,7 +78,7 @@ pub struct tenure_lock_opts {
 
 /// # Safety
 /// As [`lock_terms`].
-pub(super) unsafe fn lock_options(input: *const tenure_lock_opts) -> Result<LockOptions> {
+pub(crate) unsafe fn lock_options(input: *const tenure_lock_opts) -> Result<LockOptions> {
     // SAFETY: guaranteed by the caller.
     unsafe { lock_terms(input) }.map(LockOptions::from)
 }
@@ -86,7 +87,7 @@ pub(super) unsafe fn lock_options(input: *const tenure_lock_opts) -> Result<Lock
 /// `input` must be NULL or readable for its `struct_size`. The struct and its metadata must remain
 /// unchanged for `'a`.
 #[inline(always)]
-pub(super) unsafe fn lock_terms<'a>(input: *const tenure_lock_opts) -> Result<LockTerms<'a>> {
+pub(crate) unsafe fn lock_terms<'a>(input: *const tenure_lock_opts) -> Result<LockTerms<'a>> {
     if input.is_null() {
         return Ok(LockTerms::default());
     }

@@ -4,24 +4,25 @@ use std::ffi::{c_char, c_void};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{OutParameter, ms_up, reserved, sized, text};
-use super::base::{TENURE_FOREVER, tenure_bytes, tenure_error};
-use super::callback::{HostCallback, host_call, require_functions};
-use super::guard::guard;
-use super::node::{open_serving, prepare_open, register_node, tenure_node, tenure_node_opts};
-use crate::base::ids::NODE_ID_MAX;
-use crate::base::{Error, Result, Status};
-use crate::node::Node;
-use crate::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
+use tenure::base::ids::NODE_ID_MAX;
+use tenure::base::{Error, Result, Status};
+use tenure::node::Node;
+use tenure::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
+
+use crate::args::{OutParameter, ms_up, reserved, sized, text};
+use crate::base::{TENURE_FOREVER, tenure_bytes, tenure_error};
+use crate::callback::{HostCallback, host_call, require_functions};
+use crate::guard::guard;
+use crate::node::{open_serving, prepare_open, register_node, tenure_node, tenure_node_opts};
 
 /// Size of `tenure_lock_service` in its first release.
-pub(super) const LOCK_SERVICE_MIN_SIZE: usize = 136;
+pub(crate) const LOCK_SERVICE_MIN_SIZE: usize = 136;
 
 /// Adapts the C callbacks to [`LockService`].
-pub(super) struct HostLockService {
+pub(crate) struct HostLockService {
     node_id: String,
     caps: Capabilities,
-    pub(super) host: Arc<HostCallback<tenure_lock_service>>,
+    pub(crate) host: Arc<HostCallback<tenure_lock_service>>,
 }
 
 /// Capability: every grant has a fencing token from 1 to 2^63 - 1, which is higher than all earlier
@@ -200,7 +201,7 @@ impl HostLockService {
 
     /// # Safety
     /// Everything that the arguments point to must be readable.
-    pub(super) unsafe fn new(input: &tenure_lock_service) -> Result<HostLockService> {
+    pub(crate) unsafe fn new(input: &tenure_lock_service) -> Result<HostLockService> {
         let known = TENURE_LOCK_SERVICE_FENCING
             | TENURE_LOCK_SERVICE_FAIR
             | TENURE_LOCK_SERVICE_LINEARIZABLE_READS;

@@ -17,14 +17,15 @@ use tracing::level_filters::LevelFilter;
 use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
-use super::args::{UserPointer, borrow, text};
-use super::base::{tenure_bytes, tenure_error};
-use super::guard::guard;
-use super::{foreign, inject};
-use crate::base::log_level::{record_level, record_text};
-use crate::base::sync::lock;
-use crate::base::{Error, Result, Status, process};
-use crate::node;
+use tenure::base::log_level::{record_level, record_text};
+use tenure::base::sync::lock;
+use tenure::base::{Error, Result, Status, process};
+use tenure::node;
+
+use crate::args::{UserPointer, borrow, text};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::guard::guard;
+use crate::{foreign, inject};
 
 /// Queue capacity, in lines. Further lines are dropped and counted.
 const QUEUE_CAPACITY: usize = 1024;
@@ -162,7 +163,7 @@ pub unsafe extern "C" fn tenure_log_set(
 }
 
 /// Fails inside a callback, where a blocking call could wait for itself.
-pub(super) fn check_may_block() -> Result<()> {
+pub(crate) fn check_may_block() -> Result<()> {
     if node::in_callback() || IN_LOG_CALLBACK.get() {
         return Err(Error::new(
             Status::WouldDeadlock,
@@ -202,7 +203,7 @@ fn log() -> &'static ProcessLog {
 
 /// Sends panic messages to the log instead of descriptor 2, which the host may have reused for one
 /// of its files. Affects only this library's copy of std.
-pub(super) fn install_panic_hook() {
+pub(crate) fn install_panic_hook() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         if cfg!(test) {

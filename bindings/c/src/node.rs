@@ -7,17 +7,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::args::{OutParameter, array, options, reserved, text};
-use super::base::{check_abi_version, tenure_bytes, tenure_error, tenure_pair};
-use super::guard::{guard, guard_blocking, guard_clone, guard_on, guard_or};
-use super::log::check_may_block;
-use super::owned::{TextOut, json};
-use super::session::SessionObject;
-use super::table::HandleObject;
-use super::{log, table};
-use crate::base::sync::lock;
-use crate::base::{Config, Error, Result, Status};
-use crate::node::{Node, Watch};
+use tenure::base::sync::lock;
+use tenure::base::{Config, Error, Result, Status};
+use tenure::node::{Node, Watch};
+
+use crate::args::{OutParameter, array, options, reserved, text};
+use crate::base::{check_abi_version, tenure_bytes, tenure_error, tenure_pair};
+use crate::guard::{guard, guard_blocking, guard_clone, guard_on, guard_or};
+use crate::log::check_may_block;
+use crate::owned::{TextOut, json};
+use crate::session::SessionObject;
+use crate::table::HandleObject;
+use crate::{log, table};
 
 /// Size of `tenure_node_opts` in its first release.
 const NODE_OPTS_MIN_SIZE: usize = 40;
@@ -25,8 +26,8 @@ const NODE_OPTS_MIN_SIZE: usize = 40;
 const ADDRESSES_MAX: usize = 1 << 16;
 
 #[derive(Clone)]
-pub(super) struct NodeObject {
-    pub(super) node: Node,
+pub(crate) struct NodeObject {
+    pub(crate) node: Node,
     shared: Arc<NodeHandleState>,
 }
 
@@ -38,7 +39,7 @@ struct NodeHandleState {
     next_watch: AtomicU64,
 }
 
-pub(super) trait OpenWatch: Send + Sync {
+pub(crate) trait OpenWatch: Send + Sync {
     /// As [`Watch::close`].
     fn close(&self);
 }
@@ -50,17 +51,17 @@ impl<E: Send + Sync + 'static> OpenWatch for Watch<E> {
 }
 
 impl NodeObject {
-    pub(super) fn default_session(&self) -> u64 {
+    pub(crate) fn default_session(&self) -> u64 {
         self.shared.session
     }
 
-    pub(super) fn add_watch(&self, watch: impl OpenWatch + 'static) -> u64 {
+    pub(crate) fn add_watch(&self, watch: impl OpenWatch + 'static) -> u64 {
         let watch_id = self.shared.next_watch.fetch_add(1, SeqCst) + 1;
         lock(&self.shared.watches).insert(watch_id, Box::new(watch));
         watch_id
     }
 
-    pub(super) fn take_watch(&self, watch_id: u64) -> Option<Box<dyn OpenWatch>> {
+    pub(crate) fn take_watch(&self, watch_id: u64) -> Option<Box<dyn OpenWatch>> {
         lock(&self.shared.watches).remove(&watch_id)
     }
 }
@@ -101,7 +102,7 @@ pub struct tenure_node_opts {
 ///
 /// # Safety
 /// Each pair must satisfy [`text`].
-pub(super) unsafe fn apply_settings(config: &mut Config, settings: &[tenure_pair]) -> Result<()> {
+pub(crate) unsafe fn apply_settings(config: &mut Config, settings: &[tenure_pair]) -> Result<()> {
     for pair in settings {
         // SAFETY: guaranteed by the caller.
         let (name, value) = unsafe {
@@ -116,7 +117,7 @@ pub(super) unsafe fn apply_settings(config: &mut Config, settings: &[tenure_pair
 ///
 /// # Safety
 /// As [`options`].
-pub(super) unsafe fn prepare_open(
+pub(crate) unsafe fn prepare_open(
     abi_version: u32,
     opts: *const tenure_node_opts,
 ) -> Result<Config> {
@@ -426,9 +427,9 @@ pub unsafe extern "C" fn tenure_node_dispatch(
 }
 
 /// Opens a node and the HTTP listener that `ops_listen` configures.
-pub(super) fn open_serving(config: &Config, open: impl FnOnce() -> Result<Node>) -> Result<Node> {
+pub(crate) fn open_serving(config: &Config, open: impl FnOnce() -> Result<Node>) -> Result<Node> {
     #[cfg(feature = "cluster")]
-    return crate::http::open(config, open);
+    return tenure::http::open(config, open);
     #[cfg(not(feature = "cluster"))]
     match config.get("ops_listen")? {
         "off" => open(),
@@ -437,7 +438,7 @@ pub(super) fn open_serving(config: &Config, open: impl FnOnce() -> Result<Node>)
 }
 
 /// Creates the handles of an open node and its default session.
-pub(super) fn register_node(node: Node) -> Result<tenure_node> {
+pub(crate) fn register_node(node: Node) -> Result<tenure_node> {
     let session = table::insert(SessionObject { session: node.session(), is_default: true })?;
     let shared = Arc::new(NodeHandleState {
         session,

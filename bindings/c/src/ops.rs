@@ -2,13 +2,14 @@
 
 use std::ffi::c_char;
 
-use super::args::text;
-use super::base::{tenure_bytes, tenure_error};
-use super::guard::guard_clone;
-use super::log::check_may_block;
-use super::node::{NodeObject, tenure_node};
-use super::owned::TextOut;
-use crate::http::{self, OpsRequest};
+use tenure::http::{self, OpsRequest};
+
+use crate::args::text;
+use crate::base::{tenure_bytes, tenure_error};
+use crate::guard::guard_clone;
+use crate::log::check_may_block;
+use crate::node::{NodeObject, tenure_node};
+use crate::owned::TextOut;
 
 const HEAD_MAX: usize = 1 << 16;
 

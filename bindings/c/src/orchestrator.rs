@@ -11,18 +11,19 @@ use std::ffi::c_char;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{OutParameter, options, reserved, sized, text};
-use super::base::{tenure_bytes, tenure_error, tenure_pair};
-use super::guard::{guard_blocking, guard_clone, guard_free};
-use super::lock_service::{HostLockService, LOCK_SERVICE_MIN_SIZE, tenure_lock_service};
-use super::log::check_may_block;
-use super::node::{NodeObject, tenure_node};
-use super::owned::{OwnedOut, TextOut, json};
-use super::schedule::{map_from_c, schedule_from_c, string_from_c, tenure_schedule};
-use super::table;
-use super::table::HandleObject;
-use crate::base::Result;
-use crate::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
+use tenure::base::Result;
+use tenure::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
+
+use crate::args::{OutParameter, options, reserved, sized, text};
+use crate::base::{tenure_bytes, tenure_error, tenure_pair};
+use crate::guard::{guard_blocking, guard_clone, guard_free};
+use crate::lock_service::{HostLockService, LOCK_SERVICE_MIN_SIZE, tenure_lock_service};
+use crate::log::check_may_block;
+use crate::node::{NodeObject, tenure_node};
+use crate::owned::{OwnedOut, TextOut, json};
+use crate::schedule::{map_from_c, schedule_from_c, string_from_c, tenure_schedule};
+use crate::table;
+use crate::table::HandleObject;
 
 /// Size of `tenure_run_opts` in its first release.
 const RUN_OPTS_MIN_SIZE: usize = 64;
@@ -33,7 +34,7 @@ const ORCHESTRATOR_OPTS_MIN_SIZE: usize = 48;
 const NAME_MAX: usize = 1024;
 
 #[derive(Clone)]
-pub(super) struct OrchestratorObject(pub(super) Orchestrator);
+pub(crate) struct OrchestratorObject(pub(crate) Orchestrator);
 
 impl HandleObject for OrchestratorObject {
     const TYPE: u8 = 23;
@@ -485,7 +486,7 @@ pub unsafe extern "C" fn tenure_orchestrator_next_fires(
 ///
 /// # Safety
 /// `name` must satisfy [`text`], and the out parameters must be writable.
-pub(super) unsafe fn report_json(
+pub(crate) unsafe fn report_json(
     orchestrator: tenure_orchestrator,
     (query, name, number): (&str, tenure_bytes, u64),
     out_text: *mut *mut c_char,
@@ -679,12 +680,12 @@ pub unsafe extern "C" fn tenure_orchestrator_handlers(
 
 /// # Safety
 /// As [`text`].
-pub(super) unsafe fn schedule_id<'a>(input: tenure_bytes) -> Result<&'a str> {
+pub(crate) unsafe fn schedule_id<'a>(input: tenure_bytes) -> Result<&'a str> {
     // SAFETY: guaranteed by the caller.
     unsafe { text(input, "schedule", NAME_MAX) }
 }
 
-pub(super) fn expected_revision(expected: u64) -> Option<u64> {
+pub(crate) fn expected_revision(expected: u64) -> Option<u64> {
     (expected != TENURE_ANY_REVISION).then_some(expected)
 }
 

@@ -6,13 +6,14 @@
 use std::ffi::c_void;
 use std::sync::Arc;
 
-use super::args::{borrow, text};
-use super::base::{tenure_bytes, tenure_error};
-use super::callback::HostCallback;
-use super::guard::{guard_clone, guard_or};
-use super::orchestrator::{OrchestratorObject, tenure_orchestrator};
-use crate::base::{Error, Result, Status};
-use crate::orchestrator::TargetList;
+use tenure::base::{Error, Result, Status};
+use tenure::orchestrator::TargetList;
+
+use crate::args::{borrow, text};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::callback::HostCallback;
+use crate::guard::{guard_clone, guard_or};
+use crate::orchestrator::{OrchestratorObject, tenure_orchestrator};
 
 const NAME_MAX: usize = 1024;
 

@@ -7,18 +7,19 @@ use std::alloc::Layout;
 use std::any::Any;
 use std::ffi::{c_char, c_void};
 
-use super::args::OutParameter;
-use super::base::tenure_bytes;
-use super::guard::guard_or;
-use crate::base::{Error, Result, Status};
+use tenure::base::{Error, Result, Status};
+
+use crate::args::OutParameter;
+use crate::base::tenure_bytes;
+use crate::guard::guard_or;
 
 /// Owns the strings and nested arrays of a result.
 #[derive(Default)]
-pub(super) struct Arena(Vec<Box<dyn Any>>);
+pub(crate) struct Arena(Vec<Box<dyn Any>>);
 
 impl Arena {
     /// Copies a byte string and appends a NUL. The returned length does not include the NUL.
-    pub(super) fn bytes(&mut self, bytes: impl AsRef<[u8]>) -> tenure_bytes {
+    pub(crate) fn bytes(&mut self, bytes: impl AsRef<[u8]>) -> tenure_bytes {
         let bytes = bytes.as_ref();
         tenure_bytes { ptr: self.array([bytes, &[0]].concat()).cast(), len: bytes.len() }
     }
@@ -30,7 +31,7 @@ impl Arena {
     }
 
     /// Converts rows to a nested array, and returns its address and length.
-    pub(super) fn list<R, T: 'static>(
+    pub(crate) fn list<R, T: 'static>(
         &mut self,
         rows: Vec<R>,
         convert: impl Fn(&mut Arena, R) -> T,
@@ -84,16 +85,16 @@ pub unsafe extern "C" fn tenure_free(result: *mut c_void) {
 }
 
 /// Out parameters for a byte string.
-pub(super) struct TextOut(OutParameter<*mut c_char>, OutParameter<usize>);
+pub(crate) struct TextOut(OutParameter<*mut c_char>, OutParameter<usize>);
 
 impl TextOut {
-    pub(super) fn new(out_text: *mut *mut c_char, out_len: *mut usize) -> Result<TextOut> {
+    pub(crate) fn new(out_text: *mut *mut c_char, out_len: *mut usize) -> Result<TextOut> {
         let out_text = OutParameter::required(out_text, "out_text")?;
         Ok(TextOut(out_text, OutParameter::optional(out_len, "out_len")?))
     }
 
     /// Returns `None` if the caller does not want the result.
-    pub(super) fn optional(
+    pub(crate) fn optional(
         out_text: *mut *mut c_char,
         out_len: *mut usize,
     ) -> Result<Option<TextOut>> {
@@ -105,7 +106,7 @@ impl TextOut {
 
     /// # Safety
     /// The out parameters must be writable.
-    pub(super) unsafe fn put(self, value: &[u8]) -> Result<()> {
+    pub(crate) unsafe fn put(self, value: &[u8]) -> Result<()> {
         let first = allocate(&[value, &[0]].concat(), Arena::default())?;
         // SAFETY: guaranteed by the caller.
         unsafe {
@@ -117,14 +118,14 @@ impl TextOut {
 }
 
 /// Out parameters for an array, or for a single optional object.
-pub(super) struct OwnedOut<T>(OutParameter<*mut T>, OutParameter<usize>);
+pub(crate) struct OwnedOut<T>(OutParameter<*mut T>, OutParameter<usize>);
 
 impl<T: Copy> OwnedOut<T> {
-    pub(super) fn list(out: *mut *mut T, name: &str, count: *mut usize) -> Result<Self> {
+    pub(crate) fn list(out: *mut *mut T, name: &str, count: *mut usize) -> Result<Self> {
         Ok(Self(OutParameter::required(out, name)?, OutParameter::required(count, "out_count")?))
     }
 
-    pub(super) fn object(out: *mut *mut T, name: &str) -> Result<Self> {
+    pub(crate) fn object(out: *mut *mut T, name: &str) -> Result<Self> {
         Ok(Self(
             OutParameter::required(out, name)?,
             OutParameter::optional(std::ptr::null_mut(), name)?,
@@ -135,7 +136,7 @@ impl<T: Copy> OwnedOut<T> {
     ///
     /// # Safety
     /// The out parameters must be writable.
-    pub(super) unsafe fn put<R>(
+    pub(crate) unsafe fn put<R>(
         self,
         rows: impl IntoIterator<Item = R>,
         convert: impl Fn(&mut Arena, R) -> T,
@@ -152,7 +153,7 @@ impl<T: Copy> OwnedOut<T> {
     }
 }
 
-pub(super) fn json<T: serde::Serialize>(value: &T) -> Result<Vec<u8>> {
+pub(crate) fn json<T: serde::Serialize>(value: &T) -> Result<Vec<u8>> {
     serde_json::to_vec(value)
         .map_err(|e| Error::new(Status::Internal, format!("cannot encode the result as JSON: {e}")))
 }

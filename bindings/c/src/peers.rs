@@ -3,15 +3,16 @@
 
 use std::ffi::c_void;
 
-use super::args::{OutParameter, UserPointer, out_of_range};
-use super::base::{tenure_bytes, tenure_error};
-use super::guard::{guard_clone, guard_on};
-use super::log::check_may_block;
-use super::node::{NodeObject, tenure_node};
-use super::owned::OwnedOut;
-use super::{foreign, inject};
-use crate::base::{Error, Result};
-use crate::node::{GossipKeyChange, PeerChange, PeerState};
+use tenure::base::{Error, Result};
+use tenure::node::{GossipKeyChange, PeerChange, PeerState};
+
+use crate::args::{OutParameter, UserPointer, out_of_range};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::guard::{guard_clone, guard_on};
+use crate::log::check_may_block;
+use crate::node::{NodeObject, tenure_node};
+use crate::owned::OwnedOut;
+use crate::{foreign, inject};
 
 /// State of a gossip peer.
 #[repr(i32)]

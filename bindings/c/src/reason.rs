@@ -1,6 +1,6 @@
 //! Enumerations of the write gate.
 
-use crate::gate::{DenialReason, GatePhase, RouteDenial, WriteClass};
+use tenure::gate::{DenialReason, GatePhase, RouteDenial, WriteClass};
 
 /// Why a write is rejected. Treat an unknown value from a newer library as a rejection.
 #[repr(i32)]
@@ -77,7 +77,7 @@ pub enum tenure_gate_phase {
     Draining = 2,
 }
 
-pub(super) fn phase_to_c(phase: GatePhase) -> tenure_gate_phase {
+pub(crate) fn phase_to_c(phase: GatePhase) -> tenure_gate_phase {
     match phase {
         GatePhase::Closed => tenure_gate_phase::Closed,
         GatePhase::Open => tenure_gate_phase::Open,

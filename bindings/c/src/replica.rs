@@ -29,27 +29,28 @@ use std::ffi::c_char;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{OutParameter, optional_text, options, text};
-use super::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
-use super::gate::GATE_LAYOUT_ID;
-use super::groups::NAME_MAX;
-use super::guard::{guard_blocking, guard_on};
-use super::host_slot::{check_may_close, guard_free_with, in_host_callback};
-use super::node::{NodeObject, tenure_node};
-use super::owned::{Arena, OwnedOut, TextOut, json};
-use super::replica_host::{HostCallbacks, REPLICA_HOST_MIN_SIZE, tenure_replica_host};
-use super::schedule::{map_from_c, string_from_c};
-use super::table::{self, HandleObject};
-use crate::base::{Error, Result};
-use crate::gate::RawGroupGate;
-use crate::replication::{Replica, ReplicaOptions, ReplicaRole, RouteReplica, ShardLocation};
+use tenure::base::{Error, Result};
+use tenure::gate::RawGroupGate;
+use tenure::replication::{Replica, ReplicaOptions, ReplicaRole, RouteReplica, ShardLocation};
+
+use crate::args::{OutParameter, optional_text, options, text};
+use crate::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
+use crate::gate::GATE_LAYOUT_ID;
+use crate::groups::NAME_MAX;
+use crate::guard::{guard_blocking, guard_on};
+use crate::host_slot::{check_may_close, guard_free_with, in_host_callback};
+use crate::node::{NodeObject, tenure_node};
+use crate::owned::{Arena, OwnedOut, TextOut, json};
+use crate::replica_host::{HostCallbacks, REPLICA_HOST_MIN_SIZE, tenure_replica_host};
+use crate::schedule::{map_from_c, string_from_c};
+use crate::table::{self, HandleObject};
 
 /// Size of `tenure_replica_opts` in its first release.
 const REPLICA_OPTS_MIN_SIZE: usize = 56;
 
 #[derive(Clone)]
-pub(super) struct ReplicaObject {
-    pub(super) replica: Replica,
+pub(crate) struct ReplicaObject {
+    pub(crate) replica: Replica,
     callbacks: Arc<HostCallbacks>,
 }
 
@@ -495,7 +496,7 @@ pub extern "C" fn tenure_replica_free(replica: tenure_replica) {
     });
 }
 
-pub(super) fn role_to_c(role: ReplicaRole) -> tenure_replica_role {
+pub(crate) fn role_to_c(role: ReplicaRole) -> tenure_replica_role {
     match role {
         ReplicaRole::Unassigned => tenure_replica_role::Unassigned,
         ReplicaRole::Detached => tenure_replica_role::Detached,
@@ -504,7 +505,7 @@ pub(super) fn role_to_c(role: ReplicaRole) -> tenure_replica_role {
     }
 }
 
-pub(super) fn replica_to_c(arena: &mut Arena, replica: RouteReplica) -> tenure_route_replica {
+pub(crate) fn replica_to_c(arena: &mut Arena, replica: RouteReplica) -> tenure_route_replica {
     tenure_route_replica {
         node: arena.bytes(replica.node),
         address: arena.bytes(replica.address),
@@ -513,7 +514,7 @@ pub(super) fn replica_to_c(arena: &mut Arena, replica: RouteReplica) -> tenure_r
     }
 }
 
-pub(super) fn location_to_c(arena: &mut Arena, location: ShardLocation) -> tenure_location {
+pub(crate) fn location_to_c(arena: &mut Arena, location: ShardLocation) -> tenure_location {
     tenure_location {
         group: arena.bytes(location.group),
         node: arena.bytes(location.node),

@@ -3,20 +3,21 @@
 use std::ffi::c_void;
 use std::sync::Arc;
 
-use super::args::{borrow, out_of_range, reserved};
-use super::base::{tenure_bytes, tenure_error};
-use super::callback::{HostCallback, host_call, require_functions};
-use super::host_slot::HostSlot;
-use super::shard_host::tenure_shard_host;
-use crate::base::{Error, Result, Status};
-use crate::replication::{LogPosition, ReplicaHost, ReplicaPosition, ReplicationMode, Upstream};
+use tenure::base::{Error, Result, Status};
+use tenure::replication::{LogPosition, ReplicaHost, ReplicaPosition, ReplicationMode, Upstream};
 
-pub(super) const REPLICA_HOST_MIN_SIZE: usize = size_of::<tenure_replica_host>();
+use crate::args::{borrow, out_of_range, reserved};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::callback::{HostCallback, host_call, require_functions};
+use crate::host_slot::HostSlot;
+use crate::shard_host::tenure_shard_host;
+
+pub(crate) const REPLICA_HOST_MIN_SIZE: usize = size_of::<tenure_replica_host>();
 
 /// Adapts the C callbacks to [`ReplicaHost`] and to `ShardHost`. A host without shards is stored as
 /// a `tenure_shard_host` whose shard callbacks are NULL.
-pub(super) struct HostCallbacks {
-    pub(super) host: Arc<HostSlot<tenure_shard_host>>,
+pub(crate) struct HostCallbacks {
+    pub(crate) host: Arc<HostSlot<tenure_shard_host>>,
     modes: Vec<ReplicationMode>,
 }
 
@@ -205,10 +206,10 @@ impl From<tenure_replica_host> for tenure_shard_host {
 }
 
 impl HostCallbacks {
-    pub(super) const NAME: &str = "host";
+    pub(crate) const NAME: &str = "host";
 
     /// Validates the fields that all hosts have, and passes the adapter to `open`.
-    pub(super) fn register(
+    pub(crate) fn register(
         input: tenure_shard_host,
         open: impl FnOnce(Arc<HostCallbacks>) -> Result<()>,
     ) -> Result<()> {

@@ -1,10 +1,10 @@
 //! Confirmations from replicas. In `sync` mode, a write may be acknowledged only after all in-sync
 //! replicas have confirmed it.
 
-use super::base::tenure_error;
-use super::guard::guard_clone;
-use super::replica::{ReplicaObject, tenure_replica};
-use super::replica_host::tenure_log_position;
+use crate::base::tenure_error;
+use crate::guard::guard_clone;
+use crate::replica::{ReplicaObject, tenure_replica};
+use crate::replica_host::tenure_log_position;
 
 /// Records, on the primary of a `sync` group, that a replica holds the log up to a position. Call
 /// it for every confirmation from a replica. Also call it once when a replica connects, after

@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use super::args::{array, options, out_of_range, reserved, text};
-use super::base::{tenure_bytes, tenure_pair};
-use crate::base::{Error, Result};
-use crate::orchestrator::{
+use tenure::base::{Error, Result};
+use tenure::orchestrator::{
     FoldPolicy, GapPolicy, MisfirePolicy, OverlapPolicy, PlacementPolicy, RetryPolicy, RunScope,
     Schedule, Task, TaskDependency, Throttle, ThrottleWindow, TimeWindow, WindowClosePolicy,
 };
+
+use crate::args::{array, options, out_of_range, reserved, text};
+use crate::base::{tenure_bytes, tenure_pair};
 
 /// Size of `tenure_schedule` in its first release.
 const SCHEDULE_MIN_SIZE: usize = 304;
@@ -296,14 +297,14 @@ const STRING_MAX: usize = 1 << 20;
 
 /// # Safety
 /// As [`text`].
-pub(super) unsafe fn string_from_c(input: tenure_bytes, name: &str) -> Result<String> {
+pub(crate) unsafe fn string_from_c(input: tenure_bytes, name: &str) -> Result<String> {
     // SAFETY: guaranteed by the caller.
     unsafe { text(input, name, STRING_MAX) }.map(str::to_owned)
 }
 
 /// # Safety
 /// As [`array`], and each element must satisfy [`text`].
-pub(super) unsafe fn strings_from_c(
+pub(crate) unsafe fn strings_from_c(
     first: *const tenure_bytes,
     count: usize,
     name: &str,
@@ -314,7 +315,7 @@ pub(super) unsafe fn strings_from_c(
 
 /// # Safety
 /// As [`array`], and each pair must satisfy [`text`].
-pub(super) unsafe fn map_from_c(
+pub(crate) unsafe fn map_from_c(
     first: *const tenure_pair,
     count: usize,
     name: &str,
@@ -392,7 +393,7 @@ fn scope_from_c(s: &tenure_schedule) -> Result<RunScope> {
 }
 
 /// Fails for the first field that is set although `context` does not use it.
-pub(super) fn reject_unused(context: &str, fields: &[(&str, bool)]) -> Result<()> {
+pub(crate) fn reject_unused(context: &str, fields: &[(&str, bool)]) -> Result<()> {
     match fields.iter().find(|(_, is_unused)| *is_unused) {
         Some((name, _)) => Err(Error::invalid(name, format_args!("does not apply to {context}"))),
         None => Ok(()),
@@ -512,7 +513,7 @@ fn policies_from_c(s: &tenure_schedule) -> Result<Schedule> {
 
 /// # Safety
 /// As [`options`].
-pub(super) unsafe fn schedule_from_c(input: *const tenure_schedule) -> Result<Schedule> {
+pub(crate) unsafe fn schedule_from_c(input: *const tenure_schedule) -> Result<Schedule> {
     let throttle = |t: &tenure_throttle_window| ThrottleWindow {
         window: window_from_c(&t.window),
         throttle: Throttle { intensity: t.intensity, bytes_per_s: t.bytes_per_s },

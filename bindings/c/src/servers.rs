@@ -3,13 +3,13 @@
 use std::ffi::c_char;
 use std::time::Duration;
 
-use super::args::text;
-use super::base::{tenure_bytes, tenure_error};
-use super::groups::NAME_MAX;
-use super::guard::guard_blocking;
-use super::node::{NodeObject, tenure_node};
-use super::owned::{TextOut, json};
-use super::schedule::strings_from_c;
+use crate::args::text;
+use crate::base::{tenure_bytes, tenure_error};
+use crate::groups::NAME_MAX;
+use crate::guard::guard_blocking;
+use crate::node::{NodeObject, tenure_node};
+use crate::owned::{TextOut, json};
+use crate::schedule::strings_from_c;
 
 /// Starts moving all primary roles off a server, which keeps its replicas. See
 /// tenure_servers_wait().

@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
-use super::args::{OutParameter, bytes, text};
-use super::base::{tenure_bytes, tenure_error};
-use super::guard::{guard_blocking, guard_clone, guard_on, guard_or};
-use super::log::check_may_block;
-use super::node::{NodeObject, tenure_node};
-use super::owned::OwnedOut;
-use super::table;
-use super::table::HandleObject;
-use crate::base::ids::NODE_ID_MAX;
-use crate::base::key::KEY_MAX;
-use crate::base::{Error, Result, Status};
-use crate::node::Session;
+use tenure::base::ids::NODE_ID_MAX;
+use tenure::base::key::KEY_MAX;
+use tenure::base::{Error, Result, Status};
+use tenure::node::Session;
+
+use crate::args::{OutParameter, bytes, text};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::guard::{guard_blocking, guard_clone, guard_on, guard_or};
+use crate::log::check_may_block;
+use crate::node::{NodeObject, tenure_node};
+use crate::owned::OwnedOut;
+use crate::table;
+use crate::table::HandleObject;
 
 impl HandleObject for SessionObject {
     const TYPE: u8 = 3;
@@ -24,10 +25,10 @@ impl HandleObject for SessionObject {
 }
 
 #[derive(Clone)]
-pub(super) struct SessionObject {
-    pub(super) session: Session,
+pub(crate) struct SessionObject {
+    pub(crate) session: Session,
     /// The default session's handle is freed with the node's handle.
-    pub(super) is_default: bool,
+    pub(crate) is_default: bool,
 }
 
 /// A session. A session that is not renewed within its TTL loses all its locks.
@@ -258,7 +259,7 @@ pub unsafe extern "C" fn tenure_session_inherited(
 /// # Safety
 /// As [`bytes`].
 #[inline]
-pub(super) unsafe fn key_from_c<'a>(input: tenure_bytes) -> Result<&'a [u8]> {
+pub(crate) unsafe fn key_from_c<'a>(input: tenure_bytes) -> Result<&'a [u8]> {
     // SAFETY: guaranteed by the caller.
     unsafe { bytes(input, "key", KEY_MAX) }
 }

@@ -3,15 +3,16 @@
 use std::ffi::c_char;
 use std::time::Duration;
 
-use super::args::{OutParameter, optional_text, optional_value, out_of_range, text};
-use super::base::{tenure_bytes, tenure_error};
-use super::groups::{NAME_MAX, NO_MIGRATION, ranges_from_c};
-use super::guard::guard_blocking;
-use super::owned::{TextOut, json};
-use super::schedule::strings_from_c;
-use super::shards::{ShardsObject, tenure_shards};
-use crate::base::Result;
-use crate::replication::{BalanceMode, ExplainSubject, PlanScenario};
+use tenure::base::Result;
+use tenure::replication::{BalanceMode, ExplainSubject, PlanScenario};
+
+use crate::args::{OutParameter, optional_text, optional_value, out_of_range, text};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::groups::{NAME_MAX, NO_MIGRATION, ranges_from_c};
+use crate::guard::guard_blocking;
+use crate::owned::{TextOut, json};
+use crate::schedule::strings_from_c;
+use crate::shards::{ShardsObject, tenure_shards};
 
 /// The argument of tenure_shards_balance().
 #[repr(i32)]

@@ -3,18 +3,19 @@
 
 use std::ffi::c_void;
 
-use super::args::borrow;
-use super::base::{tenure_bytes, tenure_error};
-use super::callback::{host_call, require_functions};
-use super::replica_host::{HostCallbacks, tenure_follow_fn, tenure_position_fn, tenure_promote_fn};
-use crate::base::{Result, Status};
-use crate::replication::{
+use tenure::base::{Result, Status};
+use tenure::replication::{
     CopyOutcome, CopyProgress, NodeLoad, ShardCopy, ShardHost, ShardLoad, ShardRange,
 };
 
+use crate::args::borrow;
+use crate::base::{tenure_bytes, tenure_error};
+use crate::callback::{host_call, require_functions};
+use crate::replica_host::{HostCallbacks, tenure_follow_fn, tenure_position_fn, tenure_promote_fn};
+
 const LOADS_MAX: usize = 1 << 20;
 
-pub(super) const SHARD_HOST_MIN_SIZE: usize = size_of::<tenure_shard_host>();
+pub(crate) const SHARD_HOST_MIN_SIZE: usize = size_of::<tenure_shard_host>();
 
 /// A range of shards.
 #[repr(C)]
@@ -238,7 +239,7 @@ unsafe impl Sync for tenure_shard_host {}
 
 /// Checks that the host provides all required shard callbacks. The error names the first missing
 /// callback.
-pub(super) fn require_shard_callbacks(host: &tenure_shard_host) -> Result<()> {
+pub(crate) fn require_shard_callbacks(host: &tenure_shard_host) -> Result<()> {
     let functions = [
         ("copy_begin", host.copy_begin.is_some()),
         ("copy_poll", host.copy_poll.is_some()),

@@ -7,16 +7,17 @@
 use std::ffi::c_char;
 use std::time::Duration;
 
-use super::args::{OutParameter, bytes, text};
-use super::base::{tenure_bytes, tenure_error};
-use super::groups::NAME_MAX;
-use super::guard::guard_clone;
-use super::log::check_may_block;
-use super::owned::TextOut;
-use super::replica_host::tenure_log_position;
-use super::shards::{ShardsObject, tenure_shards};
-use crate::base::LocalTime;
-use crate::replication::{LogPosition, ReadDecision, ReadLevel, ReadTicket};
+use tenure::base::LocalTime;
+use tenure::replication::{LogPosition, ReadDecision, ReadLevel, ReadTicket};
+
+use crate::args::{OutParameter, bytes, text};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::groups::NAME_MAX;
+use crate::guard::guard_clone;
+use crate::log::check_may_block;
+use crate::owned::TextOut;
+use crate::replica_host::tenure_log_position;
+use crate::shards::{ShardsObject, tenure_shards};
 
 const MESSAGE_MAX: usize = 4 << 20;
 

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use super::args::{OutParameter, text};
-use super::base::{tenure_bytes, tenure_error};
-use super::groups::NAME_MAX;
-use super::guard::{guard_blocking, guard_clone, guard_on};
-use super::owned::{Arena, OwnedOut};
-use super::replica::{
+use tenure::replication::{Redirect, RouteGroup, RouteRange, Routing};
+
+use crate::args::{OutParameter, text};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::groups::NAME_MAX;
+use crate::guard::{guard_blocking, guard_clone, guard_on};
+use crate::owned::{Arena, OwnedOut};
+use crate::replica::{
     location_to_c, replica_to_c, role_to_c, tenure_location, tenure_route_replica,
 };
-use super::shards::{ShardsObject, tenure_shards};
-use crate::replication::{Redirect, RouteGroup, RouteRange, Routing};
+use crate::shards::{ShardsObject, tenure_shards};
 
 /// A group, in a #tenure_routing.
 #[repr(C)]

@@ -4,21 +4,22 @@ use std::ffi::{c_char, c_void};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::args::{OutParameter, text};
-use super::base::{tenure_bytes, tenure_error};
-use super::group_slow_path::{VerdictDelivery, tenure_write_fn};
-use super::groups::NAME_MAX;
-use super::guard::{guard_blocking, guard_clone, guard_free, guard_on};
-use super::log::check_may_block;
-use super::owned::TextOut;
-use super::reason::tenure_reason;
-use super::replica_host::tenure_log_position;
-use super::shards::{ShardsObject, tenure_shards};
-use super::table::{self, HandleObject};
-use crate::base::sync::lock;
-use crate::base::{Error, Result, Status};
-use crate::gate::{RawGroupPermit, Verdict};
-use crate::replication::{CopyPermit, Shards};
+use tenure::base::sync::lock;
+use tenure::base::{Error, Result, Status};
+use tenure::gate::{RawGroupPermit, Verdict};
+use tenure::replication::{CopyPermit, Shards};
+
+use crate::args::{OutParameter, text};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::group_slow_path::{VerdictDelivery, tenure_write_fn};
+use crate::groups::NAME_MAX;
+use crate::guard::{guard_blocking, guard_clone, guard_free, guard_on};
+use crate::log::check_may_block;
+use crate::owned::TextOut;
+use crate::reason::tenure_reason;
+use crate::replica_host::tenure_log_position;
+use crate::shards::{ShardsObject, tenure_shards};
+use crate::table::{self, HandleObject};
 
 #[derive(Clone)]
 struct CopyPermitObject {

@@ -14,28 +14,29 @@ use std::mem::offset_of;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{OutParameter, optional_text, options, reserved, sized, text};
-use super::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
-use super::gate::GATE_LAYOUT_ID;
-use super::groups::NAME_MAX;
-use super::guard::{guard_blocking, guard_on};
-use super::host_slot::{check_may_close, guard_free_with, in_host_callback};
-use super::node::{NodeObject, tenure_node};
-use super::owned::TextOut;
-use super::replica_host::HostCallbacks;
-use super::schedule::{map_from_c, string_from_c};
-use super::shard_host::{SHARD_HOST_MIN_SIZE, require_shard_callbacks, tenure_shard_host};
-use super::table;
-use super::table::HandleObject;
-use crate::base::Result;
-use crate::gate::{ROUTE_GATE_BITS, RawGroupGate, RouteCells, RouteState};
-use crate::replication::{LoadWeights, ShardHost, ShardOptions, Shards};
+use tenure::base::Result;
+use tenure::gate::{ROUTE_GATE_BITS, RawGroupGate, RouteCells, RouteState};
+use tenure::replication::{LoadWeights, ShardHost, ShardOptions, Shards};
+
+use crate::args::{OutParameter, optional_text, options, reserved, sized, text};
+use crate::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
+use crate::gate::GATE_LAYOUT_ID;
+use crate::groups::NAME_MAX;
+use crate::guard::{guard_blocking, guard_on};
+use crate::host_slot::{check_may_close, guard_free_with, in_host_callback};
+use crate::node::{NodeObject, tenure_node};
+use crate::owned::TextOut;
+use crate::replica_host::HostCallbacks;
+use crate::schedule::{map_from_c, string_from_c};
+use crate::shard_host::{SHARD_HOST_MIN_SIZE, require_shard_callbacks, tenure_shard_host};
+use crate::table;
+use crate::table::HandleObject;
 
 /// Size of `tenure_shards_opts` in its first release.
 const SHARDS_OPTS_MIN_SIZE: usize = 152;
 
 #[derive(Clone)]
-pub(super) struct ShardsObject(pub(super) Shards, Option<Arc<HostCallbacks>>);
+pub(crate) struct ShardsObject(pub(crate) Shards, Option<Arc<HostCallbacks>>);
 
 impl HandleObject for ShardsObject {
     const TYPE: u8 = 25;

@@ -13,10 +13,11 @@
 
 use std::ffi::c_void;
 
-use super::base::tenure_error;
-use super::gate::{GateObject, tenure_gate};
-use super::guard::{guard, guard_blocking, guard_or};
-use crate::gate::SharedGate;
+use tenure::gate::SharedGate;
+
+use crate::base::tenure_error;
+use crate::gate::{GateObject, tenure_gate};
+use crate::guard::{guard, guard_blocking, guard_or};
 
 /// Returns the size of a shared gate.
 ///

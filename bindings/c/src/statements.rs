@@ -3,15 +3,16 @@
 use std::ffi::c_char;
 use std::sync::Arc;
 
-use super::args::{OutParameter, text};
-use super::base::{tenure_bytes, tenure_error};
-use super::guard::{guard_blocking, guard_clone, guard_free};
-use super::node::{NodeObject, tenure_node};
-use super::owned::TextOut;
-use super::table;
-use super::table::HandleObject;
-use crate::base::Error;
-use crate::statements::Statements;
+use tenure::base::Error;
+use tenure::statements::Statements;
+
+use crate::args::{OutParameter, text};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::guard::{guard_blocking, guard_clone, guard_free};
+use crate::node::{NodeObject, tenure_node};
+use crate::owned::TextOut;
+use crate::table;
+use crate::table::HandleObject;
 
 const STATEMENT_MAX: usize = 1 << 20;
 

@@ -21,10 +21,11 @@ use std::sync::Once;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize, compiler_fence, fence};
 
-use super::guard::catch_and_discard;
-use super::hazard;
-use crate::base::{Error, Result, Status, process};
-use crate::gate::{process_barrier, register_barrier};
+use tenure::base::{Error, Result, Status, process};
+use tenure::gate::{process_barrier, register_barrier};
+
+use crate::guard::catch_and_discard;
+use crate::hazard;
 
 const SLOT_BITS: u32 = 24;
 const TYPE_BITS: u32 = 8;
@@ -37,7 +38,7 @@ const SLOTS_MAX: usize = CHUNK * CHUNKS;
 const DEPTH: usize = 8;
 
 /// An object that can have a handle.
-pub(super) trait HandleObject: Send + Sync + Sized + 'static {
+pub(crate) trait HandleObject: Send + Sync + Sized + 'static {
     /// Type tag in the handle; never 0.
     const TYPE: u8;
     /// Type name for error messages.
@@ -144,7 +145,7 @@ fn with_free_list<R>(f: impl FnOnce(&mut FreeList) -> R) -> R {
 ///
 /// # Errors
 /// [`Status::Limit`] if the table is full.
-pub(super) fn insert<T: HandleObject>(value: T) -> Result<u64> {
+pub(crate) fn insert<T: HandleObject>(value: T) -> Result<u64> {
     let entry = Box::new(ObjectEntry {
         head: ObjectHeader { handle: AtomicU64::new(0), fork_generation: 0, destroy: destroy::<T> },
         value,
@@ -184,7 +185,7 @@ fn handle_of<T: HandleObject>(generation: u32, at: usize) -> u64 {
 ///
 /// A call that pinned the object under its old handle may still be running, so the object must
 /// check which handle each call used.
-pub(super) fn rename<T: HandleObject>(handle: u64) -> Option<u64> {
+pub(crate) fn rename<T: HandleObject>(handle: u64) -> Option<u64> {
     if !is_type::<T>(handle) {
         return None;
     }
@@ -227,7 +228,7 @@ fn new_slot(list: &mut FreeList) -> Result<usize> {
 ///
 /// The object is destroyed here, or by the last call that still uses it. A forked child leaks an
 /// inherited object, because the object's threads and locks belong to the parent.
-pub(super) fn remove<T: HandleObject>(handle: u64) -> bool {
+pub(crate) fn remove<T: HandleObject>(handle: u64) -> bool {
     if !is_type::<T>(handle) {
         return false;
     }
@@ -358,7 +359,7 @@ fn claim() -> &'static HazardRecord {
 }
 
 /// Pins an object, which stays alive even if another thread frees its handle.
-pub(super) struct ObjectGuard<T> {
+pub(crate) struct ObjectGuard<T> {
     object: *const ObjectEntry<T>,
     record: &'static HazardRecord,
     at: usize,
@@ -371,7 +372,7 @@ pub(super) struct ObjectGuard<T> {
 /// # Errors
 /// [`Status::BadHandle`], [`Status::Forked`].
 #[inline]
-pub(super) fn pin<T: HandleObject>(handle: u64) -> Result<ObjectGuard<T>> {
+pub(crate) fn pin<T: HandleObject>(handle: u64) -> Result<ObjectGuard<T>> {
     let slot =
         slot(slot_of(handle)).filter(|_| is_type::<T>(handle)).ok_or_else(bad_handle::<T>)?;
     let record = THREAD_RECORD.get().unwrap_or_else(claim);

@@ -7,17 +7,18 @@ use std::ffi::{c_char, c_void};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{OutParameter, borrow, bytes, ms_up, text};
-use super::base::{tenure_bytes, tenure_error};
-use super::callback::HostCallback;
-use super::guard::{guard_clone, guard_free, guard_on};
-use super::log::check_may_block;
-use super::orchestrator::{OrchestratorObject, tenure_orchestrator};
-use super::owned::TextOut;
-use super::table;
-use super::table::HandleObject;
-use crate::base::{Error, Result, Status};
-use crate::orchestrator::{Handler, Stop, TaskContext, TaskResult};
+use tenure::base::{Error, Result, Status};
+use tenure::orchestrator::{Handler, Stop, TaskContext, TaskResult};
+
+use crate::args::{OutParameter, borrow, bytes, ms_up, text};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::callback::HostCallback;
+use crate::guard::{guard_clone, guard_free, guard_on};
+use crate::log::check_may_block;
+use crate::orchestrator::{OrchestratorObject, tenure_orchestrator};
+use crate::owned::TextOut;
+use crate::table;
+use crate::table::HandleObject;
 
 const TEXT_MAX: usize = 4096;
 
@@ -458,7 +459,7 @@ fn on_task(
         Ok(())
     });
     match context {
-        Some(context) if status == Status::Ok as i32 => super::guard::guard(err, || body(context)),
+        Some(context) if status == Status::Ok as i32 => crate::guard::guard(err, || body(context)),
         _ => status,
     }
 }

@@ -6,11 +6,11 @@
 
 use std::ffi::c_char;
 
-use super::args::{OutParameter, text};
-use super::base::{tenure_bytes, tenure_error};
-use super::guard::guard_clone;
-use super::log::check_may_block;
-use super::orchestrator::{
+use crate::args::{OutParameter, text};
+use crate::base::{tenure_bytes, tenure_error};
+use crate::guard::guard_clone;
+use crate::log::check_may_block;
+use crate::orchestrator::{
     OrchestratorObject, expected_revision, report_json, schedule_id, tenure_orchestrator,
 };
 

@@ -9,15 +9,10 @@
 
 #![allow(unsafe_code)]
 
-// A lease is safe only on a clock that advances during a suspend, and POSIX does not guarantee such
-// a clock.
-#[cfg(not(any(target_os = "linux", target_os = "macos")))]
-compile_error!("Tenure supports only Linux and macOS");
-
-#[cfg(all(target_os = "linux", not(feature = "portable")))]
+#[cfg(linux_api)]
 #[path = "linux.rs"]
 mod implementation;
-#[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
+#[cfg(not(linux_api))]
 #[path = "portable.rs"]
 mod implementation;
 
@@ -25,7 +20,7 @@ pub(crate) use implementation::*;
 
 /// Whether the host can create a child process without running the `pthread_atfork` handlers.
 /// The `portable` feature imitates macOS, where it cannot.
-pub(crate) const HAS_RAW_CLONE: bool = cfg!(all(target_os = "linux", not(feature = "portable")));
+pub(crate) const HAS_RAW_CLONE: bool = cfg!(linux_api);
 
 /// The signature of clock_gettime(2).
 pub(crate) type ClockFn =

@@ -150,7 +150,6 @@ impl ReplicaWaiter for GroupWrites {
         self.wait(permit, WriteKind::Client, offset, timeout, done);
     }
 
-    #[cfg(feature = "capi")]
     fn poison_node(&self, reason: &str) {
         self.gate.poison_node(reason);
     }

@@ -5,6 +5,7 @@
 use std::sync::LazyLock;
 
 use tenure::fuzz::{TARGETS, FuzzTarget};
+use tenure_c as _;
 
 unsafe extern "C" {
     fn tenure_fuzz_calls(data: *const u8, size: usize) -> i32;

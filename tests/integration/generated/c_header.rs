@@ -1,12 +1,12 @@
-//! Generates the C headers, the C++ enums and the minimal build's stubs from `src/ffi`, and checks
-//! that the checked-in copies are current. `make fix` rewrites them.
+//! Generates the C headers, the C++ enums and the minimal build's stubs from `bindings/c`, and
+//! checks that the checked-in copies are current. `make fix` rewrites them.
 
 use std::fmt::Write;
 
 use crate::root;
 
-/// Each generated header, the headers it includes, and its modules in `src/ffi`. The first module's
-/// comment becomes the header's introduction.
+/// Each generated header, the headers it includes, and its modules in `bindings/c`. The first
+/// module's comment becomes the header's introduction.
 const HEADERS: [(&str, &str, &str); 18] = [
     ("base", "", "base status error owned log inject"),
     ("reason", "", "reason"),
@@ -36,10 +36,11 @@ const HEADERS: [(&str, &str, &str); 18] = [
 const INITIALIZED: &str = "heartbeat heartbeat_reply gate_state lock_service schedule task_spec \
     task_info replica_host shard_host group_spec catalog_step catalog_committed catalog_object";
 
-const GENERATED: &str = "Generated from src/ffi by `make fix`. Do not edit.";
+const GENERATED: &str = "Generated from bindings/c/src by `make fix`. Do not edit.";
 
 fn module_path(module: &str) -> std::path::PathBuf {
-    root().join(format!("src/{}/{module}.rs", if module == "status" { "base" } else { "ffi" }))
+    let folder = if module == "status" { "src/base" } else { "bindings/c/src" };
+    root().join(format!("{folder}/{module}.rs"))
 }
 
 fn source(module: &str) -> String {
@@ -223,7 +224,7 @@ fn headers_are_current() {
     check_file("include/tenure/enums.hpp", &cpp_enums());
 }
 
-/// Returns the type in `src/ffi/unsupported` that has the ABI of a C parameter.
+/// Returns the type in `bindings/c/src/unsupported` that has the ABI of a C parameter.
 fn stub_type(parameter: &str) -> &'static str {
     match parameter.trim().trim_start_matches("struct ").rsplit_once(' ').unwrap().0 {
         name if parameter.contains('*') || name.ends_with("_fn") => "Address",
@@ -242,7 +243,7 @@ fn stub_type(parameter: &str) -> &'static str {
 
 #[test]
 fn minimal_build_has_a_stub_for_every_omitted_function() {
-    let (header, modules) = (all_declarations(), source("mod"));
+    let (header, modules) = (all_declarations(), source("lib"));
     let mut stubs = "// Generated from the header by `make fix`.\n".to_owned();
     for omitted in modules.split("#[cfg(feature = \"cluster\")]\nmod ").skip(1) {
         let source = source(omitted.split_once(';').unwrap().0);
@@ -267,7 +268,7 @@ fn minimal_build_has_a_stub_for_every_omitted_function() {
             stubs += &format!("unsupported!({name}({}));\n", types.join(", "));
         }
     }
-    check_file("src/ffi/unsupported/functions.rs", &stubs);
+    check_file("bindings/c/src/unsupported/functions.rs", &stubs);
 }
 
 #[test]

@@ -48,7 +48,7 @@ def test_in_memory_api_behaves_as_in_the_full_build(prefix, name):
 
 
 def test_dependency_count(tmp_path):
-    tree = ["cargo", "tree", "-p", "tenure", "--no-default-features", "--features", "capi"]
+    tree = ["cargo", "tree", "-p", "tenure-c", "--no-default-features"]
     lines = run([*tree, "--edges", "normal", "--prefix", "none"], cwd=ROOT).stdout.splitlines()
     crates = {tuple(line.split()[:2]) for line in lines}
     run(["strip", "-o", tmp_path / "stripped", built(MINIMAL_BUILD / "libtenure.so", "test-dist")])

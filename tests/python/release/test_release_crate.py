@@ -13,10 +13,9 @@ from paths import ROOT
 pytestmark = pytest.mark.suite("release")
 
 NEEDED = re.compile(
-    r"\.cargo_vcs_info\.json|Cargo\.(lock|toml|toml\.orig)|LICENSE-.*|README\.md|build\.rs"
-    r"|(include|src)/.*"
+    r"\.cargo_vcs_info\.json|Cargo\.(lock|toml|toml\.orig)|LICENSE-.*|README\.md|build\.rs|src/.*"
 )
-CONDITIONAL = ("src/base/platform/portable.rs", "src/engine/epochs_only.rs", "src/ffi/unsupported/")
+CONDITIONAL = ("src/base/platform/portable.rs", "src/engine/epochs_only.rs")
 """Modules that are compiled only for macOS or for the minimal build."""
 
 
@@ -36,7 +35,7 @@ def test_crate_contains_only_the_library(unpacked):
 def test_crate_compiles_and_has_no_unused_modules(build, tmp_path):
     crate = unpack(CRATE, tmp_path)
     inputs = tmp_path / "inputs.d"
-    check = ["cargo", "rustc", "--locked", "--profile=check", "--features=capi", "--lib"]
+    check = ["cargo", "rustc", "--locked", "--profile=check", "--lib"]
     build([*check, "--", f"--emit=dep-info={inputs}"], crate)
     modules = {str(path.relative_to(crate)) for path in crate.glob("src/**/*.rs")}
     unused = modules - set(inputs.read_text().split())

@@ -3,9 +3,10 @@
 
 use std::ffi::c_void;
 
-use super::base::{tenure_bytes, tenure_error};
-use super::guard::guard;
-use crate::base::Error;
+use tenure::base::Error;
+
+use crate::base::{tenure_bytes, tenure_error};
+use crate::guard::guard;
 
 // A stub uses only its `err` parameter. Its other parameters just need the same ABI as those of the
 // real function, so that `err` arrives in the right register or stack position.
