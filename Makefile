@@ -278,7 +278,7 @@ endif
 
 install-minimal: ## install a library with only the gate, the epoch fence and in-process locks
 	@scripts/dist-library.sh minimal
-	@LIBDIR=$(LIBDIR) COMMAND= bindings/cpp/install.sh $(PREFIX) $(CARGO_TARGET_DIR)/dist-minimal
+	@LIBDIR=$(LIBDIR) PROGRAMS= bindings/cpp/install.sh $(PREFIX) $(CARGO_TARGET_DIR)/dist-minimal
 
 wheel: ## build the Python wheel into dist/
 	@$(SETUP)

@@ -32,6 +32,7 @@ CARGO_ARTIFACTS = {
     "libtenure": ("--package=tenure-c", "--lib"),
     "extension": ("--package=tenure-python", "--lib"),
     "command": ("--package=tenure-cli", "--bin=tenure"),
+    "tenure-sql": ("--package=tenure-sql", "--bin=tenure-sql"),
 }
 # The sources of each C++ program.
 CPP_PROGRAMS = {
@@ -139,7 +140,7 @@ SUITES = {
         mode: Benchmark("catalog", (mode, rounds(301), DATA_DIR))
         for mode in ("leases", "commits", "objects")
     },
-    "sql": {"all": Benchmark("sql/queries.py", needs=("command", "extension"))},
+    "sql": {"all": Benchmark("sql/queries.py", needs=("tenure-sql", "extension"))},
     "command": {"all": Benchmark("command/cost.py", needs=("command",), servers=("etcd",))},
 }
 
@@ -190,6 +191,7 @@ class Build:
         python_path = (self.out / "python", BENCH, tests / "rigs", tests / "support")
         self.env = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, python_path))}
         self.env["TENURE_BENCH_GROUP_HOST"] = str(self.out / "group-host")
+        self.env["TENURE_BENCH_SQL"] = str(self.cargo_dir / "tenure-sql")
 
     def build(self, benchmarks: list[Benchmark]) -> None:
         """Builds each artifact that the benchmarks need, once."""

@@ -1,6 +1,6 @@
 #!/bin/bash
-# Builds the C library, the Python extension and the `tenure` command in the development profile,
-# and makes the package and the command available in VENV.
+# Builds the C library, the Python extension and the programs in the development profile,
+# and makes the package and the programs available in VENV.
 # Usage: build.sh VENV
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -13,7 +13,7 @@ scripts/progress.sh cargo build --lib --bins --examples --features tenure-c/inje
 
 site=$("$venv/bin/python" -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
 echo "$PWD/python" >"$site/tenure-dev.pth"
-ln -sfn "$(realpath "$target")/debug/tenure" "$venv/bin/tenure"
+ln -sfn "$(realpath "$target")/debug"/{tenure,tenure-sql} "$venv/bin"
 
 extension=python/tenure/_core.abi3.so
 if ! cmp -s "$target/debug/lib_core.so" "$extension"; then

@@ -9,6 +9,6 @@ stamp=$prefix/.installed
 
 inputs=(include bindings/cpp/*.* "$target/$1/libtenure.so")
 if [ ! -e "$stamp" ] || [ -n "$(find "${inputs[@]}" -newer "$stamp" -print -quit)" ]; then
-  STRIP='' COMMAND='' bindings/cpp/install.sh "$prefix" "$target/$1" >/dev/null
+  STRIP='' PROGRAMS='' bindings/cpp/install.sh "$prefix" "$target/$1" >/dev/null
   touch "$stamp"
 fi

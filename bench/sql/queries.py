@@ -1,4 +1,4 @@
-"""Measures the startup time and query latency of `tenure sql serve`."""
+"""Measures the startup time and query latency of `tenure-sql serve`."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ with tenure.Node(node_id="a", listen=address, peers={"a": address}, data_dir=dat
 def start(program: str, address: str) -> tuple[subprocess.Popen[str], int, float]:
     """Starts the server. Returns its process, port and startup time in milliseconds."""
     started = time.perf_counter()
-    command = [program, "sql", "serve", f"--connect={address}", "--listen=127.0.0.1:0"]
+    command = [program, "serve", f"--connect={address}", "--listen=127.0.0.1:0"]
     server = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
     assert server.stdout is not None
     line = server.stdout.readline()
@@ -40,7 +40,7 @@ def start(program: str, address: str) -> tuple[subprocess.Popen[str], int, float
 
 
 def main() -> None:
-    program = os.environ["TENURE_BENCH_COMMAND"]
+    program = os.environ["TENURE_BENCH_SQL"]
     with socket.create_server(("127.0.0.1", 0)) as probe:
         address = "{}:{}".format(*probe.getsockname())
     with tempfile.TemporaryDirectory(dir=Path(program).parent) as data_dir:

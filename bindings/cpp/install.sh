@@ -1,16 +1,16 @@
 #!/bin/sh
-# Installs the library, and the `tenure` command with its man pages and shell completions.
+# Installs the library, and the programs with their man pages and shell completions.
 #
 # Usage: install.sh PREFIX [ARTIFACTS]
 #
 # ARTIFACTS is the output directory of `cargo build --release`, which contains
-# libtenure.so, libtenure.a and tenure. The default is target/release.
+# libtenure.so, libtenure.a and the programs. The default is target/release.
 # The installation is relocatable, except that tenure.pc contains PREFIX.
 #
 # Environment:
 #   LIBDIR   library directory inside PREFIX, such as lib/x86_64-linux-gnu (default: lib)
 #   STRIP    program that removes debug information (default: strip); if empty, nothing is stripped
-#   COMMAND  if set and empty, the command is not installed
+#   PROGRAMS the programs to install, out of tenure and tenure-sql (default: tenure)
 #   EMULATOR program that runs a cross-compiled command, which generates its own man pages
 #   DESTDIR  staging directory for packagers, prepended to every installed path
 set -eu
@@ -66,25 +66,25 @@ expand_template tenure.pc.in "$lib/pkgconfig/tenure.pc"
 expand_template tenureConfig.cmake.in "$lib/cmake/tenure/tenureConfig.cmake"
 expand_template tenureConfigVersion.cmake.in "$lib/cmake/tenure/tenureConfigVersion.cmake"
 
-# Usage: install_completions SHELL FILE
+# Usage: install_completions PROGRAM SHELL FILE
 install_completions() {
-  install -d "$(dirname "$2")"
-  ${EMULATOR:-} "$to/bin/tenure" completions "$1" >"$2"
-  chmod 644 "$2"
+  install -d "$(dirname "$3")"
+  ${EMULATOR:-} "$to/bin/$1" completions "$2" >"$3"
+  chmod 644 "$3"
 }
-if [ -z "${COMMAND-yes}" ]; then
-  :
-elif [ -e "$artifacts/tenure" ]; then
+for program in ${PROGRAMS-tenure}; do
+  if [ ! -e "$artifacts/$program" ]; then
+    echo "install.sh: skipping the $program command: $artifacts/$program is not built"
+    continue
+  fi
   install -d "$to/bin" "$to/share/man/man1"
-  install_binary 755 "$artifacts/tenure" "$to/bin/tenure" --strip-all
-  ${EMULATOR:-} "$to/bin/tenure" man "$to/share/man/man1"
-  chmod 644 "$to"/share/man/man1/tenure*.1
-  install_completions bash "$to/share/bash-completion/completions/tenure"
-  install_completions zsh "$to/share/zsh/site-functions/_tenure"
-  install_completions fish "$to/share/fish/vendor_completions.d/tenure.fish"
-else
-  echo "install.sh: skipping the tenure command: $artifacts/tenure is not built"
-fi
+  install_binary 755 "$artifacts/$program" "$to/bin/$program" --strip-all
+  ${EMULATOR:-} "$to/bin/$program" man "$to/share/man/man1"
+  chmod 644 "$to/share/man/man1/$program"*.1
+  install_completions "$program" bash "$to/share/bash-completion/completions/$program"
+  install_completions "$program" zsh "$to/share/zsh/site-functions/_$program"
+  install_completions "$program" fish "$to/share/fish/vendor_completions.d/$program.fish"
+done
 
 [ -z "${DESTDIR:-}" ] || exit 0
 PATH=$PATH:/usr/sbin:/sbin

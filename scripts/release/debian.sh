@@ -92,4 +92,4 @@ gzip -9n "$share"/man/man1/*
 # Debian's zsh does not search site-functions under /usr/share.
 mv "$share"/zsh/{site-functions,vendor-completions}
 build tenure database foreign "$system_libraries" "command" \
-  "the tenure command, which runs and manages a cluster"
+  "the tenure command and the SQL server, tenure-sql"

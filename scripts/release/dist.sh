@@ -32,31 +32,31 @@ build_source_packages() {
   "$venv/bin/maturin" sdist -o dist
 }
 
-# Builds the wheel, and leaves the libraries and the command in $work/CPU/binaries.
+# Builds the wheel, and leaves the libraries and the programs in $work/CPU/binaries.
 # Usage: compile CPU
 compile() {
   local triple=$1-unknown-linux-gnu
   local options=(--locked --profile "$profile" --target "$triple" --target-dir "$work/programs")
   local output=$triple/${profile/#dev/debug}
 
-  step "$1: C library and command"
-  scripts/progress.sh cargo build "${options[@]}" -p tenure-c -p tenure-cli
+  step "$1: C library and programs"
+  scripts/progress.sh cargo build "${options[@]}" -p tenure-c -p tenure-cli -p tenure-sql
   step "$1: wheel"
   scripts/progress.sh "$venv/bin/maturin" build "${options[@]}" \
     --compatibility manylinux2014 --auditwheel check -o dist
 
   mkdir -p "$work/$1/binaries"
-  ln "$work/programs/$output"/{tenure,libtenure.so,libtenure.a} "$work/$1/binaries"
+  ln "$work/programs/$output"/{tenure,tenure-sql,libtenure.so,libtenure.a} "$work/$1/binaries"
 }
 
-# Installs the libraries, the command and the example configuration files under DESTDIR/usr.
+# Installs the libraries, the programs and the example configuration files under DESTDIR/usr.
 # Usage: stage CPU DESTDIR LIBDIR
 stage() {
   local emulator='' examples=$2/usr/share/doc/tenure/examples
   [ "$1" = x86_64 ] || emulator="qemu-$1 -L $compilers/$1-conda-linux-gnu/sysroot \
     -E LD_LIBRARY_PATH=$(dirname "$("$1-conda-linux-gnu-gcc" -print-libgcc-file-name)")"
   DESTDIR=$2 LIBDIR=$3 STRIP=$1-conda-linux-gnu-strip EMULATOR=$emulator \
-    bindings/cpp/install.sh /usr "$work/$1/binaries"
+    PROGRAMS="tenure tenure-sql" bindings/cpp/install.sh /usr "$work/$1/binaries"
   install -D -m 644 -t "$examples" deploy/{alerts.yml,grafana.json,tenure@.service}
   sed -i -e "s|&runbook_url \"|&$source_url/|" -e '/^# Before you install/,/^#$/d' \
     "$examples/alerts.yml"

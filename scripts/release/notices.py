@@ -11,17 +11,16 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGETS = ["x86_64-unknown-linux-gnu", "aarch64-unknown-linux-gnu"]
-# The extension links the command, which links everything else.
-LARGEST_ARTIFACT = "tenure-python"
+PACKAGES = ["tenure-c", "tenure-cli", "tenure-python", "tenure-sql"]
 NOTICE_FILE = re.compile(r"(licen[cs]e|copying|copyright|notice|unlicense)", re.IGNORECASE)
 HEADER = """\
 Third-party software in Tenure
 
-Tenure's libraries, command and Python extension contain the software listed below. A given
+Tenure's libraries, programs and Python extension contain the software listed below. A given
 artifact may contain only part of it. Components that share a notice are listed together.
 
 They also contain the Rust standard library (MIT OR Apache-2.0; Copyright The Rust Project
-Contributors). The command and the Python extension contain SQLite, which is in the public domain.
+Contributors). The SQL server contains SQLite, which is in the public domain.
 """
 
 
@@ -35,7 +34,7 @@ def linked_crates() -> Iterator[dict[str, str]]:
     """Yields the metadata of the crates that are linked for any published target."""
     tree = cargo(
         "tree",
-        f"--package={LARGEST_ARTIFACT}",
+        *(f"--package={package}" for package in PACKAGES),
         "--edges=normal,no-proc-macro",
         "--prefix=none",
         *(f"--target={target}" for target in TARGETS),

@@ -244,7 +244,7 @@ impl Parser {
             "RESUME" => AdminStatement::ResumeSchedule(self.schedule()?),
             "RUN" => AdminStatement::RunSchedule(self.schedule()?),
             "SELECT" | "WITH" => {
-                let text = "SELECT is only available through `tenure sql serve` and the PostgreSQL \
+                let text = "SELECT is only available through `tenure-sql serve` and the PostgreSQL \
                      views; use SHOW here, as in SHOW LOCKS LIKE 'orders/%' LIMIT 10";
                 return Err(StatementError::new(SqlState::FeatureNotSupported, text));
             }

@@ -22,7 +22,7 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn new(sources: Sources, out: Output) -> Context {
+    pub(crate) fn new(sources: Sources, out: Output) -> Context {
         Context { out, sources }
     }
 

@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::error::{Error, Result};
 
-pub const STANDARD_STREAM: &str = "-";
-pub const NOT_A_STREAM: &str =
+pub(crate) const STANDARD_STREAM: &str = "-";
+pub(crate) const NOT_A_STREAM: &str =
     "a standard stream or a pipe cannot be used here; pass a path, or ./- for the name -";
 
 /// Rejects a stream.
@@ -136,12 +136,16 @@ impl OutputFile {
 
 /// An open [`OutputFile`].
 pub enum Destination<'a> {
+    /// Standard output.
     Stdout(File),
+    /// A pipe or a device.
     Stream(File),
+    /// A regular file, which is replaced atomically.
     Regular(&'a Path),
 }
 
 impl Destination<'_> {
+    /// Returns whether the destination is a terminal.
     pub fn is_terminal(&self) -> bool {
         matches!(self, Destination::Stdout(file) | Destination::Stream(file) if file.is_terminal())
     }

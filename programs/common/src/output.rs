@@ -29,6 +29,7 @@ pub struct Output {
 }
 
 impl Output {
+    /// Creates an output for text or, if `json` is set, for JSON.
     pub fn new(json: bool) -> Output {
         Output { json, is_stdout_reserved: Cell::new(false), last_progress: Cell::new(None) }
     }

@@ -6,37 +6,27 @@ use clap::builder::{PathBufValueParser, TypedValueParser, ValueParser};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches};
 
-use crate::commands::Command;
 use crate::error::Exit;
-use crate::{files, logging, settings};
+use crate::{Program, files, logging, settings};
 
 const COMMON_OPTIONS: &str = "Common options";
 
-const EXIT_STATUSES: &str = "\
-Exit statuses:
-  0   Success
-  1   The operation failed
-  64  Usage error
-  69  The cluster is unavailable
-  75  The lock was lost while the program was running";
-
-/// Run, inspect and administer a Tenure cluster, and run programs under its locks
 #[derive(clap::Parser)]
-#[command(name = "tenure", bin_name = "tenure", max_term_width = 100)]
-#[command(arg_required_else_help = true, after_help = EXIT_STATUSES)]
-struct CommandLine {
+#[command(name = P::NAME, bin_name = P::NAME, about = P::ABOUT, max_term_width = 100)]
+#[command(arg_required_else_help = true, after_help = P::EXIT_STATUSES)]
+struct CommandLine<P: Program> {
     /// Print version information
     #[arg(long)]
     version: bool,
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<P>,
     #[command(flatten)]
     options: CommonOptions,
 }
 
 #[derive(clap::Args)]
 #[command(next_help_heading = COMMON_OPTIONS)]
-pub struct CommonOptions {
+pub(crate) struct CommonOptions {
     #[command(flatten)]
     pub settings: settings::Sources,
     /// Print JSON, one value per line
@@ -47,19 +37,19 @@ pub struct CommonOptions {
 }
 
 /// A parsed command line.
-pub struct Invocation {
+pub(crate) struct Invocation<P> {
     pub options: CommonOptions,
-    pub command: Command,
+    pub command: P,
 }
 
-impl Invocation {
+impl<P: Program> Invocation<P> {
     pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
-        let mut parser = definition();
+        let mut parser = definition::<P>();
         let matches = parser.try_get_matches_from_mut(arguments)?;
         let CommandLine { version, command, mut options } =
             CommandLine::from_arg_matches(&matches).map_err(|error| error.format(&mut parser))?;
         options.settings.assignments = assignments(&matches);
-        let command = if version { Some(Command::Version) } else { command };
+        let command = if version { Some(P::VERSION) } else { command };
         let command = command
             .ok_or_else(|| parser.error(ErrorKind::MissingSubcommand, "a command is required"))?;
         Ok(Invocation { options, command })
@@ -67,8 +57,8 @@ impl Invocation {
 }
 
 /// Returns the definition of the whole command line.
-pub fn definition() -> clap::Command {
-    with_set_option(with_named_paths(CommandLine::command()))
+pub fn definition<P: Program>() -> clap::Command {
+    with_set_option(with_named_paths(CommandLine::<P>::command()))
 }
 
 /// Makes every `PathBuf` argument reject streams. See [`files`].
@@ -102,16 +92,8 @@ fn assignments(matches: &ArgMatches) -> Vec<String> {
 }
 
 /// Prints a usage error or the requested help.
-pub fn report(error: &clap::Error) -> Exit {
+pub(crate) fn report(error: &clap::Error) -> Exit {
     // There is nowhere to report a failure to print.
     let _ = error.print();
     if error.use_stderr() { Exit::USAGE } else { Exit::SUCCESS }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn definition_is_consistent() {
-        super::definition().debug_assert();
-    }
 }

@@ -58,6 +58,7 @@ pub fn watch() -> Result<()> {
 pub struct ServerSignals(Receiver<i32>);
 
 impl ServerSignals {
+    /// Installs the signal handlers.
     pub fn install() -> Result<ServerSignals> {
         let (sender, received) = mpsc::channel();
         // A reload is harmless, so SIGHUP is handled even under nohup(1).

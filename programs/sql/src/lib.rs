@@ -1,4 +1,4 @@
-//! The server behind `tenure sql serve`, which exposes a cluster over the PostgreSQL wire protocol.
+//! The server behind `tenure-sql serve`, which exposes a cluster over the PostgreSQL wire protocol.
 //!
 //! It is a stateless client of the cluster. `docs/guides/sql.md` is the user guide.
 //!

@@ -1,24 +1,25 @@
-//! `tenure sql`: serves the cluster's tables over the PostgreSQL wire protocol.
+//! `tenure-sql`: serves the cluster's tables over the PostgreSQL wire protocol.
 
 use std::io;
 use std::path::PathBuf;
+use std::process::ExitCode;
 use std::time::Duration;
 
 use serde_json::json;
 use tenure::base::{Rng, SystemRng};
 use tenure::node::Node;
 use tenure::statements::UserClass;
+use tenure_program::context::Context;
+use tenure_program::error::{Error, Exit, Result};
+use tenure_program::signals::ServerSignals;
+use tenure_program::{Program, manual, version};
 use tenure_sql::{Listener, ServerOptions, Verifier};
-
-use crate::context::Context;
-use crate::error::{Error, Exit, Result};
-use crate::signals::ServerSignals;
 
 /// How long a shutdown waits for the connections to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(clap::Subcommand)]
-pub enum Action {
+enum Command {
     /// Serve the cluster's tables to psql, PostgreSQL drivers and Grafana
     Serve(ServeArgs),
     /// Read a password from standard input, and print an entry for the user file
@@ -30,10 +31,23 @@ pub enum Action {
         #[arg(value_parser = user_class)]
         class: UserClass,
     },
+    /// Print version information
+    Version,
+    /// Print a shell completion script
+    Completions {
+        /// The shell to complete for
+        shell: clap_complete::Shell,
+    },
+    /// Write the man pages to a directory
+    Man {
+        /// The destination, such as /usr/local/share/man/man1
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+    },
 }
 
 #[derive(clap::Args)]
-pub struct ServeArgs {
+struct ServeArgs {
     /// Listen address
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:5433")]
     listen: String,
@@ -48,15 +62,36 @@ pub struct ServeArgs {
     tls_key: Option<PathBuf>,
 }
 
-pub fn run(action: Action, context: &Context) -> Result<Exit> {
-    match action {
-        Action::Serve(args) => serve(args, context)?,
-        Action::AddUser { name, class } => add_user(&name, class, context)?,
+impl Program for Command {
+    const NAME: &str = "tenure-sql";
+    const ABOUT: &str = "Serve a Tenure cluster's tables over the PostgreSQL wire protocol";
+    const EXIT_STATUSES: &str = "\
+Exit statuses:
+  0   Success
+  1   The operation failed
+  64  Usage error";
+    const VERSION: Self = Command::Version;
+
+    fn run(self, context: &Context) -> Result<Exit> {
+        match self {
+            Command::Serve(args) => serve(args, context),
+            Command::AddUser { name, class } => add_user(&name, class, context),
+            Command::Version => version::run::<Self>(context),
+            Command::Completions { shell } => manual::completions::<Self>(shell, context),
+            Command::Man { directory } => manual::man::<Self>(&directory),
+        }
     }
-    Ok(Exit::SUCCESS)
+
+    fn is_server(&self) -> bool {
+        matches!(self, Command::Serve(_))
+    }
 }
 
-fn serve(args: ServeArgs, context: &Context) -> Result<()> {
+fn main() -> ExitCode {
+    tenure_program::run::<Command>(std::env::args_os()).into()
+}
+
+fn serve(args: ServeArgs, context: &Context) -> Result<Exit> {
     let signals = ServerSignals::install()?;
     let client = context.connect()?;
     let options = ServerOptions { users: args.users, certificate: args.tls_cert.zip(args.tls_key) };
@@ -69,10 +104,10 @@ fn serve(args: ServeArgs, context: &Context) -> Result<()> {
     )?;
     signals.wait_for_stop(&client);
     listener.stop(CLOSE_TIMEOUT);
-    Ok(())
+    Ok(Exit::SUCCESS)
 }
 
-fn add_user(name: &str, class: UserClass, context: &Context) -> Result<()> {
+fn add_user(name: &str, class: UserClass, context: &Context) -> Result<Exit> {
     let mut line = String::new();
     io::stdin().read_line(&mut line).map_err(|error| Error::io("read the password", &error))?;
     let password = line.trim_end_matches(['\r', '\n']);
@@ -83,7 +118,8 @@ fn add_user(name: &str, class: UserClass, context: &Context) -> Result<()> {
     }
     let verifier = Verifier::new(password, &SystemRng::new()?.next_u128().to_be_bytes());
     let entry = format!("{name}:{}:{verifier}", class.as_str());
-    context.out.value(&json!({ "entry": entry }), &entry)
+    context.out.value(&json!({ "entry": entry }), &entry)?;
+    Ok(Exit::SUCCESS)
 }
 
 /// Accepts the names that a line of the user file can hold.

@@ -127,7 +127,7 @@ fn errors_include_offset_and_hint() {
     assert_eq!(error("SHOW LOCKS LIKE '%a'").0, "0A000");
     let (state, text) = error("SELECT * FROM tenure.locks");
     assert_eq!(state, "0A000");
-    assert!(text.contains("tenure sql"), "{text}");
+    assert!(text.contains("tenure-sql"), "{text}");
 }
 
 #[test]

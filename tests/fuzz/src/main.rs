@@ -24,7 +24,7 @@ const CALLS: FuzzTarget = FuzzTarget {
     },
 };
 
-/// The statement parser and query engine of `tenure sql serve`.
+/// The statement parser and query engine of `tenure-sql serve`.
 const SQL: FuzzTarget =
     FuzzTarget { name: "sql", run: tenure_sql::fuzz::run, seeds: tenure_sql::fuzz::seeds };
 

@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from shell import COMMAND
+from shell import COMMAND, SQL_COMMAND
 from waiting import LIMIT
 
 pytestmark = pytest.mark.suite("integration")
@@ -24,6 +24,7 @@ def bash(member, tmp_path):
     prelude = f"""
         export TENURE_CONNECT={member[1]} TENURE_REQUEST_TIMEOUT_MS={LIMIT * 1000:.0f}
         tenure() {{ {shlex.join(COMMAND)} "$@"; }}
+        tenure-sql() {{ {shlex.join(SQL_COMMAND)} "$@"; }}
         python() {{ {shlex.quote(sys.executable)} "$@"; }}
     """
 
@@ -77,23 +78,23 @@ def test_input_is_read_from_a_stream(bash, stream):
 
 
 def test_stream_is_rejected_where_it_cannot_work(bash):
-    for arguments in [
-        "man -",
-        "cert init --dir -",
-        "cert check --dir -",
-        "doctor --data-dir -",
-        "recover --data-dir -",
-        "node --dev --data-dir -",
-        "status --set secret_file=-",
-        "status --set tls_ca=-",
-        "sql serve --users -",
-        "sql serve --users <(echo)",
-        "sql serve --tls-cert - --tls-key key",
-        "sentinel serve --state-file -",
-        "sentinel serve --password-file -",
-        "sentinel serve --tls-cert pem --tls-key -",
+    for line in [
+        "tenure man -",
+        "tenure cert init --dir -",
+        "tenure cert check --dir -",
+        "tenure doctor --data-dir -",
+        "tenure recover --data-dir -",
+        "tenure node --dev --data-dir -",
+        "tenure status --set secret_file=-",
+        "tenure status --set tls_ca=-",
+        "tenure-sql serve --users -",
+        "tenure-sql serve --users <(echo)",
+        "tenure-sql serve --tls-cert - --tls-key key",
+        "tenure sentinel serve --state-file -",
+        "tenure sentinel serve --password-file -",
+        "tenure sentinel serve --tls-cert pem --tls-key -",
     ]:
-        result = bash(f"tenure {arguments}")
+        result = bash(line)
         assert (result.returncode, "standard stream" in result.stderr) == (64, True), result
 
 

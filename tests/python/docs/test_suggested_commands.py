@@ -16,7 +16,7 @@ pytestmark = pytest.mark.suite("integration")
 
 SOURCES = (
     *("bench", "bindings", "deploy", "docs", "examples"),
-    *("include", "integrations", "python", "scripts", "src"),
+    *("include", "integrations", "programs", "python", "scripts", "src"),
 )
 SUFFIX = re.compile(r"\.([ch](pp)?|js|md|py|rs|service|sh|ya?ml)")
 

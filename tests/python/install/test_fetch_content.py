@@ -40,7 +40,7 @@ def tarball(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The development build, packed by the scripts that pack a release."""
     folder = tmp_path_factory.mktemp("tarball")
     tree, archive = folder / "tenure", folder / "tenure.tar.gz"
-    settings = {"COMMAND": "", "SOURCE_URL": "https://example.com", "SOURCE_DATE_EPOCH": "1"}
+    settings = {"PROGRAMS": "", "SOURCE_URL": "https://example.com", "SOURCE_DATE_EPOCH": "1"}
     environment = os.environ | settings
     run([ROOT / "bindings/cpp/install.sh", tree, DEV_BUILD], BUILD_TIMEOUT_S, env=environment)
     run([ROOT / "scripts/release/tarball.sh", tree, archive], BUILD_TIMEOUT_S, env=environment)

@@ -18,9 +18,9 @@ LIBDIR = "lib/x86_64-linux-gnu"
 
 @pytest.fixture(scope="module")
 def artifacts(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build artifacts: the library and the command."""
+    """Build artifacts: the library and the programs."""
     directory = tmp_path_factory.mktemp("artifacts")
-    for name in ("libtenure.so", "libtenure.a", "tenure"):
+    for name in ("libtenure.so", "libtenure.a", "tenure", "tenure-sql"):
         (directory / name).symlink_to(DEV_BUILD / name)
     return directory
 
@@ -44,6 +44,7 @@ def installed(artifacts: Path, loader: Path, tmp_path_factory: pytest.TempPathFa
         f"/lib: (builtin)\n{prefix}/{LIBDIR}: (from /etc/ld.so.conf:1)\n"
     )
     environment = {**os.environ, "LIBDIR": LIBDIR, "PATH": f"{loader}:{os.environ['PATH']}"}
+    environment["PROGRAMS"] = "tenure tenure-sql"
     result = run([ROOT / "bindings/cpp/install.sh", prefix, artifacts], env=environment)
     assert result.stdout == ""
     return prefix
@@ -67,13 +68,13 @@ def test_man_pages_are_installed(installed: Path) -> None:
 
 def test_completions_are_installed(installed: Path) -> None:
     complete = (
-        'source "$0"; COMP_WORDS=(tenure sql a); COMP_CWORD=2; _tenure tenure a sql; '
+        'source "$0"; COMP_WORDS=(tenure group acc); COMP_CWORD=2; _tenure tenure acc group; '
         'echo "${COMPREPLY[@]}"'
     )
     script = installed / "share/bash-completion/completions/tenure"
-    assert run(["bash", "-c", complete, script]).stdout == "add-user\n"
+    assert run(["bash", "-c", complete, script]).stdout == "accept-loss\n"
     for path in ("zsh/site-functions/_tenure", "fish/vendor_completions.d/tenure.fish"):
-        assert "add-user" in (installed / "share" / path).read_text()
+        assert "accept-loss" in (installed / "share" / path).read_text()
 
 
 def test_installer_runs_ldconfig(installed: Path, loader: Path) -> None:

@@ -29,8 +29,8 @@ def notices(folder: Path) -> str:
 
 @pytest.fixture(scope="module")
 def linked_crates() -> set[str]:
-    """Name and version of each third-party crate in the library, the command or the wheel."""
-    packages = [f"--package={name}" for name in ("tenure", "tenure-cli", "tenure-python")]
+    """Name and version of each third-party crate in the library, the programs or the wheel."""
+    packages = [f"--package=tenure-{name}" for name in ("c", "cli", "python", "sql")]
     targets = [f"--target={cpu}-unknown-linux-gnu" for cpu in CPUS]
     options = ["--edges=normal,no-proc-macro", "--prefix=none"]
     tree = run(["cargo", "tree", "--locked", *packages, *targets, *options], cwd=ROOT).stdout

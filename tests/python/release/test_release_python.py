@@ -121,7 +121,7 @@ def test_sdist_installs(build, description, monkeypatch, tmp_path):
     monkeypatch.setenv("MATURIN_PEP517_ARGS", "--profile=dev")
     python = fresh_environment("3.14", tmp_path / "venv")
     # The sdist's files have the time of the commit, so cargo could reuse a build of other sources.
-    packages = ("tenure", "tenure-cli", "tenure-python", "tenure-sentinel", "tenure-sql")
+    packages = ("tenure", "tenure-cli", "tenure-program", "tenure-python", "tenure-sentinel")
     build(["cargo", "clean", "-q", *(f"--package={name}" for name in packages)], ROOT)
     build([python, "-m", "pip", "install", "-q", "--no-cache-dir", artifact(SDIST)], tmp_path)
     assert run([python.with_name("tenure"), "version"]).stdout.startswith(f"tenure {VERSION} ")

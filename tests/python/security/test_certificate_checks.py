@@ -27,11 +27,13 @@ import tenure
 from certs import CertificateAuthority, TlsCluster
 from cluster import Cluster, free_address
 from programs import Program
-from shell import COMMAND, STATUS_TIMEOUT, run_until, start, tenure_command
+from shell import COMMAND, SQL_COMMAND, STATUS_TIMEOUT, run_until, start, tenure_command
 from sqlserver import user
 from waiting import LIMIT, scaled, wait_for_refusal, wait_until
 
 pytestmark = pytest.mark.suite("integration")
+
+SERVERS = {"node": [*COMMAND, "node"], "sql": SQL_COMMAND, "sentinel": [*COMMAND, "sentinel"]}
 
 
 def flags(settings):
@@ -199,7 +201,7 @@ def test_other_listeners_verify_their_certificates(tmp_path, server):
         files = make(ca)
         options = [f"--tls-cert={files['tls_cert']}", f"--tls-key={files['tls_key']}"]
         options += [f"--connect={free_address()}", f"--listen={free_address()}"]
-        result = tenure_command(server, "serve", *options)
+        result = tenure_command("serve", *options, program=SERVERS[server])
         assert (result.returncode, cause in result.stderr) == (1, True), result
 
 
@@ -208,7 +210,7 @@ def test_other_listeners_warn_before_their_certificates_expire(tmp_path, server)
     files = intermediate(CertificateAuthority(tmp_path), days=13).member("a")
     options = [f"--tls-cert={files['tls_cert']}", f"--tls-key={files['tls_key']}"]
     options += [f"--connect={free_address()}", f"--listen={free_address()}"]
-    with start(server, "serve", *options) as process:
+    with start("serve", *options, program=SERVERS[server]) as process:
         try:
             warning = "the intermediate certificate in --tls-cert expires within 312 h"
             assert any(warning in line for line in process.stderr)
@@ -320,7 +322,8 @@ def test_sighup_reloads_a_server(tmp_path, server):
         "sql": [*client, f"--users={users}"],
         "sentinel": [*client, "--no-password"],
     }
-    with start(server, *options[server], "--set=node_id=a", "--listen", free_address()) as process:
+    arguments = [*options[server], "--set=node_id=a", "--listen", free_address()]
+    with start(*arguments, program=SERVERS[server]) as process:
         try:
             assert process.stdout.readline()
             # The files are unchanged, so only the signal can cause a reload.

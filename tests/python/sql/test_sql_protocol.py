@@ -1,4 +1,4 @@
-"""``tenure sql serve`` as PostgreSQL clients see it."""
+"""``tenure-sql serve`` as PostgreSQL clients see it."""
 
 from __future__ import annotations
 

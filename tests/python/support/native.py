@@ -59,7 +59,7 @@ def install(prefix: Path, build: Path = DEV_BUILD) -> Path:
     """Installs a private copy of the library under ``prefix``, without stripping it."""
     run(
         [ROOT / "bindings/cpp/install.sh", prefix, build],
-        env={**os.environ, "STRIP": "", "COMMAND": ""},
+        env={**os.environ, "STRIP": "", "PROGRAMS": ""},
     )
     return prefix
 

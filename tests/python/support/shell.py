@@ -13,6 +13,7 @@ from paths import DEV_BUILD
 from waiting import LIMIT, wait_until
 
 COMMAND = [str(DEV_BUILD / "tenure")]
+SQL_COMMAND = [str(DEV_BUILD / "tenure-sql")]
 STATUS_TIMEOUT = ["--timeout", LIMIT / 2]
 """Long timeout for ``status`` and ``members``, so that slow members are not shown unreachable."""
 LONG_TIMEOUTS = [
@@ -21,10 +22,10 @@ LONG_TIMEOUTS = [
 """Options that let a command outlast an election or a stalled process."""
 
 
-def start(*arguments: object, **options: Any) -> subprocess.Popen[str]:
+def start(*arguments: object, program: list[str] = COMMAND, **options: Any) -> subprocess.Popen[str]:
     """Starts the command in a new session, without a controlling terminal."""
     return subprocess.Popen(
-        [*COMMAND, *map(str, arguments)],
+        [*program, *map(str, arguments)],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
@@ -33,10 +34,10 @@ def start(*arguments: object, **options: Any) -> subprocess.Popen[str]:
     )
 
 
-def tenure_command(*arguments: object, **environment: str) -> subprocess.CompletedProcess[str]:
+def tenure_command(*arguments: object, program: list[str] = COMMAND, **environment: str) -> subprocess.CompletedProcess[str]:
     """Runs the command to completion."""
     return subprocess.run(
-        [*COMMAND, *map(str, arguments)],
+        [*program, *map(str, arguments)],
         capture_output=True,
         text=True,
         timeout=4 * LIMIT,

@@ -1,4 +1,4 @@
-"""Runs ``tenure sql serve`` over a cluster, and connects to it."""
+"""Runs ``tenure-sql serve`` over a cluster, and connects to it."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ import psycopg
 
 from cluster import Cluster, host
 from programs import ExitResult, Program
-from shell import COMMAND
+from shell import SQL_COMMAND
 from waiting import LIMIT
 
-SERVE = [*COMMAND, "sql", "serve"]
+SERVE = [*SQL_COMMAND, "serve"]
 PASSWORD = "it's a secret"
 
 
 def user(name: str, class_: str) -> str:
     """Returns the users file entry for a user with the password ``PASSWORD``."""
-    command = [*COMMAND, "sql", "add-user", name, class_]
+    command = [*SQL_COMMAND, "add-user", name, class_]
     result = subprocess.run(
         command, input=PASSWORD, text=True, capture_output=True, check=True, timeout=LIMIT
     )
@@ -28,7 +28,7 @@ def user(name: str, class_: str) -> str:
 
 
 class SqlServer:
-    """A running ``tenure sql serve``. It is killed at the end of the block."""
+    """A running ``tenure-sql serve``. It is killed at the end of the block."""
 
     def __init__(self, cluster: Cluster, *arguments: object, timeout: float = LIMIT) -> None:
         command = [

@@ -9,7 +9,7 @@ use tenure::base::Config;
 use tenure::gate::Heartbeat;
 use tenure::node::{LockOptions, Node};
 
-use super::version;
+use super::{Command, version};
 use crate::context::{Client, Context};
 use crate::error::{Error, Exit, Result};
 use crate::settings::Settings;
@@ -32,7 +32,7 @@ pub struct Args {
 
 pub fn run(args: Args, context: &Context) -> Result<Exit> {
     let (member, client) = (context.member_settings()?, context.client_settings()?);
-    version::run(context)?;
+    version::run::<Command>(context)?;
     let mut passed = report("lock", check_lock(), context)?;
     passed &= report("gate", check_gate(), context)?;
     if let Some(data_dir) = args.data_dir.or(member.get("data_dir").map(PathBuf::from)) {

@@ -10,7 +10,6 @@ mod gossip;
 mod group;
 mod lock;
 mod locks;
-mod manual;
 mod member;
 mod node;
 mod once;
@@ -20,12 +19,12 @@ mod sentinel;
 mod server;
 mod shard;
 mod snapshot;
-mod sql;
 mod status;
 mod top;
-mod version;
 
 use std::path::PathBuf;
+
+use tenure_program::{Program, manual, version};
 
 use crate::context::Context;
 use crate::error::{Exit, Result};
@@ -111,9 +110,6 @@ pub enum Command {
     // Tools.
     /// Execute statements such as SHOW LOCKS
     Exec(exec::Args),
-    /// Serve the cluster's tables over the PostgreSQL wire protocol
-    #[command(subcommand)]
-    Sql(sql::Action),
     /// Serve the replica groups to Redis Sentinel clients
     #[command(subcommand)]
     Sentinel(sentinel::Action),
@@ -134,8 +130,20 @@ pub enum Command {
     },
 }
 
-impl Command {
-    pub fn run(self, context: &Context) -> Result<Exit> {
+impl Program for Command {
+    const NAME: &str = "tenure";
+    const ABOUT: &str =
+        "Run, inspect and administer a Tenure cluster, and run programs under its locks";
+    const EXIT_STATUSES: &str = "\
+Exit statuses:
+  0   Success
+  1   The operation failed
+  64  Usage error
+  69  The cluster is unavailable
+  75  The lock was lost while the program was running";
+    const VERSION: Self = Command::Version;
+
+    fn run(self, context: &Context) -> Result<Exit> {
         match self {
             // Running members and programs.
             Command::Node(args) => node::run(&args, context),
@@ -167,25 +175,27 @@ impl Command {
 
             // Tools.
             Command::Exec(args) => exec::run(args, context),
-            Command::Sql(action) => sql::run(action, context),
             Command::Sentinel(action) => sentinel::run(action, context),
             Command::Doctor(args) => doctor::run(args, context),
-            Command::Version => version::run(context),
-            Command::Completions { shell } => manual::completions(shell, context),
-            Command::Man { directory } => manual::man(&directory),
+            Command::Version => version::run::<Self>(context),
+            Command::Completions { shell } => manual::completions::<Self>(shell, context),
+            Command::Man { directory } => manual::man::<Self>(&directory),
         }
     }
 
-    /// Returns whether the command runs until it is stopped, and logs what it does.
-    pub fn is_server(&self) -> bool {
-        matches!(
-            self,
-            Command::Node(_) | Command::Sql(sql::Action::Serve(_)) | Command::Sentinel(_)
-        )
+    fn is_server(&self) -> bool {
+        matches!(self, Command::Node(_) | Command::Sentinel(_))
     }
 
-    /// Returns whether the command installs its own signal handlers.
-    pub fn handles_signals(&self) -> bool {
+    fn handles_signals(&self) -> bool {
         self.is_server() || matches!(self, Command::Lock(_) | Command::Once(_))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn definition_is_consistent() {
+        tenure_program::parser::definition::<super::Command>().debug_assert();
     }
 }

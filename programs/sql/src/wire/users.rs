@@ -131,7 +131,7 @@ impl Users {
                 continue;
             }
             let user = parse(line).ok_or_else(|| {
-                let form = "NAME:CLASS:SCRAM-SHA-256$..., as printed by `tenure sql add-user`";
+                let form = "NAME:CLASS:SCRAM-SHA-256$..., as printed by `tenure-sql add-user`";
                 format!("{path}, line {number}: expected {form}")
             })?;
             if users.insert(user.0.to_owned(), (user.1, user.2)).is_some() {
