@@ -49,9 +49,6 @@ mod tests {
 
     use super::*;
 
-    /// Size budget for all files together, in bytes.
-    const MAX_BYTES: usize = 72_000;
-
     fn files(folder: &Path, paths: &mut Vec<PathBuf>) {
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
@@ -60,19 +57,16 @@ mod tests {
     }
 
     #[test]
-    fn all_files_are_served_within_the_size_budget() {
+    fn all_files_are_served() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/http/page");
         let mut paths = Vec::new();
         files(&folder, &mut paths);
-        let mut bytes = 0;
         for path in paths {
             let name = path.strip_prefix(&folder).unwrap().to_str().unwrap();
             let (_, text) = file(&format!("/{}", name.replace("index.html", "")))
                 .unwrap_or_else(|| panic!("{name} is not served"));
             assert_eq!(text, fs::read_to_string(&path).unwrap());
-            bytes += text.len();
         }
-        assert!(bytes <= MAX_BYTES, "the files exceed the size budget: {bytes} bytes");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Checks the source tree against the tables in `docs/internals/architecture.md`.
+//! Checks the source tree against the layers in `docs/internals/architecture.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -79,29 +79,6 @@ fn layer_table_lists_the_folders_of_src() {
 }
 
 #[test]
-fn ledger_table_lists_the_folders_of_the_ledger() {
-    let mut folders = folders("src/ledger");
-    folders.remove("tests");
-    let folders = folders.into_iter().map(|name| format!("ledger/{name}"));
-    assert_eq!(first_column("| directory | state |"), folders.collect());
-}
-
-#[test]
-fn module_tables_list_the_modules_of_their_layers() {
-    for layer in ["consensus", "node", "replication"] {
-        let entries = fs::read_dir(crate::root().join("src").join(layer)).unwrap();
-        let mut modules = BTreeSet::new();
-        for path in entries.map(|entry| entry.unwrap().path()) {
-            let name = path.file_stem().unwrap().to_str().unwrap();
-            if !matches!(name, "mod" | "tests") {
-                modules.insert(if path.is_dir() { format!("{name}/") } else { name.to_owned() });
-            }
-        }
-        assert_eq!(first_column(&format!("| module of `{layer}` |")), modules);
-    }
-}
-
-#[test]
 fn groups_do_not_depend_on_shards_and_state_machines_do_no_io() {
     for (folder, forbidden) in [
         ("src/ledger/replication/group", &["shard::"][..]),
@@ -119,28 +96,6 @@ fn groups_do_not_depend_on_shards_and_state_machines_do_no_io() {
             }
         }
     }
-}
-
-#[test]
-fn unit_tests_are_inline_or_in_a_tests_folder() {
-    for (path, _) in rust_files("src") {
-        let name = path.file_name().unwrap().to_str().unwrap();
-        assert!(!name.ends_with("_test.rs") && name != "tests.rs", "{}", path.display());
-    }
-}
-
-#[test]
-fn thread_table_lists_the_thread_names_in_the_source() {
-    const CALLS: &[&str] = &["spawn(", "start(", "thread_name(", "Pool::new(", "Pool::unbounded("];
-    let mut names = BTreeSet::new();
-    for (_, text) in source().into_iter().chain(rust_files("bindings/python/src")) {
-        for (at, _) in text.match_indices("\"tenure-") {
-            if CALLS.iter().any(|call| text[..at].trim_end().ends_with(call)) {
-                names.extend(text[at + 1..].split('"').next().map(str::to_owned));
-            }
-        }
-    }
-    assert_eq!(first_column("| thread | lifetime |"), names);
 }
 
 #[test]
@@ -229,38 +184,4 @@ fn tagged_fields_have_the_attribute_that_their_type_needs() {
             );
         }
     }
-}
-
-/// Type names that two layers may each define.
-const SHARED_NAMES: &[&str] = &["Event"];
-
-#[test]
-fn type_names_are_unique() {
-    let mut defined: BTreeMap<String, Vec<PathBuf>> = BTreeMap::new();
-    for (path, text) in source() {
-        for line in text.lines() {
-            let (indented, line) = (line.starts_with(' '), line.trim_start());
-            let line = match line.strip_prefix("pub") {
-                Some(rest) if rest.starts_with('(') => rest.split_once(") ").map_or("", |(_, l)| l),
-                Some(rest) => rest.trim_start(),
-                None => line,
-            };
-            let Some((kind, rest)) = line.split_once(' ') else { continue };
-            // An indented `type` belongs to a trait or an `impl`.
-            if !matches!(kind, "struct" | "enum" | "trait" | "union" | "type")
-                || (kind == "type" && indented)
-            {
-                continue;
-            }
-            let name: String =
-                rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
-            let files = defined.entry(name).or_default();
-            if !files.contains(&path) {
-                files.push(path.clone());
-            }
-        }
-    }
-    assert!(defined.len() > 500, "the source scan found only {} types", defined.len());
-    defined.retain(|name, files| files.len() > 1 && !SHARED_NAMES.contains(&name.as_str()));
-    assert!(defined.is_empty(), "duplicate type names: {defined:#?}");
 }

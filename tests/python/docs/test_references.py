@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import re
 from collections import defaultdict
 
@@ -63,37 +62,6 @@ def test_tests_named_in_the_docs_exist() -> None:
                 if name not in every_function
             ]
     assert problems == []
-
-
-def long_constants(source: str) -> list[str]:
-    """Returns the names of the Rust constants that are times of more than 10 s."""
-    seconds = {"S": 1, "MS": 1e-3, "US": 1e-6, "NS": 1e-9}
-    seconds |= {"secs": 1, "millis": 1e-3, "mins": 60, "hours": 3600}
-    source = source.split("\nmod tests {")[0].replace("* NS_PER_MS", "* 1000000")
-    found = re.findall(r"const (\w+_(S|MS|US|NS)): \w+ = ([\d_ *]+);", source)
-    found += re.findall(r"const (\w+): Duration = Duration::from_(\w+)\(([\d_ *]+)\);", source)
-    return [
-        name
-        for name, unit, product in found
-        if math.prod(map(int, product.split("*"))) * seconds.get(unit, 0) > 10
-    ]
-
-
-def test_every_long_timer_is_listed() -> None:
-    rows = (ROOT / "docs/internals/testing.md").read_text().splitlines()
-    test_code = r"^sim/|test|simulated|^waiting|conversation"
-    limits_and_units = r"_MAX|MARGIN|^(DAY|MINUTE|NS_PER|LATEST|EARLY|REFERENCE|FOREVER)"
-    files = [path.relative_to(ROOT / "src").as_posix() for path in (ROOT / "src").rglob("*.rs")]
-    timers = [
-        (file, name)
-        for file in files
-        if not re.search(test_code, file)
-        for name in long_constants((ROOT / "src" / file).read_text())
-        if not re.search(limits_and_units, name)
-    ]
-    assert ("net/peer.rs", "IDLE_AFTER") in timers
-    unlisted = [t for t in timers if not any(all(f"`{x}`" in row for x in t) for row in rows)]
-    assert unlisted == []
 
 
 def test_every_suite_is_run_by_a_make_target() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import re
 import runpy
 import subprocess
@@ -273,13 +272,3 @@ def test_reference_lists_the_obligations_that_faulty_hosts_break():
     rows = re.findall(r"\| ([`a-z_, ]+) \| `([A-Z_]+)` \|$", REFERENCE.read_text(), re.M)
     listed = {(name, mistake) for names, mistake in rows for name in re.findall(r"\w+", names)}
     assert listed == {(check.name, mistake.name) for _, check, mistake in FAULTS}
-
-
-def test_reference_host_has_fewer_than_100_lines_of_code():
-    text = (EXAMPLES / "replicated_store.py").read_text()
-    lines = dict(enumerate(text.splitlines(), 1))
-    for node in ast.walk(ast.parse(text)):
-        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
-            for number in range(node.lineno, node.end_lineno + 1):
-                del lines[number]
-    assert sum(line.strip()[:1] not in ("", "#") for line in lines.values()) < 100

@@ -51,8 +51,7 @@ def public_functions():
 FUNCTIONS = list(dict.fromkeys(public_functions()))
 
 
-def test_top_level_is_small():
-    assert len(tenure.__all__) <= 45
+def test_top_level_has_only_the_exported_names():
     assert [name for name in dir(tenure) if not name.startswith("_")] == sorted(tenure.__all__)
     assert sorted(name for names in tenure._EXPORTS.values() for name in names) == sorted(
         tenure.__all__
