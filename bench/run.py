@@ -267,7 +267,7 @@ class Build:
         self.env["TENURE_BENCH_OWN_DISK"] = str(library)
 
     def build_unit_tests(self) -> None:
-        """Builds the core's unit tests, sharing the artifacts of `make test` or `make sim`."""
+        """Builds the core's unit tests, sharing the artifacts of `make test` or the simulations."""
         command = ["cargo", "test", "--no-run", "--tests"]
         if self.profile != "dev":
             command += ["--profile", "sim", "--features", "mutants"]

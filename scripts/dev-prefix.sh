@@ -8,7 +8,8 @@ prefix=$target/prefix/$1
 stamp=$prefix/.installed
 
 inputs=(include bindings/cpp/*.* "$target/$1/libtenure.so")
-if [ ! -e "$stamp" ] || [ -n "$(find "${inputs[@]}" -newer "$stamp" -print -quit)" ]; then
+# Cargo may link an older build into place, which changes only the status time of the file.
+if [ ! -e "$stamp" ] || [ -n "$(find "${inputs[@]}" -cnewer "$stamp" -print -quit)" ]; then
   STRIP='' PROGRAMS='' bindings/cpp/install.sh "$prefix" "$target/$1" >/dev/null
   touch "$stamp"
 fi

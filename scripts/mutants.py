@@ -33,6 +33,8 @@ else:
 ROOT = Path(__file__).resolve().parents[1]
 BUILD = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "sim"
 CARGO_FLAGS = ["--profile", "sim", "--features", "mutants"]
+NEVER_RUN = r"^etcd::|::benchmark::"
+"""Tests that are ignored for another reason than their duration."""
 BASELINE_TIMEOUT = 1800.0
 ATTEMPTS = 3
 """Number of retry rounds. A randomized test does not catch its mutant in every run."""
@@ -52,7 +54,9 @@ class RustTest:
         variables["PROPTEST_DISABLE_FAILURE_PERSISTENCE"] = "1"
         if self.seeds:
             variables["TENURE_SEEDS"] = self.seeds
-        return succeeds([self.binary, "--exact", self.name], timeout, variables)
+        return succeeds(
+            [self.binary, "--include-ignored", "--exact", self.name], timeout, variables
+        )
 
 
 @dataclasses.dataclass(frozen=True)
@@ -128,7 +132,7 @@ def build() -> list[RustTest]:
         RustTest(binary, line.removesuffix(": test"))
         for binary in binaries
         for line in subprocess.check_output([binary, "--list"], text=True).splitlines()
-        if line.endswith(": test")
+        if line.endswith(": test") and not re.search(NEVER_RUN, line)
     ]
 
 

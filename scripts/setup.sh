@@ -2,16 +2,23 @@
 # Installs missing Debian packages (as root) and the Python tools (into VENV).
 # Usage: setup.sh VENV [GROUP ...]
 #
-# A package for the build or for the groups `native`, `dist` and `release` that cannot be installed
-# is an error. Missing packages of the other groups only cause tests to be skipped.
+# The group `tools` is requirements-dev.txt. A package for the build or for the groups `kvgate`,
+# `native`, `dist` and `release` that cannot be installed is an error. Missing packages of the other
+# groups only cause tests to be skipped.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 venv=$1
 shift
 
-if ! command -v cargo >/dev/null; then
-  echo "setup: cannot find cargo; install Rust 1.90 or later" >&2
-  exit 1
+problems=()
+rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+found=$(cargo --version 2>/dev/null | cut -d' ' -f2) || true
+if ! printf '%s\n' "$rust" "$found" | sort -C -V; then
+  problems+=("cannot find Rust $rust or later${found:+ (found $found)}; see https://rustup.rs")
+fi
+if command -v python3 >/dev/null && python3 -c 'import sys; sys.exit(sys.version_info >= (3, 10))'
+then
+  problems+=("cannot use $(python3 --version); install Python 3.10 or later")
 fi
 
 missing=()
@@ -23,14 +30,16 @@ can_install() { [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; }
 need_command c++ g++
 [ -x "$venv/bin/python" ] || python3 -c 'import venv, ensurepip' 2>/dev/null ||
   missing+=(python3-venv)
-if [[ " $* " = *" native "* ]]; then
+if [[ " $* " =~ " "(kvgate|native)" " ]]; then
   need_command cmake cmake
+  need_file /usr/include/rocksdb/db.h librocksdb-dev
+fi
+if [[ " $* " = *" native "* ]]; then
   need_command musl-gcc musl-tools
   need_command pkg-config pkg-config
   need_command redis-cli redis-tools
   need_command redis-server redis-server # It is also the Sentinel program.
   need_command openssl openssl
-  need_file /usr/include/rocksdb/db.h librocksdb-dev
 fi
 if [[ " $* " = *" dist "* ]]; then
   need_command dpkg-deb dpkg
@@ -46,13 +55,17 @@ if [[ " $* " = *" release "* ]]; then
   need_command redis-server redis-server
 fi
 if [ ${#missing[@]} -gt 0 ] && ! can_install; then
-  echo "setup: cannot install the Debian packages ${missing[*]}; install them, or run as root" >&2
+  problems+=("cannot install the Debian packages ${missing[*]}; install them, or run as root")
+fi
+if [ ${#problems[@]} -gt 0 ]; then
+  printf 'setup: %s\n' "${problems[@]}" >&2
   exit 1
 fi
 
 for group in "$@"; do
   case $group in
-    native | dist | release) ;;
+    tools | native | dist | release) ;;
+    kvgate) pip_packages+=(--constraint requirements-dev.txt redis typing_extensions) ;;
     celery) pip_packages+=(celery==5.7.0) ;;
     kubernetes) pip_packages+=(kubernetes-validate==1.37.0) ;;
     web) pip_packages+=(django==5.2.20 fastapi==0.168.5 uvicorn==0.58.0 uvicorn-worker==0.4.0) ;;
@@ -139,9 +152,9 @@ fi
 
 pip_install() { "$venv/bin/python" -m pip install -q --disable-pip-version-check "$@"; }
 
-if ! cmp -s requirements-dev.txt "$venv/.requirements"; then
+[ -x "$venv/bin/python" ] || python3 -m venv "$venv"
+if [[ " $* " = *" tools "* ]] && ! cmp -s requirements-dev.txt "$venv/.requirements"; then
   echo "setup: installing the Python tools into $(basename "$venv")"
-  [ -x "$venv/bin/python" ] || python3 -m venv "$venv"
   pip_install -r requirements-dev.txt
   cp requirements-dev.txt "$venv/.requirements"
 fi

@@ -1,5 +1,5 @@
-//! Fuzz targets for every decoder of external input. `make fuzz` runs them under a fuzzer, and the
-//! unit tests run each one briefly with a seeded generator.
+//! Fuzz targets for every decoder of external input. `make test-all PARTS=fuzz` runs them under a
+//! fuzzer, and the unit tests run each one briefly with a seeded generator.
 //!
 //! A target must handle every input, by either accepting or rejecting it. A panic, an infinite loop
 //! or a disproportionate allocation is a bug (invariant I-30 in docs/internals/testing.md). Where a

@@ -4,13 +4,16 @@ on:
   push:
     branches: [main]
   pull_request:
-  workflow_call:
 
 permissions:
   contents: read
 
 jobs:
   test:
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test, lint]
     runs-on: ubuntu-latest
     # `make test` installs its Debian packages when it runs as root.
     container:
@@ -21,4 +24,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup component add clippy rustfmt
-      - run: .ci/run
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-deny,cargo-nextest
+      - run: make ${{ matrix.target }}

@@ -156,7 +156,7 @@ def fail_node(
 
 def main() -> int:
     if not BINARY.exists():
-        echo(f"{BINARY} is missing: `make demo-orchestrator` builds it")
+        echo(f"{BINARY} is missing: `make demo DEMO=orchestrator` builds it")
         return 2
     started = time.monotonic()
     directory = Path(tempfile.mkdtemp(prefix="tenure-demo-"))

@@ -214,7 +214,7 @@ def run(directory: Path) -> Checks:
 
 def main() -> int:
     if not BINARY.exists():
-        echo(f"{BINARY} is missing: `make demo-shards` builds it")
+        echo(f"{BINARY} is missing: `make demo DEMO=shards` builds it")
         return 2
     # Suppress the expected warnings about the processes that the demo kills.
     logging.getLogger("tenure").setLevel(logging.ERROR)

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Promotes a standby while its primary is healthy, and shows that only one of them commits.
-# Usage: demo.sh [tenure|etcd]. `make demo-postgres` builds what it needs and runs it.
+# Usage: demo.sh [tenure|etcd]. `make demo DEMO=postgres` builds what it needs and runs it.
 set -euo pipefail
 target=$(realpath "${CARGO_TARGET_DIR:-$(dirname "$0")/../../target}")
 host=${HOST:-127.0.0.1}

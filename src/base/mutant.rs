@@ -1,4 +1,4 @@
-//! Switches for mutation testing (`make mutants`).
+//! Switches for mutation testing (`make test-all PARTS=mutants`).
 //!
 //! `mutant!("name")` marks a deliberate bug that the tests must catch. In a normal build, the macro
 //! is the constant `false`. With the `mutants` feature, it is true if the environment has

@@ -171,6 +171,7 @@ impl Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_tolerates_1200_ms_syncs() {
     Cluster::run(1, DEFAULT_TTL, async |cluster| {
         for Member { process, .. } in &cluster.members {
@@ -181,6 +182,7 @@ fn cluster_tolerates_1200_ms_syncs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn round_trips_of_400_ms_cause_no_election() {
     for seed in 0..2 {
         Cluster::run(seed, DEFAULT_TTL, async move |cluster| {
@@ -199,6 +201,7 @@ fn round_trips_of_400_ms_cause_no_election() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn follower_partitioned_from_leader_keeps_lease_and_watches() {
     Cluster::run(2, DEFAULT_TTL, async |cluster| {
         let leader = cluster.leader();
@@ -209,6 +212,7 @@ fn follower_partitioned_from_leader_keeps_lease_and_watches() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lease_of_60_s_survives_an_outage_of_32_s() {
     // Worst case: the outage starts just before the first renewal, which is due after a third of
     // the TTL (20 s).

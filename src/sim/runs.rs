@@ -132,12 +132,14 @@ fn sweep(
 // I-26, I-27 for the orchestrator (`schedule_checks.rs`). Checked at the end: I-04, I-11, I-16,
 // I-33 (`mod.rs`) and I-17 (`linear.rs`). Checked on the simulation itself: I-35, I-36.
 #[test]
+#[ignore = "slow"]
 fn three_members() {
     sweep(0..6, 3, true, &[Fault::Kill, Fault::PowerCut]);
 }
 
 // I-12, I-38.
 #[test]
+#[ignore = "slow"]
 fn single_member_restarts_faster_than_leases_expire() {
     let seeds = seeds(3_001..3_004);
     let (runs, mut blocked_starts) = (seeds.end - seeds.start, 0);
@@ -173,6 +175,7 @@ fn five_members() {
 /// C2, C10: clocks run at 0.5 to 1.5 times real time, and freeze without notice. Lease deadlines
 /// are then meaningless, but all other invariants must hold.
 #[test]
+#[ignore = "slow"]
 fn unbounded_clock_drift() {
     sweep(2_001..2_003, 3, false, &[]);
 }

@@ -67,7 +67,7 @@ use crate::ledger::replication::{
 use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
 use crate::replication::{MigrationEvent, ShardOptions};
 
-/// Minimum number of crash points that the seeds of `make sim` must cover in total.
+/// Minimum number of crash points that the seeds of `make test-all PARTS=sim` must cover in total.
 const MIN_CRASH_POINTS: u64 = 10_000;
 
 /// The kinds of promotion that the default seeds must cover together.
@@ -194,6 +194,7 @@ fn simulate(seed: u64) -> (CrashPoints, (u64, u64, u64)) {
 
 // I-24, I-25, F43.
 #[test]
+#[ignore = "slow"]
 fn migrations_complete_or_roll_back_at_every_crash_point() {
     let (mut totals, seeds) = (CrashPoints::new(), seeds(0..24));
     let run_count = seeds.end - seeds.start;
@@ -530,6 +531,7 @@ fn no_write_is_acknowledged_below_min_in_sync() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_hour_copy_is_not_aborted() {
     const HOUR_US: u64 = 3_600_000_000;
     let mut c = two_groups(ShardOptions::default());
@@ -542,6 +544,7 @@ fn three_hour_copy_is_not_aborted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stalled_migration_aborts_after_an_hour() {
     let mut c = two_groups(ShardOptions::default());
     (c.host_params.copy_us, c.host_params.batch_us) = (u64::MAX, 5_000_000);

@@ -1,4 +1,4 @@
-//! Tests against a real etcd server on the loopback interface. Run with `make test-etcd`.
+//! Tests against a real etcd server on the loopback interface. Run with `make test-all PARTS=etcd`.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -144,7 +144,7 @@ fn manual(seconds: u64) -> LockOptions {
 }
 
 #[test]
-#[ignore = "needs etcd; run by make test-etcd"]
+#[ignore = "needs etcd"]
 fn locks_are_exclusive_and_tokens_increase() {
     let server = Server::start();
     let (a, b) = (server.node("a").unwrap(), server.node("b").unwrap());
@@ -179,7 +179,7 @@ fn locks_are_exclusive_and_tokens_increase() {
 }
 
 #[test]
-#[ignore = "needs etcd; run by make test-etcd"]
+#[ignore = "needs etcd"]
 fn automatic_grant_is_renewed_and_manual_grant_expires() {
     let server = Server::start();
     let (a, b) = (server.node("a").unwrap(), server.node("b").unwrap());
@@ -215,7 +215,7 @@ fn automatic_grant_is_renewed_and_manual_grant_expires() {
 }
 
 #[test]
-#[ignore = "needs etcd; run by make test-etcd"]
+#[ignore = "needs etcd"]
 fn waiters_on_three_nodes_are_served_in_order() {
     let server = Server::start();
     let nodes: Vec<Node> = ["a", "b", "c"].iter().map(|id| server.node(id).unwrap()).collect();
@@ -270,7 +270,7 @@ fn waiters_on_three_nodes_are_served_in_order() {
 }
 
 #[test]
-#[ignore = "needs etcd; run by make test-etcd"]
+#[ignore = "needs etcd"]
 fn gate_closes_within_its_ttl_when_etcd_dies() {
     let mut server = Server::start();
     let node = server.node("a").unwrap();
@@ -331,7 +331,7 @@ fn inconsistent_settings_are_rejected() {
 }
 
 #[test]
-#[ignore = "needs etcd; run by make test-etcd"]
+#[ignore = "needs etcd"]
 fn record_outlives_the_grant_and_only_the_holder_writes_it() {
     let server = Server::start();
     let (a, b) = (server.adapter("a"), server.adapter("b"));
@@ -357,7 +357,7 @@ fn record_outlives_the_grant_and_only_the_holder_writes_it() {
 }
 
 #[test]
-#[ignore = "needs etcd; run by make test-etcd"]
+#[ignore = "needs etcd"]
 fn preempted_holder_keeps_the_lock_until_it_releases() {
     let server = Server::start();
     let (a, b) = (server.adapter("a"), server.adapter("b"));
@@ -381,7 +381,7 @@ fn preempted_holder_keeps_the_lock_until_it_releases() {
 }
 
 #[test]
-#[ignore = "needs etcd; run by make test-etcd"]
+#[ignore = "needs etcd"]
 fn preempted_lease_expires_although_the_holder_keeps_renewing() {
     let server = Server::start();
     let (a, b) = (server.adapter("a"), server.adapter("b"));
@@ -395,7 +395,7 @@ fn preempted_lease_expires_although_the_holder_keeps_renewing() {
 }
 
 #[test]
-#[ignore = "needs etcd; run by make test-etcd"]
+#[ignore = "needs etcd"]
 fn waiter_queues_again_after_its_lease_expires() {
     let server = Server::start();
     let (a, b) = (server.adapter("a"), server.adapter("b"));
@@ -413,7 +413,7 @@ fn waiter_queues_again_after_its_lease_expires() {
 }
 
 #[test]
-#[ignore = "needs etcd; run by make test-etcd"]
+#[ignore = "needs etcd"]
 fn release_wakes_the_waiter_before_its_next_keep_alive() {
     let server = Server::start();
     let (a, b) = (server.adapter("a"), server.adapter("b"));
@@ -425,7 +425,7 @@ fn release_wakes_the_waiter_before_its_next_keep_alive() {
 }
 
 #[test]
-#[ignore = "needs etcd; run by make test-etcd"]
+#[ignore = "needs etcd"]
 fn grant_survives_an_etcd_restart() {
     let mut server = Server::start();
     let a = server.adapter("a");
@@ -436,7 +436,7 @@ fn grant_survives_an_etcd_restart() {
 }
 
 #[test]
-#[ignore = "needs etcd; run by make test-etcd"]
+#[ignore = "needs etcd"]
 fn every_call_succeeds_while_one_of_three_members_is_down() {
     let (mut servers, config) = Server::start_three();
     let a = adapter(&config, "a");
@@ -462,7 +462,7 @@ fn every_call_succeeds_while_one_of_three_members_is_down() {
 }
 
 #[test]
-#[ignore = "needs etcd; run by make test-etcd"]
+#[ignore = "needs etcd"]
 fn calls_with_short_timeouts_leave_an_unresponsive_member() {
     let (servers, config) = Server::start_three();
     let a = adapter(&config, "a");
@@ -471,7 +471,7 @@ fn calls_with_short_timeouts_leave_an_unresponsive_member() {
 }
 
 #[test]
-#[ignore = "needs etcd; run by make test-etcd"]
+#[ignore = "needs etcd"]
 fn mutual_tls_verifies_both_sides_and_follows_renewals() {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, pem: String| {

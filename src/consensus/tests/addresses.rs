@@ -48,6 +48,7 @@ async fn renew_after_restart(rig: &ClusterRig, i: usize, session: SessionId) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn rolling_restart_changes_every_address() {
     for seed in 0..4 {
         let mut rig = ClusterRig::start(3, 200 + seed).await;
@@ -66,6 +67,7 @@ async fn rolling_restart_changes_every_address() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn next_member_may_move_before_the_previous_address_is_recorded() {
     for seed in 0..4 {
         let mut rig = ClusterRig::start(3, 204 + seed).await;

@@ -253,6 +253,7 @@ async fn inject_at_every_operation(cluster: &StoppedCluster) -> BTreeMap<Install
 
 // F25, I-13, I-15.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn snapshot_install_survives_power_loss_at_every_step() {
     let cluster = cluster(true).await;
     let stages = inject_at_every_operation(&cluster).await;
@@ -261,6 +262,7 @@ async fn snapshot_install_survives_power_loss_at_every_step() {
 
 // F25, I-13, I-15.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn snapshot_build_survives_power_loss_at_every_step() {
     let mut cluster = cluster(false).await;
     cluster.rig.snapshot_threshold_bytes = 512;

@@ -68,6 +68,7 @@ async fn purge_on_slow_disks_does_not_depose_the_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn members_with_slow_disks_elect_a_stable_leader() {
     for (seed, sync_ms) in (100..).zip([150, 300, 900]) {
         let mut rig = ClusterRig::start(3, seed).await;

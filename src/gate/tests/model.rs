@@ -69,7 +69,8 @@ impl<const MUTANT: u8> Platform for LoomPlatform<MUTANT> {
         fence(SeqCst);
     }
     fn is_enabled(mutant: GateMutant) -> bool {
-        // With `NO_MUTANT`, the model still enables the mutant that `make mutants` selects.
+        // With `NO_MUTANT`, the model still enables the mutant that `make test-all PARTS=mutants`
+        // selects.
         mutant as u8 == MUTANT || MUTANT == NO_MUTANT && NativePlatform::is_enabled(mutant)
     }
 }

@@ -426,6 +426,7 @@ fn measure_all(size: u64) -> Vec<Cost> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_operation_and_query_costs_log_n_plus_its_result() {
     let [small, large] = SIZES.map(measure_all);
     // An O(log N) operation should cost 2.5 times as much on the large ledger, because log(100,000)

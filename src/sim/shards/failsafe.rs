@@ -109,6 +109,7 @@ fn outage_rejects_no_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn outage_of_a_day_rejects_no_write() {
     for mode in [Sync, Async] {
         serves_through_outage(mode, 86_400 * SECOND);

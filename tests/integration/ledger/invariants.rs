@@ -485,6 +485,7 @@ fn duplicate_cancel_releases_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mass_expiry_is_processed_in_slices() {
     const N: u64 = 200_000;
     let mut b = Harness::new(Params { max_sessions: 1 << 10, ..Params::default() });

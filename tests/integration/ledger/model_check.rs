@@ -509,6 +509,7 @@ proptest! {
     /// snapshot. All must match the model's outcomes, events, locks and sessions, and have the same
     /// state hash (I-05, I-07 to I-14).
     #[test]
+    #[ignore = "slow"]
     fn ledger_matches_the_model(steps in steps(60)) {
         let params = params(u32::MAX);
         let mut model = Model::new(params);
@@ -564,6 +565,7 @@ proptest! {
     /// not affect the result, an expired lock must not appear held, no key may have two exclusive
     /// holders, and everything must be removed eventually.
     #[test]
+    #[ignore = "slow"]
     fn replicas_agree_with_small_slices(steps in steps(60), slice in 1u32..4) {
         let params = params(slice);
         let (mut one, mut many, mut copy) =
@@ -629,6 +631,7 @@ proptest! {
 
     /// Drives the engine from one thread, with a tick before each step.
     #[test]
+    #[ignore = "slow"]
     fn memory_engine_matches_the_model(steps in steps(60)) {
         let params = params(u32::MAX);
         let mut model = Model::new(params);

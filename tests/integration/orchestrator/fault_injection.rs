@@ -509,6 +509,7 @@ impl World {
 
 // I-26, F47.
 #[test]
+#[ignore = "slow"]
 fn guarantees_hold_under_faults() {
     let one = std::env::var("TENURE_SEED").ok().map(|s| s.parse::<u64>().unwrap());
     let count: u64 = std::env::var("TENURE_SEEDS").ok().map_or(300, |s| s.parse().unwrap());

@@ -477,6 +477,7 @@ fn handler_that_ignores_window_close_is_stuck_after_the_grace_period() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn million_missed_ticks_produce_one_history_entry() {
     let sim = sim();
     put(&sim, "s", json!({"every_ms": SECOND}));

@@ -243,6 +243,7 @@ fn each_target_scope_runs_on_one_replica_and_respects_max_parallel() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn halt_after_failures_applies_per_tick() {
     let workers = Workers::new((0..5).map(|_| no_ramp_up()).collect());
     workers.run(SECOND);

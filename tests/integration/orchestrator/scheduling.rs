@@ -65,6 +65,7 @@ fn golden_journal() -> (u64, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn minutely_schedule_matches_the_golden_journal() {
     let sim = sim(&["work"]);
     sim.orchestrator().put(&schedule("minutely", "* * * * *"), None).unwrap();

@@ -1,4 +1,4 @@
-"""A write gate on a real etcd server. ``make test-etcd`` runs the other tests of the backend."""
+"""A write gate on a real etcd server. The part ``etcd`` runs the other tests of the backend."""
 
 from __future__ import annotations
 

@@ -43,7 +43,9 @@ ctypes.memset(id(core) + 16, 0, type(core).__basicsize__ - 16)
 
 pytestmark = [
     pytest.mark.suite("asan"),
-    pytest.mark.skipif("TENURE_ASAN" not in os.environ, reason="needs the build of make test-asan"),
+    pytest.mark.skipif(
+        "TENURE_ASAN" not in os.environ, reason="needs the build of make test-all PARTS=asan"
+    ),
 ]
 
 

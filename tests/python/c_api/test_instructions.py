@@ -23,7 +23,7 @@ LOCK_PAIR_MAX = 1_800
 
 @pytest.mark.skipif(shutil.which("valgrind") is None, reason="valgrind is not installed")
 def test_lock_pair_instruction_count(tmp_path: Path) -> None:
-    built(DIST_BUILD / "libtenure.so", "test-dist")
+    built(DIST_BUILD / "libtenure.so", "test-all PARTS=dist")
     program = compile_program(
         install(tmp_path / "prefix", DIST_BUILD),
         ["tests/c/lock_pair.c"],

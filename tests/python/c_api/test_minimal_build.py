@@ -17,7 +17,7 @@ CRATES_MAX = 40
 
 @pytest.fixture(scope="module")
 def prefix(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    built(MINIMAL_BUILD / "libtenure.so", "test-dist")
+    built(MINIMAL_BUILD / "libtenure.so", "test-all PARTS=dist")
     return install(tmp_path_factory.mktemp("prefix"), MINIMAL_BUILD)
 
 
@@ -51,6 +51,13 @@ def test_dependency_count(tmp_path):
     tree = ["cargo", "tree", "-p", "tenure-c", "--no-default-features"]
     lines = run([*tree, "--edges", "normal", "--prefix", "none"], cwd=ROOT).stdout.splitlines()
     crates = {tuple(line.split()[:2]) for line in lines}
-    run(["strip", "-o", tmp_path / "stripped", built(MINIMAL_BUILD / "libtenure.so", "test-dist")])
+    run(
+        [
+            "strip",
+            "-o",
+            tmp_path / "stripped",
+            built(MINIMAL_BUILD / "libtenure.so", "test-all PARTS=dist"),
+        ]
+    )
     print(f"{len(crates)} crates, {(tmp_path / 'stripped').stat().st_size} bytes stripped")
     assert len(crates) <= CRATES_MAX

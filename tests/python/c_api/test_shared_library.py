@@ -41,7 +41,7 @@ int main(int argc, char **argv) {
 
 
 def library(build: Path) -> Path:
-    return built(build / "libtenure.so", "python" if build == DEV_BUILD else "test-dist")
+    return built(build / "libtenure.so", "python" if build == DEV_BUILD else "test-all PARTS=dist")
 
 
 @pytest.mark.parametrize(

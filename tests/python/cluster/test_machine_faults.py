@@ -1,7 +1,7 @@
 """Clusters on a failing machine: F06, F08, F28, F32 and F33 of docs/internals/evidence.md.
 
 Each test verifies with a counter that its fault occurred. The tests need root and certain kernel
-features, and are otherwise skipped with the reason. `make test-faults` runs them.
+features, and are otherwise skipped with the reason. `make test-all PARTS=faults` runs them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Short run of ``soak.py``. ``make soak`` runs it for longer, with 10,000 sessions."""
+"""Short run of ``soak.py``. The part ``soak`` runs it for longer, with 10,000 sessions."""
 
 from __future__ import annotations
 

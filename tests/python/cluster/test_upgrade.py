@@ -1,6 +1,6 @@
 """Rolling upgrade of three members from an older release, and rollback, under load.
 
-``make test-upgrade OLD=REVISION`` builds and caches the older package, then runs this test. Without
+``make test-all PARTS=upgrade OLD=REVISION`` builds the older package and runs this test. Without
 ``OLD`` both versions are the current one, which tests only the rolling restart.
 """
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 
+import yaml
+
 from paths import ROOT
 from suites import SUITES
 
@@ -64,7 +66,17 @@ def test_tests_named_in_the_docs_exist() -> None:
     assert problems == []
 
 
-def test_every_suite_is_run_by_a_make_target() -> None:
-    recipes = (ROOT / "Makefile").read_text() + (ROOT / "scripts/asan.sh").read_text()
-    selected = re.findall(r"""pytest.* --suite "?([a-z,]+)""", recipes, re.IGNORECASE)
-    assert {name for names in selected for name in names.split(",") if name} == SUITES.keys()
+def test_every_suite_is_run() -> None:
+    files = ("Makefile", "scripts/asan.sh", "scripts/part.sh")
+    text = "".join((ROOT / file).read_text() for file in files)
+    selected = re.findall(r"suite (?!all)([a-z,]+)", text)
+    assert {name for names in selected for name in names.split(",")} == SUITES.keys()
+
+
+def test_every_part_is_listed_and_runs_nightly() -> None:
+    cases = re.findall(r"^  ([a-z |-]+)\)", (ROOT / "scripts/part.sh").read_text(), re.MULTILINE)
+    parts = {part for case in cases for part in case.split(" | ")}
+    makefile = (ROOT / "Makefile").read_text().replace("\\\n", "")
+    assert set(" ".join(re.findall(r"PARTS [?:]= (.*)", makefile)).split()) == parts
+    workflow = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())
+    assert set(workflow["jobs"]["part"]["strategy"]["matrix"]["part"]) == parts

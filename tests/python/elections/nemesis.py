@@ -1,4 +1,4 @@
-"""Injects random faults into a replica group and its cluster: ``make test-elections``.
+"""Injects random faults into a replica group and its cluster: ``make test-all PARTS=elections``.
 
 Each round injects a few faults and then repairs them. The group must recover without an operator,
 with equal logs. No gates may overlap, and no failover may lose more than its event says.

@@ -109,7 +109,7 @@ def test_static_link_dependencies_are_declared():
     gcc_s is omitted: every compiler driver adds an unwinder, and a fully static program cannot link
     a shared one.
     """
-    needed = built(DIST_BUILD / "system-libraries", "test-dist").read_text()
+    needed = built(DIST_BUILD / "system-libraries", "test-all PARTS=dist").read_text()
     declared = (
         re.search(r"Libs.private: (.*)", (ROOT / "bindings/cpp/tenure.pc.in").read_text())
         .group(1)

@@ -1,4 +1,4 @@
-"""Random split-brain faults on real servers. ``make test-faults`` runs many more."""
+"""Random split-brain faults on real servers. ``make test-all PARTS=faults`` runs many more."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ def copy_system_postgres(root: Path) -> Path:
 
 def copy_conda_postgres(version: str, root: Path) -> Path:
     """Like ``copy_system_postgres``. These programs contain their path, which a clone rewrites."""
-    original = native.built(TARGET / f"tools/postgres-{version}", "test-postgres")
+    original = native.built(TARGET / f"tools/postgres-{version}", "test-all PARTS=postgres")
     clone = ["micromamba", "create", "-qy", "--clone", original, "-p", f"{root}{original}"]
     native.run(clone, 4 * LIMIT)
     return original / "bin"
@@ -69,7 +69,7 @@ def install_postgres(version: str, prefix: Path, root: Path) -> Installation:
     else:
         original, build = copy_conda_postgres(version, root), TARGET / f"postgres-{version}/debug"
     programs = root / original.relative_to("/")
-    extension = native.built(build / "pg_tenure.so", "test-postgres")
+    extension = native.built(build / "pg_tenure.so", "test-all PARTS=postgres")
     make = ["make", "-f", ROOT / "integrations/postgres/Makefile", "--assume-old", extension.name]
     make += ["install", f"PG_CONFIG={original}/pg_config", f"DESTDIR={root}"]
     native.run(make, cwd=build, env={**os.environ, "PKG_CONFIG_PATH": f"{prefix}/lib/pkgconfig"})
@@ -110,7 +110,10 @@ def installation(request, installations):
 def patroni_python():
     """A Python with Patroni that the servers' user can run."""
     with owned_directory() as root:
-        yield relocate(native.built(TARGET / "tools/patroni", "test-postgres"), root) / "bin/python"
+        yield (
+            relocate(native.built(TARGET / "tools/patroni", "test-all PARTS=postgres"), root)
+            / "bin/python"
+        )
 
 
 @pytest.fixture

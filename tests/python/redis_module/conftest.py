@@ -34,7 +34,7 @@ def program(request):
     """The server program. A test that is marked ``all_servers`` runs with each of them."""
     path = PROGRAMS[getattr(request, "param", "system")]
     if not shutil.which(path):
-        pytest.fail(f"{path} is missing; `make test-redis` installs it")
+        pytest.fail(f"{path} is missing; `make test-all PARTS=redis` installs it")
     return path
 
 

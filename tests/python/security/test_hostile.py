@@ -1,4 +1,4 @@
-"""A short run of the hostile client. ``make test-hostile`` runs it for longer."""
+"""A short run of the hostile client. ``make test-all PARTS=hostile`` runs it for longer."""
 
 from __future__ import annotations
 

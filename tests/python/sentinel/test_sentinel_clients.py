@@ -36,7 +36,7 @@ WITHOUT_TIMEOUT = frozenset({"ioredis"})
 @pytest.fixture
 def group(manager, tmp_path):
     native.built(MODULE, "redis-module")
-    native.built(NODE / "clients", "test-redis")
+    native.built(NODE / "clients", "test-all PARTS=redis")
     with RedisGroup(tmp_path, manager) as group:
         yield group
 

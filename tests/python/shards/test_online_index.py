@@ -28,7 +28,7 @@ from online_index import fill  # noqa: E402
 
 CITIES = [f"city-{number}" for number in range(5)]
 ROWS = 100
-# `make test-faults` builds one more index for each of its seeds.
+# `make test-all PARTS=faults` builds one more index for each of its seeds.
 SEEDS = [
     pytest.param(0, marks=pytest.mark.suite("integration")),
     *(

@@ -1,6 +1,6 @@
 """Migrations, evacuations and failovers under load lose no data on real servers.
 
-``make test`` kills the source primary in the fence step of a migration. ``make test-faults`` covers
+``make test`` kills the source primary in the fence step of a migration. The part ``faults`` covers
 the other steps, and the target primary.
 """
 

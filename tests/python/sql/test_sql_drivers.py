@@ -1,4 +1,4 @@
-"""Drivers and poolers that connect to ``tenure-sql serve``. ``make test-sql`` installs them."""
+"""Drivers and poolers that connect to ``tenure-sql serve``. The part ``sql`` installs them."""
 
 from __future__ import annotations
 

@@ -501,7 +501,9 @@ def test_sigterm_shuts_down_gracefully(cluster):
 
 
 @pytest.mark.suite("sql")
-@pytest.mark.skipif(shutil.which("psql") is None, reason="cannot find psql; run `make test-sql`")
+@pytest.mark.skipif(
+    shutil.which("psql") is None, reason="cannot find psql; run `make test-all PARTS=sql`"
+)
 def test_psql_commands(server):
     commands = [
         *(r"\l", r"\d", r"\dt", r"\dv", r"\di", r"\dn", r"\du", r"\dp", r"\df", r"\dT", r"\ds"),

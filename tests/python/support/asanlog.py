@@ -1,4 +1,4 @@
-"""Evaluates a run of `make test-asan`: ``asanlog.py DIRECTORY MINIMUM``.
+"""Evaluates a run of `make test-all PARTS=asan`: ``asanlog.py DIRECTORY MINIMUM``.
 
 DIRECTORY contains the sanitizer's reports (``log.PID``) and pytest's ``tests.xml``. MINIMUM is the
 minimum number of tests that must have run. Only leaks of memory that the extension allocated count,

@@ -10,6 +10,6 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 DEV_BUILD = TARGET / "debug"
 """Output of ``make python``: the development profile and feature set."""
 DIST_BUILD = TARGET / "dist"
-"""Output of ``make test-dist``: the library as it is published."""
+"""Output of ``make test-all PARTS=dist``: the library as it is published."""
 MINIMAL_BUILD = TARGET / "dist-minimal"
-"""Output of ``make test-dist``: the published library without the ``cluster`` feature."""
+"""Output of ``make test-all PARTS=dist``: the published library without the ``cluster`` feature."""

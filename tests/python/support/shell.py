@@ -22,7 +22,9 @@ LONG_TIMEOUTS = [
 """Options that let a command outlast an election or a stalled process."""
 
 
-def start(*arguments: object, program: list[str] = COMMAND, **options: Any) -> subprocess.Popen[str]:
+def start(
+    *arguments: object, program: list[str] = COMMAND, **options: Any
+) -> subprocess.Popen[str]:
     """Starts the command in a new session, without a controlling terminal."""
     return subprocess.Popen(
         [*program, *map(str, arguments)],
@@ -34,7 +36,9 @@ def start(*arguments: object, program: list[str] = COMMAND, **options: Any) -> s
     )
 
 
-def tenure_command(*arguments: object, program: list[str] = COMMAND, **environment: str) -> subprocess.CompletedProcess[str]:
+def tenure_command(
+    *arguments: object, program: list[str] = COMMAND, **environment: str
+) -> subprocess.CompletedProcess[str]:
     """Runs the command to completion."""
     return subprocess.run(
         [*program, *map(str, arguments)],

@@ -1,7 +1,8 @@
 """Pytest plugin that assigns each test to exactly one suite, and selects suites with ``--suite``.
 
 A test belongs to the suite that its closest ``@pytest.mark.suite("name")`` names. Without the
-marker it is a ``unit`` test, unless it uses a fixture that starts processes.
+marker it is a ``unit`` test, unless it uses a fixture that starts processes. Unless stated
+otherwise, a suite runs in the part of ``make test-all`` that has its name.
 """
 
 from __future__ import annotations
@@ -14,19 +15,19 @@ import pytest
 SUITES = {
     "unit": "runs inside the pytest process (make check)",
     "integration": "starts processes, clusters or compilers (make test)",
-    "slow": "long-running variants of the integration tests (make test-slow)",
-    "faults": "network partitions and machine failures; most need root (make test-faults)",
-    "etcd": "conformance of the etcd backend (make test-etcd)",
-    "redis": "the Redis module under faults, and stock Sentinel (make test-redis)",
-    "postgres": "the PostgreSQL extension under faults (make test-postgres)",
-    "sql": "needs PostgreSQL, its drivers or pgbouncer (make test-sql)",
-    "browser": "needs Chromium (make test-browser)",
-    "docs": "needs the documentation site and Chromium (make test-docs)",
-    "valgrind": "needs valgrind (make test-valgrind)",
-    "asan": "needs the instrumented build (make test-asan)",
-    "dist": "needs the dist build (make test-dist)",
+    "slow": "long-running variants of the integration tests",
+    "faults": "network partitions and machine failures; most need root",
+    "etcd": "conformance of the etcd backend",
+    "redis": "the Redis module under faults, and stock Sentinel",
+    "postgres": "the PostgreSQL extension under faults",
+    "sql": "needs PostgreSQL, its drivers or pgbouncer",
+    "browser": "needs Chromium",
+    "docs": "needs the documentation site and Chromium",
+    "valgrind": "needs valgrind",
+    "asan": "needs the instrumented build",
+    "dist": "needs the dist build",
     "release": "tests the artifacts in dist/ as installed (make release-check)",
-    "upgrade": "needs a build of an older revision (make test-upgrade)",
+    "upgrade": "needs a build of an older revision",
 }
 PROCESS_FIXTURES = {"member", "prefix", "program", "service", "start", "start_server"}
 _PROCESS_EVENTS = {"subprocess.Popen", "os.fork", "os.posix_spawn", "os.system"}

@@ -247,6 +247,7 @@ fn default_acl_that_does_not_apply_leaves_the_table_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shard_migrations_cannot_block_a_repair() {
     let last = MIGRATIONS_MAX as u32;
     let mut c = RoutesFixture::with_shards(4, last + 1);

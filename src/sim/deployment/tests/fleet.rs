@@ -122,6 +122,7 @@ impl Deployment {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fleet_survives_the_loss_of_a_zone() {
     let size = std::env::var("TENURE_GROUPS").map_or(60, |size| size.parse().unwrap());
     run(0, async move |deployment| {

@@ -22,6 +22,7 @@ use crate::orchestrator::Handler;
 
 // I-01, I-02, I-24, I-35, I-36, I-39, I-40.
 #[test]
+#[ignore = "slow"]
 fn random_faults_leave_the_core_live() {
     let seeds = seeds(0..VARIANTS.len() as u64);
     let runs = seeds.end - seeds.start;
@@ -52,6 +53,7 @@ fn one_round_of_faults_leaves_the_core_live() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deployment_is_live_after_a_quiet_hour() {
     for seed in 0..2 {
         run(seed, async |deployment| {
@@ -93,6 +95,7 @@ fn primary_whose_writes_hang_or_fail_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_return_while_the_disks_are_full() {
     run(0, async |deployment| {
         deployment.inject(faults::FULL_DISKS, "t1");
@@ -109,6 +112,7 @@ fn replicas_return_while_the_disks_are_full() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leadership_reaches_the_only_member_with_space() {
     for spacious in ["t1", "t2", "t3"] {
         run(0, async move |deployment| {
@@ -163,6 +167,7 @@ fn orchestrator_that_closes_in_an_outage_is_deregistered() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn close_does_not_wait_for_a_stuck_job() {
     run(0, async |deployment| {
         let (sender, receiver) = oneshot::channel();

@@ -51,6 +51,7 @@ async fn inject_outages(deployment: &Arc<Deployment>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn outages_close_no_armed_gate() {
     for seed in [0, 6] {
         run(seed, async |deployment| {
@@ -75,6 +76,7 @@ fn outages_close_no_armed_gate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn outages_move_no_primary_without_failsafe() {
     for seed in [2, 8] {
         run(seed, async |deployment| {
@@ -114,6 +116,7 @@ fn promises_expire_while_the_machine_is_suspended() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn outages_are_recorded_with_their_length_and_effect() {
     for seed in [0, 2] {
         run(seed, async |deployment| {

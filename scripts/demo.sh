@@ -1,0 +1,46 @@
+#!/bin/bash
+# Builds what a demo runs, and runs it. Usage: demo.sh DEMO
+set -euo pipefail
+cd "$(dirname "$0")/.."
+venv=$PWD/.venv
+
+setup() { scripts/setup.sh "$venv" "$@"; }
+run() { PYTHONPATH=$PWD/tests/python/rigs "$venv/bin/python" "examples/demo/$1.py"; }
+
+case $1 in
+  failover)
+    setup kvgate
+    echo "demo: [1/3] building the C library and the tenure command"
+    # Incremental compilation slows down a first build.
+    CARGO_INCREMENTAL=0 scripts/progress.sh cargo build -p tenure-c -p tenure-cli
+    scripts/dev-prefix.sh debug
+    echo "demo: [2/3] building kvgate, a RocksDB server that links the library"
+    scripts/server.sh debug
+    echo "demo: [3/3] running"
+    run demo
+    ;;
+  orchestrator | shards)
+    make server
+    run "$1"
+    ;;
+  postgres)
+    setup native postgresql-dev
+    if [ "${SERVICE:-}" = etcd ]; then setup etcd; fi
+    make lib
+    scripts/postgres-extension.sh debug
+    PATH=$venv/bin:$PATH integrations/postgres/demo.sh "${SERVICE:-tenure}"
+    ;;
+  redis)
+    make redis-module
+    run redis_failover
+    ;;
+  sql)
+    setup postgresql
+    make python
+    run operator_sql
+    ;;
+  *)
+    echo "cannot run the demo '$1': it does not exist; \`make help\` lists the demos" >&2
+    exit 64
+    ;;
+esac

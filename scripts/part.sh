@@ -1,0 +1,155 @@
+#!/bin/bash
+# Runs one part of `make test-all`. docs/internals/testing.md describes the parts and the variables.
+# Usage: part.sh PART
+set -euo pipefail
+cd "$(dirname "$0")/.."
+venv=$PWD/.venv
+python=$venv/bin/python
+
+setup() { scripts/setup.sh "$venv" tools "$@"; }
+suite() { "$python" -m pytest -n "$JOBS" --dist worksteal --suite "$@"; }
+
+# The long Rust tests are CPU-bound. They share one optimized build with the mutants.
+optimized=(--profile sim --features mutants)
+
+# Usage: simulate SEEDS FILTER...
+simulate() {
+  scripts/progress.sh cargo test --no-run --tests "${optimized[@]}"
+  TENURE_SEEDS=$1 cargo test -q --tests "${optimized[@]}" -- --include-ignored "${@:2}"
+}
+
+case $1 in
+  test | lint) make "$1" ;;
+  slow)
+    setup native clang celery kubernetes ninja promtool web
+    make server
+    # `make test` runs these too, but does not install promtool.
+    scripts/rust-tests.sh default -- observability::
+    suite slow
+    ;;
+  slow-rust)
+    setup
+    scripts/rust-tests.sh default "${optimized[@]}" -- --ignored --skip etcd:: --skip ::benchmark::
+    ;;
+  faults)
+    setup native faults
+    make server
+    FAULT_SEEDS=$(seq -s, "${SEEDS:-1}") suite faults -n 2
+    "$python" tests/python/kvgate/faults.py --seeds "${SEEDS:-1}" --faults "${FAULTS:-10}"
+    ;;
+  etcd)
+    setup etcd
+    make python
+    if command -v etcd >/dev/null; then scripts/rust-tests.sh default -- --ignored etcd::; fi
+    suite etcd
+    ;;
+  postgres)
+    setup native postgresql-dev etcd curl
+    scripts/tools.sh postgres patroni
+    make lib
+    scripts/postgres-extension.sh debug 16 17 18
+    suite postgres
+    ;;
+  redis)
+    setup native celery
+    scripts/tools.sh redis node
+    make redis-module
+    suite redis
+    ;;
+  sql)
+    setup postgresql drivers
+    make python
+    # Without a PostgreSQL server, as in `make test`, this test uses recorded results.
+    scripts/rust-tests.sh default -- engine::tests::postgresql
+    suite sql
+    ;;
+  browser)
+    setup browser
+    make python
+    suite browser -n 2
+    ;;
+  docs)
+    setup browser
+    make python docs
+    suite docs -n 0
+    ;;
+  valgrind)
+    setup native valgrind
+    make lib
+    suite valgrind
+    ;;
+  asan)
+    setup native
+    make python
+    scripts/asan.sh "$CARGO_TARGET_DIR/asan" "$venv"
+    ;;
+  tsan)
+    setup native
+    tests/c/tsan.sh "$CARGO_TARGET_DIR/tsan"
+    ;;
+  dist)
+    setup native etcd valgrind
+    make python
+    scripts/progress.sh cargo clippy -p tenure-c --no-default-features -- -D warnings
+    scripts/dist-library.sh
+    scripts/dist-library.sh minimal
+    suite dist
+    ;;
+  upgrade)
+    make python
+    package=${OLD:+$(scripts/keep-release.sh "$OLD")}
+    TENURE_OLD_PACKAGE=$package suite upgrade -n 0
+    ;;
+  sim)
+    setup
+    simulate "0..${SEEDS:-20}" sim::runs sim::deployment::tests::random
+    simulate "0..$((6 * ${SEEDS:-20}))" sim::shards sim::catalog
+    ;;
+  mutants)
+    make python
+    read -r -a names <<<"${MUTANTS:---sample}"
+    if [ "${names[*]}" = all ]; then names=(); fi
+    "$python" scripts/mutants.py "${names[@]}"
+    ;;
+  fuzz)
+    setup native
+    read -r -a names <<<"${TARGETS:-}"
+    # A short run does not repay an optimized build.
+    if [ -z "${FUZZ_SECONDS:-}" ]; then export FUZZ_OPT_LEVEL=0; fi
+    scripts/fuzz.sh "${FUZZ_SECONDS:-5}" "${names[@]}"
+    ;;
+  bench)
+    make server
+    "$python" bench/run.py --build-only --profile dev --suite all
+    ;;
+  portable)
+    setup native
+    scripts/portable.sh "$venv"
+    ;;
+  soak)
+    make python
+    "$python" tests/python/support/soak.py --minutes "${MINUTES:-10}" \
+      --sessions "${SESSIONS:-10000}"
+    ;;
+  elections)
+    make python
+    read -r -a names <<<"${MODES:-sync async}"
+    "$python" tests/python/elections/nemesis.py --minutes "${MINUTES:-10}" --modes "${names[@]}" \
+      ${SEED:+--seed "$SEED"} ${FAILSAFE:+--failsafe}
+    ;;
+  hostile)
+    make python
+    "$python" tests/python/security/hostile.py --seconds "$((60 * ${MINUTES:-1}))" \
+      --connections "${CONNECTIONS:-1000}"
+    ;;
+  orchestrator)
+    make python
+    simulate "${SEEDS:-10000}" orchestrator::fault_injection
+    TENURE_KILLS=${KILLS:-50} "$python" -m pytest -q -s --timeout 0 \
+      tests/python/orchestrator/test_orchestrator_kills.py
+    ;;
+  *)
+    echo "cannot run the part '$1': it does not exist; \`make help\` lists the parts" >&2
+    exit 64
+    ;;
+esac
