@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ledger import NAMES, Ledger
-from outage import Outage, write
+from replica_group import ReplicaGroup, write
 from timeline import BAR_HEIGHT, GREEN, GREY, INK, LEFT, RED, RIGHT, bold, document, text
 
 # Seconds since the members were killed.
@@ -43,10 +43,11 @@ def interrupt(ledger: Ledger, origin: float) -> None:
 def record(*, failsafe: bool) -> Run:
     run = Run()
     with tempfile.TemporaryDirectory() as directory:
-        outage = Outage(Path(directory), failsafe=failsafe)
-        with outage.serving() as client, ThreadPoolExecutor() as pool:
+        # An asynchronous write waits for no replica, so only the gate can stop it.
+        group = ReplicaGroup(Path(directory), "async", failsafe=failsafe)
+        with group.running(), group.primary().client() as client, ThreadPoolExecutor() as pool:
             start = time.monotonic()
-            fault = pool.submit(interrupt, outage.ledger, start - START)
+            fault = pool.submit(interrupt, group.ledger, start - START)
             for number in range((END - START) * WRITES_PER_SECOND):
                 sleep_until(start + number / WRITES_PER_SECOND)
                 if time.monotonic() >= start + END - START:

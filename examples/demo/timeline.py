@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import argparse
-import contextlib
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from demo import Demo, Partition
 from load import Write, overlap
+from partition import Partition, partition
 
 # Enough writes to keep each primary busy for the whole time that the picture shows.
 WRITES = 20_000
@@ -23,15 +22,8 @@ INK, GREY, BLUE, GREEN, RED = "#1f2328", "#656d76", "#0b5cad", "#1a7f37", "#c628
 
 
 def record(mode: str) -> Partition:
-    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as cleanup:
-        demo = Demo(Path(directory), mode)
-        for server in (demo.a, demo.b):
-            cleanup.callback(server.kill)
-            server.start()
-        partition = demo.heartbeats_stop(WRITES)
-    if demo.totals.failed:
-        raise SystemExit("cannot draw the timeline: a check of the scenario failed")
-    return partition
+    with tempfile.TemporaryDirectory() as directory:
+        return partition(Path(directory), mode, WRITES)
 
 
 def x_of(seconds: float) -> float:

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 import redis
 from elected import NAMES, Client, Trio
+from history import check
 from kvgate import Server, free_port
 
 import tenure
@@ -273,6 +274,38 @@ def test_failover_preserves_acknowledged_writes(tmp_path: Path) -> None:
             assert cluster.set("key", "1")
         with trio.servers[second].client() as client:
             wait_until(lambda: len(client.cluster("NODES")) == len(NAMES), "the primary's peers")
+
+
+@pytest.mark.suite("slow")
+def test_killed_leader_and_paused_primary_lose_nothing(tmp_path: Path) -> None:
+    with Trio(tmp_path, LEASE_TTL_MS, tenure_settings=NODE_SETTINGS) as trio:
+        trio.wait_in_sync()
+        with Client(trio, 0) as client:
+
+            def work() -> None:
+                goal = len(client.acknowledged) + 50
+                wait_until(lambda: len(client.acknowledged) > goal, "load")
+
+            work()
+            leader = trio.servers[trio.wait_leader(NAMES)]
+            leader.kill()
+            work()
+            leader.start()
+            trio.wait_in_sync()
+
+            old = trio.servers[trio.wait_primary(NAMES)]
+            with old.client() as queued:
+                queued.ping()
+                old.freeze()
+                queued.connection.send_command("SET", "queued", "1")
+                new = trio.wait_primary([name for name in NAMES if name != old.name])
+                work()
+                old.thaw()
+                with pytest.raises(redis.ResponseError):
+                    queued.connection.read_response()
+            trio.wait_in_sync()
+        verdict = check(client.acknowledged, trio.keys_on(new, client.acknowledged))
+        assert (verdict.lost, verdict.split_brain) == ([], [])
 
 
 @pytest.mark.suite("slow")

@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from kvgate import free_port, wait_until
 from typing_extensions import Self
 
-import tenure
+if TYPE_CHECKING:
+    import tenure
 
 NAMES = ("l1", "l2", "l3")
 
@@ -21,7 +24,13 @@ NAMES = ("l1", "l2", "l3")
 class Ledger:
     """The three nodes. They run the command ``tenure node``."""
 
-    def __init__(self, directory: Path, **settings: str) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        command: Sequence[str] = (sys.executable, "-m", "tenure"),
+        **settings: str,
+    ) -> None:
+        self.command = command
         self.directory = directory
         self.settings = settings
         self.at = {name: f"127.0.0.1:{free_port()}" for name in NAMES}
@@ -33,7 +42,7 @@ class Ledger:
 
     def start(self, name: str) -> None:
         peers = ",".join(f"{peer}={address}" for peer, address in self.at.items())
-        command = [sys.executable, "-m", "tenure", "node", "--node-id", name]
+        command = [*self.command, "node", "--node-id", name]
         command += ["--data-dir", str(self.directory / name)]
         command += ["--listen", self.at[name], "--peers", peers]
         for key, value in self.settings.items():
