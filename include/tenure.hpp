@@ -15,7 +15,6 @@
 #include "tenure/future.hpp"
 #include "tenure/gate.hpp"
 #include "tenure/granter.hpp"
-#include "tenure/group_permit.hpp"
 #include "tenure/groups.hpp"
 #include "tenure/lock.hpp"
 #include "tenure/lock_service.hpp"

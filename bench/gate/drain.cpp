@@ -21,13 +21,13 @@ static void spin_ns(uint64_t ns) {
 struct Counter {
   static inline std::atomic<int64_t> n{0};
   static inline std::atomic<bool> closed{false};
-  static bool enter(tenure_gate_permit *) {
+  static bool enter(tenure_permit *) {
     n.fetch_add(1, std::memory_order_seq_cst);
     if (!closed.load(std::memory_order_seq_cst)) return true;
     n.fetch_sub(1, std::memory_order_release);
     return false;
   }
-  static bool finish(tenure_gate_permit *) {
+  static bool finish(tenure_permit *) {
     return n.fetch_sub(1, std::memory_order_release), true;
   }
   static uint64_t drain() {
@@ -41,11 +41,11 @@ struct Counter {
 
 struct Gate {
   static inline tenure::Gate *gate = nullptr;
-  static bool enter(tenure_gate_permit *permit) {
-    return tenure_gate_enter(gate->cell(), permit) == TENURE_REASON_NONE;
+  static bool enter(tenure_permit *permit) {
+    return tenure_gate_enter(gate->ref(), permit) == TENURE_REASON_NONE;
   }
-  static bool finish(tenure_gate_permit *permit) {
-    return tenure_gate_finish(permit) == TENURE_VERDICT_HELD;
+  static bool finish(tenure_permit *permit) {
+    return tenure_permit_finish(permit, 0) == TENURE_VERDICT_HELD;
   }
   static uint64_t drain() { return timed_drain(*gate); }
   static void reopen() { grant(*gate); }
@@ -68,7 +68,7 @@ static Results run(uint64_t write_ns, int drains) {
   std::atomic<uint64_t> writes{0}, late{0};
   std::thread writer([&] {
     pin(1);
-    tenure_gate_permit permit;
+    tenure_permit permit;
     while (!stop.load(std::memory_order_relaxed)) {
       uint64_t now = now_ns(CLOCK_MONOTONIC), end = now + write_ns;
       writer_active_ns.store(now, std::memory_order_relaxed);

@@ -27,7 +27,7 @@ int main(int argc, char** argv) {
   replica.start().value();
   wait_until([&] { return bool(node.groups().create("db", {"a"})); });
   const tenure::GateRef plain = owner;
-  const tenure::GroupGate gate = replica.gate();
+  const tenure::GateRef gate = replica.gate();
   wait_until([&] { return gate.check() && plain.check(); });
   pin(0);
 
@@ -44,12 +44,12 @@ int main(int argc, char** argv) {
     report(name, "ns", median(ours), "gated write", median(reference), size_t(rounds));
   };
   compare("write to an async group, permit", [gate](uint64_t offset) {
-    tenure::GroupPermit permit = gate.enter();
+    tenure::Permit permit = gate.enter();
     keep(permit.epoch());
     return permit.finish_at(offset, 5s) == tenure::Verdict::Held;
   });
   compare("write to an async group, callback", [gate](uint64_t offset) {
-    tenure::GroupPermit permit = gate.enter();
+    tenure::Permit permit = gate.enter();
     keep(permit.epoch());
     bool is_held = false;
     permit.finish_at_async(offset, 5s, [&](auto v) { is_held = v == tenure::Verdict::Held; });

@@ -6,7 +6,7 @@
 
 #include "common.h"
 
-static const tenure_gate_cell *g_disabled, *g_log_only, *g_boottime, *g_tsc;
+static const tenure_gate_ref *g_disabled, *g_log_only, *g_boottime, *g_tsc;
 static void *g_shared;
 // Each benchmark thread stands for one worker process.
 static thread_local uint32_t worker_slot;
@@ -37,25 +37,25 @@ static bool counted_enter() {
   return false;
 }
 
-__attribute__((always_inline)) static inline void guarded_write(const tenure_gate_cell *cell) {
-  tenure_gate_permit permit;
+__attribute__((always_inline)) static inline void guarded_write(const tenure_gate_ref *cell) {
+  tenure_permit permit;
   int entered = tenure_gate_enter(cell, &permit);
   keep(entered);
   asm volatile("" ::: "memory");
-  int verdict = tenure_gate_finish(&permit);
+  int verdict = tenure_permit_finish(&permit, 0);
   keep(verdict);
 }
 
 __attribute__((always_inline)) static inline void shared_write() {
-  tenure_gate_permit permit;
+  tenure_permit permit;
   int entered = tenure_shared_gate_enter(g_shared, worker_slot, &permit);
   keep(entered);
   asm volatile("" ::: "memory");
-  int verdict = tenure_gate_finish(&permit);
+  int verdict = tenure_permit_finish(&permit, 0);
   keep(verdict);
 }
 
-__attribute__((always_inline)) static inline void check_gate(const tenure_gate_cell *cell) {
+__attribute__((always_inline)) static inline void check_gate(const tenure_gate_ref *cell) {
   int open = tenure_gate_check(cell, nullptr);
   keep(open);
 }
@@ -120,10 +120,10 @@ int main(int argc, char **argv) {
   tenure::Node node = open_node(), tsc_node = open_node("tsc");
   tenure::Gate disabled = open_gate(node, "disabled"), log_only = open_gate(node, "log-only");
   tenure::Gate on_boottime = open_gate(node), on_tsc = open_gate(tsc_node);
-  g_disabled = disabled.cell();
-  g_log_only = log_only.cell();
-  g_boottime = on_boottime.cell();
-  g_tsc = on_tsc.cell();
+  g_disabled = disabled.ref();
+  g_log_only = log_only.ref();
+  g_boottime = on_boottime.ref();
+  g_tsc = on_tsc.ref();
   g_shared = share(on_boottime, 2);
   const bool tsc = uses_tsc(on_tsc);
   if (!tsc) fprintf(stderr, "the TSC is not usable here: skipping its results\n");

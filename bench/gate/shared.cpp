@@ -12,11 +12,11 @@ int main(int argc, char **argv) {
   void *shared = share(gate, 1000);
   const pid_t worker = fork();
   if (worker < 0) return perror("fork"), 1;
-  for (tenure_gate_permit permit; worker == 0;) {
+  for (tenure_permit permit; worker == 0;) {
     if (tenure_shared_gate_enter(shared, 0, &permit) != TENURE_REASON_NONE) continue;
     for (const uint64_t end = now_ns(CLOCK_MONOTONIC) + 100000; now_ns(CLOCK_MONOTONIC) < end;) {
     }
-    keep(tenure_gate_finish(&permit));
+    keep(tenure_permit_finish(&permit, 0));
   }
   std::vector<double> latencies_ms;
   for (int i = 0; i < drains; i++) {

@@ -136,7 +136,7 @@ class Host : public tenure::ReplicaHost {
 
   void write(const tenure::Replica& replica) {
     const uint64_t began_ns = now_ns();
-    tenure::GroupPermit permit = replica.gate().enter();
+    tenure::Permit permit = replica.gate().enter();
     if (!permit) return reject();
     const uint32_t offset = append(permit.epoch());
     permit.finish_at_async(offset, kWriteTimeout, [=](tenure::Verdict verdict) {

@@ -14,15 +14,15 @@ inline uint32_t draw(uint32_t shards) {
   return uint32_t(state >> 11) & (shards - 1);
 }
 
-__attribute__((noinline)) uint64_t gated(const tenure_gate_cell *cell, uint32_t shards,
+__attribute__((noinline)) uint64_t gated(const tenure_gate_ref *cell, uint32_t shards,
                                          uint64_t n) {
   const uint64_t start = now_ns(CLOCK_MONOTONIC_RAW);
   for (uint64_t i = 0; i < n; i++) {
-    tenure_gate_permit permit;
+    tenure_permit permit;
     keep(draw(shards));
     keep(tenure_gate_enter(cell, &permit));
     asm volatile("" ::: "memory");
-    keep(tenure_gate_finish(&permit));
+    keep(tenure_permit_finish(&permit, 0));
   }
   return now_ns(CLOCK_MONOTONIC_RAW) - start;
 }
@@ -31,10 +31,10 @@ __attribute__((noinline)) uint64_t routed(const tenure_routes *routes, uint32_t 
                                           uint64_t n) {
   const uint64_t start = now_ns(CLOCK_MONOTONIC_RAW);
   for (uint64_t i = 0; i < n; i++) {
-    tenure_route_permit permit;
+    tenure_permit permit;
     keep(tenure_route_enter(routes, draw(shards), &permit));
     asm volatile("" ::: "memory");
-    keep(tenure_group_finish_at(&permit.group, i, 5000));
+    keep(tenure_permit_finish_at(&permit, i, 5000));
   }
   return now_ns(CLOCK_MONOTONIC_RAW) - start;
 }
@@ -58,7 +58,7 @@ int main(int argc, char **argv) {
       group.shards = "0-" + std::to_string(shards - 1);
       wait_until([&] { return bool(node.groups().create("db", {"a"}, group)); });
       wait_until([&] { return bool(service.enter(shards - 1)); });
-      const tenure_gate_cell *cell = gate.cell();
+      const tenure_gate_ref *cell = gate.ref();
       const tenure_routes *routes = service.routes().table();
       std::vector<double> ours, reference;
       for (int r = 0; r < rounds; r++) {

@@ -14,13 +14,13 @@ int main(void) {
   tenure_bytes lease_key = {"primary", 7};
   tenure_node node;
   tenure_gate gate;
-  const tenure_gate_cell *cell;
-  tenure_gate_permit permit;
+  const tenure_gate_ref *cell;
+  tenure_permit permit;
   tenure_error err;
 
   if (tenure_node_open(NULL, &node, &err) != TENURE_OK) return failed(&err);
   if (tenure_gate_open(node, lease_key, NULL, &gate, &err) != TENURE_OK) return failed(&err);
-  if (tenure_gate_cell_of(gate, &cell, &err) != TENURE_OK) return failed(&err);
+  if (tenure_gate_ref_of(gate, &cell, &err) != TENURE_OK) return failed(&err);
   /* Campaign for the lease. In a cluster, at most one node holds it at a time. */
   if (tenure_gate_hold(gate, lease_key, 10000, (tenure_bytes){NULL, 0}, &err) != TENURE_OK)
     return failed(&err);
@@ -29,7 +29,7 @@ int main(void) {
 
   if (tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE) return 1; /* not the primary */
   printf("write x=1\n"); /* the storage engine stores permit.epoch with the write */
-  if (tenure_gate_finish(&permit) == TENURE_VERDICT_HELD) printf("acknowledged\n");
+  if (tenure_permit_finish(&permit, 0) == TENURE_VERDICT_HELD) printf("acknowledged\n");
 
   tenure_gate_resign(gate, 1000, NULL); /* a successor need not wait for the lease to expire */
   tenure_gate_free(gate);

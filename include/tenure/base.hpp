@@ -50,6 +50,11 @@ uint64_t ms(std::chrono::duration<Rep, Period> d) noexcept {
   return static_cast<long double>(whole) < exact ? whole + 1 : whole;
 }
 
+inline uint64_t ms(milliseconds d) noexcept {
+  if (d <= d.zero()) return 0;
+  return d == forever ? TENURE_FOREVER : static_cast<uint64_t>(d.count());
+}
+
 // Clamps the value to `forever`, because a chrono count is signed and cannot hold every uint64_t.
 inline milliseconds from_ms(uint64_t n) noexcept {
   const auto limit = static_cast<uint64_t>(forever.count());

@@ -303,7 +303,7 @@ int32_t tenure_gate_open(tenure_node node,
  * Returns the gate's cell: the block of memory that the inline functions of tenure/permit.h use to
  * admit writes. First checks that those functions use the library's memory layout.
  *
- * Call it through the macro tenure_gate_cell_of(), which supplies the first argument.
+ * Call it through the macro tenure_gate_ref_of(), which supplies the first argument.
  *
  * @param gate_layout TENURE_GATE_LAYOUT_ID.
  * @param gate Gate handle.
@@ -313,9 +313,9 @@ int32_t tenure_gate_open(tenure_node node,
  * @return #TENURE_ERR_ABI_MISMATCH. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
  */
-int32_t tenure_gate_cell_of_abi(uint64_t gate_layout,
+int32_t tenure_gate_ref_of_abi(uint64_t gate_layout,
                                 struct tenure_gate gate,
-                                const tenure_gate_cell **out_cell,
+                                const tenure_gate_ref **out_cell,
                                 tenure_error *err);
 
 /**
@@ -611,8 +611,8 @@ void tenure_gate_free(struct tenure_gate gate);
    0, 0, 0, 0, 0, 0, 0, \
    0}
 
-/** See tenure_gate_cell_of_abi(). */
-#define tenure_gate_cell_of(...) \
-  tenure_gate_cell_of_abi(TENURE_GATE_LAYOUT_ID, __VA_ARGS__)
+/** See tenure_gate_ref_of_abi(). */
+#define tenure_gate_ref_of(...) \
+  tenure_gate_ref_of_abi(TENURE_GATE_LAYOUT_ID, __VA_ARGS__)
 
 #endif /* TENURE_GATE_H */

@@ -62,7 +62,10 @@ class SharedGate {
 
   /// Requests a permit for a client write. A forked child must not finish or destroy its copy of
   /// the permit.
-  Permit enter(uint32_t slot) const noexcept { return Permit(memory_, slot); }
+  Permit enter(uint32_t slot) const noexcept {
+    return Permit(std::in_place,
+                  [&](tenure_permit* out) { return tenure_shared_gate_enter(memory_, slot, out); });
+  }
   /// Returns whether a write would be admitted now. It takes no permit and updates no counter.
   bool check(uint64_t* epoch = nullptr) const noexcept {
     return tenure_shared_gate_check(memory_, epoch) == TENURE_REASON_NONE;
@@ -83,10 +86,9 @@ class Gate : public GateRef {
   /// Takes ownership of a handle.
   static Result<Gate> adopt(tenure_gate handle) {
     Handle owned(handle);
-    auto cell = detail::get<const tenure_gate_cell*>(
-        tenure_gate_cell_of_abi, TENURE_GATE_LAYOUT_ID, handle);
-    if (!cell) return cell.error();
-    return Gate(*cell, std::move(owned));
+    auto ref = detail::get<const tenure_gate_ref*>(tenure_gate_ref_of, handle);
+    if (!ref) return ref.error();
+    return Gate(*ref, std::move(owned));
   }
 
   /// Campaigns for the lease `key`, and returns immediately.
@@ -201,8 +203,8 @@ class Gate : public GateRef {
 
  private:
   using Handle = detail::Handle<tenure_gate, tenure_gate_free>;
-  Gate(const tenure_gate_cell* cell, Handle handle) noexcept
-      : GateRef(cell), handle_(std::move(handle)) {}
+  Gate(const tenure_gate_ref* ref, Handle handle) noexcept
+      : GateRef(ref), handle_(std::move(handle)) {}
   static Leader from_c(const tenure_leader& l) {
     return {detail::copy(l.node), detail::copy(l.value), l.token};
   }

@@ -1,26 +1,26 @@
 /**
  * @file
  * The write path: inline functions that decide whether this process may acknowledge a write.
- * Replica groups use tenure/group_permit.h instead.
+ * Replica groups use tenure/permit.h instead.
  *
- * Guarantee. If the host acknowledges a write only after tenure_gate_finish() returns
+ * Guarantee. If the host acknowledges a write only after tenure_permit_finish() returns
  * #TENURE_VERDICT_HELD, every acknowledged write completed while the lease was provably valid. A
  * write can still reach storage or a replica after the lease has expired. Such a write carries the
  * old epoch, and is rejected wherever the new epoch is known; see tenure_gate_check_epoch().
  *
  * @code
- *   tenure_gate_permit permit;
+ *   tenure_permit permit;
  *   int reason = tenure_gate_enter(cell, &permit);
  *   if (reason != TENURE_REASON_NONE) return reject(client, tenure_reason_name(reason));
  *   write(batch, permit.epoch);
- *   if (tenure_gate_finish(&permit) == TENURE_VERDICT_HELD) acknowledge(client);
+ *   if (tenure_permit_finish(&permit, 0) == TENURE_VERDICT_HELD) acknowledge(client);
  *   else report_unknown_outcome(client);
  * @endcode
  *
  * Ownership. A cell is the block of memory that holds a gate's state for these functions. The
  * library owns the cell. The cell remains readable for the lifetime of the process, and rejects all
  * writes after tenure_gate_close() or tenure_gate_free(). The caller owns the permit, and must
- * release it exactly once, with tenure_gate_finish() or tenure_gate_leave(). Releasing it again, or
+ * release it exactly once, with tenure_permit_finish() or tenure_permit_leave(). Releasing it again, or
  * releasing a zeroed permit, is harmless and yields #TENURE_VERDICT_UNCERTAIN.
  *
  * Threads. Any thread may use any cell. No function blocks, locks or allocates. After a thread's
@@ -53,7 +53,7 @@ extern "C" {
    selects the clock that the fast path reads (CLOCK_BOOTTIME or the CPU's TSC), or marks a special
    state such as disabled or wiped (zeroed by a fork). */
 
-/* Increment this version after any change to the layout here, in tenure/group_permit.h or in
+/* Increment this version after any change to the layout here, in tenure/permit.h or in
    tenure/route.h. */
 #define TENURE_GATE_LAYOUT 2
 #define TENURE_GATE_SLOTS 1024u
@@ -83,7 +83,7 @@ typedef struct tenure_gate_window {
 } tenure_gate_window;
 
 /** The shared state of one gate. Its fields are private. */
-typedef struct tenure_gate_cell {
+typedef struct tenure_gate_ref {
   uint32_t mode;
   uint32_t layout;
   uint64_t epoch;
@@ -102,7 +102,7 @@ typedef struct tenure_gate_cell {
   uint32_t shared_slots;
   uint32_t awaits_write;
   uint64_t async_epoch;
-} tenure_gate_cell;
+} tenure_gate_ref;
 
 /* One thread's permit counters during one grace period: the time between two flips of the cell's
    `phase`. */
@@ -122,8 +122,8 @@ typedef struct tenure_gate_slot {
 } tenure_gate_slot;
 
 /** Permission for one write. All fields except `epoch` are private. */
-typedef struct tenure_gate_permit {
-  const tenure_gate_cell *cell;
+typedef struct tenure_permit {
+  const tenure_gate_ref *cell;
   /**
    * The epoch to store with the write. 0 if the write was admitted without a lease: by an unsafe
    * option, as a replication or bootstrap write, or as an empty batch.
@@ -131,20 +131,20 @@ typedef struct tenure_gate_permit {
   uint64_t epoch;
   uint32_t slot;
   uint32_t mode;
-} tenure_gate_permit;
+} tenure_permit;
 
 /** Fingerprint of this layout, which the library compares with its own before returning a cell. */
 #define TENURE_GATE_LAYOUT_ID                                                                    \
-  ((uint64_t)TENURE_GATE_LAYOUT << 56 | offsetof(tenure_gate_cell, epoch) << 48 |                \
-   offsetof(tenure_gate_cell, boottime) << 40 | offsetof(tenure_gate_cell, phase) << 32 |        \
-   offsetof(tenure_gate_cell, tsc) << 24 | offsetof(tenure_gate_cell, epoch_seen) << 16 |        \
-   sizeof(tenure_gate_slot) << 8 | sizeof(tenure_gate_permit))
+  ((uint64_t)TENURE_GATE_LAYOUT << 56 | offsetof(tenure_gate_ref, epoch) << 48 |                \
+   offsetof(tenure_gate_ref, boottime) << 40 | offsetof(tenure_gate_ref, phase) << 32 |        \
+   offsetof(tenure_gate_ref, tsc) << 24 | offsetof(tenure_gate_ref, epoch_seen) << 16 |        \
+   sizeof(tenure_gate_slot) << 8 | sizeof(tenure_permit))
 
-typedef char tenure_gate_assert_cell[offsetof(tenure_gate_cell, tsc) == 64 ? 1 : -1];
-typedef char tenure_gate_assert_shared[offsetof(tenure_gate_cell, shared_slots) == 136 ? 1 : -1];
+typedef char tenure_gate_assert_cell[offsetof(tenure_gate_ref, tsc) == 64 ? 1 : -1];
+typedef char tenure_gate_assert_shared[offsetof(tenure_gate_ref, shared_slots) == 136 ? 1 : -1];
 typedef char tenure_gate_assert_slot[sizeof(tenure_gate_slot) == 2 * TENURE_GATE_PHASE ? 1 : -1];
 typedef char
-    tenure_gate_assert_permit[sizeof(long) == 8 && sizeof(tenure_gate_permit) == 24 ? 1 : -1];
+    tenure_gate_assert_permit[sizeof(long) == 8 && sizeof(tenure_permit) == 24 ? 1 : -1];
 
 /* Slow paths, which only the inline functions call. Their names end in TENURE_GATE_LAYOUT, so code
    compiled for another layout fails to link or load. */
@@ -161,16 +161,16 @@ typedef char tenure_gate_assert_symbol_suffix[TENURE_GATE_LAYOUT == 2 ? 1 : -1];
 /* Returns this thread's slot number, from 1. */
 uint32_t tenure_gate_thread_index_v2(void) TENURE_GATE_SLOW;
 /* Rejects an unknown class with TENURE_REASON_CLOSED. */
-int32_t tenure_gate_enter_slow_v2(const tenure_gate_cell *cell, uint32_t write_class,
-                                  tenure_gate_permit *out_permit) TENURE_GATE_SLOW;
+int32_t tenure_gate_enter_slow_v2(const tenure_gate_ref *cell, uint32_t write_class,
+                                  tenure_permit *out_permit) TENURE_GATE_SLOW;
 int32_t tenure_shared_gate_enter_slow_v2(void *memory, uint32_t slot,
-                                         tenure_gate_permit *out_permit) TENURE_GATE_SLOW;
+                                         tenure_permit *out_permit) TENURE_GATE_SLOW;
 /* Returns the address of this process's clock_gettime(). */
 uint64_t tenure_gate_clock_slow_v2(void) TENURE_GATE_SLOW;
-int32_t tenure_gate_finish_slow_v2(tenure_gate_permit *permit) TENURE_GATE_SLOW;
-int32_t tenure_gate_precommit_slow_v2(const tenure_gate_permit *permit) TENURE_GATE_SLOW;
-void tenure_gate_leave_slow_v2(tenure_gate_permit *permit) TENURE_GATE_SLOW;
-int32_t tenure_gate_check_slow_v2(const tenure_gate_cell *cell,
+int32_t tenure_gate_finish_slow_v2(tenure_permit *permit) TENURE_GATE_SLOW;
+int32_t tenure_gate_precommit_slow_v2(const tenure_permit *permit) TENURE_GATE_SLOW;
+void tenure_gate_leave_slow_v2(tenure_permit *permit) TENURE_GATE_SLOW;
+int32_t tenure_gate_check_slow_v2(const tenure_gate_ref *cell,
                                   uint64_t *out_epoch) TENURE_GATE_SLOW;
 /**
  * Returns the stable name of a reason, such as "expired".
@@ -229,7 +229,7 @@ TENURE_GATE_COLD uint32_t tenure_gate_find_slot(void) {
   return tenure_gate_tls_slot;
 }
 
-TENURE_GATE_INLINE tenure_gate_counters *tenure_gate_counters_at(const tenure_gate_cell *cell,
+TENURE_GATE_INLINE tenure_gate_counters *tenure_gate_counters_at(const tenure_gate_ref *cell,
                                                                  uint32_t offset) {
   return (tenure_gate_counters *)((uintptr_t)cell + offset);
 }
@@ -239,7 +239,7 @@ TENURE_GATE_INLINE tenure_gate_counters *tenure_gate_counters_at(const tenure_ga
 static uint64_t tenure_gate_local_clock __attribute__((unused));
 
 /* Reads the clock of `mode`. */
-TENURE_GATE_INLINE uint64_t tenure_gate_now(const tenure_gate_cell *cell, uint32_t mode) {
+TENURE_GATE_INLINE uint64_t tenure_gate_now(const tenure_gate_ref *cell, uint32_t mode) {
   typedef int (*clock_function)(int32_t, void *);
   struct {
     int64_t seconds, nanoseconds;
@@ -258,14 +258,14 @@ TENURE_GATE_INLINE uint64_t tenure_gate_now(const tenure_gate_cell *cell, uint32
   return (uint64_t)t.seconds * 1000000000u + (uint64_t)t.nanoseconds;
 }
 
-TENURE_GATE_INLINE const tenure_gate_window *tenure_gate_window_of(const tenure_gate_cell *cell,
+TENURE_GATE_INLINE const tenure_gate_window *tenure_gate_window_of(const tenure_gate_ref *cell,
                                                                    uint32_t mode) {
   return mode == TENURE_CELL_MODE_TSC ? &cell->tsc : &cell->boottime;
 }
 
 /* Admits a write without counting it, so a drain does not wait for that write. */
-TENURE_GATE_INLINE int tenure_gate_enter_uncounted(const tenure_gate_cell *cell,
-                                                   tenure_gate_permit *permit, uint32_t mode) {
+TENURE_GATE_INLINE int tenure_gate_enter_uncounted(const tenure_gate_ref *cell,
+                                                   tenure_permit *permit, uint32_t mode) {
   permit->cell = cell;
   permit->epoch = 0;
   permit->slot = 0;
@@ -276,7 +276,7 @@ TENURE_GATE_INLINE int tenure_gate_enter_uncounted(const tenure_gate_cell *cell,
 /* Returns whether a permit gets TENURE_VERDICT_HELD without a lease check, because its batch is
    empty or its gate is disabled. Such a permit must never be passed to the slow path: the permit
    may come from a null tenure::GateRef, whose cell the library did not create. */
-TENURE_GATE_INLINE int tenure_gate_is_unchecked(const tenure_gate_permit *permit) {
+TENURE_GATE_INLINE int tenure_gate_is_unchecked(const tenure_permit *permit) {
   return permit->mode == TENURE_CELL_MODE_EMPTY ||
          (permit->mode == TENURE_CELL_MODE_DISABLED &&
           __atomic_load_n(&permit->cell->mode, __ATOMIC_RELAXED) == TENURE_CELL_MODE_DISABLED);
@@ -284,8 +284,8 @@ TENURE_GATE_INLINE int tenure_gate_is_unchecked(const tenure_gate_permit *permit
 
 /* tenure_gate_enter() for a constant mode. Returns 1 if the write is admitted. Otherwise returns 0
    and leaves the counters unchanged. */
-TENURE_GATE_INLINE int tenure_gate_enter_as(const tenure_gate_cell *cell,
-                                            tenure_gate_permit *permit, uint32_t mode) {
+TENURE_GATE_INLINE int tenure_gate_enter_as(const tenure_gate_ref *cell,
+                                            tenure_permit *permit, uint32_t mode) {
   const tenure_gate_window *const window = tenure_gate_window_of(cell, mode);
   tenure_gate_counters *counters;
   uint64_t soft;
@@ -316,11 +316,11 @@ TENURE_GATE_INLINE int tenure_gate_enter_as(const tenure_gate_cell *cell,
  * Requests a permit for a client write. A drain waits until the permit is released. After a
  * rejection there is nothing to release.
  *
- * @param cell Cell from tenure_gate_cell_of().
+ * @param cell Cell from tenure_gate_ref_of().
  * @param permit Receives the permit if the write is admitted.
  * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
  */
-TENURE_GATE_INLINE int tenure_gate_enter(const tenure_gate_cell *cell, tenure_gate_permit *permit) {
+TENURE_GATE_INLINE int tenure_gate_enter(const tenure_gate_ref *cell, tenure_permit *permit) {
   const uint32_t mode = __atomic_load_n(&cell->mode, __ATOMIC_RELAXED);
   if (TENURE_GATE_HAS_TSC && mode == TENURE_CELL_MODE_TSC) {
     if (TENURE_GATE_LIKELY(tenure_gate_enter_as(cell, permit, TENURE_CELL_MODE_TSC)))
@@ -337,13 +337,13 @@ TENURE_GATE_INLINE int tenure_gate_enter(const tenure_gate_cell *cell, tenure_ga
 /**
  * Like tenure_gate_enter(), for a write of any class.
  *
- * @param cell Cell from tenure_gate_cell_of().
+ * @param cell Cell from tenure_gate_ref_of().
  * @param write_class A #tenure_write_class.
  * @param permit Receives the permit if the write is admitted.
  * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
  */
-TENURE_GATE_INLINE int tenure_gate_enter_class(const tenure_gate_cell *cell, uint32_t write_class,
-                                               tenure_gate_permit *permit) {
+TENURE_GATE_INLINE int tenure_gate_enter_class(const tenure_gate_ref *cell, uint32_t write_class,
+                                               tenure_permit *permit) {
   if (write_class == TENURE_WRITE_CLASS_CLIENT) return tenure_gate_enter(cell, permit);
   if (write_class <= TENURE_WRITE_CLASS_DEFERRABLE &&
       __atomic_load_n(&cell->mode, __ATOMIC_RELAXED) == TENURE_CELL_MODE_DISABLED)
@@ -355,21 +355,21 @@ TENURE_GATE_INLINE int tenure_gate_enter_class(const tenure_gate_cell *cell, uin
  * Like tenure_gate_enter_class(), for a batch. An empty batch is always admitted, and its verdict
  * is always #TENURE_VERDICT_HELD.
  *
- * @param cell Cell from tenure_gate_cell_of().
+ * @param cell Cell from tenure_gate_ref_of().
  * @param write_class A #tenure_write_class.
  * @param writes Number of writes in the batch.
  * @param permit Receives the permit if the write is admitted.
  * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
  */
-TENURE_GATE_INLINE int tenure_gate_enter_batch(const tenure_gate_cell *cell, uint32_t write_class,
-                                               size_t writes, tenure_gate_permit *permit) {
+TENURE_GATE_INLINE int tenure_gate_enter_batch(const tenure_gate_ref *cell, uint32_t write_class,
+                                               size_t writes, tenure_permit *permit) {
   if (writes != 0) return tenure_gate_enter_class(cell, write_class, permit);
   return tenure_gate_enter_uncounted(cell, permit, TENURE_CELL_MODE_EMPTY);
 }
 
 /* Returns whether the write could be acknowledged now, judged by the early deadline `hard`. */
-TENURE_GATE_INLINE int tenure_gate_still_held(const tenure_gate_permit *permit, uint32_t mode) {
-  const tenure_gate_cell *const cell = permit->cell;
+TENURE_GATE_INLINE int tenure_gate_still_held(const tenure_permit *permit, uint32_t mode) {
+  const tenure_gate_ref *const cell = permit->cell;
   const tenure_gate_window *const window = tenure_gate_window_of(cell, mode);
   uint64_t hard;
   /* Order these reads after the write. Read the deadline before the epoch: if the epoch still
@@ -383,9 +383,9 @@ TENURE_GATE_INLINE int tenure_gate_still_held(const tenure_gate_permit *permit, 
   return hard - tenure_gate_now(cell, mode) < __atomic_load_n(&window->limit, __ATOMIC_RELAXED);
 }
 
-/* tenure_gate_finish() for a constant mode. Returns 1 if it released the permit with
+/* tenure_permit_finish() for a constant mode. Returns 1 if it released the permit with
    TENURE_VERDICT_HELD, and 0 if it did nothing. */
-TENURE_GATE_INLINE int tenure_gate_finish_as(tenure_gate_permit *permit, uint32_t mode) {
+TENURE_GATE_INLINE int tenure_gate_finish_as(tenure_permit *permit, uint32_t mode) {
   const uint32_t slot = permit->slot & ~TENURE_GATE_PHASE;
   tenure_gate_counters *counters;
   if (TENURE_GATE_UNLIKELY(slot != tenure_gate_tls_slot)) {
@@ -403,9 +403,9 @@ TENURE_GATE_INLINE int tenure_gate_finish_as(tenure_gate_permit *permit, uint32_
   return 1;
 }
 
-/* tenure_gate_finish() for a permit of a shared gate. It is out of line to keep the callers of
+/* tenure_permit_finish() for a permit of a shared gate. It is out of line to keep the callers of
    in-process gates small. */
-TENURE_GATE_COLD int tenure_gate_finish_shared(tenure_gate_permit *permit) {
+TENURE_GATE_COLD int tenure_gate_finish_shared(tenure_permit *permit) {
   if (TENURE_GATE_UNLIKELY(!tenure_gate_still_held(permit, TENURE_CELL_MODE_SHARED)))
     return tenure_gate_finish_slow_v2(permit);
   __atomic_fetch_add(&tenure_gate_counters_at(permit->cell, permit->slot)->left_remote, 1,
@@ -421,7 +421,7 @@ TENURE_GATE_COLD int tenure_gate_finish_shared(tenure_gate_permit *permit) {
  * @param permit The permit.
  * @return A #tenure_verdict.
  */
-TENURE_GATE_INLINE int tenure_gate_finish(tenure_gate_permit *permit) {
+TENURE_GATE_INLINE int tenure_permit_finish(tenure_permit *permit, 0) {
   const uint32_t mode = permit->mode;
   if (TENURE_GATE_HAS_TSC && mode == TENURE_CELL_MODE_TSC) {
     if (TENURE_GATE_LIKELY(tenure_gate_finish_as(permit, TENURE_CELL_MODE_TSC)))
@@ -446,7 +446,7 @@ TENURE_GATE_INLINE int tenure_gate_finish(tenure_gate_permit *permit) {
  * @param permit The permit.
  * @return A #tenure_verdict.
  */
-TENURE_GATE_INLINE int tenure_gate_precommit(const tenure_gate_permit *permit) {
+TENURE_GATE_INLINE int tenure_permit_precommit(const tenure_permit *permit) {
   if (TENURE_GATE_HAS_TSC && permit->mode == TENURE_CELL_MODE_TSC) {
     if (TENURE_GATE_LIKELY(tenure_gate_still_held(permit, TENURE_CELL_MODE_TSC)))
       return TENURE_VERDICT_HELD;
@@ -464,7 +464,7 @@ TENURE_GATE_INLINE int tenure_gate_precommit(const tenure_gate_permit *permit) {
  *
  * @param permit The permit.
  */
-TENURE_GATE_INLINE void tenure_gate_leave(tenure_gate_permit *permit) {
+TENURE_GATE_INLINE void tenure_permit_leave(tenure_permit *permit) {
   if (permit->slot == 0)
     permit->mode = TENURE_CELL_MODE_WIPED;
   else
@@ -472,7 +472,7 @@ TENURE_GATE_INLINE void tenure_gate_leave(tenure_gate_permit *permit) {
 }
 
 /* tenure_gate_check() for a constant mode. Returns 1 if the gate is open. */
-TENURE_GATE_INLINE int tenure_gate_check_as(const tenure_gate_cell *cell, uint64_t *out_epoch,
+TENURE_GATE_INLINE int tenure_gate_check_as(const tenure_gate_ref *cell, uint64_t *out_epoch,
                                             uint32_t mode) {
   const tenure_gate_window *const window = tenure_gate_window_of(cell, mode);
   const uint64_t epoch = out_epoch ? __atomic_load_n(&cell->epoch, __ATOMIC_ACQUIRE) : 0;
@@ -489,11 +489,11 @@ TENURE_GATE_INLINE int tenure_gate_check_as(const tenure_gate_cell *cell, uint64
  * may serve, and to reject requests early. It updates no counter, and a drain does not wait for
  * the caller.
  *
- * @param cell Cell from tenure_gate_cell_of().
+ * @param cell Cell from tenure_gate_ref_of().
  * @param out_epoch Receives the epoch; 0 if only an unsafe option admits writes. May be NULL.
  * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
  */
-TENURE_GATE_INLINE int tenure_gate_check(const tenure_gate_cell *cell, uint64_t *out_epoch) {
+TENURE_GATE_INLINE int tenure_gate_check(const tenure_gate_ref *cell, uint64_t *out_epoch) {
   const uint32_t mode = __atomic_load_n(&cell->mode, __ATOMIC_RELAXED);
   if (TENURE_GATE_HAS_TSC && mode == TENURE_CELL_MODE_TSC) {
     if (TENURE_GATE_LIKELY(tenure_gate_check_as(cell, out_epoch, TENURE_CELL_MODE_TSC)))
@@ -509,8 +509,8 @@ TENURE_GATE_INLINE int tenure_gate_check(const tenure_gate_cell *cell, uint64_t 
 }
 
 /**
- * Like tenure_gate_enter(), for a worker of a shared gate. Pass the permit to tenure_gate_finish(),
- * tenure_gate_precommit() or tenure_gate_leave(). Only the process that took a permit may release
+ * Like tenure_gate_enter(), for a worker of a shared gate. Pass the permit to tenure_permit_finish(),
+ * tenure_permit_precommit() or tenure_permit_leave(). Only the process that took a permit may release
  * it: a forked child must discard its copy.
  *
  * @param memory Memory that tenure_shared_gate_init() has initialized.
@@ -521,8 +521,8 @@ TENURE_GATE_INLINE int tenure_gate_check(const tenure_gate_cell *cell, uint64_t 
  *   has become the owner.
  */
 TENURE_GATE_INLINE int tenure_shared_gate_enter(void *memory, uint32_t slot,
-                                                tenure_gate_permit *permit) {
-  const tenure_gate_cell *const cell = (const tenure_gate_cell *)memory;
+                                                tenure_permit *permit) {
+  const tenure_gate_ref *const cell = (const tenure_gate_ref *)memory;
   if (TENURE_GATE_LIKELY(__atomic_load_n(&cell->mode, __ATOMIC_RELAXED) ==
                              TENURE_CELL_MODE_SHARED &&
                          slot < cell->shared_slots)) {
@@ -554,7 +554,7 @@ TENURE_GATE_INLINE int tenure_shared_gate_enter(void *memory, uint32_t slot,
  * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
  */
 TENURE_GATE_INLINE int tenure_shared_gate_check(const void *memory, uint64_t *out_epoch) {
-  const tenure_gate_cell *const cell = (const tenure_gate_cell *)memory;
+  const tenure_gate_ref *const cell = (const tenure_gate_ref *)memory;
   if (TENURE_GATE_LIKELY(__atomic_load_n(&cell->mode, __ATOMIC_RELAXED) ==
                              TENURE_CELL_MODE_SHARED &&
                          tenure_gate_check_as(cell, out_epoch, TENURE_CELL_MODE_SHARED)))
@@ -566,11 +566,11 @@ TENURE_GATE_INLINE int tenure_shared_gate_check(const void *memory, uint64_t *ou
  * Checks whether the epoch of a received record is stale, for example on a replica. The check and
  * the write of that record must be one atomic step.
  *
- * @param cell Cell from tenure_gate_cell_of().
+ * @param cell Cell from tenure_gate_ref_of().
  * @param epoch Epoch of the record.
  * @return 0 if `epoch` is at least the highest epoch seen; otherwise that highest epoch.
  */
-TENURE_GATE_INLINE uint64_t tenure_gate_check_epoch(const tenure_gate_cell *cell, uint64_t epoch) {
+TENURE_GATE_INLINE uint64_t tenure_gate_check_epoch(const tenure_gate_ref *cell, uint64_t epoch) {
   const uint64_t seen = __atomic_load_n(&cell->epoch_seen, __ATOMIC_ACQUIRE);
   if (TENURE_GATE_LIKELY(epoch >= seen)) return 0;
   TENURE_GATE_REQUIRE_LAYOUT();

@@ -1,255 +1,255 @@
 /// @file
-/// The write path of a gate: GateRef, Permit and Scope. Replica groups use
-/// tenure/group_permit.hpp instead.
+/// The write path of gates, replica groups and shards: GateRef, Permit and Borrow. tenure/permit.h
+/// states the guarantee, and the rules for ownership and threads.
 ///
-/// This header uses no C++ standard header, so files on the write path compile quickly. Nothing
-/// here allocates, throws or blocks.
+///     std::string execute(Command& command) {
+///       tenure::Permit permit = gate.enter();
+///       if (!permit) return rejected(permit.reason_name());
+///       permit.nothing_written();                 // this layer leaves the writing to store()
+///       std::string reply = command.run(permit);  // calls store(batch, permit.borrow())
+///       return permit.finish() == tenure::Verdict::Held ? reply : unknown_outcome();
+///     }
+///     Status store(Batch& batch, tenure::Borrow borrow) {
+///       if (!borrow.precommit()) return rejected(borrow.reason_name());
+///       Status status = db->write(batch, borrow.epoch());
+///       if (status.ok()) borrow.written(db->end_of_log());
+///       else borrow.storage_failed();
+///       return status;
+///     }
 #ifndef TENURE_PERMIT_HPP
 #define TENURE_PERMIT_HPP
 
-#include "enums.hpp"
+#include "base.hpp"
 #include "permit.h"
 
 namespace tenure {
+
+/// How long Permit::finish() waits for replicas by default.
+inline constexpr milliseconds default_write_timeout{5'000};
 
 /// Returns the stable name of a reason, such as "expired".
 inline const char* to_string(DenialReason reason) noexcept {
   return tenure_reason_name(static_cast<int32_t>(reason));
 }
 
-/// Permission for one write. A drain waits until the permit is finished or destroyed. A permit
-/// belongs to one thread at a time.
-///
-///     tenure::Permit permit = gate.enter();
-///     if (!permit) return reject(permit.reason_name());
-///     write(batch, permit.epoch());
-///     if (permit.finish() == tenure::Verdict::Held) acknowledge();
-///     else report_unknown_outcome();
-class Permit {
- public:
-  Permit(Permit&& other) noexcept
-      : raw_(other.raw_), reason_(other.reason_), committed_(other.committed_) {
-    other.reason_ = TENURE_REASON_CLOSED;
-  }
-  Permit& operator=(Permit&&) = delete;
-  /// Releases an unfinished permit. Its write must not be acknowledged.
-  ~Permit() {
-    if (*this) tenure_gate_leave(&raw_);
-  }
+namespace detail {
 
-  /// Returns whether the write is admitted.
+// What Permit and Borrow have in common.
+template <class Raw, int32_t (*Precommit)(Raw*), void (*Leave)(Raw*)>
+class WriteGuard {
+ public:
+  WriteGuard(WriteGuard&& other) noexcept
+      : raw_(std::exchange(other.raw_, Raw{})),
+        reason_(std::exchange(other.reason_, TENURE_REASON_CLOSED)) {}
+  WriteGuard& operator=(WriteGuard&& other) noexcept {
+    if (this == &other) return *this;
+    leave();
+    raw_ = std::exchange(other.raw_, Raw{});
+    reason_ = std::exchange(other.reason_, TENURE_REASON_CLOSED);
+    return *this;
+  }
+  ~WriteGuard() { leave(); }
+
+  /// Returns whether the write is admitted and has not ended.
   explicit operator bool() const noexcept { return reason_ == TENURE_REASON_NONE; }
   DenialReason reason() const noexcept { return static_cast<DenialReason>(reason_); }
   const char* reason_name() const noexcept { return to_string(reason()); }
-  /// Returns the epoch to store with the write, or 0 if the write was admitted without a lease. In
-  /// that case store no epoch. Do not reuse an earlier epoch: replicas would reject it as stale.
+  /// Returns the epoch to store with the write. See #tenure_permit.
   uint64_t epoch() const noexcept { return raw_.epoch; }
-  /// Returns whether an irrevocable step may proceed; call it before each such step. Only the first
-  /// call checks the lease. If that call returns true, so do later calls, because stopping halfway
-  /// would leave a partial transaction. A false result releases the permit.
-  bool precommit() noexcept {
-    if (!*this || committed_) return bool(*this);
-    committed_ = tenure_gate_precommit(&raw_) == TENURE_VERDICT_HELD;
-    if (!committed_) {
-      reason_ = tenure_gate_check(raw_.cell, nullptr);
-      // If the gate is open now, it has reopened under another epoch, so this permit's lease has
-      // expired.
-      if (reason_ == TENURE_REASON_NONE) reason_ = TENURE_REASON_EXPIRED;
-      tenure_gate_leave(&raw_);
-    }
-    return committed_;
+  /// Returns whether an irrevocable step may proceed. If not, this object has ended, and reason()
+  /// says why. See tenure_permit_precommit().
+  [[nodiscard]] bool precommit() noexcept { return *this && continues(Precommit(&raw_)); }
+  /// Does what the destructor does.
+  void leave() noexcept {
+    if (end()) Leave(&raw_);
   }
-  /// Releases the permit once the write is complete. Acknowledge the write only after
-  /// Verdict::Held.
-  [[nodiscard]] Verdict finish() noexcept {
-    if (!*this) return Verdict::Uncertain;
+
+ protected:
+  WriteGuard() noexcept : raw_{}, reason_(TENURE_REASON_CLOSED) {}
+  // `open(Raw*)` initializes its argument, and returns a reason.
+  template <class Open>
+  WriteGuard(std::in_place_t, Open open) noexcept : reason_(open(&raw_)) {}
+
+  // Marks this object as ended. Returns whether the caller must end `raw_`.
+  bool end() noexcept {
+    if (!*this) return false;
     reason_ = TENURE_REASON_CLOSED;
-    return static_cast<Verdict>(tenure_gate_finish(&raw_));
+    return true;
+  }
+  bool continues(int32_t reason) noexcept {
+    if (reason != TENURE_REASON_NONE) leave();
+    reason_ = reason;
+    return bool(*this);
+  }
+
+  Raw raw_;
+  int32_t reason_;
+};
+
+// A tenure_write_fn that calls and deletes the `F` at `user`.
+template <class F>
+void deliver_verdict(void* user, int32_t verdict) noexcept {
+  run_detached([&] { (*static_cast<F*>(user))(static_cast<Verdict>(verdict)); });
+  destroy<F>(user);
+}
+
+}  // namespace detail
+
+/// One write under a Permit that the caller owns. It has no verdict, and must not outlive the
+/// permit. Like a Permit, it has `operator bool`, `reason()`, `reason_name()`, `epoch()` and
+/// `precommit()`. If it is destroyed without having ended, a group's verdict is uncertain.
+class [[nodiscard]] Borrow
+    : public detail::WriteGuard<tenure_borrow, tenure_borrow_precommit, tenure_borrow_leave> {
+ public:
+  /// Creates a borrow that is rejected.
+  Borrow() noexcept = default;
+
+  /// Ends the borrow. `offset` is the end of its write in the local log.
+  void written(uint64_t offset) noexcept {
+    if (end()) tenure_borrow_written(&raw_, offset);
+  }
+  /// Ends a borrow that has added nothing to the log.
+  void nothing_written() noexcept {
+    if (end()) tenure_borrow_nothing_written(&raw_);
+  }
+  /// Ends a write that storage could not complete. See tenure_borrow_storage_failed().
+  void storage_failed() noexcept {
+    if (end()) tenure_borrow_storage_failed(&raw_);
   }
 
  private:
   friend class GateRef;
-  friend class Scope;
-  friend class SharedGate;
-  // Creates a rejected permit, as a placeholder in a scope that shares another scope's permit.
-  Permit() noexcept : raw_{}, reason_(TENURE_REASON_CLOSED) {}
-  explicit Permit(const tenure_gate_cell* cell) noexcept : reason_(tenure_gate_enter(cell, &raw_)) {
-    if (!*this) raw_.epoch = 0;
-  }
-  Permit(const tenure_gate_cell* cell, WriteClass write_class, size_t writes) noexcept
-      : reason_(tenure_gate_enter_batch(cell, static_cast<uint32_t>(write_class), writes, &raw_)) {
-    if (!*this) raw_.epoch = 0;
-  }
-  Permit(void* shared_memory, uint32_t slot) noexcept
-      : reason_(tenure_shared_gate_enter(shared_memory, slot, &raw_)) {
-    if (!*this) raw_.epoch = 0;
-  }
-
-  tenure_gate_permit raw_;
-  int32_t reason_;
-  bool committed_ = false;
+  friend class Permit;
+  template <class Open>
+  Borrow(std::in_place_t tag, Open open) noexcept : WriteGuard(tag, open) {}
 };
 
-namespace detail {
-
-// A cell holds the gate state that the write path reads. A null GateRef points to this cell, so
-// that the write path needs no null check. Gating is disabled in this cell: it admits every write.
-inline constexpr tenure_gate_cell null_cell = [] {
-  tenure_gate_cell cell{};
-  cell.mode = TENURE_CELL_MODE_DISABLED;
-  return cell;
-}();
-
-}  // namespace detail
-
-/// A copyable reference to a gate. It never dangles: after the gate has been shut down or
-/// destroyed, the reference rejects all writes.
+/// Permission for the writes of one request. A drain waits until the permit is finished or
+/// destroyed. The writes of a permit that was not finished must not be acknowledged.
 ///
-/// A null GateRef admits every write, with epoch 0 and Verdict::Held, so a server can run without
-/// Tenure and keep the same write path.
+///     tenure::Permit permit = gate.enter();
+///     if (!permit) return reject(permit.reason_name());
+///     const uint64_t offset = log.append(batch, permit.epoch());
+///     if (permit.finish_at(offset) == tenure::Verdict::Held) acknowledge();
+///     else report_unknown_outcome();
+class [[nodiscard]] Permit
+    : public detail::WriteGuard<tenure_permit, tenure_permit_precommit, tenure_permit_leave> {
+ public:
+  /// Creates a permit that is rejected.
+  Permit() noexcept = default;
+
+  /// Lends the permit for one write. The borrow of a rejected permit has the same reason.
+  Borrow borrow(BorrowFor purpose = BorrowFor::ClientWrite) & noexcept {
+    return Borrow(std::in_place, [&](tenure_borrow* out) {
+      const int32_t reason = tenure_permit_borrow(&raw_, static_cast<int32_t>(purpose), out);
+      return *this ? reason : reason_;
+    });
+  }
+  /// Binds the permit to this thread, for GateRef::borrow_bound(). If that fails, the permit has
+  /// ended, and reason() says why. See tenure_permit_bind().
+  [[nodiscard]] bool bind() & noexcept { return *this && continues(tenure_permit_bind(&raw_)); }
+  /// Returns whether the lease is valid now. See tenure_permit_check().
+  bool check() noexcept { return tenure_permit_check(&raw_) == TENURE_REASON_NONE; }
+
+  /// Records a write of the owner, which ends at `offset` in the local log.
+  void written(uint64_t offset) noexcept { tenure_permit_written(&raw_, offset); }
+  /// Records that the owner itself adds nothing to the log. Its borrowers still may.
+  void nothing_written() noexcept { tenure_permit_nothing_written(&raw_); }
+
+  /// Ends the permit. Acknowledge its writes only after Verdict::Held. In a replica group, first
+  /// call written() or nothing_written(). See tenure_permit_finish().
+  /// @param timeout Maximum wait for replicas.
+  [[nodiscard]] Verdict finish(milliseconds timeout = default_write_timeout) noexcept {
+    if (!end()) return Verdict::Uncertain;
+    return static_cast<Verdict>(tenure_permit_finish(&raw_, detail::ms(timeout)));
+  }
+  /// Calls written(), and then finish().
+  [[nodiscard]] Verdict finish_at(uint64_t offset,
+                                  milliseconds timeout = default_write_timeout) noexcept {
+    if (!end()) return Verdict::Uncertain;
+    return static_cast<Verdict>(tenure_permit_finish_at(&raw_, offset, detail::ms(timeout)));
+  }
+  /// Like finish(), but returns at once. Calls `done(Verdict)` exactly once, possibly before this
+  /// function returns. See #tenure_write_fn.
+  template <class F>
+  void finish_async(milliseconds timeout, F done) {
+    int32_t verdict = TENURE_VERDICT_UNCERTAIN;
+    if (tenure_permit_try_finish(&raw_, &verdict)) {
+      end();
+      return detail::run_detached([&] { done(static_cast<Verdict>(verdict)); });
+    }
+    // Allocate first, so that the destructor releases the permit if this throws.
+    F* const user = new F(std::move(done));
+    end();
+    tenure_permit_finish_async(&raw_, detail::ms(timeout), &detail::deliver_verdict<F>, user);
+  }
+  /// Calls written(), and then finish_async().
+  template <class F>
+  void finish_at_async(uint64_t offset, milliseconds timeout, F done) {
+    written(offset);
+    finish_async(timeout, std::move(done));
+  }
+  /// Ends a write that storage could not complete. See tenure_permit_storage_failed().
+  void storage_failed() noexcept {
+    if (end()) tenure_permit_storage_failed(&raw_);
+  }
+
+ private:
+  friend class GateRef;
+  friend class RouteRef;
+  friend class Shards;
+  friend class SharedGate;
+  template <class Open>
+  Permit(std::in_place_t tag, Open open) noexcept : WriteGuard(tag, open) {}
+};
+
+/// A copyable reference to a gate, from a Gate or from Replica::gate(). It never dangles: after the
+/// gate has been shut down or destroyed, the reference rejects all writes.
 class GateRef {
  public:
-  /// @param cell A cell from tenure_gate_cell_of(), or null.
-  explicit GateRef(const tenure_gate_cell* cell) noexcept
-      : cell_(cell != nullptr ? cell : &detail::null_cell) {}
-  /// Creates a null reference.
-  constexpr GateRef() noexcept : cell_(&detail::null_cell) {}
+  /// Creates a reference that rejects all writes.
+  constexpr GateRef() noexcept = default;
+  explicit constexpr GateRef(const tenure_gate_ref* ref) noexcept : ref_(ref) {}
+  /// Returns a gate that admits every write, for a server that is configured without Tenure.
+  static GateRef standalone() noexcept { return GateRef(tenure_gate_standalone()); }
 
-  /// Requests a permit for a client write.
-  Permit enter() const noexcept { return Permit(cell_); }
-  Permit enter(WriteClass write_class) const noexcept { return Permit(cell_, write_class, 1); }
-  /// Requests a permit for a batch. An empty batch is always admitted and may be acknowledged.
-  Permit enter_batch(size_t writes, WriteClass write_class = WriteClass::Client) const noexcept {
-    return Permit(cell_, write_class, writes);
+  /// Requests a new permit for a client write.
+  Permit enter() const noexcept {
+    return Permit(std::in_place, [&](tenure_permit* out) { return tenure_gate_enter(ref_, out); });
+  }
+  /// See tenure_gate_enter_class().
+  Permit enter(WriteClass write_class) const noexcept {
+    return Permit(std::in_place, [&](tenure_permit* out) {
+      return tenure_gate_enter_class(ref_, static_cast<uint32_t>(write_class), out);
+    });
+  }
+  /// Borrows the permit that is bound to this thread. Without one, the borrow is rejected with
+  /// DenialReason::Unbound.
+  Borrow borrow_bound(BorrowFor purpose = BorrowFor::ClientWrite) const noexcept {
+    return Borrow(std::in_place, [&](tenure_borrow* out) {
+      return tenure_gate_borrow_bound(ref_, static_cast<int32_t>(purpose), out);
+    });
   }
   /// Returns whether a write would be admitted now. It takes no permit and updates no counter.
   bool check(uint64_t* epoch = nullptr) const noexcept {
-    return tenure_gate_check(cell_, epoch) == TENURE_REASON_NONE;
+    return tenure_gate_check(ref_, epoch) == TENURE_REASON_NONE;
   }
   /// Checks the epoch of a received log record. Returns 0 if that epoch is at least the highest
   /// epoch that the gate has seen. Otherwise returns that highest epoch, and the caller must reject
   /// the record.
   uint64_t check_epoch(uint64_t epoch) const noexcept {
-    return tenure_gate_check_epoch(cell_, epoch);
+    return tenure_gate_check_epoch(ref_, epoch);
   }
-  /// Returns the cell, which is never null.
-  const tenure_gate_cell* cell() const noexcept { return cell_; }
+  /// Returns whether the gate belongs to a replica group.
+  bool in_group() const noexcept { return tenure_gate_properties(ref_) & TENURE_GATE_IN_GROUP; }
+  /// Returns whether the `persistence` of the gate's group is `fsync`.
+  bool requires_sync() const noexcept {
+    return tenure_gate_properties(ref_) & TENURE_GATE_REQUIRES_SYNC;
+  }
+  const tenure_gate_ref* ref() const noexcept { return ref_; }
 
  private:
-  const tenure_gate_cell* cell_;
-};
-
-/// Shares one permit among all writes that a thread performs for one command.
-///
-///     std::string Connection::execute(Command& command) {
-///       tenure::Scope scope(gate, tenure::WriteClass::Client);
-///       if (!scope) return rejected(scope);
-///       std::string reply = command.run();  // calls Storage::write()
-///       return scope.finish() == tenure::Verdict::Held ? reply : unknown_outcome();
-///     }
-///     Status Storage::write(Batch& batch) {
-///       tenure::Scope scope(gate);
-///       if (!scope.precommit()) return rejected(scope);
-///       batch.stamp(scope.epoch());
-///       Status status = db->write(batch);
-///       return scope.finish() == tenure::Verdict::Held ? status : unknown_outcome();
-///     }
-///
-/// A thread's outermost scope takes the permit, and nested scopes share that permit. If the
-/// outermost scope was rejected, so are the nested scopes. The storage layer can therefore open a
-/// scope for every write. The storage layer's scope also protects writes that have no enclosing
-/// scope, such as those of background work.
-///
-/// A scope that names no WriteClass inherits the class of the enclosing scope. A scope that names a
-/// class shares the enclosing permit only if that permit requires the lease. Replication and
-/// Bootstrap permits do not require the lease, so under such a permit that nested scope takes its
-/// own permit and gets its own verdict.
-///
-/// A scope lives on one thread's stack. Do not keep a scope while waiting for a client, or in
-/// fibers or coroutines that can change threads; pass a Permit instead.
-class Scope {
- public:
-  /// Shares the enclosing scope's permit, or else requests one for a client write.
-  explicit Scope(GateRef gate) noexcept : Scope(gate, WriteClass::Client, find(gate.cell())) {}
-  /// Shares the enclosing scope's permit if that permit's class requires the lease. Otherwise
-  /// requests a permit of `write_class`.
-  explicit Scope(GateRef gate, WriteClass write_class) noexcept
-      : Scope(gate, write_class, find_leased(gate.cell())) {}
-  /// Like `Scope(gate)`, for a batch or a transaction that may be empty or read-only. If `writes`
-  /// is 0, the scope is admitted even on a replica, and its verdict is Verdict::Held. It then has
-  /// no permit to share, so a nested write is still checked.
-  static Scope batch(GateRef gate, size_t writes) noexcept {
-    return writes != 0 ? Scope(gate) : Scope(gate.enter_batch(0));
-  }
-  Scope(const Scope&) = delete;
-  Scope& operator=(const Scope&) = delete;
-  static void* operator new(size_t) = delete;
-  /// Releases the permit if this scope owns it and is unfinished. The scope's writes must then not
-  /// be acknowledged.
-  ~Scope() { unlink(); }
-
-  /// Returns whether writes are admitted.
-  explicit operator bool() const noexcept { return bool(permit()); }
-  DenialReason reason() const noexcept { return permit().reason(); }
-  const char* reason_name() const noexcept { return permit().reason_name(); }
-  /// Returns whether an outer scope owns the permit.
-  bool nested() const noexcept { return outer_ != nullptr; }
-  /// See Permit::epoch().
-  uint64_t epoch() const noexcept { return permit().epoch(); }
-  /// See Permit::precommit(). All scopes that share the permit get the same result.
-  bool precommit() noexcept { return permit().precommit(); }
-  /// Finishes the scope. Only the scope that owns the permit releases the permit, and only that
-  /// scope's verdict allows an acknowledgement. In a nested scope, Verdict::Held means only that
-  /// the caller may continue.
-  [[nodiscard]] Verdict finish() noexcept {
-    if (outer_ != nullptr) return outer_->own_ ? Verdict::Held : Verdict::Uncertain;
-    unlink();
-    return own_.finish();
-  }
-
- private:
-  Scope(GateRef gate, WriteClass write_class, Scope* outer) noexcept
-      : outer_(outer),
-        cell_(gate.cell()),
-        own_(outer != nullptr ? Permit() : gate.enter(write_class)),
-        requires_lease_(write_class == WriteClass::Client ||
-                        write_class == WriteClass::Deferrable) {
-    if (outer == nullptr) link();
-  }
-  // Creates the scope of an empty batch, which nested scopes do not find.
-  explicit Scope(Permit own) noexcept
-      : outer_(nullptr), cell_(nullptr), own_(static_cast<Permit&&>(own)), requires_lease_(false) {}
-
-  void link() noexcept {
-    below_ = top_;
-    top_ = this;
-  }
-  Permit& permit() noexcept { return outer_ != nullptr ? outer_->own_ : own_; }
-  const Permit& permit() const noexcept { return outer_ != nullptr ? outer_->own_ : own_; }
-  static Scope* find(const tenure_gate_cell* cell) noexcept {
-    Scope* scope = top_;
-    while (scope != nullptr && scope->cell_ != cell) scope = scope->below_;
-    return scope;
-  }
-  static Scope* find_leased(const tenure_gate_cell* cell) noexcept {
-    Scope* scope = find(cell);
-    return scope != nullptr && scope->requires_lease_ ? scope : nullptr;
-  }
-  void unlink() noexcept {
-    for (Scope** at = &top_; *at != nullptr; at = &(*at)->below_) {
-      if (*at != this) continue;
-      *at = below_;
-      return;
-    }
-  }
-
-  // This thread's scopes that own a permit, innermost first.
-  static inline thread_local Scope* top_ TENURE_GATE_TLS = nullptr;
-  Scope* outer_;
-  Scope* below_ = nullptr;
-  const tenure_gate_cell* cell_;
-  Permit own_;
-  const bool requires_lease_;
+  const tenure_gate_ref* ref_ = nullptr;
 };
 
 }  // namespace tenure

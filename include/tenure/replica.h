@@ -4,7 +4,7 @@
  * Automatic failover for a database that replicates its own log.
  *
  * A group is a primary and its replicas. The host implements three callbacks, and admits client
- * writes through the group's gate (tenure/group_permit.h). Tenure elects the replica with the most
+ * writes through the group's gate (tenure/permit.h). Tenure elects the replica with the most
  * complete log, and makes the other replicas follow the new primary.
  *
  * @code
@@ -13,9 +13,9 @@
  *   tenure_replica_start(replica, &err);
  *   // Once per group: tenure_groups_create(), or the command `tenure group create`.
  *
- *   if (tenure_group_enter(gate, &permit) != TENURE_REASON_NONE) return redirect(client);
+ *   if (tenure_gate_enter(gate, &permit) != TENURE_REASON_NONE) return redirect(client);
  *   uint64_t offset = write(batch, permit.epoch);
- *   if (tenure_group_finish_at(&permit, offset, 5000) == TENURE_VERDICT_HELD)
+ *   if (tenure_permit_finish_at(&permit, offset, 5000) == TENURE_VERDICT_HELD)
  *     acknowledge(client);
  *   else report_unknown_outcome(client);
  * @endcode
@@ -31,7 +31,7 @@
 #ifndef TENURE_REPLICA_H
 #define TENURE_REPLICA_H
 
-#include "group_permit.h"
+#include "permit.h"
 #include "groups.h"
 
 /**
@@ -422,7 +422,7 @@ int32_t tenure_replica_open(tenure_node node,
 int32_t tenure_replica_start(struct tenure_replica replica, tenure_error *err);
 
 /**
- * Returns the group's gate, for the inline functions of tenure/group_permit.h. The gate admits
+ * Returns the group's gate, for the inline functions of tenure/permit.h. The gate admits
  * writes only while this node is the primary.
  *
  * Call it through the macro tenure_replica_gate(), which supplies the first argument.
@@ -436,7 +436,7 @@ int32_t tenure_replica_start(struct tenure_replica replica, tenure_error *err);
  */
 int32_t tenure_replica_gate_abi(uint64_t gate_layout,
                                 struct tenure_replica replica,
-                                tenure_group_gate *out_gate,
+                                const tenure_gate_ref **out_gate,
                                 tenure_error *err);
 
 /**

@@ -5,7 +5,7 @@
 ///     auto replica = tenure::Replica::open(node, "db", host, options).value();
 ///     replica.start().value();
 ///     ...
-///     tenure::GroupPermit permit = replica.gate().enter();
+///     tenure::Permit permit = replica.gate().enter();
 ///     if (!permit) return redirect(client, replica.primary());
 ///     const uint64_t offset = log.append(batch, permit.epoch());
 ///     if (permit.finish_at(offset, 5s) == tenure::Verdict::Held) acknowledge(client);
@@ -15,8 +15,8 @@
 #ifndef TENURE_REPLICA_HPP
 #define TENURE_REPLICA_HPP
 
-#include "group_permit.hpp"
 #include "groups.hpp"
+#include "permit.hpp"
 #include "replica.h"
 
 namespace tenure {
@@ -190,8 +190,7 @@ class Replica {
         });
     if (!opened) return opened.error();
     Replica replica(handle);
-    const auto found =
-        detail::call(tenure_replica_gate_abi, TENURE_GATE_LAYOUT_ID, handle, &replica.gate_);
+    const auto found = detail::call(tenure_replica_gate, handle, &replica.gate_);
     if (!found) return found.error();
     return replica;
   }
@@ -199,7 +198,7 @@ class Replica {
   /// Registers the node and starts calling the host.
   Result<void> start() { return detail::call(tenure_replica_start, get()); }
   /// Returns the group's gate, which admits writes only while this node is the primary.
-  GroupGate gate() const noexcept { return GroupGate(gate_); }
+  GateRef gate() const noexcept { return GateRef(gate_); }
 
   /// Records that a replica holds the log up to `position`. See tenure_replica_confirmed().
   void confirmed(uint64_t replica_id, LogPosition position) const noexcept {
@@ -262,7 +261,7 @@ class Replica {
   detail::Handle<tenure_replica,
                  detail::close_and_free<tenure_replica, tenure_replica_close, tenure_replica_free>>
       handle_;
-  tenure_group_gate gate_{};
+  const tenure_gate_ref* gate_ = nullptr;
 };
 
 }  // namespace tenure

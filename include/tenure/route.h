@@ -8,24 +8,24 @@
  * group.
  *
  * @code
- *   tenure_route_permit permit;
+ *   tenure_permit permit;
  *   int reason = tenure_route_enter(routes, shard, &permit);
  *   if (reason != TENURE_REASON_NONE) return hold_or_redirect(client);  // tenure_shards_redirect()
- *   uint64_t offset = write(batch, permit.group.epoch);
- *   if (tenure_group_finish_at(&permit.group, offset, 5000) == TENURE_VERDICT_HELD)
+ *   uint64_t offset = write(batch, permit.epoch);
+ *   if (tenure_permit_finish_at(&permit, offset, 5000) == TENURE_VERDICT_HELD)
  *     acknowledge(client);
  *   else report_unknown_outcome(client);
  * @endcode
  *
  * The library owns the routing table, which remains readable for the lifetime of the process. The
- * rules of tenure/group_permit.h for permits, threads and fork() apply.
+ * rules of tenure/permit.h for permits, threads and fork() apply.
  *
  * @warning Experimental: this API may change in any release.
  */
 #ifndef TENURE_ROUTE_H
 #define TENURE_ROUTE_H
 
-#include "group_permit.h"
+#include "permit.h"
 
 #ifdef __cplusplus
 extern "C" {
@@ -48,7 +48,7 @@ typedef struct tenure_routes {
   uint32_t layout;
   uint32_t shards;
   const uint64_t *words;
-  const tenure_gate_cell *const *gates;
+  const tenure_gate_ref *const *gates;
 } tenure_routes;
 
 /** Fingerprint of this layout, which the library compares with its own. */
@@ -59,12 +59,12 @@ typedef struct tenure_routes {
     offsetof(tenure_routes, gates)))
 
 /** Permission for a write to shards of one group. Only `group` is public. */
-typedef struct tenure_route_permit {
-  /** End it with the functions of tenure/group_permit.h. */
-  tenure_group_permit group;
+typedef struct tenure_permit {
+  /** End it with the functions of tenure/permit.h. */
+  tenure_permit group;
   const tenure_routes *routes;
   uint32_t shard;
-} tenure_route_permit;
+} tenure_permit;
 
 /* Returns the rejection reason for a shard that is not open. */
 TENURE_GATE_INLINE int tenure_route_reason(uint64_t word) {
@@ -88,33 +88,33 @@ TENURE_GATE_INLINE uint64_t tenure_route_word(const tenure_routes *routes, uint3
   return 0;
 }
 
-TENURE_GATE_INLINE tenure_group_gate tenure_route_gate(const tenure_routes *routes, uint64_t word) {
-  const tenure_group_gate gate = {
+TENURE_GATE_INLINE const tenure_gate_ref *tenure_route_gate(const tenure_routes *routes, uint64_t word) {
+  const const tenure_gate_ref *gate = {
       __atomic_load_n(&routes->gates[(uint32_t)word & TENURE_ROUTE_GATE_MASK], __ATOMIC_ACQUIRE)};
   return gate;
 }
 
-/* Like tenure_route_enter(), but fills in a tenure_group_permit. */
+/* Like tenure_route_enter(), but fills in a tenure_permit. */
 TENURE_GATE_INLINE int tenure_route_enter_group(const tenure_routes *routes, uint32_t shard,
-                                                tenure_group_permit *permit) {
+                                                tenure_permit *permit) {
   int reason = TENURE_REASON_UNKNOWN_SHARD;
   for (;;) {
     const uint64_t word = tenure_route_word(routes, shard, &reason);
     if (TENURE_GATE_UNLIKELY(word == 0)) return tenure_group_reject(permit, reason);
-    reason = tenure_group_enter(tenure_route_gate(routes, word), permit);
+    reason = tenure_gate_enter(tenure_route_gate(routes, word), permit);
     if (TENURE_GATE_UNLIKELY(reason != TENURE_REASON_NONE)) return reason;
     /* Count the write before rereading the entry. Then either a cutover sees the count and waits
        for this write, or this thread sees the changed entry and retries. */
     __atomic_signal_fence(__ATOMIC_SEQ_CST);
     if (TENURE_GATE_LIKELY(__atomic_load_n(&routes->words[shard], __ATOMIC_ACQUIRE) == word))
       return TENURE_REASON_NONE;
-    tenure_group_nothing_written(permit);
+    tenure_permit_leave(permit);
   }
 }
 
 /* Like tenure_route_extend(), for a shard that the permit does not cover yet. */
 TENURE_GATE_INLINE int tenure_route_extend_group(const tenure_routes *routes, uint32_t shard,
-                                                 const tenure_group_permit *permit) {
+                                                 const tenure_permit *permit) {
   int reason = TENURE_REASON_UNKNOWN_SHARD;
   const uint64_t word = tenure_route_word(routes, shard, &reason);
   if (TENURE_GATE_UNLIKELY(word == 0)) {
@@ -136,7 +136,7 @@ TENURE_GATE_INLINE int tenure_route_extend_group(const tenure_routes *routes, ui
  * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
  */
 TENURE_GATE_INLINE int tenure_route_enter(const tenure_routes *routes, uint32_t shard,
-                                          tenure_route_permit *permit) {
+                                          tenure_permit *permit) {
   permit->routes = routes;
   permit->shard = shard;
   return tenure_route_enter_group(routes, shard, &permit->group);
@@ -152,7 +152,7 @@ TENURE_GATE_INLINE int tenure_route_enter(const tenure_routes *routes, uint32_t 
  * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection. A shard of another group
  *   yields #TENURE_REASON_AWAY.
  */
-TENURE_GATE_INLINE int tenure_route_extend(const tenure_route_permit *permit, uint32_t shard) {
+TENURE_GATE_INLINE int tenure_route_extend(const tenure_permit *permit, uint32_t shard) {
   if (permit->group.private_lease.mode == TENURE_CELL_MODE_WIPED) return TENURE_REASON_CLOSED;
   if (shard == permit->shard) return TENURE_REASON_NONE;
   return tenure_route_extend_group(permit->routes, shard, &permit->group);
@@ -174,7 +174,7 @@ TENURE_GATE_INLINE int tenure_route_check(const tenure_routes *routes, uint32_t 
   uint64_t epoch = 0;
   const uint64_t word = tenure_route_word(routes, shard, &reason);
   if (TENURE_GATE_UNLIKELY(word == 0)) return reason;
-  reason = tenure_group_check(tenure_route_gate(routes, word), &epoch);
+  reason = tenure_gate_check(tenure_route_gate(routes, word), &epoch);
   /* Include the epoch, because the lease may be lost and regained while the entry is unchanged. */
   *out_stamp = epoch << TENURE_ROUTE_STAMP_BITS |
                ((word >> 32) & ((1u << TENURE_ROUTE_STAMP_BITS) - 1u));

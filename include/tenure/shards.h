@@ -677,7 +677,7 @@ int32_t tenure_shards_routes_abi(uint64_t route_layout,
                                  tenure_error *err);
 
 /**
- * Returns a group's gate, for the inline functions of tenure/group_permit.h. Use it for writes to
+ * Returns a group's gate, for the inline functions of tenure/permit.h. Use it for writes to
  * shards that the group does not own, such as deleting their data. Client writes use
  * tenure_route_enter(), and incoming copies use tenure_shards_enter_copy().
  *
@@ -695,7 +695,7 @@ int32_t tenure_shards_routes_abi(uint64_t route_layout,
 int32_t tenure_shards_gate_abi(uint64_t gate_layout,
                                struct tenure_shards shards,
                                tenure_bytes group,
-                               tenure_group_gate *out_gate,
+                               const tenure_gate_ref **out_gate,
                                tenure_error *err);
 
 /**
@@ -945,7 +945,7 @@ int32_t tenure_shards_confirmed(struct tenure_shards shards,
  */
 int32_t tenure_shards_enter_all(struct tenure_shards shards,
                                 tenure_bytes group,
-                                tenure_group_permit *out_permit,
+                                tenure_permit *out_permit,
                                 int32_t *out_reason,
                                 tenure_error *err);
 
@@ -1031,7 +1031,7 @@ int32_t tenure_copy_permit_finish_at_async(struct tenure_copy_permit permit,
 
 /**
  * Releases the permit of a batch that the host's storage could not write. See
- * tenure_group_storage_failed().
+ * tenure_permit_storage_failed().
  *
  * @param permit Permit handle. It must still be freed.
  * @param err Receives error details. May be NULL.

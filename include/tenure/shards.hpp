@@ -104,41 +104,6 @@ struct ReadDecision {
   LogPosition position;  ///< With ReadAction::Wait, the position to apply first.
 };
 
-/// Permission to write one batch of copied data, from Shards::enter_copy(). Until the permit is
-/// finished or destroyed, no other batch for the same shards is admitted, and those shards are not
-/// deleted.
-class CopyPermit {
- public:
-  /// Returns the target group's epoch, to store with the data.
-  uint64_t epoch() const noexcept { return epoch_; }
-  /// Returns the name of the target group.
-  const std::string& group() const noexcept { return group_; }
-  /// Ends the batch, and waits until the batch would survive a failover. `offset` is the end of the
-  /// batch in the local log. Confirm the batch to the source only after Verdict::Held.
-  [[nodiscard]] Verdict finish_at(uint64_t offset, milliseconds timeout) noexcept {
-    const int32_t status =
-        tenure_copy_permit_finish_at(handle_.get(), offset, detail::ms(timeout), nullptr);
-    return status == TENURE_OK ? Verdict::Held : Verdict::Uncertain;
-  }
-  /// Like finish_at(), but returns at once. Calls `done(Verdict)` exactly once.
-  template <class F>
-  void finish_at_async(uint64_t offset, milliseconds timeout, F done) {
-    F* const user = new F(std::move(done));
-    const int32_t status = tenure_copy_permit_finish_at_async(
-        handle_.get(), offset, detail::ms(timeout), &detail::deliver_verdict<F>, user, nullptr);
-    if (status != TENURE_OK) detail::deliver_verdict<F>(user, TENURE_VERDICT_UNCERTAIN);
-  }
-  /// See GroupPermit::storage_failed().
-  void storage_failed() noexcept { tenure_copy_permit_storage_failed(handle_.get(), nullptr); }
-
- private:
-  friend class Shards;
-  CopyPermit(tenure_copy_permit handle, uint64_t epoch) noexcept : handle_(handle), epoch_(epoch) {}
-  detail::Handle<tenure_copy_permit, tenure_copy_permit_free> handle_;
-  uint64_t epoch_;
-  std::string group_;
-};
-
 namespace detail {
 
 struct ShardHostCalls : ReplicaHostCalls<ShardHost> {
@@ -241,8 +206,7 @@ class Shards {
     if (!opened) return opened.error();
     Shards shards(handle);
     if (!host) return shards;
-    const auto routes = detail::get<RouteRef, const tenure_routes*>(
-        tenure_shards_routes_abi, TENURE_ROUTE_LAYOUT_ID, handle);
+    const auto routes = detail::get<RouteRef, const tenure_routes*>(tenure_shards_routes, handle);
     if (!routes) return routes.error();
     shards.routes_ = *routes;
     return shards;
@@ -254,53 +218,35 @@ class Shards {
   /// @name Writes
   /// @{
 
-  /// Returns the routing table, for `GroupScope(routes, shard)`. The reference is null if open()
-  /// was called without a host.
+  /// Returns the routing table. The reference is null if open() was called without a host.
   RouteRef routes() const noexcept { return routes_; }
   /// Requests a permit for a client write to a shard.
-  RoutePermit enter(uint32_t shard) const noexcept { return routes_.enter(shard); }
+  Permit enter(uint32_t shard) const noexcept { return routes_.enter(shard); }
   /// Requests a permit for a client write to all shards of a group, such as `FLUSHALL`. It is
   /// rejected with DenialReason::Migrating while shards migrate from or to the group.
-  GroupPermit enter_all(std::string_view group) const noexcept {
-    GroupPermit permit;
+  Permit enter_all(std::string_view group) const noexcept {
+    Permit permit;
     tenure_shards_enter_all(get(), detail::bytes(group), &permit.raw_, &permit.reason_, nullptr);
     return permit;
   }
-  /// Like enter_all(), but returns a GroupScope. A nested scope for any shard of the group shares
-  /// that scope's permit.
-  GroupScope scope_all(std::string_view group) const noexcept {
-    const auto found = gate(group);
-    const GroupGate group_gate = found ? *found : GroupGate();
-    GroupScope* const outer = GroupScope::find(group_gate);
-    if (outer != nullptr && outer->covers_all_shards_)
-      return GroupScope(GroupPermit(), group_gate, outer);
-    GroupPermit permit = enter_all(group);
-    if (outer == nullptr || !permit) return GroupScope(std::move(permit), group_gate, nullptr);
-    // enter_all() succeeded, so no shard is migrating. A migration that starts later waits for the
-    // outer permit. That permit can therefore cover all shards, and the new permit is not needed.
-    outer->covers_all_shards_ = true;
-    return GroupScope(GroupPermit(), group_gate, outer);
-  }
   /// Requests a permit for a batch of copied data. Call it on the target of a migration, with the
   /// ShardCopy::id and ShardCopy::epoch that the source has sent with the batch. See
-  /// tenure_shards_enter_copy().
-  Result<CopyPermit> enter_copy(uint64_t migration, uint64_t epoch, milliseconds timeout) const {
-    tenure_copy_permit handle{};
-    uint64_t target_epoch = 0;
+  /// tenure_shards_enter_copy(). `group`, if not null, receives the name of the target group.
+  Result<Permit> enter_copy(uint64_t migration, uint64_t epoch, milliseconds timeout,
+                            std::string* group = nullptr) const {
+    Permit permit;
+    detail::Owned<char> name;
     const auto entered = detail::call(tenure_shards_enter_copy, get(), migration, epoch, timeout,
-                                      &handle, &target_epoch);
+                                      &permit.raw_, &name.data);
     if (!entered) return entered.error();
-    CopyPermit permit(handle, target_epoch);
-    auto group = detail::get_text(tenure_copy_permit_group, handle);
-    if (!group) return group.error();
-    permit.group_ = std::move(*group);
+    permit.reason_ = TENURE_REASON_NONE;
+    if (group != nullptr) *group = name.data;
     return permit;
   }
   /// Returns a group's gate, for writes to shards that the group does not own, such as deleting
   /// their data.
-  Result<GroupGate> gate(std::string_view group) const {
-    return detail::get<GroupGate, tenure_group_gate>(
-        tenure_shards_gate_abi, TENURE_GATE_LAYOUT_ID, get(), group);
+  Result<GateRef> gate(std::string_view group) const {
+    return detail::get<GateRef, const tenure_gate_ref*>(tenure_shards_gate, get(), group);
   }
   /// See Replica::confirmed().
   void confirmed(std::string_view group, uint64_t replica_id, LogPosition position) const noexcept {

@@ -63,7 +63,7 @@ static emit_log_hook_type next_emit_log;
 
 // The commit in progress. Slots need no reaping: a backend that exits, even with FATAL, first
 // aborts its transaction, and after a crash the postmaster initializes shared memory again.
-static tenure_gate_permit permit;
+static tenure_permit permit;
 static bool has_permit, is_sync_wait_cancelled;
 
 // The system identifier separates clusters of the same name, such as the attempts of a bootstrap.
@@ -122,7 +122,7 @@ static void begin_commit(void) {
 static void end_commit(void) {
   if (!has_permit) return;
   has_permit = false;
-  if (tenure_gate_finish(&permit) == TENURE_VERDICT_HELD && !is_sync_wait_cancelled) return;
+  if (tenure_permit_finish(&permit, 0) == TENURE_VERDICT_HELD && !is_sync_wait_cancelled) return;
   const char* cause = is_sync_wait_cancelled ? "its wait for synchronous replication was cancelled"
                                              : "the lease may have expired before it completed";
   if (shared->mode != MODE_BLOCK_WRITE) {
@@ -155,7 +155,7 @@ static void on_transaction_event(XactEvent event, void* argument) {
     end_commit();
   } else if (event == XACT_EVENT_ABORT && has_permit) {
     has_permit = false;
-    tenure_gate_leave(&permit);
+    tenure_permit_leave(&permit);
   }
 }
 

@@ -14,8 +14,8 @@
 // A write waits only while Tenure removes a lagging replica from the in-sync set.
 #define FINISH_TIMEOUT_MS 5000
 
-static tenure_group_gate gate;
-static tenure_group_permit permit;
+static const tenure_gate_ref *gate;
+static tenure_permit permit;
 static bool has_permit, is_primary, is_paused, is_disconnected;
 // Whether a client has written under the permit. Tenure keeps a primary that clients reach, even if
 // its replicas do not, so the server's own writes, such as expiry, must not count.
@@ -51,16 +51,16 @@ static void release_permit(RedisModuleCtx* ctx) {
   is_disconnected = false;  // Clients may have connected since.
   if (!has_permit) return;
   // A switchover waits only for the writes that were reported before the gate drained.
-  if (!has_written && tenure_group_check(gate, NULL) != TENURE_REASON_NONE)
+  if (!has_written && tenure_gate_check(gate, NULL) != TENURE_REASON_NONE)
     gate_look_for_writes(ctx);
   bool is_held;
   if (has_written) {
     // Reading the offset in every iteration would be too slow, so pass an upper bound. No replica
     // ever confirms it, so this could not acknowledge an unreplicated write even in a `sync` group.
-    is_held = tenure_group_finish_at(&permit, UINT64_MAX, FINISH_TIMEOUT_MS) == TENURE_VERDICT_HELD;
+    is_held = tenure_permit_finish_at(&permit, UINT64_MAX, FINISH_TIMEOUT_MS) == TENURE_VERDICT_HELD;
   } else {
     is_held = tenure_group_may_commit(&permit);
-    tenure_group_nothing_written(&permit);
+    tenure_permit_leave(&permit);
   }
   has_permit = has_written = false;
   if (!is_held) gate_disconnect_clients(ctx);
@@ -68,7 +68,7 @@ static void release_permit(RedisModuleCtx* ctx) {
 
 void gate_renew_permit(RedisModuleCtx* ctx) {
   release_permit(ctx);
-  has_permit = is_primary && tenure_group_enter(gate, &permit) == TENURE_REASON_NONE;
+  has_permit = is_primary && tenure_gate_enter(gate, &permit) == TENURE_REASON_NONE;
   const bool must_pause = is_primary && !has_permit;
   // The pause is repeated, because any client can cancel it.
   if (must_pause) CALL(ctx, "CLIENT", "ccc", "PAUSE", PAUSE_MS, "WRITE");
@@ -108,7 +108,7 @@ static void on_role_change(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t
   is_primary = role == REDISMODULE_EVENT_REPLROLECHANGED_NOW_MASTER;
 }
 
-void gate_start(RedisModuleCtx* ctx, tenure_group_gate group_gate) {
+void gate_start(RedisModuleCtx* ctx, const tenure_gate_ref *group_gate) {
   gate = group_gate;
   const int own_writes = REDISMODULE_NOTIFY_EXPIRED | REDISMODULE_NOTIFY_EVICTED;
   RedisModule_SubscribeToKeyspaceEvents(ctx, REDISMODULE_NOTIFY_ALL & ~own_writes, on_key_change);

@@ -1,10 +1,8 @@
-//! Memory layout of a gate. `include/tenure/permit.h` mirrors it field by field, and
-//! `tests/integration/gate/inline_header.rs` checks that the two match.
+//! Memory layout of a gate.
 //!
 //! The *cell* ([`GateCell`]) holds the gate's epoch and deadlines. The *publisher*
 //! ([`super::Publisher`]) stores them, and *writers*, the host's threads, read them for every
-//! write. The cell is followed by one *slot* of permit counters per thread. The *fast path* is the
-//! inline C code in `permit.h`, and the *slow path* is the library code that it falls back to.
+//! write. The cell is followed by one *slot* of permit counters per thread.
 //!
 //! A *closed* gate rejects writes but may reopen. A gate never reopens once it has been shut down
 //! ([`mode::SHUT`]) or zeroed in a forked child ([`mode::WIPED`]).
@@ -26,8 +24,8 @@ pub const NEVER: u64 = 1 << 63;
 /// Result of a failed clock read. It is later than every deadline, including [`NEVER`].
 pub const FAILED_READ: u64 = 3 << 62;
 
-/// Values of [`GateCell::mode`] and [`super::RawPermit::mode`]. The inline fast path handles
-/// DISABLED, BOOTTIME, TSC and SHARED, and calls the library for the other modes.
+/// Values of [`GateCell::mode`], and of the mode in which a permit was issued. DISABLED, BOOTTIME
+/// and TSC have a fast path.
 pub mod mode {
     /// A cell that was zeroed in a forked child, or a permit that has been released.
     pub const WIPED: u32 = 0;
@@ -39,20 +37,16 @@ pub mod mode {
     pub const TSC: u32 = 3;
     /// Every write is admitted. Writes that would have been rejected are counted.
     pub const LOG_ONLY: u32 = 4;
-    /// Writes must take the slow path. This mode is used if writers need a memory fence, if a
-    /// virtual clock is injected, or if the gate is open before its first lease (`start_open`).
-    pub const LIBRARY: u32 = 5;
+    /// Deadlines are checked against the clock that [`super::kind`] selects. This mode is used if
+    /// writers need a memory fence, as in a shared gate, or if a virtual clock is injected.
+    pub const GENERAL: u32 = 5;
     /// The gate has been shut down, and never admits a write again.
     pub const SHUT: u32 = 6;
     /// Permit for a write class that needs no lease.
     pub const EXEMPT: u32 = 7;
-    /// Permit for a batch with no writes. It is never rejected and can always be acknowledged.
-    pub const EMPTY: u32 = 8;
-    /// The cell is a [`crate::gate::SharedGate`]. Deadlines are checked against CLOCK_BOOTTIME.
-    pub const SHARED: u32 = 9;
 }
 
-/// Clock sources for deadline checks on the slow path ([`GateCell::kind`]).
+/// Clock sources for deadline checks ([`GateCell::kind`]).
 pub mod kind {
     /// CLOCK_BOOTTIME through [`super::GateCell::clock`].
     pub const BOOTTIME: u32 = 0;
@@ -184,11 +178,6 @@ impl WriteClass {
 pub struct DeadlineWindow<P: Platform = NativePlatform> {
     /// Admission deadline: the last instant at which a new write is admitted.
     pub soft: P::U64,
-    /// Fast-path deadline: the last instant at which the inline C code may confirm a write, that
-    /// is, allow it to be acknowledged. This deadline is well before `last`. Writes that finish
-    /// later take the slow path, which records how much time was left. Only writes close to `last`
-    /// thus pay for that measurement.
-    pub hard: P::U64,
     /// Upper bound on how far in the future a valid deadline can be.
     pub limit: P::U64,
     /// Completion deadline: the last instant at which an in-flight write may be acknowledged.
@@ -203,8 +192,8 @@ pub struct DeadlineWindow<P: Platform = NativePlatform> {
 pub struct GateCell<P: Platform = NativePlatform> {
     /// One of [`mode`].
     pub mode: P::U32,
-    /// Layout version, 2.
-    pub layout: P::U32,
+    /// 1 if the gate belongs to a replica group.
+    pub is_group: P::U32,
     /// Epoch that the deadlines belong to. It never decreases in a process's own cell. In a shared
     /// gate, a new owner stores its own epoch, which is 0 if that owner has had no lease yet.
     pub epoch: P::U64,
@@ -257,6 +246,8 @@ pub struct GateCell<P: Platform = NativePlatform> {
     pub storage_failures: P::U64,
     /// In a process's own cell, the address of the gate's entry in the list of all gates.
     pub list_node: P::U64,
+    /// 1 while the `persistence` of the gate's group is `fsync`.
+    pub requires_sync: P::U32,
 }
 
 /// One of a thread's two sets of permit counters. The sets are called *phases*; see
@@ -270,7 +261,7 @@ pub struct PermitCounters<P: Platform = NativePlatform> {
     pub left: P::U64,
     /// Permits finished by other threads.
     pub left_remote: P::U64,
-    /// Bitwise complement of the smallest *margin* of any write confirmed on the slow path. A
+    /// Bitwise complement of the smallest *margin* of any write that was confirmed. A
     /// write's margin is the time that was left until its completion deadline, in BOOTTIME
     /// nanoseconds. Storing the complement lets zeroed memory mean "no sample yet".
     pub closest: P::U64,
@@ -283,12 +274,7 @@ pub type CounterSlot<P = NativePlatform> = [PermitCounters<P>; 2];
 
 impl<P: Platform> DeadlineWindow<P> {
     fn closed() -> Self {
-        DeadlineWindow {
-            soft: P::U64::new(NEVER),
-            hard: P::U64::new(NEVER),
-            limit: P::U64::new(0),
-            last: P::U64::new(NEVER),
-        }
+        DeadlineWindow { soft: P::U64::new(NEVER), limit: P::U64::new(0), last: P::U64::new(NEVER) }
     }
 }
 
@@ -297,7 +283,7 @@ impl<P: Platform> GateCell<P> {
     pub fn new() -> Self {
         GateCell {
             mode: P::U32::new(mode::SHUT),
-            layout: P::U32::new(2),
+            is_group: P::U32::new(0),
             epoch: P::U64::new(0),
             boottime: DeadlineWindow::closed(),
             clock: P::U64::new(0),
@@ -321,6 +307,7 @@ impl<P: Platform> GateCell<P> {
             owner: P::U64::new(0),
             storage_failures: P::U64::new(0),
             list_node: P::U64::new(0),
+            requires_sync: P::U32::new(0),
         }
     }
 }
@@ -345,6 +332,4 @@ impl<P: Platform> Default for PermitCounters<P> {
 const _: () = {
     assert!(size_of::<CounterSlot>() == 128);
     assert!(size_of::<GateCell>() <= SLOTS_OFFSET);
-    assert!(std::mem::offset_of!(GateCell, tsc) == 64);
-    assert!(std::mem::offset_of!(GateCell, shared_slots) == 136);
 };

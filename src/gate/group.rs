@@ -1,4 +1,4 @@
-//! The write path of a replica group. `include/tenure/group_permit.h` mirrors it.
+//! The write path of a replica group.
 //!
 //! A valid lease is not enough to acknowledge a write to a group: in `sync` mode, the replicas must
 //! have the write too. A group therefore never hands out the [`GateRef`] and [`Permit`] that these
@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::{Arc, Weak, mpsc};
 use std::time::Duration;
 
-use super::cell::{DenialReason, GateCell};
-use super::permit::{GateRef, Permit, RawPermit, Verdict};
+use super::cell::DenialReason;
+use super::permit::{GateRef, Permit, Verdict};
 use super::region;
 use crate::base::Token;
 use crate::base::interrupt::{receive_within, uninterruptible};
@@ -27,10 +27,58 @@ pub(crate) trait ReplicaWaiter: Send + Sync {
     fn poison_node(&self, reason: &str);
 }
 
+#[doc(hidden)]
 impl GateRef {
+    /// Makes this the gate of a replica group. Call this before anyone can write through the gate.
+    pub(crate) fn mark_as_group(self) {
+        self.fields().is_group.store(1, Release);
+    }
+
+    /// Returns whether this is the gate of a replica group.
+    #[inline]
+    pub fn is_group(self) -> bool {
+        self.fields().is_group.load(Relaxed) != 0
+    }
+
+    pub(crate) fn set_requires_sync(self, is_required: bool) {
+        self.fields().requires_sync.store(is_required.into(), Release);
+    }
+
+    /// Returns whether the `persistence` of the gate's group is `fsync`.
+    pub fn requires_sync(self) -> bool {
+        self.fields().requires_sync.load(Acquire) != 0
+    }
+
+    /// Returns whether a write of `epoch` waits for no replica, and if so, tells the group about
+    /// the write.
+    #[inline]
+    pub fn record_async(self, epoch: u64) -> bool {
+        let cell = self.fields();
+        if cell.async_epoch.load(Acquire) != epoch {
+            return false;
+        }
+        // Only the first write after each poll stores, so the writers keep sharing the cache line.
+        if cell.awaits_write.load(Relaxed) != 0 {
+            cell.awaits_write.store(0, Release);
+        }
+        true
+    }
+
+    /// See [`GroupPermit::storage_failed`].
+    pub fn count_storage_failure(self) {
+        self.fields().storage_failures.fetch_add(1, Relaxed);
+    }
+
+    /// Poisons the node of the gate's group, after a panic.
+    pub fn poison_node(self, reason: &str) {
+        if let Some(waiter) = GroupGate(self).waiter() {
+            waiter.poison_node(reason);
+        }
+    }
+
     /// Sets the epoch in which a [`GroupPermit`] of this gate waits for no replica. The mode is
     /// tied to an epoch, because a group can be dropped and created again with another mode.
-    pub fn set_async_epoch(self, epoch: Option<Token>) {
+    pub(crate) fn set_async_epoch(self, epoch: Option<Token>) {
         self.fields().async_epoch.store(epoch.map_or(0, |epoch| epoch.0), Release);
     }
 
@@ -101,12 +149,11 @@ impl GroupGate {
         self.0.check_epoch(epoch)
     }
 
-    /// Poisons the group's node, after a panic.
+    /// Returns the gate that this one wraps, for the C API. That API has one type of permit, and
+    /// checks [`GateRef::is_group`] at run time instead.
     #[doc(hidden)]
-    pub fn poison_node(self, reason: &str) {
-        if let Some(waiter) = self.waiter() {
-            waiter.poison_node(reason);
-        }
+    pub fn untyped(self) -> GateRef {
+        self.0
     }
 
     /// Returns `None` once the replica has been closed, and in a forked child.
@@ -187,23 +234,26 @@ impl GroupPermit {
     /// for `failure_timeout` is replaced.
     pub fn storage_failed(self) {
         if let Some(gate) = self.0.gate() {
-            gate.fields().storage_failures.fetch_add(1, Relaxed);
+            gate.count_storage_failure();
         }
     }
 
-    /// Returns whether the write waits for no replica, and if so, tells the group about the write.
+    /// See [`GroupGate::untyped`].
+    #[doc(hidden)]
+    #[inline]
+    pub fn untyped(self) -> Permit {
+        self.0
+    }
+
+    /// The inverse of [`GroupPermit::untyped`].
+    #[doc(hidden)]
+    pub fn from_untyped(permit: Permit) -> GroupPermit {
+        GroupPermit(permit)
+    }
+
     #[inline]
     fn record_async(&self) -> bool {
-        let Some(gate) = self.0.gate() else { return false };
-        let cell = gate.fields();
-        if cell.async_epoch.load(Acquire) != self.epoch() {
-            return false;
-        }
-        // Only the first write after each poll stores, so the writers keep sharing the cache line.
-        if cell.awaits_write.load(Relaxed) != 0 {
-            cell.awaits_write.store(0, Release);
-        }
-        true
+        self.0.gate().is_some_and(|gate| gate.record_async(self.epoch()))
     }
 
     fn submit(self, offset: u64, timeout: Duration, done: WriteCallback) {
@@ -223,43 +273,3 @@ pub(crate) fn wait_for_verdict(timeout: Duration, submit: impl FnOnce(WriteCallb
     submit(Box::new(move |verdict| _ = sender.send(verdict)));
     uninterruptible(|| receive_within(&receiver, timeout)).unwrap_or(Verdict::Uncertain)
 }
-
-/// C representation of a [`GroupGate`]: `tenure_group_gate`.
-#[repr(C)]
-#[derive(Clone, Copy, Debug)]
-pub struct RawGroupGate(*const GateCell);
-
-impl From<GroupGate> for RawGroupGate {
-    fn from(gate: GroupGate) -> RawGroupGate {
-        RawGroupGate(gate.0.as_ptr())
-    }
-}
-
-/// C representation of a [`GroupPermit`]: `tenure_group_permit`. The default has been released.
-#[repr(C)]
-#[derive(Debug, Default)]
-pub struct RawGroupPermit {
-    epoch: u64,
-    zero: [u64; 2],
-    lease: RawPermit,
-}
-
-impl RawGroupPermit {
-    /// Moves the permit out, and leaves a released permit in its place.
-    ///
-    /// # Safety
-    /// See [`Permit::from_raw`].
-    #[allow(unsafe_code)]
-    pub unsafe fn take(&mut self) -> GroupPermit {
-        // SAFETY: guaranteed by the caller.
-        GroupPermit(unsafe { Permit::from_raw(std::mem::take(&mut self.lease)) })
-    }
-}
-
-impl From<GroupPermit> for RawGroupPermit {
-    fn from(permit: GroupPermit) -> RawGroupPermit {
-        RawGroupPermit { epoch: permit.epoch(), zero: [0; 2], lease: permit.0.into_raw() }
-    }
-}
-
-const _: () = assert!(std::mem::offset_of!(RawGroupPermit, lease) == 24);

@@ -14,9 +14,9 @@
 //! 2. After the write, it finishes the permit. The write may be acknowledged only if the epoch is
 //!    unchanged and the completion deadline has not passed. Otherwise its outcome is uncertain.
 //!
-//! Rust writers use [`GateRef`]; C and C++ writers use `include/tenure/permit.h`. For a planned
-//! switchover, a drain stops admission and waits for all outstanding permits. A [`SharedGate`]
-//! extends a gate to writers in other processes. The writers of a replica group use [`GroupGate`].
+//! Writers use [`GateRef`]. For a planned switchover, a drain stops admission and waits for all
+//! outstanding permits. A [`SharedGate`] extends a gate to writers in other processes.
+//! The writers of a replica group use [`GroupGate`].
 //!
 //! # Why it is safe
 //! - The holder starts its TTL timer before the lease's issuer (the ledger or a controller) does,
@@ -53,11 +53,11 @@ mod recent;
 mod region;
 mod route;
 mod shared;
-mod slow_path;
 mod stats;
 #[cfg(test)]
 mod tests;
 mod threads;
+mod writer;
 
 pub use calibration::{ClockReading, TscPair, tsc_is_invariant};
 pub use cell::{
@@ -66,21 +66,15 @@ pub use cell::{
 };
 pub use epochs::{EpochStore, MemoryEpochs};
 pub use event::{GateEvent, RejectionCounts};
-pub use group::{GroupGate, GroupPermit, RawGroupGate, RawGroupPermit, WriteCallback};
+pub use group::{GroupGate, GroupPermit, WriteCallback};
 pub(crate) use group::{ReplicaWaiter, wait_for_verdict};
 pub use lease::{GrantReply, Heartbeat, HeartbeatRejection, HeartbeatReply};
 pub use options::{ClockPolicy, GateMode, GateOptions, OnExpiry};
-pub use permit::{GateRef, Permit, RawPermit, Verdict};
+pub use permit::{GateRef, Permit, PermitView, Verdict};
 pub use platform::{process_barrier, register_barrier};
 pub use publisher::{GateSetup, Publisher};
-pub use region::clock_address;
 pub use region::is_wiped_by_kernel;
-pub use route::{
-    ROUTE_GATE_BITS, ROUTED_GATES, RouteCells, RouteDenial, RoutePermit, RoutePublisher, RouteRef,
-    RouteState,
-};
+pub use route::{ROUTED_GATES, RouteDenial, RoutePermit, RoutePublisher, RouteRef, RouteState};
 pub use shared::{SHARED_SLOTS_MAX, SharedGate};
-pub use slow_path::{check_slow, enter_slow, finish_slow, leave_slow, precommit_slow};
 pub(crate) use stats::PermitSnapshot;
 pub use stats::{GatePhase, GateStatus};
-pub use threads::thread_index;

@@ -6,11 +6,12 @@ use std::ptr::NonNull;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 use super::cell::{DenialReason, GateCell, WriteClass, mode};
-use super::slow_path;
+use super::{region, writer};
 
 /// A writer's handle to a gate. It is cheap to copy and never dangles, because gate memory is never
 /// unmapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(transparent)]
 pub struct GateRef(NonNull<GateCell>);
 
 // SAFETY: the cell contains only atomics and is never freed.
@@ -20,7 +21,7 @@ unsafe impl Sync for GateRef {}
 
 impl GateRef {
     /// # Safety
-    /// `cell` must point to the start of a mapping created by `region::map`, or of a
+    /// `cell` must point to the start of a mapping created by `region`, or of a
     /// [`super::SharedGate`].
     pub(super) unsafe fn from_ptr(cell: NonNull<GateCell>) -> GateRef {
         GateRef(cell)
@@ -31,8 +32,14 @@ impl GateRef {
     /// # Safety
     /// `cell` must be NULL or a pointer returned by [`GateRef::as_ptr`] at any earlier time in this
     /// process.
+    #[inline]
     pub unsafe fn from_raw(cell: *const GateCell) -> Option<GateRef> {
         NonNull::new(cell.cast_mut()).map(GateRef)
+    }
+
+    /// Returns a gate that admits every write, for a server that is configured without Tenure.
+    pub fn standalone() -> GateRef {
+        region::standalone()
     }
 
     /// Returns the cell's address, for use from C.
@@ -72,7 +79,14 @@ impl GateRef {
     /// The reason the write was rejected.
     #[inline]
     pub fn enter(self) -> Result<Permit, DenialReason> {
-        self.enter_class(WriteClass::Client)
+        self.try_enter().map_or_else(|| self.enter_class(WriteClass::Client), Ok)
+    }
+
+    /// The fast path of [`GateRef::enter`]. `None` does not mean that the gate is closed.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn try_enter(self) -> Option<Permit> {
+        writer::try_enter(self).map(Permit)
     }
 
     /// Requests a permit for a write of the given class.
@@ -81,20 +95,7 @@ impl GateRef {
     /// The reason the write was rejected.
     #[inline]
     pub fn enter_class(self, class: WriteClass) -> Result<Permit, DenialReason> {
-        slow_path::enter_slow(self, class).map(Permit)
-    }
-
-    /// Like [`GateRef::enter_class`], for a batch of `writes` writes. A batch with no writes, such
-    /// as a read-only batch, is never rejected and always finishes as [`Verdict::Held`].
-    ///
-    /// # Errors
-    /// The reason the batch was rejected.
-    pub fn enter_batch(self, class: WriteClass, writes: usize) -> Result<Permit, DenialReason> {
-        if writes == 0 {
-            Ok(Permit(RawPermit::uncounted(self, mode::EMPTY)))
-        } else {
-            self.enter_class(class)
-        }
+        writer::enter(self, class).map(Permit)
     }
 
     /// Returns the epoch under which a write would be admitted now, or 0 if it would be admitted
@@ -103,8 +104,9 @@ impl GateRef {
     ///
     /// # Errors
     /// The reason a write would be rejected.
+    #[inline]
     pub fn check(self) -> Result<u64, DenialReason> {
-        slow_path::check_slow(self)
+        writer::check(self)
     }
 
     /// Checks that the epoch of an incoming record is not below the highest epoch this gate has
@@ -129,10 +131,9 @@ pub enum Verdict {
     Uncertain,
 }
 
-/// C representation of a permit: `tenure_gate_permit`.
-#[repr(C)]
-#[derive(Debug)]
-pub struct RawPermit {
+/// The state of a permit. All zeros is a released permit.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RawPermit {
     cell: *const GateCell,
     /// The epoch to store with the write, or 0 if it was admitted without a lease.
     pub epoch: u64,
@@ -145,27 +146,32 @@ pub struct RawPermit {
 
 /// An already released permit.
 impl Default for RawPermit {
+    #[inline]
     fn default() -> RawPermit {
         RawPermit { cell: std::ptr::null(), epoch: 0, slot: 0, mode: mode::WIPED }
     }
 }
 
 impl RawPermit {
+    #[inline]
     pub(super) fn counted(cell: GateRef, epoch: u64, slot: u32, mode: u32) -> RawPermit {
         RawPermit { cell: cell.as_ptr(), epoch, slot, mode }
     }
 
     /// Creates a permit for a write admitted without a lease check. Its epoch is 0 because the
     /// published epoch may be stale, and replicas would reject a record stamped with a stale epoch.
+    #[inline]
     pub(super) fn uncounted(cell: GateRef, mode: u32) -> RawPermit {
         RawPermit { cell: cell.as_ptr(), epoch: 0, slot: 0, mode }
     }
 
+    #[inline]
     pub(super) fn mark_released(&mut self) {
         self.mode = mode::WIPED;
         self.slot = 0;
     }
 
+    #[inline]
     pub(super) fn cell(&self) -> Option<GateRef> {
         if self.mode == mode::WIPED {
             None
@@ -176,29 +182,15 @@ impl RawPermit {
 }
 
 /// Permission to write. It counts as an in-flight write until it is finished or dropped. It may be
-/// finished on another thread, at slightly higher cost.
-#[derive(Debug)]
+/// finished on another thread, at slightly higher cost. The default permit has been released.
+#[derive(Debug, Default)]
 #[must_use = "a permit is counted as a write in flight until it is finished or dropped"]
-pub struct Permit(RawPermit);
+pub struct Permit(pub(super) RawPermit);
 
 // SAFETY: the cell is never freed, and finishing on another thread uses an atomic increment.
 unsafe impl Send for Permit {}
 
 impl Permit {
-    /// Takes over a permit from C.
-    ///
-    /// # Safety
-    /// `raw` must be a released permit, or a permit that a gate has issued. No other code may
-    /// release it.
-    pub unsafe fn from_raw(raw: RawPermit) -> Permit {
-        Permit(raw)
-    }
-
-    /// Passes the permit to C, which must release it.
-    pub fn into_raw(mut self) -> RawPermit {
-        std::mem::take(&mut self.0)
-    }
-
     /// Marks a permit that was inherited across a fork as released, without counting the release.
     /// The parent process still releases the permit. In a [`super::SharedGate`], both processes use
     /// the same counters, so a second release would make the in-flight count too low. A drain could
@@ -208,12 +200,14 @@ impl Permit {
     }
 
     /// Returns the epoch to store with the write. It is 0 if the write was admitted without a
-    /// lease: under an unsafe option, as a replicated write, or as an empty batch.
+    /// lease: under an unsafe option, or as a replicated write.
+    #[inline]
     pub fn epoch(&self) -> u64 {
         self.0.epoch
     }
 
     /// Returns the gate that issued the permit.
+    #[inline]
     pub fn gate(&self) -> Option<GateRef> {
         self.0.cell()
     }
@@ -222,7 +216,7 @@ impl Permit {
     /// the write's first irreversible step. Do not call it before later steps: aborting there would
     /// leave a partial write.
     pub fn precommit(&self) -> Verdict {
-        slow_path::precommit_slow(&self.0)
+        writer::precommit(&self.0)
     }
 
     /// Releases the permit and returns the verdict. Call this after the write is complete (written,
@@ -230,12 +224,60 @@ impl Permit {
     /// it.
     #[inline]
     pub fn finish(mut self) -> Verdict {
-        slow_path::finish_slow(&mut self.0)
+        if self.try_finish() { Verdict::Held } else { writer::finish(&mut self.0) }
+    }
+
+    /// The fast path of [`Permit::finish`]. Returns whether it has released the permit as `Held`.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn try_finish(&mut self) -> bool {
+        writer::try_finish(&mut self.0)
+    }
+
+    /// Returns a view that can check the lease, but cannot release the permit.
+    #[doc(hidden)]
+    #[inline]
+    pub fn view(&self) -> PermitView {
+        PermitView(self.0)
     }
 }
 
 impl Drop for Permit {
+    #[inline]
     fn drop(&mut self) {
-        slow_path::leave_slow(&mut self.0);
+        if self.0.slot != 0 {
+            writer::leave(&mut self.0);
+        }
+    }
+}
+
+/// What the borrower of a [`Permit`] sees of it. The default is the view of a released permit.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PermitView(RawPermit);
+
+impl PermitView {
+    /// See [`Permit::epoch`].
+    #[inline]
+    pub fn epoch(&self) -> u64 {
+        self.0.epoch
+    }
+
+    /// See [`Permit::gate`].
+    #[inline]
+    pub fn gate(&self) -> Option<GateRef> {
+        self.0.cell()
+    }
+
+    /// Checks that the permit's lease is still valid.
+    ///
+    /// # Errors
+    /// Why it is not.
+    pub fn check(&self) -> Result<(), DenialReason> {
+        let gate = self.gate().ok_or(DenialReason::Closed)?;
+        match writer::precommit(&self.0) {
+            Verdict::Held => Ok(()),
+            // If the gate is open now, it has reopened under another epoch.
+            Verdict::Uncertain => gate.check().and(Err(DenialReason::Expired)),
+        }
     }
 }

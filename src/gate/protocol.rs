@@ -1,5 +1,4 @@
-//! Lock-free synchronization between writers and the publisher. The inline functions in
-//! `include/tenure/permit.h` implement the same protocol.
+//! Lock-free synchronization between writers and the publisher.
 //!
 //! A *drain* stops admission and waits until the counters show no write in flight.
 //!
@@ -229,7 +228,6 @@ pub(super) fn begin_drain<P: Platform, R: Default>(
 pub(super) fn retract<P: Platform>(cell: &GateCell<P>) {
     for window in [&cell.boottime, &cell.tsc] {
         window.soft.store(NEVER, Relaxed);
-        window.hard.store(NEVER, Relaxed);
         window.last.store(NEVER, Relaxed);
     }
     P::full_fence();
@@ -251,10 +249,9 @@ pub(super) fn publish<P: Platform>(cell: &GateCell<P>, epoch: u64, extend: impl 
 }
 
 /// Publisher side: stores the deadlines for the current epoch.
-pub(super) fn extend<P: Platform>(window: &DeadlineWindow<P>, soft: u64, hard: u64, last: u64) {
-    // Store `soft` after the others, so that a writer that sees the new admission deadline (`soft`)
-    // also sees the completion deadlines (`hard` and `last`).
+pub(super) fn extend<P: Platform>(window: &DeadlineWindow<P>, soft: u64, last: u64) {
+    // Store `soft` last, so that a writer that sees the new admission deadline also sees the new
+    // completion deadline.
     window.last.store(last, Release);
-    window.hard.store(hard, Release);
     window.soft.store(soft, Release);
 }

@@ -32,10 +32,6 @@ const MS: u64 = 1_000_000;
 /// writers read only CLOCK_BOOTTIME (or the TSC), which may run slow between refreshes: the kernel
 /// can slew CLOCK_BOOTTIME by up to 10% plus 500 ppm.
 const SLEW_DIVISOR: u64 = 8;
-/// In the last 1/4 of the time until the published confirmation deadline, writes finish in the
-/// library (the slow path) instead of the inline C code. The slow path records how close those
-/// writes came to the deadline.
-const SLOW_PATH_DIVISOR: u64 = 4;
 /// Minimum interval between rejection summaries.
 const SUMMARY_INTERVAL_NS: u64 = 1_000 * MS;
 /// Exclusive upper bound on epochs and fencing tokens.
@@ -367,18 +363,16 @@ impl Publisher {
         let fields = self.cell.fields();
         let until =
             |from: u64, span: u64| if span == 0 { NEVER } else { from.saturating_add(span - 1) };
-        let fast_path_ns = confirm_ns - confirm_ns / SLOW_PATH_DIVISOR;
         let deadlines = |from: u64, unit: &dyn Fn(u64) -> u64| {
-            [admit_ns, fast_path_ns, confirm_ns].map(|span| until(from, unit(span)))
+            [admit_ns, confirm_ns].map(|span| until(from, unit(span)))
         };
-        let [soft_at, hard_at, last_at] = deadlines(now.boottime_ns, &|ns| ns);
-        self.cells().for_each(|cell| protocol::extend(&cell.boottime, soft_at, hard_at, last_at));
+        let [soft_at, last_at] = deadlines(now.boottime_ns, &|ns| ns);
+        self.cells().for_each(|cell| protocol::extend(&cell.boottime, soft_at, last_at));
         if let Some(ticks) = tsc {
             let limit = self.calibration.ticks(self.options.refresh_window_ns.saturating_add(MS));
             fields.tsc.limit.store(limit, Release);
-            let [soft_at, hard_at, last_at] =
-                deadlines(ticks, &|ns| self.calibration.ticks_within(ns));
-            protocol::extend(&fields.tsc, soft_at, hard_at, last_at);
+            let [soft_at, last_at] = deadlines(ticks, &|ns| self.calibration.ticks_within(ns));
+            protocol::extend(&fields.tsc, soft_at, last_at);
         }
         // Without a new TSC sample, keep the previous TSC deadlines. If those deadlines have been
         // cleared, use BOOTTIME until the next sample.
@@ -403,7 +397,7 @@ impl Publisher {
 
     fn fall_back(&mut self, events: &mut Vec<GateEvent>) {
         let fields = self.cell.fields();
-        protocol::extend(&fields.tsc, NEVER, NEVER, NEVER);
+        protocol::extend(&fields.tsc, NEVER, NEVER);
         self.counters.clock_fallbacks += 1;
         self.tsc_live = false;
         self.publish_mode();
@@ -422,17 +416,14 @@ impl Publisher {
             (Some(_), _) => mode::SHUT,
             (_, GateMode::Disabled) => mode::DISABLED,
             (_, GateMode::LogOnly) => mode::LOG_ONLY,
-            // `start_open` needs the slow path because permits issued before the first grant have
-            // epoch 0. A cell that was zeroed by a fork also has epoch 0, and the inline C code
-            // could not tell the two cases apart.
-            _ if self.needs_memory_fence || self.injected || self.start_open => mode::LIBRARY,
+            _ if self.needs_memory_fence || self.injected => mode::GENERAL,
             _ if self.tsc_live => mode::TSC,
             _ => mode::BOOTTIME,
         };
         fields.mode.store(cell_mode, SeqCst);
         if let Some(shared) = self.owned_shared() {
-            let enforces = matches!(cell_mode, mode::LIBRARY | mode::TSC | mode::BOOTTIME);
-            shared.fields().mode.store(if enforces { mode::SHARED } else { cell_mode }, SeqCst);
+            let is_fast = matches!(cell_mode, mode::TSC | mode::BOOTTIME);
+            shared.fields().mode.store(if is_fast { mode::GENERAL } else { cell_mode }, SeqCst);
         }
     }
 

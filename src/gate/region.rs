@@ -14,14 +14,17 @@
 use std::mem::MaybeUninit;
 use std::ptr::NonNull;
 use std::sync::atomic::{
-    AtomicBool, AtomicPtr,
+    AtomicBool, AtomicPtr, AtomicU32,
     Ordering::{Acquire, Relaxed, Release},
 };
 use std::sync::{Arc, OnceLock, Weak};
 
-use super::cell::{CounterSlot, GateCell, PermitCounters, SLOTS, SLOTS_OFFSET, STRIPES};
+use super::cell::{
+    CounterSlot, GateCell, PHASE, PermitCounters, SLOTS, SLOTS_OFFSET, STRIPES, mode,
+};
 use super::group::ReplicaWaiter;
 use super::permit::GateRef;
+use super::threads;
 use crate::base::platform::{self, ClockFn};
 use crate::base::{Clock, Error, Result};
 
@@ -64,6 +67,18 @@ pub(super) fn map() -> Result<GateRef> {
     register(cell);
     // SAFETY: the pointer is non-null, and the cell is initialised and never unmapped.
     Ok(unsafe { GateRef::from_ptr(NonNull::new_unchecked(cell)) })
+}
+
+/// Returns a disabled gate that belongs to no node, and that a fork does not close.
+pub(super) fn standalone() -> GateRef {
+    #[repr(C, align(64))]
+    struct Memory([AtomicU32; BYTES / 4]);
+    static MEMORY: Memory = Memory([const { AtomicU32::new(0) }; BYTES / 4]);
+
+    // SAFETY: the memory has the size and the alignment of a gate, and a zeroed gate is valid.
+    let gate = unsafe { GateRef::from_ptr(NonNull::from(&MEMORY).cast()) };
+    gate.fields().mode.store(mode::DISABLED, Relaxed);
+    gate
 }
 
 /// Node of the lock-free, insert-only list of all gates in this process.
@@ -160,6 +175,19 @@ pub(super) fn counters(cell: GateRef, offset: u32) -> &'static PermitCounters {
     }
 }
 
+/// Returns this thread's counters of one phase, and their offset. Returns `None` if the thread has
+/// no slot of its own, as in a shared gate or before its first write.
+#[inline(always)]
+pub(super) fn own_counters(cell: GateRef, phase: u32) -> Option<(u32, &'static PermitCounters)> {
+    let index = threads::claimed_index();
+    if !(1..=SLOTS as u32).contains(&index) || cell.shared_slots() != 0 {
+        return None;
+    }
+    let offset = offset_of(index) + (phase & PHASE);
+    // SAFETY: a gate that is not shared has `SLOTS` slots, in a permanent mapping.
+    Some((offset, unsafe { &*cell.as_ptr().byte_add(offset as usize).cast::<PermitCounters>() }))
+}
+
 /// Returns whether `offset` is in a per-thread slot. Stripes and the slots of a shared gate are not
 /// per-thread: several threads may use them.
 #[inline(always)]
@@ -168,7 +196,7 @@ pub(super) fn is_owned(cell: GateRef, offset: u32) -> bool {
 }
 
 /// Returns the address of the function with which the write path reads the clock.
-pub fn clock_address() -> u64 {
+pub(super) fn clock_address() -> u64 {
     static ADDRESS: OnceLock<u64> = OnceLock::new();
     *ADDRESS.get_or_init(|| platform::gate_clock() as usize as u64)
 }

@@ -1,6 +1,5 @@
 //! Lock-free routing table: one atomic `u64` per shard holds its gate index, state and version.
-//! `include/tenure/route.h` mirrors the layout and the protocol. All shards of a group use the same
-//! gate.
+//! All shards of a group use the same gate.
 //!
 //! A shard migration must stop writes to one shard without closing the gate that the shard shares
 //! with other shards. A writer loads the shard's entry, takes a permit from the gate in that entry,
@@ -27,7 +26,7 @@ use crate::base::{Error, Result, Status};
 /// Maximum number of gates in a routing table.
 pub const ROUTED_GATES: usize = 4096;
 /// Width of the gate index in a routing entry, in bits.
-pub const ROUTE_GATE_BITS: u32 = 30;
+const ROUTE_GATE_BITS: u32 = 30;
 /// Number of low bits that hold the entry's version in a *stamp*, the value that
 /// [`RouteRef::check`] returns. The remaining bits hold the gate's epoch.
 const STAMP_BITS: u32 = 24;
@@ -87,23 +86,21 @@ impl RouteDenial {
     }
 }
 
-/// Routing table header, read by all threads: `tenure_routes` in C.
-#[repr(C)]
+/// Routing table header, read by all threads.
 #[derive(Debug)]
-pub struct RouteCells {
-    /// Layout version, 1.
-    pub layout: AtomicU32,
+struct RouteCells {
     /// Number of shards, or 0 before the first update.
-    pub shards: AtomicU32,
+    shards: AtomicU32,
     /// One entry per shard: gate index (bits 0-29), [`RouteState`] (30-31) and version (32-63).
-    pub words: *const AtomicU64,
+    words: *const AtomicU64,
     /// Gates, by gate index.
-    pub gates: *const AtomicPtr<GateCell>,
+    gates: *const AtomicPtr<GateCell>,
 }
 
 /// A writer's handle to the routing table. It is cheap to copy and never dangles, because the table
 /// is never freed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(transparent)]
 pub struct RouteRef(NonNull<RouteCells>);
 
 // SAFETY: the table contains only atomics and immutable pointers, and is never freed.
@@ -135,25 +132,13 @@ fn map<T>(count: usize) -> Result<*const T> {
 }
 
 impl RouteRef {
-    /// Converts a pointer passed back by the host. Returns `None` for NULL.
-    ///
-    /// # Safety
-    /// `routes` must be NULL or a pointer returned by [`RouteRef::as_ptr`] at any earlier time in
-    /// this process.
-    pub unsafe fn from_raw(routes: *const RouteCells) -> Option<RouteRef> {
-        NonNull::new(routes.cast_mut()).map(RouteRef)
-    }
-
-    /// Returns the table's address, for use from C.
-    pub fn as_ptr(self) -> *const RouteCells {
-        self.0.as_ptr()
-    }
-
+    #[inline]
     fn cells(self) -> &'static RouteCells {
         // SAFETY: `RoutePublisher::new` leaks the allocation.
         unsafe { self.0.as_ref() }
     }
 
+    #[inline]
     fn entry(self, shard: u32) -> Option<&'static AtomicU64> {
         let cells = self.cells();
         // SAFETY: `RoutePublisher::publish` never sets `shards` above the capacity of `words`.
@@ -161,6 +146,7 @@ impl RouteRef {
     }
 
     /// Decodes a routing entry, and returns its gate if the shard is open.
+    #[inline]
     fn decode(self, word: u64) -> std::result::Result<GroupGate, RouteDenial> {
         match (word >> ROUTE_GATE_BITS) & 3 {
             1 => return Err(RouteDenial::Away),
@@ -179,6 +165,7 @@ impl RouteRef {
     ///
     /// # Errors
     /// The reason the write was rejected.
+    #[inline]
     pub fn enter(self, shard: u32) -> std::result::Result<RoutePermit, RouteDenial> {
         let atomic = self.entry(shard).ok_or(RouteDenial::Unknown)?;
         loop {
@@ -252,6 +239,7 @@ impl RoutePermit {
     }
 
     /// Converts to a permit that covers the same shards but cannot be extended.
+    #[inline]
     pub fn into_group_permit(self) -> GroupPermit {
         self.permit
     }
@@ -281,7 +269,6 @@ impl RoutePublisher {
     /// [`Status::Io`] if the memory cannot be mapped.
     pub fn new(capacity: u32) -> Result<RoutePublisher> {
         let cells = Box::new(RouteCells {
-            layout: AtomicU32::new(1),
             shards: AtomicU32::new(0),
             words: map(capacity as usize)?,
             gates: map(ROUTED_GATES)?,

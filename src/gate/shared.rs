@@ -34,7 +34,7 @@ use super::cell::{
 use super::event::GateEvent;
 use super::permit::{GateRef, Permit};
 use super::publisher::Publisher;
-use super::{protocol, region, slow_path, stats};
+use super::{protocol, region, stats, writer};
 use crate::base::{Error, Result, Status, platform, process};
 
 /// Maximum number of slots of a [`SharedGate`].
@@ -88,7 +88,7 @@ impl SharedGate {
         check_slot_count(slots)?;
         let address = cell_address(memory)?;
         let cell: GateCell = GateCell::new();
-        cell.mode.store(mode::SHARED, Relaxed);
+        cell.mode.store(mode::GENERAL, Relaxed);
         cell.kind.store(kind::SHARED, Relaxed);
         cell.needs_memory_fence.store(1, Relaxed);
         cell.shared_slots.store(slots, Relaxed);
@@ -152,9 +152,7 @@ impl SharedGate {
         if slot >= self.slots() {
             return Err(DenialReason::Closed);
         }
-        let permit = slow_path::enter_slot(self.0, WriteClass::Client, || slot + 1)?;
-        // SAFETY: the gate has just issued the permit.
-        Ok(unsafe { Permit::from_raw(permit) })
+        writer::enter_slot(self.0, WriteClass::Client, || slot + 1).map(Permit)
     }
 
     /// See [`GateRef::check`].

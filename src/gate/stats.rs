@@ -111,8 +111,7 @@ pub struct GateStatus {
     pub recent_min_remaining_us: Option<u64>,
     /// Smallest time that any write had left until its deadline when it finished, in microseconds.
     /// Deadlines are at most `gate.refresh_window_ms` ahead, which bounds this value. `None` if no
-    /// write was sampled. Writes that finish through `tenure/permit.h` are sampled only in the last
-    /// quarter of the time until their deadline. Writes checked against the TSC are never sampled.
+    /// write was sampled. Writes checked against the TSC are never sampled.
     pub min_margin_us: Option<u64>,
     /// Longest interval between two refreshes while the gate was open, in microseconds.
     pub longest_gap_us: u64,

@@ -2,9 +2,8 @@
 //!
 //! An index is reused only after the kernel confirms that the thread that owned the index has
 //! exited. A thread-exit hook would release the index too early. The host's own exit hooks may run
-//! after the library's hook and still take permits, using the index that the C header caches in a
-//! thread-local variable. The table of index owners is lock-free because a forked child could
-//! inherit a held lock.
+//! after the library's hook and still take permits. The table of index owners is lock-free because
+//! a forked child could inherit a held lock.
 
 use std::cell::Cell as Local;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, SeqCst};
@@ -46,9 +45,15 @@ thread_local! {
 /// [`SLOTS`] are shared between threads. A thread's first call makes a few system calls; later
 /// calls read a thread-local variable. Never fails, allocates or locks.
 #[inline]
-pub fn thread_index() -> u32 {
+pub(super) fn thread_index() -> u32 {
     let index = INDEX.get();
     if index != 0 { index } else { claim() }
+}
+
+/// Like [`thread_index`], but returns 0 if the thread has no index yet.
+#[inline(always)]
+pub(super) fn claimed_index() -> u32 {
+    INDEX.get()
 }
 
 /// The highest index in use, stripes included.

@@ -25,7 +25,7 @@ static struct outputs {
   tenure_pending_grant *pending_grant;
   tenure_member *members;
   tenure_peer *peers;
-  const struct tenure_gate_cell *cell;
+  const struct tenure_gate_ref *cell;
   tenure_node node;
   tenure_session session;
   tenure_gate gate;
@@ -219,7 +219,7 @@ static void settings(void) {
           tenure_node_open_with_service_abi(other, NULL, NULL, &o.node, err));
   REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_epoch_fence_open_abi(other, key, NULL, err));
   REJECTED(TENURE_ERR_ABI_MISMATCH,
-          tenure_gate_cell_of_abi(TENURE_GATE_LAYOUT_ID + 8, gate, &o.cell, err));
+          tenure_gate_ref_of_abi(TENURE_GATE_LAYOUT_ID + 8, gate, &o.cell, err));
   BAD_TEXT(OPEN(setting(t, text("disabled"))));
   BAD_TEXT(OPEN(setting(text("data_dir"), t)));
   REJECTED(TENURE_ERR_UNKNOWN_OPTION, OPEN(setting(text("gate.mod"), text("disabled"))));
@@ -681,8 +681,8 @@ static void gates(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_open(node, empty, NULL, &o.gate, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_open(node, text("h"), NULL, NULL, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_gate_open(node, text("g"), NULL, &o.gate, err));
-  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_cell_of(g, &o.cell, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_cell_of(gate, NULL, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_ref_of(g, &o.cell, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_ref_of(gate, NULL, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_wait(g, 0, &o.number, err));
   REJECTED(TENURE_ERR_TIMEOUT, tenure_gate_wait(gate, 1, &o.number, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_set_mode(g, 0, err));
@@ -757,7 +757,7 @@ static void gates(void) {
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_preempt(g, empty, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_preempt(gate, null_with_length, err));
   static _Alignas(64) char memory[8192];
-  tenure_gate_permit shared_permit;
+  tenure_permit shared_permit;
   CHECK(tenure_shared_gate_size(1) <= sizeof memory);
   CHECK(tenure_shared_gate_enter(memory, 0, &shared_permit) == TENURE_REASON_CLOSED);
   CHECK(tenure_shared_gate_enter_slow_v2(NULL, 0, &shared_permit) == TENURE_REASON_CLOSED);
@@ -798,7 +798,7 @@ static void gates(void) {
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_close(g, err));
 
   /* The slow-path functions behind tenure/permit.h, with arguments that it never passes. */
-  tenure_gate_permit permit;
+  tenure_permit permit;
   memset(&permit, 0, sizeof permit);
   CHECK(tenure_gate_enter_slow_v2(NULL, TENURE_WRITE_CLASS_CLIENT, &permit) != TENURE_REASON_NONE);
   CHECK(tenure_gate_enter_slow_v2(NULL, TENURE_WRITE_CLASS_CLIENT, NULL) != TENURE_REASON_NONE);
@@ -809,8 +809,8 @@ static void gates(void) {
   CHECK(tenure_gate_precommit_slow_v2(&permit) == TENURE_VERDICT_UNCERTAIN);
   tenure_gate_leave_slow_v2(NULL);
   tenure_gate_leave_slow_v2(&permit);
-  const struct tenure_gate_cell *cell;
-  OK(tenure_gate_cell_of(gate, &cell, err));
+  const struct tenure_gate_ref *cell;
+  OK(tenure_gate_ref_of(gate, &cell, err));
   CHECK(tenure_gate_enter_slow_v2(cell, 77, &permit) != TENURE_REASON_NONE);
   CHECK(tenure_gate_enter_slow_v2(cell, TENURE_WRITE_CLASS_CLIENT, NULL) != TENURE_REASON_NONE);
   CHECK(tenure_gate_thread_index_v2() != 0);

@@ -4,7 +4,7 @@
 
 static struct {
   tenure_replica replica;
-  tenure_group_gate gate;
+  const tenure_gate_ref *gate;
   tenure_location *primary;
   tenure_route_replica *peers;
   int32_t role;
@@ -29,21 +29,21 @@ static void count_uncertain(void *user, int32_t verdict) {
 
 /* A zeroed gate rejects writes, and a rejected or missing permit is uncertain. */
 static void check_invalid_permits(void) {
-  const tenure_group_gate none = {0};
-  tenure_group_permit permit;
+  const const tenure_gate_ref *none = {0};
+  tenure_permit permit;
   int calls = 0;
   memset(&permit, 0x5a, sizeof permit);
-  CHECK(tenure_group_check(none, NULL) == TENURE_REASON_CLOSED);
-  CHECK(tenure_group_enter(none, &permit) == TENURE_REASON_CLOSED);
+  CHECK(tenure_gate_check(none, NULL) == TENURE_REASON_CLOSED);
+  CHECK(tenure_gate_enter(none, &permit) == TENURE_REASON_CLOSED);
   CHECK(!tenure_group_may_commit(&permit));
-  CHECK(tenure_group_finish_at(&permit, 1, TENURE_FOREVER) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_permit_finish_at(&permit, 1, TENURE_FOREVER) == TENURE_VERDICT_UNCERTAIN);
   CHECK(tenure_group_finish_at_slow_v2(NULL, 1, TENURE_FOREVER) == TENURE_VERDICT_UNCERTAIN);
   tenure_group_finish_at_async(&permit, 1, 0, NULL, NULL);
   tenure_group_finish_at_async(&permit, 1, 0, count_uncertain, &calls);
   tenure_group_finish_at_async_slow_v2(NULL, 1, 0, count_uncertain, &calls);
   CHECK(calls == 2);
-  tenure_group_nothing_written(&permit);
-  tenure_group_storage_failed(&permit);
+  tenure_permit_leave(&permit);
+  tenure_permit_storage_failed(&permit);
   tenure_group_storage_failed_slow_v2(NULL);
 }
 

@@ -5,7 +5,7 @@
 static struct {
   tenure_shards shards;
   const struct tenure_routes *routes;
-  tenure_group_gate gate;
+  const tenure_gate_ref *gate;
   tenure_read read;
   uint64_t id;
   size_t needed;
@@ -14,7 +14,7 @@ static struct {
   tenure_route_replica *peers;
   tenure_location *location;
   tenure_routing *routing;
-  tenure_group_permit permit;
+  tenure_permit permit;
   tenure_copy_permit copy;
 } o, canary;
 

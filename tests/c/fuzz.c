@@ -72,7 +72,7 @@ static int32_t call_replica(source *s, tenure_node n, tenure_bytes name, tenure_
   const tenure_replica_host host = idle_host();
   const tenure_log_position position = {next(s) % 3, next(s) % 3};
   tenure_replica r = {some_handle(s)};
-  tenure_group_permit permit = {0};
+  tenure_permit permit = {0};
   tenure_location *primary = NULL;
   int32_t status = TENURE_OK;
   switch (next(s) % 13) {
@@ -83,7 +83,7 @@ static int32_t call_replica(source *s, tenure_node n, tenure_bytes name, tenure_
     case 1: status = tenure_replica_start(r, e); break;
     case 2: status = tenure_replica_primary(r, &primary, e); break;
     case 3: status = tenure_replica_confirmed(r, next(s) % 3, position, e); break;
-    case 4: tenure_group_finish_at(&permit, 1, next(s) % 3); break;
+    case 4: tenure_permit_finish_at(&permit, 1, next(s) % 3); break;
     case 5: tenure_group_finish_at_async(&permit, 1, 0, on_verdict, NULL); break;
     case 6: status = tenure_replica_close(r, next(s) % 3, e); break;
     case 7: tenure_replica_free(r); break;
@@ -113,7 +113,7 @@ static void call(source *s) {
   tenure_lock_opts opts = TENURE_LOCK_OPTS_INIT;
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
-  const struct tenure_gate_cell *cell = NULL;
+  const struct tenure_gate_ref *cell = NULL;
   uint64_t number = 0, tokens[2];
   size_t needed;
   bool flag;
@@ -199,10 +199,10 @@ static void call(source *s) {
       break;
     }
     case 37: {
-      status = tenure_gate_cell_of(g, &cell, &e);
-      tenure_gate_permit p;
+      status = tenure_gate_ref_of(g, &cell, &e);
+      tenure_permit p;
       if (status == TENURE_OK && tenure_gate_enter(cell, &p) == TENURE_REASON_NONE)
-        tenure_gate_finish(&p);
+        tenure_permit_finish(&p, 0);
       break;
     }
     case 38: status = tenure_gate_heartbeat(g, &h, &r, &e); break;

@@ -7,11 +7,11 @@
 
 typedef struct {
   uint32_t (*thread_index)(void);
-  int32_t (*enter_slow)(const tenure_gate_cell *, uint32_t, tenure_gate_permit *);
-  int32_t (*finish_slow)(tenure_gate_permit *);
-  int32_t (*precommit_slow)(const tenure_gate_permit *);
-  void (*leave_slow)(tenure_gate_permit *);
-  int32_t (*check_slow)(const tenure_gate_cell *, uint64_t *);
+  int32_t (*enter_slow)(const tenure_gate_ref *, uint32_t, tenure_permit *);
+  int32_t (*finish_slow)(tenure_permit *);
+  int32_t (*precommit_slow)(const tenure_permit *);
+  void (*leave_slow)(tenure_permit *);
+  int32_t (*check_slow)(const tenure_gate_ref *, uint64_t *);
 } library;
 
 #ifdef __cplusplus
@@ -21,16 +21,16 @@ extern "C" {
 static library lib;
 
 uint32_t tenure_gate_thread_index_v2(void) { return lib.thread_index(); }
-int32_t tenure_gate_enter_slow_v2(const tenure_gate_cell *cell, uint32_t write_class,
-                               tenure_gate_permit *permit) {
+int32_t tenure_gate_enter_slow_v2(const tenure_gate_ref *cell, uint32_t write_class,
+                               tenure_permit *permit) {
   return lib.enter_slow(cell, write_class, permit);
 }
-int32_t tenure_gate_finish_slow_v2(tenure_gate_permit *permit) { return lib.finish_slow(permit); }
-int32_t tenure_gate_precommit_slow_v2(const tenure_gate_permit *permit) {
+int32_t tenure_gate_finish_slow_v2(tenure_permit *permit) { return lib.finish_slow(permit); }
+int32_t tenure_gate_precommit_slow_v2(const tenure_permit *permit) {
   return lib.precommit_slow(permit);
 }
-void tenure_gate_leave_slow_v2(tenure_gate_permit *permit) { lib.leave_slow(permit); }
-int32_t tenure_gate_check_slow_v2(const tenure_gate_cell *cell, uint64_t *out_epoch) {
+void tenure_gate_leave_slow_v2(tenure_permit *permit) { lib.leave_slow(permit); }
+int32_t tenure_gate_check_slow_v2(const tenure_gate_ref *cell, uint64_t *out_epoch) {
   return lib.check_slow(cell, out_epoch);
 }
 /* Only shared gates use this, and these programs have none. */

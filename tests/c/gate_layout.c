@@ -39,7 +39,7 @@ int main(void) {
   FIELD(permit, epoch);
   FIELD(permit, slot);
   FIELD(permit, mode);
-  printf("slot %zu\npermit %zu\n", sizeof(tenure_gate_slot), sizeof(tenure_gate_permit));
+  printf("slot %zu\npermit %zu\n", sizeof(tenure_gate_slot), sizeof(tenure_permit));
   VALUE(LAYOUT);
   VALUE(SLOTS);
   VALUE(SLOTS_OFFSET);

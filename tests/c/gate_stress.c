@@ -10,7 +10,7 @@ typedef struct {
   uint64_t released;
   uint32_t stop;
   uint32_t mailbox_full;
-  tenure_gate_permit mailbox;
+  tenure_permit mailbox;
   uint64_t held, uncertain, rejected, remote;
   /* Number of writes or verdicts under an epoch that had already been drained. */
   uint64_t violations;
@@ -22,17 +22,17 @@ extern "C" {
 
 static void count(uint64_t *counter) { __atomic_fetch_add(counter, 1, __ATOMIC_RELAXED); }
 
-static void finish(shared_state *w, tenure_gate_permit *permit) {
+static void finish(shared_state *w, tenure_permit *permit) {
   const uint64_t epoch = permit->epoch;
   int held;
   if (epoch <= __atomic_load_n(&w->released, __ATOMIC_ACQUIRE)) count(&w->violations);
-  held = tenure_gate_finish(permit) == TENURE_VERDICT_HELD;
+  held = tenure_permit_finish(permit, 0) == TENURE_VERDICT_HELD;
   count(held ? &w->held : &w->uncertain);
-  if (tenure_gate_finish(permit) != TENURE_VERDICT_UNCERTAIN) count(&w->violations);
+  if (tenure_permit_finish(permit, 0) != TENURE_VERDICT_UNCERTAIN) count(&w->violations);
 }
 
 /* Leaves a permit in the mailbox, so that another thread can finish the write. */
-static int hand_over(shared_state *w, tenure_gate_permit *permit) {
+static int hand_over(shared_state *w, tenure_permit *permit) {
   uint32_t empty = 0;
   if (!__atomic_compare_exchange_n(&w->mailbox_full, &empty, 1, 0, __ATOMIC_ACQUIRE,
                                    __ATOMIC_RELAXED))
@@ -44,7 +44,7 @@ static int hand_over(shared_state *w, tenure_gate_permit *permit) {
 
 static void take_over(shared_state *w) {
   uint32_t full = 2;
-  tenure_gate_permit permit;
+  tenure_permit permit;
   if (!__atomic_compare_exchange_n(&w->mailbox_full, &full, 3, 0, __ATOMIC_ACQUIRE,
                                    __ATOMIC_RELAXED))
     return;
@@ -54,10 +54,10 @@ static void take_over(shared_state *w) {
   finish(w, &permit);
 }
 
-void stress_write(const tenure_gate_cell *cell, shared_state *w) {
+void stress_write(const tenure_gate_ref *cell, shared_state *w) {
   uint64_t n = 0, i;
   while (!__atomic_load_n(&w->stop, __ATOMIC_RELAXED)) {
-    tenure_gate_permit permit;
+    tenure_permit permit;
     take_over(w);
     if (tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE) {
       count(&w->rejected);
@@ -66,11 +66,11 @@ void stress_write(const tenure_gate_cell *cell, shared_state *w) {
     }
     for (i = 0; i < (n & 63); i++)
       if (permit.epoch <= __atomic_load_n(&w->released, __ATOMIC_ACQUIRE)) count(&w->violations);
-    if (tenure_gate_precommit(&permit) != TENURE_VERDICT_HELD) count(&w->uncertain);
+    if (tenure_permit_precommit(&permit) != TENURE_VERDICT_HELD) count(&w->uncertain);
     n++;
     if ((n & 31) == 0 && hand_over(w, &permit)) continue;
     if ((n & 127) == 7)
-      tenure_gate_leave(&permit);
+      tenure_permit_leave(&permit);
     else
       finish(w, &permit);
   }

@@ -18,11 +18,11 @@ static tenure_heartbeat_reply send_heartbeat(tenure_gate gate, uint64_t epoch, u
 
 static void heartbeats(tenure_node node) {
   tenure_gate gate;
-  const tenure_gate_cell *cell;
-  tenure_gate_permit p;
+  const tenure_gate_ref *cell;
+  tenure_permit p;
   uint64_t nonce, epoch = 0;
   OK(tenure_gate_open(node, text("pushed"), NULL, &gate, err));
-  OK(tenure_gate_cell_of(gate, &cell, err));
+  OK(tenure_gate_ref_of(gate, &cell, err));
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NEVER_GRANTED);
   CHECK(tenure_gate_check(cell, &epoch) == TENURE_REASON_NEVER_GRANTED);
 
@@ -34,9 +34,9 @@ static void heartbeats(tenure_node node) {
   CHECK(r.accepted && r.epoch == 7 && r.remaining_ms > 0 && r.remaining_ms <= 60000 &&
         r.rejection == TENURE_HEARTBEAT_REJECTION_NONE);
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE && p.epoch == 7);
-  CHECK(tenure_gate_precommit(&p) == TENURE_VERDICT_HELD);
-  CHECK(tenure_gate_finish(&p) == TENURE_VERDICT_HELD);
-  CHECK(tenure_gate_finish(&p) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_permit_precommit(&p) == TENURE_VERDICT_HELD);
+  CHECK(tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
+  CHECK(tenure_permit_finish(&p, 0) == TENURE_VERDICT_UNCERTAIN);
   CHECK(tenure_gate_check(cell, &epoch) == TENURE_REASON_NONE && epoch == 7);
   CHECK(tenure_gate_check_epoch(cell, 7) == 0 && tenure_gate_check_epoch(cell, 6) == 7);
 
@@ -49,17 +49,17 @@ static void heartbeats(tenure_node node) {
   /* Another node's higher epoch closes the gate during a write. */
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE);
   OK(tenure_gate_observe(gate, 8, text("other"), err));
-  CHECK(tenure_gate_finish(&p) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_permit_finish(&p, 0) == TENURE_VERDICT_UNCERTAIN);
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_SUPERSEDED);
 
   /* The mode can change at run time. */
   OK(tenure_gate_set_mode(gate, TENURE_GATE_MODE_LOG_ONLY, err));
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE && p.epoch == 0 &&
-        tenure_gate_finish(&p) == TENURE_VERDICT_HELD);
+        tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
   CHECK(tenure_gate_check(cell, &epoch) == TENURE_REASON_NONE && epoch == 0);
   OK(tenure_gate_set_mode(gate, TENURE_GATE_MODE_DISABLED, err));
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE && p.epoch == 0 &&
-        tenure_gate_finish(&p) == TENURE_VERDICT_HELD);
+        tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
   CHECK(tenure_gate_check(cell, &epoch) == TENURE_REASON_NONE && epoch == 0);
   OK(tenure_gate_set_mode(gate, TENURE_GATE_MODE_BLOCK_WRITE, err));
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_SUPERSEDED);
@@ -85,11 +85,11 @@ static void heartbeats(tenure_node node) {
 
 static void held_lease(tenure_node node) {
   tenure_gate gate;
-  const tenure_gate_cell *cell;
-  tenure_gate_permit p;
+  const tenure_gate_ref *cell;
+  tenure_permit p;
   uint64_t epoch = 0;
   OK(tenure_gate_open(node, text("held"), NULL, &gate, err));
-  OK(tenure_gate_cell_of(gate, &cell, err));
+  OK(tenure_gate_ref_of(gate, &cell, err));
   CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_resign(gate, 10, err));
   CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_cancel_drain(gate, err));
   OK(tenure_gate_hold(gate, text("lease"), 60000, NO_BYTES, err));
@@ -102,11 +102,11 @@ static void held_lease(tenure_node node) {
   /* A drain waits for writes in flight, and can be cancelled. */
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE);
   CHECK_STATUS(TENURE_ERR_TIMEOUT, tenure_gate_drain(gate, 20, err));
-  tenure_gate_permit late;
+  tenure_permit late;
   CHECK(tenure_gate_enter(cell, &late) == TENURE_REASON_DRAINING);
   OK(tenure_gate_cancel_drain(gate, err));
   WAIT_UNTIL(tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
-  CHECK(tenure_gate_finish(&p) == TENURE_VERDICT_HELD);
+  CHECK(tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
   CHECK_STATUS(TENURE_ERR_UNAVAILABLE, tenure_gate_resign_to(gate, text("nobody"), 60000, err));
   CHECK(tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
   OK(tenure_gate_resign(gate, 60000, err));

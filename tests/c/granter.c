@@ -6,7 +6,7 @@ int main(void) {
   tenure_node controller = open_node(NULL), server = open_node(NULL);
   tenure_granter first, second;
   tenure_gate gate;
-  const tenure_gate_cell *cell;
+  const tenure_gate_ref *cell;
   tenure_lease_grant *grant;
   tenure_issued_lease *leases;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
@@ -17,7 +17,7 @@ int main(void) {
   const tenure_bytes shard = text("shard");
 
   OK(tenure_gate_open(server, text("master"), NULL, &gate, err));
-  OK(tenure_gate_cell_of(gate, &cell, err));
+  OK(tenure_gate_ref_of(gate, &cell, err));
   OK(tenure_granter_open(controller, text("controller"), 60000, 0, &first, err));
   CHECK_STATUS(TENURE_ERR_BUSY,
                tenure_granter_open(controller, text("controller"), 60000, 0, &second, err));

@@ -239,27 +239,27 @@ static void close_reports_writes_that_may_be_lost(void) {
   static server e = {.name = "e", .is_never_primary = true, .has_long_session = true};
   const tenure_pair ttl = {text("lease_ttl_ms"), text("60000")};
   tenure_group_spec spec = TENURE_GROUP_SPEC_INIT;
-  tenure_group_gate gate;
-  tenure_group_permit permit;
+  const tenure_gate_ref *gate;
+  tenure_permit permit;
   d.has_long_session = true;
   start(&d), start(&e);
   spec.name = db, spec.replicas = names, spec.replica_count = 2;
   spec.settings = &ttl, spec.setting_count = 1;
   OK(tenure_groups_create(admin, &spec, err));
   OK(tenure_replica_gate(d.replica, &gate, err));
-  WAIT_UNTIL(tenure_group_check(gate, NULL) == TENURE_REASON_NONE);
+  WAIT_UNTIL(tenure_gate_check(gate, NULL) == TENURE_REASON_NONE);
   CHECK_STATUS(TENURE_ERR_UNSAFE, tenure_groups_drop(admin, db, 0, err));
   crash(&e);
   WAIT_UNTIL(reports("\"in_sync\":false"));
 
   OK(tenure_node_close(admin, wait_limit_ms(), err));
-  CHECK(tenure_group_enter(gate, &permit) == TENURE_REASON_NONE);
+  CHECK(tenure_gate_enter(gate, &permit) == TENURE_REASON_NONE);
   const uint64_t offset = permit.epoch + __atomic_add_fetch(&d.writes, 1, __ATOMIC_SEQ_CST);
-  CHECK(tenure_group_finish_at(&permit, offset, wait_limit_ms()) == TENURE_VERDICT_HELD);
+  CHECK(tenure_permit_finish_at(&permit, offset, wait_limit_ms()) == TENURE_VERDICT_HELD);
   CHECK_STATUS(TENURE_ERR_TIMEOUT, tenure_replica_close(d.replica, 200, err));
   CHECK_STATUS(TENURE_ERR_CLOSED, tenure_replica_start(d.replica, err));
   tenure_replica_free(d.replica);
-  CHECK(d.is_freed && tenure_group_check(gate, NULL) != TENURE_REASON_NONE);
+  CHECK(d.is_freed && tenure_gate_check(gate, NULL) != TENURE_REASON_NONE);
   /* Without the ledger, the node cannot end its session. */
   tenure_node_close(d.node, 0, NULL);
   tenure_node_free(d.node);

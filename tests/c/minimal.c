@@ -11,12 +11,12 @@ static void write_under(const char *directory, uint64_t epoch) {
   tenure_node node = open_node("data_dir", directory, NULL);
   tenure_heartbeat heartbeat = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply reply = TENURE_HEARTBEAT_REPLY_INIT;
-  const tenure_gate_cell *cell;
-  tenure_gate_permit permit;
+  const tenure_gate_ref *cell;
+  tenure_permit permit;
   tenure_error error;
   tenure_gate gate;
   OK(tenure_gate_open(node, text("writes"), NULL, &gate, err));
-  OK(tenure_gate_cell_of(gate, &cell, err));
+  OK(tenure_gate_ref_of(gate, &cell, err));
   CHECK(tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE);
   OK(tenure_gate_next_nonce(gate, &heartbeat.nonce, err));
   heartbeat.flags = TENURE_HEARTBEAT_NONCE;
@@ -28,7 +28,7 @@ static void write_under(const char *directory, uint64_t epoch) {
   } else {
     CHECK(tenure_gate_enter(cell, &permit) == TENURE_REASON_NONE);
     printf("wrote under %" PRIu64 "\n", permit.epoch);
-    CHECK(tenure_gate_finish(&permit) == TENURE_VERDICT_HELD);
+    CHECK(tenure_permit_finish(&permit, 0) == TENURE_VERDICT_HELD);
   }
   fflush(stdout);
   _exit(0);

@@ -7,7 +7,7 @@ static tenure_node node;
 static tenure_session session;
 static tenure_gate gate;
 static tenure_statements statements;
-static const tenure_gate_cell *cell;
+static const tenure_gate_ref *cell;
 static int panics, panic_lines;
 
 static void on_line(void *user, int32_t level, tenure_bytes target, tenure_bytes message) {
@@ -40,7 +40,7 @@ static void set_up(void) {
   session = session_of(node);
   OK(tenure_statements_open(node, &statements, err));
   OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
-  OK(tenure_gate_cell_of(gate, &cell, err));
+  OK(tenure_gate_ref_of(gate, &cell, err));
   OK(tenure_gate_next_nonce(gate, &nonce, err));
   h.epoch = 1, h.ttl_ms = 60000, h.nonce = nonce, h.flags = TENURE_HEARTBEAT_NONCE;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
@@ -88,7 +88,7 @@ int main(void) {
   tenure_session s;
   tenure_statements opened;
   tenure_gate g;
-  const struct tenure_gate_cell *p;
+  const struct tenure_gate_ref *p;
   tenure_holder *holder;
   uint8_t secret[TENURE_SECRET_SIZE];
   int32_t reason;
@@ -167,7 +167,7 @@ int main(void) {
   POISONS(tenure_election_leader(session, key, &holder, err));
   POISONS(tenure_election_resign(session, key, 1, err));
   POISONS(tenure_gate_open(node, text("h"), NULL, &g, err));
-  POISONS(tenure_gate_cell_of(gate, &p, err));
+  POISONS(tenure_gate_ref_of(gate, &p, err));
   POISONS(tenure_gate_wait(gate, 0, NULL, err));
   POISONS(tenure_gate_set_mode(gate, TENURE_GATE_MODE_DISABLED, err));
   POISONS(tenure_gate_heartbeat(gate, &h, &r, err));

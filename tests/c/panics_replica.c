@@ -17,7 +17,7 @@
 int main(void) {
   const tenure_replica_host host = idle_host();
   const tenure_log_position start = {0, 0};
-  tenure_group_gate gate;
+  const tenure_gate_ref *gate;
   tenure_location *primary;
   tenure_node node;
   tenure_replica r, other;

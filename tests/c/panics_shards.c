@@ -21,10 +21,10 @@ int main(void) {
   tenure_node node;
   tenure_shards s, other;
   const struct tenure_routes *routes;
-  tenure_group_gate gate;
+  const tenure_gate_ref *gate;
   tenure_read read = {0, 0};
   const tenure_log_position start = {0, 0};
-  tenure_group_permit permit = {0};
+  tenure_permit permit = {0};
   tenure_copy_permit copy;
   tenure_location *location;
   tenure_routing *routing;
@@ -93,7 +93,7 @@ int main(void) {
     int32_t verdict = TENURE_VERDICT_HELD;
     node = open_migrating_node(&s, &copy);
     OK(tenure_shards_gate(s, text("2"), &gate, err));
-    WAIT_UNTIL(tenure_group_enter(gate, &permit) == TENURE_REASON_NONE);
+    WAIT_UNTIL(tenure_gate_enter(gate, &permit) == TENURE_REASON_NONE);
     tenure_test_inject(1, 0);
     if (i == 0) verdict = tenure_group_finish_at_slow_v2(&permit, 1, 0);
     if (i == 1) tenure_group_finish_at_async_slow_v2(&permit, 1, 0, store_verdict, &verdict);

@@ -33,13 +33,13 @@ static tenure_node busy_node(const char *data_dir, const char *delivery) {
   tenure_node node = data_dir ? open_node("delivery", delivery, "data_dir", data_dir, NULL)
                               : open_node("delivery", delivery, NULL);
   tenure_gate gate;
-  const tenure_gate_cell *cell;
+  const tenure_gate_ref *cell;
   uint64_t token;
   OK(tenure_log_set(TENURE_LOG_LEVEL_TRACE, on_line, NULL, err));
   OK(tenure_node_subscribe(node, on_event, NULL, NULL, err));
   OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
   OK(tenure_gate_hold(gate, text("lease"), 10000, NO_BYTES, err));
-  OK(tenure_gate_cell_of(gate, &cell, err));
+  OK(tenure_gate_ref_of(gate, &cell, err));
   OK(tenure_session_acquire(session_of(node), text("k"), NULL, TENURE_FOREVER, &token, err));
   WAIT_UNTIL(tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
   return node;
@@ -211,12 +211,12 @@ static void do_not_wipe(int error_code) {
 }
 
 static int in_child(tenure_node node, tenure_session session, tenure_gate gate,
-                    const tenure_gate_cell *cell) {
-  tenure_gate_permit p;
+                    const tenure_gate_ref *cell) {
+  tenure_permit p;
   uint64_t token = 42;
   static char *buf;
   size_t needed;
-  const struct tenure_gate_cell *again;
+  const struct tenure_gate_ref *again;
   CHECK_STATUS(TENURE_ERR_FORKED,
                tenure_session_try_acquire(session, text("mine"), NULL, &token, err));
   CHECK_STATUS(TENURE_ERR_FORKED,
@@ -226,7 +226,7 @@ static int in_child(tenure_node node, tenure_session session, tenure_gate gate,
   CHECK_STATUS(TENURE_ERR_FORKED, tenure_node_id(node, fresh(&buf), &needed, err));
   CHECK_STATUS(TENURE_ERR_FORKED, tenure_node_status(node, fresh(&buf), &needed, err));
   CHECK_STATUS(TENURE_ERR_FORKED, tenure_node_close(node, TENURE_FOREVER, err));
-  CHECK_STATUS(TENURE_ERR_FORKED, tenure_gate_cell_of(gate, &again, err));
+  CHECK_STATUS(TENURE_ERR_FORKED, tenure_gate_ref_of(gate, &again, err));
   CHECK_STATUS(TENURE_ERR_FORKED, tenure_gate_drain(gate, 10, err));
   CHECK(token == 42);
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_FORKED &&
@@ -264,18 +264,18 @@ static int forks(const char *wipe) {
   tenure_node node = busy_node(NULL, "thread"), other = open_node(NULL);
   tenure_session session = session_of(node);
   tenure_gate gate;
-  const tenure_gate_cell *cell;
-  tenure_gate_permit p;
+  const tenure_gate_ref *cell;
+  tenure_permit p;
   uint64_t nonce, token;
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
   OK(tenure_gate_open(node, text("forked"), NULL, &gate, err));
-  OK(tenure_gate_cell_of(gate, &cell, err));
+  OK(tenure_gate_ref_of(gate, &cell, err));
   OK(tenure_gate_next_nonce(gate, &nonce, err));
   h.epoch = 1, h.ttl_ms = 300000, h.nonce = nonce, h.flags = TENURE_HEARTBEAT_NONCE;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
   CHECK(r.accepted && tenure_gate_enter(cell, &p) == TENURE_REASON_NONE &&
-        tenure_gate_finish(&p) == TENURE_VERDICT_HELD);
+        tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
 
   static char *json;
   size_t needed;
@@ -301,7 +301,7 @@ static int forks(const char *wipe) {
   }
   /* The parent is not affected. */
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE &&
-        tenure_gate_finish(&p) == TENURE_VERDICT_HELD);
+        tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
   OK(tenure_session_try_acquire(session, text("mine"), NULL, &token, err));
   OK(tenure_node_close(other, TENURE_FOREVER, err));
   CHECK(pthread_join(t, NULL) == 0);

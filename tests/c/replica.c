@@ -12,7 +12,7 @@ typedef struct server {
   char name[2];
   tenure_node node;
   tenure_replica replica;
-  tenure_group_gate gate;
+  const tenure_gate_ref *gate;
   /* Guarded by `mutex`. */
   tenure_log_position log;
   struct server *upstream;
@@ -116,7 +116,7 @@ static void open_server(server *s, char name, const char *address) {
 }
 
 static bool is_open(const server *s) {
-  return tenure_group_check(s->gate, NULL) == TENURE_REASON_NONE;
+  return tenure_gate_check(s->gate, NULL) == TENURE_REASON_NONE;
 }
 
 static bool is_healthy(const server *s) {
@@ -133,18 +133,18 @@ static bool redirects_to(const server *s, const server *primary) {
 }
 
 /* Appends a record, and returns its offset. The caller finishes the permit. */
-static uint64_t append(server *s, tenure_group_permit *permit) {
+static uint64_t append(server *s, tenure_permit *permit) {
   uint64_t offset;
-  CHECK(tenure_group_enter(s->gate, permit) == TENURE_REASON_NONE);
+  CHECK(tenure_gate_enter(s->gate, permit) == TENURE_REASON_NONE);
   LOCKED(CHECK(permit->epoch == s->log.epoch); offset = ++s->log.offset);
   return offset;
 }
 
 static uint64_t write_and_wait(server *s) {
-  tenure_group_permit permit;
+  tenure_permit permit;
   const uint64_t offset = append(s, &permit);
-  CHECK(tenure_group_finish_at(&permit, offset, wait_limit_ms()) == TENURE_VERDICT_HELD);
-  CHECK(tenure_group_finish_at(&permit, offset, 0) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_permit_finish_at(&permit, offset, wait_limit_ms()) == TENURE_VERDICT_HELD);
+  CHECK(tenure_permit_finish_at(&permit, offset, 0) == TENURE_VERDICT_UNCERTAIN);
   return offset;
 }
 
@@ -153,23 +153,23 @@ static void store_verdict(void *user, int32_t verdict) {
 }
 
 static void write_async(server *s, int32_t *verdict) {
-  tenure_group_permit permit;
+  tenure_permit permit;
   const uint64_t offset = append(s, &permit);
   *verdict = -1;
   tenure_group_finish_at_async(&permit, offset, TENURE_FOREVER, store_verdict, verdict);
 }
 
 /* What a host gets if it ignores the compiler's warning about the permit's type. */
-static int plain_finish(const tenure_group_permit *permit) {
-  tenure_gate_permit plain;
+static int plain_finish(const tenure_permit *permit) {
+  tenure_permit plain;
   memcpy(&plain, permit, sizeof plain);
-  return tenure_gate_finish(&plain);
+  return tenure_permit_finish(&plain, 0);
 }
 
 int main(int argc, char **argv) {
   server *const a = &servers[0], *const b = &servers[1], *const c = &servers[2];
   const tenure_bytes names[SERVERS] = {text("a"), text("b"), text("c")};
-  tenure_group_permit permit;
+  tenure_permit permit;
   const tenure_pair timeouts[] = {{text("lease_ttl_ms"), text("60000")},
                                   {text("switchover_timeout_ms"), text("60000")}};
   tenure_group_spec group = TENURE_GROUP_SPEC_INIT;
@@ -201,14 +201,14 @@ int main(int argc, char **argv) {
   write_async(a, &verdict);
   const uint64_t unconfirmed = append(a, &permit);
   CHECK(plain_finish(&permit) == TENURE_VERDICT_UNCERTAIN);
-  CHECK(tenure_group_finish_at(&permit, unconfirmed, 20) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_permit_finish_at(&permit, unconfirmed, 20) == TENURE_VERDICT_UNCERTAIN);
   CHECK(__atomic_load_n(&verdict, __ATOMIC_SEQ_CST) == -1);
   LOCKED(b->is_stalled = c->is_stalled = false);
   WAIT_UNTIL(__atomic_load_n(&verdict, __ATOMIC_SEQ_CST) == TENURE_VERDICT_HELD);
 
   /* A switchover. It would wait for these permits if they had not been released. */
   append(a, &permit);
-  tenure_group_storage_failed(&permit);
+  tenure_permit_storage_failed(&permit);
   append(a, &permit);
   tenure_group_finish_at_async(&permit, 0, 0, NULL, NULL);
   WAIT_UNTIL(is_healthy(a));

@@ -25,7 +25,7 @@ int main(void) {
   const tenure_bytes name = text("a");
   tenure_group_spec group = TENURE_GROUP_SPEC_INIT;
   tenure_replica replica;
-  tenure_group_gate gate;
+  const tenure_gate_ref *gate;
   uint64_t db = 0;
   OK(join(node, &db, &replica, err));
   OK(tenure_replica_gate(replica, &gate, err));
@@ -33,7 +33,7 @@ int main(void) {
   WAIT_UNTIL(tenure_groups_create(node, &group, NULL) == TENURE_OK);
   WAIT_UNTIL(!db_is_empty(&db));
   /* The gate opens only if `position` reports the new epoch. */
-  WAIT_UNTIL(tenure_group_check(gate, NULL) == TENURE_REASON_NONE);
+  WAIT_UNTIL(tenure_gate_check(gate, NULL) == TENURE_REASON_NONE);
   tenure_replica_free(replica);
   tenure_node_free(node);
 }

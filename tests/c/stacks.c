@@ -29,17 +29,17 @@ static void locks(tenure_node node) {
 
 static void gates(tenure_node node) {
   tenure_gate gate;
-  const tenure_gate_cell *cell;
-  tenure_gate_permit p;
+  const tenure_gate_ref *cell;
+  tenure_permit p;
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
   OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
-  OK(tenure_gate_cell_of(gate, &cell, err));
+  OK(tenure_gate_ref_of(gate, &cell, err));
   OK(tenure_gate_next_nonce(gate, &h.nonce, err));
   h.epoch = 1, h.ttl_ms = 60000, h.flags = TENURE_HEARTBEAT_NONCE;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE &&
-        tenure_gate_finish(&p) == TENURE_VERDICT_HELD);
+        tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
   OK(tenure_gate_drain(gate, 60000, err));
   OK(tenure_gate_close(gate, err));
   tenure_gate_free(gate);

@@ -444,7 +444,7 @@ static void heartbeats_gate_the_writes() {
 
 static void standalone_server_keeps_its_format() {
   Database d;
-  d.gated.set_gate(tenure::GroupGate::standalone());
+  d.gated.set_gate(tenure::GateRef::standalone());
   WriteBatch batch = put("replicated");
   CHECK(d.set("k").ok() && d.gated.replicate({}, &batch).ok() && d.gated.may_serve_replicas());
   CHECK(d.end() == (LogPosition{0, 2}) && !GatedDB::epoch_of(d.log()[0]));
@@ -461,7 +461,7 @@ static void group_gates_the_writes() {
     CHECK(d.set("a").ok() && d.set("b", no_wal).IsNotSupported() && d.set("c").ok());
     CHECK(command.finish_nested(60s) == tenure::ScopeVerdict::Held && !d.has("b"));
   }
-  tenure::GroupPermit permit = primary.replica->gate().enter();
+  tenure::Permit permit = primary.replica->gate().enter();
   WriteBatch batch = put("k");
   uint64_t offset = 0;
   CHECK(d.gated.write({}, &batch, permit, &offset).ok() && offset == d.end().offset);

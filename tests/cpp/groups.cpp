@@ -215,7 +215,7 @@ static void close_reports_writes_that_may_be_lost(tenure::Node& admin, const std
   const auto log = std::make_shared<Log>();
   std::optional<tenure::Replica> replica = tenure::Replica::open(node, "pair", log).value();
   replica->start().value();
-  const tenure::GroupGate gate = replica->gate();
+  const tenure::GateRef gate = replica->gate();
   tenure::GroupOptions options;
   options.settings = {{"lease_ttl_ms", "60000"}};
   {
@@ -232,7 +232,7 @@ static void close_reports_writes_that_may_be_lost(tenure::Node& admin, const std
   CHECK(fails(admin.groups().drop("pair"), Status::Unsafe));
 
   admin.close(kLimit).value();
-  tenure::GroupPermit permit = gate.enter();
+  tenure::Permit permit = gate.enter();
   CHECK(permit.finish_at(log->append(), kLimit) == tenure::Verdict::Held);
   CHECK(fails(replica->close(tenure::milliseconds(200)), Status::Timeout));
   CHECK(fails(replica->start(), Status::Closed));

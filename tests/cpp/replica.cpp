@@ -109,7 +109,7 @@ struct Server {
   tenure::Node node;
   std::shared_ptr<Log> log = std::make_shared<Log>();
   std::optional<tenure::Replica> replica;
-  tenure::GroupGate gate;
+  tenure::GateRef gate;
 };
 
 static void switchover_waits_for_scripts_and_replicas(Server& from, Server& to) {
@@ -173,7 +173,7 @@ static void group_survives_the_loss_of_its_primaries(const std::string& ledger) 
 }
 
 // The replica has confirmed the log up to offset 5.
-static void no_scope_acknowledges_an_unconfirmed_write(tenure::GroupGate gate) {
+static void no_scope_acknowledges_an_unconfirmed_write(tenure::GateRef gate) {
   const auto command = [&](auto storage_layer) {
     GroupScope outer(gate);
     CHECK(outer && !outer.nested());
@@ -222,8 +222,8 @@ static void sync_group_acknowledges_only_confirmed_writes(const std::string& led
 }
 
 static void only_a_standalone_gate_admits_writes_without_a_group() {
-  CHECK(!tenure::GroupGate().enter() && !GroupScope(tenure::GroupGate()));
-  const auto gate = tenure::GroupGate::standalone();
+  CHECK(!tenure::GateRef().enter() && !GroupScope(tenure::GateRef()));
+  const auto gate = tenure::GateRef::standalone();
   CHECK(GroupScope(gate).finish_at(1, 0ms) == ScopeVerdict::Held);
   gate.enter().storage_failed();
 }
@@ -295,7 +295,7 @@ static void replicas_of_one_node_are_independent() {
   }
   CHECK(tenure::Replica::open(node, "y", logs["y"]).error().status() == tenure::Status::Misuse);
 
-  const tenure::GroupGate closed = replicas.at("x").gate();
+  const tenure::GateRef closed = replicas.at("x").gate();
   replicas.erase("x");
   CHECK(!closed.check() && logs["x"].use_count() == 1);
   start("x");

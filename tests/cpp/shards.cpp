@@ -158,7 +158,7 @@ static bool is_nested(GroupScope&& scope) {
 
 static void nested_scopes_share_one_permit(const tenure::Shards& shards) {
   const tenure::RouteRef routes = shards.routes();
-  const tenure::GroupGate gate = shards.gate("g1").value();
+  const tenure::GateRef gate = shards.gate("g1").value();
   {
     GroupScope outer(routes, 3);
     CHECK(outer && !outer.nested() && is_nested(GroupScope(gate)));
@@ -189,7 +189,7 @@ static void cutover_waits_for_a_script(const tenure::Shards& shards, MemoryHost&
   const uint32_t keys[] = {4, 3};
   GroupScope script(shards.routes(), keys, 2);
   CHECK(script && write(shards, host, 3) == DenialReason::None);
-  const tenure::RoutePermit permit = shards.enter(3);
+  const tenure::Permit permit = shards.enter(3);
   host.may_cut_over = true;
   WAIT_UNTIL(shards.enter(3).reason() == DenialReason::Frozen);
   CHECK(write(shards, host, 3) == DenialReason::None && !shards.redirect(3).value());
@@ -273,8 +273,8 @@ int main() {
   nested_scopes_share_one_permit(shards);
   CHECK(!shards.locate(16) && shards.enter(16).reason() == DenialReason::UnknownShard);
   {
-    tenure::RoutePermit permit = shards.enter(3);
-    const tenure::RoutePermit moved = std::move(permit);
+    tenure::Permit permit = shards.enter(3);
+    const tenure::Permit moved = std::move(permit);
     CHECK(!permit && moved && moved.extend(4) == DenialReason::None);
     CHECK(moved.extend(16) == DenialReason::UnknownShard);
   }
@@ -304,7 +304,7 @@ int main() {
   const tenure::RouteGroup& target = routing.groups[routing.ranges[0].group];
   CHECK(target.name == "g2" && target.replicas[target.primary.value()].address == "here:1");
   {
-    const tenure::RoutePermit permit = shards.enter(3);
+    const tenure::Permit permit = shards.enter(3);
     CHECK(permit && permit.extend(4) == DenialReason::Away);
   }
   CHECK(std::string_view(tenure_reason_name(TENURE_REASON_AWAY)) == "away");

@@ -115,11 +115,11 @@ void gate_closes_without_its_owner(int signal) {
     owner.open();
     pause();
   });
-  tenure_gate_permit permit;
+  tenure_permit permit;
   WAIT_UNTIL(tenure_shared_gate_enter(shared.memory(), 0, &permit) == TENURE_REASON_NONE);
   CHECK(kill(first, signal) == 0 && waitpid(first, nullptr, WUNTRACED) == first);
-  WAIT_UNTIL(tenure_gate_precommit(&permit) == TENURE_VERDICT_UNCERTAIN && !shared.check());
-  CHECK(tenure_gate_finish(&permit) == TENURE_VERDICT_UNCERTAIN);
+  WAIT_UNTIL(tenure_permit_precommit(&permit) == TENURE_VERDICT_UNCERTAIN && !shared.check());
+  CHECK(tenure_permit_finish(&permit, 0) == TENURE_VERDICT_UNCERTAIN);
   CHECK(!shared.enter(1));
 
   Owner second;
@@ -149,7 +149,7 @@ void memory_is_position_independent() {
 }
 
 void failed_clock_read_opens_no_closed_gate() {
-  tenure_gate_cell cell{};
+  tenure_gate_ref cell{};
   cell.clock = reinterpret_cast<uintptr_t>(+[](int32_t, void*) { return -1; });
   cell.boottime.soft = uint64_t{1} << 63;
   cell.boottime.limit = 1'000'000'000;

@@ -55,7 +55,7 @@ use crate::guard::guard_or;
 
 /// ABI version. It changes only when compiled programs would break. Opening a node or a fence fails
 /// with #TENURE_ERR_ABI_MISMATCH unless the header and the library agree on it.
-pub const TENURE_ABI_VERSION: u32 = 3;
+pub const TENURE_ABI_VERSION: u32 = 4;
 
 /// A timeout that never expires.
 pub const TENURE_FOREVER: u64 = u64::MAX;
@@ -142,17 +142,14 @@ pub extern "C" fn tenure_abi_version() -> u32 {
 
 /// Fails if the caller's header and the library disagree on a value. `what` names the value: the
 /// ABI version or a memory layout.
-pub(crate) fn check_abi(what: &str, header: u64, library: u64) -> Result<()> {
+pub(crate) fn check_abi_version(header: u32) -> Result<()> {
+    let library = TENURE_ABI_VERSION;
     if header == library {
         return Ok(());
     }
     let text = format!(
-        "cannot use this library: its {what} is {library:#x}, but the header's is {header:#x}; \
+        "cannot use this library: its ABI version is {library}, but the header's is {header}; \
           recompile with the library's headers"
     );
     Err(Error::new(Status::AbiMismatch, text))
-}
-
-pub(crate) fn check_abi_version(header: u32) -> Result<()> {
-    check_abi("ABI version", header.into(), TENURE_ABI_VERSION.into())
 }

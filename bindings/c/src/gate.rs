@@ -10,22 +10,22 @@
 //! tenure_gate_close() shuts a gate down permanently.
 
 use std::ffi::c_char;
-use std::mem::offset_of;
 use std::time::Duration;
 
 use tenure::base::clock::NS_PER_MS;
 use tenure::base::{Config, Error, Result};
-use tenure::gate::{CounterSlot, GateCell, GateMode, Heartbeat, HeartbeatRejection, RawPermit};
+use tenure::gate::{GateMode, Heartbeat, HeartbeatRejection};
 use tenure::node::{Gate, METADATA_MAX};
 
 use crate::args::{
     OutParameter, SizedOut, array, bytes, options, out_of_range, reserved, sized, text,
 };
-use crate::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
+use crate::base::{tenure_bytes, tenure_error, tenure_pair};
 use crate::guard::{guard_blocking, guard_clone, guard_on, guard_or};
 use crate::log::check_may_block;
 use crate::node::{NodeObject, apply_settings, tenure_node};
 use crate::owned::{OwnedOut, TextOut, json};
+use crate::permit_args::GateArg;
 use crate::reason::phase_to_c;
 use crate::session::key_from_c;
 use crate::table;
@@ -234,30 +234,23 @@ pub unsafe extern "C" fn tenure_gate_open(
     })
 }
 
-/// Returns the gate's cell: the block of memory that the inline functions of tenure/permit.h use to
-/// admit writes. First checks that those functions use the library's memory layout.
+/// Returns the reference with which writers use the gate; see tenure/permit.h.
 ///
-/// Call it through the macro tenure_gate_cell_of(), which supplies the first argument.
-///
-/// @param gate_layout TENURE_GATE_LAYOUT_ID.
 /// @param gate Gate handle.
-/// @param out_cell Receives the cell. It remains readable for the lifetime of the process, and
-///   rejects all writes after tenure_gate_close() and in a forked child.
+/// @param out_ref Receives the reference.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_ABI_MISMATCH. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_cell_of_abi(
-    gate_layout: u64,
+pub unsafe extern "C" fn tenure_gate_ref_of(
     gate: tenure_gate,
-    out_cell: *mut *const GateCell,
+    out_ref: *mut GateArg,
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
-        check_abi("gate layout", gate_layout, GATE_LAYOUT_ID)?;
-        let out = OutParameter::required(out_cell, "out_cell")?;
+        let out = OutParameter::required(out_ref, "out_ref")?;
         // SAFETY: guaranteed by the caller.
-        unsafe { out.set(g.0.cell().as_ptr()) };
+        unsafe { out.set(Some(g.0.cell())) };
         Ok(())
     })
 }
@@ -706,19 +699,6 @@ pub extern "C" fn tenure_gate_free(gate: tenure_gate) {
         table::remove::<GateObject>(gate.id);
     });
 }
-
-/// Fingerprint of the layout that inline code reads. Must equal `TENURE_GATE_LAYOUT_ID`. The first
-/// byte is the layout version, `TENURE_GATE_LAYOUT`.
-pub(crate) const GATE_LAYOUT_ID: u64 = u64::from_be_bytes([
-    2,
-    offset_of!(GateCell, epoch) as u8,
-    offset_of!(GateCell, boottime) as u8,
-    offset_of!(GateCell, phase) as u8,
-    offset_of!(GateCell, tsc) as u8,
-    offset_of!(GateCell, epoch_seen) as u8,
-    size_of::<CounterSlot>() as u8,
-    size_of::<RawPermit>() as u8,
-]);
 
 /// # Safety
 /// As [`options`].

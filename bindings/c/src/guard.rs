@@ -82,11 +82,17 @@ pub(crate) fn guard_free<T: HandleObject>(handle: u64) {
 
 /// Runs an infallible body, and returns `fallback` after a panic.
 pub(crate) fn guard_or<R>(fallback: R, body: impl FnOnce() -> R) -> R {
-    let run = AssertUnwindSafe(|| {
+    guard_write(fallback, || {
         inject::call();
         body()
-    });
-    catch_unwind(run).unwrap_or_else(|payload| {
+    })
+}
+
+/// Like [`guard_or`], for the write path. Tests inject no panics there, because they use that path
+/// to observe the effect of a panic.
+#[inline(always)]
+pub(crate) fn guard_write<R>(fallback: R, body: impl FnOnce() -> R) -> R {
+    catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|payload| {
         discard(payload);
         fallback
     })

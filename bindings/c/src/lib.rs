@@ -1,9 +1,9 @@
 //! The C API. Each function validates its arguments, calls the Rust API in `tenure::node` and
 //! reports the result. The headers in `include/tenure` are generated from these modules.
 //!
-//! Every function runs inside a [`guard`], so no panic reaches C. Objects are identified by handles
-//! from [`table`], so an invalid handle is never dereferenced. `docs/reference/c-api.md` is the
-//! user guide.
+//! Every function runs inside a [`guard`], so no panic reaches C. Except on the write path, objects
+//! are identified by handles from [`table`], so an invalid handle is never dereferenced.
+//! `docs/reference/c-api.md` is the user guide.
 
 #![allow(non_camel_case_types)]
 // Each function's contract is in its Doxygen comment, not under `# Safety`.
@@ -26,9 +26,7 @@ mod event;
 mod fence;
 mod foreign;
 mod gate;
-mod gate_slow_path;
 mod granter;
-mod group_slow_path;
 #[cfg(feature = "cluster")]
 mod groups;
 mod guard;
@@ -48,8 +46,11 @@ mod orchestrator;
 #[cfg(feature = "cluster")]
 mod orchestrator_host;
 mod owned;
+mod ownership;
 #[cfg(feature = "cluster")]
 mod peers;
+mod permit;
+mod permit_args;
 mod reason;
 #[cfg(feature = "cluster")]
 mod replica;
@@ -57,6 +58,7 @@ mod replica;
 mod replica_host;
 #[cfg(feature = "cluster")]
 mod replica_writes;
+mod route;
 #[cfg(feature = "cluster")]
 mod schedule;
 #[cfg(feature = "cluster")]

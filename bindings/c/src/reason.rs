@@ -1,6 +1,6 @@
 //! Enumerations of the write gate.
 
-use tenure::gate::{DenialReason, GatePhase, RouteDenial, WriteClass};
+use tenure::gate::{DenialReason, GatePhase, RouteDenial, Verdict, WriteClass};
 
 /// Why a write is rejected. Treat an unknown value from a newer library as a rejection.
 #[repr(i32)]
@@ -22,7 +22,7 @@ pub enum tenure_reason {
     Poisoned = 6,
     /// This process is a forked child of the process that created the gate.
     Forked = 7,
-    /// The gate was shut down, for example by tenure_gate_close().
+    /// The gate was shut down, for example by tenure_gate_close(), or the permit has ended.
     Closed = 8,
     /// The machine was suspended, and no lease has been granted since.
     Suspended = 9,
@@ -40,15 +40,30 @@ pub enum tenure_reason {
     UnknownShard = 34,
     /// Only for writes that cover all shards of a group: shards are migrating from or to the group.
     Migrating = 35,
+    /// An argument is invalid, or a permit was borrowed or bound against the rules. The log names
+    /// the rule.
+    Misuse = 64,
+    /// No permit of the gate is bound to this thread.
+    Unbound = 65,
 }
 
-/// Whether a completed write may be acknowledged.
+/// Whether a completed write may be acknowledged. No status, reason or boolean has the value of
+/// #TENURE_VERDICT_HELD.
 #[repr(i32)]
 pub enum tenure_verdict {
+    /// The lease may have expired, or the replicas may lack the write. Do not acknowledge it.
+    Uncertain = 0,
     /// The write completed while the lease was provably valid. Acknowledge it.
-    Held = 0,
-    /// The lease may have expired before the write completed. Do not acknowledge it.
-    Uncertain = 1,
+    Held = 1000,
+}
+
+/// What a borrower is about to write.
+#[repr(i32)]
+pub enum tenure_borrow_for {
+    /// A client's write or a deferrable write, whose permit must have required the lease.
+    ClientWrite = 0,
+    /// A write of the owner's class, for storage code that also applies replicated records.
+    AnyWrite = 1,
 }
 
 /// Origin of a write, which determines the admission rule.
@@ -75,6 +90,14 @@ pub enum tenure_gate_phase {
     Open = 1,
     /// New writes are rejected, and in-flight writes may finish.
     Draining = 2,
+}
+
+#[inline]
+pub(crate) fn verdict_to_c(verdict: Verdict) -> i32 {
+    match verdict {
+        Verdict::Held => tenure_verdict::Held as i32,
+        Verdict::Uncertain => tenure_verdict::Uncertain as i32,
+    }
 }
 
 pub(crate) fn phase_to_c(phase: GatePhase) -> tenure_gate_phase {

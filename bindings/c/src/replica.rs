@@ -1,7 +1,7 @@
 //! Automatic failover for a database that replicates its own log.
 //!
 //! A group is a primary and its replicas. The host implements three callbacks, and admits client
-//! writes through the group's gate (tenure/group_permit.h). Tenure elects the replica with the most
+//! writes through the group's gate (tenure/permit.h). Tenure elects the replica with the most
 //! complete log, and makes the other replicas follow the new primary.
 //!
 //! @code
@@ -10,9 +10,9 @@
 //!   tenure_replica_start(replica, &err);
 //!   // Once per group: tenure_groups_create(), or the command `tenure group create`.
 //!
-//!   if (tenure_group_enter(gate, &permit) != TENURE_REASON_NONE) return redirect(client);
+//!   if (tenure_gate_enter(gate, &permit) != TENURE_REASON_NONE) return redirect(client);
 //!   uint64_t offset = write(batch, permit.epoch);
-//!   if (tenure_group_finish_at(&permit, offset, 5000) == TENURE_VERDICT_HELD)
+//!   if (tenure_permit_finish_at(&permit, offset, 5000) == TENURE_VERDICT_HELD)
 //!     acknowledge(client);
 //!   else report_unknown_outcome(client);
 //! @endcode
@@ -30,17 +30,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tenure::base::{Error, Result};
-use tenure::gate::RawGroupGate;
 use tenure::replication::{Replica, ReplicaOptions, ReplicaRole, RouteReplica, ShardLocation};
 
 use crate::args::{OutParameter, optional_text, options, text};
-use crate::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
-use crate::gate::GATE_LAYOUT_ID;
+use crate::base::{tenure_bytes, tenure_error, tenure_pair};
 use crate::groups::NAME_MAX;
 use crate::guard::{guard_blocking, guard_on};
 use crate::host_slot::{check_may_close, guard_free_with, in_host_callback};
 use crate::node::{NodeObject, tenure_node};
 use crate::owned::{Arena, OwnedOut, TextOut, json};
+use crate::permit_args::GateArg;
 use crate::replica_host::{HostCallbacks, REPLICA_HOST_MIN_SIZE, tenure_replica_host};
 use crate::schedule::{map_from_c, string_from_c};
 use crate::table::{self, HandleObject};
@@ -200,29 +199,24 @@ pub unsafe extern "C" fn tenure_replica_start(
     guard_on(replica.id, err, |r: &ReplicaObject| r.replica.start())
 }
 
-/// Returns the group's gate, for the inline functions of tenure/group_permit.h. The gate admits
+/// Returns the group's gate, for the functions of tenure/permit.h. The gate admits
 /// writes only while this node is the primary.
 ///
-/// Call it through the macro tenure_replica_gate(), which supplies the first argument.
-///
-/// @param gate_layout TENURE_GATE_LAYOUT_ID.
 /// @param replica Replica handle.
 /// @param out_gate Receives the gate, which remains usable for the lifetime of the process.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_ABI_MISMATCH. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_replica_gate_abi(
-    gate_layout: u64,
+pub unsafe extern "C" fn tenure_replica_gate(
     replica: tenure_replica,
-    out_gate: *mut RawGroupGate,
+    out_gate: *mut GateArg,
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(replica.id, err, |r: &ReplicaObject| {
-        check_abi("gate layout", gate_layout, GATE_LAYOUT_ID)?;
         let out = OutParameter::required(out_gate, "out_gate")?;
         // SAFETY: guaranteed by the caller.
-        unsafe { out.set(r.replica.gate().into()) };
+        unsafe { out.set(Some(r.replica.gate().untyped())) };
         Ok(())
     })
 }

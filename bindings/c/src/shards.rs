@@ -10,22 +10,20 @@
 //! @warning Experimental: this API may change in any release.
 
 use std::ffi::c_char;
-use std::mem::offset_of;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tenure::base::Result;
-use tenure::gate::{ROUTE_GATE_BITS, RawGroupGate, RouteCells, RouteState};
 use tenure::replication::{LoadWeights, ShardHost, ShardOptions, Shards};
 
 use crate::args::{OutParameter, optional_text, options, reserved, sized, text};
-use crate::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
-use crate::gate::GATE_LAYOUT_ID;
+use crate::base::{tenure_bytes, tenure_error, tenure_pair};
 use crate::groups::NAME_MAX;
 use crate::guard::{guard_blocking, guard_on};
 use crate::host_slot::{check_may_close, guard_free_with, in_host_callback};
 use crate::node::{NodeObject, tenure_node};
 use crate::owned::TextOut;
+use crate::permit_args::{GateArg, RoutesArg};
 use crate::replica_host::HostCallbacks;
 use crate::schedule::{map_from_c, string_from_c};
 use crate::shard_host::{SHARD_HOST_MIN_SIZE, require_shard_callbacks, tenure_shard_host};
@@ -268,65 +266,54 @@ pub extern "C" fn tenure_shards_free(shards: tenure_shards) {
     });
 }
 
-/// Returns the routing table for the inline functions of tenure/route.h, after checking that those
-/// functions use the library's memory layout.
+/// Returns the routing table for the functions of tenure/route.h.
 ///
-/// Call it through the macro tenure_shards_routes(), which supplies the first argument.
-///
-/// @param route_layout TENURE_ROUTE_LAYOUT_ID.
 /// @param shards Shards handle.
 /// @param out_routes Receives the table. It remains readable for the lifetime of the process. It
 ///   rejects all writes once the shards are closed, and also in a forked child.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_MISUSE if the shards were opened without `host`.
+/// @return #TENURE_ERR_MISUSE if the shards were opened without `host`.
 ///   Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_routes_abi(
-    route_layout: u64,
+pub unsafe extern "C" fn tenure_shards_routes(
     shards: tenure_shards,
-    out_routes: *mut *const RouteCells,
+    out_routes: *mut RoutesArg,
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| {
-        check_abi("routing table layout", route_layout, ROUTE_LAYOUT_ID)?;
         let out = OutParameter::required(out_routes, "out_routes")?;
-        let routes = s.0.routes()?.as_ptr();
+        let routes = Some(s.0.routes()?);
         // SAFETY: guaranteed by the caller.
         unsafe { out.set(routes) };
         Ok(())
     })
 }
 
-/// Returns a group's gate, for the inline functions of tenure/group_permit.h. Use it for writes to
+/// Returns a group's gate, for the functions of tenure/permit.h. Use it for writes to
 /// shards that the group does not own, such as deleting their data. Client writes use
 /// tenure_route_enter(), and incoming copies use tenure_shards_enter_copy().
 ///
-/// Call it through the macro tenure_shards_gate(), which supplies the first argument.
-///
-/// @param gate_layout TENURE_GATE_LAYOUT_ID.
 /// @param shards Shards handle.
 /// @param group Group name.
 /// @param out_gate Receives the gate, which remains usable for the lifetime of the process.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_INVALID_ARGUMENT if this node has no replica of
+/// @return #TENURE_ERR_INVALID_ARGUMENT if this node has no replica of
 ///   the group, or has not learned of its replica yet. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_gate_abi(
-    gate_layout: u64,
+pub unsafe extern "C" fn tenure_shards_gate(
     shards: tenure_shards,
     group: tenure_bytes,
-    out_gate: *mut RawGroupGate,
+    out_gate: *mut GateArg,
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| {
-        check_abi("gate layout", gate_layout, GATE_LAYOUT_ID)?;
         let out = OutParameter::required(out_gate, "out_gate")?;
         // SAFETY: guaranteed by the caller.
         let gate = s.0.gate(unsafe { text(group, "group", NAME_MAX)? })?;
         // SAFETY: guaranteed by the caller.
-        unsafe { out.set(gate.into()) };
+        unsafe { out.set(Some(gate.untyped())) };
         Ok(())
     })
 }
@@ -365,19 +352,6 @@ pub unsafe extern "C" fn tenure_shards_resign(
         out.map_or(Ok(()), |out| unsafe { out.put(primary.as_bytes()) })
     })
 }
-
-/// Fingerprint of the layout that inline code reads. Must equal `TENURE_ROUTE_LAYOUT_ID`.
-const ROUTE_LAYOUT_ID: u64 = GATE_LAYOUT_ID
-    ^ u64::from_be_bytes([
-        0,
-        0,
-        0,
-        RouteState::Open as u8,
-        ROUTE_GATE_BITS as u8,
-        offset_of!(RouteCells, shards) as u8,
-        offset_of!(RouteCells, words) as u8,
-        offset_of!(RouteCells, gates) as u8,
-    ]);
 
 /// # Safety
 /// As [`options`].

@@ -2,7 +2,7 @@
 //!
 //! A shared gate lives in memory that the host maps into all its processes. One process, the owner,
 //! opens a node and a gate, obtains the lease, and calls tenure_gate_share(). The workers call
-//! tenure_shared_gate_enter() in tenure/permit.h, and need no node and no thread. Each worker
+//! tenure_shared_gate_enter(), and need no node and no thread. Each worker
 //! counts its permits in its own slot. Whenever the owner waits for the writes in flight, for
 //! example in a drain, it also waits for the workers' permits. The owner's statistics include those
 //! permits too.
@@ -18,6 +18,9 @@ use tenure::gate::SharedGate;
 use crate::base::tenure_error;
 use crate::gate::{GateObject, tenure_gate};
 use crate::guard::{guard, guard_blocking, guard_or};
+use crate::ownership::{Owner, Rejection};
+use crate::permit::check;
+use crate::permit_args::PermitArg;
 
 /// Returns the size of a shared gate.
 ///
@@ -90,4 +93,47 @@ pub unsafe extern "C" fn tenure_shared_gate_reap(
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
     guard(err, || unsafe { SharedGate::from_raw(memory.cast()) }?.reap(slot))
+}
+
+/// Like tenure_gate_enter(), for a worker of a shared gate. Only the process that took a permit may
+/// end it: a forked child must discard its copy.
+///
+/// @param memory An initialized shared gate.
+/// @param slot This process's slot, from 0. Any number of its threads may use the slot.
+/// @param out_permit Receives the permit. After a rejection, it has already ended.
+/// @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection; #TENURE_REASON_CLOSED if
+///   the slot does not exist, or if the owner process has shut down its gate and no other process
+///   has become the owner.
+/// @note Thread-safe and non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shared_gate_enter(
+    memory: *mut c_void,
+    slot: u32,
+    out_permit: PermitArg,
+) -> i32 {
+    out_permit.fill(|| {
+        // SAFETY: guaranteed by the caller.
+        let gate = unsafe { SharedGate::from_raw(memory.cast()) }.map_err(|_| Rejection::CLOSED)?;
+        Ok(Owner::new(gate.enter(slot)?))
+    })
+}
+
+/// Like tenure_gate_check(), for a worker of a shared gate.
+///
+/// @param memory An initialized shared gate.
+/// @param out_epoch Receives the epoch; 0 if only an unsafe option admits writes. May be NULL.
+/// @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
+/// @note Thread-safe and non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shared_gate_check(
+    memory: *const c_void,
+    out_epoch: *mut u64,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        check(out_epoch, || {
+            let gate = SharedGate::from_raw(memory.cast_mut().cast());
+            Ok(gate.map_err(|_| Rejection::CLOSED)?.check()?)
+        })
+    }
 }

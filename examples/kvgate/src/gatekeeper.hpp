@@ -61,19 +61,19 @@ class Admission {
   explicit Admission(const char* rejection) : permit_(rejection) {}
   Admission(tenure::Permit permit, bool stamped) : permit_(std::move(permit)), stamped_(stamped) {}
   // A permit from the gate of a group.
-  explicit Admission(tenure::GroupPermit permit) : permit_(std::move(permit)) {}
+  explicit Admission(tenure::Permit permit) : permit_(std::move(permit)) {}
   // A permit for the data of an incoming migration.
-  explicit Admission(tenure::CopyPermit permit) : permit_(std::move(permit)) {}
+  explicit Admission(tenure::Permit permit) : permit_(std::move(permit)) {}
 
   explicit operator bool() const {
     if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return bool(*permit);
-    if (const auto* permit = std::get_if<tenure::GroupPermit>(&permit_)) return bool(*permit);
+    if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return bool(*permit);
     return !std::holds_alternative<const char*>(permit_);
   }
   // Reason for the rejection, in one word.
   const char* reason() const {
     if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return permit->reason_name();
-    if (const auto* permit = std::get_if<tenure::GroupPermit>(&permit_))
+    if (const auto* permit = std::get_if<tenure::Permit>(&permit_))
       return permit->reason_name();
     const auto* rejection = std::get_if<const char*>(&permit_);
     return rejection != nullptr ? *rejection : "";
@@ -81,8 +81,8 @@ class Admission {
   // Epoch to store with the write. 0 when the gate never had a lease, when its mode does not block
   // writes, and for replication writes.
   uint64_t epoch() const {
-    if (const auto* permit = std::get_if<tenure::GroupPermit>(&permit_)) return permit->epoch();
-    if (const auto* permit = std::get_if<tenure::CopyPermit>(&permit_)) return permit->epoch();
+    if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return permit->epoch();
+    if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return permit->epoch();
     const auto* permit = std::get_if<tenure::Permit>(&permit_);
     return permit != nullptr && stamped_ ? permit->epoch() : 0;
   }
@@ -94,15 +94,15 @@ class Admission {
   // Like finish(), for a write to a group that ends at `sequence`. In sync mode, first waits until
   // the in-sync replicas have confirmed it.
   bool finish_at(uint64_t sequence, std::chrono::milliseconds timeout) {
-    if (auto* permit = std::get_if<tenure::GroupPermit>(&permit_))
+    if (auto* permit = std::get_if<tenure::Permit>(&permit_))
       return permit->finish_at(sequence, timeout) == tenure::Verdict::Held;
-    auto* permit = std::get_if<tenure::CopyPermit>(&permit_);
+    auto* permit = std::get_if<tenure::Permit>(&permit_);
     return permit != nullptr && permit->finish_at(sequence, timeout) == tenure::Verdict::Held;
   }
   // Ends a command of a group that turned out to change nothing, such as the deletion of a missing
   // key. Its reply depends on what it has read, so this returns whether the lease is still valid.
   bool nothing_written() {
-    auto* permit = std::get_if<tenure::GroupPermit>(&permit_);
+    auto* permit = std::get_if<tenure::Permit>(&permit_);
     if (permit == nullptr) return false;
     const bool is_valid = permit->precommit();
     permit->nothing_written();
@@ -110,12 +110,12 @@ class Admission {
   }
   // Tells the group, if there is one, that RocksDB could not complete the write.
   void storage_failed() {
-    if (auto* permit = std::get_if<tenure::GroupPermit>(&permit_)) permit->storage_failed();
-    if (auto* permit = std::get_if<tenure::CopyPermit>(&permit_)) permit->storage_failed();
+    if (auto* permit = std::get_if<tenure::Permit>(&permit_)) permit->storage_failed();
+    if (auto* permit = std::get_if<tenure::Permit>(&permit_)) permit->storage_failed();
   }
 
  private:
-  std::variant<const char*, tenure::Permit, tenure::GroupPermit, tenure::CopyPermit> permit_;
+  std::variant<const char*, tenure::Permit, tenure::Permit, tenure::Permit> permit_;
   bool stamped_ = false;
 };
 

@@ -68,11 +68,11 @@ Admission Sharding::enter_all() {
 }
 
 Admission Sharding::enter_internal(std::string_view group) {
-  const tenure::Result<tenure::GroupGate> gate = shards_->gate(group);
+  const tenure::Result<tenure::GateRef> gate = shards_->gate(group);
   return gate ? Admission(gate->enter()) : Admission("no_group");
 }
 
-tenure::Result<tenure::CopyPermit> Sharding::enter_copy(uint64_t migration, uint64_t epoch) {
+tenure::Result<tenure::Permit> Sharding::enter_copy(uint64_t migration, uint64_t epoch) {
   return shards_->enter_copy(migration, epoch, kCopyAdmissionTimeout);
 }
 
@@ -99,7 +99,7 @@ bool Sharding::may_read(int slot, bool from_replica, uint64_t& stamp) {
 }
 
 bool Sharding::is_primary() {
-  const tenure::Result<tenure::GroupGate> gate = shards_->gate(server_.failover()->group());
+  const tenure::Result<tenure::GateRef> gate = shards_->gate(server_.failover()->group());
   return gate && gate->check();
 }
 

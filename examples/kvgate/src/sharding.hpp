@@ -32,7 +32,7 @@ class Sharding final : public Group {
   // Requests a permit for the server's own writes to slots that the group does not own.
   Admission enter_internal(std::string_view group);
   // Requests a permit for the data of a migration. `epoch` is the source primary's epoch.
-  tenure::Result<tenure::CopyPermit> enter_copy(uint64_t migration, uint64_t epoch);
+  tenure::Result<tenure::Permit> enter_copy(uint64_t migration, uint64_t epoch);
   // Returns the slots of this server's group.
   std::vector<SlotRange> slots();
   // Lines for INFO. Blocks on the ledger.

@@ -54,7 +54,7 @@ void SlotReceiver::run() {
 }
 
 std::string SlotReceiver::with_permit(const std::function<std::string(PermittedWrites&)>& action) {
-  tenure::Result<tenure::CopyPermit> permit =
+  tenure::Result<tenure::Permit> permit =
       server_.sharding().enter_copy(request_.migration, request_.epoch);
   if (!permit) return std::string(permit.error().message());
   const Storage::Use in_use = server_.storage().use();

@@ -72,13 +72,13 @@ class GatedDB {
   }
 
   /// Sets the gate of a replica group. Call it once, before Replica::start(). With
-  /// GroupGate::standalone(), the database accepts both local and replicated writes.
+  /// GateRef::standalone(), the database accepts both local and replicated writes.
   /// @param gate The gate.
   /// @param timeout Maximum time that a write waits for the replicas.
-  void set_gate(GroupGate gate, milliseconds timeout = std::chrono::seconds(5)) {
+  void set_gate(GateRef gate, milliseconds timeout = std::chrono::seconds(5)) {
     gate_ = gate;
     timeout_ = timeout;
-    if (gate.get().private_cell == GroupGate::standalone().get().private_cell) role_ = Role::Any;
+    if (gate.get().private_cell == GateRef::standalone().get().private_cell) role_ = Role::Any;
   }
 
   /// Sets a gate that heartbeats or Gate::hold() keep open. Call it once, before any change of
@@ -182,7 +182,7 @@ class GatedDB {
   template <class AnyPermit>
   rocksdb::Status write(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch,
                         const AnyPermit& permit, uint64_t* offset = nullptr) {
-    // A CopyPermit exists only once it has been granted.
+    // A Permit exists only once it has been granted.
     if constexpr (std::is_constructible_v<bool, AnyPermit>) {
       if (!permit) return rejected("the permit was denied or has ended");
     }
@@ -486,7 +486,7 @@ class GatedDB {
   rocksdb::Status write_in_scope(const Write& write) {
     // This also orders the read of `gate_` after set_gate().
     if (!has_role(Role::Primary)) return not_primary();
-    if (const GroupGate* gate = std::get_if<GroupGate>(&gate_)) return write_to_group(*gate, write);
+    if (const GateRef* gate = std::get_if<GateRef>(&gate_)) return write_to_group(*gate, write);
     const GateRef* const gate = std::get_if<GateRef>(&gate_);
     if (gate == nullptr) return rocksdb::Status::InvalidArgument("call set_gate() before writing");
     Scope scope(*gate);
@@ -495,7 +495,7 @@ class GatedDB {
     return scope.finish() == Verdict::Held ? rocksdb::Status::OK() : uncertain();
   }
 
-  rocksdb::Status write_to_group(GroupGate gate, const Write& write) {
+  rocksdb::Status write_to_group(GateRef gate, const Write& write) {
     GroupScope scope(gate);
     if (!scope.precommit()) return rejected(scope.reason_name());
     uint64_t offset = 0;
@@ -560,7 +560,7 @@ class GatedDB {
     return status.ok() && has_failed() ? failed() : status;
   }
 
-  std::variant<std::monostate, GroupGate, GateRef> gate_;
+  std::variant<std::monostate, GateRef, GateRef> gate_;
   milliseconds timeout_{};
   // Serializes resync() and the changes of role. It is locked before `mutex_`.
   std::mutex role_mutex_;

@@ -102,7 +102,7 @@ impl<const MUTANT: u8> ModelledGate<MUTANT> {
     }
 
     fn extend(&self, end: u64) {
-        protocol::extend(&self.cell.boottime, end - 1, end - 1, end - 1);
+        protocol::extend(&self.cell.boottime, end - 1, end - 1);
     }
 
     /// Returns the current phase's counters, as accessed by the slot's owner.

@@ -1,6 +1,7 @@
 //! Tests of permits, write classes, modes, drains and closing.
 
 use super::*;
+use crate::gate::writer::{enter, finish, leave, precommit};
 
 #[test]
 fn mode_change_is_immediate_and_log_only_counts() {
@@ -194,12 +195,12 @@ fn rejections_are_reported_at_most_once_a_second() {
 fn permit_is_released_exactly_once() {
     let mut r = rig(&[]);
     r.grant(1, 1_000).unwrap();
-    let mut raw = enter_slow(r.publisher.cell(), WriteClass::Client).unwrap();
+    let mut raw = enter(r.publisher.cell(), WriteClass::Client).unwrap();
     assert_eq!(
-        (finish_slow(&mut raw), finish_slow(&mut raw), precommit_slow(&raw)),
+        (finish(&mut raw), finish(&mut raw), precommit(&raw)),
         (Verdict::Held, Verdict::Uncertain, Verdict::Uncertain)
     );
-    leave_slow(&mut raw);
+    leave(&mut raw);
     assert_eq!(r.status().in_flight, 0);
     drop(r.enter().unwrap());
     assert_eq!((r.status().in_flight, r.status().permits), (0, 2));
@@ -225,7 +226,7 @@ fn gates_are_closed_in_a_forked_child() {
     let mut r = rig(&[]);
     r.grant(1, 60_000).unwrap();
     let mut disabled = rig(&[("gate.mode", "disabled")]);
-    let mut permit = enter_slow(r.publisher.cell(), WriteClass::Client).unwrap();
+    let mut permit = enter(r.publisher.cell(), WriteClass::Client).unwrap();
     let (cell, other) = (r.publisher.cell(), disabled.publisher.cell());
     // SAFETY: the child only accesses gates, then exits without running any other test code.
     #[allow(unsafe_code)]
@@ -234,7 +235,7 @@ fn gates_are_closed_in_a_forked_child() {
         let closed = cell.enter().is_err_and(|r| r == DenialReason::Forked)
             && other.enter().is_err_and(|r| r == DenialReason::Forked)
             && cell.check().is_err_and(|r| r == DenialReason::Forked)
-            && finish_slow(&mut permit) == Verdict::Uncertain;
+            && finish(&mut permit) == Verdict::Uncertain;
         // SAFETY: as above.
         #[allow(unsafe_code)]
         unsafe {
@@ -248,6 +249,6 @@ fn gates_are_closed_in_a_forked_child() {
         libc::waitpid(child, &mut code, 0)
     };
     assert_eq!(code, 0);
-    assert_eq!(finish_slow(&mut permit), Verdict::Held, "the parent is unaffected");
+    assert_eq!(finish(&mut permit), Verdict::Held, "the parent is unaffected");
     disabled.publisher.close(&mut Vec::new());
 }

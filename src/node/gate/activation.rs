@@ -48,6 +48,7 @@ impl Gate {
         safe.set("gate.trust_receipt", "false")?;
         let gate = Gate::open(registry, session, &gate_of_group(group), &safe)?;
         gate.state.is_managed.store(true, SeqCst);
+        gate.cell().mark_as_group();
         Ok(gate)
     }
 

@@ -107,7 +107,7 @@ impl Gate {
         self.state.name()
     }
 
-    /// Returns the shared cell that the inline hot path reads. The cell remains valid for the
+    /// Returns the shared cell that the hot path reads. The cell remains valid for the
     /// lifetime of the process, and denies all writes after [`Gate::close`].
     pub fn cell(&self) -> GateRef {
         self.state.cell

@@ -15,10 +15,10 @@ use super::shards::{Shards, no_replica_error};
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Result, Status, Token};
 use crate::gate::{
-    GroupGate, GroupPermit, Permit, PermitSnapshot, ReplicaWaiter, RouteDenial, Verdict,
-    WriteCallback, WriteClass, wait_for_verdict,
+    GroupGate, GroupPermit, Permit, PermitSnapshot, PermitView, ReplicaWaiter, RouteDenial,
+    Verdict, WriteCallback, WriteClass, wait_for_verdict,
 };
-use crate::ledger::replication::{LogPosition, Migration, ReplicaId, ReplicationMode};
+use crate::ledger::replication::{LogPosition, Migration, Persistence, ReplicaId, ReplicationMode};
 use crate::node::Gate;
 use crate::node::wake::WakeSignal;
 use crate::replication::{
@@ -109,7 +109,7 @@ impl GroupWrites {
         Duration::ZERO
     }
 
-    /// Publishes the rule to the tracker and to the inline write path. Returns the writes that
+    /// Publishes the rule to the tracker and to the write path. Returns the writes that
     /// complete as a result.
     fn set_rule(&self, rule: Option<AckRule>) -> Vec<WriteCompletion> {
         let async_epoch = match &rule {
@@ -198,6 +198,8 @@ impl PendingWrites {
             }
         }
         for (group, writes) in groups {
+            let persistence = driver.table().group(group).map(|row| row.settings.persistence);
+            writes.gate.cell().set_requires_sync(persistence == Some(Persistence::Fsync));
             completed.extend(writes.set_rule(driver.ack_rule(group)));
         }
         completed
@@ -277,6 +279,12 @@ impl CopyPermit {
     /// Returns the target group's epoch, to store with the data.
     pub fn epoch(&self) -> u64 {
         self.permit.epoch()
+    }
+
+    /// See [`Permit::view`].
+    #[doc(hidden)]
+    pub fn view(&self) -> PermitView {
+        self.permit.view()
     }
 
     /// Returns the name of the target group.

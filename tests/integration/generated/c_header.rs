@@ -7,9 +7,10 @@ use crate::root;
 
 /// Each generated header, the headers it includes, and its modules in `bindings/c`. The first
 /// module's comment becomes the header's introduction.
-const HEADERS: [(&str, &str, &str); 18] = [
+const HEADERS: [(&str, &str, &str); 20] = [
     ("base", "", "base status error owned log inject"),
     ("reason", "", "reason"),
+    ("permit", "base reason", "permit"),
     ("node", "base reason", "node event"),
     ("session", "node", "session"),
     ("lock", "session", "lock holders election"),
@@ -23,7 +24,8 @@ const HEADERS: [(&str, &str, &str); 18] = [
     ("orchestrator", "lock_service", "orchestrator schedule orchestrator_host task"),
     ("themis", "orchestrator", "themis"),
     ("groups", "node", "groups servers"),
-    ("replica", "group_permit groups", "replica replica_host replica_writes"),
+    ("replica", "groups permit", "replica replica_host replica_writes"),
+    ("route", "permit", "route"),
     (
         "shards",
         "replica route",
@@ -35,6 +37,14 @@ const HEADERS: [(&str, &str, &str); 18] = [
 /// Structs that the caller initializes, besides those named `*_opts`.
 const INITIALIZED: &str = "heartbeat heartbeat_reply gate_state lock_service schedule task_spec \
     task_info replica_host shard_host group_spec catalog_step catalog_committed catalog_object";
+
+/// Types of the library that C sees as pointers.
+const POINTER_TYPES: &[(&str, &str)] = &[
+    ("BorrowArg", "tenure_borrow *"),
+    ("GateArg", "const tenure_gate_ref *"),
+    ("PermitArg", "tenure_permit *"),
+    ("RoutesArg", "const tenure_routes *"),
+];
 
 const GENERATED: &str = "Generated from bindings/c/src by `make fix`. Do not edit.";
 
@@ -81,14 +91,14 @@ fn initializer(name: &str, body: &str) -> String {
     format!("\n/** The defaults of #{name}. */\n#define {upper}_INIT \\\n  {{{rows}}}\n")
 }
 
-/// Returns the macros that call the `*_abi` functions with this header's ABI version or layout.
+/// Returns the macros that call the `*_abi` functions with this header's ABI version.
 fn abi_macros(source: &str) -> String {
     let mut text = String::new();
     for function in source.split("extern \"C\" fn ").skip(1) {
         let (name, parameters) = function.split_once('(').unwrap();
         let Some(public) = name.strip_suffix("_abi") else { continue };
         let first = parameters.split_once(':').unwrap().0.trim();
-        let argument = first.replace("layout", "layout_id").to_uppercase();
+        let argument = first.to_uppercase();
         let call = format!("{name}(TENURE_{argument}, __VA_ARGS__)");
         write!(text, "\n/** See {name}(). */\n#define {public}(...) \\\n  {call}\n").unwrap();
     }
@@ -123,11 +133,10 @@ fn declarations(modules: &str) -> String {
     let mut text = String::from_utf8(bytes)
         .unwrap()
         .replace("TENURE_STATUS_OK", "TENURE_OK")
-        .replace("TENURE_STATUS_", "TENURE_ERR_")
-        .replace("GateCell *", "tenure_gate_cell *")
-        .replace("RawGroupGate *", "tenure_group_gate *")
-        .replace("RawGroupPermit *", "tenure_group_permit *")
-        .replace("RouteCells *", "tenure_routes *");
+        .replace("TENURE_STATUS_", "TENURE_ERR_");
+    for (rust, c) in POINTER_TYPES {
+        text = text.replace(&format!("{rust} "), c);
+    }
     for (name, body) in items(&sources, "struct") {
         if name.ends_with("_opts") || INITIALIZED.split(' ').any(|s| name == format!("tenure_{s}"))
         {
@@ -273,39 +282,39 @@ fn minimal_build_has_a_stub_for_every_omitted_function() {
 
 #[test]
 fn every_function_documents_its_parameters_result_and_thread_rules() {
-    let inline = ["permit", "group_permit", "route"].map(|name| {
-        std::fs::read_to_string(root().join(format!("include/tenure/{name}.h"))).unwrap()
-    });
-    let text = all_declarations() + &inline.concat();
-    let types =
-        ["int32_t ", "uint32_t ", "uint64_t ", "int ", "void ", "size_t ", "bool ", "const char *"];
+    let text = all_declarations();
+    let types = [
+        "int32_t ",
+        "uint32_t ",
+        "uint64_t ",
+        "int ",
+        "void ",
+        "size_t ",
+        "bool ",
+        "const char *",
+        "const tenure_gate_ref *",
+    ];
     let (mut documented, mut missing) = (0, Vec::new());
     for (doc, code) in text.split("/**").skip(1).filter_map(|block| block.split_once("*/\n")) {
         // Indented declarations are struct fields.
-        let (is_inline, code) = (
-            code.starts_with("TENURE_GATE_INLINE "),
-            code.trim_start_matches("TENURE_GATE_INLINE "),
-        );
         let Some(rest) = types.iter().find_map(|kind| code.strip_prefix(kind)) else { continue };
         let (name, rest) = rest.split([';', '{']).next().unwrap().split_once('(').unwrap();
-        documented += usize::from(!is_inline);
+        documented += 1;
         let list = rest.replace("(*free)(void *user)", "free");
         let parameters = list.trim_end_matches([')', ' ']).split(',').filter(|p| *p != "void");
         let names = parameters.map(|p| p.rsplit([' ', '*']).next().unwrap());
         let mut tags: Vec<_> = names.map(|name| format!("\n * @param {name} ")).collect();
         assert_eq!(doc.matches("@param").count(), tags.len(), "{name}");
         tags.extend((!code.starts_with("void ")).then(|| "@return ".to_owned()));
-        // The inline headers state the thread rules once, for all their functions.
-        tags.extend((!is_inline).then(|| "@note ".to_owned()));
+        tags.push("@note ".to_owned());
         missing.extend(
             tags.iter().filter(|tag| !doc.contains(*tag)).map(|tag| format!("{name}: {tag}")),
         );
     }
     assert!(missing.is_empty(), "{missing:#?}");
     let exported = std::fs::read_to_string(root().join("tests/abi/symbols.txt")).unwrap();
-    let is_internal = |name: &&str| name.contains("_slow_v") || name.contains("_thread_index_v");
     // `tenure_test_inject` is documented but not released.
-    assert_eq!(documented, exported.lines().filter(|name| !is_internal(name)).count() + 1);
+    assert_eq!(documented, exported.lines().count() + 1);
 }
 
 #[test]

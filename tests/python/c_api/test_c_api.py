@@ -232,11 +232,11 @@ def test_scope_passes_its_permit_to_storage(prefix, tmp_path):
 
 
 C_GROUP_WRITE = """#include <tenure/shards.h>
-void f(tenure_replica r, tenure_group_gate g, tenure_group_permit *p, tenure_route_permit *routed,
-       const tenure_gate_cell *cell, tenure_gate_permit *plain) {
-  tenure_replica_gate(r, &g, 0); tenure_group_enter(g, p); tenure_group_finish_at(p, 1, 0);
-  tenure_gate_finish(p); // error
-  tenure_gate_finish(&routed->group); // error
+void f(tenure_replica r, const tenure_gate_ref *g, tenure_permit *p, tenure_permit *routed,
+       const tenure_gate_ref *cell, tenure_permit *plain) {
+  tenure_replica_gate(r, &g, 0); tenure_gate_enter(g, p); tenure_permit_finish_at(p, 1, 0);
+  tenure_permit_finish(p, 0); // error
+  tenure_permit_finish(&routed->group, 0); // error
   tenure_route_finish(routed); // error
   tenure_gate_enter(g, plain); // error
   tenure_gate_enter_class(g, TENURE_WRITE_CLASS_BOOTSTRAP, plain); // error

@@ -1,6 +1,7 @@
-//! Full implementations of enter, check, finish and leave, covering every mode, clock and write
-//! class. Rust calls them directly. The inline functions in `tenure/permit.h` call them when the
-//! fast path does not apply. Rejections are counted only here.
+//! The writer's side of the gate: enter, check, finish and leave.
+//!
+//! The functions `try_*` are the *fast path*: the protocol, specialized for the common case. They
+//! change nothing if it does not apply. The others cover every mode, clock and write class.
 //!
 //! A permit is normally counted in its thread's slot. An *untracked* permit (`slot == 0`) is not
 //! counted, so a drain does not wait for it.
@@ -40,16 +41,78 @@ fn active_clock(cell: &GateCell) -> (&DeadlineWindow, impl Fn() -> u64 + '_, u32
     (window, read, kind)
 }
 
+/// Returns the deadlines and the clock of a mode that has a fast path.
+#[inline(always)]
+fn fast_clock(cell: &GateCell, cell_mode: u32) -> (&DeadlineWindow, impl Fn() -> u64 + '_) {
+    let window = if cell_mode == mode::TSC { &cell.tsc } else { &cell.boottime };
+    let read = move || match cell_mode {
+        mode::TSC => calibration::ticks(),
+        _ => region::boottime(cell.clock.load(Relaxed)).unwrap_or(FAILED_READ),
+    };
+    (window, read)
+}
+
+/// Admits a client write, if the gate is open and this thread has a slot of its own.
+#[inline(always)]
+pub(super) fn try_enter(cell: GateRef) -> Option<RawPermit> {
+    match cell.fields().mode.load(Relaxed) {
+        mode::BOOTTIME => try_enter_as(cell, mode::BOOTTIME),
+        mode::TSC => try_enter_as(cell, mode::TSC),
+        mode::DISABLED => Some(RawPermit::uncounted(cell, mode::DISABLED)),
+        _ => None,
+    }
+}
+
+#[inline(always)]
+fn try_enter_as(cell: GateRef, cell_mode: u32) -> Option<RawPermit> {
+    let fields = cell.fields();
+    let (offset, counters) = region::own_counters(cell, fields.phase.load(Relaxed))?;
+    let (window, clock) = fast_clock(fields, cell_mode);
+    let epoch = protocol::admit(fields, window, SlotAccess::Own(counters), false, clock)?;
+    Some(RawPermit::counted(cell, epoch, offset, cell_mode))
+}
+
+/// Releases a permit and returns true, if its verdict is `Held` and this thread has taken it.
+#[inline(always)]
+pub(super) fn try_finish(permit: &mut RawPermit) -> bool {
+    let Some(cell) = permit.cell() else { return false };
+    let is_held = match permit.mode {
+        mode::BOOTTIME => try_finish_as(cell, permit, mode::BOOTTIME).is_some(),
+        mode::TSC => try_finish_as(cell, permit, mode::TSC).is_some(),
+        mode::DISABLED => cell.fields().mode.load(Relaxed) == mode::DISABLED,
+        _ => false,
+    };
+    if is_held {
+        permit.mark_released();
+    }
+    is_held
+}
+
+#[inline(always)]
+fn try_finish_as(cell: GateRef, permit: &RawPermit, cell_mode: u32) -> Option<()> {
+    let (offset, counters) = region::own_counters(cell, permit.slot & PHASE)?;
+    if offset != permit.slot {
+        return None;
+    }
+    let (window, clock) = fast_clock(cell.fields(), cell_mode);
+    let margin = protocol::verdict(cell.fields(), window, permit.epoch, clock)?;
+    if cell_mode != mode::TSC {
+        record_margin(counters, Some(margin));
+    }
+    // As in `protocol::finish`, the verdict comes first.
+    SlotAccess::Own(counters).leave();
+    Some(())
+}
+
 /// Requests a permit for a write.
 ///
 /// # Errors
 /// The reason the write was rejected.
-#[inline]
-pub fn enter_slow(cell: GateRef, class: WriteClass) -> Result<RawPermit, DenialReason> {
+pub(super) fn enter(cell: GateRef, class: WriteClass) -> Result<RawPermit, DenialReason> {
     enter_slot(cell, class, threads::thread_index)
 }
 
-/// Like [`enter_slow`], but counts the permit in the 1-based slot that `index` returns.
+/// Like [`enter`], but counts the permit in the 1-based slot that `index` returns.
 #[inline]
 pub(super) fn enter_slot(
     cell: GateRef,
@@ -78,10 +141,7 @@ pub(super) fn enter_slot(
             needs_memory_fence,
             &clock,
         ) {
-            // Releasing a shared slot needs an atomic increment, which the inline C code cannot do.
-            // `LIBRARY` mode makes that code call the library to finish this permit.
-            let mode = if region::is_owned(cell, offset) { cell_mode } else { mode::LIBRARY };
-            return Ok(RawPermit::counted(cell, epoch, offset, mode));
+            return Ok(RawPermit::counted(cell, epoch, offset, cell_mode));
         }
         // Retry if the publisher switched clocks during the check.
         if fields.kind.load(Acquire) == kind {
@@ -144,7 +204,8 @@ fn denial_reason(fields: &GateCell) -> DenialReason {
 ///
 /// # Errors
 /// The reason a write would be rejected.
-pub fn check_slow(cell: GateRef) -> Result<u64, DenialReason> {
+#[inline]
+pub(super) fn check(cell: GateRef) -> Result<u64, DenialReason> {
     let fields = cell.fields();
     let cell_mode = fields.mode.load(Relaxed);
     match cell_mode {
@@ -166,7 +227,7 @@ pub fn check_slow(cell: GateRef) -> Result<u64, DenialReason> {
 }
 
 /// Returns the verdict the write would get if it completed now, without releasing the permit.
-pub fn precommit_slow(permit: &RawPermit) -> Verdict {
+pub(super) fn precommit(permit: &RawPermit) -> Verdict {
     permit.cell().map_or(Verdict::Uncertain, |cell| compute_verdict(cell.fields(), permit).0)
 }
 
@@ -174,7 +235,6 @@ pub fn precommit_slow(permit: &RawPermit) -> Verdict {
 /// lease. In log-only mode, late writes are also reported as [`Verdict::Held`].
 fn compute_verdict(fields: &GateCell, permit: &RawPermit) -> (Verdict, bool) {
     match fields.mode.load(Relaxed) {
-        _ if permit.mode == mode::EMPTY => (Verdict::Held, false),
         mode::WIPED | mode::SHUT => (Verdict::Uncertain, true),
         mode::DISABLED => (Verdict::Held, false),
         mode::LOG_ONLY => (Verdict::Held, permit.slot != 0 && margin(fields, permit).is_none()),
@@ -208,6 +268,7 @@ fn margin(fields: &GateCell, permit: &RawPermit) -> Option<u64> {
 /// Records the minimum margin. The *margin* is the time that a write had left until its deadline.
 /// The counter holds the margin's bitwise complement, so a larger value means a smaller margin.
 /// Concurrent updates can lose a sample, which is acceptable for a statistic.
+#[inline(always)]
 fn record_margin(counters: &PermitCounters, margin: Option<u64>) {
     if let Some(closeness) = margin.map(|m| !m).filter(|c| *c > counters.closest.load(Relaxed)) {
         counters.closest.store(closeness, Relaxed);
@@ -216,8 +277,7 @@ fn record_margin(counters: &PermitCounters, margin: Option<u64>) {
 
 /// Releases the permit of a completed write and returns the verdict. An already released permit
 /// yields [`Verdict::Uncertain`].
-#[inline]
-pub fn finish_slow(permit: &mut RawPermit) -> Verdict {
+pub(super) fn finish(permit: &mut RawPermit) -> Verdict {
     let Some(cell) = permit.cell() else { return Verdict::Uncertain };
     let fields = cell.fields();
     let (verdict, late) = match permit_slot(cell, permit) {
@@ -232,7 +292,7 @@ pub fn finish_slow(permit: &mut RawPermit) -> Verdict {
 }
 
 /// Releases the permit of an abandoned write, without a verdict.
-pub fn leave_slow(permit: &mut RawPermit) {
+pub(super) fn leave(permit: &mut RawPermit) {
     if let Some(slot) = permit.cell().and_then(|cell| permit_slot(cell, permit)) {
         slot.leave();
     }

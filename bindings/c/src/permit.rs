@@ -1,0 +1,557 @@
+//! The write path: decides whether this process may acknowledge a write. The same code is correct
+//! for a plain gate, for a replica group in either mode, and for shards.
+//!
+//! @code
+//!   tenure_permit permit;
+//!   int32_t reason = tenure_gate_enter(gate, &permit);
+//!   if (reason != TENURE_REASON_NONE) return reject(client, tenure_reason_name(reason));
+//!   if (!append(batch, permit.epoch, &offset)) {
+//!     tenure_permit_storage_failed(&permit);
+//!     return report_error(client);
+//!   }
+//!   if (tenure_permit_finish_at(&permit, offset, 5000) == TENURE_VERDICT_HELD)
+//!     acknowledge(client);
+//!   else
+//!     report_unknown_outcome(client);
+//! @endcode
+//!
+//! Guarantee. A write whose verdict is #TENURE_VERDICT_HELD completed while the lease was provably
+//! valid, and has the replication that its group's mode requires. A write can still reach storage
+//! or a replica after the lease has expired. Such a write carries the old epoch, and is rejected
+//! wherever the new epoch is known; see tenure_gate_check_epoch().
+//!
+//! Ownership. Whoever enters the gate owns the permit, and must end it: by finishing it, or with
+//! tenure_permit_leave() or tenure_permit_storage_failed(). Ending it again, or ending a zeroed
+//! permit, is harmless and yields #TENURE_VERDICT_UNCERTAIN. Only the owner gets a verdict. A
+//! storage layer borrows the permit, and records what it has written. A permit that is not borrowed
+//! may be moved with memcpy(), if the original is not used again. Never use two copies of a permit
+//! or a borrow.
+//!
+//! Threads. Any thread may use any gate. A permit or a borrow belongs to one thread at a time.
+//! Unless a write must wait for replicas, no function locks, allocates or makes a system call,
+//! except in a thread's first write, in its first binding of a gate, and to log a misuse. All may
+//! be called from a callback. None is async-signal-safe.
+//!
+//! fork(). In a forked child, the parent's gates reject writes with #TENURE_REASON_FORKED, and
+//! in-flight writes are uncertain. The child may open its own gates, or use a shared gate; see
+//! tenure/shared_gate.h.
+
+use std::ffi::{c_char, c_void};
+use std::time::Duration;
+
+use tenure::gate::{DenialReason, GateRef, RouteDenial, Verdict, WriteClass};
+
+use crate::args::{OutParameter, UserPointer};
+use crate::foreign;
+use crate::guard::{guard_or_poison, guard_write};
+use crate::host_slot::as_host_callback;
+use crate::log::check_may_block;
+use crate::ownership::{Borrower, Ending, Owner, Rejection, Written, borrow_bound};
+use crate::permit_args::{BorrowArg, GateArg, PermitArg};
+use crate::reason::{tenure_borrow_for, tenure_reason, verdict_to_c};
+
+/// Gate property: the gate belongs to a replica group.
+pub const TENURE_GATE_IN_GROUP: u32 = 1;
+
+/// Gate property: the group's `persistence` is `fsync`, so a server must sync a write before it
+/// finishes, confirms or reports the write.
+pub const TENURE_GATE_REQUIRES_SYNC: u32 = 2;
+
+/// A gate as writers see it, from tenure_gate_ref_of() or tenure_replica_gate(). A pointer to it
+/// stays valid for the lifetime of the process, and rejects all writes once the gate has been shut
+/// down. So does NULL.
+pub struct tenure_gate_ref {
+    _opaque: (),
+}
+
+/// Permission for the writes of one request, in memory that the caller provides. A drain, and thus
+/// a switchover, waits until the permit has ended.
+#[repr(C)]
+pub struct tenure_permit {
+    /// The epoch to store with the write. 0 if the write was admitted without a lease: by an unsafe
+    /// option, or as a replication or bootstrap write. Then store no epoch, not an earlier one.
+    pub epoch: u64,
+    /// Private.
+    pub opaque: [u64; 15],
+}
+
+/// One write under a permit that someone else owns. End the borrow before the permit ends or moves;
+/// otherwise the verdict is uncertain. The permit's memory must outlive the borrow.
+#[repr(C)]
+pub struct tenure_borrow {
+    /// See #tenure_permit.
+    pub epoch: u64,
+    /// Private.
+    pub opaque: [u64; 7],
+}
+
+const _: () = {
+    assert!(size_of::<Owner>() <= size_of::<tenure_permit>());
+    assert!(align_of::<Owner>() == align_of::<tenure_permit>());
+    assert!(size_of::<Borrower>() <= size_of::<tenure_borrow>());
+    assert!(align_of::<Borrower>() == align_of::<tenure_borrow>());
+    assert!(size_of::<GateArg>() == size_of::<*const tenure_gate_ref>());
+};
+
+/// Receives the #tenure_verdict of a write, exactly once and with no library lock held. The
+/// callback runs inside the call that finishes the write, inside the call that records a replica's
+/// confirmation, or on a library thread. It should not block, and must not call longjmp or exit its
+/// thread.
+pub type tenure_write_fn = Option<unsafe extern "C-unwind" fn(user: *mut c_void, verdict: i32)>;
+
+/// Returns a gate for a server that is configured without Tenure, so that it can keep the same
+/// write path.
+///
+/// @return A gate that admits every write, with epoch 0.
+/// @note Thread-safe and non-blocking.
+#[unsafe(no_mangle)]
+pub extern "C" fn tenure_gate_standalone() -> GateArg {
+    Some(GateRef::standalone())
+}
+
+/// Requests a new permit for a client write.
+///
+/// @param gate The gate.
+/// @param out_permit Receives the permit. After a rejection, it has already ended.
+/// @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
+/// @note Thread-safe and non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_gate_enter(gate: GateArg, out_permit: PermitArg) -> i32 {
+    if out_permit.is_valid()
+        && let Some(permit) = gate.and_then(GateRef::try_enter)
+    {
+        return out_permit.fill(|| Ok(Owner::new(permit)));
+    }
+    enter(gate, WriteClass::Client as u32, out_permit)
+}
+
+/// Like tenure_gate_enter(), for a write of any class. In a replica group, a replication or
+/// bootstrap write gets no verdict: end its permit with tenure_permit_leave().
+///
+/// @param gate The gate.
+/// @param write_class A #tenure_write_class.
+/// @param out_permit Receives the permit. After a rejection, it has already ended.
+/// @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
+/// @note Thread-safe and non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_gate_enter_class(
+    gate: GateArg,
+    write_class: u32,
+    out_permit: PermitArg,
+) -> i32 {
+    enter(gate, write_class, out_permit)
+}
+
+/// Tests whether a client write would be admitted now. Use it for reads that only the lease holder
+/// may serve, and to reject requests early. It updates no counter, and a drain does not wait for
+/// the caller.
+///
+/// @param gate The gate.
+/// @param out_epoch Receives the epoch; 0 if only an unsafe option admits writes. May be NULL.
+/// @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
+/// @note Thread-safe and non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_gate_check(gate: GateArg, out_epoch: *mut u64) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    unsafe { check(out_epoch, || Ok(gate.ok_or(Rejection::CLOSED)?.check()?)) }
+}
+
+/// Checks whether the epoch of a received record is stale, for example on a replica. The check and
+/// the write of that record must be one atomic step.
+///
+/// @param gate The gate.
+/// @param epoch Epoch of the record.
+/// @return 0 if `epoch` is at least the highest epoch seen; otherwise that highest epoch, or
+///   UINT64_MAX if `gate` is NULL.
+/// @note Thread-safe and non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_gate_check_epoch(gate: GateArg, epoch: u64) -> u64 {
+    gate.map_or(u64::MAX, |gate| gate.check_epoch(epoch).err().unwrap_or(0))
+}
+
+/// Returns what a storage layer needs to know about a gate.
+///
+/// @param gate The gate.
+/// @return A bitwise OR of TENURE_GATE_IN_GROUP and TENURE_GATE_REQUIRES_SYNC.
+/// @note Thread-safe and non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_gate_properties(gate: GateArg) -> u32 {
+    let mut properties = 0;
+    if gate.is_some_and(GateRef::is_group) {
+        properties |= TENURE_GATE_IN_GROUP;
+    }
+    if gate.is_some_and(GateRef::requires_sync) {
+        properties |= TENURE_GATE_REQUIRES_SYNC;
+    }
+    properties
+}
+
+/// Tests whether an irrevocable step may proceed; call it before each such step. Only the first
+/// call by the owner or a borrower checks the lease, and later calls repeat its result, because
+/// stopping halfway would leave a partial transaction. After a rejection, the verdict is uncertain.
+///
+/// @param permit The permit, which must still be ended.
+/// @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_permit_precommit(permit: PermitArg) -> i32 {
+    permit.decide(Owner::precommit)
+}
+
+/// Tests whether the permit's lease is valid now. Unlike tenure_gate_check(), this succeeds during
+/// a drain. The result does not allow an acknowledgement.
+///
+/// @param permit The permit.
+/// @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_permit_check(permit: PermitArg) -> i32 {
+    permit.decide(|owner| Ok(owner.view().check()?))
+}
+
+/// Records a write of the owner. The highest offset counts.
+///
+/// @param permit The permit.
+/// @param offset End of the write in the local log, or any later offset.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_permit_written(permit: PermitArg, offset: u64) {
+    permit.with((), |owner| owner.record(Written::UpTo(offset)));
+}
+
+/// Records that the owner itself adds nothing to the log. This erases no recorded offset, and does
+/// not end the permit.
+///
+/// @param permit The permit.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_permit_nothing_written(permit: PermitArg) {
+    permit.with((), |owner| owner.record(Written::Nothing));
+}
+
+/// Ends a permit, and returns the verdict. Call it after the write is complete and, in an `fsync`
+/// group, on disk.
+///
+/// In a replica group, the verdict is uncertain unless the owner and every borrower have recorded
+/// an offset or "nothing written". In `sync` mode, the call waits until all in-sync replicas have
+/// confirmed the highest offset. In `async` mode, it waits only if the write would exceed the loss
+/// bound, until the lagging replicas have left the in-sync set.
+///
+/// @param permit The permit.
+/// @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
+/// @return #TENURE_VERDICT_HELD if the write may be acknowledged. Otherwise, as after the timeout
+///   or a lost lease, #TENURE_VERDICT_UNCERTAIN.
+/// @note May block in a replica group. Event and log callbacks must not block, so there a write
+///   that must wait is uncertain; use tenure_permit_finish_async() instead.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_permit_finish(permit: PermitArg, timeout_ms: u64) -> i32 {
+    permit.verdict(|owner| {
+        if owner.finish_plain(false) { Verdict::Held } else { finish(owner, timeout_ms) }
+    })
+}
+
+/// Calls tenure_permit_written(), and then tenure_permit_finish().
+///
+/// @param permit The permit.
+/// @param offset End of the write in the local log, or any later offset.
+/// @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
+/// @return A #tenure_verdict.
+/// @note May block, like tenure_permit_finish().
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_permit_finish_at(
+    permit: PermitArg,
+    offset: u64,
+    timeout_ms: u64,
+) -> i32 {
+    permit.verdict(|owner| {
+        if owner.finish_plain(true) {
+            return Verdict::Held;
+        }
+        owner.record(Written::UpTo(offset));
+        finish(owner, timeout_ms)
+    })
+}
+
+/// Like tenure_permit_finish(), but does nothing if the write must wait for replicas. The caller
+/// then needs to allocate the state of a callback only for such writes.
+///
+/// @param permit The permit.
+/// @param out_verdict Receives a #tenure_verdict, which is uncertain if the permit has not ended.
+/// @return Whether the permit has ended, which says nothing about its verdict.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_permit_try_finish(
+    permit: PermitArg,
+    out_verdict: *mut i32,
+) -> bool {
+    let Ok(out) = OutParameter::required(out_verdict, "out_verdict") else { return false };
+    let verdict = match permit.with(Ending::Decided(Verdict::Uncertain), Owner::try_finish) {
+        Ending::Decided(verdict) => Some(verdict),
+        Ending::Awaits(_) => None,
+    };
+    // SAFETY: guaranteed by the caller.
+    unsafe { out.set(verdict_to_c(verdict.unwrap_or(Verdict::Uncertain))) };
+    verdict.is_some()
+}
+
+/// Like tenure_permit_finish(), but passes the verdict to a callback instead of blocking.
+///
+/// @param permit The permit. Its memory may be reused once this function returns or `done` runs.
+/// @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
+/// @param done Receives the verdict, possibly before this function returns. If it is NULL, the
+///   permit is released and an error is logged.
+/// @param user Passed to the callback.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_permit_finish_async(
+    permit: PermitArg,
+    timeout_ms: u64,
+    done: tenure_write_fn,
+    user: *mut c_void,
+) {
+    let Some(done) = done else {
+        return permit.with((), |owner| {
+            tracing::error!("cannot finish the write: `done` is NULL");
+            owner.leave();
+        });
+    };
+    // Created outside the guards, so that the host gets its verdict even after a panic.
+    let delivery = VerdictDelivery { done, user: UserPointer(user), verdict: Verdict::Uncertain };
+    // The callback may free the permit's memory, so move the permit out first.
+    match permit.with(None, |owner| Some((owner.try_finish(), owner.take()))) {
+        Some((Ending::Decided(verdict), _)) => delivery.send(verdict),
+        Some((Ending::Awaits(offset), owner)) => guard_wait(owner, (), |owner| {
+            let timeout = Duration::from_millis(timeout_ms);
+            owner.submit(offset, timeout, Box::new(|verdict| delivery.send(verdict)));
+        }),
+        None => delivery.send(Verdict::Uncertain),
+    }
+}
+
+/// Ends a permit without a verdict. Its writes must not be acknowledged.
+///
+/// @param permit The permit.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_permit_leave(permit: PermitArg) {
+    permit.with((), Owner::leave);
+}
+
+/// Ends the permit of a write that the host's storage could not complete. The gate counts and logs
+/// the failure, and a group replaces a primary whose writes all fail.
+///
+/// @param permit The permit.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_permit_storage_failed(permit: PermitArg) {
+    permit.with((), Owner::storage_failed);
+}
+
+/// Borrows a permit for one write. Several borrows may be open at once, on any threads.
+///
+/// @param permit The permit.
+/// @param purpose A #tenure_borrow_for.
+/// @param out_borrow Receives the borrow. After a rejection, it has already ended.
+/// @return #TENURE_REASON_NONE; #TENURE_REASON_MISUSE if the permit does not serve `purpose`;
+///   #TENURE_REASON_CLOSED if it has ended, or if a write under it has failed; or the reason why
+///   its precommit has failed.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_permit_borrow(
+    permit: PermitArg,
+    purpose: i32,
+    out_borrow: BorrowArg,
+) -> i32 {
+    out_borrow
+        .fill(|| permit.with(Err(Rejection::CLOSED), |owner| owner.lend(needs_lease(purpose)?)))
+}
+
+/// Binds a permit to the calling thread until the permit ends, so that tenure_gate_borrow_bound()
+/// finds it. Use this only if a thread runs one request at a time: never in fibers or coroutines.
+/// Finish the permit on the same thread, or its verdict is uncertain.
+///
+/// @param permit The permit.
+/// @return #TENURE_REASON_NONE; #TENURE_REASON_CLOSED if the permit has ended;
+///   #TENURE_REASON_MISUSE if the thread has already bound a permit of the same gate. After an
+///   error, the verdict is uncertain.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_permit_bind(permit: PermitArg) -> i32 {
+    permit.decide(Owner::bind)
+}
+
+/// Like tenure_permit_borrow(), for the permit of `gate` that is bound to the calling thread. End
+/// the borrow before that thread exits.
+///
+/// @param gate The gate.
+/// @param purpose A #tenure_borrow_for.
+/// @param out_borrow Receives the borrow. After a rejection, it has already ended.
+/// @return #TENURE_REASON_UNBOUND if there is no such permit. Otherwise as tenure_permit_borrow().
+/// @note Thread-safe and non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_gate_borrow_bound(
+    gate: GateArg,
+    purpose: i32,
+    out_borrow: BorrowArg,
+) -> i32 {
+    out_borrow.fill(|| borrow_bound(gate.ok_or(Rejection::CLOSED)?, needs_lease(purpose)?))
+}
+
+/// Like tenure_permit_precommit(), for a borrower.
+///
+/// @param borrow The borrow, which must still be ended.
+/// @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_borrow_precommit(borrow: BorrowArg) -> i32 {
+    borrow.decide(|borrower| borrower.precommit())
+}
+
+/// Ends a borrow whose write is complete and, in an `fsync` group, on disk.
+///
+/// @param borrow The borrow.
+/// @param offset End of the write in the local log, or any later offset.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_borrow_written(borrow: BorrowArg, offset: u64) {
+    borrow.with((), |borrower| borrower.end(Written::UpTo(offset)));
+}
+
+/// Ends a borrow that has added nothing to the log.
+///
+/// @param borrow The borrow.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_borrow_nothing_written(borrow: BorrowArg) {
+    borrow.with((), |borrower| borrower.end(Written::Nothing));
+}
+
+/// Ends a borrow without saying what it has written. In a replica group, the owner's verdict is
+/// then uncertain.
+///
+/// @param borrow The borrow.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_borrow_leave(borrow: BorrowArg) {
+    borrow.with((), |borrower| borrower.end(Written::Unknown));
+}
+
+/// Like tenure_permit_storage_failed(), but ends only the borrow. Later borrows are rejected, and
+/// the owner's verdict is uncertain.
+///
+/// @param borrow The borrow.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_borrow_storage_failed(borrow: BorrowArg) {
+    borrow.with((), Borrower::storage_failed);
+}
+
+/// Returns the stable name of a reason, such as "expired".
+///
+/// @param reason Any number.
+/// @return A static string; "none" for #TENURE_REASON_NONE and "unknown" for an unknown reason.
+/// @note Thread-safe and non-blocking.
+#[unsafe(no_mangle)]
+pub extern "C" fn tenure_reason_name(reason: i32) -> *const c_char {
+    let name = match u32::try_from(reason).ok().and_then(DenialReason::from_code) {
+        None if reason == tenure_reason::None as i32 => c"none",
+        None if reason == tenure_reason::Misuse as i32 => c"misuse",
+        None if reason == tenure_reason::Unbound as i32 => c"unbound",
+        None if reason == RouteDenial::Away.code() => c"away",
+        None if reason == RouteDenial::Frozen.code() => c"frozen",
+        None if reason == RouteDenial::Unknown.code() => c"unknown_shard",
+        None if reason == RouteDenial::Migrating.code() => c"migrating",
+        None => c"unknown",
+        Some(DenialReason::NeverGranted) => c"never_granted",
+        Some(DenialReason::Expired) => c"expired",
+        Some(DenialReason::Superseded) => c"superseded",
+        Some(DenialReason::Draining) => c"draining",
+        Some(DenialReason::Clock) => c"clock",
+        Some(DenialReason::Poisoned) => c"poisoned",
+        Some(DenialReason::Forked) => c"forked",
+        Some(DenialReason::Closed) => c"closed",
+        Some(DenialReason::Suspended) => c"suspended",
+        Some(DenialReason::Restored) => c"restored",
+        Some(DenialReason::WatchdogExpired) => c"watchdog_expired",
+    };
+    name.as_ptr()
+}
+
+#[inline(never)]
+fn enter(gate: GateArg, write_class: u32, out_permit: PermitArg) -> i32 {
+    out_permit.fill(|| {
+        let class = WriteClass::from_code(write_class).ok_or(Rejection::MISUSE)?;
+        Owner::enter(gate.ok_or(Rejection::CLOSED)?, class)
+    })
+}
+
+#[inline(never)]
+fn finish(owner: &mut Owner, timeout_ms: u64) -> Verdict {
+    match owner.try_finish() {
+        Ending::Decided(verdict) => verdict,
+        Ending::Awaits(offset) => guard_wait(owner.take(), Verdict::Uncertain, |owner| {
+            if let Err(error) = check_may_block() {
+                tracing::error!(%error, "cannot wait for replicas; use finish_async");
+                return Verdict::Uncertain;
+            }
+            owner.wait(offset, Duration::from_millis(timeout_ms))
+        }),
+    }
+}
+
+/// Runs a check, writes its result to `out`, and returns the reason.
+///
+/// # Safety
+/// `out` must be NULL or writable.
+#[inline(always)]
+pub(crate) unsafe fn check(out: *mut u64, body: impl FnOnce() -> Result<u64, Rejection>) -> i32 {
+    Rejection::code(guard_write(Err(Rejection::POISONED), || {
+        let out = OutParameter::optional(out, "out").map_err(|_| Rejection::MISUSE)?;
+        let value = body()?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.set(value) };
+        Ok(())
+    }))
+}
+
+fn needs_lease(purpose: i32) -> Result<bool, Rejection> {
+    const CLIENT_WRITE: i32 = tenure_borrow_for::ClientWrite as i32;
+    const ANY_WRITE: i32 = tenure_borrow_for::AnyWrite as i32;
+    match purpose {
+        CLIENT_WRITE => Ok(true),
+        ANY_WRITE => Ok(false),
+        _ => Err(Rejection::MISUSE),
+    }
+}
+
+/// Hands a write to its group. A panic poisons the group's node, and yields `fallback`.
+fn guard_wait<R>(owner: Owner, fallback: R, body: impl FnOnce(Owner) -> R) -> R {
+    let gate = owner.view().gate();
+    let poison = |reason: &str| {
+        if let Some(gate) = gate {
+            gate.poison_node(reason);
+        }
+    };
+    guard_or_poison(fallback, poison, || body(owner))
+}
+
+/// The host's callback for a verdict. Dropping this value runs the callback.
+struct VerdictDelivery {
+    done: unsafe extern "C-unwind" fn(user: *mut c_void, verdict: i32),
+    user: UserPointer,
+    verdict: Verdict,
+}
+
+impl VerdictDelivery {
+    fn send(mut self, verdict: Verdict) {
+        self.verdict = verdict;
+    }
+}
+
+impl Drop for VerdictDelivery {
+    fn drop(&mut self) {
+        // SAFETY: the host provides the callback.
+        let call = || unsafe { (self.done)(self.user.get(), verdict_to_c(self.verdict)) };
+        as_host_callback(|| foreign::call("write callback", call));
+    }
+}
