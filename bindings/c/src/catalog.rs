@@ -19,11 +19,12 @@ use tenure::catalog::{
 };
 
 use crate::args::{OutParameter, SizedOut, bytes, sized, text};
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
 use crate::catalog_host::{
     CATALOG_OPTS_MIN_SIZE, CatalogCallbacks, TEXT_MAX, read_step, tenure_catalog_opts,
     tenure_catalog_step,
 };
+use crate::error::ErrorOut;
 use crate::guard::{guard_blocking, guard_clone, guard_free, guard_on, guard_or};
 use crate::host_slot::guard_free_with;
 use crate::log::check_may_block;
@@ -191,7 +192,7 @@ pub unsafe extern "C" fn tenure_catalog_open(
     node: tenure_node,
     opts: *const tenure_catalog_opts,
     out_catalog: *mut tenure_catalog,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = OutParameter::required(out_catalog, "out_catalog")?;
@@ -231,7 +232,7 @@ pub unsafe extern "C" fn tenure_catalog_open(
 pub unsafe extern "C" fn tenure_catalog_close(
     catalog: tenure_catalog,
     timeout_ms: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(catalog.id, err, |c: CatalogHandle| c.0.close(Duration::from_millis(timeout_ms)))
 }
@@ -266,7 +267,7 @@ pub extern "C" fn tenure_catalog_free(catalog: tenure_catalog) {
 pub unsafe extern "C" fn tenure_catalog_change_begin(
     catalog: tenure_catalog,
     out_change: *mut tenure_catalog_change,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(catalog.id, err, |c: CatalogHandle| {
         let out = OutParameter::required(out_change, "out_change")?;
@@ -291,7 +292,7 @@ pub unsafe extern "C" fn tenure_catalog_change_begin(
 pub unsafe extern "C" fn tenure_catalog_change_add(
     change: tenure_catalog_change,
     step: *const tenure_catalog_step,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(change.id, err, |c: ChangeHandle| {
         // SAFETY: guaranteed by the caller.
@@ -325,7 +326,7 @@ pub unsafe extern "C" fn tenure_catalog_change_commit(
     change: tenure_catalog_change,
     wait_ms: u64,
     out_committed: *mut tenure_catalog_committed,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(change.id, err, |c: ChangeHandle| {
         // SAFETY: guaranteed by the caller.
@@ -370,7 +371,7 @@ pub extern "C" fn tenure_catalog_change_free(change: tenure_catalog_change) {
 pub unsafe extern "C" fn tenure_catalog_lease_open(
     catalog: tenure_catalog,
     out_lease: *mut tenure_catalog_lease,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     let publish = |lease| {
         let out = OutParameter::required(out_lease, "out_lease")?;
@@ -413,7 +414,7 @@ pub unsafe extern "C" fn tenure_catalog_lease_get(
     kind: tenure_bytes,
     name: tenure_bytes,
     out_object: *mut tenure_catalog_object,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(lease.id, err, |l: &LeaseHandle| {
         // SAFETY: guaranteed by the caller.
@@ -446,7 +447,7 @@ pub unsafe extern "C" fn tenure_catalog_lease_child(
     name: tenure_bytes,
     index: usize,
     out_object: *mut tenure_catalog_object,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(lease.id, err, |l: &LeaseHandle| {
         // SAFETY: guaranteed by the caller.
@@ -481,7 +482,7 @@ pub unsafe extern "C" fn tenure_catalog_lease_child(
 pub unsafe extern "C" fn tenure_catalog_lease_replaced(
     lease: tenure_catalog_lease,
     out_replaced: *mut bool,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(lease.id, err, |l: &LeaseHandle| {
         let out = OutParameter::required(out_replaced, "out_replaced")?;
@@ -505,7 +506,7 @@ pub unsafe extern "C" fn tenure_catalog_lease_replaced(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_catalog_lease_finish(
     lease: tenure_catalog_lease,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     let status = guard_on(lease.id, err, |l: &LeaseHandle| {
         l.take(lease.id).map_or_else(|| Err(finished_concurrently()), CatalogLease::finish)

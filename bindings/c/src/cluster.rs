@@ -12,7 +12,8 @@ use tenure::base::key::KEY_MAX;
 use tenure::node::{ACL_MAX, MemberHealth};
 
 use crate::args::{OutParameter, bytes, text};
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::guard::{guard_blocking, guard_clone};
 use crate::log::check_may_block;
 use crate::node::{NodeObject, tenure_node};
@@ -77,7 +78,7 @@ pub unsafe extern "C" fn tenure_node_members(
     node: tenure_node,
     out_members: *mut *mut tenure_member,
     out_count: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let out = OwnedOut::list(out_members, "out_members", out_count)?;
@@ -108,7 +109,7 @@ pub unsafe extern "C" fn tenure_node_members(
 pub unsafe extern "C" fn tenure_node_transfer_leader(
     node: tenure_node,
     to: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
@@ -133,7 +134,7 @@ pub unsafe extern "C" fn tenure_node_remove_member(
     node: tenure_node,
     name: tenure_bytes,
     flags: u32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
@@ -163,7 +164,7 @@ pub unsafe extern "C" fn tenure_node_join_token_create(
     ttl_ms: u64,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -190,7 +191,7 @@ pub unsafe extern "C" fn tenure_node_acl(
     node: tenure_node,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -216,7 +217,7 @@ pub unsafe extern "C" fn tenure_node_acl(
 pub unsafe extern "C" fn tenure_node_set_acl(
     node: tenure_node,
     acl: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
@@ -238,7 +239,7 @@ pub unsafe extern "C" fn tenure_node_client_usage(
     node: tenure_node,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -264,7 +265,7 @@ pub unsafe extern "C" fn tenure_node_gate_leases(
     node: tenure_node,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -301,7 +302,7 @@ pub unsafe extern "C" fn tenure_node_switchover(
     timeout_ms: u64,
     out_epoch: *mut u64,
     out_downtime_us: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let epoch = OutParameter::optional(out_epoch, "out_epoch")?;

@@ -8,7 +8,8 @@ use tenure::base::key::KEY_MAX;
 use tenure::node::{LockOptions, METADATA_MAX};
 
 use crate::args::{OutParameter, bytes, check_limit, timeout};
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::guard::{guard_clone, guard_on};
 use crate::holders::{holder_to_c, tenure_holder};
 use crate::log::check_may_block;
@@ -38,7 +39,7 @@ pub unsafe extern "C" fn tenure_election_campaign(
     ttl_ms: u64,
     timeout_ms: u64,
     out_token: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(session.id, err, |s: SessionObject| {
         let out = OutParameter::required(out_token, "out_token")?;
@@ -74,7 +75,7 @@ pub unsafe extern "C" fn tenure_election_proclaim(
     name: tenure_bytes,
     token: u64,
     value: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         // SAFETY: guaranteed by the caller.
@@ -98,7 +99,7 @@ pub unsafe extern "C" fn tenure_election_leader(
     session: tenure_session,
     name: tenure_bytes,
     out_leader: *mut *mut tenure_holder,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OwnedOut::object(out_leader, "out_leader")?;
@@ -121,7 +122,7 @@ pub unsafe extern "C" fn tenure_election_resign(
     session: tenure_session,
     name: tenure_bytes,
     token: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         // SAFETY: guaranteed by the caller.
@@ -150,7 +151,7 @@ pub unsafe extern "C" fn tenure_node_once(
     job: tenure_bytes,
     tick_ms: i64,
     out_token: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = OutParameter::required(out_token, "out_token")?;
@@ -180,7 +181,7 @@ pub unsafe extern "C" fn tenure_node_job_ticks(
     limit: usize,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = TextOut::new(out_text, out_len)?;

@@ -79,9 +79,19 @@ fn names() -> &'static [(i32, std::ffi::CString, std::ffi::CString)] {
     })
 }
 
+/// The `err` argument of an exported function: NULL, or writable during the call. No other module
+/// can create this value. The caller of the function does, and thereby vouches for the pointer.
+#[repr(transparent)]
+#[derive(Clone, Copy)]
+pub struct ErrorOut(*mut tenure_error);
+
+impl ErrorOut {
+    pub(crate) const NULL: ErrorOut = ErrorOut(std::ptr::null_mut());
+}
+
 /// Converts a result to a status, and fills in `err` unless it is NULL.
 #[inline]
-pub(crate) fn report(err: *mut tenure_error, result: Result<()>) -> i32 {
+pub(crate) fn report(err: ErrorOut, result: Result<()>) -> i32 {
     match result {
         Ok(()) => {
             fill(err, Status::Ok, 0, 0, "");
@@ -92,8 +102,9 @@ pub(crate) fn report(err: *mut tenure_error, result: Result<()>) -> i32 {
 }
 
 #[cold]
-pub(crate) fn report_error(err: *mut tenure_error, e: &Error) -> i32 {
+pub(crate) fn report_error(err: ErrorOut, e: &Error) -> i32 {
     fill(err, e.status(), e.os_errno(), e.token(), e.message());
+    let ErrorOut(err) = err;
     if e.retry_after_ms() != 0 && !err.is_null() && err.is_aligned() {
         // SAFETY: as in `fill`.
         unsafe { (&raw mut (*err).retry_after_ms).write(e.retry_after_ms()) };
@@ -113,14 +124,14 @@ pub(crate) fn error_to_c(result: &Result<()>) -> tenure_error {
         message: [0; 216],
     };
     if let Err(e) = result {
-        fill(&mut out, e.status(), e.os_errno(), e.token(), e.message());
+        fill(ErrorOut(&raw mut out), e.status(), e.os_errno(), e.token(), e.message());
         out.retry_after_ms = e.retry_after_ms();
     }
     out
 }
 
 #[inline]
-fn fill(err: *mut tenure_error, status: Status, os_errno: i32, token: u64, message: &str) {
+fn fill(ErrorOut(err): ErrorOut, status: Status, os_errno: i32, token: u64, message: &str) {
     if err.is_null() || !err.is_aligned() {
         return;
     }
@@ -129,7 +140,7 @@ fn fill(err: *mut tenure_error, status: Status, os_errno: i32, token: u64, messa
     let code = code.filter(|end| message.len() > MESSAGE_MAX && end.starts_with(" (SQLSTATE "));
     let code = code.unwrap_or("");
     let end = truncated(message, MESSAGE_MAX - code.len()).len();
-    // SAFETY: guaranteed by the caller.
+    // SAFETY: see `ErrorOut`.
     unsafe {
         (&raw mut (*err).struct_size).write(256);
         (&raw mut (*err).status).write(status as i32);

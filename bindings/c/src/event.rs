@@ -10,6 +10,7 @@ use tenure::node::{Event, LossReason, WatchEvent};
 
 use crate::args::{OutParameter, UserPointer, borrow, bytes};
 use crate::base::{TENURE_FOREVER, tenure_bytes, tenure_error};
+use crate::error::ErrorOut;
 use crate::guard::{guard_clone, guard_on};
 use crate::node::{NodeObject, tenure_node};
 use crate::reason::{phase_to_c, tenure_reason};
@@ -185,7 +186,7 @@ pub unsafe extern "C" fn tenure_node_subscribe(
     on_event: tenure_event_fn,
     user: *mut c_void,
     out_subscription: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
         let out = OutParameter::optional(out_subscription, "out_subscription")?;
@@ -216,7 +217,7 @@ pub unsafe extern "C" fn tenure_node_subscribe(
 pub unsafe extern "C" fn tenure_node_unsubscribe(
     node: tenure_node,
     subscription: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| match n.node.unsubscribe(subscription) {
         true => Ok(()),
@@ -248,7 +249,7 @@ pub unsafe extern "C" fn tenure_node_watch(
     on_event: tenure_event_fn,
     user: *mut c_void,
     out_watch: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
         let out = OutParameter::optional(out_watch, "out_watch")?;
@@ -282,11 +283,7 @@ pub unsafe extern "C" fn tenure_node_watch(
 /// @note Thread-safe. May be called from a callback. Waits for the callback if another thread is
 ///   running it.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_node_unwatch(
-    node: tenure_node,
-    watch: u64,
-    err: *mut tenure_error,
-) -> i32 {
+pub unsafe extern "C" fn tenure_node_unwatch(node: tenure_node, watch: u64, err: ErrorOut) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| match n.take_watch(watch) {
         Some(watch) => {
             watch.close();

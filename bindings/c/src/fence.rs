@@ -10,7 +10,8 @@ use tenure::fence;
 use tenure::fence::{EpochFence, FenceGuard};
 
 use crate::args::{OutParameter, bytes, text};
-use crate::base::{check_abi_version, tenure_bytes, tenure_error};
+use crate::base::{check_abi_version, tenure_bytes};
+use crate::error::ErrorOut;
 use crate::guard::{guard, guard_clone, guard_free, guard_on};
 use crate::log::{check_may_block, install_panic_hook};
 use crate::table;
@@ -79,7 +80,7 @@ pub unsafe extern "C" fn tenure_epoch_admit(
     epoch: u64,
     out_record: *mut tenure_epoch_record,
     out_raised: *mut bool,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard(err, || {
         install_panic_hook();
@@ -109,7 +110,7 @@ pub unsafe extern "C" fn tenure_epoch_admit(
 pub unsafe extern "C" fn tenure_epoch_read(
     stored: tenure_bytes,
     out_epoch: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard(err, || {
         install_panic_hook();
@@ -133,10 +134,7 @@ pub unsafe extern "C" fn tenure_epoch_read(
 ///   Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_epoch_fence_create(
-    path: tenure_bytes,
-    err: *mut tenure_error,
-) -> i32 {
+pub unsafe extern "C" fn tenure_epoch_fence_create(path: tenure_bytes, err: ErrorOut) -> i32 {
     guard(err, || {
         install_panic_hook();
         check_may_block()?;
@@ -162,7 +160,7 @@ pub unsafe extern "C" fn tenure_epoch_fence_open_abi(
     abi_version: u32,
     path: tenure_bytes,
     out_fence: *mut tenure_epoch_fence,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard(err, || {
         install_panic_hook();
@@ -192,7 +190,7 @@ pub unsafe extern "C" fn tenure_epoch_fence_highest(
     fence: tenure_epoch_fence,
     resource: tenure_bytes,
     out_epoch: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(fence.id, err, |f: &FenceObject| {
         let out = OutParameter::required(out_epoch, "out_epoch")?;
@@ -227,7 +225,7 @@ pub unsafe extern "C" fn tenure_epoch_fence_enter(
     epoch: u64,
     timeout_ms: u64,
     out_pass: *mut tenure_epoch_pass,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(fence.id, err, |f: FenceObject| {
         let out = OutParameter::required(out_pass, "out_pass")?;

@@ -23,7 +23,8 @@ pub(crate) fn call_without_logging<F: FnOnce() -> R, R>(function: F) -> Option<R
     let mut job = ForeignCall { function: Some(function), result: None };
     let thrown = frame::enter(run::<F, R>, (&raw mut job).cast());
     if !thrown.is_null() {
-        destroy_exception(thrown);
+        // SAFETY: the frame has just caught it.
+        unsafe { destroy_exception(thrown) };
     }
     job.result
 }
@@ -41,15 +42,18 @@ extern "C-unwind" fn run<F: FnOnce() -> R, R>(job: *mut c_void) {
 
 /// Destroys a caught exception. Uses the C++ runtime if there is one, to keep its count of uncaught
 /// exceptions correct.
+///
+/// # Safety
+/// The caller must have caught `exception`, and must not use it again.
 #[cold]
-fn destroy_exception(exception: *mut c_void) {
+unsafe fn destroy_exception(exception: *mut c_void) {
     unsafe extern "C" {
         fn _Unwind_DeleteException(exception: *mut c_void);
     }
     // SAFETY: `name` is NUL-terminated.
     let find = |name: &CStr| unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) };
     let (begin, end) = (find(c"__cxa_begin_catch"), find(c"__cxa_end_catch"));
-    // SAFETY: this frame caught the exception and owns it. The function types are those of the
+    // SAFETY: the caller owns the exception. The function types are those of the
     // Itanium C++ ABI, 2.5.3.
     unsafe {
         if begin.is_null() || end.is_null() {

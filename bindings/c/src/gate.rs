@@ -20,7 +20,8 @@ use tenure::node::{Gate, METADATA_MAX};
 use crate::args::{
     OutParameter, SizedOut, array, bytes, options, out_of_range, reserved, sized, text,
 };
-use crate::base::{tenure_bytes, tenure_error, tenure_pair};
+use crate::base::{tenure_bytes, tenure_pair};
+use crate::error::ErrorOut;
 use crate::guard::{guard_blocking, guard_clone, guard_on, guard_or};
 use crate::log::check_may_block;
 use crate::node::{NodeObject, apply_settings, tenure_node};
@@ -216,7 +217,7 @@ pub unsafe extern "C" fn tenure_gate_open(
     name: tenure_bytes,
     opts: *const tenure_gate_opts,
     out_gate: *mut tenure_gate,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = OutParameter::required(out_gate, "out_gate")?;
@@ -245,7 +246,7 @@ pub unsafe extern "C" fn tenure_gate_open(
 pub unsafe extern "C" fn tenure_gate_ref_of(
     gate: tenure_gate,
     out_ref: *mut GateArg,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
         let out = OutParameter::required(out_ref, "out_ref")?;
@@ -263,11 +264,7 @@ pub unsafe extern "C" fn tenure_gate_ref_of(
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_set_mode(
-    gate: tenure_gate,
-    mode: i32,
-    err: *mut tenure_error,
-) -> i32 {
+pub unsafe extern "C" fn tenure_gate_set_mode(gate: tenure_gate, mode: i32, err: ErrorOut) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
         let modes = [GateMode::Block, GateMode::LogOnly, GateMode::Disabled];
         let found = modes.into_iter().find(|known| mode_to_c(*known) as i32 == mode);
@@ -289,7 +286,7 @@ pub unsafe extern "C" fn tenure_gate_wait(
     gate: tenure_gate,
     timeout_ms: u64,
     out_epoch: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(gate.id, err, |g: GateObject| {
         let out = OutParameter::optional(out_epoch, "out_epoch")?;
@@ -318,7 +315,7 @@ pub unsafe extern "C" fn tenure_gate_heartbeat(
     gate: tenure_gate,
     heartbeat: *const tenure_heartbeat,
     out_reply: *mut tenure_heartbeat_reply,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
         if heartbeat.is_null() {
@@ -368,10 +365,7 @@ pub unsafe extern "C" fn tenure_gate_heartbeat(
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_ping_watchdog(
-    gate: tenure_gate,
-    err: *mut tenure_error,
-) -> i32 {
+pub unsafe extern "C" fn tenure_gate_ping_watchdog(gate: tenure_gate, err: ErrorOut) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
         g.0.ping_watchdog();
         Ok(())
@@ -390,7 +384,7 @@ pub unsafe extern "C" fn tenure_gate_ping_watchdog(
 pub unsafe extern "C" fn tenure_gate_next_nonce(
     gate: tenure_gate,
     out_nonce: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
         let out = OutParameter::required(out_nonce, "out_nonce")?;
@@ -417,7 +411,7 @@ pub unsafe extern "C" fn tenure_gate_observe(
     gate: tenure_gate,
     epoch: u64,
     holder: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
         // SAFETY: guaranteed by the caller.
@@ -435,7 +429,7 @@ pub unsafe extern "C" fn tenure_gate_observe(
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_reset(gate: tenure_gate, err: *mut tenure_error) -> i32 {
+pub unsafe extern "C" fn tenure_gate_reset(gate: tenure_gate, err: ErrorOut) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| g.0.reset())
 }
 
@@ -464,7 +458,7 @@ pub unsafe extern "C" fn tenure_gate_hold(
     key: tenure_bytes,
     ttl_ms: u64,
     metadata: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
         // SAFETY: guaranteed by the caller.
@@ -488,7 +482,7 @@ pub unsafe extern "C" fn tenure_gate_hold(
 pub unsafe extern "C" fn tenure_gate_leader(
     gate: tenure_gate,
     out_leader: *mut *mut tenure_leader,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
         let out = OwnedOut::object(out_leader, "out_leader")?;
@@ -517,7 +511,7 @@ pub unsafe extern "C" fn tenure_gate_leader(
 pub unsafe extern "C" fn tenure_gate_drain(
     gate: tenure_gate,
     timeout_ms: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(gate.id, err, |g: GateObject| g.0.drain(Duration::from_millis(timeout_ms)))
 }
@@ -530,10 +524,7 @@ pub unsafe extern "C" fn tenure_gate_drain(
 /// @return #TENURE_ERR_MISUSE if the gate is not draining. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_cancel_drain(
-    gate: tenure_gate,
-    err: *mut tenure_error,
-) -> i32 {
+pub unsafe extern "C" fn tenure_gate_cancel_drain(gate: tenure_gate, err: ErrorOut) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| g.0.cancel_drain())
 }
 
@@ -557,7 +548,7 @@ pub unsafe extern "C" fn tenure_gate_cancel_drain(
 pub unsafe extern "C" fn tenure_gate_grace(
     gate: tenure_gate,
     timeout_ms: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(gate.id, err, |g: GateObject| g.0.grace(Duration::from_millis(timeout_ms)))
 }
@@ -576,7 +567,7 @@ pub unsafe extern "C" fn tenure_gate_grace(
 pub unsafe extern "C" fn tenure_gate_resign(
     gate: tenure_gate,
     timeout_ms: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(gate.id, err, |g: GateObject| g.0.resign(Duration::from_millis(timeout_ms)))
 }
@@ -598,7 +589,7 @@ pub unsafe extern "C" fn tenure_gate_resign_to(
     gate: tenure_gate,
     to: tenure_bytes,
     timeout_ms: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(gate.id, err, |g: GateObject| {
         // SAFETY: guaranteed by the caller.
@@ -620,7 +611,7 @@ pub unsafe extern "C" fn tenure_gate_status(
     gate: tenure_gate,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -641,7 +632,7 @@ pub unsafe extern "C" fn tenure_gate_status(
 pub unsafe extern "C" fn tenure_gate_state_of(
     gate: tenure_gate,
     out_state: *mut tenure_gate_state,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
         // SAFETY: guaranteed by the caller.
@@ -679,7 +670,7 @@ pub unsafe extern "C" fn tenure_gate_state_of(
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_close(gate: tenure_gate, err: *mut tenure_error) -> i32 {
+pub unsafe extern "C" fn tenure_gate_close(gate: tenure_gate, err: ErrorOut) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| g.0.close())
 }
 

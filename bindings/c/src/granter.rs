@@ -6,7 +6,8 @@ use tenure::base::key::KEY_MAX;
 use tenure::node::Granter;
 
 use crate::args::{OutParameter, bytes, ms_up, text, timeout};
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::gate::{TENURE_HEARTBEAT_NONCE, tenure_heartbeat};
 use crate::guard::{guard_blocking, guard_clone, guard_on, guard_or};
 use crate::log::check_may_block;
@@ -87,7 +88,7 @@ pub unsafe extern "C" fn tenure_granter_open(
     ttl_ms: u64,
     timeout_ms: u64,
     out_granter: *mut tenure_granter,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = OutParameter::required(out_granter, "out_granter")?;
@@ -120,7 +121,7 @@ pub unsafe extern "C" fn tenure_granter_term(
     granter: tenure_granter,
     out_term: *mut u64,
     out_is_leader: *mut bool,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(granter.id, err, |g: &GranterObject| {
         let term = OutParameter::required(out_term, "out_term")?;
@@ -155,7 +156,7 @@ pub unsafe extern "C" fn tenure_granter_promote(
     holder: tenure_bytes,
     epoch: u64,
     out_epoch: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(granter.id, err, |g: GranterObject| {
         let out = OutParameter::required(out_epoch, "out_epoch")?;
@@ -192,7 +193,7 @@ pub unsafe extern "C" fn tenure_granter_heartbeat(
     ttl_ms: u64,
     nonce: *const u64,
     out_grant: *mut *mut tenure_lease_grant,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(granter.id, err, |g: GranterObject| {
         let out = OwnedOut::object(out_grant, "out_grant")?;
@@ -234,7 +235,7 @@ pub unsafe extern "C" fn tenure_granter_acknowledge(
     granter: tenure_granter,
     key: tenure_bytes,
     epoch: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(granter.id, err, |g: GranterObject| {
         // SAFETY: guaranteed by the caller.
@@ -251,10 +252,7 @@ pub unsafe extern "C" fn tenure_granter_acknowledge(
 ///   error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_granter_resign(
-    granter: tenure_granter,
-    err: *mut tenure_error,
-) -> i32 {
+pub unsafe extern "C" fn tenure_granter_resign(granter: tenure_granter, err: ErrorOut) -> i32 {
     guard_blocking(granter.id, err, |g: GranterObject| g.0.resign())
 }
 
@@ -288,7 +286,7 @@ pub unsafe extern "C" fn tenure_node_issued_leases(
     prefix: tenure_bytes,
     out_leases: *mut *mut tenure_issued_lease,
     out_count: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let out = OwnedOut::list(out_leases, "out_leases", out_count)?;

@@ -20,7 +20,8 @@ use tenure::base::{Error, Result};
 use tenure::replication::{GroupConfig, GroupSpec, Groups, ShardRange, parse_ranges};
 
 use crate::args::{OutParameter, optional_text, options, text};
-use crate::base::{tenure_bytes, tenure_error, tenure_pair};
+use crate::base::{tenure_bytes, tenure_pair};
+use crate::error::ErrorOut;
 use crate::guard::guard_blocking;
 use crate::node::{NodeObject, tenure_node};
 use crate::owned::{TextOut, json};
@@ -79,7 +80,7 @@ pub struct tenure_group_spec {
 pub unsafe extern "C" fn tenure_groups_create(
     node: tenure_node,
     spec: *const tenure_group_spec,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
@@ -107,7 +108,7 @@ pub unsafe extern "C" fn tenure_groups_alter(
     group: tenure_bytes,
     settings: *const tenure_pair,
     setting_count: usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
@@ -136,7 +137,7 @@ pub unsafe extern "C" fn tenure_groups_drop(
     node: tenure_node,
     group: tenure_bytes,
     flags: u32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
@@ -167,7 +168,7 @@ pub unsafe extern "C" fn tenure_groups_add(
     replaces: tenure_bytes,
     flags: u32,
     out_migration: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let out = OutParameter::optional(out_migration, "out_migration")?;
@@ -201,7 +202,7 @@ pub unsafe extern "C" fn tenure_groups_remove(
     group: tenure_bytes,
     server: tenure_bytes,
     out_migration: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let out = OutParameter::optional(out_migration, "out_migration")?;
@@ -230,7 +231,7 @@ pub unsafe extern "C" fn tenure_groups_wait(
     node: tenure_node,
     migration: u64,
     timeout_ms: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         if migration == NO_MIGRATION {
@@ -265,7 +266,7 @@ pub unsafe extern "C" fn tenure_groups_switchover(
     timeout_ms: u64,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let out = TextOut::optional(out_text, out_len)?;
@@ -306,7 +307,7 @@ pub unsafe extern "C" fn tenure_groups_failover(
     timeout_ms: u64,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let out = TextOut::optional(out_text, out_len)?;
@@ -333,7 +334,7 @@ pub unsafe extern "C" fn tenure_groups_failover(
 pub unsafe extern "C" fn tenure_groups_pause(
     node: tenure_node,
     group: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
@@ -353,7 +354,7 @@ pub unsafe extern "C" fn tenure_groups_pause(
 pub unsafe extern "C" fn tenure_groups_resume(
     node: tenure_node,
     group: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
@@ -387,7 +388,7 @@ pub unsafe extern "C" fn tenure_groups_accept_loss(
     timeout_ms: u64,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let out = TextOut::optional(out_text, out_len)?;
@@ -417,7 +418,7 @@ pub unsafe extern "C" fn tenure_groups_status(
     group: tenure_bytes,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -446,7 +447,7 @@ pub unsafe extern "C" fn tenure_groups_history(
     limit: u32,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -471,7 +472,7 @@ pub unsafe extern "C" fn tenure_groups_list(
     node: tenure_node,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let out = TextOut::new(out_text, out_len)?;

@@ -7,14 +7,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tenure::base::{Error, Result, Status};
 
-use crate::base::tenure_error;
-use crate::error::{report, report_error};
+use crate::error::{ErrorOut, report, report_error};
 use crate::table::{self, HandleObject};
 use crate::{inject, log};
 
 /// Runs a body that needs no handle. Returns the body's status, and writes the details to `err`.
 #[inline]
-pub(crate) fn guard(err: *mut tenure_error, body: impl FnOnce() -> Result<()>) -> i32 {
+pub(crate) fn guard(err: ErrorOut, body: impl FnOnce() -> Result<()>) -> i32 {
     let run = || {
         inject::call();
         report(err, body())
@@ -27,7 +26,7 @@ pub(crate) fn guard(err: *mut tenure_error, body: impl FnOnce() -> Result<()>) -
 #[inline]
 pub(crate) fn guard_on<T: HandleObject>(
     handle: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
     body: impl FnOnce(&T) -> Result<()>,
 ) -> i32 {
     // The lookup cannot panic, so one `catch_unwind` covers the whole call.
@@ -48,7 +47,7 @@ pub(crate) fn guard_on<T: HandleObject>(
 /// while the body blocks or runs callbacks.
 pub(crate) fn guard_clone<T: HandleObject + Clone>(
     handle: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
     body: impl FnOnce(T) -> Result<()>,
 ) -> i32 {
     let object = match table::pin::<T>(handle) {
@@ -70,7 +69,7 @@ pub(crate) fn guard_clone<T: HandleObject + Clone>(
 /// Like [`guard_clone`], but fails inside a callback, where blocking could deadlock.
 pub(crate) fn guard_blocking<T: HandleObject + Clone>(
     handle: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
     body: impl FnOnce(T) -> Result<()>,
 ) -> i32 {
     guard_clone(handle, err, |object| log::check_may_block().and_then(|()| body(object)))
@@ -122,11 +121,7 @@ pub(crate) fn catch_and_discard(body: impl FnOnce()) {
 }
 
 #[cold]
-fn poisoned<T: HandleObject>(
-    object: &T,
-    payload: Box<dyn Any + Send>,
-    err: *mut tenure_error,
-) -> i32 {
+fn poisoned<T: HandleObject>(object: &T, payload: Box<dyn Any + Send>, err: ErrorOut) -> i32 {
     let error = panicked(payload);
     // If `poison` itself panics, that panic is discarded, and the node may be only partly poisoned.
     catch_and_discard(|| object.poison(error.message()));

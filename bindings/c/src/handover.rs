@@ -14,7 +14,8 @@ use std::time::Duration;
 use tenure::node::{HANDOVER_RECORD_MAX, METADATA_MAX};
 
 use crate::args::bytes;
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::gate::{GateObject, tenure_gate};
 use crate::guard::{guard_blocking, guard_on};
 use crate::owned::{OwnedOut, TextOut};
@@ -53,7 +54,7 @@ pub unsafe extern "C" fn tenure_gate_campaign(
     key: tenure_bytes,
     ttl_ms: u64,
     metadata: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
         // SAFETY: guaranteed by the caller.
@@ -78,7 +79,7 @@ pub unsafe extern "C" fn tenure_gate_wait_for_grant(
     gate: tenure_gate,
     timeout_ms: u64,
     out_grant: *mut *mut tenure_pending_grant,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(gate.id, err, |g: GateObject| {
         let out = OwnedOut::object(out_grant, "out_grant")?;
@@ -110,7 +111,7 @@ pub unsafe extern "C" fn tenure_gate_accept(
     gate: tenure_gate,
     epoch: u64,
     record: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(gate.id, err, |g: GateObject| {
         // SAFETY: guaranteed by the caller.
@@ -127,11 +128,7 @@ pub unsafe extern "C" fn tenure_gate_accept(
 /// @return #TENURE_ERR_MISUSE if the grant was accepted. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_decline(
-    gate: tenure_gate,
-    epoch: u64,
-    err: *mut tenure_error,
-) -> i32 {
+pub unsafe extern "C" fn tenure_gate_decline(gate: tenure_gate, epoch: u64, err: ErrorOut) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| g.0.decline(epoch))
 }
 
@@ -148,7 +145,7 @@ pub unsafe extern "C" fn tenure_gate_record(
     gate: tenure_gate,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(gate.id, err, |g: GateObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -174,7 +171,7 @@ pub unsafe extern "C" fn tenure_gate_record_of(
     key: tenure_bytes,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(gate.id, err, |g: GateObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -201,7 +198,7 @@ pub unsafe extern "C" fn tenure_gate_set_record(
     gate: tenure_gate,
     epoch: u64,
     record: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(gate.id, err, |g: GateObject| {
         // SAFETY: guaranteed by the caller.
@@ -226,7 +223,7 @@ pub unsafe extern "C" fn tenure_gate_set_record(
 pub unsafe extern "C" fn tenure_gate_preempt(
     gate: tenure_gate,
     record: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(gate.id, err, |g: GateObject| {
         // SAFETY: guaranteed by the caller.

@@ -4,7 +4,8 @@ use tenure::base::key::{KEY_MAX, Key};
 use tenure::node::{Holder, LockMode, Waiter};
 
 use crate::args::{OutParameter, bytes, check_limit, ms_up};
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::guard::guard_on;
 use crate::lock::tenure_lock_mode;
 use crate::node::{NodeObject, tenure_node};
@@ -81,7 +82,7 @@ pub unsafe extern "C" fn tenure_session_holder(
     session: tenure_session,
     key: tenure_bytes,
     out_holder: *mut *mut tenure_holder,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OwnedOut::object(out_holder, "out_holder")?;
@@ -110,7 +111,7 @@ pub unsafe extern "C" fn tenure_session_holder_local(
     out_holder: *mut *mut tenure_holder,
     out_applied: *mut u64,
     out_age_ms: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OwnedOut::object(out_holder, "out_holder")?;
@@ -141,7 +142,7 @@ pub unsafe extern "C" fn tenure_session_contenders(
     session: tenure_session,
     key: tenure_bytes,
     out_contenders: *mut *mut tenure_contenders,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OwnedOut::object(out_contenders, "out_contenders")?;
@@ -182,7 +183,7 @@ pub unsafe extern "C" fn tenure_node_locks(
     limit: usize,
     out_locks: *mut *mut tenure_lock_info,
     out_count: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
         let out = OwnedOut::list(out_locks, "out_locks", out_count)?;

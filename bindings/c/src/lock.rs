@@ -16,7 +16,7 @@ use crate::args::{
     OutParameter, UserPointer, bytes, check_limit, out_of_range, reserved, sized_in, text, timeout,
 };
 use crate::base::{tenure_bytes, tenure_error};
-use crate::error::error_to_c;
+use crate::error::{ErrorOut, error_to_c};
 use crate::event::{loss_reason_to_c, tenure_done_fn, tenure_loss_reason};
 use crate::guard::{guard_clone, guard_on};
 use crate::log::check_may_block;
@@ -139,7 +139,7 @@ pub unsafe extern "C" fn tenure_session_try_acquire(
     key: tenure_bytes,
     opts: *const tenure_lock_opts,
     out_token: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OutParameter::required(out_token, "out_token")?;
@@ -173,7 +173,7 @@ pub unsafe extern "C" fn tenure_session_acquire(
     opts: *const tenure_lock_opts,
     timeout_ms: u64,
     out_token: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(session.id, err, |s: SessionObject| {
         let out = OutParameter::required(out_token, "out_token")?;
@@ -207,7 +207,7 @@ pub unsafe extern "C" fn tenure_session_acquire_all(
     opts: *const tenure_lock_opts,
     timeout_ms: u64,
     out_tokens: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(session.id, err, |s: SessionObject| {
         if out_tokens.is_null() || !out_tokens.is_aligned() {
@@ -254,7 +254,7 @@ pub unsafe extern "C" fn tenure_session_acquire_async(
     done: tenure_done_fn,
     user: *mut c_void,
     out_op: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OutParameter::optional(out_op, "out_op")?;
@@ -288,7 +288,7 @@ pub unsafe extern "C" fn tenure_session_cancel(
     session: tenure_session,
     op: u64,
     out_cancelled: *mut bool,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OutParameter::optional(out_cancelled, "out_cancelled")?;
@@ -315,7 +315,7 @@ pub unsafe extern "C" fn tenure_session_release(
     session: tenure_session,
     key: tenure_bytes,
     token: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         // SAFETY: guaranteed by the caller.
@@ -341,7 +341,7 @@ pub unsafe extern "C" fn tenure_session_release_async(
     token: u64,
     done: tenure_done_fn,
     user: *mut c_void,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let done = CompletionCallback::required(done, user)?;
@@ -369,7 +369,7 @@ pub unsafe extern "C" fn tenure_session_release_later(
     key: tenure_bytes,
     token: u64,
 ) {
-    guard_on(session.id, std::ptr::null_mut(), |s: &SessionObject| {
+    guard_on(session.id, ErrorOut::NULL, |s: &SessionObject| {
         // SAFETY: guaranteed by the caller.
         let key = unsafe { key_from_c(key)? };
         s.session.release_later(key, Token(token));
@@ -389,7 +389,7 @@ pub unsafe extern "C" fn tenure_session_release_later(
 pub unsafe extern "C" fn tenure_session_release_all(
     session: tenure_session,
     out_count: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OutParameter::optional(out_count, "out_count")?;
@@ -420,7 +420,7 @@ pub unsafe extern "C" fn tenure_session_renew(
     token: u64,
     ttl_ms: u64,
     out_remaining_ms: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OutParameter::optional(out_remaining_ms, "out_remaining_ms")?;
@@ -451,7 +451,7 @@ pub unsafe extern "C" fn tenure_session_remaining(
     key: tenure_bytes,
     token: u64,
     out_remaining_ms: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OutParameter::required(out_remaining_ms, "out_remaining_ms")?;
@@ -483,7 +483,7 @@ pub unsafe extern "C" fn tenure_session_require_ttl(
     token: u64,
     min_ms: u64,
     out_remaining_ms: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OutParameter::optional(out_remaining_ms, "out_remaining_ms")?;
@@ -509,7 +509,7 @@ pub unsafe extern "C" fn tenure_session_loss_reason(
     session: tenure_session,
     token: u64,
     out_reason: *mut i32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OutParameter::required(out_reason, "out_reason")?;
@@ -538,7 +538,7 @@ pub unsafe extern "C" fn tenure_session_annotate(
     key: tenure_bytes,
     token: u64,
     metadata: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         // SAFETY: guaranteed by the caller.
@@ -575,7 +575,7 @@ pub unsafe extern "C" fn tenure_session_revoke(
     reason: tenure_bytes,
     force_after_ms: u64,
     out_notified: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OutParameter::optional(out_notified, "out_notified")?;
@@ -611,7 +611,7 @@ pub unsafe extern "C" fn tenure_session_force_release(
     key: tenure_bytes,
     delay_ms: u64,
     out_released: *mut bool,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OutParameter::optional(out_released, "out_released")?;

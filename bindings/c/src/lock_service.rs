@@ -12,6 +12,7 @@ use tenure::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
 use crate::args::{OutParameter, ms_up, reserved, sized, text};
 use crate::base::{TENURE_FOREVER, tenure_bytes, tenure_error};
 use crate::callback::{HostCallback, host_call, require_functions};
+use crate::error::ErrorOut;
 use crate::guard::guard;
 use crate::node::{open_serving, prepare_open, register_node, tenure_node, tenure_node_opts};
 
@@ -166,7 +167,7 @@ pub unsafe extern "C" fn tenure_node_open_with_service_abi(
     opts: *const tenure_node_opts,
     service: *const tenure_lock_service,
     out_node: *mut tenure_node,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard(err, || {
         // SAFETY: guaranteed by the caller.

@@ -23,7 +23,8 @@ use tenure::base::{Error, Result, Status, process};
 use tenure::node;
 
 use crate::args::{UserPointer, borrow, text};
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::guard::guard;
 use crate::{foreign, inject};
 
@@ -109,7 +110,7 @@ pub type tenure_log_fn = Option<
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_log_warn(message: tenure_bytes, err: *mut tenure_error) -> i32 {
+pub unsafe extern "C" fn tenure_log_warn(message: tenure_bytes, err: ErrorOut) -> i32 {
     guard(err, || {
         // SAFETY: guaranteed by the caller.
         let message = unsafe { text(message, "message", 4_096)? };
@@ -135,7 +136,7 @@ pub unsafe extern "C" fn tenure_log_set(
     level: i32,
     on_line: tenure_log_fn,
     user: *mut c_void,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard(err, || {
         process::watch_forks();

@@ -12,7 +12,8 @@ use tenure::base::{Config, Error, Result, Status};
 use tenure::node::{Node, Watch};
 
 use crate::args::{OutParameter, array, options, reserved, text};
-use crate::base::{check_abi_version, tenure_bytes, tenure_error, tenure_pair};
+use crate::base::{check_abi_version, tenure_bytes, tenure_pair};
+use crate::error::ErrorOut;
 use crate::guard::{guard, guard_blocking, guard_clone, guard_on, guard_or};
 use crate::log::check_may_block;
 use crate::owned::{TextOut, json};
@@ -157,7 +158,7 @@ pub unsafe extern "C" fn tenure_node_open_abi(
     abi_version: u32,
     opts: *const tenure_node_opts,
     out_node: *mut tenure_node,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard(err, || {
         // SAFETY: guaranteed by the caller.
@@ -191,7 +192,7 @@ pub unsafe extern "C" fn tenure_connect_abi(
     addresses: tenure_bytes,
     opts: *const tenure_node_opts,
     out_node: *mut tenure_node,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard(err, || {
         // SAFETY: guaranteed by the caller.
@@ -228,7 +229,7 @@ pub unsafe extern "C" fn tenure_connect_abi(
 pub unsafe extern "C" fn tenure_node_wait_ready(
     node: tenure_node,
     timeout_ms: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         n.node.wait_ready(Duration::from_millis(timeout_ms))
@@ -253,7 +254,7 @@ pub unsafe extern "C" fn tenure_node_wait_ready(
 pub unsafe extern "C" fn tenure_node_close(
     node: tenure_node,
     timeout_ms: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let result = n.node.close(Duration::from_millis(timeout_ms));
@@ -295,10 +296,7 @@ pub extern "C" fn tenure_node_free(node: tenure_node) {
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_node_ping_watchdog(
-    node: tenure_node,
-    err: *mut tenure_error,
-) -> i32 {
+pub unsafe extern "C" fn tenure_node_ping_watchdog(node: tenure_node, err: ErrorOut) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
         n.node.ping_watchdog();
         Ok(())
@@ -318,7 +316,7 @@ pub unsafe extern "C" fn tenure_node_id(
     node: tenure_node,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -343,7 +341,7 @@ pub unsafe extern "C" fn tenure_node_setting(
     name: tenure_bytes,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -365,7 +363,7 @@ pub unsafe extern "C" fn tenure_node_status(
     node: tenure_node,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -388,7 +386,7 @@ pub unsafe extern "C" fn tenure_node_status(
 pub unsafe extern "C" fn tenure_node_event_fd(
     node: tenure_node,
     out_fd: *mut c_int,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
         let out = OutParameter::required(out_fd, "out_fd")?;
@@ -414,7 +412,7 @@ pub unsafe extern "C" fn tenure_node_dispatch(
     node: tenure_node,
     max: usize,
     out_done: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = OutParameter::optional(out_done, "out_done")?;

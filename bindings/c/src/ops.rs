@@ -5,7 +5,8 @@ use std::ffi::c_char;
 use tenure::http::{self, OpsRequest};
 
 use crate::args::text;
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::guard::guard_clone;
 use crate::log::check_may_block;
 use crate::node::{NodeObject, tenure_node};
@@ -36,7 +37,7 @@ pub unsafe extern "C" fn tenure_node_ops(
     headers: tenure_bytes,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = TextOut::new(out_text, out_len)?;

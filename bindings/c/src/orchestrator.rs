@@ -14,8 +14,9 @@ use std::time::Duration;
 use tenure::base::Result;
 use tenure::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
 
-use crate::args::{OutParameter, options, reserved, sized, text};
-use crate::base::{tenure_bytes, tenure_error, tenure_pair};
+use crate::args::{OutParameter, duration_or, given, options, reserved, sized, text};
+use crate::base::{tenure_bytes, tenure_pair};
+use crate::error::ErrorOut;
 use crate::guard::{guard_blocking, guard_clone, guard_free};
 use crate::lock_service::{HostLockService, LOCK_SERVICE_MIN_SIZE, tenure_lock_service};
 use crate::log::check_may_block;
@@ -57,6 +58,7 @@ pub struct tenure_orchestrator {
 pub const TENURE_ANY_REVISION: u64 = u64::MAX;
 
 /// A time that never arrives.
+#[expect(dead_code, reason = "only callers use it")]
 pub const TENURE_NEVER: i64 = i64::MAX;
 
 /// Options of an orchestrator.
@@ -124,7 +126,7 @@ pub unsafe extern "C" fn tenure_orchestrator_open(
     node: tenure_node,
     opts: *const tenure_orchestrator_opts,
     out_orchestrator: *mut tenure_orchestrator,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = OutParameter::required(out_orchestrator, "out_orchestrator")?;
@@ -152,7 +154,7 @@ pub unsafe extern "C" fn tenure_orchestrator_open(
 pub unsafe extern "C" fn tenure_orchestrator_close(
     orchestrator: tenure_orchestrator,
     timeout_ms: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         o.0.close(Duration::from_millis(timeout_ms))
@@ -187,7 +189,7 @@ pub unsafe extern "C" fn tenure_orchestrator_schedule(
     schedule: *const tenure_schedule,
     expected: u64,
     out_revision: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         let out = OutParameter::optional(out_revision, "out_revision")?;
@@ -214,7 +216,7 @@ pub unsafe extern "C" fn tenure_orchestrator_remove(
     orchestrator: tenure_orchestrator,
     schedule: tenure_bytes,
     expected: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: guaranteed by the caller.
@@ -236,7 +238,7 @@ pub unsafe extern "C" fn tenure_orchestrator_enable(
     orchestrator: tenure_orchestrator,
     schedule: tenure_bytes,
     enabled: bool,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: guaranteed by the caller.
@@ -260,7 +262,7 @@ pub unsafe extern "C" fn tenure_orchestrator_pause(
     schedule: tenure_bytes,
     note: tenure_bytes,
     until_ms: i64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: guaranteed by the caller.
@@ -282,7 +284,7 @@ pub unsafe extern "C" fn tenure_orchestrator_pause(
 pub unsafe extern "C" fn tenure_orchestrator_resume(
     orchestrator: tenure_orchestrator,
     schedule: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: guaranteed by the caller.
@@ -306,7 +308,7 @@ pub unsafe extern "C" fn tenure_orchestrator_resume(
 pub unsafe extern "C" fn tenure_orchestrator_reset(
     orchestrator: tenure_orchestrator,
     schedule: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: guaranteed by the caller.
@@ -329,7 +331,7 @@ pub unsafe extern "C" fn tenure_orchestrator_set_budget(
     orchestrator: tenure_orchestrator,
     name: tenure_bytes,
     limit: u32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: guaranteed by the caller.
@@ -353,7 +355,7 @@ pub unsafe extern "C" fn tenure_orchestrator_run_now(
     schedule: tenure_bytes,
     opts: *const tenure_run_opts,
     out_run: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         let out = OutParameter::required(out_run, "out_run")?;
@@ -386,7 +388,7 @@ pub unsafe extern "C" fn tenure_orchestrator_backfill(
     from_ms: i64,
     to_ms: i64,
     out_count: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
         let out = OutParameter::optional(out_count, "out_count")?;
@@ -415,7 +417,7 @@ pub unsafe extern "C" fn tenure_orchestrator_cancel(
     orchestrator: tenure_orchestrator,
     run: u64,
     reason: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: guaranteed by the caller.
@@ -438,7 +440,7 @@ pub unsafe extern "C" fn tenure_orchestrator_cancel(
 pub unsafe extern "C" fn tenure_orchestrator_set_distributed_lock(
     orchestrator: tenure_orchestrator,
     service: *const tenure_lock_service,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
         if service.is_null() {
@@ -470,7 +472,7 @@ pub unsafe extern "C" fn tenure_orchestrator_next_fires(
     limit: u32,
     out_ticks: *mut *mut i64,
     out_count: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         let out = OwnedOut::list(out_ticks, "out_ticks", out_count)?;
@@ -491,7 +493,7 @@ pub(crate) unsafe fn report_json(
     (query, name, number): (&str, tenure_bytes, u64),
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -515,7 +517,7 @@ pub unsafe extern "C" fn tenure_orchestrator_get(
     schedule: tenure_bytes,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
     unsafe { report_json(orchestrator, ("schedule", schedule, 0), out_text, out_len, err) }
@@ -538,7 +540,7 @@ pub unsafe extern "C" fn tenure_orchestrator_schedules(
     limit: u32,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
     unsafe { report_json(orchestrator, ("schedules", after, limit.into()), out_text, out_len, err) }
@@ -561,7 +563,7 @@ pub unsafe extern "C" fn tenure_orchestrator_history(
     limit: u32,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
     unsafe {
@@ -584,7 +586,7 @@ pub unsafe extern "C" fn tenure_orchestrator_run(
     run: u64,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
     unsafe { report_json(orchestrator, ("run", tenure_bytes::EMPTY, run), out_text, out_len, err) }
@@ -605,7 +607,7 @@ pub unsafe extern "C" fn tenure_orchestrator_runs(
     limit: u32,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
     unsafe {
@@ -632,7 +634,7 @@ pub unsafe extern "C" fn tenure_orchestrator_status(
     orchestrator: tenure_orchestrator,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
     unsafe { report_json(orchestrator, ("status", tenure_bytes::EMPTY, 0), out_text, out_len, err) }
@@ -651,7 +653,7 @@ pub unsafe extern "C" fn tenure_orchestrator_health(
     orchestrator: tenure_orchestrator,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
     unsafe { report_json(orchestrator, ("health", tenure_bytes::EMPTY, 0), out_text, out_len, err) }
@@ -670,7 +672,7 @@ pub unsafe extern "C" fn tenure_orchestrator_handlers(
     orchestrator: tenure_orchestrator,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
     unsafe {

@@ -12,6 +12,7 @@ use tenure::orchestrator::TargetList;
 use crate::args::{borrow, text};
 use crate::base::{tenure_bytes, tenure_error};
 use crate::callback::HostCallback;
+use crate::error::ErrorOut;
 use crate::guard::{guard_clone, guard_or};
 use crate::orchestrator::{OrchestratorObject, tenure_orchestrator};
 
@@ -88,7 +89,7 @@ pub unsafe extern "C" fn tenure_orchestrator_add_precondition(
     precondition: tenure_precondition_fn,
     user: *mut c_void,
     free: Option<unsafe extern "C-unwind" fn(user: *mut c_void)>,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
         let host = HostCallback::new(
@@ -131,7 +132,7 @@ pub unsafe extern "C" fn tenure_orchestrator_set_topology(
     topology: tenure_topology_fn,
     user: *mut c_void,
     free: Option<unsafe extern "C-unwind" fn(user: *mut c_void)>,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
         let Some(topology) = topology else { return o.0.set_topology(None) };

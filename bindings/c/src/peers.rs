@@ -7,7 +7,8 @@ use tenure::base::{Error, Result};
 use tenure::node::{GossipKeyChange, PeerChange, PeerState};
 
 use crate::args::{OutParameter, UserPointer, out_of_range};
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::guard::{guard_clone, guard_on};
 use crate::log::check_may_block;
 use crate::node::{NodeObject, tenure_node};
@@ -102,7 +103,7 @@ pub unsafe extern "C" fn tenure_node_watch_peers(
     on_change: tenure_peer_fn,
     user: *mut c_void,
     out_watch: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
         let out = OutParameter::optional(out_watch, "out_watch")?;
@@ -141,7 +142,7 @@ pub unsafe extern "C" fn tenure_node_peers(
     node: tenure_node,
     out_peers: *mut *mut tenure_peer,
     out_count: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
         let out = OwnedOut::list(out_peers, "out_peers", out_count)?;
@@ -180,7 +181,7 @@ pub unsafe extern "C" fn tenure_node_gossip_key(
     action: i32,
     key: u32,
     out_key: *mut u32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = OutParameter::optional(out_key, "out_key")?;

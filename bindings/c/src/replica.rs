@@ -33,7 +33,8 @@ use tenure::base::{Error, Result};
 use tenure::replication::{Replica, ReplicaOptions, ReplicaRole, RouteReplica, ShardLocation};
 
 use crate::args::{OutParameter, optional_text, options, text};
-use crate::base::{tenure_bytes, tenure_error, tenure_pair};
+use crate::base::{tenure_bytes, tenure_pair};
+use crate::error::ErrorOut;
 use crate::groups::NAME_MAX;
 use crate::guard::{guard_blocking, guard_on};
 use crate::host_slot::{check_may_close, guard_free_with, in_host_callback};
@@ -161,7 +162,7 @@ pub unsafe extern "C" fn tenure_replica_open(
     host: *const tenure_replica_host,
     opts: *const tenure_replica_opts,
     out_replica: *mut tenure_replica,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let out = OutParameter::required(out_replica, "out_replica")?;
@@ -192,10 +193,7 @@ pub unsafe extern "C" fn tenure_replica_open(
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_replica_start(
-    replica: tenure_replica,
-    err: *mut tenure_error,
-) -> i32 {
+pub unsafe extern "C" fn tenure_replica_start(replica: tenure_replica, err: ErrorOut) -> i32 {
     guard_on(replica.id, err, |r: &ReplicaObject| r.replica.start())
 }
 
@@ -211,7 +209,7 @@ pub unsafe extern "C" fn tenure_replica_start(
 pub unsafe extern "C" fn tenure_replica_gate(
     replica: tenure_replica,
     out_gate: *mut GateArg,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(replica.id, err, |r: &ReplicaObject| {
         let out = OutParameter::required(out_gate, "out_gate")?;
@@ -233,7 +231,7 @@ pub unsafe extern "C" fn tenure_replica_gate(
 pub unsafe extern "C" fn tenure_replica_primary(
     replica: tenure_replica,
     out_primary: *mut *mut tenure_location,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(replica.id, err, |r: &ReplicaObject| {
         let out = OwnedOut::object(out_primary, "out_primary")?;
@@ -254,7 +252,7 @@ pub unsafe extern "C" fn tenure_replica_primary(
 pub unsafe extern "C" fn tenure_replica_role_of(
     replica: tenure_replica,
     out_role: *mut i32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(replica.id, err, |r: &ReplicaObject| {
         let out = OutParameter::required(out_role, "out_role")?;
@@ -279,7 +277,7 @@ pub unsafe extern "C" fn tenure_replica_peers(
     replica: tenure_replica,
     out_peers: *mut *mut tenure_route_replica,
     out_count: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(replica.id, err, |r: &ReplicaObject| {
         let out = OwnedOut::list(out_peers, "out_peers", out_count)?;
@@ -303,7 +301,7 @@ pub unsafe extern "C" fn tenure_replica_status(
     replica: tenure_replica,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(replica.id, err, |r: ReplicaObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -333,7 +331,7 @@ pub unsafe extern "C" fn tenure_replica_resign(
     timeout_ms: u64,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(replica.id, err, |r: ReplicaObject| {
         let out = TextOut::optional(out_text, out_len)?;
@@ -358,7 +356,7 @@ pub unsafe extern "C" fn tenure_replica_resign(
 pub unsafe extern "C" fn tenure_replica_report_unhealthy(
     replica: tenure_replica,
     reason: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(replica.id, err, |r: &ReplicaObject| {
         // SAFETY: guaranteed by the caller.
@@ -376,7 +374,7 @@ pub unsafe extern "C" fn tenure_replica_report_unhealthy(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_replica_report_healthy(
     replica: tenure_replica,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(replica.id, err, |r: &ReplicaObject| r.replica.report_healthy())
 }
@@ -394,7 +392,7 @@ pub unsafe extern "C" fn tenure_replica_report_healthy(
 pub unsafe extern "C" fn tenure_replica_report_link(
     replica: tenure_replica,
     is_up: bool,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(replica.id, err, |r: &ReplicaObject| r.replica.report_link(is_up))
 }
@@ -410,7 +408,7 @@ pub unsafe extern "C" fn tenure_replica_report_link(
 pub unsafe extern "C" fn tenure_replica_set_priority(
     replica: tenure_replica,
     priority: u32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(replica.id, err, |r: &ReplicaObject| r.replica.set_priority(priority))
 }
@@ -428,7 +426,7 @@ pub unsafe extern "C" fn tenure_replica_set_priority(
 pub unsafe extern "C" fn tenure_replica_set_persistence(
     replica: tenure_replica,
     persistence: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(replica.id, err, |r: &ReplicaObject| {
         // SAFETY: guaranteed by the caller.
@@ -458,7 +456,7 @@ pub unsafe extern "C" fn tenure_replica_set_persistence(
 pub unsafe extern "C" fn tenure_replica_close(
     replica: tenure_replica,
     timeout_ms: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(replica.id, err, |r: ReplicaObject| {
         check_may_close()?;

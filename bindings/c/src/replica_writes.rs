@@ -1,7 +1,7 @@
 //! Confirmations from replicas. In `sync` mode, a write may be acknowledged only after all in-sync
 //! replicas have confirmed it.
 
-use crate::base::tenure_error;
+use crate::error::ErrorOut;
 use crate::guard::guard_clone;
 use crate::replica::{ReplicaObject, tenure_replica};
 use crate::replica_host::tenure_log_position;
@@ -22,7 +22,7 @@ pub unsafe extern "C" fn tenure_replica_confirmed(
     replica: tenure_replica,
     replica_id: u64,
     position: tenure_log_position,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(replica.id, err, |r: ReplicaObject| {
         r.replica.confirmed(replica_id, position.into());

@@ -4,7 +4,8 @@ use std::ffi::c_char;
 use std::time::Duration;
 
 use crate::args::text;
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::groups::NAME_MAX;
 use crate::guard::guard_blocking;
 use crate::node::{NodeObject, tenure_node};
@@ -24,7 +25,7 @@ use crate::schedule::strings_from_c;
 pub unsafe extern "C" fn tenure_servers_evacuate(
     node: tenure_node,
     server: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
@@ -44,7 +45,7 @@ pub unsafe extern "C" fn tenure_servers_evacuate(
 pub unsafe extern "C" fn tenure_servers_restore(
     node: tenure_node,
     server: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
@@ -68,7 +69,7 @@ pub unsafe extern "C" fn tenure_servers_decommission(
     node: tenure_node,
     servers: *const tenure_bytes,
     server_count: usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
@@ -91,7 +92,7 @@ pub unsafe extern "C" fn tenure_servers_wait(
     node: tenure_node,
     server: tenure_bytes,
     timeout_ms: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
@@ -113,7 +114,7 @@ pub unsafe extern "C" fn tenure_servers_list(
     node: tenure_node,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let out = TextOut::new(out_text, out_len)?;

@@ -8,7 +8,8 @@ use tenure::base::{Error, Result, Status};
 use tenure::node::Session;
 
 use crate::args::{OutParameter, bytes, text};
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::guard::{guard_blocking, guard_clone, guard_on, guard_or};
 use crate::log::check_may_block;
 use crate::node::{NodeObject, tenure_node};
@@ -64,7 +65,7 @@ pub struct tenure_grant {
 pub unsafe extern "C" fn tenure_node_session(
     node: tenure_node,
     out_session: *mut tenure_session,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
         let out = OutParameter::required(out_session, "out_session")?;
@@ -89,7 +90,7 @@ pub unsafe extern "C" fn tenure_session_open(
     name: tenure_bytes,
     ttl_ms: u64,
     out_session: *mut tenure_session,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = OutParameter::required(out_session, "out_session")?;
@@ -114,10 +115,7 @@ pub unsafe extern "C" fn tenure_session_open(
 /// @return #TENURE_ERR_MISUSE for the default session. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_session_close(
-    session: tenure_session,
-    err: *mut tenure_error,
-) -> i32 {
+pub unsafe extern "C" fn tenure_session_close(session: tenure_session, err: ErrorOut) -> i32 {
     guard_blocking(session.id, err, |s: SessionObject| {
         if s.is_default {
             return Err(Error::new(
@@ -161,7 +159,7 @@ pub extern "C" fn tenure_session_free(session: tenure_session) {
 pub unsafe extern "C" fn tenure_session_secret(
     session: tenure_session,
     out_secret: *mut u8,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out =
@@ -196,7 +194,7 @@ pub unsafe extern "C" fn tenure_node_take_over(
     secret: tenure_bytes,
     keep: bool,
     out_session: *mut tenure_session,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = OutParameter::required(out_session, "out_session")?;
@@ -238,7 +236,7 @@ pub unsafe extern "C" fn tenure_session_inherited(
     session: tenure_session,
     out_grants: *mut *mut tenure_grant,
     out_count: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OwnedOut::list(out_grants, "out_grants", out_count)?;

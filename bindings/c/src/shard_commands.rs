@@ -7,7 +7,8 @@ use tenure::base::Result;
 use tenure::replication::{BalanceMode, ExplainSubject, PlanScenario};
 
 use crate::args::{OutParameter, optional_text, optional_value, out_of_range, text};
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::groups::{NAME_MAX, NO_MIGRATION, ranges_from_c};
 use crate::guard::guard_blocking;
 use crate::owned::{TextOut, json};
@@ -37,7 +38,7 @@ pub enum tenure_balance_mode {
 pub unsafe extern "C" fn tenure_shards_define(
     shards: tenure_shards,
     count: u32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| s.0.define(count))
 }
@@ -63,7 +64,7 @@ pub unsafe extern "C" fn tenure_shards_migrate(
     group: tenure_bytes,
     max_pause_ms: *const u64,
     out_migration: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| {
         let out = OutParameter::optional(out_migration, "out_migration")?;
@@ -93,7 +94,7 @@ pub unsafe extern "C" fn tenure_shards_migrate(
 pub unsafe extern "C" fn tenure_shards_abort(
     shards: tenure_shards,
     migration: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| s.0.abort(migration))
 }
@@ -112,7 +113,7 @@ pub unsafe extern "C" fn tenure_shards_wait(
     shards: tenure_shards,
     migration: u64,
     timeout_ms: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| {
         if migration == NO_MIGRATION {
@@ -133,7 +134,7 @@ pub unsafe extern "C" fn tenure_shards_wait(
 pub unsafe extern "C" fn tenure_shards_balance(
     shards: tenure_shards,
     mode: i32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| s.0.balance(balance_mode_from_c(mode)?))
 }
@@ -152,7 +153,7 @@ pub unsafe extern "C" fn tenure_shards_assign(
     shards: tenure_shards,
     ranges: tenure_bytes,
     group: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| {
         // SAFETY: guaranteed by the caller.
@@ -171,10 +172,7 @@ pub unsafe extern "C" fn tenure_shards_assign(
 ///   error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_confirm(
-    shards: tenure_shards,
-    err: *mut tenure_error,
-) -> i32 {
+pub unsafe extern "C" fn tenure_shards_confirm(shards: tenure_shards, err: ErrorOut) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| s.0.confirm())
 }
 
@@ -198,7 +196,7 @@ pub unsafe extern "C" fn tenure_shards_plan(
     decommission_count: usize,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -226,7 +224,7 @@ pub unsafe extern "C" fn tenure_shards_explain(
     name: tenure_bytes,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -253,7 +251,7 @@ pub unsafe extern "C" fn tenure_shards_explain_migration(
     migration: u64,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -277,7 +275,7 @@ pub unsafe extern "C" fn tenure_shards_ranges(
     shards: tenure_shards,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -300,7 +298,7 @@ pub unsafe extern "C" fn tenure_shards_migrations(
     shards: tenure_shards,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| {
         let out = TextOut::new(out_text, out_len)?;

@@ -11,7 +11,8 @@ use tenure::base::LocalTime;
 use tenure::replication::{LogPosition, ReadDecision, ReadLevel, ReadTicket};
 
 use crate::args::{OutParameter, bytes, text};
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::groups::NAME_MAX;
 use crate::guard::guard_clone;
 use crate::log::check_may_block;
@@ -63,7 +64,7 @@ pub unsafe extern "C" fn tenure_shards_begin_read(
     shards: tenure_shards,
     level: tenure_bytes,
     out_read: *mut tenure_read,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
         let out = OutParameter::required(out_read, "out_read")?;
@@ -99,7 +100,7 @@ pub unsafe extern "C" fn tenure_shards_may_read(
     applied: tenure_log_position,
     out_action: *mut i32,
     out_position: *mut tenure_log_position,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
         let decision = OutParameter::required(out_action, "out_action")?;
@@ -138,7 +139,7 @@ pub unsafe extern "C" fn tenure_shards_read_index_request(
     peer: tenure_bytes,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -166,7 +167,7 @@ pub unsafe extern "C" fn tenure_shards_read_index_respond(
     request: tenure_bytes,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -190,7 +191,7 @@ pub unsafe extern "C" fn tenure_shards_read_index_respond(
 pub unsafe extern "C" fn tenure_shards_read_index_receive(
     shards: tenure_shards,
     response: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
         // SAFETY: guaranteed by the caller.
@@ -214,7 +215,7 @@ pub unsafe extern "C" fn tenure_shards_closed_time(
     shards: tenure_shards,
     group: tenure_bytes,
     out_ms: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
         let out = OutParameter::required(out_ms, "out_ms")?;

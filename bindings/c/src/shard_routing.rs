@@ -5,7 +5,8 @@ use std::time::Duration;
 use tenure::replication::{Redirect, RouteGroup, RouteRange, Routing};
 
 use crate::args::{OutParameter, text};
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::groups::NAME_MAX;
 use crate::guard::{guard_blocking, guard_clone, guard_on};
 use crate::owned::{Arena, OwnedOut};
@@ -75,7 +76,7 @@ pub unsafe extern "C" fn tenure_shards_locate(
     shards: tenure_shards,
     shard: u32,
     out_location: *mut *mut tenure_location,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
         let out = OwnedOut::object(out_location, "out_location")?;
@@ -105,7 +106,7 @@ pub unsafe extern "C" fn tenure_shards_redirect(
     shards: tenure_shards,
     shard: u32,
     out_location: *mut *mut tenure_location,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| {
         let out = OwnedOut::object(out_location, "out_location")?;
@@ -130,7 +131,7 @@ pub unsafe extern "C" fn tenure_shards_redirect(
 pub unsafe extern "C" fn tenure_shards_routing(
     shards: tenure_shards,
     out_routing: *mut *mut tenure_routing,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
         let out = OwnedOut::object(out_routing, "out_routing")?;
@@ -151,7 +152,7 @@ pub unsafe extern "C" fn tenure_shards_routing(
 pub unsafe extern "C" fn tenure_shards_routing_version(
     shards: tenure_shards,
     out_version: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| {
         let out = OutParameter::required(out_version, "out_version")?;
@@ -176,7 +177,7 @@ pub unsafe extern "C" fn tenure_shards_wait_routing(
     version: u64,
     timeout_ms: u64,
     out_version: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| {
         let out = OutParameter::optional(out_version, "out_version")?;
@@ -200,7 +201,7 @@ pub unsafe extern "C" fn tenure_shards_role_of(
     shards: tenure_shards,
     group: tenure_bytes,
     out_role: *mut i32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| {
         let out = OutParameter::required(out_role, "out_role")?;
@@ -228,7 +229,7 @@ pub unsafe extern "C" fn tenure_shards_peers(
     group: tenure_bytes,
     out_peers: *mut *mut tenure_route_replica,
     out_count: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| {
         let out = OwnedOut::list(out_peers, "out_peers", out_count)?;

@@ -6,7 +6,8 @@ use std::time::Duration;
 use tenure::base::{Error, Result};
 
 use crate::args::{OutParameter, text};
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::groups::NAME_MAX;
 use crate::guard::{guard_clone, guard_on};
 use crate::log::check_may_block;
@@ -39,7 +40,7 @@ pub unsafe extern "C" fn tenure_shards_confirmed(
     group: tenure_bytes,
     replica_id: u64,
     position: tenure_log_position,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
         // SAFETY: guaranteed by the caller.
@@ -67,7 +68,7 @@ pub unsafe extern "C" fn tenure_shards_enter_all(
     group: tenure_bytes,
     out_permit: PermitArg,
     out_reason: *mut i32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| {
         require(&out_permit)?;
@@ -109,7 +110,7 @@ pub unsafe extern "C" fn tenure_shards_enter_copy(
     timeout_ms: u64,
     out_permit: PermitArg,
     out_group: *mut *mut c_char,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
         require(&out_permit)?;

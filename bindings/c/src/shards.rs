@@ -17,7 +17,8 @@ use tenure::base::Result;
 use tenure::replication::{LoadWeights, ShardHost, ShardOptions, Shards};
 
 use crate::args::{OutParameter, optional_text, options, reserved, sized, text};
-use crate::base::{tenure_bytes, tenure_error, tenure_pair};
+use crate::base::{tenure_bytes, tenure_pair};
+use crate::error::ErrorOut;
 use crate::groups::NAME_MAX;
 use crate::guard::{guard_blocking, guard_on};
 use crate::host_slot::{check_may_close, guard_free_with, in_host_callback};
@@ -131,7 +132,7 @@ pub unsafe extern "C" fn tenure_shards_open(
     host: *const tenure_shard_host,
     opts: *const tenure_shards_opts,
     out_shards: *mut tenure_shards,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let out = OutParameter::required(out_shards, "out_shards")?;
@@ -165,7 +166,7 @@ pub unsafe extern "C" fn tenure_shards_open(
 ///   common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_start(shards: tenure_shards, err: *mut tenure_error) -> i32 {
+pub unsafe extern "C" fn tenure_shards_start(shards: tenure_shards, err: ErrorOut) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| s.0.start())
 }
 
@@ -180,7 +181,7 @@ pub unsafe extern "C" fn tenure_shards_start(shards: tenure_shards, err: *mut te
 pub unsafe extern "C" fn tenure_shards_report_unhealthy(
     shards: tenure_shards,
     reason: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| {
         // SAFETY: guaranteed by the caller.
@@ -196,10 +197,7 @@ pub unsafe extern "C" fn tenure_shards_report_unhealthy(
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_report_healthy(
-    shards: tenure_shards,
-    err: *mut tenure_error,
-) -> i32 {
+pub unsafe extern "C" fn tenure_shards_report_healthy(shards: tenure_shards, err: ErrorOut) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| s.0.report_healthy())
 }
 
@@ -216,7 +214,7 @@ pub unsafe extern "C" fn tenure_shards_report_link(
     shards: tenure_shards,
     group: tenure_bytes,
     is_up: bool,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| {
         // SAFETY: guaranteed by the caller.
@@ -237,7 +235,7 @@ pub unsafe extern "C" fn tenure_shards_report_link(
 pub unsafe extern "C" fn tenure_shards_close(
     shards: tenure_shards,
     timeout_ms: u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| {
         check_may_close()?;
@@ -279,7 +277,7 @@ pub extern "C" fn tenure_shards_free(shards: tenure_shards) {
 pub unsafe extern "C" fn tenure_shards_routes(
     shards: tenure_shards,
     out_routes: *mut RoutesArg,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| {
         let out = OutParameter::required(out_routes, "out_routes")?;
@@ -306,7 +304,7 @@ pub unsafe extern "C" fn tenure_shards_gate(
     shards: tenure_shards,
     group: tenure_bytes,
     out_gate: *mut GateArg,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| {
         let out = OutParameter::required(out_gate, "out_gate")?;
@@ -339,7 +337,7 @@ pub unsafe extern "C" fn tenure_shards_resign(
     timeout_ms: u64,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| {
         let out = TextOut::optional(out_text, out_len)?;

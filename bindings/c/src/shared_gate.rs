@@ -15,7 +15,7 @@ use std::ffi::c_void;
 
 use tenure::gate::SharedGate;
 
-use crate::base::tenure_error;
+use crate::error::ErrorOut;
 use crate::gate::{GateObject, tenure_gate};
 use crate::guard::{guard, guard_blocking, guard_or};
 use crate::ownership::{Owner, Rejection};
@@ -46,7 +46,7 @@ pub extern "C" fn tenure_shared_gate_size(slots: u32) -> usize {
 pub unsafe extern "C" fn tenure_shared_gate_init(
     memory: *mut c_void,
     slots: u32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
     guard(err, || unsafe { SharedGate::init(memory.cast(), slots) }.map(drop))
@@ -68,7 +68,7 @@ pub unsafe extern "C" fn tenure_shared_gate_init(
 pub unsafe extern "C" fn tenure_gate_share(
     gate: tenure_gate,
     memory: *mut c_void,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(gate.id, err, |g: GateObject| {
         // SAFETY: guaranteed by the caller.
@@ -89,7 +89,7 @@ pub unsafe extern "C" fn tenure_gate_share(
 pub unsafe extern "C" fn tenure_shared_gate_reap(
     memory: *mut c_void,
     slot: u32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
     guard(err, || unsafe { SharedGate::from_raw(memory.cast()) }?.reap(slot))

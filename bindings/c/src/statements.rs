@@ -7,7 +7,8 @@ use tenure::base::Error;
 use tenure::statements::Statements;
 
 use crate::args::{OutParameter, text};
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::guard::{guard_blocking, guard_clone, guard_free};
 use crate::node::{NodeObject, tenure_node};
 use crate::owned::TextOut;
@@ -49,7 +50,7 @@ pub struct tenure_statements {
 pub unsafe extern "C" fn tenure_statements_open(
     node: tenure_node,
     out_statements: *mut tenure_statements,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| {
         let out = OutParameter::required(out_statements, "out_statements")?;
@@ -80,7 +81,7 @@ pub unsafe extern "C" fn tenure_statements_execute(
     statement: tenure_bytes,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_blocking(statements.id, err, |s: StatementsObject| {
         let out = TextOut::new(out_text, out_len)?;

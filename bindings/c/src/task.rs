@@ -13,6 +13,7 @@ use tenure::orchestrator::{Handler, Stop, TaskContext, TaskResult};
 use crate::args::{OutParameter, borrow, bytes, ms_up, text};
 use crate::base::{tenure_bytes, tenure_error};
 use crate::callback::HostCallback;
+use crate::error::ErrorOut;
 use crate::guard::{guard_clone, guard_free, guard_on};
 use crate::log::check_may_block;
 use crate::orchestrator::{OrchestratorObject, tenure_orchestrator};
@@ -168,7 +169,7 @@ pub unsafe extern "C" fn tenure_orchestrator_task(
     user: *mut c_void,
     free: Option<unsafe extern "C-unwind" fn(user: *mut c_void)>,
     flags: u32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
         let call = handler.ok_or_else(|| Error::invalid("handler", "is NULL"))?;
@@ -199,7 +200,7 @@ pub unsafe extern "C" fn tenure_orchestrator_task(
 pub unsafe extern "C" fn tenure_task_get_info(
     task: tenure_task,
     out_info: *mut tenure_task_info,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(task.id, err, |t: &TaskObject| {
         let out = OutParameter::required(out_info, "out_info")?;
@@ -249,7 +250,7 @@ pub unsafe extern "C" fn tenure_task_stop_reason(
     task: tenure_task,
     timeout_ms: u64,
     out_stop: *mut i32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     let may_block = timeout_ms > 0;
     on_task(task, err, |context| {
@@ -277,7 +278,7 @@ pub unsafe extern "C" fn tenure_task_stop_reason(
 pub unsafe extern "C" fn tenure_task_check(
     task: tenure_task,
     out_remaining_ms: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(task.id, err, |t: &TaskObject| {
         let out = OutParameter::optional(out_remaining_ms, "out_remaining_ms")?;
@@ -300,7 +301,7 @@ pub unsafe extern "C" fn tenure_task_check(
 pub unsafe extern "C" fn tenure_task_progress(
     task: tenure_task,
     per_mille: u32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(task.id, err, |t: &TaskObject| {
         if per_mille > 1000 {
@@ -324,7 +325,7 @@ pub unsafe extern "C" fn tenure_task_checkpoint(
     task: tenure_task,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(task.id, err, |t: &TaskObject| {
         let out = TextOut::new(out_text, out_len)?;
@@ -345,7 +346,7 @@ pub unsafe extern "C" fn tenure_task_checkpoint(
 pub unsafe extern "C" fn tenure_task_save_checkpoint(
     task: tenure_task,
     data: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     on_task(task, err, |context| {
         check_may_block()?;
@@ -368,7 +369,7 @@ pub unsafe extern "C" fn tenure_task_pace(
     task: tenure_task,
     byte_count: u64,
     out_stop: *mut i32,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     on_task(task, err, |context| {
         let out = OutParameter::optional(out_stop, "out_stop")?;
@@ -393,7 +394,7 @@ pub unsafe extern "C" fn tenure_task_finish(
     task: tenure_task,
     status: i32,
     message: tenure_bytes,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_on(task.id, err, |t: &TaskObject| {
         // SAFETY: guaranteed by the caller.
@@ -448,11 +449,7 @@ impl HostCallback<TaskFn> {
 
 /// Runs a blocking call on a clone of the task's context, so that the handle can be freed
 /// meanwhile.
-fn on_task(
-    task: tenure_task,
-    err: *mut tenure_error,
-    body: impl FnOnce(TaskContext) -> Result<()>,
-) -> i32 {
+fn on_task(task: tenure_task, err: ErrorOut, body: impl FnOnce(TaskContext) -> Result<()>) -> i32 {
     let mut context = None;
     let status = guard_on(task.id, err, |t: &TaskObject| {
         context = Some(t.context.clone());

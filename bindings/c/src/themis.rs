@@ -7,7 +7,8 @@
 use std::ffi::c_char;
 
 use crate::args::{OutParameter, text};
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::guard::guard_clone;
 use crate::log::check_may_block;
 use crate::orchestrator::{
@@ -32,7 +33,7 @@ pub unsafe extern "C" fn tenure_themis_put(
     schedule: tenure_bytes,
     expected: u64,
     out_revision: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
         let out = OutParameter::optional(out_revision, "out_revision")?;
@@ -61,7 +62,7 @@ pub unsafe extern "C" fn tenure_themis_create(
     schedule: tenure_bytes,
     entry: tenure_bytes,
     out_revision: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
         let out = OutParameter::optional(out_revision, "out_revision")?;
@@ -91,7 +92,7 @@ pub unsafe extern "C" fn tenure_themis_replace(
     schedule: tenure_bytes,
     entry: tenure_bytes,
     out_revision: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
         let out = OutParameter::optional(out_revision, "out_revision")?;
@@ -121,7 +122,7 @@ pub unsafe extern "C" fn tenure_themis_patch(
     schedule: tenure_bytes,
     patch: tenure_bytes,
     out_revision: *mut u64,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
         let out = OutParameter::optional(out_revision, "out_revision")?;
@@ -151,7 +152,7 @@ pub unsafe extern "C" fn tenure_themis_schedule(
     schedule: tenure_bytes,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
     unsafe { report_json(orchestrator, ("themis", schedule, 0), out_text, out_len, err) }
@@ -172,7 +173,7 @@ pub unsafe extern "C" fn tenure_themis_schedules(
     tenant: tenure_bytes,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
     unsafe { report_json(orchestrator, ("themis_list", tenant, 0), out_text, out_len, err) }
@@ -194,7 +195,7 @@ pub unsafe extern "C" fn tenure_themis_job(
     run: u64,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
     unsafe {
@@ -217,7 +218,7 @@ pub unsafe extern "C" fn tenure_themis_jobs(
     active_only: bool,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
-    err: *mut tenure_error,
+    err: ErrorOut,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
     unsafe {

@@ -41,6 +41,7 @@ const INITIALIZED: &str = "heartbeat heartbeat_reply gate_state lock_service sch
 /// Types of the library that C sees as pointers.
 const POINTER_TYPES: &[(&str, &str)] = &[
     ("BorrowArg", "tenure_borrow *"),
+    ("ErrorOut", "tenure_error *"),
     ("GateArg", "const tenure_gate_ref *"),
     ("PermitArg", "tenure_permit *"),
     ("RoutesArg", "const tenure_routes *"),

@@ -5,7 +5,8 @@ use std::ffi::c_void;
 
 use tenure::base::Error;
 
-use crate::base::{tenure_bytes, tenure_error};
+use crate::base::tenure_bytes;
+use crate::error::ErrorOut;
 use crate::guard::guard;
 
 // A stub uses only its `err` parameter. Its other parameters just need the same ABI as those of the
@@ -21,7 +22,7 @@ pub struct Pair(u64, u64);
 macro_rules! unsupported {
     ($name:ident($($parameter:ty),*)) => {
         #[unsafe(no_mangle)]
-        pub unsafe extern "C" fn $name($(_: $parameter,)* err: *mut tenure_error) -> i32 {
+        pub unsafe extern "C" fn $name($(_: $parameter,)* err: ErrorOut) -> i32 {
             guard(err, || Err(Error::not_in_minimal_build(concat!("call ", stringify!($name)))))
         }
     };
