@@ -281,17 +281,17 @@ Result<std::optional<T>> get_optional(T (*convert)(const Raw&), F function, cons
 }
 
 template <class List, class Raw, class Convert>
-List convert_all(const Raw* first, size_t count, Convert convert) {
+List convert_all(const Raw* const* first, size_t count, Convert convert) {
   List list;
   list.reserve(count);
-  for (size_t i = 0; i < count; i++) list.push_back(convert(first[i]));
+  for (size_t i = 0; i < count; i++) list.push_back(convert(*first[i]));
   return list;
 }
 
 // Calls a C function that returns an owned array, and converts the elements.
 template <class List, class Raw, class Convert, class F, class... Args>
 Result<List> get_list(Convert convert, F function, const Args&... args) {
-  Owned<Raw> out;
+  Owned<const Raw*> out;
   if (auto done = call(function, args..., &out.data, &out.size); !done) return done.error();
   return convert_all<List>(out.data, out.size, convert);
 }

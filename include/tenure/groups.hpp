@@ -28,7 +28,9 @@ namespace detail {
 
 // The result borrows from `strings`.
 inline std::vector<tenure_bytes> strings_to_c(const std::vector<std::string>& strings) {
-  return convert_all<std::vector<tenure_bytes>>(strings.data(), strings.size(), bytes);
+  std::vector<tenure_bytes> raw;
+  for (const auto& string : strings) raw.push_back(bytes(string));
+  return raw;
 }
 
 inline std::optional<uint64_t> nonzero(uint64_t number) noexcept {

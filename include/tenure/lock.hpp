@@ -141,7 +141,7 @@ inline Holder holder_from_c(const tenure_holder& h) {
           from_ms(h.elapsed_ms), static_cast<LockMode>(h.mode), h.units, h.limit, h.waiters};
 }
 
-inline std::vector<Holder> holders_from_c(const tenure_holder* first, size_t count) {
+inline std::vector<Holder> holders_from_c(const tenure_holder* const* first, size_t count) {
   return convert_all<std::vector<Holder>>(first, count, holder_from_c);
 }
 

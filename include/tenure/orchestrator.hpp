@@ -213,9 +213,11 @@ class Orchestrator {
   }
   /// Returns the next ticks of a schedule, in Unix ms.
   Result<std::vector<int64_t>> next_fires(std::string_view id, uint32_t limit = 10) const {
-    const auto convert = [](int64_t tick) { return tick; };
-    return detail::get_list<std::vector<int64_t>, int64_t>(
-        convert, tenure_orchestrator_next_fires, get(), id, limit);
+    detail::Owned<int64_t> out;
+    const auto done =
+        detail::call(tenure_orchestrator_next_fires, get(), id, limit, &out.data, &out.size);
+    if (!done) return done.error();
+    return std::vector<int64_t>(out.data, out.data + out.size);
   }
 
   /// @name Status reports, as JSON

@@ -345,7 +345,7 @@ typedef struct tenure_location {
 /**
  * A replica of a group, and how to reach it.
  */
-typedef struct tenure_route_replica {
+typedef struct tenure_replica_peer {
   /**
    * Node ID.
    */
@@ -363,7 +363,7 @@ typedef struct tenure_route_replica {
    * Whether the replica's node has a session and gossip does not report the node as unreachable.
    */
   bool is_reachable;
-} tenure_route_replica;
+} tenure_replica_peer;
 
 /**
  * A position in the host's log. Positions are ordered by epoch, then by offset.
@@ -477,7 +477,7 @@ int32_t tenure_replica_role_of(struct tenure_replica replica, int32_t *out_role,
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
 int32_t tenure_replica_peers(struct tenure_replica replica,
-                             struct tenure_route_replica **out_peers,
+                             struct tenure_replica_peer **out_peers,
                              size_t *out_count,
                              tenure_error *err);
 

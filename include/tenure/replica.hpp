@@ -62,8 +62,8 @@ struct Location {
   uint64_t epoch;
 };
 
-/// See #tenure_route_replica.
-struct RouteReplica {
+/// See #tenure_replica_peer.
+struct ReplicaPeer {
   std::string node, address;
   bool in_sync, is_reachable;
 };
@@ -105,7 +105,7 @@ inline Location location_from_c(const tenure_location& l) {
   return {copy(l.group), copy(l.node), copy(l.address), l.epoch};
 }
 
-inline RouteReplica route_replica_from_c(const tenure_route_replica& r) {
+inline ReplicaPeer peer_from_c(const tenure_replica_peer& r) {
   return {copy(r.node), copy(r.address), r.in_sync, r.is_reachable};
 }
 
@@ -235,9 +235,9 @@ class Replica {
     return detail::get<ReplicaRole, int32_t>(tenure_replica_role_of, get());
   }
   /// Returns the group's other replicas. Never blocks, and the result may be stale.
-  Result<std::vector<RouteReplica>> peers() const {
-    return detail::get_list<std::vector<RouteReplica>, tenure_route_replica>(
-        detail::route_replica_from_c, tenure_replica_peers, get());
+  Result<std::vector<ReplicaPeer>> peers() const {
+    return detail::get_list<std::vector<ReplicaPeer>, tenure_replica_peer>(
+        detail::peer_from_c, tenure_replica_peers, get());
   }
   /// Reports the group's status as JSON, with each replica's position and lag. Needs no quorum.
   Result<std::string> status() const { return detail::get_text(tenure_replica_status, get()); }

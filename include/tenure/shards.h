@@ -512,7 +512,7 @@ typedef struct tenure_route_group {
   /**
    * The replicas, including the primary.
    */
-  const tenure_route_replica *replicas;
+  const tenure_replica_peer *replicas;
   /**
    * Number of replicas.
    */
@@ -1165,7 +1165,7 @@ int32_t tenure_shards_role_of(struct tenure_shards shards,
  */
 int32_t tenure_shards_peers(struct tenure_shards shards,
                             tenure_bytes group,
-                            tenure_route_replica **out_peers,
+                            tenure_replica_peer **out_peers,
                             size_t *out_count,
                             tenure_error *err);
 

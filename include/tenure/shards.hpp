@@ -82,7 +82,7 @@ struct RouteGroup {
   std::string name;
   std::optional<uint64_t> epoch;  ///< Epoch of the last promoted primary.
   std::optional<size_t> primary;  ///< Index in `replicas`.
-  std::vector<RouteReplica> replicas;
+  std::vector<ReplicaPeer> replicas;
 };
 
 /// See #tenure_route_range.
@@ -174,9 +174,9 @@ struct ShardHostCalls : ReplicaHostCalls<ShardHost> {
 
 inline RouteGroup route_group_from_c(const tenure_route_group& g) {
   const auto primary = g.primary != SIZE_MAX ? std::optional<size_t>(g.primary) : std::nullopt;
-  using Replicas = std::vector<RouteReplica>;
+  using Replicas = std::vector<ReplicaPeer>;
   return {copy(g.name), nonzero(g.epoch), primary,
-          convert_all<Replicas>(g.replicas, g.replica_count, route_replica_from_c)};
+          convert_all<Replicas>(g.replicas, g.replica_count, peer_from_c)};
 }
 
 }  // namespace detail
@@ -276,7 +276,9 @@ class Shards {
     const auto done = detail::call(tenure_shards_routing, get(), &out.data);
     if (!done) return done.error();
     const tenure_routing& r = *out.data;
-    return Routing{r.version, {r.ranges, r.ranges + r.range_count},
+    const auto copy = [](const RouteRange& range) { return range; };
+    return Routing{r.version,
+                   detail::convert_all<std::vector<RouteRange>>(r.ranges, r.range_count, copy),
                    detail::convert_all<std::vector<RouteGroup>>(r.groups, r.group_count,
                                                                 detail::route_group_from_c)};
   }
@@ -297,9 +299,9 @@ class Shards {
     return detail::get<ReplicaRole, int32_t>(tenure_shards_role_of, get(), group);
   }
   /// See Replica::peers().
-  Result<std::vector<RouteReplica>> peers(std::string_view group) const {
-    return detail::get_list<std::vector<RouteReplica>, tenure_route_replica>(
-        detail::route_replica_from_c, tenure_shards_peers, get(), group);
+  Result<std::vector<ReplicaPeer>> peers(std::string_view group) const {
+    return detail::get_list<std::vector<ReplicaPeer>, tenure_replica_peer>(
+        detail::peer_from_c, tenure_shards_peers, get(), group);
   }
   /// @}
 

@@ -83,11 +83,11 @@ static int set_disabled(const char* name, int value, void* unused, RedisModuleSt
 }
 
 static bool may_have_successor(void) {
-  tenure_route_replica* peers;
+  const tenure_replica_peer** peers;
   size_t count;
   if (tenure_replica_peers(replica, &peers, &count, NULL) != TENURE_OK) return true;
   bool is_found = false;
-  for (size_t i = 0; i < count; i++) is_found |= peers[i].in_sync || peers[i].is_reachable;
+  for (size_t i = 0; i < count; i++) is_found |= peers[i]->in_sync || peers[i]->is_reachable;
   tenure_free(peers);
   return is_found;
 }

@@ -6,7 +6,7 @@ static struct {
   tenure_replica replica;
   const tenure_gate_ref *gate;
   tenure_location *primary;
-  tenure_route_replica *peers;
+  tenure_replica_peer *peers;
   int32_t role;
   char *text;
   size_t length;

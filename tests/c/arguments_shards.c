@@ -11,7 +11,7 @@ static struct {
   size_t needed;
   int32_t decision;
   char *text;
-  tenure_route_replica *peers;
+  tenure_replica_peer *peers;
   tenure_location *location;
   tenure_routing *routing;
   tenure_permit permit;

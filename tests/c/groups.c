@@ -91,7 +91,7 @@ static int32_t role_of(const server *s) {
 }
 
 static bool has_only_peer(const server *s, const char *name) {
-  static tenure_route_replica *peers;
+  static tenure_replica_peer *peers;
   size_t count;
   OK(tenure_replica_peers(s->replica, fresh(&peers), &count, err));
   return count == 1 && equals(peers->node, name) && equals(peers->address, name) && peers->in_sync;

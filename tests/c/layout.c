@@ -112,7 +112,7 @@ IS(sizeof(tenure_copy_permit), 8);
 IS(sizeof(tenure_routing), 40);
 IS(sizeof(tenure_route_range), 16);
 IS(sizeof(tenure_route_group), 48);
-IS(sizeof(tenure_route_replica), 40);
+IS(sizeof(tenure_replica_peer), 40);
 IS(sizeof(tenure_shard_range), 8);
 IS(sizeof(tenure_shard_copy), 112);
 IS(offsetof(tenure_shard_copy, id), 8);

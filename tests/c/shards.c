@@ -13,7 +13,7 @@ int main(void) {
   static char *json;
   tenure_shards s;
   tenure_copy_permit copy;
-  tenure_route_replica *peers;
+  tenure_replica_peer *peers;
   uint64_t first, second;
   size_t count;
   int32_t role;

@@ -28,7 +28,8 @@
 //!
 //! Results. A result of variable size is allocated by the library. One call of tenure_free() frees
 //! it, with everything that it points to. Only reports, such as a status or a run history, are
-//! returned as JSON.
+//! returned as JSON. A later release may append fields to any struct that the library allocates, so
+//! a list is an array of pointers.
 //!
 //! Threads. Every function documents its thread rules. No function is async-signal-safe. A call
 //! needs at most 64 KiB of stack. See #tenure_done_fn for the rules that apply to callbacks.

@@ -76,7 +76,7 @@ pub struct tenure_member {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_members(
     node: tenure_node,
-    out_members: *mut *mut tenure_member,
+    out_members: *mut *mut *const tenure_member,
     out_count: *mut usize,
     err: ErrorOut,
 ) -> i32 {
@@ -85,7 +85,7 @@ pub unsafe extern "C" fn tenure_node_members(
         let members = n.node.members()?;
         // SAFETY: guaranteed by the caller.
         unsafe {
-            out.put(members, |arena, member| tenure_member {
+            out.put_structs(members, |arena, member| tenure_member {
                 name: arena.bytes(member.name),
                 address: arena.bytes(member.address),
                 log_end: member.log_end.unwrap_or(u64::MAX),

@@ -284,7 +284,7 @@ pub extern "C" fn tenure_granter_free(granter: tenure_granter) {
 pub unsafe extern "C" fn tenure_node_issued_leases(
     node: tenure_node,
     prefix: tenure_bytes,
-    out_leases: *mut *mut tenure_issued_lease,
+    out_leases: *mut *mut *const tenure_issued_lease,
     out_count: *mut usize,
     err: ErrorOut,
 ) -> i32 {
@@ -292,7 +292,7 @@ pub unsafe extern "C" fn tenure_node_issued_leases(
         let out = OwnedOut::list(out_leases, "out_leases", out_count)?;
         // SAFETY: guaranteed by the caller.
         unsafe {
-            out.put(
+            out.put_structs(
                 n.node.issued_leases(bytes(prefix, "prefix", KEY_MAX)?, usize::MAX)?,
                 |arena, lease| tenure_issued_lease {
                     key: arena.bytes(lease.key.as_bytes()),

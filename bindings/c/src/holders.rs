@@ -45,7 +45,7 @@ pub struct tenure_lock_info {
     /// Lock key.
     pub key: tenure_bytes,
     /// The holders.
-    pub holders: *const tenure_holder,
+    pub holders: *const *const tenure_holder,
     /// Number of holders.
     pub holder_count: usize,
 }
@@ -55,11 +55,11 @@ pub struct tenure_lock_info {
 #[derive(Clone, Copy)]
 pub struct tenure_contenders {
     /// The holders, sorted by token.
-    pub holders: *const tenure_holder,
+    pub holders: *const *const tenure_holder,
     /// Number of holders.
     pub holder_count: usize,
     /// The waiters, in queue order.
-    pub waiters: *const tenure_holder,
+    pub waiters: *const *const tenure_holder,
     /// Number of waiters.
     pub waiter_count: usize,
     /// Remaining lock delay in ms: the time for which the lock stays unavailable after its previous
@@ -181,7 +181,7 @@ pub unsafe extern "C" fn tenure_node_locks(
     prefix: tenure_bytes,
     after: tenure_bytes,
     limit: usize,
-    out_locks: *mut *mut tenure_lock_info,
+    out_locks: *mut *mut *const tenure_lock_info,
     out_count: *mut usize,
     err: ErrorOut,
 ) -> i32 {
@@ -193,7 +193,7 @@ pub unsafe extern "C" fn tenure_node_locks(
             let prefix = bytes(prefix, "prefix", KEY_MAX)?;
             let after = bytes(after, "after", KEY_MAX)?;
             let after = (!after.is_empty()).then(|| Key::new(after)).transpose()?;
-            out.put(n.node.locks_after(prefix, after.as_ref(), limit)?, |arena, info| {
+            out.put_structs(n.node.locks_after(prefix, after.as_ref(), limit)?, |arena, info| {
                 let (holders, holder_count) = arena.list(info.holders, holder_to_c);
                 tenure_lock_info { key: arena.bytes(info.key.as_bytes()), holders, holder_count }
             })

@@ -30,13 +30,19 @@ impl Arena {
         first
     }
 
-    /// Converts rows to a nested array, and returns its address and length.
+    /// An array holds pointers to its structs, so that they can gain fields.
+    fn element<R, T: 'static>(&mut self, row: R, convert: impl Fn(&mut Arena, R) -> T) -> *const T {
+        let item = convert(self, row);
+        self.array(vec![item])
+    }
+
+    /// Converts rows to a nested array of pointers, and returns its address and length.
     pub(crate) fn list<R, T: 'static>(
         &mut self,
         rows: Vec<R>,
         convert: impl Fn(&mut Arena, R) -> T,
-    ) -> (*const T, usize) {
-        let items: Vec<T> = rows.into_iter().map(|row| convert(self, row)).collect();
+    ) -> (*const *const T, usize) {
+        let items = Vec::from_iter(rows.into_iter().map(|row| self.element(row, &convert)));
         let count = items.len();
         (self.array(items), count)
     }
@@ -150,6 +156,21 @@ impl<T: Copy> OwnedOut<T> {
             self.1.set(items.len());
         }
         Ok(())
+    }
+}
+
+impl<T: 'static> OwnedOut<*const T> {
+    /// Like [`OwnedOut::put`], for an array of pointers to structs.
+    ///
+    /// # Safety
+    /// The out parameters must be writable.
+    pub(crate) unsafe fn put_structs<R>(
+        self,
+        rows: impl IntoIterator<Item = R>,
+        convert: impl Fn(&mut Arena, R) -> T,
+    ) -> Result<()> {
+        // SAFETY: guaranteed by the caller.
+        unsafe { self.put(rows, |arena, row| arena.element(row, &convert)) }
     }
 }
 

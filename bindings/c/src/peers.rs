@@ -140,7 +140,7 @@ pub unsafe extern "C" fn tenure_node_watch_peers(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_peers(
     node: tenure_node,
-    out_peers: *mut *mut tenure_peer,
+    out_peers: *mut *mut *const tenure_peer,
     out_count: *mut usize,
     err: ErrorOut,
 ) -> i32 {
@@ -151,7 +151,7 @@ pub unsafe extern "C" fn tenure_node_peers(
         let state = |name| state_to_c(states.into_iter().find(|state| state.as_str() == name));
         // SAFETY: guaranteed by the caller.
         unsafe {
-            out.put(peers, |arena, peer| tenure_peer {
+            out.put_structs(peers, |arena, peer| tenure_peer {
                 node: arena.bytes(peer.node),
                 address: arena.bytes(peer.address),
                 incarnation: peer.incarnation,

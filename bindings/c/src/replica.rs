@@ -111,7 +111,7 @@ pub enum tenure_replica_role {
 /// A replica of a group, and how to reach it.
 #[repr(C)]
 #[derive(Clone, Copy)]
-pub struct tenure_route_replica {
+pub struct tenure_replica_peer {
     /// Node ID.
     pub node: tenure_bytes,
     /// Address at which clients reach the replica.
@@ -275,14 +275,14 @@ pub unsafe extern "C" fn tenure_replica_role_of(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_replica_peers(
     replica: tenure_replica,
-    out_peers: *mut *mut tenure_route_replica,
+    out_peers: *mut *mut *const tenure_replica_peer,
     out_count: *mut usize,
     err: ErrorOut,
 ) -> i32 {
     guard_on(replica.id, err, |r: &ReplicaObject| {
         let out = OwnedOut::list(out_peers, "out_peers", out_count)?;
         // SAFETY: guaranteed by the caller.
-        unsafe { out.put(r.replica.peers()?, replica_to_c) }
+        unsafe { out.put_structs(r.replica.peers()?, replica_to_c) }
     })
 }
 
@@ -497,8 +497,8 @@ pub(crate) fn role_to_c(role: ReplicaRole) -> tenure_replica_role {
     }
 }
 
-pub(crate) fn replica_to_c(arena: &mut Arena, replica: RouteReplica) -> tenure_route_replica {
-    tenure_route_replica {
+pub(crate) fn replica_to_c(arena: &mut Arena, replica: RouteReplica) -> tenure_replica_peer {
+    tenure_replica_peer {
         node: arena.bytes(replica.node),
         address: arena.bytes(replica.address),
         in_sync: replica.in_sync,

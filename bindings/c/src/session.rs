@@ -234,7 +234,7 @@ pub unsafe extern "C" fn tenure_node_take_over(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_session_inherited(
     session: tenure_session,
-    out_grants: *mut *mut tenure_grant,
+    out_grants: *mut *mut *const tenure_grant,
     out_count: *mut usize,
     err: ErrorOut,
 ) -> i32 {
@@ -243,7 +243,7 @@ pub unsafe extern "C" fn tenure_session_inherited(
         let grants = s.session.inherited()?;
         // SAFETY: guaranteed by the caller.
         unsafe {
-            out.put(grants, |arena, (key, token)| tenure_grant {
+            out.put_structs(grants, |arena, (key, token)| tenure_grant {
                 key: arena.bytes(key.as_bytes()),
                 token: token.0,
             })

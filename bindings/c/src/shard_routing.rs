@@ -11,7 +11,7 @@ use crate::groups::NAME_MAX;
 use crate::guard::{guard_blocking, guard_clone, guard_on};
 use crate::owned::{Arena, OwnedOut};
 use crate::replica::{
-    location_to_c, replica_to_c, role_to_c, tenure_location, tenure_route_replica,
+    location_to_c, replica_to_c, role_to_c, tenure_location, tenure_replica_peer,
 };
 use crate::shards::{ShardsObject, tenure_shards};
 
@@ -26,7 +26,7 @@ pub struct tenure_route_group {
     /// Index of the primary in `replicas`; SIZE_MAX if there is no reachable primary.
     pub primary: usize,
     /// The replicas, including the primary.
-    pub replicas: *const tenure_route_replica,
+    pub replicas: *const *const tenure_replica_peer,
     /// Number of replicas.
     pub replica_count: usize,
 }
@@ -50,11 +50,11 @@ pub struct tenure_routing {
     /// The routing version. See tenure_shards_routing_version().
     pub version: u64,
     /// The assigned shards, in ascending order.
-    pub ranges: *const tenure_route_range,
+    pub ranges: *const *const tenure_route_range,
     /// Number of ranges.
     pub range_count: usize,
     /// All groups.
-    pub groups: *const tenure_route_group,
+    pub groups: *const *const tenure_route_group,
     /// Number of groups.
     pub group_count: usize,
 }
@@ -227,7 +227,7 @@ pub unsafe extern "C" fn tenure_shards_role_of(
 pub unsafe extern "C" fn tenure_shards_peers(
     shards: tenure_shards,
     group: tenure_bytes,
-    out_peers: *mut *mut tenure_route_replica,
+    out_peers: *mut *mut *const tenure_replica_peer,
     out_count: *mut usize,
     err: ErrorOut,
 ) -> i32 {
@@ -236,7 +236,7 @@ pub unsafe extern "C" fn tenure_shards_peers(
         // SAFETY: guaranteed by the caller.
         let group = unsafe { text(group, "group", NAME_MAX)? };
         // SAFETY: guaranteed by the caller.
-        unsafe { out.put(s.0.peers(group)?, replica_to_c) }
+        unsafe { out.put_structs(s.0.peers(group)?, replica_to_c) }
     })
 }
 

@@ -63,9 +63,9 @@ Topology ReplicaGroup::topology() {
   topology.nodes.push_back(std::move(me));
   topology.nodes.front().slots = {{0, kSlots - 1}};
   const std::string primary_id = topology.nodes.front().id;
-  const tenure::Result<std::vector<tenure::RouteReplica>> peers = replica_->peers();
+  const tenure::Result<std::vector<tenure::ReplicaPeer>> peers = replica_->peers();
   if (!peers) return topology;
-  for (const tenure::RouteReplica& peer : *peers) {
+  for (const tenure::ReplicaPeer& peer : *peers) {
     ClusterNode node = cluster_node(peer.node, peer.address);
     // Clients send reads to every replica that is listed.
     if (node.id == primary_id || !peer.in_sync || !peer.is_reachable) continue;

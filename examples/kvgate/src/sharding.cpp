@@ -17,7 +17,7 @@ constexpr std::chrono::seconds kCopyAdmissionTimeout{1};
 // coverage, so without a primary this is a replica that may be promoted. Requests are parked there.
 size_t advertised_replica(const tenure::RouteGroup& group) {
   if (group.primary) return *group.primary;
-  const auto is_worse = [](const tenure::RouteReplica& a, const tenure::RouteReplica& b) {
+  const auto is_worse = [](const tenure::ReplicaPeer& a, const tenure::ReplicaPeer& b) {
     return std::tie(a.is_reachable, a.in_sync) < std::tie(b.is_reachable, b.in_sync);
   };
   const auto best = std::max_element(group.replicas.begin(), group.replicas.end(), is_worse);
@@ -128,7 +128,7 @@ Topology Sharding::topology() {
     const size_t primary = advertised_replica(group);
     topology.version = std::max(topology.version, static_cast<int64_t>(group.epoch.value_or(0)));
     for (size_t j = 0; j < group.replicas.size(); ++j) {
-      const tenure::RouteReplica& replica = group.replicas[j];
+      const tenure::ReplicaPeer& replica = group.replicas[j];
       ClusterNode& node = topology.nodes.emplace_back(cluster_node(replica.node, replica.address));
       if (j == primary) node.slots = slots_of(*routing, i);
       // An out-of-sync replica serves no reads, so clients see it as a node without slots.
