@@ -26,9 +26,9 @@ struct LockOptions {
     o.flags = manual ? TENURE_LOCK_MANUAL : 0u;
     o.mode = static_cast<int32_t>(mode);
     o.owner = owner;
-    o.units = units;
-    o.limit = limit;
-    o.ttl_ms = detail::ms(ttl);
+    o.units = detail::given(units);
+    o.limit = detail::given(limit);
+    o.ttl_ms = detail::given(detail::ms(ttl));
     o.lock_delay_ms = detail::ms(lock_delay);
     o.metadata = detail::bytes(metadata);
     return o;

@@ -103,7 +103,8 @@ struct Target {
 /// Lists the targets of a schedule. See #tenure_topology_fn.
 using Topology = std::function<Result<std::vector<Target>>(std::string_view schedule)>;
 
-/// See #tenure_orchestrator_opts, from which the scalar fields are inherited.
+/// See #tenure_orchestrator_opts, from which the scalar fields are inherited. In those, zero selects
+/// the default; see #TENURE_ZERO.
 struct OrchestratorOptions : tenure_orchestrator_opts {
   OrchestratorOptions() : tenure_orchestrator_opts TENURE_ORCHESTRATOR_OPTS_INIT {}
   Settings labels;
@@ -114,7 +115,7 @@ struct RunOptions {
   bool force = false;
   std::string target{}, key{};
   std::optional<std::string> params{};
-  int64_t tick_ms = TENURE_NEVER;
+  std::optional<int64_t> tick_ms{};
 };
 
 /// A node's orchestrator. close() waits for handlers, but the destructor does not.
@@ -198,7 +199,7 @@ class Orchestrator {
     opts.target = detail::bytes(options.target);
     opts.key = detail::bytes(options.key);
     if (options.params) opts.params = detail::bytes(*options.params);
-    opts.tick_ms = options.tick_ms;
+    if (options.tick_ms) opts.tick_ms = detail::given(*options.tick_ms);
     return detail::get<uint64_t>(tenure_orchestrator_run_now, get(), id, &opts);
   }
   /// Requests a run for each tick from `first_ms` to `last_ms` inclusive, both in Unix ms. Returns

@@ -5,6 +5,9 @@
 //! dereferenced. A handle may be freed while other threads use it. The zero handle identifies
 //! nothing.
 //!
+//! Outcomes. A wait that times out fails with #TENURE_ERR_TIMEOUT, and creating something under a
+//! name that is taken fails with #TENURE_ERR_EXISTS.
+//!
 //! Statuses. Functions return a #tenure_status as int32_t: 0 is success, 1-99 are expected
 //! outcomes, 100-199 usage errors, 200-299 environment failures, and 900-999 library bugs. Classify
 //! unknown statuses with tenure_status_is().
@@ -24,7 +27,9 @@
 //! Durations are in milliseconds.
 //!
 //! Options. Options are passed in a struct. Initialize it with its `TENURE_*_INIT` macro, which
-//! sets `struct_size` and the defaults. Unknown flags and nonzero reserved fields are rejected.
+//! sets `struct_size` and zeroes the rest. Zero always selects the default. To set an option to 0
+//! whose default is another number, use #TENURE_ZERO. Unknown flags and nonzero reserved fields are
+//! rejected.
 //!
 //! Results. A result of variable size is allocated by the library. One call of tenure_free() frees
 //! it, with everything that it points to. Only reports, such as a status or a run history, are
@@ -60,6 +65,9 @@ pub const TENURE_ABI_VERSION: u32 = 4;
 
 /// A timeout that never expires.
 pub const TENURE_FOREVER: u64 = u64::MAX;
+
+/// The value 0, in an option whose default is not 0.
+pub const TENURE_ZERO: u32 = 2_147_483_648;
 
 /// A borrowed byte string. Text is UTF-8 and need not be NUL-terminated. `{NULL, 0}` is empty.
 #[repr(C)]

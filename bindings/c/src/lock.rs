@@ -13,7 +13,8 @@ use tenure::node::{
 };
 
 use crate::args::{
-    OutParameter, UserPointer, bytes, check_limit, out_of_range, reserved, sized_in, text, timeout,
+    OutParameter, UserPointer, bytes, check_limit, given, out_of_range, reserved, sized_in, text,
+    timeout,
 };
 use crate::base::{tenure_bytes, tenure_error};
 use crate::error::{ErrorOut, error_to_c};
@@ -57,9 +58,9 @@ pub struct tenure_lock_opts {
     pub flags: u32,
     /// A #tenure_lock_mode.
     pub mode: i32,
-    /// Semaphore units to acquire, at least 1. Must be 1 in other modes. Default: 1.
+    /// Units to acquire. Applies only to a semaphore. Default: 1.
     pub units: u32,
-    /// Total units of the semaphore. Must be 1 in other modes. Default: 1.
+    /// Total units. Applies only to a semaphore. Default: 1.
     pub limit: u32,
     /// Must be 0.
     pub reserved0: u32,
@@ -102,19 +103,22 @@ pub(crate) unsafe fn lock_terms<'a>(input: *const tenure_lock_opts) -> Result<Lo
     const SHARED: i32 = tenure_lock_mode::Shared as i32;
     const SEMAPHORE: i32 = tenure_lock_mode::Semaphore as i32;
     let mode = match o.mode {
-        EXCLUSIVE | SHARED if o.units != 1 || o.limit != 1 => {
+        EXCLUSIVE | SHARED if o.units > 1 || o.limit > 1 => {
             return Err(Error::invalid("opts", "units and limit apply only to a semaphore"));
         }
         EXCLUSIVE => LockMode::Exclusive,
         SHARED => LockMode::Shared,
-        SEMAPHORE => LockMode::Semaphore { units: o.units, limit: o.limit },
+        SEMAPHORE => LockMode::Semaphore {
+            units: given(o.units).unwrap_or(1),
+            limit: given(o.limit).unwrap_or(1),
+        },
         other => return Err(out_of_range("opts.mode", other.into())),
     };
     // SAFETY: guaranteed by the caller.
     let metadata = unsafe { bytes(o.metadata, "opts.metadata", METADATA_MAX)? };
     Ok(LockTerms {
         mode,
-        ttl_ms: o.ttl_ms,
+        ttl_ms: given(o.ttl_ms).unwrap_or(LockTerms::default().ttl_ms),
         renew: if o.flags & TENURE_LOCK_MANUAL == 0 { Renew::Auto } else { Renew::Manual },
         lock_delay_ms: o.lock_delay_ms,
         owner: o.owner,

@@ -15,7 +15,7 @@ use tenure::base::Result;
 use tenure::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
 
 use crate::args::{OutParameter, duration_or, given, options, reserved, sized, text};
-use crate::base::{tenure_bytes, tenure_pair};
+use crate::base::{tenure_bytes, tenure_error, tenure_pair};
 use crate::error::ErrorOut;
 use crate::guard::{guard_blocking, guard_clone, guard_free};
 use crate::lock_service::{HostLockService, LOCK_SERVICE_MIN_SIZE, tenure_lock_service};
@@ -81,8 +81,8 @@ pub struct tenure_orchestrator_opts {
     pub wall_offset_ms: i64,
     /// Maximum number of concurrent runs on this node; 0 for no limit.
     pub capacity: u32,
-    /// Whether this node may become the driver, which assigns runs to workers. Default: true.
-    pub drive: bool,
+    /// Keeps this node from becoming the driver, which assigns runs to workers.
+    pub no_drive: bool,
     /// Unsafe option: keep schedules in memory and coordinate only through the lock of
     /// tenure_orchestrator_set_distributed_lock(). A tick can then run on several nodes.
     pub lock_only: bool,
@@ -106,7 +106,7 @@ pub struct tenure_run_opts {
     pub key: tenure_bytes,
     /// Handler parameters. If `ptr` is NULL, the task's or schedule's parameters apply.
     pub params: tenure_bytes,
-    /// Tick of the run in Unix ms, or TENURE_NEVER for the current time. Default: TENURE_NEVER.
+    /// Tick of the run in Unix ms. The default is the current time.
     pub tick_ms: i64,
 }
 
@@ -704,8 +704,8 @@ unsafe fn options_from_c(opts: *const tenure_orchestrator_opts) -> Result<Orches
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
             version: o.version,
             capacity: o.capacity,
-            drive: o.drive,
-            ramp_up: Duration::from_millis(o.ramp_up_ms),
+            drive: !o.no_drive,
+            ramp_up: duration_or(o.ramp_up_ms, OrchestratorOptions::default().ramp_up),
             lock_only: o.lock_only,
             wall_offset_ms: o.wall_offset_ms,
             ..OrchestratorOptions::default()
@@ -726,7 +726,7 @@ unsafe fn run_options_from_c(opts: *const tenure_run_opts) -> Result<RunNow> {
             target: string_from_c(o.target, "opts.target")?,
             key: string_from_c(o.key, "opts.key")?,
             force: o.force,
-            tick_ms: (o.tick_ms != TENURE_NEVER).then_some(o.tick_ms),
+            tick_ms: given(o.tick_ms),
             params: (!o.params.ptr.is_null()).then_some(params),
         })
     }

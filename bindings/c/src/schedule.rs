@@ -12,7 +12,7 @@ use tenure::orchestrator::{
     Schedule, Task, TaskDependency, Throttle, ThrottleWindow, TimeWindow, WindowClosePolicy,
 };
 
-use crate::args::{array, options, out_of_range, reserved, text};
+use crate::args::{array, given, options, out_of_range, reserved, text};
 use crate::base::{tenure_bytes, tenure_pair};
 
 /// Size of `tenure_schedule` in its first release.
@@ -119,7 +119,7 @@ pub struct tenure_throttle_window {
     /// When the throttle applies.
     pub window: tenure_time_window,
     /// Share of the time that a run may spend working instead of sleeping, in thousandths: 1 to
-    /// 1000.
+    /// 1000. Default: 1000.
     pub intensity: u32,
     /// Maximum byte rate; 0 for no limit.
     pub bytes_per_s: u64,
@@ -245,15 +245,15 @@ pub struct tenure_schedule {
     /// Share of the time that a run may spend working instead of sleeping, in thousandths: 1 to
     /// 1000. Default: 1000.
     pub intensity: u32,
-    /// Maximum number of nodes or targets running concurrently: 0 for no limit. -1 means one node
-    /// at a time for each-node scope, and no limit for each-target scope. Does not apply to
-    /// singletons. Default: -1.
-    pub max_parallel: i32,
+    /// Maximum number of nodes or targets running concurrently; TENURE_ZERO for no limit. The
+    /// default is one node at a time for each-node scope, and no limit for each-target scope. Does
+    /// not apply to singletons.
+    pub max_parallel: u32,
     /// For each-node scope: maximum percentage of nodes running concurrently; 0 for no limit.
     pub max_parallel_percent: u32,
     /// For each-node scope: skip the remaining nodes after this many failures; 0 for no limit.
     pub halt_after_failures: u32,
-    /// Maximum number of concurrent tasks per run; 0 for no limit. Default: 1.
+    /// Maximum number of concurrent tasks per run; TENURE_ZERO for no limit. Default: 1.
     pub max_parallel_tasks: u32,
     /// A #tenure_gap_policy.
     pub gap: i32,
@@ -277,17 +277,17 @@ pub struct tenure_schedule {
     pub lease_ms: u32,
     /// Time for a cancelled handler to stop before its run is marked stuck. Default: 30000.
     pub grace_ms: u32,
-    /// Maximum number of times that a run is restarted after its lease expires. -1 means 3 if all
-    /// tasks are idempotent, and 0 otherwise. Default: -1.
-    pub lost_retries: i32,
+    /// Maximum number of times that a run is restarted after its lease expires. The default is 3 if
+    /// all tasks are idempotent, and 0 otherwise.
+    pub lost_retries: u32,
     /// Minimum worker version.
     pub min_version: u32,
     /// Higher priorities start first. A waiting run's priority rises by 1 per second.
     pub priority: u8,
     /// Whether a failed task stops the whole run.
     pub halt_on_failure: bool,
-    /// Whether ticks start runs. Default: true.
-    pub enabled: bool,
+    /// Keeps ticks from starting runs.
+    pub disabled: bool,
     /// Must be 0.
     pub reserved: [u8; 1],
 }
@@ -351,19 +351,12 @@ fn choose<T, const N: usize>(name: &str, input: i32, choices: [(i32, T); N]) -> 
     found.map(|(_, value)| value).ok_or_else(|| out_of_range(name, input.into()))
 }
 
-/// Converts a count for which -1 selects the default.
-fn optional_count(name: &str, input: i32) -> Result<Option<u32>> {
-    (input != -1)
-        .then(|| u32::try_from(input).map_err(|_| out_of_range(name, input.into())))
-        .transpose()
-}
-
 fn window_from_c(window: &tenure_time_window) -> TimeWindow {
     TimeWindow { from_min: window.from_min, to_min: window.to_min, days: window.days }
 }
 
 fn scope_from_c(s: &tenure_schedule) -> Result<RunScope> {
-    let parallel = optional_count("max_parallel", s.max_parallel)?;
+    let parallel = given(s.max_parallel);
     let each_node = RunScope::EachNode {
         max_parallel: parallel.unwrap_or(1),
         max_parallel_percent: s.max_parallel_percent,
@@ -425,9 +418,10 @@ unsafe fn task_from_c(t: &tenure_task_spec) -> Result<Task> {
                 .collect::<Result<_>>()?,
             retry: RetryPolicy {
                 max: t.retry_max,
-                base_ms: t.retry_base_ms,
-                cap_ms: t.retry_cap_ms,
-                jitter_percent: t.retry_jitter_percent,
+                base_ms: given(t.retry_base_ms).unwrap_or(RetryPolicy::default().base_ms),
+                cap_ms: given(t.retry_cap_ms).unwrap_or(RetryPolicy::default().cap_ms),
+                jitter_percent: given(t.retry_jitter_percent)
+                    .unwrap_or(RetryPolicy::default().jitter_percent),
             },
             retry_on: strings_from_c(t.retry_on, t.retry_on_count, "retry_on")?,
             max_runtime_ms: t.max_runtime_ms,
@@ -514,9 +508,11 @@ fn policies_from_c(s: &tenure_schedule) -> Result<Schedule> {
 /// # Safety
 /// As [`options`].
 pub(crate) unsafe fn schedule_from_c(input: *const tenure_schedule) -> Result<Schedule> {
+    let default = Schedule::default();
+    let intensity = |value| given(value).unwrap_or(default.throttle.intensity);
     let throttle = |t: &tenure_throttle_window| ThrottleWindow {
         window: window_from_c(&t.window),
-        throttle: Throttle { intensity: t.intensity, bytes_per_s: t.bytes_per_s },
+        throttle: Throttle { intensity: intensity(t.intensity), bytes_per_s: t.bytes_per_s },
     };
     // SAFETY: guaranteed by the caller.
     unsafe {
@@ -531,9 +527,9 @@ pub(crate) unsafe fn schedule_from_c(input: *const tenure_schedule) -> Result<Sc
             cron: string_from_c(s.cron, "cron")?,
             every_ms: s.every_ms,
             anchor_ms: s.anchor_ms,
-            zone: if zone.is_empty() { Schedule::default().zone } else { zone },
+            zone: if zone.is_empty() { default.zone } else { zone },
             tasks: tasks.collect::<Result<_>>()?,
-            max_parallel_tasks: s.max_parallel_tasks,
+            max_parallel_tasks: given(s.max_parallel_tasks).unwrap_or(default.max_parallel_tasks),
             halt_on_failure: s.halt_on_failure,
             windows: array(s.windows, s.window_count, "windows")?
                 .iter()
@@ -550,13 +546,13 @@ pub(crate) unsafe fn schedule_from_c(input: *const tenure_schedule) -> Result<Sc
                 array(s.budgets, s.budget_count, "budgets")?.iter().map(budget),
             )?,
             priority: s.priority,
-            lease_ms: s.lease_ms,
-            grace_ms: s.grace_ms,
+            lease_ms: given(s.lease_ms).unwrap_or(default.lease_ms),
+            grace_ms: given(s.grace_ms).unwrap_or(default.grace_ms),
             max_runtime_ms: s.max_runtime_ms,
-            lost_retries: optional_count("lost_retries", s.lost_retries)?,
+            lost_retries: given(s.lost_retries),
             requires: map_from_c(s.required_labels, s.required_label_count, "required_labels")?,
             min_version: s.min_version,
-            throttle: Throttle { intensity: s.intensity, bytes_per_s: s.bytes_per_s },
+            throttle: Throttle { intensity: intensity(s.intensity), bytes_per_s: s.bytes_per_s },
             throttle_windows: array(
                 s.throttle_windows,
                 s.throttle_window_count,
@@ -565,7 +561,7 @@ pub(crate) unsafe fn schedule_from_c(input: *const tenure_schedule) -> Result<Sc
             .iter()
             .map(throttle)
             .collect(),
-            enabled: s.enabled,
+            enabled: !s.disabled,
             params: string_from_c(s.params, "params")?,
             attributes: map_from_c(s.attributes, s.attribute_count, "attributes")?,
             ..policies_from_c(&s)?

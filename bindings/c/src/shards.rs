@@ -16,7 +16,9 @@ use std::time::Duration;
 use tenure::base::Result;
 use tenure::replication::{LoadWeights, ShardHost, ShardOptions, Shards};
 
-use crate::args::{OutParameter, optional_text, options, reserved, sized, text};
+use crate::args::{
+    OutParameter, duration_or, given, optional_text, options, reserved, sized, text,
+};
 use crate::base::{tenure_bytes, tenure_pair};
 use crate::error::ErrorOut;
 use crate::groups::NAME_MAX;
@@ -85,7 +87,7 @@ pub struct tenure_shards_opts {
     pub balance_start: f64,
     /// Imbalance at which rebalancing stops. Default: 0.1.
     pub balance_stop: f64,
-    /// Maximum number of groups with a replica on this node; 0 for no limit. Default: 1.
+    /// Maximum number of groups with a replica on this node; TENURE_ZERO for no limit. Default: 1.
     pub max_groups: u32,
     /// Maximum number of shard ranges in a migration from or to this node; 0 means 64, the highest
     /// possible limit.
@@ -96,15 +98,15 @@ pub struct tenure_shards_opts {
     pub balance_max_migrations: u32,
     /// Cooldown after a migration, in multiples of `balance_ms`. Default: 10.
     pub balance_cooldown: u32,
-    /// CPU utilization, 0 to 1, above which a node receives no more load. Default: 0.8f.
+    /// CPU utilization, 0 to 1, above which a node receives no more load. Default: 0.8.
     pub balance_cpu: f32,
-    /// Weight of data size in a shard's load. Default: 0.3f.
+    /// Weight of data size in a shard's load. Default: 0.3.
     pub balance_weight_bytes: f32,
-    /// Weight of the request rate in a shard's load. Default: 0.3f.
+    /// Weight of the request rate in a shard's load. Default: 0.3.
     pub balance_weight_requests: f32,
-    /// Weight of CPU utilization in a shard's load. Default: 0.3f.
+    /// Weight of CPU utilization in a shard's load. Default: 0.3.
     pub balance_weight_cpu: f32,
-    /// Weight of the fixed load that every shard adds, even an idle shard. Default: 0.1f.
+    /// Weight of the fixed load that every shard adds, even an idle shard. Default: 0.1.
     pub balance_weight_count: f32,
     /// See #tenure_replica_opts. Default: 100.
     pub priority: u32,
@@ -360,31 +362,34 @@ unsafe fn options_from_c(opts: *const tenure_shards_opts) -> Result<ShardOptions
             return Ok(ShardOptions::default());
         };
         reserved("opts", &[u64::from(o.reserved0)])?;
+        let default = ShardOptions::default();
+        let fraction = |value: f32, default| given(f64::from(value)).map_or(default, |v| v as f32);
         Ok(ShardOptions {
             address: string_from_c(o.address, "opts.address")?,
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
-            weight: o.weight,
-            priority: o.priority,
-            max_groups: (o.max_groups != 0).then_some(o.max_groups),
+            weight: given(o.weight).unwrap_or(default.weight),
+            priority: given(o.priority).unwrap_or(default.priority),
+            max_groups: given(o.max_groups).or(default.max_groups).filter(|max| *max != 0),
             max_ranges: (o.max_ranges != 0).then_some(o.max_ranges),
-            copies: o.copies as usize,
-            pause: Duration::from_millis(o.pause_ms),
-            pause_max: Duration::from_millis(o.pause_max_ms),
-            abort_after: Duration::from_millis(o.abort_after_ms),
-            unreachable: Duration::from_millis(o.unreachable_ms),
-            callback_timeout: Duration::from_millis(o.callback_timeout_ms),
+            copies: given(o.copies).map_or(default.copies, |copies| copies as usize),
+            pause: duration_or(o.pause_ms, default.pause),
+            pause_max: duration_or(o.pause_max_ms, default.pause_max),
+            abort_after: duration_or(o.abort_after_ms, default.abort_after),
+            unreachable: duration_or(o.unreachable_ms, default.unreachable),
+            callback_timeout: duration_or(o.callback_timeout_ms, default.callback_timeout),
             balance_weights: LoadWeights {
-                bytes: o.balance_weight_bytes,
-                requests: o.balance_weight_requests,
-                cpu: o.balance_weight_cpu,
-                count: o.balance_weight_count,
+                bytes: fraction(o.balance_weight_bytes, default.balance_weights.bytes),
+                requests: fraction(o.balance_weight_requests, default.balance_weights.requests),
+                cpu: fraction(o.balance_weight_cpu, default.balance_weights.cpu),
+                count: fraction(o.balance_weight_count, default.balance_weights.count),
             },
-            balance_interval: Duration::from_millis(o.balance_ms),
-            balance_start: o.balance_start,
-            balance_stop: o.balance_stop,
-            balance_max_migrations: o.balance_max_migrations,
-            balance_cooldown: o.balance_cooldown,
-            balance_cpu: o.balance_cpu,
+            balance_interval: duration_or(o.balance_ms, default.balance_interval),
+            balance_start: given(o.balance_start).unwrap_or(default.balance_start),
+            balance_stop: given(o.balance_stop).unwrap_or(default.balance_stop),
+            balance_max_migrations: given(o.balance_max_migrations)
+                .unwrap_or(default.balance_max_migrations),
+            balance_cooldown: given(o.balance_cooldown).unwrap_or(default.balance_cooldown),
+            balance_cpu: fraction(o.balance_cpu, default.balance_cpu),
         })
     }
 }

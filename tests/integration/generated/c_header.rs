@@ -66,27 +66,18 @@ fn items<'a>(source: &'a str, keyword: &str) -> Vec<(&'a str, &'a str)> {
     named.filter(|(name, _)| name.starts_with("tenure_") || *name == "Status").collect()
 }
 
-/// Returns a struct's initializer macro. A field is zero unless its comment states a default.
+/// Returns a struct's initializer macro. It names every field, so that no compiler warns.
 fn initializer(name: &str, body: &str) -> String {
-    let (mut comment, mut values) = (String::new(), Vec::new());
-    for line in body.lines() {
-        comment += line.strip_prefix("    ///").unwrap_or_default();
-        let Some((field, kind)) = line.strip_prefix("    pub ").and_then(|f| f.split_once(": "))
-        else {
-            continue;
-        };
-        let value = match comment.split_once("Default: ") {
-            Some((_, default)) => default.trim_end_matches('.'),
-            None if field == "struct_size" => &format!("sizeof({name})"),
-            None if kind.starts_with(['*', 'O']) || kind.ends_with("_fn,") => "NULL",
-            None if kind.starts_with('[') => "{0}",
-            None if kind == "tenure_bytes," => "{NULL, 0}",
-            None if kind == "bool," => "false",
-            None => "0",
-        };
-        values.push(value.to_owned());
-        comment.clear();
-    }
+    let size = format!("sizeof({name})");
+    let fields = body.lines().filter_map(|line| line.strip_prefix("    pub ")?.split_once(": "));
+    let values = Vec::from_iter(fields.map(|(field, kind)| match kind {
+        _ if field == "struct_size" => size.as_str(),
+        _ if kind.starts_with(['*', 'O']) || kind.ends_with("_fn,") => "NULL",
+        _ if kind.starts_with('[') => "{0}",
+        "tenure_bytes," => "{NULL, 0}",
+        "bool," => "false",
+        _ => "0",
+    }));
     let rows: Vec<_> = values.chunks(7).map(|row| row.join(", ")).collect();
     let (upper, rows) = (name.to_uppercase(), rows.join(", \\\n   "));
     format!("\n/** The defaults of #{name}. */\n#define {upper}_INIT \\\n  {{{rows}}}\n")
@@ -319,15 +310,16 @@ fn every_function_documents_its_parameters_result_and_thread_rules() {
 }
 
 #[test]
-fn initializers_have_the_defaults_of_the_core() {
-    let text = all_declarations();
+fn documented_defaults_are_those_of_the_core() {
+    let sources: String =
+        ["lock", "orchestrator", "replica", "schedule", "shards"].map(source).concat();
+    let structs = items(&sources, "struct");
     let expect = |name: &str, expected: String| {
-        let values = text.split_once(&format!("#define TENURE_{name}_INIT")).unwrap().1;
-        let values = values.split_once("}\n").unwrap().0.split([',', ' ', '{', '}']);
-        let numbers = values.filter_map(|value| value.trim_end_matches('f').parse::<f64>().ok());
-        let positive: Vec<_> =
-            numbers.filter(|number| *number > 0.0).map(|number| number.to_string()).collect();
-        assert_eq!(format!("({})", positive.join(", ")), expected, "{name}");
+        let name = format!("tenure_{}", name.to_lowercase());
+        let (_, body) = structs.iter().find(|(found, _)| *found == name).unwrap();
+        let defaults =
+            body.lines().filter_map(|line| line.split_once("Default: ")?.1.strip_suffix('.'));
+        assert_eq!(format!("({})", Vec::from_iter(defaults).join(", ")), expected, "{name}");
     };
     let o = tenure::replication::ShardOptions::default();
     let w = o.balance_weights;
