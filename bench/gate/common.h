@@ -77,7 +77,7 @@ inline tenure::Gate open_gate(tenure::Node &node, const char *mode = "block-writ
 // Returns whether the gate has switched to the TSC, which it calibrates first.
 inline bool uses_tsc(const tenure::Gate &gate) {
   const char *expected = R"("clock":"tsc")";
-  return eventually(3, [&] { return gate.status()->find(expected) != std::string::npos; });
+  return eventually(3, [&] { return gate.status()->json.find(expected) != std::string::npos; });
 }
 
 // Shares the gate through a new mapping, and returns that.

@@ -3,7 +3,6 @@
  * cc gated_write.c -ltenure && ./a.out */
 #include <stdio.h>
 #include <tenure.h>
-#include <tenure/permit.h>
 
 static int failed(const tenure_error *err) {
   fprintf(stderr, "%s\n", err->message);
@@ -14,24 +13,25 @@ int main(void) {
   tenure_bytes lease_key = {"primary", 7};
   tenure_node node;
   tenure_gate gate;
-  const tenure_gate_ref *cell;
+  const tenure_gate_ref *ref;
   tenure_permit permit;
   tenure_error err;
 
   if (tenure_node_open(NULL, &node, &err) != TENURE_OK) return failed(&err);
   if (tenure_gate_open(node, lease_key, NULL, &gate, &err) != TENURE_OK) return failed(&err);
-  if (tenure_gate_ref_of(gate, &cell, &err) != TENURE_OK) return failed(&err);
+  if (tenure_gate_ref_of(gate, &ref, &err) != TENURE_OK) return failed(&err);
   /* Campaign for the lease. In a cluster, at most one node holds it at a time. */
   if (tenure_gate_hold(gate, lease_key, 10000, (tenure_bytes){NULL, 0}, &err) != TENURE_OK)
     return failed(&err);
 
   if (tenure_gate_wait(gate, 10000, NULL, &err) != TENURE_OK) return failed(&err);
 
-  if (tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE) return 1; /* not the primary */
+  if (tenure_gate_enter(ref, &permit) != TENURE_REASON_NONE) return 1; /* not the primary */
   printf("write x=1\n"); /* the storage engine stores permit.epoch with the write */
   if (tenure_permit_finish(&permit, 0) == TENURE_VERDICT_HELD) printf("acknowledged\n");
 
-  tenure_gate_resign(gate, 1000, NULL); /* a successor need not wait for the lease to expire */
+  /* A successor need not wait for the lease to expire. */
+  tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, 1000, NULL);
   tenure_gate_free(gate);
   tenure_node_close(node, 1000, NULL);
   tenure_node_free(node);

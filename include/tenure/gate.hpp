@@ -27,17 +27,19 @@ struct HeartbeatReply {
   HeartbeatRejection rejection;
 };
 
-/// See #tenure_gate_state.
-struct GateState {
+/// See #tenure_gate_status.
+struct GateStatus {
   GatePhase phase;
   DenialReason reason;
   GateMode mode;
   uint64_t epoch, epoch_seen;
   milliseconds remaining;
   uint64_t grants, renewals, losses, permits, in_flight, rejected, passed, uncertain;
+  std::optional<Leader> leader;
+  std::string json;
 };
 
-/// See #tenure_pending_grant.
+/// A grant that the host has not yet accepted or declined. See tenure_gate_wait_for_grant().
 struct PendingGrant {
   uint64_t epoch;
   std::string record;
@@ -94,7 +96,7 @@ class Gate : public GateRef {
   /// Campaigns for the lease `key`, and returns immediately.
   /// @param key Lease key.
   /// @param ttl Lease TTL, at most the setting `session_ttl_ms`.
-  /// @param metadata Published through leader(), such as the service address.
+  /// @param metadata Published in GateStatus::leader, such as the service address.
   Result<void> hold(std::string_view key, milliseconds ttl, std::string_view metadata = {}) {
     return detail::call(tenure_gate_hold, get(), key, ttl, metadata);
   }
@@ -102,9 +104,12 @@ class Gate : public GateRef {
   Result<void> campaign(std::string_view key, milliseconds ttl, std::string_view metadata = {}) {
     return detail::call(tenure_gate_campaign, get(), key, ttl, metadata);
   }
-  /// Waits until a grant of campaign() is pending. Returns std::nullopt after the timeout.
-  Result<std::optional<PendingGrant>> wait_for_grant(milliseconds timeout = forever) const {
-    return detail::get_optional(&grant_from_c, tenure_gate_wait_for_grant, get(), timeout);
+  /// Waits until a grant of campaign() is pending.
+  Result<PendingGrant> wait_for_grant(milliseconds timeout = forever) const {
+    uint64_t epoch = 0;
+    auto record = detail::get_text(tenure_gate_wait_for_grant, get(), timeout, &epoch);
+    if (!record) return record.error();
+    return PendingGrant{epoch, std::move(*record)};
   }
   /// Stores `record` as the handover record, then opens the gate under the pending grant.
   Result<void> accept(uint64_t epoch, std::string_view record) {
@@ -113,10 +118,12 @@ class Gate : public GateRef {
   /// Releases the pending grant without changing the handover record.
   Result<void> decline(uint64_t epoch) { return detail::call(tenure_gate_decline, get(), epoch); }
   /// Returns the lease's handover record.
-  Result<std::string> record() const { return detail::get_text(tenure_gate_record, get()); }
+  Result<std::string> record() const {
+    return detail::get_text(tenure_gate_record, get(), tenure_bytes{});
+  }
   /// Returns the handover record of the lease `key`. Needs no campaign.
   Result<std::string> record_of(std::string_view key) const {
-    return detail::get_text(tenure_gate_record_of, get(), key);
+    return detail::get_text(tenure_gate_record, get(), std::optional(key));
   }
   /// Replaces the handover record while this gate holds the grant `epoch`.
   /// See tenure_gate_set_record().
@@ -136,11 +143,6 @@ class Gate : public GateRef {
   /// Waits until the gate admits writes, and returns the epoch.
   Result<uint64_t> wait(milliseconds timeout = forever) const {
     return detail::get<uint64_t>(tenure_gate_wait, get(), timeout);
-  }
-  /// Returns the lease holder, if one is known. The result may be stale: use it only to redirect
-  /// clients.
-  Result<std::optional<Leader>> leader() const {
-    return detail::get_optional(&from_c, tenure_gate_leader, get());
   }
   /// Applies a controller's heartbeat.
   Result<HeartbeatReply> heartbeat(const Heartbeat& heartbeat) {
@@ -181,36 +183,33 @@ class Gate : public GateRef {
   }
   /// Drains the gate and releases its lease.
   Result<void> resign(milliseconds timeout) {
-    return detail::call(tenure_gate_resign, get(), timeout);
+    return detail::call(tenure_gate_resign, get(), tenure_bytes{}, timeout);
   }
   /// Drains the gate and transfers its lease to a specific candidate.
   Result<void> resign_to(std::string_view node, milliseconds timeout) {
-    return detail::call(tenure_gate_resign_to, get(), node, timeout);
+    return detail::call(tenure_gate_resign, get(), std::optional(node), timeout);
   }
   Result<void> close() { return detail::call(tenure_gate_close, get()); }
-  Result<GateState> state() const {
-    tenure_gate_state s = TENURE_GATE_STATE_INIT;
-    const auto done = detail::call(tenure_gate_state_of, get(), &s);
+  Result<GateStatus> status() const {
+    detail::Owned<tenure_gate_status> out;
+    const auto done = detail::call(tenure_gate_status_of, get(), &out.data);
     if (!done) return done.error();
-    return GateState{static_cast<GatePhase>(s.phase), static_cast<DenialReason>(s.reason),
-                     static_cast<GateMode>(s.mode), s.epoch, s.epoch_seen,
-                     detail::from_ms(s.remaining_ms), s.grants, s.renewals, s.losses, s.permits,
-                     s.in_flight, s.rejected, s.passed, s.uncertain};
+    const tenure_gate_status& s = *out.data;
+    std::optional<Leader> leader;
+    if (s.leader.len != 0)
+      leader = Leader{detail::copy(s.leader), detail::copy(s.leader_metadata), s.leader_epoch};
+    return GateStatus{static_cast<GatePhase>(s.phase), static_cast<DenialReason>(s.reason),
+                      static_cast<GateMode>(s.mode), s.epoch, s.epoch_seen,
+                      detail::from_ms(s.remaining_ms), s.grants, s.renewals, s.losses, s.permits,
+                      s.in_flight, s.rejected, s.passed, s.uncertain, std::move(leader),
+                      detail::copy(s.json)};
   }
-  /// Returns the state and all counters as JSON.
-  Result<std::string> status() const { return detail::get_text(tenure_gate_status, get()); }
   tenure_gate get() const noexcept { return handle_.get(); }
 
  private:
   using Handle = detail::Handle<tenure_gate, tenure_gate_free>;
   Gate(const tenure_gate_ref* ref, Handle handle) noexcept
       : GateRef(ref), handle_(std::move(handle)) {}
-  static Leader from_c(const tenure_leader& l) {
-    return {detail::copy(l.node), detail::copy(l.value), l.token};
-  }
-  static PendingGrant grant_from_c(const tenure_pending_grant& grant) {
-    return {grant.epoch, detail::copy(grant.record)};
-  }
   Handle handle_;
 };
 

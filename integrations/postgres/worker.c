@@ -204,7 +204,7 @@ static Report accept_grant(uint64 epoch, const char* text, const HandoverRecord*
 // Returns NULL after an error.
 static char* read_record(void) {
   char* stored;
-  int32_t status = tenure_gate_record_of(gate, bytes(lease_key()), &stored, NULL, &error);
+  int32_t status = tenure_gate_record(gate, bytes(lease_key()), &stored, NULL, &error);
   if (tenure_status_is(status, TENURE_IS_FATAL)) require(status, "read the handover record");
   if (status != TENURE_OK) return NULL;
   char* text = pstrdup(stored);
@@ -214,11 +214,10 @@ static char* read_record(void) {
 
 // Returns the epoch of the pending grant, or 0 if there is none.
 static uint64 pending_epoch(void) {
-  tenure_pending_grant* grant = NULL;
-  if (is_campaigning)
-    attempt(tenure_gate_wait_for_grant(gate, 0, &grant, &error), "receive the lease");
-  uint64 epoch = grant ? grant->epoch : 0;
-  tenure_free(grant);
+  if (!is_campaigning) return 0;
+  uint64_t epoch = 0;
+  int32_t status = tenure_gate_wait_for_grant(gate, 0, &epoch, NULL, NULL, &error);
+  if (status != TENURE_ERR_TIMEOUT) attempt(status, "receive the lease");
   return epoch;
 }
 
@@ -306,7 +305,8 @@ static void hand_over(void) {
   if (attempt(status, "record the end of WAL for the next primary"))
     ereport(LOG, errmsg("releasing the lease \"%s\"", lease_key()),
             errdetail("The handover record is \"%s\".", text));
-  attempt(tenure_gate_resign(gate, SHUTDOWN_STEP_TIMEOUT_MS, &error), "release the lease");
+  attempt(tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, SHUTDOWN_STEP_TIMEOUT_MS, &error),
+          "release the lease");
 }
 
 void pg_tenure_worker_main(Datum argument) {

@@ -744,14 +744,14 @@ static void gates(void) {
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_accept(g, 1, empty, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_accept(gate, 1, null_with_length, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_decline(g, 1, err));
-  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_record(g, &o.text, &o.needed, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_record(gate, NULL, &o.needed, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_record(g, (tenure_bytes){NULL, 0}, &o.text, &o.needed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_record(gate, (tenure_bytes){NULL, 0}, NULL, &o.needed, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate,
-             tenure_gate_record_of(g, text("k"), &o.text, &o.needed, err));
+             tenure_gate_record(g, text("k"), &o.text, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-           tenure_gate_record_of(gate, text("k"), NULL, &o.needed, err));
+           tenure_gate_record(gate, text("k"), NULL, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-           tenure_gate_record_of(gate, null_with_length, &o.text, &o.needed, err));
+           tenure_gate_record(gate, null_with_length, &o.text, &o.needed, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_set_record(g, 1, empty, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_set_record(gate, 1, null_with_length, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_preempt(g, empty, err));
@@ -778,13 +778,13 @@ static void gates(void) {
   REJECTED(TENURE_ERR_MISUSE, tenure_gate_cancel_drain(gate, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_cancel_drain(g, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_grace(g, 0, err));
-  REJECTED(TENURE_ERR_MISUSE, tenure_gate_resign(gate, 0, err));
-  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_resign(g, 0, err));
-  REJECTED(TENURE_ERR_MISUSE, tenure_gate_resign_to(gate, text("b"), 0, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_resign_to(gate, empty, 0, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_resign_to(gate, not_utf8, 0, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_resign_to(gate, null_with_length, 0, err));
-  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_resign_to(g, text("b"), 0, err));
+  REJECTED(TENURE_ERR_MISUSE, tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, 0, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_resign(g, (tenure_bytes){NULL, 0}, 0, err));
+  REJECTED(TENURE_ERR_MISUSE, tenure_gate_resign(gate, text("b"), 0, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_resign(gate, empty, 0, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_resign(gate, not_utf8, 0, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_resign(gate, null_with_length, 0, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_resign(g, text("b"), 0, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate,
              tenure_gate_status(g, &o.text, &o.needed, err));
   BAD_OUTPUT(b, n, tenure_gate_status(gate, b, n, err));

@@ -213,7 +213,7 @@ static void call(source *s) {
     case 40: status = tenure_gate_hold(g, key, 300, NO_BYTES, &e); break;
     case 41:
       status = next(s) % 2 ? tenure_gate_drain(g, next(s) % 3, &e)
-                           : tenure_gate_resign(g, next(s) % 3, &e);
+                           : tenure_gate_resign(g, (tenure_bytes){NULL, 0}, next(s) % 3, &e);
       break;
     case 42:
       status = next(s) % 2 ? tenure_gate_set_mode(g, TENURE_GATE_MODE_LOG_ONLY, &e)

@@ -90,7 +90,7 @@ static void held_lease(tenure_node node) {
   uint64_t epoch = 0;
   OK(tenure_gate_open(node, text("held"), NULL, &gate, err));
   OK(tenure_gate_ref_of(gate, &cell, err));
-  CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_resign(gate, 10, err));
+  CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, 10, err));
   CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_cancel_drain(gate, err));
   OK(tenure_gate_hold(gate, text("lease"), 60000, NO_BYTES, err));
   CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_hold(gate, text("lease"), 60000, NO_BYTES, err));
@@ -107,9 +107,9 @@ static void held_lease(tenure_node node) {
   OK(tenure_gate_cancel_drain(gate, err));
   WAIT_UNTIL(tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
   CHECK(tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
-  CHECK_STATUS(TENURE_ERR_UNAVAILABLE, tenure_gate_resign_to(gate, text("nobody"), 60000, err));
+  CHECK_STATUS(TENURE_ERR_UNAVAILABLE, tenure_gate_resign(gate, text("nobody"), 60000, err));
   CHECK(tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
-  OK(tenure_gate_resign(gate, 60000, err));
+  OK(tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, 60000, err));
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_DRAINING);
   OK(tenure_session_holder(session_of(node), text("lease"), fresh(&holder), err));
   CHECK(holder == NULL);
@@ -141,7 +141,7 @@ static void standby(tenure_node node) {
   CHECK(strstr(json, "\"holder_hint\":\"incumbent\""));
   OK(tenure_session_release(other, text("shard"), token, err));
   WAIT_UNTIL(holder_is(gate, "10.0.0.2:6379", 1));
-  OK(tenure_gate_resign(gate, 60000, err));
+  OK(tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, 60000, err));
   WAIT_UNTIL(holder_is(gate, "", 0));
   tenure_session_free(other);
   tenure_gate_free(gate);
@@ -179,7 +179,7 @@ static void record_rejects_hold(void) {
   OK(tenure_gate_wait_for_grant(gate, wait_limit_ms(), &grant, err));
   OK(tenure_gate_accept(gate, grant->epoch, text("timeline 1"), err));
   tenure_free(grant);
-  OK(tenure_gate_resign(gate, wait_limit_ms(), err));
+  OK(tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, wait_limit_ms(), err));
   /* A node with a disk reads the record in the background. */
   const int32_t status = tenure_gate_hold(gate, text("lease"), 60000, NO_BYTES, NULL);
   CHECK(status == TENURE_ERR_MISUSE || status == TENURE_OK);

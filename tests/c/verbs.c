@@ -426,7 +426,7 @@ static void logging(void) {
   WAIT_UNTIL(atomic_load(&lines) > 0);
   OK(tenure_log_set(TENURE_LOG_LEVEL_OFF, NULL, NULL, err));
   const int before = atomic_load(&lines);
-  OK(tenure_gate_resign(gate, 60000, err));
+  OK(tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, 60000, err));
   tenure_gate_free(gate);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);

@@ -9,31 +9,28 @@
 //! A gate without a valid lease is called closed, and reopens with its next lease. In contrast,
 //! tenure_gate_close() shuts a gate down permanently.
 
-use std::ffi::c_char;
 use std::time::Duration;
 
 use tenure::base::clock::NS_PER_MS;
 use tenure::base::{Config, Error, Result};
-use tenure::gate::{GateMode, Heartbeat, HeartbeatRejection};
+use tenure::gate::{GateMode, GateStatus, Heartbeat, HeartbeatRejection};
 use tenure::node::{Gate, METADATA_MAX};
 
 use crate::args::{
-    OutParameter, SizedOut, array, bytes, options, out_of_range, reserved, sized, text,
+    OutParameter, SizedOut, array, bytes, optional_text, options, out_of_range, reserved, sized,
+    text,
 };
 use crate::base::{tenure_bytes, tenure_pair};
 use crate::error::ErrorOut;
 use crate::guard::{guard_blocking, guard_clone, guard_on, guard_or};
 use crate::log::check_may_block;
 use crate::node::{NodeObject, apply_settings, tenure_node};
-use crate::owned::{OwnedOut, TextOut, json};
+use crate::owned::{Arena, OwnedOut, json};
 use crate::permit_args::GateArg;
 use crate::reason::phase_to_c;
 use crate::session::key_from_c;
 use crate::table;
 use crate::table::HandleObject;
-
-/// Size of `tenure_gate_state` in its first release.
-const GATE_STATE_MIN_SIZE: usize = 104;
 
 /// Size of `tenure_heartbeat` in its first release.
 const HEARTBEAT_MIN_SIZE: usize = 64;
@@ -71,7 +68,7 @@ pub struct tenure_gate {
 pub enum tenure_gate_mode {
     /// Writes are rejected.
     BlockWrite = 0,
-    /// Unsafe option: writes are admitted, and counted in the `passed` field of #tenure_gate_state.
+    /// Unsafe option: writes are admitted, and counted in the `passed` field of #tenure_gate_status.
     LogOnly = 1,
     /// Unsafe option: writes are admitted without a check.
     Disabled = 2,
@@ -155,9 +152,7 @@ pub struct tenure_heartbeat_reply {
 /// State of a gate, and its counters since tenure_gate_open().
 #[repr(C)]
 #[derive(Clone, Copy)]
-pub struct tenure_gate_state {
-    /// Size of this struct in bytes.
-    pub struct_size: u32,
+pub struct tenure_gate_status {
     /// Why the gate is not open: a #tenure_reason.
     pub reason: i32,
     /// A #tenure_gate_phase.
@@ -186,18 +181,16 @@ pub struct tenure_gate_state {
     pub passed: u64,
     /// Writes that finished without a provably valid lease.
     pub uncertain: u64,
-}
-
-/// The holder of a gate's lease.
-#[repr(C)]
-#[derive(Clone, Copy)]
-pub struct tenure_leader {
-    /// Node ID.
-    pub node: tenure_bytes,
-    /// Metadata passed to tenure_gate_hold().
-    pub value: tenure_bytes,
-    /// Fencing token, which is the holder's epoch.
-    pub token: u64,
+    /// The node that holds the lease whose key was last passed to tenure_gate_hold(); empty if
+    /// there is none or it is unknown. This is a local view that may be stale: use it only to
+    /// redirect clients.
+    pub leader: tenure_bytes,
+    /// The metadata that `leader` has passed to tenure_gate_hold().
+    pub leader_metadata: tenure_bytes,
+    /// The epoch of `leader`, or 0.
+    pub leader_epoch: u64,
+    /// The state and all counters, as a NUL-terminated JSON object.
+    pub json: tenure_bytes,
 }
 
 /// Creates a gate. It rejects writes until it gets a lease through tenure_gate_hold(),
@@ -445,7 +438,7 @@ pub unsafe extern "C" fn tenure_gate_reset(gate: tenure_gate, err: ErrorOut) -> 
 /// @param gate Gate handle.
 /// @param key Lease key, 1 to 1024 bytes.
 /// @param ttl_ms Lease TTL in ms, from 100 to the setting `session_ttl_ms`.
-/// @param metadata Published through tenure_gate_leader(), such as the service address; at most
+/// @param metadata Published in #tenure_gate_status, such as the service address; at most
 ///   1024 bytes.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_MISUSE if the gate is already campaigning; #TENURE_ERR_UNSUPPORTED if the
@@ -465,35 +458,6 @@ pub unsafe extern "C" fn tenure_gate_hold(
         let (key, metadata) =
             unsafe { (key_from_c(key)?, bytes(metadata, "metadata", METADATA_MAX)?) };
         g.0.hold_as(key, Duration::from_millis(ttl_ms), metadata)
-    })
-}
-
-/// Returns the holder of the lease whose key was most recently passed to tenure_gate_hold(). The
-/// holder may be this node. The result is a local view that may be stale: use it only to redirect
-/// clients.
-///
-/// @param gate Gate handle.
-/// @param out_leader Receives the holder, or NULL if there is none or it is unknown. Free it with
-///   tenure_free().
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
-/// @note Thread-safe and non-blocking. May be called from a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_leader(
-    gate: tenure_gate,
-    out_leader: *mut *mut tenure_leader,
-    err: ErrorOut,
-) -> i32 {
-    guard_on(gate.id, err, |g: &GateObject| {
-        let out = OwnedOut::object(out_leader, "out_leader")?;
-        // SAFETY: guaranteed by the caller.
-        unsafe {
-            out.put(g.0.leader(), |arena, leader| tenure_leader {
-                node: arena.bytes(leader.node),
-                value: arena.bytes(leader.value),
-                token: leader.token.0,
-            })
-        }
     })
 }
 
@@ -557,35 +521,18 @@ pub unsafe extern "C" fn tenure_gate_grace(
 /// for the lease to expire.
 ///
 /// @param gate Gate handle.
-/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE if the gate is not campaigning; #TENURE_ERR_TIMEOUT, in which case
-///   the lease is kept. Otherwise #TENURE_OK or a common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
-///   thread must not hold a permit of this gate.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_resign(
-    gate: tenure_gate,
-    timeout_ms: u64,
-    err: ErrorOut,
-) -> i32 {
-    guard_blocking(gate.id, err, |g: GateObject| g.0.resign(Duration::from_millis(timeout_ms)))
-}
-
-/// Like tenure_gate_resign(), but transfers the lease to a specific candidate. Candidates ahead of
-/// it in the queue keep waiting.
-///
-/// @param gate Gate handle.
-/// @param to Name of a node or session that is campaigning for the same key.
+/// @param to The successor: a node or session that is campaigning for the same key. Candidates
+///   ahead of it keep waiting. `{NULL, 0}` selects the next candidate.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_UNAVAILABLE if `to` is not a candidate. If that is detected before the
 ///   drain, the gate keeps its lease and is not drained. If `to` withdraws during the drain, the
-///   lease is released. Otherwise #TENURE_OK or an error of tenure_gate_resign().
+///   lease is released. #TENURE_ERR_MISUSE if the gate is not campaigning; #TENURE_ERR_TIMEOUT, in
+///   which case the lease is kept. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
 ///   thread must not hold a permit of this gate.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_resign_to(
+pub unsafe extern "C" fn tenure_gate_resign(
     gate: tenure_gate,
     to: tenure_bytes,
     timeout_ms: u64,
@@ -593,53 +540,35 @@ pub unsafe extern "C" fn tenure_gate_resign_to(
 ) -> i32 {
     guard_blocking(gate.id, err, |g: GateObject| {
         // SAFETY: guaranteed by the caller.
-        let to = unsafe { text(to, "to", NAME_MAX)? };
-        g.0.resign_to(to, Duration::from_millis(timeout_ms))
+        match unsafe { optional_text(to, "to", NAME_MAX)? } {
+            Some(to) => g.0.resign_to(to, Duration::from_millis(timeout_ms)),
+            None => g.0.resign(Duration::from_millis(timeout_ms)),
+        }
     })
 }
 
-/// Returns the gate's state and all its counters as a JSON object.
+/// Returns the gate's state, its counters and the holder of its lease.
 ///
 /// @param gate Gate handle.
-/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
-/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
-/// @note Thread-safe. May be called from a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_status(
-    gate: tenure_gate,
-    out_text: *mut *mut c_char,
-    out_len: *mut usize,
-    err: ErrorOut,
-) -> i32 {
-    guard_on(gate.id, err, |g: &GateObject| {
-        let out = TextOut::new(out_text, out_len)?;
-        let text = json(&g.0.status())?;
-        // SAFETY: guaranteed by the caller.
-        unsafe { out.put(&text) }
-    })
-}
-
-/// Returns the gate's state and main counters.
-///
-/// @param gate Gate handle.
-/// @param out_state Receives the state. Initialize it with TENURE_GATE_STATE_INIT.
+/// @param out_status Receives the status. Free it with tenure_free().
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_state_of(
+pub unsafe extern "C" fn tenure_gate_status_of(
     gate: tenure_gate,
-    out_state: *mut tenure_gate_state,
+    out_status: *mut *mut tenure_gate_status,
     err: ErrorOut,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
-        // SAFETY: guaranteed by the caller.
-        let out = unsafe { SizedOut::new(out_state, "out_state", GATE_STATE_MIN_SIZE)? };
-        let s = g.0.status();
-        let state = tenure_gate_state {
-            struct_size: 0,
+        let out = OwnedOut::object(out_status, "out_status")?;
+        let (s, leader) = (g.0.status(), g.0.leader());
+        let report = json(&s)?;
+        let convert = |arena: &mut Arena, s: GateStatus| tenure_gate_status {
+            leader: leader.as_ref().map_or(tenure_bytes::EMPTY, |l| arena.bytes(&l.node)),
+            leader_metadata: leader.as_ref().map_or(tenure_bytes::EMPTY, |l| arena.bytes(&l.value)),
+            leader_epoch: leader.as_ref().map_or(0, |l| l.token.0),
+            json: arena.bytes(&report),
             reason: s.reason.map_or(0, |r| r as i32),
             phase: phase_to_c(s.phase) as i32,
             mode: mode_to_c(s.mode) as i32,
@@ -656,8 +585,7 @@ pub unsafe extern "C" fn tenure_gate_state_of(
             uncertain: s.uncertain,
         };
         // SAFETY: guaranteed by the caller.
-        unsafe { out.set(state) };
-        Ok(())
+        unsafe { out.put([s], convert) }
     })
 }
 

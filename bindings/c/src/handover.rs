@@ -6,35 +6,26 @@
 //! accepted a grant. It outlives every grant and is opaque to the library.
 //!
 //! These functions work on a Tenure cluster, a single node and etcd. Call tenure_gate_campaign()
-//! first, or the other functions, except tenure_gate_record_of(), return #TENURE_ERR_MISUSE.
+//! first, or the other functions, except tenure_gate_record(), return #TENURE_ERR_MISUSE.
 
 use std::ffi::c_char;
 use std::time::Duration;
 
+use tenure::base::{Error, Status};
 use tenure::node::{HANDOVER_RECORD_MAX, METADATA_MAX};
 
-use crate::args::bytes;
+use crate::args::{OutParameter, bytes};
 use crate::base::tenure_bytes;
 use crate::error::ErrorOut;
 use crate::gate::{GateObject, tenure_gate};
 use crate::guard::{guard_blocking, guard_on};
-use crate::owned::{OwnedOut, TextOut};
+use crate::owned::TextOut;
 use crate::session::key_from_c;
 
 /// Maximum length of a handover record, in bytes.
 pub const TENURE_HANDOVER_RECORD_MAX: usize = 256;
 
 const _: () = assert!(TENURE_HANDOVER_RECORD_MAX == HANDOVER_RECORD_MAX);
-
-/// A grant that the host has not yet accepted or declined.
-#[repr(C)]
-#[derive(Clone, Copy)]
-pub struct tenure_pending_grant {
-    /// The grant's fencing token, which becomes the gate's epoch.
-    pub epoch: u64,
-    /// The lease's handover record; empty if no holder has stored one.
-    pub record: tenure_bytes,
-}
 
 /// Like tenure_gate_hold(), but a grant does not open the gate. Receive the grant with
 /// tenure_gate_wait_for_grant(), then accept or decline it. Every candidate for the lease must use
@@ -43,7 +34,7 @@ pub struct tenure_pending_grant {
 /// @param gate Gate handle.
 /// @param key Lease key, 1 to 1024 bytes.
 /// @param ttl_ms Lease TTL in ms, from 100 to the setting `session_ttl_ms`.
-/// @param metadata Published through tenure_gate_leader(); at most 1024 bytes, and empty on etcd.
+/// @param metadata Published in #tenure_gate_status; at most 1024 bytes, and empty on etcd.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_UNSUPPORTED on a lock service other than etcd. Otherwise #TENURE_OK or an
 ///   error of tenure_gate_hold().
@@ -70,27 +61,35 @@ pub unsafe extern "C" fn tenure_gate_campaign(
 ///
 /// @param gate Gate handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
-/// @param out_grant Receives the grant, or NULL after the timeout. Free it with tenure_free().
+/// @param out_epoch Receives the grant's fencing token, which becomes the gate's epoch.
+/// @param out_text Receives the lease's NUL-terminated handover record. Free it with tenure_free().
+///   May be NULL.
+/// @param out_len Receives the length of the record in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
+/// @return #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_wait_for_grant(
     gate: tenure_gate,
     timeout_ms: u64,
-    out_grant: *mut *mut tenure_pending_grant,
+    out_epoch: *mut u64,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
     err: ErrorOut,
 ) -> i32 {
     guard_blocking(gate.id, err, |g: GateObject| {
-        let out = OwnedOut::object(out_grant, "out_grant")?;
-        let pending = g.0.wait_for_grant(Duration::from_millis(timeout_ms))?;
+        let out_epoch = OutParameter::required(out_epoch, "out_epoch")?;
+        let out_record = TextOut::optional(out_text, out_len)?;
+        let grant = g.0.wait_for_grant(Duration::from_millis(timeout_ms))?;
+        let grant = grant.ok_or_else(|| Error::new(Status::Timeout, "no grant is pending"))?;
         // SAFETY: guaranteed by the caller.
         unsafe {
-            out.put(pending, |arena, grant| tenure_pending_grant {
-                epoch: grant.epoch,
-                record: arena.bytes(grant.record),
-            })
+            if let Some(out_record) = out_record {
+                out_record.put(&grant.record)?;
+            }
+            out_epoch.set(grant.epoch);
         }
+        Ok(())
     })
 }
 
@@ -132,33 +131,11 @@ pub unsafe extern "C" fn tenure_gate_decline(gate: tenure_gate, epoch: u64, err:
     guard_on(gate.id, err, |g: &GateObject| g.0.decline(epoch))
 }
 
-/// Returns the lease's handover record, which is empty if no holder has stored one. Linearizable.
+/// Returns a lease's handover record, which is empty if no holder has stored one. Linearizable. The
+/// call needs no campaign, so a replica can check whether it has the data to be promoted.
 ///
 /// @param gate Gate handle.
-/// @param out_text Receives the NUL-terminated record. Free it with tenure_free().
-/// @param out_len Receives the length of the record in bytes, without the NUL. May be NULL.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_record(
-    gate: tenure_gate,
-    out_text: *mut *mut c_char,
-    out_len: *mut usize,
-    err: ErrorOut,
-) -> i32 {
-    guard_blocking(gate.id, err, |g: GateObject| {
-        let out = TextOut::new(out_text, out_len)?;
-        // SAFETY: guaranteed by the caller.
-        unsafe { out.put(&g.0.record()?) }
-    })
-}
-
-/// Like tenure_gate_record(), for the lease `key`, and without a campaign. A replica can thus check
-/// whether it has the data to be promoted.
-///
-/// @param gate Gate handle.
-/// @param key Lease key, 1 to 1024 bytes.
+/// @param key Lease key, 1 to 1024 bytes; `{NULL, 0}` for that of tenure_gate_campaign().
 /// @param out_text Receives the NUL-terminated record. Free it with tenure_free().
 /// @param out_len Receives the length of the record in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
@@ -166,7 +143,7 @@ pub unsafe extern "C" fn tenure_gate_record(
 ///   common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_record_of(
+pub unsafe extern "C" fn tenure_gate_record(
     gate: tenure_gate,
     key: tenure_bytes,
     out_text: *mut *mut c_char,
@@ -176,7 +153,11 @@ pub unsafe extern "C" fn tenure_gate_record_of(
     guard_blocking(gate.id, err, |g: GateObject| {
         let out = TextOut::new(out_text, out_len)?;
         // SAFETY: guaranteed by the caller.
-        unsafe { out.put(&g.0.record_of(key_from_c(key)?)?) }
+        unsafe {
+            let record =
+                if key.is_omitted() { g.0.record()? } else { g.0.record_of(key_from_c(key)?)? };
+            out.put(&record)
+        }
     })
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tenure::base::{Error, Status};
 use tenure::replication::{Redirect, RouteGroup, RouteRange, Routing};
 
 use crate::args::{OutParameter, text};
@@ -169,7 +170,7 @@ pub unsafe extern "C" fn tenure_shards_routing_version(
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param out_version Receives the current version. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK, even after the timeout; or a common error.
+/// @return #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_wait_routing(
@@ -182,6 +183,9 @@ pub unsafe extern "C" fn tenure_shards_wait_routing(
     guard_blocking(shards.id, err, |s: ShardsObject| {
         let out = OutParameter::optional(out_version, "out_version")?;
         let current = s.0.wait_routing(version, Duration::from_millis(timeout_ms))?;
+        if current <= version {
+            return Err(Error::new(Status::Timeout, "the routing version has not changed"));
+        }
         // SAFETY: guaranteed by the caller.
         unsafe { out.set(current) };
         Ok(())

@@ -177,9 +177,9 @@ std::string Gatekeeper::describe_node() {
 }
 
 std::string Gatekeeper::describe() {
-  const tenure::Result<std::string> status = gate_->status();
+  const tenure::Result<tenure::GateStatus> status = gate_->status();
   if (!status) return "lease_error:" + std::string(status.error().message()) + "\r\n";
-  return status_lines(*status, "lease_");
+  return status_lines(status->json, "lease_");
 }
 
 }  // namespace kvgate

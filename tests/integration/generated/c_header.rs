@@ -35,7 +35,7 @@ const HEADERS: [(&str, &str, &str); 20] = [
 ];
 
 /// Structs that the caller initializes, besides those named `*_opts`.
-const INITIALIZED: &str = "heartbeat heartbeat_reply gate_state lock_service schedule task_spec \
+const INITIALIZED: &str = "heartbeat heartbeat_reply lock_service schedule task_spec \
     task_info replica_host shard_host group_spec catalog_step catalog_committed catalog_object";
 
 /// Types of the library that C sees as pointers.
