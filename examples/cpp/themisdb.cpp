@@ -37,7 +37,7 @@ int main(int argc, char** argv) {
   const auto created = orchestrator.createSchedule("compact", R"({
     "name": "Compaction", "tasks": ["compaction"], "enforce_window": false,
     "frequency": "custom", "cron_expression": "*/5 * * * * *"})");
-  if (!created && created.error().status() != tenure::Status::Conflict)
+  if (!created && created.error().status() != tenure::Status::Exists)
     return std::cerr << created.error().message() << '\n', 1;
 
   for (const int signal : {SIGTERM, SIGINT}) std::signal(signal, [](int) { stopping = 1; });

@@ -99,7 +99,7 @@ class DatabaseMaintenanceOrchestrator {
   }
   bool isRunning() const noexcept { return running() != nullptr; }
 
-  /// Creates a schedule and returns the stored entry. Fails with Conflict if the ID is taken. An
+  /// Creates a schedule and returns the stored entry. Fails with Exists if the ID is taken. An
   /// ID in `entry` is ignored.
   Result<std::string> createSchedule(std::string_view id, std::string_view entry) {
     return write(id, tenure_themis_create, id, entry);

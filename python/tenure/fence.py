@@ -64,7 +64,7 @@ class EpochFence(NonCopyable):
     def create(path: str | os.PathLike[str]) -> None:
         """Creates the fence file. Call it once, when the resource itself is created.
 
-        Raises ``MisuseError`` if the file exists.
+        Raises ``ExistsError`` if the file exists.
         """
         _core.EpochFence.create(os.fspath(path))
 

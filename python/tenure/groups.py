@@ -132,7 +132,7 @@ class Groups(NonCopyable):
         server has data, no primary is elected until one is named, here or with :meth:`switchover`.
         ``shards`` are unassigned shards that the group is to own, such as ``"0-4095,5000"``.
 
-        Raises ``MisuseError`` if the group exists, unless the call repeats the one that created it
+        Raises ``ExistsError`` if the group exists, unless the call repeats the one that created it
         and the group still matches it. Raises ``InvalidArgumentError`` if a server has not
         registered yet, or does not support the mode or the lease TTL. Raises ``UnsafeError`` if
         another server has a better copy than ``primary``, unless ``force`` is set.

@@ -464,7 +464,8 @@ class Node(LocksAndElections, BaseNode):
         A node can have replicas of up to 256 groups, which share its session and its threads. Each
         has its own host, address, priority and health, and is started and closed on its own.
 
-        Raises ``MisuseError`` if the node already has a replica of ``group`` or a shard host, or if
+        Raises ``ExistsError`` if the node already has a replica of ``group``.
+        Raises ``MisuseError`` if the node has a shard host, or if
         it uses a lock service. Raises ``InvalidArgumentError`` if ``labels``, ``callback_timeout``
         or ``unreachable`` differs from that of the node's other replicas.
         """

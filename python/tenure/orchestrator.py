@@ -386,7 +386,8 @@ class Orchestrator(NonCopyable):
         - ``expected``: the revision to replace, or 0 if the schedule must not exist yet.
         - ``fields``: the options below; see ``docs/reference/orchestrator.md`` for details.
 
-        Raises ``InvalidArgumentError`` naming an invalid field, and ``ConflictError`` if
+        Raises ``InvalidArgumentError`` naming an invalid field, ``ExistsError`` if a schedule
+        that must be new exists, and ``ConflictError`` if
         ``expected`` is not the current revision.
         """
         return self._core.put(json.dumps(schedule_fields(schedule_id, tasks, fields)), expected)

@@ -120,7 +120,7 @@ impl EpochFence {
     /// stale epochs.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if the file exists; [`Status::DataLocked`]; [`Status::InvalidArgument`]
+    /// [`Status::Exists`] if the file exists; [`Status::DataLocked`]; [`Status::InvalidArgument`]
     /// for an invalid path; [`Status::Io`].
     pub fn create(path: &Path) -> Result<()> {
         let (disk, name, lock) = open_and_lock(path)?;
@@ -136,7 +136,7 @@ impl EpochFence {
             .map_err(|e| Error::io(format_args!("cannot list {}", disk.path().display()), &e))?;
         if names.iter().any(|n| n == name) {
             return Err(Error::new(
-                Status::Misuse,
+                Status::Exists,
                 format!("cannot create {}: the file already exists", path()),
             ));
         }

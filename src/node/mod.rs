@@ -530,7 +530,7 @@ impl Node {
     /// Opens a gate. The `gate.*` settings in `overrides` take precedence over the node's settings.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if this node already has a gate with this name that has not been shut
+    /// [`Status::Exists`] if this node already has a gate with this name that has not been shut
     /// down; [`Status::InvalidArgument`] for an invalid name or setting.
     pub fn gate(&self, name: &str, overrides: &Config) -> Result<Gate> {
         self.0.context.check()?;

@@ -201,7 +201,7 @@ pub struct tenure_gate_status {
 /// @param opts Options, or NULL for the defaults.
 /// @param out_gate Receives the handle. Free it with tenure_gate_free().
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE if the node already has a gate of this name that has not been shut
+/// @return #TENURE_ERR_EXISTS if the node already has a gate of this name that has not been shut
 ///   down; #TENURE_ERR_UNKNOWN_OPTION. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]

@@ -70,7 +70,7 @@ pub struct tenure_group_spec {
 /// @param node Node handle.
 /// @param spec Definition of the group.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE if the group exists, unless the call repeats the one that created it
+/// @return #TENURE_ERR_EXISTS if the group exists, unless the call repeats the one that created it
 ///   and the group still matches it; #TENURE_ERR_INVALID_ARGUMENT if a server has not registered
 ///   yet (see tenure_replica_start()), or does not support the mode or the lease TTL;
 ///   #TENURE_ERR_UNSAFE if a server is out of service, if the shards have an owner, or if another

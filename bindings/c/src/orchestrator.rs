@@ -180,7 +180,8 @@ pub extern "C" fn tenure_orchestrator_free(orchestrator: tenure_orchestrator) {
 ///   TENURE_ANY_REVISION.
 /// @param out_revision Receives the new revision. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_CONFLICT if `expected` is not the current revision (`err->token`). Otherwise
+/// @return #TENURE_ERR_CONFLICT if `expected` is not the current revision (`err->token`), or
+///   #TENURE_ERR_EXISTS if it is 0. Otherwise
 ///   #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]

@@ -54,7 +54,7 @@ pub unsafe extern "C" fn tenure_themis_put(
 /// @param entry The new schedule as JSON, at most 1 MiB.
 /// @param out_revision Receives the new revision. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_CONFLICT if the ID is taken. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_EXISTS if the ID is taken. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_themis_create(

@@ -44,12 +44,12 @@ impl GateRegistry {
     /// Registers a gate.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if a gate with this name is already registered.
+    /// [`Status::Exists`] if a gate with this name is already registered.
     pub(super) fn add(&self, gate: &Arc<GateState>) -> Result<()> {
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
         if open.contains_key(gate.name()) {
             return Err(Error::new(
-                Status::Misuse,
+                Status::Exists,
                 format!(
                     "cannot create gate {}: this node already has a gate with this name; call \
                      close() on that gate first",

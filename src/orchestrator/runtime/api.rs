@@ -117,7 +117,7 @@ impl Orchestrator {
     ///
     /// # Errors
     /// [`Status::InvalidArgument`], naming the field; [`Status::Conflict`], with the current
-    /// revision, if `expected` does not match.
+    /// revision, if `expected` does not match, or [`Status::Exists`] if it is `Some(0)`.
     pub fn put(&self, schedule: &Schedule, expected: Option<u64>) -> Result<u64> {
         self.core()?;
         // Validate the schedule here. An in-memory ledger has no log, so its operations skip the
@@ -159,6 +159,10 @@ impl Orchestrator {
         };
         match core.execute(op)? {
             OrchOutcome::Written { revision } => Ok(revision),
+            OrchOutcome::StaleRevision { current } if expected == Some(0) => {
+                let message = format!("cannot create schedule {}: it already exists", schedule.id);
+                Err(Error::new(Status::Exists, message).with_token(current))
+            }
             other => Err(other.into()),
         }
     }

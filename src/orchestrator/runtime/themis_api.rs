@@ -66,7 +66,7 @@ impl Orchestrator {
     /// An ID in `text` is ignored.
     ///
     /// # Errors
-    /// As [`Orchestrator::put_themis`]; [`Status::Conflict`] if the ID is taken.
+    /// As [`Orchestrator::put_themis`]; [`Status::Exists`] if the ID is taken.
     pub fn create_themis(&self, id: &str, text: &str) -> Result<u64> {
         let mut fields = json::parse_object("schedule", text)?;
         fields.insert("id".to_owned(), id.into());

@@ -90,7 +90,7 @@ fn check_addition(core: &ReplicationCore, group: &str, options: &ShardOptions) -
     let hosts = &lock(&core.state).replica_hosts;
     if hosts.contains_key(group) {
         return Err(Error::new(
-            Status::Misuse,
+            Status::Exists,
             format!("cannot add a host: the node already has a replica host for group {group}"),
         ));
     }
@@ -121,9 +121,10 @@ impl Node {
     /// are started, closed and judged separately.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if the node has a shard host or a replica of `group`, or runs on a lock
-    /// service; [`Status::InvalidArgument`] for invalid options, or if `labels`, `callback_timeout`
-    /// or `unreachable` differ from those of its other replicas; [`Status::Limit`].
+    /// [`Status::Exists`] if the node has a replica of `group`; [`Status::Misuse`] if it has a
+    /// shard host, or runs on a lock service; [`Status::InvalidArgument`] for invalid options, or
+    /// if `labels`, `callback_timeout` or `unreachable` differ from those of its other replicas;
+    /// [`Status::Limit`].
     pub fn replica(
         &self,
         group: &str,

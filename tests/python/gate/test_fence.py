@@ -34,7 +34,7 @@ def test_fence_file_must_be_created_explicitly_and_only_once(tmp_path):
     with pytest.raises(tenure.errors.DataLostError, match="fence"):
         tenure.EpochFence(path)
     tenure.EpochFence.create(path)
-    with pytest.raises(tenure.MisuseError):
+    with pytest.raises(tenure.errors.ExistsError):
         tenure.EpochFence.create(path)
     with tenure.EpochFence(path) as fence:
         with pytest.raises(tenure.errors.DataLockedError):

@@ -52,7 +52,7 @@ def test_windows_failures_and_history_in_virtual_time():
             windows=[("22:00", "04:00")],
             expected=0,
         )
-        with pytest.raises(tenure.errors.ConflictError) as raised:
+        with pytest.raises(tenure.errors.ExistsError) as raised:
             orch.schedule("c", ["compaction"], cron="@daily", scope="singleton", expected=0)
         assert raised.value.token == revision
         sim.run(days=1)

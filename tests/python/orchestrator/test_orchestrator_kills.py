@@ -44,7 +44,7 @@ WORKER = textwrap.dedent("""
             fields = {"every": config["every"], "lease": config["lease"], "lost_retries": 5}
             orch.schedule("s", "work", scope="singleton", expected=0, **fields)
             break
-        except tenure.errors.ConflictError:
+        except tenure.errors.ExistsError:
             break
         except tenure.Error:
             time.sleep(0.2)

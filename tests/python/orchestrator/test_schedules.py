@@ -42,7 +42,7 @@ def test_identical_definition_keeps_its_revision():
         first = orch.schedule("s", "t", cron="@daily", scope="singleton")
         assert orch.schedule("s", "t", cron="@daily", scope="singleton") == first
         assert orch.schedule("s", "t", cron="@daily", scope="singleton", expected=first) == first
-        with pytest.raises(tenure.errors.ConflictError):
+        with pytest.raises(tenure.errors.ExistsError):
             orch.schedule("s", "t", cron="@daily", scope="singleton", expected=0)
         assert orch.schedule("s", "t", cron="@hourly", scope="singleton") > first
 

@@ -404,7 +404,7 @@ pub(crate) fn rejection_error(
         RouteRejection::Exists if matches!(command, Some(RouteCommand::ChangeReplica { .. })) => {
             invalid(&format!("replica: {node} already has a replica of the group"))
         }
-        RouteRejection::Exists => error(Status::Misuse, existing_group_message(command, table)),
+        RouteRejection::Exists => error(Status::Exists, existing_group_message(command, table)),
         RouteRejection::NoPrimary => {
             let group = command.and_then(named_group).unwrap_or_default();
             error(Status::Unsafe, format!("group {group} has no primary; retry once it has one"))

@@ -48,7 +48,7 @@ impl Groups {
     /// Creates a group from servers that are running. Does not wait for its first primary.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if the group exists, unless the call repeats the one that created it and
+    /// [`Status::Exists`] if the group exists, unless the call repeats the one that created it and
     /// the group's replicas and settings still match it; [`Status::InvalidArgument`] if a server
     /// has not registered yet, or does not support the mode or the lease TTL.
     pub fn create(&self, spec: GroupSpec) -> Result<()> {
