@@ -1,14 +1,13 @@
 /// @file
-/// The complete C++17 API. tenure/base.hpp describes its conventions. To compile faster, include
+/// The stable C++17 API. tenure/base.hpp describes its conventions. To compile faster, include
 /// only the headers that you need.
 ///
-/// The orchestrator, schedule, ThemisDB, groups, replica, route, shards and catalog headers are
-/// experimental. All others are stable.
+/// The headers for shards, the catalog, gossip and statements are experimental. Include them by
+/// name.
 #ifndef TENURE_HPP
 #define TENURE_HPP
 
 #include "tenure/base.hpp"
-#include "tenure/catalog.hpp"
 #include "tenure/cluster.hpp"
 #include "tenure/distributed_lock.hpp"
 #include "tenure/fence.hpp"
@@ -22,9 +21,7 @@
 #include "tenure/orchestrator.hpp"
 #include "tenure/permit.hpp"
 #include "tenure/replica.hpp"
-#include "tenure/route.hpp"
 #include "tenure/schedule.hpp"
-#include "tenure/shards.hpp"
 #include "tenure/themis.hpp"
 
 #endif  // TENURE_HPP

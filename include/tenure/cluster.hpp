@@ -16,37 +16,6 @@ struct Member {
   MemberHealth health;
 };
 
-/// See #tenure_peer.
-struct Peer {
-  std::string node, address;
-  PeerState state;
-  uint64_t incarnation;
-  milliseconds since;
-  bool breaker_open;
-};
-
-/// See #tenure_peer_change. The string view is valid only during the callback.
-struct PeerChange {
-  PeerState old, current;
-  uint64_t incarnation;
-  std::string_view node;
-};
-
-/// An operator's SQL session. It remembers the parameters that `SET` has changed.
-class Statements {
- public:
-  /// Takes ownership of a handle.
-  explicit Statements(tenure_statements handle) noexcept : handle_(handle) {}
-  /// Executes a statement such as `SHOW LOCKS`, and returns JSON for display.
-  Result<std::string> execute(std::string_view statement) {
-    return detail::get_text(tenure_statements_execute, get(), statement);
-  }
-  tenure_statements get() const noexcept { return handle_.get(); }
-
- private:
-  detail::Handle<tenure_statements, tenure_statements_free> handle_;
-};
-
 /// The administrative calls of a node, as in `tenure::Admin(node).members()`. It does not own the
 /// node.
 class Admin {
@@ -103,40 +72,6 @@ class Admin {
   Result<std::string> ops(std::string_view method, std::string_view target,
                           std::string_view headers = {}) const {
     return detail::get_text(tenure_node_ops, node_, method, target, headers);
-  }
-  /// Opens a SQL session.
-  Result<Statements> statements() const {
-    return detail::get<Statements, tenure_statements>(tenure_statements_open, node_);
-  }
-  /// Executes one statement in a new SQL session.
-  Result<std::string> execute(std::string_view statement) const {
-    auto session = statements();
-    if (!session) return session.error();
-    return session->execute(statement);
-  }
-  /// Lists the gossip peers.
-  Result<std::vector<Peer>> peers() const {
-    const auto convert = [](const tenure_peer& p) {
-      return Peer{detail::copy(p.node), detail::copy(p.address), static_cast<PeerState>(p.state),
-                  p.incarnation, detail::from_ms(p.since_ms), p.breaker_open};
-    };
-    return detail::get_list<std::vector<Peer>, tenure_peer>(convert, tenure_node_peers, node_);
-  }
-  /// Calls `f(const PeerChange&)` with each peer's current state, and then with each change.
-  template <class F>
-  Result<Subscription> watch_peers(F f) const {
-    const tenure_peer_fn deliver = [](void* user, const tenure_peer_change* c) {
-      detail::Listener<F>::invoke(
-          user, PeerChange{static_cast<PeerState>(c->old), static_cast<PeerState>(c->current),
-                           c->incarnation, detail::view(c->node)});
-    };
-    return Subscription::open(std::move(f), tenure_node_unwatch, tenure_node_watch_peers, node_,
-                              deliver);
-  }
-  /// Changes the keys that protect gossip traffic, and returns the ID of the affected key. `key` is
-  /// the ID of the key to use or remove, and 0 for other actions.
-  Result<uint32_t> gossip_key(GossipKey action, uint32_t key = 0) const {
-    return detail::get<uint32_t>(tenure_node_gossip_key, node_, static_cast<int32_t>(action), key);
   }
 
  private:

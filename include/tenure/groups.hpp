@@ -6,8 +6,6 @@
 ///     options.settings = {{"mode", "async"}};
 ///     node.groups().create("db", {"a", "b"}, options).value();
 ///     node.groups().wait(node.groups().add("db", "c").value(), 60s).value();
-///
-/// @warning Experimental: this API may change in any release.
 #ifndef TENURE_GROUPS_HPP
 #define TENURE_GROUPS_HPP
 

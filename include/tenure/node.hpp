@@ -108,7 +108,7 @@ class Subscription {
 
  private:
   friend class Node;
-  friend class Admin;
+  friend class Gossip;
   using Cancel = int32_t (*)(tenure_node, uint64_t, tenure_error*);
   Subscription(tenure_node node, uint64_t id, Cancel cancel, std::shared_ptr<void> listener)
       : node_(node), id_(id), cancel_(cancel), listener_(std::move(listener)) {}
@@ -192,9 +192,9 @@ class Node {
     if (!done) return done.error();
     return Gate::adopt(handle);
   }
-  /// Administers replica groups. Experimental; include tenure/groups.hpp.
+  /// Administers replica groups. Include tenure/groups.hpp.
   inline Groups groups() const noexcept;
-  /// Administers the servers of replica groups. Experimental; include tenure/groups.hpp.
+  /// Administers the servers of replica groups. Include tenure/groups.hpp.
   inline Servers servers() const noexcept;
 
   Result<std::string> node_id() const { return detail::get_text(tenure_node_id, get()); }

@@ -3,8 +3,6 @@
 ///
 /// A tick is a scheduled time, and a run executes a schedule's tasks for one tick. An attempt is
 /// one node's execution of a run, and a try is one call of a task's handler within an attempt.
-///
-/// @warning Experimental: this API may change in any release.
 #ifndef TENURE_ORCHESTRATOR_HPP
 #define TENURE_ORCHESTRATOR_HPP
 

@@ -10,8 +10,6 @@
 ///     const uint64_t offset = log.append(batch, permit.epoch());
 ///     if (permit.finish_at(offset, 5s) == tenure::Verdict::Held) acknowledge(client);
 ///     else report_unknown_outcome(client);
-///
-/// @warning Experimental: this API may change in any release.
 #ifndef TENURE_REPLICA_HPP
 #define TENURE_REPLICA_HPP
 

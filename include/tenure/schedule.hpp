@@ -4,8 +4,6 @@
 /// These structs inherit their scalar fields and defaults from the C structs, and replace the
 /// strings, arrays and enums with C++ members of the same names. In a scalar field, zero selects
 /// the default; see #TENURE_ZERO.
-///
-/// @warning Experimental: this API may change in any release.
 #ifndef TENURE_SCHEDULE_HPP
 #define TENURE_SCHEDULE_HPP
 

@@ -1,4 +1,4 @@
-//! Cluster administration: members, ACL, switchover, gossip peers, probes and SQL statements.
+//! Cluster administration: members, ACL, switchover and probes.
 //!
 //! Unless noted otherwise, functions that administer a cluster return #TENURE_ERR_MISUSE on a node
 //! that is neither a member nor a client.

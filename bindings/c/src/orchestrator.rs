@@ -4,8 +4,6 @@
 //! A tick is a scheduled time. A run executes a schedule's tasks for one tick and one target: the
 //! whole cluster (a singleton), one node, or a named unit such as a replica group. A worker is a
 //! node that has task handlers, and the driver is the node that currently assigns runs to workers.
-//!
-//! @warning Experimental: this API may change in any release.
 
 use std::ffi::c_char;
 use std::sync::Arc;

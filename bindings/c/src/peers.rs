@@ -1,5 +1,7 @@
 //! Gossip peers and gossip keys. Nodes detect each other's failures through a gossip protocol. A
 //! peer is another node in that protocol, and the keys encrypt the protocol's datagrams.
+//!
+//! @warning Experimental: this API may change in any release.
 
 use std::ffi::c_void;
 

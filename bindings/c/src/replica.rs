@@ -22,8 +22,6 @@
 //! the gate closes until the cluster is back. A closed gate is not a demotion: only `follow` is.
 //!
 //! tenure/groups.h creates and administers groups.
-//!
-//! @warning Experimental: this API may change in any release.
 
 use std::ffi::c_char;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! Administrative SQL statements.
+//!
+//! @warning Experimental: this API may change in any release.
 
 use std::ffi::c_char;
 use std::sync::Arc;

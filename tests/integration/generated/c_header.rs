@@ -7,7 +7,7 @@ use crate::root;
 
 /// Each generated header, the headers it includes, and its modules in `bindings/c`. The first
 /// module's comment becomes the header's introduction.
-const HEADERS: [(&str, &str, &str); 20] = [
+const HEADERS: [(&str, &str, &str); 22] = [
     ("base", "", "base status error owned log inject"),
     ("reason", "", "reason"),
     ("permit", "base reason", "permit"),
@@ -20,7 +20,9 @@ const HEADERS: [(&str, &str, &str); 20] = [
     ("fence", "base", "fence"),
     ("granter", "gate", "granter"),
     ("lock_service", "node", "lock_service"),
-    ("cluster", "node", "cluster peers ops statements"),
+    ("cluster", "node", "cluster ops"),
+    ("gossip", "node", "peers"),
+    ("statements", "node", "statements"),
     ("orchestrator", "lock_service", "orchestrator schedule orchestrator_host task"),
     ("themis", "orchestrator", "themis"),
     ("groups", "node", "groups servers"),
@@ -163,13 +165,17 @@ fn header(name: &str, includes: &str, modules: &str) -> String {
 }
 
 fn umbrella() -> String {
-    let includes = HEADERS.map(|(name, ..)| format!("#include \"tenure/{name}.h\"\n")).concat();
+    let mut includes = String::new();
+    for (name, _, modules) in HEADERS {
+        if !source(modules.split(' ').next().unwrap()).contains("//! @warning Experimental") {
+            writeln!(includes, "#include \"tenure/{name}.h\"").unwrap();
+        }
+    }
     format!(
-        "/* {GENERATED} */\n/**\n * @file\n * The complete C API. \
+        "/* {GENERATED} */\n/**\n * @file\n * The stable C API. \
          tenure/base.h describes its conventions.\n *\n \
-         * The orchestrator, ThemisDB, groups, replica, shards and catalog headers are \
-         experimental.\n \
-         * All others are stable.\n \
+         * The headers for shards, the catalog, gossip and statements are experimental. Include \
+         them by name.\n \
          */\n#ifndef TENURE_H\n#define TENURE_H\n\n{includes}\n#endif /* TENURE_H */\n"
     )
 }
