@@ -112,7 +112,7 @@ class Controller:
     # -- Probes, topology and heartbeats: one thread per server
 
     def _probe_loop(self, peer: Peer) -> None:
-        while not self._stop.wait(self.ttl / 8):
+        while not self._stop.wait(self.ttl / 5):
             if not self.reachable(peer.name):
                 continue
             sent_at = time.monotonic()

@@ -2,6 +2,7 @@
 //! that is performing a write.
 
 use std::fmt;
+use std::time::Duration;
 
 use super::cell::DenialReason;
 
@@ -23,6 +24,8 @@ pub enum GateEvent {
         epoch: u64,
         /// Time until the lease expires, in nanoseconds.
         remaining_ns: u64,
+        /// If heartbeats renew the lease, the longest interval at which one of them may be lost.
+        heartbeat_interval: Option<Duration>,
     },
     /// The gate was open or draining, and has lost its lease. It now rejects writes.
     Lost {
@@ -110,12 +113,16 @@ impl fmt::Display for GateEvent {
             GateEvent::Granted { epoch, remaining_ns } => {
                 write!(f, "open with epoch {epoch} for {} ms", remaining_ns / 1_000_000)
             }
-            GateEvent::AtRisk { epoch, remaining_ns } => {
+            GateEvent::AtRisk { epoch, remaining_ns, heartbeat_interval } => {
+                let remaining_ms = remaining_ns / 1_000_000;
                 write!(
                     f,
-                    "the lease for epoch {epoch} was not renewed and expires in {} ms",
-                    remaining_ns / 1_000_000
-                )
+                    "the lease for epoch {epoch} was not renewed and expires in {remaining_ms} ms"
+                )?;
+                if let Some(interval) = heartbeat_interval {
+                    write!(f, "; send a heartbeat at least every {} ms", interval.as_millis())?;
+                }
+                Ok(())
             }
             // A reset leaves the gate as if it had never had a lease.
             GateEvent::Lost { epoch, reason: DenialReason::NeverGranted } => {

@@ -4,6 +4,8 @@
 //! heartbeats. Each heartbeat echoes a nonce. The TTL counts from the nonce's issue time, so a
 //! delayed heartbeat cannot prolong the lease.
 
+use std::time::Duration;
+
 use super::cell::DenialReason;
 use crate::base::Moment;
 
@@ -21,6 +23,8 @@ pub(super) struct Lease {
     /// have time to finish within the lease.
     pub(super) budget_ns: u64,
     pub(super) at_risk_reported: bool,
+    /// See [`super::GateEvent::AtRisk`].
+    pub(super) heartbeat_interval: Option<Duration>,
 }
 
 impl Lease {

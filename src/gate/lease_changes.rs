@@ -9,6 +9,7 @@
 use crate::base::mutant::mutant;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::fence;
+use std::time::Duration;
 
 use super::calibration::ClockReading;
 use super::cell::DenialReason;
@@ -18,6 +19,10 @@ use super::protocol;
 use super::publisher::Publisher;
 use super::stats::{self, GateStatus};
 use crate::base::{Error, Moment, Result, Rng, Status};
+
+/// A heartbeat echoes a nonce that is one interval old. If the next heartbeat is lost, three
+/// intervals of the TTL pass without a renewal, and a third of the TTL must still remain.
+const HEARTBEATS_PER_TTL: u64 = 5;
 
 impl Publisher {
     /// Grants or renews the gate's lease under `epoch`, based on a lease that this node acquired
@@ -60,6 +65,12 @@ impl Publisher {
             Ok(sent) => self.apply_grant(heartbeat.epoch, heartbeat.ttl_ns, sent, now, events)?,
             Err(rejection) => self.reject(rejection, now.moment),
         };
+        if grant.accepted
+            && let Some(lease) = &mut self.lease
+        {
+            lease.heartbeat_interval =
+                Some(Duration::from_nanos(heartbeat.ttl_ns / HEARTBEATS_PER_TTL));
+        }
         self.counters.trusted_receipts += u64::from(heartbeat.nonce.is_none() && grant.accepted);
         Ok(HeartbeatReply { grant, next_nonce: self.nonces.issue(now.moment, rng) })
     }

@@ -246,7 +246,14 @@ impl Publisher {
         let expiry = held
             .filter(|_| !mutant!("late-heartbeat-shortens"))
             .map_or(expiry, |lease| later(lease.expiry, expiry));
-        self.lease = Some(Lease { epoch, expiry, ttl_ns, budget_ns, at_risk_reported: false });
+        self.lease = Some(Lease {
+            epoch,
+            expiry,
+            ttl_ns,
+            budget_ns,
+            at_risk_reported: false,
+            heartbeat_interval: None,
+        });
         let was_open = self.open && held.is_some();
         self.counters.renewals += u64::from(was_open);
         self.counters.grants += u64::from(!was_open);
@@ -339,7 +346,11 @@ impl Publisher {
             self.set_reason(None);
             if remaining <= lease.ttl_ns / 3 && !lease.at_risk_reported {
                 lease.at_risk_reported = true;
-                events.push(GateEvent::AtRisk { epoch: lease.epoch, remaining_ns: remaining });
+                events.push(GateEvent::AtRisk {
+                    epoch: lease.epoch,
+                    remaining_ns: remaining,
+                    heartbeat_interval: lease.heartbeat_interval,
+                });
             }
         }
         self.lease = Some(lease);

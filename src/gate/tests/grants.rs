@@ -28,8 +28,10 @@ fn lease_expiry_is_reported_once() {
     r.advance(500);
     assert_eq!(r.events(), []);
     r.advance(200);
-    assert!(matches!(r.events()[..], [GateEvent::AtRisk { epoch: 1, remaining_ns }]
-            if remaining_ns <= USABLE_1S / 3));
+    assert!(
+        matches!(r.events()[..], [GateEvent::AtRisk { epoch: 1, remaining_ns, heartbeat_interval: None }]
+            if remaining_ns <= USABLE_1S / 3)
+    );
     // In the last tenth of the TTL, new writes are rejected but in-flight writes may finish.
     r.advance(195);
     assert_eq!(r.denial_reason(), DenialReason::Expired);
@@ -351,4 +353,37 @@ fn check_counts_nothing() {
         assert_eq!(r.publisher.cell().check().is_ok(), mode == "log-only");
         assert_eq!(r.status(), before);
     }
+}
+
+/// The TTL and the interval of docs/guides/gate-your-database.md.
+#[test]
+fn one_lost_heartbeat_is_harmless_at_the_documented_interval() {
+    for is_reply_lost in [false, true] {
+        let mut r = rig(&[]);
+        let mut nonce = r.nonce();
+        for beat in 0..12 {
+            if beat != 5 {
+                nonce = r.heartbeat(1, 3_000, Some(nonce)).unwrap().next_nonce;
+            } else if is_reply_lost {
+                r.heartbeat(1, 3_000, Some(nonce)).unwrap();
+            }
+            for _ in 0..30 {
+                r.advance(20);
+                assert_eq!(r.enter().unwrap().finish(), Verdict::Held);
+            }
+        }
+        assert!(matches!(r.events()[..], [GateEvent::Granted { .. }]));
+    }
+}
+
+#[test]
+fn warning_names_the_heartbeat_interval_that_would_do() {
+    let mut r = rig(&[]);
+    let mut nonce = r.nonce();
+    for _ in 0..3 {
+        nonce = r.heartbeat(1, 3_000, Some(nonce)).unwrap().next_nonce;
+        r.advance(1_000);
+    }
+    let warning = r.events().pop().unwrap().to_string();
+    assert!(warning.ends_with("send a heartbeat at least every 600 ms"), "{warning}");
 }

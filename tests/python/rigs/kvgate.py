@@ -300,7 +300,7 @@ class Granter:
         try:
             with self.server.client(socket_timeout=self.ttl_ms / 1000) as client:
                 nonce = int(client.execute_command("CLUSTERX", "NONCE"))
-                while not self._stop.wait(self.ttl_ms / 4000):
+                while not self._stop.wait(self.ttl_ms / 5000):
                     self._send_heartbeat(client, nonce)
                     nonce = self.replies[-1].next_nonce
         except (redis.RedisError, OSError):
