@@ -75,6 +75,13 @@ impl ReplicationService {
         context.engine.check_can_store("shards")?;
         let has_host = !matches!(hosts, ServiceHosts::None);
 
+        if has_host && context.config.number("gate.watchdog_timeout_ms")? != 0 {
+            return Err(Error::invalid(
+                "gate.watchdog_timeout_ms",
+                "does not apply to replica groups, which have their own health checks; remove it \
+                 from the node's settings, and set it on the gates that need it",
+            ));
+        }
         if has_host && context.has_shard_host.swap(true, SeqCst) {
             return Err(Error::new(
                 Status::Misuse,
