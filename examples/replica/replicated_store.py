@@ -50,6 +50,7 @@ class Store:
         """Lets Tenure call ``position``, ``follow`` and ``promote``."""
         self.replica = node.replica("g1", self, address=address)
         self.confirmed, self.report_link = self.replica.confirmed, self.replica.report_link
+        self.replica.set_persistence("fsync")
         self.replica.start()
 
     def position(self, group: str) -> Position | NoPosition:

@@ -43,6 +43,7 @@ class ShardedStore(Store):
         self.senders: dict[int, Sender] = {}
         self.last_batches: dict[int, tuple[int, int]] = {}
         self.shards = node.shards(self, address=address)
+        self.shards.set_persistence("fsync")
         self.shards.start()
 
     def follow(self, group: str, primary: Upstream | None, epoch: int) -> None:

@@ -314,6 +314,10 @@ class Shards {
   }
   /// Withdraws report_unhealthy().
   Result<void> report_healthy() const { return detail::call(tenure_shards_report_healthy, get()); }
+  /// See Replica::set_persistence().
+  Result<void> set_persistence(std::string_view persistence) const {
+    return detail::call(tenure_shards_set_persistence, get(), persistence);
+  }
   /// See Replica::report_link().
   Result<void> report_link(std::string_view group, bool is_up) const {
     return detail::call(tenure_shards_report_link, get(), group, is_up);

@@ -408,6 +408,13 @@ class Shards(NonCopyable):
         """Withdraws :meth:`report_unhealthy`. It never blocks."""
         self._core.report_healthy()
 
+    def set_persistence(self, persistence: Literal["fsync", "buffered", "none"]) -> None:
+        """Declares what this server keeps in a crash.
+
+        See :meth:`tenure.replica.Replica.set_persistence`.
+        """
+        self._core.set_persistence(persistence)
+
     def report_link(self, group: str, is_up: bool) -> None:
         """Reports whether the replication link to a group's primary works.
 

@@ -414,8 +414,8 @@ pub unsafe extern "C" fn tenure_replica_set_priority(
 }
 
 /// Declares what this server keeps in a crash. The group's `persistence` follows the server that
-/// keeps the least, unless an operator has chosen a value. May be called before
-/// tenure_replica_start().
+/// keeps the least, unless an operator has chosen a value. A server that declares nothing counts
+/// as `buffered`, so call this before tenure_replica_start().
 ///
 /// @param replica Replica handle.
 /// @param persistence `fsync`, `buffered` or `none`.

@@ -318,6 +318,26 @@ pub unsafe extern "C" fn tenure_shards_gate(
     })
 }
 
+/// Like tenure_replica_set_persistence(), for all of this node's replicas.
+///
+/// @param shards Shards handle.
+/// @param persistence `fsync`, `buffered` or `none`.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_set_persistence(
+    shards: tenure_shards,
+    persistence: tenure_bytes,
+    err: ErrorOut,
+) -> i32 {
+    guard_on(shards.id, err, |s: &ShardsObject| {
+        // SAFETY: guaranteed by the caller.
+        let persistence = unsafe { string_from_c(persistence, "persistence")? };
+        s.0.set_persistence(persistence.parse()?)
+    })
+}
+
 /// Like tenure_groups_switchover(), but must be called on the primary. The primary only gives up
 /// its own lease, so the call needs no `admin` permission.
 ///

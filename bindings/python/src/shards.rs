@@ -249,6 +249,10 @@ impl Shards {
         self.inner.call(py, Core::report_healthy)
     }
 
+    fn set_persistence(&self, py: Python<'_>, persistence: HostText) -> PyResult<()> {
+        self.inner.call(py, |s| s.set_persistence(persistence.0.parse()?))
+    }
+
     fn report_link(&self, py: Python<'_>, group: &str, is_up: bool) -> PyResult<()> {
         self.inner.call(py, |s| s.report_link(group, is_up))
     }

@@ -129,7 +129,7 @@ bool Config::parse(int argc, char** argv, std::string& error) {
     values_[name.substr(2)] = argv[i + 1];
   }
   const bool in_group = flag("shards") || !text("replica-group").empty();
-  // The default persistence of a sync group is fsync, which requires synced writes.
+  // With synced writes, a sync group survives a power failure of all servers.
   if (values_["sync-writes"].empty()) values_["sync-writes"] = in_group ? "yes" : "no";
   // A write must outlast the lag limit, after which Tenure stops waiting for a failed replica.
   std::string& ack_timeout = values_["replica-ack-timeout-ms"];

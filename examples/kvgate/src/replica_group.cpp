@@ -15,7 +15,8 @@ bool ReplicaGroup::open(const std::string& address, std::string& error) {
     return false;
   tenure::Result<tenure::Replica> replica = tenure::Replica::open(
       server_.gate().node(), server_.config().text("replica-group"), server_.failover(), options);
-  return succeeded(replica, error) &&
+  const char* const persistence = server_.config().flag("sync-writes") ? "fsync" : "buffered";
+  return succeeded(replica, error) && succeeded(replica->set_persistence(persistence), error) &&
          succeeded(replica_.emplace(std::move(*replica)).start(), error);
 }
 

@@ -50,7 +50,9 @@ bool Sharding::open(const std::string& address, std::string& error) {
     return false;
   tenure::Result<tenure::Shards> shards =
       tenure::Shards::open(server_.gate().node(), std::make_shared<ShardHost>(server_), options);
-  return succeeded(shards, error) && succeeded(shards_.emplace(std::move(*shards)).start(), error);
+  const char* const persistence = server_.config().flag("sync-writes") ? "fsync" : "buffered";
+  return succeeded(shards, error) && succeeded(shards->set_persistence(persistence), error) &&
+         succeeded(shards_.emplace(std::move(*shards)).start(), error);
 }
 
 tenure::Result<void> Sharding::close() {

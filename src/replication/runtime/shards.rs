@@ -10,6 +10,7 @@ use super::service::ReplicationService;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 use crate::gate::{GroupGate, RouteRef};
+use crate::ledger::replication::Persistence;
 use crate::node::{Node, check_not_forked};
 use crate::replication::ShardOptions;
 
@@ -103,6 +104,18 @@ impl Shards {
     /// Calls [`Node::poison`] on the node that owns these shards.
     pub fn poison_node(&self, reason: &str) {
         self.0.core.session.poison_node(reason);
+    }
+
+    /// Like [`super::Replica::set_persistence`], for all of this node's replicas.
+    ///
+    /// # Errors
+    /// [`Status::Misuse`] if the shards were opened without a host; the common errors.
+    pub fn set_persistence(&self, persistence: Persistence) -> Result<()> {
+        let core = &self.0.core;
+        core.check_open()?;
+        lock(&core.shard_host()?.settings).persistence = Some(persistence);
+        core.wake.raise();
+        Ok(())
     }
 }
 

@@ -16,7 +16,7 @@ use crate::base::sync::lock;
 use crate::base::thread::sleep;
 use crate::base::{Result, Status};
 use crate::gate::Verdict;
-use crate::ledger::replication::{LogPosition, ReplicaPosition, ReplicationMode};
+use crate::ledger::replication::{LogPosition, Persistence, ReplicaPosition, ReplicationMode};
 use crate::node::Node;
 use crate::replication::{Replica, ReplicaHost, ReplicaOptions, Upstream};
 
@@ -119,6 +119,7 @@ impl Server {
             ..ReplicaOptions::default()
         };
         let replica = node.replica(GROUP, database.clone(), &options).unwrap();
+        replica.set_persistence(Persistence::Fsync).unwrap();
         replica.start().unwrap();
         process.server.get_or_init(|| Server { replica, database });
         for _ in 0..2 {

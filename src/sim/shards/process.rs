@@ -309,6 +309,7 @@ impl Cluster {
         }
         let mut driver = ReplicationDriver::new(&host.name, options.clone(), spec);
         driver.add_host(options.host_spec(None, ReplicaId(id), ReplicationMode::ALL.to_vec()));
+        driver.configure_host(None, options.priority, Some(Persistence::Fsync));
         host.process = Some(Process {
             pid,
             name: host.name.clone(),

@@ -339,6 +339,7 @@ class ModelShardHost(ModelHost):
         shards = self.node.shards(self, **options)
         return types.SimpleNamespace(
             start=shards.start,
+            set_persistence=shards.set_persistence,
             write=functools.partial(shards.enter, 0),
             confirmed=functools.partial(shards.confirmed, group),
             peers=functools.partial(shards.peers, group),
@@ -360,6 +361,7 @@ def main() -> None:
     host = (ModelShardHost if config["is_sharded"] else ModelHost)(node, config)
     in_background(host.listen, socket.create_server(endpoint(config["address"])))
     in_background(host.keep_alive)
+    host.replica.set_persistence("fsync")
     host.replica.start()
     print("started")
 

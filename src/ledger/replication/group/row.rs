@@ -131,8 +131,8 @@ impl Persistence {
         }
     }
 
-    /// Returns the default of a group: that of its mode, unless a host has declared that it loses
-    /// more.
+    /// Returns the default of a group: that of its mode, unless a host loses more. A host that has
+    /// declared nothing is not assumed to sync.
     pub(crate) fn default_for<'a>(
         mode: ReplicationMode,
         hosts: impl IntoIterator<Item = &'a HostSpec>,
@@ -141,7 +141,10 @@ impl Persistence {
             ReplicationMode::Sync => Persistence::Fsync,
             ReplicationMode::Async => Persistence::Buffered,
         };
-        hosts.into_iter().filter_map(|host| host.persistence).fold(of_mode, Ord::max)
+        hosts
+            .into_iter()
+            .map(|host| host.persistence.unwrap_or(Persistence::Buffered))
+            .fold(of_mode, Ord::max)
     }
 }
 

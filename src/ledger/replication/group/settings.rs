@@ -154,8 +154,8 @@ group_settings! {
         description: "What a server keeps in a crash: everything that it has confirmed or reported \
                       (`fsync`), all but the end of its log (`buffered`), or nothing (`none`). \
                       Decides whether the group elects a primary after all replicas have lost \
-                      records. Defaults to `fsync` in `sync` mode, and to `buffered` in `async` \
-                      mode, unless a host declares that it keeps less.",
+                      records. Defaults to `fsync` in `sync` mode if all hosts declare it, and \
+                      otherwise to `buffered`, unless a host declares that it keeps less.",
     }
     size: u32 {
         name: "size",

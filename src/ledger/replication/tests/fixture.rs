@@ -80,6 +80,7 @@ impl RoutesFixture {
             hosts: vec![HostSpec {
                 id: ReplicaId(self.sessions[name].0),
                 address: format!("{name}:1"),
+                persistence: Some(Persistence::Fsync),
                 modes: ReplicationMode::ALL.to_vec(),
                 priority: DEFAULT_PRIORITY,
                 ..HostSpec::default()
