@@ -3,10 +3,12 @@
 #include <rocksdb/compaction_filter.h>
 #include <rocksdb/convenience.h>
 #include <rocksdb/utilities/checkpoint.h>
+#include <rocksdb/utilities/db_ttl.h>
 #include <rocksdb/utilities/optimistic_transaction_db.h>
 #include <rocksdb/utilities/transaction_db.h>
 
 #include <functional>
+#include <map>
 #include <tenure/gate.hpp>
 #include <tenure/rocksdb/gated_db.hpp>
 #include <thread>
@@ -35,11 +37,18 @@ static WriteBatch put(const std::string& key, const std::string& value = "v") {
   return batch;
 }
 
-// Stands for a permit that was granted in an epoch, however long ago.
-struct OldPermit {
-  uint64_t number;
-  uint64_t epoch() const { return number; }
-};
+// Returns a gate that is open in `epoch`, and has not heard of any later one.
+static tenure::GateRef gate_of(uint64_t epoch) {
+  static tenure::Node node = tenure::Node::open({{"gate.refresh_window_ms", "10000"}}).value();
+  static std::map<uint64_t, tenure::Gate> gates;
+  static std::mutex mutex;
+  if (epoch == 0) return tenure::GateRef::standalone();
+  const std::lock_guard lock(mutex);
+  if (gates.count(epoch) == 0) gates.emplace(epoch, node.gate(std::to_string(epoch)).value());
+  tenure::Gate& gate = gates.at(epoch);
+  CHECK(gate.heartbeat({epoch, 60s, gate.next_nonce().value()}).value().accepted);
+  return gate;
+}
 
 // A file system whose WAL writes can block or fail, and whose WAL syncs are counted.
 struct Disk : rocksdb::EnvWrapper {
@@ -135,16 +144,20 @@ struct Database : tenure::ReplicaHost {
   }
 
   // Writes through the gate, in a transaction if the database has them.
-  Status set(const std::string& key, const rocksdb::WriteOptions& options = {}) {
+  Status set(const std::string& key, const rocksdb::WriteOptions& options = {},
+             tenure::Permit* permit = nullptr) {
     WriteBatch batch = put(key);
-    if (g_kind == Kind::Plain) return gated.write(options, &batch);
+    if (g_kind == Kind::Plain)
+      return permit ? gated.write(options, &batch, permit->borrow()) : gated.write(options, &batch);
     const Transaction transaction = begin();
     transaction->SetWriteOptions(options);
     CHECK(transaction->Put(key, "v").ok());
+    if (permit) return gated.commit(transaction.get(), permit->borrow());
     return gated.commit(transaction.get());
   }
   Status write_in(uint64_t epoch, WriteBatch batch = put("k")) {
-    return gated.write({}, &batch, OldPermit{epoch});
+    tenure::Permit permit = gate_of(epoch).enter();
+    return gated.write({}, &batch, permit.borrow());
   }
   bool has(const std::string& key) const {
     std::string value;
@@ -187,6 +200,15 @@ struct Primary {
     group.settings = {{"lease_ttl_ms", "50000"}, {"failure_timeout_ms", failure_timeout_ms}};
     WAIT_UNTIL(node.groups().create("g", {"a"}, group).has_value());
     WAIT_UNTIL(replica->gate().check());
+  }
+  // Takes the permit of a command that leaves all writing to the database.
+  tenure::Permit enter() const {
+    tenure::Permit permit = replica->gate().enter();
+    permit.nothing_written();
+    return permit;
+  }
+  bool reports(const char* text) const {
+    return replica->status().value().find(text) != std::string::npos;
   }
 
   tenure::Node node = tenure::Node::open({{"node_id", "a"},
@@ -237,17 +259,105 @@ static void failure_stops_writes_until_the_database_is_reopened() {
   CHECK(d.write_in(3).ToString().find("reopen the database") != std::string::npos);
   CHECK(d.end() == (LogPosition{3, 1}) && d.gated.may_serve_replicas());
   CHECK(d.reopen(d.path).ok() && d.write_in(3).ok());
+  // Replicas are not offered the WAL that may have the failed batch.
+  CHECK(d.log().size() == 1);
 }
 
-static void partly_applied_batch_makes_the_position_unknown() {
+static void unknown_column_family_is_rejected_before_it_is_written() {
   Database other, d;
   rocksdb::ColumnFamilyHandle* family = nullptr;
   CHECK(other.db->CreateColumnFamily({}, "extra", &family).ok());
   WriteBatch batch = put("k");
   CHECK(batch.Put(family, "k", "v").ok() && other.db->DestroyColumnFamilyHandle(family).ok());
+  const auto replicate = [&](WriteBatch copy) { return d.gated.replicate({}, &copy); };
   d.gated.follow(1);
-  CHECK(!d.gated.replicate({}, &batch).ok());
-  CHECK(d.gated.position().kind == tenure::PositionKind::Unknown);
+  CHECK(replicate(batch).IsInvalidArgument() && !d.has("k") && !d.gated.has_failed());
+  CHECK(d.gated.position().kind == tenure::PositionKind::Empty);
+  CHECK(d.db->CreateColumnFamily({}, "extra", &family).ok());
+  d.gated.set_families({family});
+  CHECK(replicate(batch).ok());
+
+  // The host drops the family without saying so. The damage outlasts the process.
+  CHECK(d.db->DropColumnFamily(family).ok() && d.db->DestroyColumnFamilyHandle(family).ok());
+  CHECK(!replicate(batch).ok());
+  GatedDB restarted;
+  CHECK(restarted.open(d.db.get(), d.db->DefaultColumnFamily()).ok());
+  CHECK(restarted.position().kind == tenure::PositionKind::Unknown);
+  CHECK(d.gated.resync(1, [&] { return d.reopen(new_path()); }).ok() && !d.gated.has_failed());
+}
+
+static void slow_read_delays_no_change_of_role() {
+  Database d;
+  d.gated.follow(1);
+  std::atomic<bool> is_done{false};
+  const Status status = d.gated.read([&](rocksdb::DB&) {
+    std::thread other([&] {
+      d.gated.detach();
+      d.gated.promote(2).value();
+      is_done = d.write_in(2).ok() && d.gated.read([](auto&) { return Status(); }).ok();
+    });
+    WAIT_UNTIL(is_done);
+    other.join();
+    return Status();
+  });
+  CHECK(status.ok());
+}
+
+static void what_cannot_be_replicated_is_rejected() {
+  rocksdb::Options options;
+  options.create_if_missing = true;
+  rocksdb::DBWithTTL* with_ttl = nullptr;
+  rocksdb::DB* lenient = nullptr;
+  CHECK(rocksdb::DBWithTTL::Open(options, new_path(), &with_ttl).ok());
+  options.wal_recovery_mode = rocksdb::WALRecoveryMode::kSkipAnyCorruptedRecords;
+  CHECK(rocksdb::DB::Open(options, new_path(), &lenient).ok());
+  for (rocksdb::DB* db : {static_cast<rocksdb::DB*>(with_ttl), lenient}) {
+    CHECK(GatedDB().open(db, db->DefaultColumnFamily()).IsNotSupported());
+    delete db;
+  }
+  Database d;
+  d.gated.promote(1).value();
+  WriteBatch marker;
+  CHECK(marker.PutLogData("for the replicas").ok());
+  CHECK(d.gated.write({}, &marker).IsNotSupported() && d.write_in(1, marker).IsNotSupported());
+}
+
+static void writes_are_synced_as_the_group_promises() {
+  Primary primary;
+  Database& d = *primary.host;
+  const auto syncs = [](Database& database, auto write) {
+    const int before = database.disk.syncs;
+    CHECK(write().ok());
+    return database.disk.syncs > before;
+  };
+  CHECK(primary.reports(R"("buffered")") && !syncs(d, [&] { return d.set("k"); }));
+  const int before = d.disk.syncs;
+  primary.replica->set_persistence("fsync").value();
+  WAIT_UNTIL(primary.reports(R"("fsync")") && d.disk.syncs > before);
+  CHECK(syncs(d, [&] { return d.set("k"); }));
+
+  Database replica;
+  replica.gated.set_gate(primary.replica->gate());
+  replica.gated.follow(d.end().epoch);
+  for (WriteBatch& batch : d.log())
+    CHECK(syncs(replica, [&] { return replica.gated.replicate({}, &batch); }));
+}
+
+static void stall_is_a_failed_write() {
+  if (g_kind != Kind::Plain) return;
+  Primary primary("1000");
+  Database& d = *primary.host;
+  rocksdb::FlushOptions flush;
+  flush.wait = false;
+  flush.allow_write_stall = true;
+  CHECK(d.db->PauseBackgroundWork().ok());
+  for (int i = 0; i < 2; i++) CHECK(d.set("k").ok() && d.db->Flush(flush).ok());
+  rocksdb::WriteOptions impatient;
+  impatient.no_slowdown = true;
+  CHECK(d.set("k", impatient).IsTryAgain());
+  WAIT_UNTIL(!d.set("k", impatient).ok() && primary.reports("writes fail in storage"));
+  CHECK(d.db->ContinueBackgroundWork().ok());
+  WAIT_UNTIL(d.set("k", impatient).ok());
 }
 
 static void what_bypasses_the_wal_is_rejected() {
@@ -424,8 +534,8 @@ static void heartbeats_gate_the_writes() {
   tenure::Gate gate = node.gate("writes", {{"gate.refresh_window_ms", "10000"}}).value();
   Database d;
   d.gated.set_gate(gate);
-  WriteBatch batch = put("k");
-  CHECK(d.set("k").IsAborted() && d.gated.write({}, &batch, gate.enter()).IsAborted());
+  tenure::Permit replication = gate.enter(tenure::WriteClass::Replication);
+  CHECK(d.set("k").IsAborted() && d.set("k", {}, &replication).IsAborted());
   CHECK(!d.has("k"));
 
   CHECK(gate.heartbeat({5, 60s, gate.next_nonce().value()}).value().accepted);
@@ -456,17 +566,11 @@ static void group_gates_the_writes() {
   CHECK(d.set("k").ok() && GatedDB::epoch_of(d.log().back()) == d.end().epoch);
   rocksdb::WriteOptions no_wal;
   no_wal.disableWAL = true;
-  {
-    tenure::GroupScope command(primary.replica->gate());
-    CHECK(d.set("a").ok() && d.set("b", no_wal).IsNotSupported() && d.set("c").ok());
-    CHECK(command.finish_nested(60s) == tenure::ScopeVerdict::Held && !d.has("b"));
-  }
-  tenure::Permit permit = primary.replica->gate().enter();
-  WriteBatch batch = put("k");
-  uint64_t offset = 0;
-  CHECK(d.gated.write({}, &batch, permit, &offset).ok() && offset == d.end().offset);
-  CHECK(permit.finish_at(offset, 60s) == tenure::Verdict::Held);
-  CHECK(d.gated.write({}, &batch, permit).IsAborted());
+  tenure::Permit command = primary.enter();
+  CHECK(d.set("a", {}, &command).ok() && d.set("b", no_wal, &command).IsNotSupported());
+  CHECK(d.set("c", {}, &command).ok());
+  CHECK(command.finish(60s) == tenure::Verdict::Held && !d.has("b"));
+  CHECK(d.set("k", {}, &command).IsAborted());
   check_replicates(d);
 
   // The gate closes while the role remains, as it does for a primary that is partitioned.
@@ -475,8 +579,6 @@ static void group_gates_the_writes() {
   WAIT_UNTIL(!primary.replica->gate().check());
   d.disk.is_stalled = false;
   writer.join();
-  tenure::GroupScope rejected(primary.replica->gate());
-  CHECK(rejected.finish_nested(60s) == tenure::ScopeVerdict::NothingWritten);
   primary.replica.reset();
   d.gated.promote(d.gated.epoch()).value();
   CHECK(d.set("ungated").IsAborted() && !d.has("ungated"));
@@ -487,12 +589,11 @@ static void storage_failures_reach_the_group() {
   primary.host->disk.is_broken = true;
   const auto is_reported = [&] {
     // A command that writes nothing must not hide the failures.
-    tenure::GroupScope idle(primary.replica->gate());
-    CHECK(idle.finish_nested(60s) == tenure::ScopeVerdict::NothingWritten);
-    tenure::GroupScope command(primary.replica->gate());
-    CHECK(!primary.host->set("k").ok());
-    CHECK(command.finish_nested(60s) == tenure::ScopeVerdict::Uncertain);
-    return primary.replica->status().value().find("writes fail in storage") != std::string::npos;
+    CHECK(primary.enter().finish(60s) == tenure::Verdict::Held);
+    tenure::Permit command = primary.enter();
+    CHECK(!primary.host->set("k", {}, &command).ok());
+    CHECK(command.finish(60s) == tenure::Verdict::Uncertain);
+    return primary.reports("writes fail in storage");
   };
   WAIT_UNTIL(is_reported());
 }
@@ -505,13 +606,14 @@ static void transactions_that_cannot_commit() {
   CHECK(failing->Put("k", "x").ok() && late->Put("late", "x").ok());
   if (g_kind == Kind::Optimistic) {
     // A conflict is no storage failure, so the command may retry under the same permit.
-    tenure::GroupScope command(primary.replica->gate());
-    CHECK(d.set("k").ok() && d.gated.commit(failing.get()).IsBusy() && d.set("k").ok());
-    CHECK(command.finish_nested(60s) == tenure::ScopeVerdict::Held);
+    tenure::Permit command = primary.enter();
+    CHECK(d.set("k").ok() && d.gated.commit(failing.get(), command.borrow()).IsBusy());
+    CHECK(d.set("k", {}, &command).ok() && command.finish(60s) == tenure::Verdict::Held);
   } else {
     CHECK(failing->SetName("xid").ok() && failing->Prepare().ok());
     CHECK(d.write_in(d.end().epoch, *failing->GetWriteBatch()->GetWriteBatch()).IsNotSupported());
     CHECK(d.gated.commit(failing.get()).IsNotSupported() && failing->Rollback().ok());
+    CHECK(d.gated.has_failed() && d.set("never replicated").IsIOError());
   }
   primary.replica.reset();
   CHECK(d.gated.commit(late.get()).IsAborted() && late->Rollback().ok() && !d.has("late"));
@@ -521,7 +623,7 @@ static void transactions_that_cannot_commit() {
 static void transaction_does_not_survive_a_time_as_replica() {
   if (g_kind == Kind::Plain) return;
   Database d;
-  d.gated.set_gate(tenure::GateRef());
+  d.gated.set_gate(tenure::GateRef::standalone());
   const Database::Transaction old = d.begin();
   CHECK(old->Put("k", "old").ok());
   d.gated.follow();
@@ -553,13 +655,17 @@ int main(int argc, char** argv) {
   CHECK(argc == 2);
   g_directory = argv[1];
   what_bypasses_the_wal_is_rejected();
+  what_cannot_be_replicated_is_rejected();
   for (const Kind kind : {Kind::Plain, Kind::Pessimistic, Kind::Optimistic}) {
     g_kind = kind;
     fprintf(stderr, "database kind %d\n", static_cast<int>(kind));
     starts_detached_and_writes_nothing();
     promotion_is_one_synced_batch();
     failure_stops_writes_until_the_database_is_reopened();
-    partly_applied_batch_makes_the_position_unknown();
+    unknown_column_family_is_rejected_before_it_is_written();
+    slow_read_delays_no_change_of_role();
+    writes_are_synced_as_the_group_promises();
+    stall_is_a_failed_write();
     role_changes_without_an_epoch_do_not_block();
     detach_waits_for_a_late_write();
     position_is_one_pair();

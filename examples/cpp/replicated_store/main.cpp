@@ -26,7 +26,6 @@ void check(const rocksdb::Status& status) {
 class Store : public tenure::ReplicaHost {
  public:
   Store() {
-    durable_.sync = true;
     check(open());
   }
 
@@ -34,6 +33,8 @@ class Store : public tenure::ReplicaHost {
   void join(tenure::Replica& replica) {
     replica_ = &replica;
     gated_.set_gate(replica.gate());
+    // GatedDB syncs whatever the group asks for.
+    replica.set_persistence("fsync").value();
     replica.start().value();
   }
 
@@ -66,7 +67,7 @@ class Store : public tenure::ReplicaHost {
     if (request.at(0) == "set") {
       rocksdb::WriteBatch batch;
       check(batch.Put("k" + request.at(1), request.at(2)));
-      check(gated_.write(durable_, &batch));
+      check(gated_.write({}, &batch));
     } else if (request.at(0) == "get") {
       const rocksdb::Status status = gated_.read([&](rocksdb::DB& db) {
         return db.Get({}, "k" + request.at(1), &response.emplace_back());
@@ -75,13 +76,17 @@ class Store : public tenure::ReplicaHost {
       check(status);
     } else if (request.at(0) == "pull") {
       const tenure::LogPosition end{stoull(request.at(3)), stoull(request.at(4))};
-      check(gated_.read([&](rocksdb::DB& db) {
+      const auto check_role = [&] {
         if (!gated_.may_serve_replicas() || gated_.epoch() != stoull(request[1]))
-          return rocksdb::Status::Aborted("not the primary of this epoch");
-        if (!read_log(db, end, response)) return read_checkpoint(db, response);
-        replica_->confirmed(stoull(request[2]), end);
-        return rocksdb::Status::OK();
+          check(rocksdb::Status::Aborted("not the primary of this epoch"));
+      };
+      check_role();
+      check(gated_.read([&](rocksdb::DB& db) {
+        return read_log(db, end, response) ? rocksdb::Status::OK() : read_checkpoint(db, response);
       }));
+      // A change of role does not wait for reads.
+      check_role();
+      if (response[0] == "log") replica_->confirmed(stoull(request[2]), end);
     } else {
       throw std::invalid_argument("expected set, get or pull");
     }
@@ -162,7 +167,7 @@ class Store : public tenure::ReplicaHost {
         return check(gated_.resync(epoch, [&] { return install_checkpoint(response); }));
       for (size_t i = 1; i < response.size(); i++) {
         rocksdb::WriteBatch batch(response[i]);
-        check(gated_.replicate(durable_, &batch, epoch));
+        check(gated_.replicate({}, &batch, epoch));
       }
       if (response.size() == 1) std::this_thread::sleep_for(10ms);
     } catch (const std::exception& error) {
@@ -175,7 +180,6 @@ class Store : public tenure::ReplicaHost {
 
   std::unique_ptr<rocksdb::DB> db_;
   tenure::GatedDB gated_;
-  rocksdb::WriteOptions durable_;
   const tenure::Replica* replica_ = nullptr;
   std::atomic<uint64_t> role_changes_{0};
   std::mutex checkpoint_mutex_;

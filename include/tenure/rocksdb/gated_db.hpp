@@ -16,18 +16,19 @@
 #ifndef TENURE_ROCKSDB_GATED_DB_HPP
 #define TENURE_ROCKSDB_GATED_DB_HPP
 
+#include <rocksdb/compaction_filter.h>
 #include <rocksdb/db.h>
 #include <rocksdb/utilities/transaction.h>
 #include <rocksdb/utilities/write_batch_with_index.h>
 
+#include <algorithm>
 #include <atomic>
 #include <mutex>
 #include <optional>
 #include <shared_mutex>
 #include <string>
 #include <string_view>
-#include <type_traits>
-#include <variant>
+#include <vector>
 
 #include "../fence.hpp"
 #include "../replica.hpp"
@@ -46,20 +47,26 @@ class GatedDB {
   /// because RocksDB checksums it on every write. If a batch has several stamps, the last counts.
   static constexpr std::string_view kStampPrefix = "TnE1";
 
+  using Families = std::vector<rocksdb::ColumnFamilyHandle*>;
+
   /// Starts using a database, and reads its epoch record. Writes nothing, and keeps the role.
-  /// Returns `NotSupported` if the options let the sequence number run ahead of the WAL.
+  /// Returns `NotSupported` if the sequence number would not describe the WAL or the data.
   /// @param db A `DB` or a transaction database. It must stay open until close().
   /// @param family Holds the epoch record, so its compaction filter must keep that key.
-  rocksdb::Status open(rocksdb::DB* db, rocksdb::ColumnFamilyHandle* family) {
+  /// @param families See set_families().
+  rocksdb::Status open(rocksdb::DB* db, rocksdb::ColumnFamilyHandle* family,
+                       const Families& families = {}) {
     if (rocksdb::Status status = check_options(db); !status.ok()) return status;
     uint64_t epoch = 0;
     if (rocksdb::Status status = stored_epoch(db, family, &epoch); !status.ok()) return status;
+    if (rocksdb::Status status = recover_from_failure(db); !status.ok()) return status;
     close();
     const std::lock_guard lock(mutex_);
     db_ = db;
     family_ = family;
+    family_ids_ = ids_of(families);
     epoch_ = epoch;
-    health_ = Health::Sound;
+    health_ = has_marker(db, Health::Damaged) ? Health::Damaged : Health::Sound;
     is_open_ = true;
     return rocksdb::Status::OK();
   }
@@ -67,35 +74,40 @@ class GatedDB {
   /// Waits for the calls in progress, after which the host may destroy the database. Until the next
   /// open(), the position is *resyncing*, and reads and writes return `Aborted`.
   void close() {
-    is_open_ = false;
+    const bool was_open = is_open_.exchange(false);
+    { const std::lock_guard wait(readers_); }
     wait_for_writes();
+    if (was_open) store_marker();
   }
 
-  /// Sets the gate of a replica group. Call it once, before Replica::start(). With
-  /// GateRef::standalone(), the database accepts both local and replicated writes.
-  /// @param gate The gate.
+  /// Names the column families that batches may write, besides the default one and that of the
+  /// epoch record. Call it after creating a family, and before dropping one. Any other batch is
+  /// rejected, because RocksDB would log it and then apply only a part of it.
+  void set_families(const Families& families) {
+    const std::lock_guard lock(mutex_);
+    family_ids_ = ids_of(families);
+  }
+
+  /// Sets the gate. Call it once, before Replica::start() or any other change of role. Outside a
+  /// replica group, the database accepts both local and replicated writes until that change.
+  /// @param gate A plain gate, that of a replica group, or GateRef::standalone().
   /// @param timeout Maximum time that a write waits for the replicas.
-  void set_gate(GateRef gate, milliseconds timeout = std::chrono::seconds(5)) {
-    gate_ = gate;
+  void set_gate(GateRef gate, milliseconds timeout = default_write_timeout) {
     timeout_ = timeout;
-    if (gate.get().private_cell == GateRef::standalone().get().private_cell) role_ = Role::Any;
-  }
-
-  /// Sets a gate that heartbeats or Gate::hold() keep open. Call it once, before any change of
-  /// role. Until the first such change, the database accepts both local and replicated writes.
-  void set_gate(GateRef gate) {
     gate_ = gate;
-    role_ = Role::Any;
+    if (gate.ref() != nullptr && !gate.in_group()) role_ = Role::Any;
   }
 
   /// Implements ReplicaHost::position(): returns the epoch and the latest sequence number, read as
-  /// one pair. It includes writes that have not been synced. The position is *unknown* after a
-  /// replicated batch has been applied in part.
+  /// one pair. In an `fsync` group, it covers only what is synced. The position is *unknown* from
+  /// the time that a replicated batch has been applied in part until the next resync().
   Position position() const {
     const std::shared_lock lock(mutex_);
     if (!is_open_) return Position::resyncing();
+    store_marker();
     if (health_ == Health::Damaged) return Position::unknown();
     const uint64_t sequence = db_->GetLatestSequenceNumber();
+    sync_backlog();
     return sequence == 0 ? Position::empty() : Position::at(epoch_, sequence);
   }
 
@@ -145,48 +157,55 @@ class GatedDB {
   /// wait_for_writes() before reading the position from which replication continues.
   void follow() noexcept { role_ = Role::Replica; }
 
-  /// Waits for the writes and reads that are in progress.
+  /// Waits for the writes that are in progress.
   void wait_for_writes() const { const std::lock_guard wait(mutex_); }
 
-  /// Replaces `DB::Write()`. Takes a permit, or shares that of the thread's enclosing GroupScope or
-  /// Scope. Appends the stamp to `batch`, writes it, and ends the permit: in a group, that waits
-  /// for the replicas or reports a storage failure. An empty batch succeeds on any server.
+  /// Replaces `DB::Write()`. Takes a new permit, appends the stamp to `batch`, writes it, and
+  /// finishes the permit. In an `fsync` group, the write is synced whatever the options say. An
+  /// empty batch succeeds on any server.
   ///
   /// | Status | Meaning |
   /// |---|---|
-  /// | `OK` | The write may be acknowledged, unless an enclosing scope has the last word. |
+  /// | `OK` | The write may be acknowledged. |
   /// | `Aborted` | The gate, the role or a higher epoch has rejected it. Nothing was written. |
+  /// | `TryAgain` | RocksDB stalls writes, and `no_slowdown` is set. Nothing was written. |
   /// | `Incomplete` | The outcome is unknown: it may be written, and a failover may discard it. |
   /// | `NotSupported` | Replicas could not receive it, as with `disableWAL` in a group. |
   /// | any other | The error of RocksDB. |
   rocksdb::Status write(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch) {
-    return batch->Count() == 0 ? rocksdb::Status::OK() : write_in_scope({options, batch});
+    return batch->Count() == 0 ? check_empty(*batch) : write_owned({options, batch});
+  }
+
+  /// Like the previous function, under the caller's permit. It ends the borrow, and does not wait
+  /// for replicas. `OK` is no verdict: only the owner of the permit may acknowledge the write. Even
+  /// an empty batch stores a new epoch.
+  rocksdb::Status write(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch,
+                        Borrow borrow) {
+    return write_borrowed({options, batch}, borrow);
   }
 
   /// Replaces `Transaction::Commit()`, with the results of write(). A read-only transaction commits
-  /// on any server. A prepared transaction is `NotSupported`. The caller keeps `transaction`, and
-  /// rolls it back or deletes it after an error.
-  rocksdb::Status commit(rocksdb::Transaction* transaction) {
-    if (transaction->GetState() == rocksdb::Transaction::PREPARED) return two_phase();
-    rocksdb::WriteBatch* const batch = transaction->GetWriteBatch()->GetWriteBatch();
-    if (batch->Count() == 0) return transaction->Commit();
-    return write_in_scope({*transaction->GetWriteOptions(), batch, transaction});
-  }
-
-  /// Writes under a permit that the caller holds, as an event loop or a shard host does. The caller
-  /// must end the permit before it acknowledges the write. Even an empty batch stores a new epoch.
-  /// @param options Options.
-  /// @param batch The batch, to which the stamp is appended.
-  /// @param permit A permit or scope of any kind. set_gate() is not needed.
-  /// @param offset If not null, receives the offset for `finish_at()`.
-  template <class AnyPermit>
-  rocksdb::Status write(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch,
-                        const AnyPermit& permit, uint64_t* offset = nullptr) {
-    // A Permit exists only once it has been granted.
-    if constexpr (std::is_constructible_v<bool, AnyPermit>) {
-      if (!permit) return rejected("the permit was denied or has ended");
+  /// on any server. The caller keeps `transaction`, and rolls it back or deletes it after an error.
+  ///
+  /// A prepared transaction is `NotSupported`. No replica can read the WAL beyond its record, so
+  /// it also counts as a failure; see has_failed().
+  /// @param transaction The transaction.
+  /// @param borrow If given, the transaction commits under the caller's permit.
+  rocksdb::Status commit(rocksdb::Transaction* transaction,
+                         std::optional<Borrow> borrow = std::nullopt) {
+    if (transaction->GetState() == rocksdb::Transaction::PREPARED) {
+      const std::shared_lock lock(mutex_);
+      if (is_open_) fail(Health::Failed);
+      return two_phase();
     }
-    return append({options, batch}, permit.epoch(), offset);
+    rocksdb::WriteBatch* const batch = transaction->GetWriteBatch()->GetWriteBatch();
+    if (batch->Count() == 0) {
+      if (borrow) borrow->nothing_written();
+      const rocksdb::Status status = check_empty(*batch);
+      return status.ok() ? transaction->Commit() : status;
+    }
+    const Write write{*transaction->GetWriteOptions(), batch, transaction};
+    return borrow ? write_borrowed(write, *borrow) : write_owned(write);
   }
 
   /// Applies a batch from the primary's WAL unchanged, so that the sequence numbers stay equal.
@@ -207,7 +226,7 @@ class GatedDB {
     if (!is_open_) return closed();
     if (has_failed()) return failed();
     if (options.disableWAL && role_epoch_) return needs_wal();
-    BatchReader contents(family_);
+    BatchReader contents(family_, &family_ids_);
     if (rocksdb::Status status = contents.read(*batch); !status.ok()) return status;
     if (is_stale(stamp)) return stale(stamp);
     if (stamp > epoch_ && contents.record != stamp) {
@@ -227,8 +246,8 @@ class GatedDB {
     // A TransactionDB would wait for row locks, and cannot parse the batches of its own WAL.
     const rocksdb::Status status = store(db_->GetRootDB(), {options, batch}, stamp);
     replicated_at_ = Clock::now();
-    // RocksDB stops in the middle of a batch that names an unknown column family.
-    if (!status.ok() && db_->GetLatestSequenceNumber() >= next) health_ = Health::Damaged;
+    // RocksDB stops in the middle of a batch that names a column family that was dropped.
+    if (!status.ok() && db_->GetLatestSequenceNumber() >= next) fail(Health::Damaged);
     return status;
   }
 
@@ -240,19 +259,25 @@ class GatedDB {
     const std::lock_guard change(role_mutex_);
     if (!is_following(epoch)) return not_following();
     close();
-    return replace();
+    const rocksdb::Status status = replace();
+    if (!status.ok() || health_ != Health::Damaged) return status;
+    // The new files are in the old directory.
+    const std::lock_guard lock(mutex_);
+    health_ = Health::Sound;
+    return db_->GetEnv()->DeleteFile(marker_path(db_, Health::Damaged));
   }
 
-  /// Returns the `rocksdb::Status` of `reader(rocksdb::DB&)`, during which neither the database nor
-  /// its epoch is replaced. `reader` must not wait for the network, and must call no member that
-  /// can block.
+  /// Returns the `rocksdb::Status` of `reader(rocksdb::DB&)`, during which the database is not
+  /// closed. The role and the epoch may change meanwhile. `reader` must not call read(), close() or
+  /// resync(), and must not change the role.
   template <class F>
   rocksdb::Status read(F reader) const {
-    const std::shared_lock lock(mutex_);
+    if (!is_open_) return closed();
+    const std::shared_lock lock(readers_);
     return is_open_ ? reader(*db_) : closed();
   }
 
-  /// Returns whether a write's status calls for `storage_failed()`. A conflict or a bad request
+  /// Returns whether a write's status means that the disk has failed. A conflict or a bad request
   /// does not, or clients could cause a failover.
   static bool is_storage_failure(const rocksdb::Status& status) {
     return status.IsIOError() || status.IsCorruption() ||
@@ -337,12 +362,16 @@ class GatedDB {
   };
 
   // Finds a batch's stamp, and its effect on the epoch record in `family`, unless that is null.
+  // Rejects a column family that is not in `family_ids`, unless that is null.
   class BatchReader : public rocksdb::WriteBatch::Handler {
     using Bytes = const rocksdb::Slice&;
 
    public:
-    explicit BatchReader(rocksdb::ColumnFamilyHandle* family) : family_(family) {}
+    explicit BatchReader(rocksdb::ColumnFamilyHandle* family,
+                         const std::vector<uint32_t>* family_ids = nullptr)
+        : family_(family), family_ids_(family_ids) {}
 
+    bool has_log_data = false;
     std::optional<uint64_t> stamp;
     // The epoch that the batch leaves in the record, or 0 if it destroys the record.
     std::optional<uint64_t> record;
@@ -354,6 +383,7 @@ class GatedDB {
     }
 
     void LogData(Bytes blob) override {
+      has_log_data = true;
       if (is_stamp(blob)) stamp = decode(blob.data() + kStampPrefix.size());
     }
     rocksdb::Status PutCF(uint32_t id, Bytes key, Bytes value) override {
@@ -361,11 +391,11 @@ class GatedDB {
         const Result<uint64_t> epoch = read_epoch({value.data(), value.size()});
         record = epoch ? *epoch : 0;
       }
-      return rocksdb::Status::OK();
+      return check_family(id);
     }
     rocksdb::Status DeleteCF(uint32_t id, Bytes key) override {
       if (is_record(id, key)) record = 0;
-      return rocksdb::Status::OK();
+      return check_family(id);
     }
     rocksdb::Status SingleDeleteCF(uint32_t id, Bytes key) override { return DeleteCF(id, key); }
     rocksdb::Status MergeCF(uint32_t id, Bytes key, Bytes) override { return DeleteCF(id, key); }
@@ -384,7 +414,7 @@ class GatedDB {
           family_->GetComparator()->Compare(kEpochKey, end) < 0) {
         record = 0;
       }
-      return rocksdb::Status::OK();
+      return check_family(id);
     }
     // A TransactionDB starts each batch with this marker.
     rocksdb::Status MarkNoop(bool) override { return rocksdb::Status::OK(); }
@@ -402,7 +432,16 @@ class GatedDB {
     bool is_record(uint32_t id, Bytes key) const {
       return key == kEpochKey && family_ != nullptr && id == family_->GetID();
     }
+    rocksdb::Status check_family(uint32_t id) const {
+      if (id == 0 || family_ids_ == nullptr || id == family_->GetID() ||
+          std::find(family_ids_->begin(), family_ids_->end(), id) != family_ids_->end()) {
+        return rocksdb::Status::OK();
+      }
+      return rocksdb::Status::NotFound("column family " + std::to_string(id) +
+                                       "; create it, and pass it to set_families()");
+    }
     rocksdb::ColumnFamilyHandle* const family_;
+    const std::vector<uint32_t>* const family_ids_;
     bool is_two_phase_ = false;
   };
 
@@ -410,11 +449,71 @@ class GatedDB {
     const rocksdb::DBOptions options = db->GetDBOptions();
     if (options.unordered_write) return rocksdb::Status::NotSupported("unset unordered_write");
     if (options.manual_wal_flush) return rocksdb::Status::NotSupported("unset manual_wal_flush");
+    // After such a recovery, the sequence number covers records that are missing.
+    if (options.wal_recovery_mode == rocksdb::WALRecoveryMode::kSkipAnyCorruptedRecords)
+      return rocksdb::Status::NotSupported("set wal_recovery_mode to kPointInTimeRecovery");
+    if (options.best_efforts_recovery)
+      return rocksdb::Status::NotSupported("unset best_efforts_recovery");
+    if (has_ttl(db->GetOptions()))
+      return rocksdb::Status::NotSupported("DBWithTTL rewrites batches; use a compaction filter");
     std::unique_ptr<rocksdb::TransactionLogIterator> log;
     if (db->GetUpdatesSince(UINT64_MAX, &log).IsNotSupported())
       return rocksdb::Status::NotSupported("cannot read the WAL; use the policy WRITE_COMMITTED");
     return rocksdb::Status::OK();
   }
+  // Without RTTI, a DBWithTTL shows only in the filter that it installs.
+  static bool has_ttl(const rocksdb::Options& options) {
+    if (options.compaction_filter != nullptr)
+      return options.compaction_filter->IsInstanceOf("TtlCompactionFilter");
+    return options.compaction_filter_factory != nullptr &&
+           options.compaction_filter_factory->IsInstanceOf("TtlCompactionFilterFactory");
+  }
+  static std::vector<uint32_t> ids_of(const Families& families) {
+    std::vector<uint32_t> ids;
+    for (const rocksdb::ColumnFamilyHandle* family : families) ids.push_back(family->GetID());
+    return ids;
+  }
+
+  // A fault that outlasts the process leaves an empty file, which even a full disk can create.
+  static std::string marker_path(rocksdb::DB* db, Health fault) {
+    return db->GetName() + (fault == Health::Damaged ? "/TENURE_DAMAGED" : "/TENURE_FAILED");
+  }
+  static bool has_marker(rocksdb::DB* db, Health fault) {
+    return db->GetEnv()->FileExists(marker_path(db, fault)).ok();
+  }
+  // The disk may be failing, so position() and close() try again.
+  void store_marker() const {
+    const Health health = health_;
+    if (health == Health::Sound || has_marker(db_, health)) return;
+    std::unique_ptr<rocksdb::Directory> directory;
+    if (rocksdb::WriteStringToFile(db_->GetEnv(), "", marker_path(db_, health), true).ok() &&
+        db_->GetEnv()->NewDirectory(db_->GetName(), &directory).ok()) {
+      directory->Fsync().PermitUncheckedError();
+    }
+  }
+  void fail(Health fault) const {
+    if (health_ != Health::Damaged) health_ = fault;
+    store_marker();
+  }
+  // After a failure, an archived WAL may have a batch whose sequence numbers will be used again.
+  static rocksdb::Status recover_from_failure(rocksdb::DB* db) {
+    if (!has_marker(db, Health::Failed)) return rocksdb::Status::OK();
+    const std::string wal_dir = db->GetDBOptions().wal_dir;
+    const std::string archive = (wal_dir.empty() ? db->GetName() : wal_dir) + "/archive/";
+    std::vector<std::string> files;
+    rocksdb::Status status = db->GetEnv()->GetChildren(archive, &files);
+    if (status.IsNotFound()) status = rocksdb::Status::OK();
+    for (size_t i = 0; i < files.size() && status.ok(); i++)
+      status = db->GetEnv()->DeleteFile(archive + files[i]);
+    return status.ok() ? db->GetEnv()->DeleteFile(marker_path(db, Health::Failed)) : status;
+  }
+  // Syncs what was written before the group's `persistence` became `fsync`.
+  void sync_backlog() const {
+    if (!gate_.load().requires_sync() || has_failed()) return;
+    const std::lock_guard one_at_a_time(sync_mutex_);
+    if (has_unsynced_.exchange(false) && is_storage_failure(db_->SyncWAL())) fail(Health::Failed);
+  }
+
   static uint64_t decode(const char* bytes) {
     uint64_t value = 0;
     for (size_t i = 0; i < sizeof value; i++) value |= uint64_t{uint8_t(bytes[i])} << (8 * i);
@@ -443,7 +542,8 @@ class GatedDB {
   static rocksdb::Status not_following() { return rejected("not a replica of this primary"); }
   static rocksdb::Status closed() { return rocksdb::Status::Aborted("the database is not open"); }
   static rocksdb::Status failed() {
-    return rocksdb::Status::IOError("a write has failed; repair the disk and reopen the database");
+    return rocksdb::Status::IOError(
+        "a write has failed, or was prepared; remove the cause and reopen the database");
   }
   static rocksdb::Status uncertain() {
     return rocksdb::Status::Incomplete("the outcome of the write is unknown");
@@ -483,31 +583,41 @@ class GatedDB {
     role_ = last_writer_ = role;
   }
 
-  rocksdb::Status write_in_scope(const Write& write) {
-    // This also orders the read of `gate_` after set_gate().
-    if (!has_role(Role::Primary)) return not_primary();
-    if (const GateRef* gate = std::get_if<GateRef>(&gate_)) return write_to_group(*gate, write);
-    const GateRef* const gate = std::get_if<GateRef>(&gate_);
-    if (gate == nullptr) return rocksdb::Status::InvalidArgument("call set_gate() before writing");
-    Scope scope(*gate);
-    if (!scope.precommit()) return rejected(scope.reason_name());
-    if (rocksdb::Status status = append(write, scope.epoch(), nullptr); !status.ok()) return status;
-    return scope.finish() == Verdict::Held ? rocksdb::Status::OK() : uncertain();
+  // A batch without records has no sequence number, so replicas could not receive its LogData.
+  static rocksdb::Status check_empty(const rocksdb::WriteBatch& batch) {
+    BatchReader contents(nullptr);
+    const rocksdb::Status status = contents.read(batch);
+    if (!status.ok() || !contents.has_log_data) return status;
+    return rocksdb::Status::NotSupported("the batch has only LogData; add a record");
   }
 
-  rocksdb::Status write_to_group(GateRef gate, const Write& write) {
-    GroupScope scope(gate);
-    if (!scope.precommit()) return rejected(scope.reason_name());
+  rocksdb::Status write_owned(const Write& write) {
+    if (!has_role(Role::Primary)) return not_primary();
+    const GateRef gate = gate_;
+    if (gate.ref() == nullptr)
+      return rocksdb::Status::InvalidArgument("call set_gate() before writing");
+    Permit permit = gate.enter();
+    permit.nothing_written();
+    Borrow borrow = permit.borrow();
+    if (rocksdb::Status status = write_borrowed(write, borrow); !status.ok()) return status;
+    return permit.finish(timeout_) == Verdict::Held ? rocksdb::Status::OK() : uncertain();
+  }
+
+  rocksdb::Status write_borrowed(const Write& write, Borrow& borrow) {
+    if (!borrow.precommit()) return rejected(borrow.reason_name());
     uint64_t offset = 0;
-    const rocksdb::Status status = append(write, scope.epoch(), &offset);
-    if (status.ok()) {
-      if (scope.finish_at(offset, timeout_) == ScopeVerdict::Uncertain) return uncertain();
-    } else if (is_storage_failure(status)) {
-      scope.storage_failed();
+    const rocksdb::Status status = append(write, borrow.epoch(), &offset);
+    // RocksDB reports a stall as `Incomplete`, which to our caller means an unknown outcome.
+    const bool is_stalled = status.IsIncomplete();
+    // An empty batch must not hide that all real writes fail. A commit clears its batch.
+    if (status.ok() && (write.transaction != nullptr || write.batch->Count() != 0)) {
+      borrow.written(offset);
+    } else if (is_storage_failure(status) || (is_stalled && !write.options.low_pri)) {
+      borrow.storage_failed();
     } else {
-      static_cast<void>(scope.nothing_written());
+      borrow.nothing_written();
     }
-    return status;
+    return is_stalled ? rocksdb::Status::TryAgain("write rejected", "write stall") : status;
   }
 
   rocksdb::Status append(const Write& write, uint64_t epoch, uint64_t* offset) {
@@ -519,7 +629,7 @@ class GatedDB {
     if (write.transaction != nullptr && predates_replication(*write.transaction))
       return rejected("the transaction began before this server became the primary");
     const rocksdb::Status status = append_locked(write, epoch);
-    if (offset != nullptr) *offset = db_->GetLatestSequenceNumber();
+    *offset = db_->GetLatestSequenceNumber();
     return status;
   }
 
@@ -530,7 +640,7 @@ class GatedDB {
     if (is_stale(epoch)) return stale(epoch);
     if (!write.batch->GetWalTerminationPoint().is_cleared())
       return rocksdb::Status::NotSupported("the batch has a WAL termination point");
-    BatchReader contents(family_);
+    BatchReader contents(family_, &family_ids_);
     rocksdb::Status status = contents.read(*write.batch);
     if (!status.ok()) return status;
     if (epoch > epoch_) {
@@ -538,15 +648,15 @@ class GatedDB {
     } else if (contents.record) {
       status = put_record(write.batch, epoch_);
     }
-    if (status.ok() && write.batch->Count() == 0) return status;
+    if (status.ok() && write.batch->Count() == 0) return check_empty(*write.batch);
     if (status.ok() && (epoch != 0 || contents.stamp)) status = put_stamp(write.batch, epoch);
     return status.ok() ? store(db_, write, epoch) : bad_batch(status.ToString());
   }
 
   rocksdb::Status store(rocksdb::DB* db, Write write, uint64_t epoch) {
     const bool is_new_epoch = epoch > epoch_;
-    if (is_new_epoch) {
-      // A power failure must not remove the fence.
+    // A power failure must not remove the fence, nor anything that an `fsync` group has stored.
+    if (is_new_epoch || gate_.load().requires_sync()) {
       write.options.sync = true;
       write.options.disableWAL = false;
       if (write.transaction != nullptr) write.transaction->SetWriteOptions(write.options);
@@ -554,24 +664,31 @@ class GatedDB {
     const rocksdb::Status status = write.transaction != nullptr
                                        ? write.transaction->Commit()
                                        : db->Write(write.options, write.batch);
+    if (!write.options.sync && !has_unsynced_) has_unsynced_ = true;
     if (status.ok() && is_new_epoch) epoch_ = epoch;
-    if (epoch != 0 && is_storage_failure(status)) health_ = Health::Failed;
+    if (epoch != 0 && is_storage_failure(status)) fail(Health::Failed);
     // This write may have reused the sequence numbers of a concurrent one that has failed.
     return status.ok() && has_failed() ? failed() : status;
   }
 
-  std::variant<std::monostate, GateRef, GateRef> gate_;
+  std::atomic<GateRef> gate_{GateRef()};
   milliseconds timeout_{};
   // Serializes resync() and the changes of role. It is locked before `mutex_`.
   std::mutex role_mutex_;
   std::mutex replicate_mutex_;
-  std::atomic<Health> health_{Health::Sound};
+  // Shared during read(), and exclusive only in close().
+  mutable FairMutex readers_;
+  // Whether the WAL may have a batch that was written without a sync.
+  mutable std::atomic<bool> has_unsynced_{true};
+  mutable std::mutex sync_mutex_;
+  mutable std::atomic<Health> health_{Health::Sound};
   std::atomic<Clock::time_point> replicated_at_{Clock::time_point::min()};
-  // Shared while the database is in use, and exclusive to change the members below. `is_open_` and
+  // Shared during a write, and exclusive to change the members below. `is_open_` and
   // `role_` also change before the lock is taken.
   mutable FairMutex mutex_;
   rocksdb::DB* db_ = nullptr;
   rocksdb::ColumnFamilyHandle* family_ = nullptr;
+  std::vector<uint32_t> family_ids_;
   std::atomic<bool> is_open_{false};
   std::atomic<uint64_t> epoch_{0};
   std::atomic<Role> role_{Role::Detached};
