@@ -14,7 +14,7 @@
 // A write waits only while Tenure removes a lagging replica from the in-sync set.
 #define FINISH_TIMEOUT_MS 5000
 
-static const tenure_gate_ref *gate;
+static const tenure_gate_ref* gate;
 static tenure_permit permit;
 static bool has_permit, is_primary, is_paused, is_disconnected;
 // Whether a client has written under the permit. Tenure keeps a primary that clients reach, even if
@@ -53,15 +53,11 @@ static void release_permit(RedisModuleCtx* ctx) {
   // A switchover waits only for the writes that were reported before the gate drained.
   if (!has_written && tenure_gate_check(gate, NULL) != TENURE_REASON_NONE)
     gate_look_for_writes(ctx);
-  bool is_held;
-  if (has_written) {
-    // Reading the offset in every iteration would be too slow, so pass an upper bound. No replica
-    // ever confirms it, so this could not acknowledge an unreplicated write even in a `sync` group.
-    is_held = tenure_permit_finish_at(&permit, UINT64_MAX, FINISH_TIMEOUT_MS) == TENURE_VERDICT_HELD;
-  } else {
-    is_held = tenure_group_may_commit(&permit);
-    tenure_permit_leave(&permit);
-  }
+  // Reading the offset in every iteration would be too slow, so pass an upper bound. No replica
+  // ever confirms it, so this could not acknowledge an unreplicated write even in a `sync` group.
+  if (has_written) tenure_permit_written(&permit, UINT64_MAX);
+  else tenure_permit_nothing_written(&permit);
+  const bool is_held = tenure_permit_finish(&permit, FINISH_TIMEOUT_MS) == TENURE_VERDICT_HELD;
   has_permit = has_written = false;
   if (!is_held) gate_disconnect_clients(ctx);
 }
@@ -87,7 +83,7 @@ bool gate_may_replicate(void) { return gate_has_permit() && !RedisModule_AvoidRe
 static void on_write(RedisModuleCtx* ctx) {
   if (!is_primary) return;
   has_written = true;
-  if (!has_permit || !tenure_group_may_commit(&permit)) gate_disconnect_clients(ctx);
+  if (tenure_permit_check(&permit) != TENURE_REASON_NONE) gate_disconnect_clients(ctx);
 }
 
 static int on_key_change(RedisModuleCtx* ctx, int type, const char* event, RedisModuleString* key) {
@@ -108,7 +104,7 @@ static void on_role_change(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t
   is_primary = role == REDISMODULE_EVENT_REPLROLECHANGED_NOW_MASTER;
 }
 
-void gate_start(RedisModuleCtx* ctx, const tenure_gate_ref *group_gate) {
+void gate_start(RedisModuleCtx* ctx, const tenure_gate_ref* group_gate) {
   gate = group_gate;
   const int own_writes = REDISMODULE_NOTIFY_EXPIRED | REDISMODULE_NOTIFY_EVICTED;
   RedisModule_SubscribeToKeyspaceEvents(ctx, REDISMODULE_NOTIFY_ALL & ~own_writes, on_key_change);

@@ -192,7 +192,7 @@ int RedisModule_OnLoad(RedisModuleCtx* ctx, RedisModuleString** argv, int argc) 
     return REDISMODULE_OK;
   }
   tenure_error err;
-  const tenure_gate_ref *gate;
+  const tenure_gate_ref* gate;
   if (!server_check(ctx, &err) || !open_replica(argv, argc, &err) ||
       tenure_replica_gate(replica, &gate, &err) != TENURE_OK) {
     RedisModule_Log(ctx, "warning", "cannot load the module: %s", err.message);

@@ -42,7 +42,7 @@ void server_read_settings(RedisModuleCtx* ctx);
 
 // gate.c: the write path
 
-void gate_start(RedisModuleCtx* ctx, const tenure_gate_ref *group_gate);
+void gate_start(RedisModuleCtx* ctx, const tenure_gate_ref* group_gate);
 // Ends the permit, and stops gating writes.
 void gate_stop(RedisModuleCtx* ctx);
 void gate_renew_permit(RedisModuleCtx* ctx);

@@ -66,7 +66,8 @@ void Gatekeeper::close() {
 }
 
 Admission Gatekeeper::enter(WriteClass write_class) {
-  const tenure::GateRef gate = gate_ ? tenure::GateRef(*gate_) : tenure::GateRef();
+  // In a group, GatedDB alone decides whether a replicated batch may be applied.
+  const tenure::GateRef gate = gate_ ? tenure::GateRef(*gate_) : tenure::GateRef::standalone();
   if (write_class == WriteClass::kClient || write_class == WriteClass::kDeferrable) {
     if (!gate_) return Admission("no_permit");
     const bool blocks = blocks_.load(std::memory_order_relaxed);

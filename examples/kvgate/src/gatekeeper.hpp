@@ -11,7 +11,6 @@
 #include <tenure.hpp>
 #include <tenure/shards.hpp>
 #include <utility>
-#include <variant>
 #include <vector>
 
 namespace kvgate {
@@ -58,65 +57,23 @@ struct HeartbeatReply {
 // permit without a verdict.
 class Admission {
  public:
-  explicit Admission(const char* rejection) : permit_(rejection) {}
-  Admission(tenure::Permit permit, bool stamped) : permit_(std::move(permit)), stamped_(stamped) {}
-  // A permit from the gate of a group.
-  explicit Admission(tenure::Permit permit) : permit_(std::move(permit)) {}
-  // A permit for the data of an incoming migration.
-  explicit Admission(tenure::Permit permit) : permit_(std::move(permit)) {}
+  explicit Admission(const char* rejection) : rejection_(rejection) {}
+  // A gate that does not block writes must not fence them either, so they get no epoch.
+  explicit Admission(tenure::Permit permit, bool is_stamped = true)
+      : permit_(std::move(permit)), is_stamped_(is_stamped) {}
 
-  explicit operator bool() const {
-    if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return bool(*permit);
-    if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return bool(*permit);
-    return !std::holds_alternative<const char*>(permit_);
-  }
+  explicit operator bool() const { return bool(permit_); }
   // Reason for the rejection, in one word.
-  const char* reason() const {
-    if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return permit->reason_name();
-    if (const auto* permit = std::get_if<tenure::Permit>(&permit_))
-      return permit->reason_name();
-    const auto* rejection = std::get_if<const char*>(&permit_);
-    return rejection != nullptr ? *rejection : "";
-  }
-  // Epoch to store with the write. 0 when the gate never had a lease, when its mode does not block
-  // writes, and for replication writes.
-  uint64_t epoch() const {
-    if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return permit->epoch();
-    if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return permit->epoch();
-    const auto* permit = std::get_if<tenure::Permit>(&permit_);
-    return permit != nullptr && stamped_ ? permit->epoch() : 0;
-  }
-  // Returns the verdict on a completed write: true only if the lease was valid throughout.
-  bool finish() {
-    auto* permit = std::get_if<tenure::Permit>(&permit_);
-    return permit != nullptr && permit->finish() == tenure::Verdict::Held;
-  }
-  // Like finish(), for a write to a group that ends at `sequence`. In sync mode, first waits until
-  // the in-sync replicas have confirmed it.
-  bool finish_at(uint64_t sequence, std::chrono::milliseconds timeout) {
-    if (auto* permit = std::get_if<tenure::Permit>(&permit_))
-      return permit->finish_at(sequence, timeout) == tenure::Verdict::Held;
-    auto* permit = std::get_if<tenure::Permit>(&permit_);
-    return permit != nullptr && permit->finish_at(sequence, timeout) == tenure::Verdict::Held;
-  }
-  // Ends a command of a group that turned out to change nothing, such as the deletion of a missing
-  // key. Its reply depends on what it has read, so this returns whether the lease is still valid.
-  bool nothing_written() {
-    auto* permit = std::get_if<tenure::Permit>(&permit_);
-    if (permit == nullptr) return false;
-    const bool is_valid = permit->precommit();
-    permit->nothing_written();
-    return is_valid;
-  }
-  // Tells the group, if there is one, that RocksDB could not complete the write.
-  void storage_failed() {
-    if (auto* permit = std::get_if<tenure::Permit>(&permit_)) permit->storage_failed();
-    if (auto* permit = std::get_if<tenure::Permit>(&permit_)) permit->storage_failed();
-  }
+  const char* reason() const { return rejection_ != nullptr ? rejection_ : permit_.reason_name(); }
+  bool is_stamped() const { return is_stamped_; }
+  // Epoch to store with the write, or 0.
+  uint64_t epoch() const { return is_stamped_ ? permit_.epoch() : 0; }
+  tenure::Permit& permit() { return permit_; }
 
  private:
-  std::variant<const char*, tenure::Permit, tenure::Permit, tenure::Permit> permit_;
-  bool stamped_ = false;
+  tenure::Permit permit_;
+  const char* rejection_ = nullptr;
+  bool is_stamped_ = false;
 };
 
 // The gate, the lease and the role of one server.

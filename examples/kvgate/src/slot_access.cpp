@@ -26,7 +26,9 @@ WriteOutcome SlotAccess::commit(rocksdb::WriteBatch* batch) {
     return written.ok() ? permitted.finish() : written;
   }
   uint64_t stamp = 0;
-  const bool held = permit_ ? permit_->nothing_written()
+  // The reply of a command that changes nothing depends on what it has read.
+  if (permit_) permit_->permit().nothing_written();
+  const bool held = permit_ ? permit_->permit().finish() == tenure::Verdict::Held
                             : server_.group()->may_read(slot_, from_replica_, stamp) &&
                                   stamp == stamp_;
   WriteOutcome outcome;

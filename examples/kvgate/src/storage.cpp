@@ -88,7 +88,7 @@ bool Storage::open_database(std::string& error) {
 
 // Internal and replicated batches are synced later in groups, by PermittedWrites::finish() and
 // before the replica's acknowledgement respectively.
-rocksdb::Status Storage::write(rocksdb::WriteBatch* batch, const Admission& admission,
+rocksdb::Status Storage::write(rocksdb::WriteBatch* batch, Admission& admission,
                                WriteClass write_class) {
   rocksdb::WriteOptions options;
   options.sync = settings_.sync && write_class == WriteClass::kClient;
@@ -105,7 +105,10 @@ rocksdb::Status Storage::write(rocksdb::WriteBatch* batch, const Admission& admi
   // Concurrent writes can only move this batch further into the log.
   const bool is_synced = options.sync && batch->Count() != 0;
   const uint64_t synced = is_synced ? db_->GetLatestSequenceNumber() + batch->Count() : 0;
-  return record_result(gated_.write(options, batch, admission), synced);
+  if (admission.is_stamped())
+    return record_result(gated_.write(options, batch, admission.permit().borrow()), synced);
+  tenure::Permit without_epoch = tenure::GateRef::standalone().enter();
+  return record_result(gated_.write(options, batch, without_epoch.borrow()), synced);
 }
 
 rocksdb::Status Storage::record_result(const rocksdb::Status& status, uint64_t synced) {
@@ -175,7 +178,7 @@ WriteOutcome PermittedWrites::rejected(const char* reason) const {
 }
 
 WriteOutcome PermittedWrites::write(rocksdb::WriteBatch* batch) {
-  if (!admission_) return rejected(admission_.reason());
+  if (!admission_.permit().precommit()) return rejected(admission_.reason());
   WriteOutcome outcome;
   outcome.epoch = admission_.epoch();
   const rocksdb::Status status = storage_.write(batch, admission_, class_);
@@ -184,7 +187,6 @@ WriteOutcome PermittedWrites::write(rocksdb::WriteBatch* batch) {
     const bool is_superseded = outcome.epoch != 0 && outcome.epoch < storage_.gated_.epoch();
     return rejected(is_superseded ? "superseded" : "not_primary");
   }
-  if (tenure::GatedDB::is_storage_failure(status)) admission_.storage_failed();
   return failed(status);
 }
 
@@ -192,7 +194,7 @@ WriteOutcome PermittedWrites::finish() {
   if (class_ == WriteClass::kDeferrable) {
     const rocksdb::Status synced = storage_.sync_log();
     if (!synced.ok()) {
-      admission_.storage_failed();
+      admission_.permit().storage_failed();
       return failed(synced);
     }
   }
@@ -201,7 +203,7 @@ WriteOutcome PermittedWrites::finish() {
   const char* reason = nullptr;
   if (class_ == WriteClass::kClient || class_ == WriteClass::kDeferrable) {
     reason = storage_.settings_.finish(admission_, storage_.db_->GetLatestSequenceNumber());
-  } else if (!admission_.finish()) {
+  } else if (admission_.permit().finish() != tenure::Verdict::Held) {
     reason = "the gate closed before it completed";
   }
   if (reason == nullptr) return outcome;

@@ -181,7 +181,7 @@ class Storage {
   // Reopens the database after its directory was replaced. Exits the process on failure.
   void reopen_database();
   bool write_format_marker(std::string& error);
-  rocksdb::Status write(rocksdb::WriteBatch* batch, const Admission& admission,
+  rocksdb::Status write(rocksdb::WriteBatch* batch, Admission& admission,
                         WriteClass write_class);
   // Records the result of a write or a sync, which has put the log on disk up to `synced`.
   rocksdb::Status record_result(const rocksdb::Status& status, uint64_t synced);
