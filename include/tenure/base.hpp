@@ -323,11 +323,17 @@ int32_t run_callback(tenure_error* err, F&& function) noexcept {
 #endif
 }
 
-// Runs host code that has no way to report an error, and discards its exceptions.
+// Runs host code that has no way to report an error, and logs its exceptions.
 template <class F>
 void run_detached(F&& function) noexcept {
-  tenure_error ignored;
-  run_callback(&ignored, [&] { return function(), Result<void>(); });
+  tenure_error err;
+  if (run_callback(&err, [&] { return function(), Result<void>(); }) == TENURE_OK) return;
+  constexpr std::string_view prefix = "ignoring an exception thrown by a callback: ";
+  char line[prefix.size() + sizeof err.message];
+  size_t size = prefix.copy(line, prefix.size());
+  size += std::string_view(err.message).copy(line + size, sizeof err.message);
+  // The log rejects a message that is not UTF-8.
+  if (tenure_log_warn({line, size}, nullptr) != TENURE_OK) tenure_log_warn(bytes(prefix), nullptr);
 }
 
 template <class T>

@@ -9,6 +9,7 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::ffi::c_void;
+use std::ptr::null_mut;
 use std::sync::atomic::AtomicPtr;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Condvar, Mutex, Once, PoisonError};
@@ -57,13 +58,15 @@ struct LogQueue {
 /// inherits may be locked.
 struct ProcessLog {
     generation: u64,
+    /// The callback and its level, or null. A forked child reads this without the lock of `queue`.
+    setting: AtomicPtr<(LogCallback, i32)>,
     queue: Mutex<LogQueue>,
     filled: Condvar,
     /// Held while the callback runs, so that `tenure_log_set` can wait for the callback to return.
     running: Mutex<()>,
 }
 
-static LOG: AtomicPtr<ProcessLog> = AtomicPtr::new(std::ptr::null_mut());
+static LOG: AtomicPtr<ProcessLog> = AtomicPtr::new(null_mut());
 
 thread_local! {
     static IN_LOG_CALLBACK: Cell<bool> = const { Cell::new(false) };
@@ -114,13 +117,16 @@ pub unsafe extern "C" fn tenure_log_warn(message: tenure_bytes, err: ErrorOut) -
     guard(err, || {
         // SAFETY: guaranteed by the caller.
         let message = unsafe { text(message, "message", 4_096)? };
-        tracing::warn!("{message}");
+        // A log callback that throws would otherwise receive its own failures forever.
+        if !IN_LOG_CALLBACK.get() {
+            tracing::warn!("{message}");
+        }
         Ok(())
     })
 }
 
 /// Sets the process-wide log callback. Nothing is logged until a callback is set. A forked child
-/// must set its own callback.
+/// inherits the callback once it opens a node, so a daemon may set it before it forks.
 ///
 /// @param level The most verbose #tenure_log_level to deliver.
 /// @param on_line The callback, or NULL to disable logging.
@@ -154,6 +160,12 @@ pub unsafe extern "C" fn tenure_log_set(
             queue.callback = callback;
             queue.level = if callback.is_some() { level } else { 0 };
             queue.lines.clear();
+            let setting = callback.map(|callback| Box::new((callback, level)));
+            let previous = log.setting.swap(setting.map_or(null_mut(), Box::into_raw), SeqCst);
+            if !previous.is_null() {
+                // SAFETY: it came from a box, and is used only under the lock of `queue`.
+                drop(unsafe { Box::from_raw(previous) });
+            }
         }
         if !IN_LOG_CALLBACK.get() {
             drop(lock(&log.running));
@@ -184,7 +196,10 @@ fn log() -> &'static ProcessLog {
         {
             return log;
         }
+        // SAFETY: as above.
+        let inherited = unsafe { current.as_ref() }.map(|parent| parent.setting.load(SeqCst));
         let fresh = Box::new(ProcessLog {
+            setting: AtomicPtr::new(inherited.unwrap_or(null_mut())),
             generation: now,
             queue: Mutex::default(),
             filled: Condvar::new(),
@@ -216,6 +231,21 @@ pub(crate) fn install_panic_hook() {
             push(LogLine { level: tenure_log_level::Error as i32, target: "tenure::panic", text });
         }));
     });
+}
+
+/// Activates the callback that a forked child has inherited. A child that opens no node, such as
+/// one that writes a snapshot, thus gets no thread.
+pub(crate) fn resume_after_fork() -> Result<()> {
+    let log = log();
+    let mut queue = lock(&log.queue);
+    // SAFETY: the setting is freed only under the lock of `queue`.
+    let setting = unsafe { log.setting.load(SeqCst).as_ref() }.copied();
+    let Some((callback, level)) = setting.filter(|_| !queue.started) else { return Ok(()) };
+    queue.callback = Some(callback);
+    queue.level = level;
+    drop(queue);
+    subscribe();
+    start(log)
 }
 
 fn start(log: &'static ProcessLog) -> Result<()> {

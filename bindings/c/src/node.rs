@@ -125,6 +125,7 @@ pub(crate) unsafe fn prepare_open(
     log::install_panic_hook();
     check_abi_version(abi_version)?;
     check_may_block()?;
+    log::resume_after_fork()?;
     let mut config = Config::new();
     // SAFETY: guaranteed by the caller.
     unsafe {
