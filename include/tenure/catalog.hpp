@@ -113,10 +113,10 @@ struct CatalogHostCalls {
 /// A host's connection to the catalog. The destructor closes the connection, waits for running
 /// callbacks and releases the host. No callback runs after the destructor returns. See
 /// tenure_catalog_free().
-class Catalog {
+class [[nodiscard]] Catalog {
  public:
   /// Steps that commit atomically. The destructor rolls back an uncommitted change.
-  class Change {
+  class [[nodiscard]] Change {
    public:
     /// Creates an object, as a child of `on` if that is given.
     Result<void> create(std::string_view kind, std::string_view name, std::string_view payload,
@@ -179,7 +179,7 @@ class Catalog {
 
   /// A transaction's lease. If finish() was not called, the destructor ends the lease as if the
   /// transaction had been rolled back.
-  class Lease {
+  class [[nodiscard]] Lease {
    public:
     /// Returns an object as of the time the lease was opened. After Status::Replaced, restart the
     /// transaction.

@@ -39,7 +39,7 @@ inline Result<uint64_t> read_epoch(std::string_view stored) {
 
 /// A write that EpochFence::enter() has admitted. Keep this object until the write has finished:
 /// writes of a higher epoch to the same resource wait until this object is destroyed.
-class EpochPass {
+class [[nodiscard]] EpochPass {
  public:
   explicit EpochPass(tenure_epoch_pass handle) noexcept : handle_(handle) {}
 
@@ -52,7 +52,7 @@ class EpochPass {
 ///     auto pass = fence.enter("table", epoch, 10s);
 ///     if (!pass) return reject(pass.error());
 ///     write();  // no write of a higher epoch starts before `pass` is destroyed
-class EpochFence {
+class [[nodiscard]] EpochFence {
  public:
   /// Creates the file. Do this only when the resource itself is created.
   static Result<void> create(std::string_view path) {

@@ -83,7 +83,7 @@ class SharedGate {
 };
 
 /// A write gate. The destructor shuts the gate down. Pass the gate to the write path as a GateRef.
-class Gate : public GateRef {
+class [[nodiscard]] Gate : public GateRef {
  public:
   /// Takes ownership of a handle.
   static Result<Gate> adopt(tenure_gate handle) {

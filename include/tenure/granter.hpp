@@ -24,7 +24,7 @@ struct IssuedLease {
 
 /// Issues leases for a controller. A lock ensures that only one granter is active at a time. The
 /// destructor releases that lock in the background.
-class Granter {
+class [[nodiscard]] Granter {
  public:
   /// Acquires the granter's lock.
   static Result<Granter> open(const Node& node, std::string_view lock, milliseconds ttl,

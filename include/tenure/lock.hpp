@@ -36,7 +36,7 @@ struct LockOptions {
 };
 
 /// A held lock. The destructor releases the lock in the background.
-class Grant {
+class [[nodiscard]] Grant {
  public:
   Grant(tenure_session session, std::string key, uint64_t token) noexcept
       : session_(session), key_(std::move(key)), token_(token) {}
@@ -106,6 +106,9 @@ class Grant {
   uint64_t token_;
 };
 
+/// Several grants. Unlike a plain vector, it cannot be discarded without a warning.
+struct [[nodiscard]] Grants : std::vector<Grant> {};
+
 /// A holder or waiter. See #tenure_holder.
 struct Holder {
   std::string node, metadata;
@@ -148,7 +151,7 @@ inline std::vector<Holder> holders_from_c(const tenure_holder* const* first, siz
 }  // namespace detail
 
 /// An identity that holds locks.
-class Session {
+class [[nodiscard]] Session {
  public:
   /// Takes ownership of a handle.
   explicit Session(tenure_session handle) noexcept : handle_(handle) {}
@@ -171,7 +174,7 @@ class Session {
     return Grant(get(), std::string(key), token);
   }
   /// Atomically acquires all the locks or none.
-  Result<std::vector<Grant>> acquire_all(const std::vector<std::string_view>& keys,
+  Result<Grants> acquire_all(const std::vector<std::string_view>& keys,
                                          milliseconds timeout = forever,
                                          const LockOptions& options = {}) {
     const tenure_lock_opts o = options.raw();
@@ -182,7 +185,7 @@ class Session {
     const auto done = detail::call(
         tenure_session_acquire_all, get(), raw.data(), count, &o, timeout, tokens.data());
     if (!done) return done.error();
-    std::vector<Grant> grants;
+    Grants grants;
     for (size_t i = 0; i < count; i++) grants.emplace_back(get(), std::string(keys[i]), tokens[i]);
     return grants;
   }
@@ -276,11 +279,11 @@ class Session {
     return secret;
   }
   /// Returns the locks inherited by Node::take_over(). Later calls return an empty list.
-  Result<std::vector<Grant>> inherited() {
+  Result<Grants> inherited() {
     const auto convert = [&](const tenure_grant& g) {
       return Grant(get(), detail::copy(g.key), g.token);
     };
-    return detail::get_list<std::vector<Grant>, tenure_grant>(
+    return detail::get_list<Grants, tenure_grant>(
         convert, tenure_session_inherited, get());
   }
   /// Closes the session, and leaves the locks that are still held to expire.
@@ -293,7 +296,7 @@ class Session {
 };
 
 /// Leadership of an election. Its destructor resigns in the background.
-class Leadership {
+class [[nodiscard]] Leadership {
  public:
   explicit Leadership(Grant grant) noexcept : grant_(std::move(grant)) {}
   /// Returns the token, which is higher than those of all earlier leaders.

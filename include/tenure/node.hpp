@@ -90,7 +90,7 @@ void deliver_event(void* user, const tenure_event* e) noexcept {
 /// The destructor cancels the subscription, and the callback does not start again afterwards. If
 /// the cancellation fails, for example because the node was freed, the callback may still run and
 /// is never destroyed.
-class Subscription {
+class [[nodiscard]] Subscription {
  public:
   Subscription(Subscription&&) noexcept = default;
   Subscription& operator=(Subscription&& other) noexcept {
@@ -143,7 +143,7 @@ class Groups;
 class Servers;
 
 /// An instance of Tenure. The destructor closes the node, and waits at most a second for that.
-class Node {
+class [[nodiscard]] Node {
  public:
   /// Opens a node, as in `Node::open({{"node_id", "a"}, {"data_dir", "/var/lib/a"}})`.
   /// @param settings Settings, applied after `config`. If both are empty, the node is in memory.

@@ -117,7 +117,7 @@ struct RunOptions {
 };
 
 /// A node's orchestrator. close() waits for handlers, but the destructor does not.
-class Orchestrator {
+class [[nodiscard]] Orchestrator {
  public:
   static Result<Orchestrator> open(const Node& node, const OrchestratorOptions& options = {}) {
     const auto labels = detail::pairs_to_c(options.labels);

@@ -168,7 +168,7 @@ struct ReplicaHostCalls {
 ///
 /// No callback runs before start(). The destructor calls close(), waits for running callbacks and
 /// releases the host. No callback runs after the destructor returns. See tenure_replica_free().
-class Replica {
+class [[nodiscard]] Replica {
  public:
   /// @param node The node.
   /// @param group Group name.

@@ -187,7 +187,7 @@ inline RouteGroup route_group_from_c(const tenure_route_group& g) {
 ///
 /// No callback runs before start(). The destructor calls close(), waits for running callbacks and
 /// releases the host. No callback runs after the destructor returns. See tenure_shards_free().
-class Shards {
+class [[nodiscard]] Shards {
  public:
   /// @param node The node.
   /// @param host Null for a node that only administers shards and reads the routing table.

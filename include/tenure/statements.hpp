@@ -11,7 +11,7 @@
 namespace tenure {
 
 /// An operator's SQL session. It remembers the parameters that `SET` has changed.
-class Statements {
+class [[nodiscard]] Statements {
  public:
   static Result<Statements> open(const Node& node) {
     return detail::get<Statements, tenure_statements>(tenure_statements_open, node.get());
