@@ -193,6 +193,32 @@ class ClusterLock final : public detail::SessionLock {
   using SessionLock::SessionLock;
 };
 
+/// Implements an interface that the host owns, such as ThemisDB's own `IDistributedLock`:
+///
+///     auto lock = tenure::ClusterLock::open(node, "db7").value();
+///     orchestrator.setDistributedLock(
+///         std::make_shared<tenure::LockAdapter<IDistributedLock>>(std::move(lock)));
+///
+/// @tparam Interface Declares the first four methods of DistributedLock as virtual.
+template <class Interface>
+class LockAdapter final : public Interface {
+ public:
+  /// @param lock Must not be null.
+  explicit LockAdapter(std::shared_ptr<tenure::DistributedLock> lock) : lock_(std::move(lock)) {}
+
+  bool tryAcquire(const std::string& key, int64_t ttl_ms) override {
+    return lock_->tryAcquire(key, ttl_ms);
+  }
+  void release(const std::string& key) override { lock_->release(key); }
+  std::string getHolderNodeId(const std::string& key) const override {
+    return lock_->getHolderNodeId(key);
+  }
+  std::string nodeId() const override { return lock_->nodeId(); }
+
+ private:
+  std::shared_ptr<tenure::DistributedLock> lock_;
+};
+
 }  // namespace tenure
 
 #endif  // TENURE_DISTRIBUTED_LOCK_HPP
