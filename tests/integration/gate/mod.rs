@@ -1,9 +1,7 @@
-//! The write gate: leases, clock faults, granters and the inline C functions.
+//! The write gate: leases, clock faults, granters and concurrent writers.
 
 mod clock_faults;
 mod granter;
-mod inline_header;
 mod leases;
-mod native;
 mod revocation;
 mod writers;

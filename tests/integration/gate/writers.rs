@@ -1,38 +1,85 @@
-//! Tests the inline functions of `include/tenure/permit.h`: under concurrent drains, against the
-//! Rust implementation in every state, and with more threads than counter slots.
+//! Tests the write path on real threads and clocks: under concurrent drains, in every state, and
+//! with more threads than counter slots.
 
 use std::sync::atomic::{
     AtomicU32, AtomicU64,
     Ordering::{Relaxed, SeqCst},
 };
-use std::sync::{Arc, Barrier};
+use std::sync::{Arc, Barrier, Mutex};
 use std::time::Instant;
 
-use tenure::base::{Moment, SystemClock};
+use tenure::base::{Config, Moment, SystemClock};
 use tenure::gate::{
-    GateCell, GateMode, Publisher, RawPermit, SLOTS, Verdict, WriteClass, enter_slow, finish_slow,
-    leave_slow, precommit_slow,
+    ClockReading, GateMode, GateOptions, GateRef, GateSetup, MemoryEpochs, Permit, Publisher,
+    SLOTS, Verdict, WriteClass,
 };
 
-use super::native::{SharedObject, gate, now};
 use crate::waiting::{LIMIT, wait_until};
 
-/// Mirrors `world` in `tests/c/gate_stress.c`.
-#[repr(C)]
+/// Creates a gate that uses the system clocks.
+fn gate(settings: &[(&str, &str)]) -> Publisher {
+    let mut config = Config::new();
+    for (name, value) in settings {
+        config.set(name, value).unwrap();
+    }
+    let setup = GateSetup {
+        name: "test".to_owned(),
+        options: GateOptions::from_config(&config).unwrap(),
+        epochs: Arc::new(MemoryEpochs::default()),
+        injected: None,
+        kernel_uses_tsc: true,
+    };
+    Publisher::new(setup, &ClockReading::now(&SystemClock, true), &mut Vec::new()).unwrap()
+}
+
+fn now(publisher: &Publisher) -> ClockReading {
+    ClockReading::now(&SystemClock, publisher.wants_tsc())
+}
+
 #[derive(Default)]
 struct World {
+    /// The highest epoch whose drain has returned.
     released: AtomicU64,
     stop: AtomicU32,
-    mailbox_full: AtomicU32,
-    mailbox: [AtomicU64; 3],
+    /// Permits that any thread may finish.
+    mailbox: Mutex<Vec<Permit>>,
     held: AtomicU64,
     uncertain: AtomicU64,
     rejected: AtomicU64,
     remote: AtomicU64,
+    /// Writes under an epoch that had already been drained.
     violations: AtomicU64,
 }
 
-type StressWrite = unsafe extern "C" fn(*const GateCell, *const World);
+impl World {
+    fn finish(&self, permit: Permit) {
+        if permit.epoch() <= self.released.load(SeqCst) {
+            self.violations.fetch_add(1, Relaxed);
+        }
+        let is_held = permit.precommit() == Verdict::Held && permit.finish() == Verdict::Held;
+        if is_held { &self.held } else { &self.uncertain }.fetch_add(1, Relaxed);
+    }
+
+    fn write(&self, gate: GateRef) {
+        for n in (0u64..).take_while(|_| self.stop.load(Relaxed) == 0) {
+            match gate.enter() {
+                Ok(permit) if n % 32 == 0 => self.mailbox.lock().unwrap().push(permit),
+                Ok(permit) if n % 128 == 7 => drop(permit),
+                Ok(permit) => self.finish(permit),
+                Err(_) => {
+                    self.rejected.fetch_add(1, Relaxed);
+                    std::thread::yield_now();
+                }
+            }
+            if n % 32 == 31
+                && let Some(permit) = self.mailbox.lock().unwrap().pop()
+            {
+                self.remote.fetch_add(1, Relaxed);
+                self.finish(permit);
+            }
+        }
+    }
+}
 
 /// Returns a predicate that becomes true [`LIMIT`] from now.
 fn timeout() -> impl Fn() -> bool + Copy {
@@ -40,30 +87,26 @@ fn timeout() -> impl Fn() -> bool + Copy {
     move || start.elapsed() > *LIMIT
 }
 
-fn stress(compiler: &str, source: &str, clock: &str) {
-    let object = SharedObject::load(compiler, source);
-    // SAFETY: both programs define it with this signature.
-    let write: StressWrite = unsafe { object.function(c"stress_write") };
+fn stress(clock: &str) {
     let mut events = Vec::new();
     let mut publisher = gate(&[("gate.clock", clock), ("gate.refresh_window_ms", "10000")]);
     let world = Arc::new(World::default());
     let writers: Vec<_> = (0..2)
         .map(|_| {
             let (cell, world) = (publisher.cell(), world.clone());
-            // SAFETY: cell and world outlive the thread, which is joined below.
-            std::thread::spawn(move || unsafe { write(cell.as_ptr(), Arc::as_ptr(&world)) })
+            std::thread::spawn(move || world.write(cell))
         })
         .collect();
     let tsc = clock == "tsc" && tenure::gate::tsc_is_invariant();
     let mut tsc_used = false;
     for epoch in 1..=100u64 {
-        let now = super::native::now(&publisher);
+        let now = self::now(&publisher);
         assert!(
             publisher.grant(epoch, 60_000_000_000, now.moment, &now, &mut events).unwrap().accepted
         );
         let before = world.held.load(SeqCst);
         wait_until("the writers make progress", || {
-            publisher.tick(&super::native::now(&publisher), &mut events);
+            publisher.tick(&self::now(&publisher), &mut events);
             tsc_used |= publisher.status(now.moment).clock == "tsc";
             // Calibrating the TSC takes longer than a few quick epochs.
             let calibrating = epoch == 50 && tsc && !tsc_used;
@@ -91,17 +134,15 @@ fn stress(compiler: &str, source: &str, clock: &str) {
 
 // I-22.
 #[test]
-fn drain_excludes_c_writers() {
-    stress("cc", "tests/c/gate_stress.c", "boottime");
+fn drain_excludes_writers() {
+    stress("boottime");
 }
 
 #[test]
-fn drain_excludes_cpp_writers_with_the_tsc_clock() {
-    stress("c++", "tests/cpp/gate_stress.cpp", "tsc");
+fn drain_excludes_writers_with_the_tsc_clock() {
+    stress("tsc");
 }
 
-/// Mirrors `frozen_log` in `tests/c/gate_freeze.c`.
-#[repr(C)]
 #[derive(Default)]
 struct FrozenLog {
     stop: AtomicU32,
@@ -110,22 +151,29 @@ struct FrozenLog {
     parked: AtomicU64,
 }
 
+impl FrozenLog {
+    fn write(&self, gate: GateRef) {
+        while self.stop.load(Relaxed) == 0 {
+            // Order matters: the permit is counted before the flag is read.
+            let Ok(permit) = gate.enter() else { continue };
+            let count = if self.frozen.load(Relaxed) == 0 { &self.position } else { &self.parked };
+            count.fetch_add(1, Relaxed);
+            _ = permit.finish();
+        }
+    }
+}
+
 /// Three threads append to a log until it is frozen. After a grace period, the log position
 /// includes every write and no longer changes.
 #[test]
 fn frozen_log_is_stable_after_a_grace_period() {
-    type LogWrite = unsafe extern "C" fn(*const GateCell, *const FrozenLog);
-    let object = SharedObject::load("cc", "tests/c/gate_freeze.c");
-    // SAFETY: the source defines it with this signature.
-    let write: LogWrite = unsafe { object.function(c"log_write") };
     let mut publisher = gate(&[("gate.refresh_window_ms", "10000")]);
     grant(&mut publisher, 1);
     let log = Arc::new(FrozenLog::default());
     let writers: Vec<_> = (0..3)
         .map(|_| {
             let (cell, log) = (publisher.cell(), log.clone());
-            // SAFETY: cell and log outlive the thread, which is joined below.
-            std::thread::spawn(move || unsafe { write(cell.as_ptr(), Arc::as_ptr(&log)) })
+            std::thread::spawn(move || log.write(cell))
         })
         .collect();
     let cell = publisher.cell();
@@ -149,33 +197,6 @@ fn frozen_log_is_stable_after_a_grace_period() {
     log.stop.store(1, SeqCst);
     writers.into_iter().for_each(|w| w.join().unwrap());
     assert_eq!(cell.in_flight(), 0);
-}
-
-/// The functions defined in `tests/c/gate_calls.c`.
-struct Calls {
-    enter: unsafe extern "C" fn(*const GateCell, u32, *mut RawPermit) -> i32,
-    enter_batch: unsafe extern "C" fn(*const GateCell, u32, usize, *mut RawPermit) -> i32,
-    finish: unsafe extern "C" fn(*mut RawPermit) -> i32,
-    precommit: unsafe extern "C" fn(*const RawPermit) -> i32,
-    leave: unsafe extern "C" fn(*mut RawPermit),
-    check: unsafe extern "C" fn(*const GateCell, *mut u64) -> i32,
-    check_epoch: unsafe extern "C" fn(*const GateCell, u64) -> u64,
-}
-
-fn calls() -> Calls {
-    let object = SharedObject::load("cc", "tests/c/gate_calls.c");
-    // SAFETY: the source defines each with the type of its field.
-    unsafe {
-        Calls {
-            enter: object.function(c"call_enter"),
-            enter_batch: object.function(c"call_enter_batch"),
-            finish: object.function(c"call_finish"),
-            precommit: object.function(c"call_precommit"),
-            leave: object.function(c"call_leave"),
-            check: object.function(c"call_check"),
-            check_epoch: object.function(c"call_check_epoch"),
-        }
-    }
 }
 
 const SECOND: u64 = 1_000_000_000;
@@ -212,156 +233,61 @@ const STEPS: [Step; 13] = [
     }),
 ];
 
-fn code(verdict: Verdict) -> i32 {
-    i32::from(verdict != Verdict::Held)
-}
-
-/// Enters the gate through both the header and the library, and compares the results.
-fn enter_both(
-    calls: &Calls,
-    publisher: &Publisher,
-    class: WriteClass,
-    context: &str,
-) -> Option<(RawPermit, RawPermit)> {
-    let cell = publisher.cell();
-    let mut c = RawPermit::default();
-    let mut epoch = u64::MAX;
-    // SAFETY: the cell is live, and the output pointers refer to locals.
-    let (entered, checked) = unsafe {
-        (
-            (calls.enter)(cell.as_ptr(), class as u32, &mut c),
-            (calls.check)(cell.as_ptr(), &mut epoch),
-        )
-    };
-    let rust = enter_slow(cell, class);
-    assert_eq!(
-        entered,
-        rust.as_ref().map_or_else(|reason| *reason as i32, |_| 0),
-        "{context}: enter"
-    );
-    let check = cell.check();
-    assert_eq!(checked, check.map_or_else(|reason| reason as i32, |_| 0), "{context}: check");
-    assert_eq!(epoch, check.unwrap_or(u64::MAX), "{context}: epoch of check");
-    let rust = rust.ok()?;
-    assert_eq!(c.epoch, rust.epoch, "{context}: epoch");
-    Some((c, rust))
-}
-
-/// Applies two steps to a gate. Permits are acquired between the steps and finished after the
-/// second. Returns the header's verdict.
-fn compare(
-    calls: &Calls,
-    settings: &[(&str, &str)],
-    steps: [Step; 2],
-    class: WriteClass,
-) -> Option<i32> {
-    let [(first, before), (second, after)] = steps;
-    let context = format!("{settings:?}: {first}, then {second}, {class:?}");
-    let mut publisher = gate(settings);
-    before(&mut publisher);
-    let held = enter_both(calls, &publisher, class, &context);
-    after(&mut publisher);
-    let verdict = held.map(|(mut c, mut rust)| {
-        // SAFETY: a live permit.
-        let (precommit, finish) = unsafe { ((calls.precommit)(&c), (calls.finish)(&mut c)) };
-        assert_eq!(precommit, code(precommit_slow(&rust)), "{context}: precommit");
-        assert_eq!(finish, code(finish_slow(&mut rust)), "{context}: finish");
-        finish
-    });
-    if let Some((mut c, mut rust)) = enter_both(calls, &publisher, class, &context) {
-        // SAFETY: a live permit.
-        unsafe { (calls.leave)(&mut c) };
-        leave_slow(&mut rust);
-    }
-    assert_eq!(publisher.cell().in_flight(), 0, "{context}");
-    for epoch in [0, 1, 5, 9, 10] {
-        // SAFETY: a live cell.
-        let seen = unsafe { (calls.check_epoch)(publisher.cell().as_ptr(), epoch) };
-        assert_eq!(seen, publisher.cell().check_epoch(epoch).err().unwrap_or(0), "{context}");
-    }
-    verdict
-}
-
 /// Covers every state, including permits that are acquired in one state and finished in another.
 #[test]
-fn header_matches_the_library_in_every_state() {
-    let calls = calls();
+fn fast_path_matches_the_general_path_in_every_state() {
     let mut verdicts = [0, 0];
     // A pause between the two calls must not close the gate.
     let refresh_window = ("gate.refresh_window_ms", "10000");
     for settings in [&[refresh_window][..], &[refresh_window, ("gate.start_open", "true")]] {
-        for before in STEPS {
-            for after in STEPS {
-                for class in [
-                    WriteClass::Client,
-                    WriteClass::Replication,
-                    WriteClass::Bootstrap,
-                    WriteClass::Deferrable,
-                ] {
-                    if let Some(verdict) = compare(&calls, settings, [before, after], class) {
-                        verdicts[verdict as usize] += 1;
-                    }
+        for (first, before) in STEPS {
+            for (second, after) in STEPS {
+                let context = format!("{settings:?}: {first}, then {second}");
+                let mut publisher = gate(settings);
+                let cell = publisher.cell();
+                // `enter_class` and `precommit` never take the fast path.
+                let enter = || {
+                    let general = cell.enter_class(WriteClass::Client).map(|permit| permit.epoch());
+                    let fast = cell.enter();
+                    assert_eq!(
+                        fast.as_ref().map(Permit::epoch).map_err(|r| *r),
+                        general,
+                        "{context}"
+                    );
+                    assert_eq!(cell.check(), general, "{context}");
+                    fast
+                };
+                before(&mut publisher);
+                let permit = enter();
+                after(&mut publisher);
+                if let Ok(permit) = permit {
+                    let verdict = permit.precommit();
+                    assert_eq!(permit.finish(), verdict, "{context}");
+                    verdicts[verdict as usize] += 1;
                 }
+                drop(enter());
+                assert_eq!(cell.in_flight(), 0, "{context}");
             }
         }
     }
-    assert!(verdicts[0] > 100 && verdicts[1] > 100, "held and uncertain {verdicts:?}");
-}
-
-#[test]
-fn empty_batch_is_never_rejected() {
-    let calls = calls();
-    let publisher = gate(&[]);
-    for (writes, expected) in [(0, 0), (1, 1)] {
-        let mut permit = RawPermit::default();
-        // SAFETY: the cell is live, and the permit is a local.
-        unsafe {
-            assert_eq!(
-                (calls.enter_batch)(publisher.cell().as_ptr(), 0, writes, &mut permit),
-                expected
-            );
-            assert_eq!((calls.finish)(&mut permit), expected);
-        }
-        assert_eq!(publisher.cell().enter_batch(WriteClass::Client, writes).is_ok(), writes == 0);
-    }
-}
-
-#[test]
-fn empty_permit_is_uncertain_and_safe_to_release() {
-    let calls = calls();
-    let mut permit = RawPermit::default();
-    // SAFETY: the permit is a default-initialized local.
-    unsafe {
-        assert_eq!(((calls.finish)(&mut permit), (calls.precommit)(&permit)), (1, 1));
-        (calls.leave)(&mut permit);
-    }
+    assert!(verdicts[0] > 30 && verdicts[1] > 30, "held and uncertain {verdicts:?}");
 }
 
 /// Every in-flight write is counted in a private or shared slot, and a drain waits for all of them.
 #[test]
 fn writes_are_counted_with_more_threads_than_slots() {
     const THREADS: usize = SLOTS + 60;
-    let calls = Arc::new(calls());
     let mut publisher = gate(&[("gate.refresh_window_ms", "10000")]);
     grant(&mut publisher, 1);
     let (entered, go) = (Arc::new(Barrier::new(THREADS + 1)), Arc::new(Barrier::new(THREADS + 1)));
     let threads: Vec<_> = (0..THREADS)
-        .map(|n| {
-            let (calls, cell, entered, go) =
-                (calls.clone(), publisher.cell(), entered.clone(), go.clone());
+        .map(|_| {
+            let (cell, entered, go) = (publisher.cell(), entered.clone(), go.clone());
             let body = move || {
-                let mut permit = RawPermit::default();
-                // SAFETY: the cell is live, and the permit is a local.
-                let inside = unsafe { (calls.enter)(cell.as_ptr(), 0, &mut permit) };
+                let permit = cell.enter();
                 entered.wait();
                 go.wait();
-                // SAFETY: as above. Odd-numbered threads finish through the library.
-                let verdict = if n % 2 == 0 {
-                    unsafe { (calls.finish)(&mut permit) }
-                } else {
-                    code(finish_slow(&mut permit))
-                };
-                (inside, verdict)
+                permit.map(Permit::finish)
             };
             std::thread::Builder::new().stack_size(64 << 10).spawn(body).unwrap()
         })
@@ -373,7 +299,7 @@ fn writes_are_counted_with_more_threads_than_slots() {
     publisher.tick(&now(&publisher), &mut Vec::new());
     go.wait();
     for thread in threads {
-        assert_eq!(thread.join().unwrap(), (0, 0));
+        assert_eq!(thread.join().unwrap(), Ok(Verdict::Held));
     }
     publisher.end_drain(Moment::now(&SystemClock), &mut Vec::new()).unwrap();
 }
