@@ -10,6 +10,6 @@ stamp=$prefix/.installed
 inputs=(include bindings/cpp/*.* "$target/$1/libtenure.so")
 # Cargo may link an older build into place, which changes only the status time of the file.
 if [ ! -e "$stamp" ] || [ -n "$(find "${inputs[@]}" -cnewer "$stamp" -print -quit)" ]; then
-  STRIP='' PROGRAMS='' bindings/cpp/install.sh "$prefix" "$target/$1" >/dev/null
+  STRIP='' STATIC=0 PROGRAMS='' bindings/cpp/install.sh "$prefix" "$target/$1" >/dev/null
   touch "$stamp"
 fi

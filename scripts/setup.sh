@@ -35,7 +35,6 @@ if [[ " $* " =~ " "(kvgate|native)" " ]]; then
   need_file /usr/include/rocksdb/db.h librocksdb-dev
 fi
 if [[ " $* " = *" native "* ]]; then
-  need_command musl-gcc musl-tools
   need_command pkg-config pkg-config
   need_command redis-cli redis-tools
   need_command redis-server redis-server # It is also the Sentinel program.

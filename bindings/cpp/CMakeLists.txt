@@ -48,6 +48,13 @@ else()
     VERBATIM)
 endif()
 
+add_custom_command(OUTPUT "${_links}/libtenure.a"
+  COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/archive.sh" "${_lib}/libtenure.a" "${_links}/libtenure.a"
+  DEPENDS tenure_cargo "${_lib}/libtenure.a"
+  COMMENT "Hiding the private symbols of libtenure.a"
+  VERBATIM)
+add_custom_target(tenure_archive DEPENDS "${_links}/libtenure.a")
+
 add_library(tenure::shared SHARED IMPORTED GLOBAL)
 set_target_properties(tenure::shared PROPERTIES
   IMPORTED_LOCATION "${_links}/${_soname}"
@@ -55,11 +62,11 @@ set_target_properties(tenure::shared PROPERTIES
   INTERFACE_INCLUDE_DIRECTORIES "${_root}/include")
 add_library(tenure::static STATIC IMPORTED GLOBAL)
 set_target_properties(tenure::static PROPERTIES
-  IMPORTED_LOCATION "${_lib}/libtenure.a"
+  IMPORTED_LOCATION "${_links}/libtenure.a"
   INTERFACE_LINK_LIBRARIES "util;rt;pthread;m;dl;c"
   INTERFACE_INCLUDE_DIRECTORIES "${_root}/include")
 add_dependencies(tenure::shared tenure_cargo)
-add_dependencies(tenure::static tenure_cargo)
+add_dependencies(tenure::static tenure_archive)
 add_library(tenure::tenure INTERFACE IMPORTED GLOBAL)
 if(TENURE_STATIC)
   set_target_properties(tenure::tenure PROPERTIES INTERFACE_LINK_LIBRARIES tenure::static)

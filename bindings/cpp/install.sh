@@ -10,6 +10,7 @@
 # Environment:
 #   LIBDIR   library directory inside PREFIX, such as lib/x86_64-linux-gnu (default: lib)
 #   STRIP    program that removes debug information (default: strip); if empty, nothing is stripped
+#   STATIC   0 omits libtenure.a, which is slow to prepare; archive.sh lists further variables
 #   PROGRAMS the programs to install, out of tenure and tenure-sql (default: tenure)
 #   EMULATOR program that runs a cross-compiled command, which generates its own man pages
 #   DESTDIR  staging directory for packagers, prepended to every installed path
@@ -46,9 +47,12 @@ install_binary() {
 }
 install -d "$lib/pkgconfig" "$lib/cmake/tenure" "$to/include/tenure/rocksdb"
 install_binary 755 "$artifacts/libtenure.so" "$lib/libtenure.so.$version" --strip-unneeded
-# Rust's standard library embeds LLVM bitcode, which the linker plugin of an older LLVM rejects.
-install_binary 644 "$artifacts/libtenure.a" "$lib/libtenure.a" \
-  "--strip-debug --enable-deterministic-archives -R .llvmbc -R .llvmcmd"
+if [ "${STATIC:-1}" != 0 ]; then
+  "$root/bindings/cpp/archive.sh" "$artifacts/libtenure.a" "$lib/libtenure.a"
+  [ -z "$strip" ] || $strip --strip-debug --enable-deterministic-archives "$lib/libtenure.a"
+  chmod 644 "$lib/libtenure.a"
+fi
+install -D -m 644 "$root/bindings/cpp/tsan.supp" "$to/share/tenure/tsan.supp"
 ln -sf "libtenure.so.$version" "$lib/$soname"
 ln -sf "$soname" "$lib/libtenure.so"
 # -p: unchanged headers keep their timestamps, so that programs are not recompiled.

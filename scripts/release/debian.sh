@@ -82,7 +82,7 @@ move_into tenure-redis "$libdir/tenure" usr/share/doc/tenure-redis
 build tenure-redis database same "libc6 (>= 2.17), $runtime (= $version)" "Redis module" \
   "a failover module for Redis and Valkey"
 
-move_into libtenure-dev usr/include "$libdir"
+move_into libtenure-dev usr/include usr/share/tenure "$libdir"
 build libtenure-dev libdevel same "$runtime (= $version)" "development" \
   "the C and C++ headers and the static library"
 

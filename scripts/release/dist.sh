@@ -55,8 +55,10 @@ stage() {
   local emulator='' examples=$2/usr/share/doc/tenure/examples
   [ "$1" = x86_64 ] || emulator="qemu-$1 -L $compilers/$1-conda-linux-gnu/sysroot \
     -E LD_LIBRARY_PATH=$(dirname "$("$1-conda-linux-gnu-gcc" -print-libgcc-file-name)")"
-  DESTDIR=$2 LIBDIR=$3 STRIP=$1-conda-linux-gnu-strip EMULATOR=$emulator \
-    PROGRAMS="tenure tenure-sql" bindings/cpp/install.sh /usr "$work/$1/binaries"
+  local binutils=$1-conda-linux-gnu
+  DESTDIR=$2 LIBDIR=$3 EMULATOR=$emulator \
+    STRIP=$binutils-strip LD=$binutils-ld OBJCOPY=$binutils-objcopy AR=$binutils-ar \
+    PROGRAMS="tenure-sql tenure" bindings/cpp/install.sh /usr "$work/$1/binaries"
   install -D -m 644 -t "$examples" deploy/{alerts.yml,grafana.json,tenure@.service}
   sed -i -e "s|&runbook_url \"|&$source_url/|" -e '/^# Before you install/,/^#$/d' \
     "$examples/alerts.yml"

@@ -24,7 +24,7 @@ CONSUMER = ROOT / "tests/consumer"
 @pytest.fixture(scope="module")
 def moved(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """An installation that was moved to another directory."""
-    first = install(tmp_path_factory.mktemp("first"))
+    first = install(tmp_path_factory.mktemp("first"), static=True)
     second = tmp_path_factory.mktemp("second") / "moved"
     shutil.move(first, second)
     return second
@@ -55,14 +55,14 @@ def test_find_package(moved, tmp_path, static):
         assert linked == (kind == "shared" or (kind == "tenure" and static == "OFF"))
 
 
-def test_find_package_rejects_incompatible_versions(moved, tmp_path):
+def test_find_package_rejects_incompatible_versions(prefix, tmp_path):
     text = (CONSUMER / "find_package/CMakeLists.txt").read_text()
     for requested in ("0.2", "1.0", "0.0"):
         source = tmp_path / requested
         source.mkdir()
         (source / "CMakeLists.txt").write_text(text.replace("tenure 0.1", f"tenure {requested}"))
         with pytest.raises(AssertionError, match="version"):
-            run(["cmake", "-S", source, "-B", source / "build", f"-DCMAKE_PREFIX_PATH={moved}"])
+            run(["cmake", "-S", source, "-B", source / "build", f"-DCMAKE_PREFIX_PATH={prefix}"])
 
 
 @SLOW
@@ -75,7 +75,8 @@ def test_add_subdirectory(tmp_path):
 
 @pytest.mark.timeout(BUILD_TIMEOUT_S)
 @pytest.mark.parametrize("static", [False, pytest.param(True, marks=SLOW)])
-def test_pkg_config(prefix, tmp_path, static):
+def test_pkg_config(tmp_path, static):
+    prefix = install(tmp_path / "prefix", static=static)
     environment = os.environ | {"PKG_CONFIG_PATH": str(prefix / "lib/pkgconfig")}
     query = ["pkg-config", "--cflags", "--libs", *(["--static"] if static else []), "tenure"]
     flags = run(query, env=environment).stdout.split()
@@ -88,16 +89,16 @@ def test_pkg_config(prefix, tmp_path, static):
     assert_prints_version(out)
 
 
-def test_soname_and_headers_are_installed(moved):
+def test_soname_and_headers_are_installed(prefix):
     """The SONAME is the name of an installed file. Otherwise linked programs cannot start."""
-    dynamic = run(["readelf", "-d", moved / "lib/libtenure.so"]).stdout
+    dynamic = run(["readelf", "-d", prefix / "lib/libtenure.so"]).stdout
     soname = re.search(r"SONAME.*\[(.*)\]", dynamic).group(1)
     major, minor, _ = VERSION.split(".")
     assert soname == (f"libtenure.so.0.{minor}" if major == "0" else f"libtenure.so.{major}")
-    assert (moved / "lib" / soname).resolve() == (
-        moved / "lib" / f"libtenure.so.{VERSION}"
+    assert (prefix / "lib" / soname).resolve() == (
+        prefix / "lib" / f"libtenure.so.{VERSION}"
     ).resolve()
-    assert {p.name for p in (moved / "include").iterdir()} == {
+    assert {p.name for p in (prefix / "include").iterdir()} == {
         p.name for p in (ROOT / "include").iterdir()
     }
 

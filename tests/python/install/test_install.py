@@ -10,6 +10,7 @@ import pytest
 import tenure
 from native import run
 from paths import DEV_BUILD, ROOT
+from waiting import LIMIT
 
 pytestmark = pytest.mark.suite("integration")
 
@@ -44,7 +45,7 @@ def installed(artifacts: Path, loader: Path, tmp_path_factory: pytest.TempPathFa
         f"/lib: (builtin)\n{prefix}/{LIBDIR}: (from /etc/ld.so.conf:1)\n"
     )
     environment = {**os.environ, "LIBDIR": LIBDIR, "PATH": f"{loader}:{os.environ['PATH']}"}
-    environment["PROGRAMS"] = "tenure tenure-sql"
+    environment |= {"PROGRAMS": "tenure tenure-sql", "STATIC": "0"}
     result = run([ROOT / "bindings/cpp/install.sh", prefix, artifacts], env=environment)
     assert result.stdout == ""
     return prefix
@@ -82,15 +83,17 @@ def test_installer_runs_ldconfig(installed: Path, loader: Path) -> None:
     assert (loader / "calls").read_text().splitlines()[-1] == "ldconfig "
 
 
-def test_no_debugging_information_is_installed(installed: Path, artifacts: Path) -> None:
+@pytest.mark.suite("slow")
+def test_no_debugging_information_is_installed(artifacts: Path, tmp_path: Path) -> None:
+    run([ROOT / "bindings/cpp/install.sh", tmp_path, artifacts], seconds=10 * LIMIT)
     for name in ("libtenure.so", "libtenure.a"):
-        sections = run(["readelf", "-SW", installed / LIBDIR / name]).stdout
+        sections = run(["readelf", "-SW", tmp_path / "lib" / name]).stdout
         assert sections.count(" .text") >= 1
         assert ".debug_info" not in sections
     # The archive that cargo builds contains the standard library's debugging information.
     assert ".debug_info" in run(["readelf", "-SW", artifacts / "libtenure.a"]).stdout
     shared = "libtenure.so"
-    assert (installed / LIBDIR / shared).stat().st_size < (artifacts / shared).stat().st_size
+    assert (tmp_path / "lib" / shared).stat().st_size < (artifacts / shared).stat().st_size
 
 
 def test_cmake_finds_a_multiarch_library(installed: Path, tmp_path: Path) -> None:

@@ -135,7 +135,8 @@ def installed(tmp_path_factory):
     """The ``tenure`` program, as ``make install`` installs it."""
     needs_root("containers")
     prefix = tmp_path_factory.mktemp("prefix")
-    subprocess.run([ROOT / "bindings/cpp/install.sh", prefix, DEV_BUILD], check=True)
+    command = ["env", "STATIC=0", ROOT / "bindings/cpp/install.sh", prefix, DEV_BUILD]
+    subprocess.run(command, check=True)
     yield prefix / "bin/tenure"
     shutil.rmtree(prefix)
 

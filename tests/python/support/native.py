@@ -55,11 +55,12 @@ def history_checker() -> Path:
     return built(DEV_BUILD / "examples/check-history", "python")
 
 
-def install(prefix: Path, build: Path = DEV_BUILD) -> Path:
+def install(prefix: Path, build: Path = DEV_BUILD, *, static: bool = False) -> Path:
     """Installs a private copy of the library under ``prefix``, without stripping it."""
     run(
         [ROOT / "bindings/cpp/install.sh", prefix, build],
-        env={**os.environ, "STRIP": "", "PROGRAMS": ""},
+        seconds=10 * LIMIT,
+        env={**os.environ, "STRIP": "", "PROGRAMS": "", "STATIC": str(int(static))},
     )
     return prefix
 
