@@ -55,9 +55,13 @@ int main(int argc, char** argv) {
     permit.finish_at_async(offset, 5s, [&](auto v) { is_held = v == tenure::Verdict::Held; });
     return is_held;
   });
-  compare("write to an async group, scope", [gate](uint64_t offset) {
-    tenure::GroupScope scope(gate);
-    keep(scope.epoch());
-    return scope.finish_at(offset, 5s) == tenure::ScopeVerdict::Held;
+  compare("write to an async group, bound and borrowed", [gate](uint64_t offset) {
+    tenure::Permit permit = gate.enter();
+    if (!permit.bind()) return false;
+    permit.nothing_written();
+    tenure::Borrow borrow = gate.borrow_bound();
+    keep(borrow.epoch());
+    borrow.written(offset);
+    return permit.finish() == tenure::Verdict::Held;
   });
 }

@@ -37,9 +37,9 @@ static bool counted_enter() {
   return false;
 }
 
-__attribute__((always_inline)) static inline void guarded_write(const tenure_gate_ref *cell) {
+__attribute__((always_inline)) static inline void guarded_write(const tenure_gate_ref *gate) {
   tenure_permit permit;
-  int entered = tenure_gate_enter(cell, &permit);
+  int entered = tenure_gate_enter(gate, &permit);
   keep(entered);
   asm volatile("" ::: "memory");
   int verdict = tenure_permit_finish(&permit, 0);
@@ -55,8 +55,8 @@ __attribute__((always_inline)) static inline void shared_write() {
   keep(verdict);
 }
 
-__attribute__((always_inline)) static inline void check_gate(const tenure_gate_ref *cell) {
-  int open = tenure_gate_check(cell, nullptr);
+__attribute__((always_inline)) static inline void check_gate(const tenure_gate_ref *gate) {
+  int open = tenure_gate_check(gate, nullptr);
   keep(open);
 }
 
@@ -70,7 +70,7 @@ using Loop = void (*)(uint64_t);
   }
 
 enum Id {
-  LOAD,
+  EMPTY_CALL,
   BOOT_READ,
   TSC_READ,
   PR_ONCE,
@@ -89,7 +89,7 @@ enum Id {
   CASES
 };
 static const Loop loops[CASES] = {
-    LOOP(keep(__atomic_load_n(&g_disabled->mode, __ATOMIC_RELAXED) == 1)),
+    LOOP(keep(tenure_gate_standalone())),
     LOOP(keep(now_ns(CLOCK_BOOTTIME))),
     LOOP(keep(__rdtsc())),
     LOOP(keep(lease_check())),
@@ -175,8 +175,8 @@ int main(int argc, char **argv) {
   auto m1 = [&](int c) { return median(one[c]); };
   auto m2 = [&](int c) { return median(two[c]); };
   const size_t k = size_t(rounds);
-  report("gate disabled, check", "ns", m1(OFF_CHECK), "relaxed load + compare", m1(LOAD), k);
-  report("gate disabled, enter + finish", "ns", m1(OFF_WRITE), "relaxed load + compare", m1(LOAD),
+  report("gate disabled, check", "ns", m1(OFF_CHECK), "empty library call", m1(EMPTY_CALL), k);
+  report("gate disabled, enter + finish", "ns", m1(OFF_WRITE), "empty library call", m1(EMPTY_CALL),
          k);
   report("gate check, boottime", "ns", m1(BOOT_CHECK), "clock_gettime(CLOCK_BOOTTIME)",
          m1(BOOT_READ), k);

@@ -14,13 +14,13 @@ inline uint32_t draw(uint32_t shards) {
   return uint32_t(state >> 11) & (shards - 1);
 }
 
-__attribute__((noinline)) uint64_t gated(const tenure_gate_ref *cell, uint32_t shards,
+__attribute__((noinline)) uint64_t gated(const tenure_gate_ref *plain, uint32_t shards,
                                          uint64_t n) {
   const uint64_t start = now_ns(CLOCK_MONOTONIC_RAW);
   for (uint64_t i = 0; i < n; i++) {
     tenure_permit permit;
     keep(draw(shards));
-    keep(tenure_gate_enter(cell, &permit));
+    keep(tenure_gate_enter(plain, &permit));
     asm volatile("" ::: "memory");
     keep(tenure_permit_finish(&permit, 0));
   }
@@ -58,11 +58,11 @@ int main(int argc, char **argv) {
       group.shards = "0-" + std::to_string(shards - 1);
       wait_until([&] { return bool(node.groups().create("db", {"a"}, group)); });
       wait_until([&] { return bool(service.enter(shards - 1)); });
-      const tenure_gate_ref *cell = gate.ref();
+      const tenure_gate_ref *plain = gate.ref();
       const tenure_routes *routes = service.routes().table();
       std::vector<double> ours, reference;
       for (int r = 0; r < rounds; r++) {
-        reference.push_back(double(gated(cell, shards, n)) / double(n));
+        reference.push_back(double(gated(plain, shards, n)) / double(n));
         ours.push_back(double(routed(routes, shards, n)) / double(n));
       }
       char text[96];
