@@ -1,6 +1,6 @@
 // Runs the server of docs/guides/shards.md as the only replica of a group.
 // tests/python/docs/test_docs.py extracts the snippets, and substitutes the cluster's address.
-#include <tenure.hpp>
+#include <tenure/shards.hpp>
 
 #include "guide_database.hpp"
 

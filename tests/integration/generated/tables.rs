@@ -154,7 +154,7 @@ fn error_reference_is_current() {
          - **fatal**: the object can no longer be used.\n\n\
          In C the constant is `TENURE_ERR_<NAME>` and `tenure_status_is(status, flag)` \
          tests a flag.\n\
-         In C++ a `tenure::Result` has `error()`, with `code()`, `name()`, `message()`, \
+         In C++ a `tenure::Result` has `error()`, with `status()`, `name()`, `message()`, \
          `retriable()`,\n\
          `maybe_applied()` and `fatal()`; `std::cerr << result.error()` prints it.\n\
          Calling `value()` on a failed result throws the error as a\n\

@@ -108,37 +108,38 @@ struct Database {
     if (during_write) during_write();
     return next;
   }
+  uint64_t end_of_log() const { return written.size(); }
 };
 int main(int, char** argv) {
   auto server = Server::start(argv[1], "a");
   if (!server) return 1;
   Database db;
   const auto command = [&] {
-    return execute(server->gate, [&] {
-      return store(server->gate, db, Batch{}), store(server->gate, db, Batch{});
+    return execute(server->gate, [&](tenure::Permit& permit) {
+      return store(db, Batch{}, permit.borrow()), store(db, Batch{}, permit.borrow());
     });
   };
   // In log-only mode all writes are admitted, without an epoch.
   if (command() != "+OK" || db.written != std::vector<uint64_t>{0, 0}) return 2;
-  if (server->gate.state().value().passed != 1) return 2;
+  if (server->gate.status().value().passed != 1) return 2;
   const std::string never_granted = "-MASTERLEASE master lease never_granted";
   if (!server->gate.set_mode(tenure::GateMode::BlockWrite) || command() != never_granted) return 3;
-  if (store(server->gate, db, Batch{}) != never_granted || db.written.size() != 2) return 4;
+  if (db.written.size() != 2) return 4;
   tenure::Heartbeat request{7, std::chrono::minutes(1), server->gate.next_nonce().value()};
   if (heartbeat(*server, false, request) || server->gate.check()) return 5;
   if (!heartbeat(*server, true, request)->accepted) return 6;
   if (command() != "+OK" || db.written.back() != 7) return 6;
   // A write that the database rejects is not acknowledged.
   db.next = {"Aborted: epoch fenced"};
-  if (command() != "-ERR Aborted: epoch fenced") return 9;
+  if (command().rfind("-UNCERTAIN", 0) != 0) return 9;
   db.next = {};
   // The lease is lost before a command's first write, so nothing is written.
   db.written.clear();
-  const auto late = [&] {
+  const auto late = [&](tenure::Permit& permit) {
     (void)server->gate.observe(8, "another");
-    return store(server->gate, db, Batch{});
+    return store(db, Batch{}, permit.borrow());
   };
-  if (execute(server->gate, late) != "-MASTERLEASE master lease superseded") return 10;
+  if (execute(server->gate, late).rfind("-UNCERTAIN", 0) != 0) return 10;
   if (!db.written.empty()) return 12;
   request = {9, std::chrono::minutes(1), server->gate.next_nonce().value()};
   if (!heartbeat(*server, true, request)->accepted) return 11;
@@ -158,6 +159,41 @@ def test_gate_guide_snippets_compile_and_gate_writes(prefix, tmp_path):
     compile_and_run(prefix, tmp_path, "cpp", text + GATE_GUIDE_MAIN)
 
 
+BOUND_PERMIT_MAIN = """
+#include "check.h"
+int main() {
+  using namespace std::chrono_literals;
+  auto node = tenure::Node::open({{"gate.refresh_window_ms", "10000"}}).value();
+  tenure::Gate gate = node.gate("writes").value();
+  rocksdb::Options options;
+  options.create_if_missing = true;
+  rocksdb::DB* db;
+  tenure::GatedDB gated;
+  CHECK(rocksdb::DB::Open(options, "db", &db).ok());
+  CHECK(gated.open(db, db->DefaultColumnFamily()).ok());
+  gated.set_gate(gate);
+  const auto put = [&] {
+    rocksdb::WriteBatch batch;
+    batch.Put("key", "value");
+    return store(gate, gated, &batch).ToString();
+  };
+  CHECK(execute(gate, put) == "-READONLY never_granted" && put() != "OK");
+  gate.heartbeat({1, 5min, gate.next_nonce().value()}).value();
+  CHECK(put() == "OK");
+  CHECK(execute(gate, [&] { return gate.drain(1ms) ? "drained" : put(); }) == "OK");
+  CHECK(put() != "OK");
+  gated.close();
+  delete db;
+}
+"""
+
+
+def test_bound_permit_lets_a_command_finish_during_a_drain(prefix, tmp_path):
+    text = "".join(examples("bound-permit")) + BOUND_PERMIT_MAIN
+    flags = [f"-I{ROOT}/tests/c", "-Wl,--no-as-needed", "-lrocksdb"]
+    compile_and_run(prefix, tmp_path, "cpp", text, *flags)
+
+
 ORCHESTRATOR_GUIDE_MAIN = """
 #include "check.h"
 int main() {
@@ -168,7 +204,7 @@ int main() {
     if (!themis.start() || !share_lock(themis, *node, "a")) return 5;
   }
   tenure::OrchestratorOptions options;
-  options.ramp_up_ms = 0;
+  options.ramp_up_ms = TENURE_ZERO;
   auto orch = tenure::Orchestrator::open(*node, options);
   if (!orch) return 2;
   auto run = compact_nightly(*orch);
