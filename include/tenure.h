@@ -1,16 +1,16 @@
 /* Generated from bindings/c/src by `make fix`. Do not edit. */
 /**
  * @file
- * The complete C API. tenure/base.h describes its conventions.
+ * The stable C API. tenure/base.h describes its conventions.
  *
- * The orchestrator, ThemisDB, groups, replica, shards and catalog headers are experimental.
- * All others are stable.
+ * The headers for shards, the catalog, gossip and statements are experimental. Include them by name.
  */
 #ifndef TENURE_H
 #define TENURE_H
 
 #include "tenure/base.h"
 #include "tenure/reason.h"
+#include "tenure/permit.h"
 #include "tenure/node.h"
 #include "tenure/session.h"
 #include "tenure/lock.h"
@@ -25,7 +25,5 @@
 #include "tenure/themis.h"
 #include "tenure/groups.h"
 #include "tenure/replica.h"
-#include "tenure/shards.h"
-#include "tenure/catalog.h"
 
 #endif /* TENURE_H */

@@ -8,6 +8,9 @@
  * dereferenced. A handle may be freed while other threads use it. The zero handle identifies
  * nothing.
  *
+ * Outcomes. A wait that times out fails with #TENURE_ERR_TIMEOUT, and creating something under a
+ * name that is taken fails with #TENURE_ERR_EXISTS.
+ *
  * Statuses. Functions return a #tenure_status as int32_t: 0 is success, 1-99 are expected
  * outcomes, 100-199 usage errors, 200-299 environment failures, and 900-999 library bugs. Classify
  * unknown statuses with tenure_status_is().
@@ -27,11 +30,14 @@
  * Durations are in milliseconds.
  *
  * Options. Options are passed in a struct. Initialize it with its `TENURE_*_INIT` macro, which
- * sets `struct_size` and the defaults. Unknown flags and nonzero reserved fields are rejected.
+ * sets `struct_size` and zeroes the rest. Zero always selects the default. To set an option to 0
+ * whose default is another number, use #TENURE_ZERO. Unknown flags and nonzero reserved fields are
+ * rejected.
  *
  * Results. A result of variable size is allocated by the library. One call of tenure_free() frees
  * it, with everything that it points to. Only reports, such as a status or a run history, are
- * returned as JSON.
+ * returned as JSON. A later release may append fields to any struct that the library allocates, so
+ * a list is an array of pointers.
  *
  * Threads. Every function documents its thread rules. No function is async-signal-safe. A call
  * needs at most 64 KiB of stack. See #tenure_done_fn for the rules that apply to callbacks.
@@ -68,12 +74,17 @@
  * ABI version. It changes only when compiled programs would break. Opening a node or a fence fails
  * with #TENURE_ERR_ABI_MISMATCH unless the header and the library agree on it.
  */
-#define TENURE_ABI_VERSION 3
+#define TENURE_ABI_VERSION 4
 
 /**
  * A timeout that never expires.
  */
 #define TENURE_FOREVER UINT64_MAX
+
+/**
+ * The value 0, in an option whose default is not 0.
+ */
+#define TENURE_ZERO 2147483648
 
 /**
  * Status property: a retry may succeed. After #TENURE_ERR_CONFLICT, read the state again first;
@@ -347,6 +358,31 @@ typedef struct tenure_bytes {
 } tenure_bytes;
 
 /**
+ * Receives log lines one at a time, on a library thread that holds no lock. `target` names the
+ * module, and `message` has no newline. Both are valid until the callback returns. If more than
+ * 1024 lines are queued, further lines are dropped and their number is logged. In all other
+ * respects, the rules of #tenure_done_fn apply.
+ */
+typedef void (*tenure_log_fn)(void *user,
+                              int32_t level,
+                              struct tenure_bytes target,
+                              struct tenure_bytes message);
+
+/**
+ * A name and a value, such as a setting or a label.
+ */
+typedef struct tenure_pair {
+  /**
+   * Name, as UTF-8.
+   */
+  struct tenure_bytes name;
+  /**
+   * Value, as UTF-8.
+   */
+  struct tenure_bytes value;
+} tenure_pair;
+
+/**
  * Error details, in memory that the caller provides. It needs no initialization and no cleanup.
  * After a successful call, `status` is #TENURE_OK and `message` is empty.
  */
@@ -387,31 +423,6 @@ typedef struct tenure_error {
    */
   char message[216];
 } tenure_error;
-
-/**
- * Receives log lines one at a time, on a library thread that holds no lock. `target` names the
- * module, and `message` has no newline. Both are valid until the callback returns. If more than
- * 1024 lines are queued, further lines are dropped and their number is logged. In all other
- * respects, the rules of #tenure_done_fn apply.
- */
-typedef void (*tenure_log_fn)(void *user,
-                              int32_t level,
-                              struct tenure_bytes target,
-                              struct tenure_bytes message);
-
-/**
- * A name and a value, such as a setting or a label.
- */
-typedef struct tenure_pair {
-  /**
-   * Name, as UTF-8.
-   */
-  struct tenure_bytes name;
-  /**
-   * Value, as UTF-8.
-   */
-  struct tenure_bytes value;
-} tenure_pair;
 
 #ifdef __cplusplus
 extern "C" {
@@ -488,11 +499,11 @@ void tenure_free(void *result);
  * @return #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
  */
-int32_t tenure_log_warn(struct tenure_bytes message, struct tenure_error *err);
+int32_t tenure_log_warn(struct tenure_bytes message, tenure_error *err);
 
 /**
  * Sets the process-wide log callback. Nothing is logged until a callback is set. A forked child
- * must set its own callback.
+ * inherits the callback once it opens a node, so a daemon may set it before it forks.
  *
  * @param level The most verbose #tenure_log_level to deliver.
  * @param on_line The callback, or NULL to disable logging.
@@ -504,7 +515,7 @@ int32_t tenure_log_warn(struct tenure_bytes message, struct tenure_error *err);
  *   callback, this call waits for that callback to return. The previous callback is never called
  *   again.
  */
-int32_t tenure_log_set(int32_t level, tenure_log_fn on_line, void *user, struct tenure_error *err);
+int32_t tenure_log_set(int32_t level, tenure_log_fn on_line, void *user, tenure_error *err);
 
 #if defined(TENURE_ENABLE_INJECT)
 /**

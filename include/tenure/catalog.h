@@ -385,7 +385,9 @@ int32_t tenure_catalog_open(tenure_node node,
  * @return #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
-int32_t tenure_catalog_close(struct tenure_catalog catalog, uint64_t timeout_ms, tenure_error *err);
+int32_t tenure_catalog_close(struct tenure_catalog catalog,
+                             uint64_t timeout_ms,
+                             tenure_error *err);
 
 /**
  * Closes the catalog if it is still open, and frees the handle.

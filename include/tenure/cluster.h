@@ -1,7 +1,7 @@
 /* Generated from bindings/c/src by `make fix`. Do not edit. */
 /**
  * @file
- * Cluster administration: members, ACL, switchover, gossip peers, probes and SQL statements.
+ * Cluster administration: members, ACL, switchover and probes.
  *
  * Unless noted otherwise, functions that administer a cluster return #TENURE_ERR_MISUSE on a node
  * that is neither a member nor a client.
@@ -51,77 +51,6 @@ typedef int32_t tenure_member_health;
 #endif // __cplusplus
 
 /**
- * State of a gossip peer.
- */
-enum tenure_peer_state
-#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
-  : int32_t
-#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
- {
-  /**
-   * No state. This is the value of `old` in the first callback for a peer.
-   */
-  TENURE_PEER_STATE_NONE = 0,
-  /**
-   * The peer is healthy.
-   */
-  TENURE_PEER_STATE_ALIVE = 1,
-  /**
-   * The peer missed a probe and is suspected to be dead. It can still refute the suspicion by
-   * announcing that it is alive.
-   */
-  TENURE_PEER_STATE_SUSPECT = 2,
-  /**
-   * The peer stayed unreachable, or its session expired.
-   */
-  TENURE_PEER_STATE_DEAD = 3,
-  /**
-   * The peer left, or its session was closed.
-   */
-  TENURE_PEER_STATE_LEFT = 4,
-};
-#ifndef __cplusplus
-#if __STDC_VERSION__ >= 202311L
-typedef enum tenure_peer_state tenure_peer_state;
-#else
-typedef int32_t tenure_peer_state;
-#endif // __STDC_VERSION__ >= 202311L
-#endif // __cplusplus
-
-/**
- * Action on the keys that encrypt gossip datagrams.
- */
-enum tenure_gossip_key
-#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
-  : int32_t
-#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
- {
-  /**
-   * Adds a new key for decryption.
-   */
-  TENURE_GOSSIP_KEY_INSTALL = 1,
-  /**
-   * Encrypts with the given key from now on.
-   */
-  TENURE_GOSSIP_KEY_USE = 2,
-  /**
-   * Removes the given key.
-   */
-  TENURE_GOSSIP_KEY_REMOVE = 3,
-  /**
-   * Adds a new key, uses it after a minute, and removes the old keys after a day.
-   */
-  TENURE_GOSSIP_KEY_ROTATE = 4,
-};
-#ifndef __cplusplus
-#if __STDC_VERSION__ >= 202311L
-typedef enum tenure_gossip_key tenure_gossip_key;
-#else
-typedef int32_t tenure_gossip_key;
-#endif // __STDC_VERSION__ >= 202311L
-#endif // __cplusplus
-
-/**
  * A cluster member.
  */
 typedef struct tenure_member {
@@ -152,79 +81,6 @@ typedef struct tenure_member {
   int32_t health;
 } tenure_member;
 
-/**
- * A state change of a peer. Valid until the callback returns.
- */
-typedef struct tenure_peer_change {
-  /**
-   * Size of this struct in bytes.
-   */
-  uint32_t struct_size;
-  /**
-   * The #tenure_peer_state last reported to this callback.
-   */
-  int32_t old;
-  /**
-   * The new #tenure_peer_state.
-   */
-  int32_t current;
-  /**
-   * A counter that increases when the peer restarts or refutes a suspicion.
-   */
-  uint64_t incarnation;
-  /**
-   * Node ID.
-   */
-  tenure_bytes node;
-} tenure_peer_change;
-
-/**
- * Receives peer changes. The rules of #tenure_done_fn apply, except that this callback runs any
- * number of times.
- */
-typedef void (*tenure_peer_fn)(void *user, const struct tenure_peer_change *change);
-
-/**
- * A gossip peer.
- */
-typedef struct tenure_peer {
-  /**
-   * Node ID.
-   */
-  tenure_bytes node;
-  /**
-   * Gossip address.
-   */
-  tenure_bytes address;
-  /**
-   * A counter that increases when the peer restarts or refutes a suspicion.
-   */
-  uint64_t incarnation;
-  /**
-   * Time since this node learned the current state.
-   */
-  uint64_t since_ms;
-  /**
-   * A #tenure_peer_state.
-   */
-  int32_t state;
-  /**
-   * Whether the circuit breaker is open: the peer is unreachable, so requests to it fail
-   * immediately.
-   */
-  bool breaker_open;
-} tenure_peer;
-
-/**
- * An operator's SQL session, which stores the settings that `SET` statements change.
- */
-typedef struct tenure_statements {
-  /**
-   * Opaque.
-   */
-  uint64_t id;
-} tenure_statements;
-
 #ifdef __cplusplus
 extern "C" {
 #endif // __cplusplus
@@ -241,7 +97,7 @@ extern "C" {
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_members(tenure_node node,
-                            struct tenure_member **out_members,
+                            const struct tenure_member ***out_members,
                             size_t *out_count,
                             tenure_error *err);
 
@@ -386,64 +242,6 @@ int32_t tenure_node_switchover(tenure_node node,
                                tenure_error *err);
 
 /**
- * Watches the gossip peers. The callback first runs once for each known peer, with its current
- * state. After that, it receives the changes of each peer in order. A slow host may miss
- * intermediate changes, but never the last one. Peer states are only advisory: a peer that is
- * reported dead may still hold locks.
- *
- * @param node Node handle.
- * @param on_change The callback.
- * @param user Passed to the callback. Must remain valid until tenure_node_unwatch() or
- *   tenure_node_close() returns.
- * @param out_watch Receives the ID for tenure_node_unwatch(). May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the node lacks the setting `gossip_listen`. Otherwise #TENURE_OK
- *   or a common error.
- * @note Thread-safe. May be called from a callback.
- */
-int32_t tenure_node_watch_peers(tenure_node node,
-                                tenure_peer_fn on_change,
-                                void *user,
-                                uint64_t *out_watch,
-                                tenure_error *err);
-
-/**
- * Lists the gossip peers from local state, sorted by name.
- *
- * @param node Node handle.
- * @param out_peers Receives the array, or NULL if it is empty. Free it with tenure_free().
- * @param out_count Receives the number of elements.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the node lacks the setting `gossip_listen`. Otherwise #TENURE_OK
- *   or a common error.
- * @note Thread-safe. May be called from a callback.
- */
-int32_t tenure_node_peers(tenure_node node,
-                          struct tenure_peer **out_peers,
-                          size_t *out_count,
-                          tenure_error *err);
-
-/**
- * Changes the gossip keys. The cluster rotates them automatically, so use this only if a key may
- * have leaked.
- *
- * @param node Node handle.
- * @param action A #tenure_gossip_key.
- * @param key ID of the key to use or remove; otherwise 0.
- * @param out_key Receives the ID of the affected key. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown key; #TENURE_ERR_UNSAFE if the key to remove
- *   is in use; #TENURE_ERR_LIMIT if there are already 4 keys. Otherwise #TENURE_OK or a common
- *   error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_node_gossip_key(tenure_node node,
-                               int32_t action,
-                               uint32_t key,
-                               uint32_t *out_key,
-                               tenure_error *err);
-
-/**
  * Handles an HTTP health probe or operator request in the same way as the built-in listener (the
  * setting `ops_listen`). Works on any node. docs/operations/probes.md lists the paths. The host is
  * responsible for access control. In addition, a drain request must always carry a token. The
@@ -467,50 +265,6 @@ int32_t tenure_node_ops(tenure_node node,
                         char **out_text,
                         size_t *out_len,
                         tenure_error *err);
-
-/**
- * Opens a SQL session on any node. docs/reference/statements.md lists the statements.
- *
- * @param node Node handle.
- * @param out_statements Receives the handle, which does not keep the node open. Free it with
- *   tenure_statements_free().
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
- * @note Thread-safe. May be called from a callback.
- */
-int32_t tenure_statements_open(tenure_node node,
-                               struct tenure_statements *out_statements,
-                               tenure_error *err);
-
-/**
- * Executes one statement, such as `SHOW LOCKS`, and returns a JSON object for display, with `tag`,
- * `columns`, `rows` and `notice`. Timestamps are in Unix ms. Error messages end with the SQL error
- * code, as in `(SQLSTATE 42601)`.
- *
- * @param statements Statements handle.
- * @param statement The statement, at most 1 MiB of UTF-8.
- * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
- * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_UNSAFE, #TENURE_ERR_BUSY, #TENURE_ERR_CONFLICT or #TENURE_ERR_MISUSE if a
- *   command cannot be executed. DDL can also fail as tenure_catalog_change_commit() does.
- *   Otherwise #TENURE_OK or a common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_statements_execute(struct tenure_statements statements,
-                                  tenure_bytes statement,
-                                  char **out_text,
-                                  size_t *out_len,
-                                  tenure_error *err);
-
-/**
- * Frees the handle.
- *
- * @param statements Handle to free. May be zero or already freed.
- * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
- *   nothing in a forked child.
- */
-void tenure_statements_free(struct tenure_statements statements);
 
 #ifdef __cplusplus
 }  // extern "C"

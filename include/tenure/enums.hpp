@@ -81,12 +81,20 @@ enum class DenialReason : int32_t {
   Frozen = 33,
   UnknownShard = 34,
   Migrating = 35,
+  Misuse = 64,
+  Unbound = 65,
 };
 
 /// See #tenure_verdict in tenure/reason.h.
 enum class Verdict : int32_t {
-  Held = 0,
-  Uncertain = 1,
+  Uncertain = 0,
+  Held = 1000,
+};
+
+/// See #tenure_borrow_for in tenure/reason.h.
+enum class BorrowFor : int32_t {
+  ClientWrite = 0,
+  AnyWrite = 1,
 };
 
 /// See #tenure_write_class in tenure/reason.h.
@@ -172,7 +180,7 @@ enum class MemberHealth : int32_t {
   Unreachable = 3,
 };
 
-/// See #tenure_peer_state in tenure/cluster.h.
+/// See #tenure_peer_state in tenure/gossip.h.
 enum class PeerState : int32_t {
   None = 0,
   Alive = 1,
@@ -181,7 +189,7 @@ enum class PeerState : int32_t {
   Left = 4,
 };
 
-/// See #tenure_gossip_key in tenure/cluster.h.
+/// See #tenure_gossip_key in tenure/gossip.h.
 enum class GossipKey : int32_t {
   Install = 1,
   Use = 2,

@@ -81,7 +81,7 @@ int32_t tenure_epoch_read(tenure_bytes stored, uint64_t *out_epoch, tenure_error
  *
  * @param path File in an existing directory. A lock file `PATH.lock` is created next to it.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the file exists; #TENURE_ERR_DATA_LOCKED; #TENURE_ERR_IO.
+ * @return #TENURE_ERR_EXISTS if the file exists; #TENURE_ERR_DATA_LOCKED; #TENURE_ERR_IO.
  *   Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */

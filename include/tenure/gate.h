@@ -36,7 +36,8 @@ enum tenure_gate_mode
    */
   TENURE_GATE_MODE_BLOCK_WRITE = 0,
   /**
-   * Unsafe option: writes are admitted, and counted in the `passed` field of #tenure_gate_state.
+   * Unsafe option: writes are admitted, and counted in the `passed` field of
+   * #tenure_gate_status.
    */
   TENURE_GATE_MODE_LOG_ONLY = 1,
   /**
@@ -193,31 +194,9 @@ typedef struct tenure_heartbeat_reply {
 } tenure_heartbeat_reply;
 
 /**
- * The holder of a gate's lease.
- */
-typedef struct tenure_leader {
-  /**
-   * Node ID.
-   */
-  tenure_bytes node;
-  /**
-   * Metadata passed to tenure_gate_hold().
-   */
-  tenure_bytes value;
-  /**
-   * Fencing token, which is the holder's epoch.
-   */
-  uint64_t token;
-} tenure_leader;
-
-/**
  * State of a gate, and its counters since tenure_gate_open().
  */
-typedef struct tenure_gate_state {
-  /**
-   * Size of this struct in bytes.
-   */
-  uint32_t struct_size;
+typedef struct tenure_gate_status {
   /**
    * Why the gate is not open: a #tenure_reason.
    */
@@ -274,7 +253,25 @@ typedef struct tenure_gate_state {
    * Writes that finished without a provably valid lease.
    */
   uint64_t uncertain;
-} tenure_gate_state;
+  /**
+   * The node that holds the lease whose key was last passed to tenure_gate_hold(); empty if
+   * there is none or it is unknown. This is a local view that may be stale: use it only to
+   * redirect clients.
+   */
+  tenure_bytes leader;
+  /**
+   * The metadata that `leader` has passed to tenure_gate_hold().
+   */
+  tenure_bytes leader_metadata;
+  /**
+   * The epoch of `leader`, or 0.
+   */
+  uint64_t leader_epoch;
+  /**
+   * The state and all counters, as a NUL-terminated JSON object.
+   */
+  tenure_bytes json;
+} tenure_gate_status;
 
 #ifdef __cplusplus
 extern "C" {
@@ -289,7 +286,7 @@ extern "C" {
  * @param opts Options, or NULL for the defaults.
  * @param out_gate Receives the handle. Free it with tenure_gate_free().
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the node already has a gate of this name that has not been shut
+ * @return #TENURE_ERR_EXISTS if the node already has a gate of this name that has not been shut
  *   down; #TENURE_ERR_UNKNOWN_OPTION. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
@@ -300,23 +297,17 @@ int32_t tenure_gate_open(tenure_node node,
                          tenure_error *err);
 
 /**
- * Returns the gate's cell: the block of memory that the inline functions of tenure/permit.h use to
- * admit writes. First checks that those functions use the library's memory layout.
+ * Returns the reference with which writers use the gate; see tenure/permit.h.
  *
- * Call it through the macro tenure_gate_ref_of(), which supplies the first argument.
- *
- * @param gate_layout TENURE_GATE_LAYOUT_ID.
  * @param gate Gate handle.
- * @param out_cell Receives the cell. It remains readable for the lifetime of the process, and
- *   rejects all writes after tenure_gate_close() and in a forked child.
+ * @param out_ref Receives the reference.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_ABI_MISMATCH. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
  */
-int32_t tenure_gate_ref_of_abi(uint64_t gate_layout,
-                                struct tenure_gate gate,
-                                const tenure_gate_ref **out_cell,
-                                tenure_error *err);
+int32_t tenure_gate_ref_of(struct tenure_gate gate,
+                           const tenure_gate_ref **out_ref,
+                           tenure_error *err);
 
 /**
  * Changes the gate's mode immediately.
@@ -431,7 +422,7 @@ int32_t tenure_gate_reset(struct tenure_gate gate, tenure_error *err);
  * @param gate Gate handle.
  * @param key Lease key, 1 to 1024 bytes.
  * @param ttl_ms Lease TTL in ms, from 100 to the setting `session_ttl_ms`.
- * @param metadata Published through tenure_gate_leader(), such as the service address; at most
+ * @param metadata Published in #tenure_gate_status, such as the service address; at most
  *   1024 bytes.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_MISUSE if the gate is already campaigning; #TENURE_ERR_UNSUPPORTED if the
@@ -444,22 +435,6 @@ int32_t tenure_gate_hold(struct tenure_gate gate,
                          uint64_t ttl_ms,
                          tenure_bytes metadata,
                          tenure_error *err);
-
-/**
- * Returns the holder of the lease whose key was most recently passed to tenure_gate_hold(). The
- * holder may be this node. The result is a local view that may be stale: use it only to redirect
- * clients.
- *
- * @param gate Gate handle.
- * @param out_leader Receives the holder, or NULL if there is none or it is unknown. Free it with
- *   tenure_free().
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
- * @note Thread-safe and non-blocking. May be called from a callback.
- */
-int32_t tenure_gate_leader(struct tenure_gate gate,
-                           struct tenure_leader **out_leader,
-                           tenure_error *err);
 
 /**
  * Stops admitting writes and waits for those in flight. On success, no permit of the old epoch
@@ -511,61 +486,34 @@ int32_t tenure_gate_grace(struct tenure_gate gate, uint64_t timeout_ms, tenure_e
  * for the lease to expire.
  *
  * @param gate Gate handle.
- * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the gate is not campaigning; #TENURE_ERR_TIMEOUT, in which case
- *   the lease is kept. Otherwise #TENURE_OK or a common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
- *   thread must not hold a permit of this gate.
- */
-int32_t tenure_gate_resign(struct tenure_gate gate, uint64_t timeout_ms, tenure_error *err);
-
-/**
- * Like tenure_gate_resign(), but transfers the lease to a specific candidate. Candidates ahead of
- * it in the queue keep waiting.
- *
- * @param gate Gate handle.
- * @param to Name of a node or session that is campaigning for the same key.
+ * @param to The successor: a node or session that is campaigning for the same key. Candidates
+ *   ahead of it keep waiting. `{NULL, 0}` selects the next candidate.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_UNAVAILABLE if `to` is not a candidate. If that is detected before the
  *   drain, the gate keeps its lease and is not drained. If `to` withdraws during the drain, the
- *   lease is released. Otherwise #TENURE_OK or an error of tenure_gate_resign().
+ *   lease is released. #TENURE_ERR_MISUSE if the gate is not campaigning; #TENURE_ERR_TIMEOUT, in
+ *   which case the lease is kept. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
  *   thread must not hold a permit of this gate.
  */
-int32_t tenure_gate_resign_to(struct tenure_gate gate,
-                              tenure_bytes to,
-                              uint64_t timeout_ms,
-                              tenure_error *err);
-
-/**
- * Returns the gate's state and all its counters as a JSON object.
- *
- * @param gate Gate handle.
- * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
- * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
- * @note Thread-safe. May be called from a callback.
- */
-int32_t tenure_gate_status(struct tenure_gate gate,
-                           char **out_text,
-                           size_t *out_len,
+int32_t tenure_gate_resign(struct tenure_gate gate,
+                           tenure_bytes to,
+                           uint64_t timeout_ms,
                            tenure_error *err);
 
 /**
- * Returns the gate's state and main counters.
+ * Returns the gate's state, its counters and the holder of its lease.
  *
  * @param gate Gate handle.
- * @param out_state Receives the state. Initialize it with TENURE_GATE_STATE_INIT.
+ * @param out_status Receives the status. Free it with tenure_free().
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
-int32_t tenure_gate_state_of(struct tenure_gate gate,
-                             struct tenure_gate_state *out_state,
-                             tenure_error *err);
+int32_t tenure_gate_status_of(struct tenure_gate gate,
+                              struct tenure_gate_status **out_status,
+                              tenure_error *err);
 
 /**
  * Shuts down the gate without waiting: it never admits a write again. In-flight writes finish as
@@ -604,15 +552,5 @@ void tenure_gate_free(struct tenure_gate gate);
 /** The defaults of #tenure_heartbeat_reply. */
 #define TENURE_HEARTBEAT_REPLY_INIT \
   {sizeof(tenure_heartbeat_reply), 0, 0, 0, 0, 0, 0}
-
-/** The defaults of #tenure_gate_state. */
-#define TENURE_GATE_STATE_INIT \
-  {sizeof(tenure_gate_state), 0, 0, 0, 0, 0, 0, \
-   0, 0, 0, 0, 0, 0, 0, \
-   0}
-
-/** See tenure_gate_ref_of_abi(). */
-#define tenure_gate_ref_of(...) \
-  tenure_gate_ref_of_abi(TENURE_GATE_LAYOUT_ID, __VA_ARGS__)
 
 #endif /* TENURE_GATE_H */

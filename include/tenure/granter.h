@@ -206,7 +206,7 @@ void tenure_granter_free(struct tenure_granter granter);
  */
 int32_t tenure_node_issued_leases(tenure_node node,
                                   tenure_bytes prefix,
-                                  struct tenure_issued_lease **out_leases,
+                                  const struct tenure_issued_lease ***out_leases,
                                   size_t *out_count,
                                   tenure_error *err);
 

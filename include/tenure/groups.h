@@ -13,8 +13,6 @@
  *
  * To omit an optional string, pass `{NULL, 0}`. Any other empty string is rejected, so that a name
  * that is empty by mistake cannot change the meaning of a call.
- *
- * @warning Experimental: this API may change in any release.
  */
 #ifndef TENURE_GROUPS_H
 #define TENURE_GROUPS_H
@@ -80,7 +78,7 @@ extern "C" {
  * @param node Node handle.
  * @param spec Definition of the group.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the group exists, unless the call repeats the one that created it
+ * @return #TENURE_ERR_EXISTS if the group exists, unless the call repeats the one that created it
  *   and the group still matches it; #TENURE_ERR_INVALID_ARGUMENT if a server has not registered
  *   yet (see tenure_replica_start()), or does not support the mode or the lease TTL;
  *   #TENURE_ERR_UNSAFE if a server is out of service, if the shards have an owner, or if another
@@ -124,7 +122,10 @@ int32_t tenure_groups_alter(tenure_node node,
  *   Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
-int32_t tenure_groups_drop(tenure_node node, tenure_bytes group, uint32_t flags, tenure_error *err);
+int32_t tenure_groups_drop(tenure_node node,
+                           tenure_bytes group,
+                           uint32_t flags,
+                           tenure_error *err);
 
 /**
  * Starts adding a replica. The server's data is replaced with the primary's.

@@ -9,7 +9,7 @@
  * accepted a grant. It outlives every grant and is opaque to the library.
  *
  * These functions work on a Tenure cluster, a single node and etcd. Call tenure_gate_campaign()
- * first, or the other functions, except tenure_gate_record_of(), return #TENURE_ERR_MISUSE.
+ * first, or the other functions, except tenure_gate_record(), return #TENURE_ERR_MISUSE.
  */
 #ifndef TENURE_HANDOVER_H
 #define TENURE_HANDOVER_H
@@ -20,20 +20,6 @@
  * Maximum length of a handover record, in bytes.
  */
 #define TENURE_HANDOVER_RECORD_MAX 256
-
-/**
- * A grant that the host has not yet accepted or declined.
- */
-typedef struct tenure_pending_grant {
-  /**
-   * The grant's fencing token, which becomes the gate's epoch.
-   */
-  uint64_t epoch;
-  /**
-   * The lease's handover record; empty if no holder has stored one.
-   */
-  tenure_bytes record;
-} tenure_pending_grant;
 
 #ifdef __cplusplus
 extern "C" {
@@ -47,7 +33,7 @@ extern "C" {
  * @param gate Gate handle.
  * @param key Lease key, 1 to 1024 bytes.
  * @param ttl_ms Lease TTL in ms, from 100 to the setting `session_ttl_ms`.
- * @param metadata Published through tenure_gate_leader(); at most 1024 bytes, and empty on etcd.
+ * @param metadata Published in #tenure_gate_status; at most 1024 bytes, and empty on etcd.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_UNSUPPORTED on a lock service other than etcd. Otherwise #TENURE_OK or an
  *   error of tenure_gate_hold().
@@ -66,14 +52,19 @@ int32_t tenure_gate_campaign(tenure_gate gate,
  *
  * @param gate Gate handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
- * @param out_grant Receives the grant, or NULL after the timeout. Free it with tenure_free().
+ * @param out_epoch Receives the grant's fencing token, which becomes the gate's epoch.
+ * @param out_text Receives the lease's NUL-terminated handover record. Free it with tenure_free().
+ *   May be NULL.
+ * @param out_len Receives the length of the record in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
+ * @return #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_gate_wait_for_grant(tenure_gate gate,
                                    uint64_t timeout_ms,
-                                   struct tenure_pending_grant **out_grant,
+                                   uint64_t *out_epoch,
+                                   char **out_text,
+                                   size_t *out_len,
                                    tenure_error *err);
 
 /**
@@ -108,23 +99,11 @@ int32_t tenure_gate_accept(tenure_gate gate,
 int32_t tenure_gate_decline(tenure_gate gate, uint64_t epoch, tenure_error *err);
 
 /**
- * Returns the lease's handover record, which is empty if no holder has stored one. Linearizable.
+ * Returns a lease's handover record, which is empty if no holder has stored one. Linearizable. The
+ * call needs no campaign, so a replica can check whether it has the data to be promoted.
  *
  * @param gate Gate handle.
- * @param out_text Receives the NUL-terminated record. Free it with tenure_free().
- * @param out_len Receives the length of the record in bytes, without the NUL. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_gate_record(tenure_gate gate, char **out_text, size_t *out_len, tenure_error *err);
-
-/**
- * Like tenure_gate_record(), for the lease `key`, and without a campaign. A replica can thus check
- * whether it has the data to be promoted.
- *
- * @param gate Gate handle.
- * @param key Lease key, 1 to 1024 bytes.
+ * @param key Lease key, 1 to 1024 bytes; `{NULL, 0}` for that of tenure_gate_campaign().
  * @param out_text Receives the NUL-terminated record. Free it with tenure_free().
  * @param out_len Receives the length of the record in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
@@ -132,11 +111,11 @@ int32_t tenure_gate_record(tenure_gate gate, char **out_text, size_t *out_len, t
  *   common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
-int32_t tenure_gate_record_of(tenure_gate gate,
-                              tenure_bytes key,
-                              char **out_text,
-                              size_t *out_len,
-                              tenure_error *err);
+int32_t tenure_gate_record(tenure_gate gate,
+                           tenure_bytes key,
+                           char **out_text,
+                           size_t *out_len,
+                           tenure_error *err);
 
 /**
  * Replaces the handover record while this gate holds the lease. In a planned handover, call it

@@ -63,11 +63,11 @@ typedef struct tenure_lock_opts {
    */
   int32_t mode;
   /**
-   * Semaphore units to acquire, at least 1. Must be 1 in other modes. Default: 1.
+   * Units to acquire. Applies only to a semaphore. Default: 1.
    */
   uint32_t units;
   /**
-   * Total units of the semaphore. Must be 1 in other modes. Default: 1.
+   * Total units. Applies only to a semaphore. Default: 1.
    */
   uint32_t limit;
   /**
@@ -148,7 +148,7 @@ typedef struct tenure_contenders {
   /**
    * The holders, sorted by token.
    */
-  const struct tenure_holder *holders;
+  const struct tenure_holder *const *holders;
   /**
    * Number of holders.
    */
@@ -156,7 +156,7 @@ typedef struct tenure_contenders {
   /**
    * The waiters, in queue order.
    */
-  const struct tenure_holder *waiters;
+  const struct tenure_holder *const *waiters;
   /**
    * Number of waiters.
    */
@@ -179,7 +179,7 @@ typedef struct tenure_lock_info {
   /**
    * The holders.
    */
-  const struct tenure_holder *holders;
+  const struct tenure_holder *const *holders;
   /**
    * Number of holders.
    */
@@ -577,7 +577,7 @@ int32_t tenure_node_locks(tenure_node node,
                           tenure_bytes prefix,
                           tenure_bytes after,
                           size_t limit,
-                          struct tenure_lock_info **out_locks,
+                          const struct tenure_lock_info ***out_locks,
                           size_t *out_count,
                           tenure_error *err);
 
@@ -704,7 +704,7 @@ int32_t tenure_node_job_ticks(tenure_node node,
 
 /** The defaults of #tenure_lock_opts. */
 #define TENURE_LOCK_OPTS_INIT \
-  {sizeof(tenure_lock_opts), 0, 0, 1, 1, 0, 10000, \
+  {sizeof(tenure_lock_opts), 0, 0, 0, 0, 0, 0, \
    0, {NULL, 0}, 0}
 
 #endif /* TENURE_LOCK_H */

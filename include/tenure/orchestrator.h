@@ -7,8 +7,6 @@
  * A tick is a scheduled time. A run executes a schedule's tasks for one tick and one target: the
  * whole cluster (a singleton), one node, or a named unit such as a replica group. A worker is a
  * node that has task handlers, and the driver is the node that currently assigns runs to workers.
- *
- * @warning Experimental: this API may change in any release.
  */
 #ifndef TENURE_ORCHESTRATOR_H
 #define TENURE_ORCHESTRATOR_H
@@ -320,9 +318,9 @@ typedef struct tenure_orchestrator_opts {
    */
   uint32_t capacity;
   /**
-   * Whether this node may become the driver, which assigns runs to workers. Default: true.
+   * Keeps this node from becoming the driver, which assigns runs to workers.
    */
-  bool drive;
+  bool no_drive;
   /**
    * Unsafe option: keep schedules in memory and coordinate only through the lock of
    * tenure_orchestrator_set_distributed_lock(). A tick can then run on several nodes.
@@ -468,7 +466,7 @@ typedef struct tenure_throttle_window {
   struct tenure_time_window window;
   /**
    * Share of the time that a run may spend working instead of sleeping, in thousandths: 1 to
-   * 1000.
+   * 1000. Default: 1000.
    */
   uint32_t intensity;
   /**
@@ -595,11 +593,11 @@ typedef struct tenure_schedule {
    */
   uint32_t intensity;
   /**
-   * Maximum number of nodes or targets running concurrently: 0 for no limit. -1 means one node
-   * at a time for each-node scope, and no limit for each-target scope. Does not apply to
-   * singletons. Default: -1.
+   * Maximum number of nodes or targets running concurrently; TENURE_ZERO for no limit. The
+   * default is one node at a time for each-node scope, and no limit for each-target scope. Does
+   * not apply to singletons.
    */
-  int32_t max_parallel;
+  uint32_t max_parallel;
   /**
    * For each-node scope: maximum percentage of nodes running concurrently; 0 for no limit.
    */
@@ -609,7 +607,7 @@ typedef struct tenure_schedule {
    */
   uint32_t halt_after_failures;
   /**
-   * Maximum number of concurrent tasks per run; 0 for no limit. Default: 1.
+   * Maximum number of concurrent tasks per run; TENURE_ZERO for no limit. Default: 1.
    */
   uint32_t max_parallel_tasks;
   /**
@@ -655,10 +653,10 @@ typedef struct tenure_schedule {
    */
   uint32_t grace_ms;
   /**
-   * Maximum number of times that a run is restarted after its lease expires. -1 means 3 if all
-   * tasks are idempotent, and 0 otherwise. Default: -1.
+   * Maximum number of times that a run is restarted after its lease expires. The default is 3 if
+   * all tasks are idempotent, and 0 otherwise.
    */
-  int32_t lost_retries;
+  uint32_t lost_retries;
   /**
    * Minimum worker version.
    */
@@ -672,9 +670,9 @@ typedef struct tenure_schedule {
    */
   bool halt_on_failure;
   /**
-   * Whether ticks start runs. Default: true.
+   * Keeps ticks from starting runs.
    */
-  bool enabled;
+  bool disabled;
   /**
    * Must be 0.
    */
@@ -708,7 +706,7 @@ typedef struct tenure_run_opts {
    */
   tenure_bytes params;
   /**
-   * Tick of the run in Unix ms, or TENURE_NEVER for the current time. Default: TENURE_NEVER.
+   * Tick of the run in Unix ms. The default is the current time.
    */
   int64_t tick_ms;
 } tenure_run_opts;
@@ -889,7 +887,8 @@ void tenure_orchestrator_free(struct tenure_orchestrator orchestrator);
  *   TENURE_ANY_REVISION.
  * @param out_revision Receives the new revision. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_CONFLICT if `expected` is not the current revision (`err->token`). Otherwise
+ * @return #TENURE_ERR_CONFLICT if `expected` is not the current revision (`err->token`), or
+ *   #TENURE_ERR_EXISTS if it is 0. Otherwise
  *   #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
@@ -1417,17 +1416,17 @@ void tenure_task_free(struct tenure_task task);
 
 /** The defaults of #tenure_orchestrator_opts. */
 #define TENURE_ORCHESTRATOR_OPTS_INIT \
-  {sizeof(tenure_orchestrator_opts), 0, NULL, 0, 30000, 0, 0, \
-   true, false, {0}}
+  {sizeof(tenure_orchestrator_opts), 0, NULL, 0, 0, 0, 0, \
+   false, false, {0}}
 
 /** The defaults of #tenure_run_opts. */
 #define TENURE_RUN_OPTS_INIT \
-  {sizeof(tenure_run_opts), false, {NULL, 0}, {NULL, 0}, {NULL, 0}, TENURE_NEVER}
+  {sizeof(tenure_run_opts), false, {NULL, 0}, {NULL, 0}, {NULL, 0}, 0}
 
 /** The defaults of #tenure_task_spec. */
 #define TENURE_TASK_SPEC_INIT \
   {sizeof(tenure_task_spec), 0, {NULL, 0}, {NULL, 0}, {NULL, 0}, NULL, 0, \
-   NULL, 0, 0, 0, 1000, 60000, 20, \
+   NULL, 0, 0, 0, 0, 0, 0, \
    false}
 
 /** The defaults of #tenure_schedule. */
@@ -1435,10 +1434,10 @@ void tenure_task_free(struct tenure_task task);
   {sizeof(tenure_schedule), 0, {NULL, 0}, NULL, 0, {NULL, 0}, 0, \
    0, {NULL, 0}, {NULL, 0}, NULL, 0, NULL, 0, \
    NULL, 0, NULL, 0, NULL, 0, NULL, \
-   0, 0, 0, 0, 0, 1000, -1, \
-   0, 0, 1, 0, 0, 0, 0, \
-   0, 0, 0, 0, 15000, 30000, -1, \
-   0, 0, false, true, {0}}
+   0, 0, 0, 0, 0, 0, 0, \
+   0, 0, 0, 0, 0, 0, 0, \
+   0, 0, 0, 0, 0, 0, 0, \
+   0, 0, false, false, {0}}
 
 /** The defaults of #tenure_task_info. */
 #define TENURE_TASK_INFO_INIT \

@@ -52,7 +52,7 @@ enum tenure_reason
    */
   TENURE_REASON_FORKED = 7,
   /**
-   * The gate was shut down, for example by tenure_gate_close().
+   * The gate was shut down, for example by tenure_gate_close(), or the permit has ended.
    */
   TENURE_REASON_CLOSED = 8,
   /**
@@ -85,6 +85,15 @@ enum tenure_reason
    * Only for writes that cover all shards of a group: shards are migrating from or to the group.
    */
   TENURE_REASON_MIGRATING = 35,
+  /**
+   * An argument is invalid, or a permit was borrowed or bound against the rules. The log names
+   * the rule.
+   */
+  TENURE_REASON_MISUSE = 64,
+  /**
+   * No permit of the gate is bound to this thread.
+   */
+  TENURE_REASON_UNBOUND = 65,
 };
 #ifndef __cplusplus
 #if __STDC_VERSION__ >= 202311L
@@ -95,7 +104,8 @@ typedef int32_t tenure_reason;
 #endif // __cplusplus
 
 /**
- * Whether a completed write may be acknowledged.
+ * Whether a completed write may be acknowledged. No status, reason or boolean has the value of
+ * #TENURE_VERDICT_HELD.
  */
 enum tenure_verdict
 #if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
@@ -103,19 +113,44 @@ enum tenure_verdict
 #endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
  {
   /**
+   * The lease may have expired, or the replicas may lack the write. Do not acknowledge it.
+   */
+  TENURE_VERDICT_UNCERTAIN = 0,
+  /**
    * The write completed while the lease was provably valid. Acknowledge it.
    */
-  TENURE_VERDICT_HELD = 0,
-  /**
-   * The lease may have expired before the write completed. Do not acknowledge it.
-   */
-  TENURE_VERDICT_UNCERTAIN = 1,
+  TENURE_VERDICT_HELD = 1000,
 };
 #ifndef __cplusplus
 #if __STDC_VERSION__ >= 202311L
 typedef enum tenure_verdict tenure_verdict;
 #else
 typedef int32_t tenure_verdict;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * What a borrower is about to write.
+ */
+enum tenure_borrow_for
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * A client's write or a deferrable write, whose permit must have required the lease.
+   */
+  TENURE_BORROW_FOR_CLIENT_WRITE = 0,
+  /**
+   * A write of the owner's class, for storage code that also applies replicated records.
+   */
+  TENURE_BORROW_FOR_ANY_WRITE = 1,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_borrow_for tenure_borrow_for;
+#else
+typedef int32_t tenure_borrow_for;
 #endif // __STDC_VERSION__ >= 202311L
 #endif // __cplusplus
 

@@ -25,14 +25,12 @@
  * the gate closes until the cluster is back. A closed gate is not a demotion: only `follow` is.
  *
  * tenure/groups.h creates and administers groups.
- *
- * @warning Experimental: this API may change in any release.
  */
 #ifndef TENURE_REPLICA_H
 #define TENURE_REPLICA_H
 
-#include "permit.h"
 #include "groups.h"
+#include "permit.h"
 
 /**
  * The role that this node's host currently has in a group.
@@ -283,7 +281,7 @@ typedef struct tenure_replica_opts {
   uint32_t struct_size;
   /**
    * Among equally good candidates, the highest priority wins an election. A server with priority
-   * 0 is never elected, and is never the target of a switchover. Default: 100.
+   * TENURE_ZERO is never elected, and is never the target of a switchover. Default: 100.
    */
   uint32_t priority;
   /**
@@ -397,10 +395,10 @@ extern "C" {
  * @param out_replica Receives the handle. Call tenure_replica_close() and then
  *   tenure_replica_free() on it.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the node uses an external lock service, or already has a replica
- *   of this group or a shard host; #TENURE_ERR_INVALID_ARGUMENT if `labels`, `callback_timeout_ms`
- *   or `unreachable_ms` differs from that of the node's other replicas. Otherwise #TENURE_OK or a
- *   common error.
+ * @return #TENURE_ERR_EXISTS if the node already has a replica of this group; #TENURE_ERR_MISUSE
+ *   if it uses an external lock service or has a shard host; #TENURE_ERR_INVALID_ARGUMENT if
+ *   `labels`, `callback_timeout_ms` or `unreachable_ms` differs from that of the node's other
+ *   replicas. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_replica_open(tenure_node node,
@@ -422,22 +420,18 @@ int32_t tenure_replica_open(tenure_node node,
 int32_t tenure_replica_start(struct tenure_replica replica, tenure_error *err);
 
 /**
- * Returns the group's gate, for the inline functions of tenure/permit.h. The gate admits
+ * Returns the group's gate, for the functions of tenure/permit.h. The gate admits
  * writes only while this node is the primary.
  *
- * Call it through the macro tenure_replica_gate(), which supplies the first argument.
- *
- * @param gate_layout TENURE_GATE_LAYOUT_ID.
  * @param replica Replica handle.
  * @param out_gate Receives the gate, which remains usable for the lifetime of the process.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_ABI_MISMATCH. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_OK or a common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
-int32_t tenure_replica_gate_abi(uint64_t gate_layout,
-                                struct tenure_replica replica,
-                                const tenure_gate_ref **out_gate,
-                                tenure_error *err);
+int32_t tenure_replica_gate(struct tenure_replica replica,
+                            const tenure_gate_ref **out_gate,
+                            tenure_error *err);
 
 /**
  * Returns the group's primary, which may be this node. The result comes from a local copy of the
@@ -463,7 +457,9 @@ int32_t tenure_replica_primary(struct tenure_replica replica,
  * @return #TENURE_OK or a common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
-int32_t tenure_replica_role_of(struct tenure_replica replica, int32_t *out_role, tenure_error *err);
+int32_t tenure_replica_role_of(struct tenure_replica replica,
+                               int32_t *out_role,
+                               tenure_error *err);
 
 /**
  * Returns the group's other replicas. The result comes from a local copy of the group's state that
@@ -477,7 +473,7 @@ int32_t tenure_replica_role_of(struct tenure_replica replica, int32_t *out_role,
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
 int32_t tenure_replica_peers(struct tenure_replica replica,
-                             struct tenure_replica_peer **out_peers,
+                             const struct tenure_replica_peer ***out_peers,
                              size_t *out_count,
                              tenure_error *err);
 
@@ -563,7 +559,7 @@ int32_t tenure_replica_report_link(struct tenure_replica replica, bool is_up, te
  * Changes the `priority` of #tenure_replica_opts.
  *
  * @param replica Replica handle.
- * @param priority The new priority. A server with 0 is never elected.
+ * @param priority The new priority. A server with 0 or TENURE_ZERO is never elected.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
@@ -574,8 +570,8 @@ int32_t tenure_replica_set_priority(struct tenure_replica replica,
 
 /**
  * Declares what this server keeps in a crash. The group's `persistence` follows the server that
- * keeps the least, unless an operator has chosen a value. May be called before
- * tenure_replica_start().
+ * keeps the least, unless an operator has chosen a value. A server that declares nothing counts
+ * as `buffered`, so call this before tenure_replica_start().
  *
  * @param replica Replica handle.
  * @param persistence `fsync`, `buffered` or `none`.
@@ -606,7 +602,9 @@ int32_t tenure_replica_set_persistence(struct tenure_replica replica,
  *   replica is closed all the same. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
-int32_t tenure_replica_close(struct tenure_replica replica, uint64_t timeout_ms, tenure_error *err);
+int32_t tenure_replica_close(struct tenure_replica replica,
+                             uint64_t timeout_ms,
+                             tenure_error *err);
 
 /**
  * Frees the handle. If the replica is still open, it is closed without a switchover, which the
@@ -647,15 +645,11 @@ int32_t tenure_replica_confirmed(struct tenure_replica replica,
 
 /** The defaults of #tenure_replica_opts. */
 #define TENURE_REPLICA_OPTS_INIT \
-  {sizeof(tenure_replica_opts), 100, {NULL, 0}, NULL, 0, 10000, 30000}
+  {sizeof(tenure_replica_opts), 0, {NULL, 0}, NULL, 0, 0, 0}
 
 /** The defaults of #tenure_replica_host. */
 #define TENURE_REPLICA_HOST_INIT \
   {sizeof(tenure_replica_host), 0, NULL, NULL, NULL, NULL, NULL, \
    {0}}
-
-/** See tenure_replica_gate_abi(). */
-#define tenure_replica_gate(...) \
-  tenure_replica_gate_abi(TENURE_GATE_LAYOUT_ID, __VA_ARGS__)
 
 #endif /* TENURE_REPLICA_H */

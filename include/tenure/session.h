@@ -149,7 +149,7 @@ int32_t tenure_node_take_over(tenure_node node,
  *   a callback only on an in-memory node.
  */
 int32_t tenure_session_inherited(struct tenure_session session,
-                                 struct tenure_grant **out_grants,
+                                 const struct tenure_grant ***out_grants,
                                  size_t *out_count,
                                  tenure_error *err);
 

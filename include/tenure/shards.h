@@ -403,7 +403,7 @@ typedef struct tenure_shards_opts {
    */
   double balance_stop;
   /**
-   * Maximum number of groups with a replica on this node; 0 for no limit. Default: 1.
+   * Maximum number of groups with a replica on this node; TENURE_ZERO for no limit. Default: 1.
    */
   uint32_t max_groups;
   /**
@@ -424,23 +424,23 @@ typedef struct tenure_shards_opts {
    */
   uint32_t balance_cooldown;
   /**
-   * CPU utilization, 0 to 1, above which a node receives no more load. Default: 0.8f.
+   * CPU utilization, 0 to 1, above which a node receives no more load. Default: 0.8.
    */
   float balance_cpu;
   /**
-   * Weight of data size in a shard's load. Default: 0.3f.
+   * Weight of data size in a shard's load. Default: 0.3.
    */
   float balance_weight_bytes;
   /**
-   * Weight of the request rate in a shard's load. Default: 0.3f.
+   * Weight of the request rate in a shard's load. Default: 0.3.
    */
   float balance_weight_requests;
   /**
-   * Weight of CPU utilization in a shard's load. Default: 0.3f.
+   * Weight of CPU utilization in a shard's load. Default: 0.3.
    */
   float balance_weight_cpu;
   /**
-   * Weight of the fixed load that every shard adds, even an idle shard. Default: 0.1f.
+   * Weight of the fixed load that every shard adds, even an idle shard. Default: 0.1.
    */
   float balance_weight_count;
   /**
@@ -462,18 +462,6 @@ typedef struct tenure_shards {
    */
   uint64_t id;
 } tenure_shards;
-
-/**
- * Permission to write one batch of copied data on the target of a migration. Until the permit is
- * finished or freed, no other batch for the same shards is admitted, and those shards are not
- * deleted.
- */
-typedef struct tenure_copy_permit {
-  /**
-   * Opaque.
-   */
-  uint64_t id;
-} tenure_copy_permit;
 
 /**
  * A maximal range of shards with one owner, in a #tenure_routing.
@@ -512,7 +500,7 @@ typedef struct tenure_route_group {
   /**
    * The replicas, including the primary.
    */
-  const tenure_replica_peer *replicas;
+  const tenure_replica_peer *const *replicas;
   /**
    * Number of replicas.
    */
@@ -530,7 +518,7 @@ typedef struct tenure_routing {
   /**
    * The assigned shards, in ascending order.
    */
-  const struct tenure_route_range *ranges;
+  const struct tenure_route_range *const *ranges;
   /**
    * Number of ranges.
    */
@@ -538,7 +526,7 @@ typedef struct tenure_routing {
   /**
    * All groups.
    */
-  const struct tenure_route_group *groups;
+  const struct tenure_route_group *const *groups;
   /**
    * Number of groups.
    */
@@ -657,46 +645,50 @@ int32_t tenure_shards_close(struct tenure_shards shards, uint64_t timeout_ms, te
 void tenure_shards_free(struct tenure_shards shards);
 
 /**
- * Returns the routing table for the inline functions of tenure/route.h, after checking that those
- * functions use the library's memory layout.
+ * Returns the routing table for the functions of tenure/route.h.
  *
- * Call it through the macro tenure_shards_routes(), which supplies the first argument.
- *
- * @param route_layout TENURE_ROUTE_LAYOUT_ID.
  * @param shards Shards handle.
  * @param out_routes Receives the table. It remains readable for the lifetime of the process. It
  *   rejects all writes once the shards are closed, and also in a forked child.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_MISUSE if the shards were opened without `host`.
+ * @return #TENURE_ERR_MISUSE if the shards were opened without `host`.
  *   Otherwise #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
  */
-int32_t tenure_shards_routes_abi(uint64_t route_layout,
-                                 struct tenure_shards shards,
-                                 const tenure_routes **out_routes,
-                                 tenure_error *err);
+int32_t tenure_shards_routes(struct tenure_shards shards,
+                             const tenure_routes **out_routes,
+                             tenure_error *err);
 
 /**
- * Returns a group's gate, for the inline functions of tenure/permit.h. Use it for writes to
+ * Returns a group's gate, for the functions of tenure/permit.h. Use it for writes to
  * shards that the group does not own, such as deleting their data. Client writes use
  * tenure_route_enter(), and incoming copies use tenure_shards_enter_copy().
  *
- * Call it through the macro tenure_shards_gate(), which supplies the first argument.
- *
- * @param gate_layout TENURE_GATE_LAYOUT_ID.
  * @param shards Shards handle.
  * @param group Group name.
  * @param out_gate Receives the gate, which remains usable for the lifetime of the process.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_INVALID_ARGUMENT if this node has no replica of
+ * @return #TENURE_ERR_INVALID_ARGUMENT if this node has no replica of
  *   the group, or has not learned of its replica yet. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
  */
-int32_t tenure_shards_gate_abi(uint64_t gate_layout,
-                               struct tenure_shards shards,
-                               tenure_bytes group,
-                               const tenure_gate_ref **out_gate,
-                               tenure_error *err);
+int32_t tenure_shards_gate(struct tenure_shards shards,
+                           tenure_bytes group,
+                           const tenure_gate_ref **out_gate,
+                           tenure_error *err);
+
+/**
+ * Like tenure_replica_set_persistence(), for all of this node's replicas.
+ *
+ * @param shards Shards handle.
+ * @param persistence `fsync`, `buffered` or `none`.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_shards_set_persistence(struct tenure_shards shards,
+                                      tenure_bytes persistence,
+                                      tenure_error *err);
 
 /**
  * Like tenure_groups_switchover(), but must be called on the primary. The primary only gives up
@@ -950,14 +942,19 @@ int32_t tenure_shards_enter_all(struct tenure_shards shards,
                                 tenure_error *err);
 
 /**
- * Requests a permit, on the target of a migration, for one batch of copied data.
+ * Requests a permit, on the target of a migration, for one batch of copied data. Until the permit
+ * ends, no other batch for the same shards is admitted, and those shards are not deleted.
+ *
+ * Finishing this permit requires an offset, and waits for the replicas even in `async` mode.
+ * Confirm the batch to the source only after #TENURE_VERDICT_HELD.
  *
  * @param shards Shards handle.
  * @param id Migration ID from the source's #tenure_shard_copy.
  * @param epoch Epoch of the source's primary, from the same struct.
  * @param timeout_ms Maximum wait in ms if the batch cannot be written yet, or TENURE_FOREVER.
- * @param out_permit Receives the handle. Free it with tenure_copy_permit_free().
- * @param out_epoch Receives the target group's epoch, to store with the data. May be NULL.
+ * @param out_permit Receives the permit, with the target group's epoch.
+ * @param out_group Receives the NUL-terminated name of that group. Free it with tenure_free(). May
+ *   be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_FENCED if the sender has been deposed, this node is not the target group's
  *   primary, or the migration has cut over or ended (the host must then reject the batch);
@@ -970,85 +967,9 @@ int32_t tenure_shards_enter_copy(struct tenure_shards shards,
                                  uint64_t id,
                                  uint64_t epoch,
                                  uint64_t timeout_ms,
-                                 struct tenure_copy_permit *out_permit,
-                                 uint64_t *out_epoch,
+                                 tenure_permit *out_permit,
+                                 char **out_group,
                                  tenure_error *err);
-
-/**
- * Returns the name of the group to which the batch is to be written.
- *
- * @param permit Permit handle.
- * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
- * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the permit has been finished. Otherwise #TENURE_OK or a common
- *   error.
- * @note Thread-safe and non-blocking. May be called from a callback.
- */
-int32_t tenure_copy_permit_group(struct tenure_copy_permit permit,
-                                 char **out_text,
-                                 size_t *out_len,
-                                 tenure_error *err);
-
-/**
- * Finishes the permit, and waits until the batch would survive a failover. Call this function
- * after writing the batch to the local log. Unlike a client write, this call waits for replicas
- * even in `async` mode.
- *
- * @param permit Permit handle. It must still be freed.
- * @param offset End of the batch in the local log.
- * @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK if the batch may be confirmed to the source; #TENURE_ERR_UNCERTAIN after the
- *   timeout, or if the lease was lost; #TENURE_ERR_MISUSE if the permit has been finished; or a
- *   common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_copy_permit_finish_at(struct tenure_copy_permit permit,
-                                     uint64_t offset,
-                                     uint64_t timeout_ms,
-                                     tenure_error *err);
-
-/**
- * Like tenure_copy_permit_finish_at(), but passes the verdict to a callback instead of waiting.
- *
- * @param permit Permit handle. It must still be freed, and may be freed before the callback runs.
- * @param offset End of the batch in the local log.
- * @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
- * @param done Receives the verdict. It is not called if this function fails.
- * @param user Passed to the callback.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the permit has been finished. Otherwise #TENURE_OK or a common
- *   error.
- * @note Thread-safe and non-blocking. May be called from a callback.
- */
-int32_t tenure_copy_permit_finish_at_async(struct tenure_copy_permit permit,
-                                           uint64_t offset,
-                                           uint64_t timeout_ms,
-                                           tenure_write_fn done,
-                                           void *user,
-                                           tenure_error *err);
-
-/**
- * Releases the permit of a batch that the host's storage could not write. See
- * tenure_permit_storage_failed().
- *
- * @param permit Permit handle. It must still be freed.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the permit has been finished. Otherwise #TENURE_OK or a common
- *   error.
- * @note Thread-safe and non-blocking. May be called from a callback.
- */
-int32_t tenure_copy_permit_storage_failed(struct tenure_copy_permit permit, tenure_error *err);
-
-/**
- * Frees the handle. An unfinished permit is released, and its batch must not be confirmed.
- *
- * @param permit Handle to free. May be zero or already freed.
- * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
- *   nothing in a forked child.
- */
-void tenure_copy_permit_free(struct tenure_copy_permit permit);
 
 /**
  * Returns the primary that serves a shard. The result may be this node, even while this node's
@@ -1128,7 +1049,7 @@ int32_t tenure_shards_routing_version(struct tenure_shards shards,
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param out_version Receives the current version. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_OK, even after the timeout; or a common error.
+ * @return #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_shards_wait_routing(struct tenure_shards shards,
@@ -1165,7 +1086,7 @@ int32_t tenure_shards_role_of(struct tenure_shards shards,
  */
 int32_t tenure_shards_peers(struct tenure_shards shards,
                             tenure_bytes group,
-                            tenure_replica_peer **out_peers,
+                            const tenure_replica_peer ***out_peers,
                             size_t *out_count,
                             tenure_error *err);
 
@@ -1288,23 +1209,15 @@ int32_t tenure_shards_closed_time(struct tenure_shards shards,
 
 /** The defaults of #tenure_shards_opts. */
 #define TENURE_SHARDS_OPTS_INIT \
-  {sizeof(tenure_shards_opts), 1000, {NULL, 0}, NULL, 0, 200, 2000, \
-   3600000, 30000, 10000, 30000, 0.2, 0.1, 1, \
-   0, 2, 4, 10, 0.8f, 0.3f, 0.3f, \
-   0.3f, 0.1f, 100, 0}
+  {sizeof(tenure_shards_opts), 0, {NULL, 0}, NULL, 0, 0, 0, \
+   0, 0, 0, 0, 0, 0, 0, \
+   0, 0, 0, 0, 0, 0, 0, \
+   0, 0, 0, 0}
 
 /** The defaults of #tenure_shard_host. */
 #define TENURE_SHARD_HOST_INIT \
   {sizeof(tenure_shard_host), 0, NULL, NULL, NULL, NULL, NULL, \
    NULL, NULL, NULL, NULL, NULL, NULL, NULL, \
    {0}}
-
-/** See tenure_shards_routes_abi(). */
-#define tenure_shards_routes(...) \
-  tenure_shards_routes_abi(TENURE_ROUTE_LAYOUT_ID, __VA_ARGS__)
-
-/** See tenure_shards_gate_abi(). */
-#define tenure_shards_gate(...) \
-  tenure_shards_gate_abi(TENURE_GATE_LAYOUT_ID, __VA_ARGS__)
 
 #endif /* TENURE_SHARDS_H */

@@ -5,7 +5,7 @@
  *
  * A shared gate lives in memory that the host maps into all its processes. One process, the owner,
  * opens a node and a gate, obtains the lease, and calls tenure_gate_share(). The workers call
- * tenure_shared_gate_enter() in tenure/permit.h, and need no node and no thread. Each worker
+ * tenure_shared_gate_enter(), and need no node and no thread. Each worker
  * counts its permits in its own slot. Whenever the owner waits for the writes in flight, for
  * example in a drain, it also waits for the workers' permits. The owner's statistics include those
  * permits too.
@@ -74,6 +74,30 @@ int32_t tenure_gate_share(tenure_gate gate, void *memory, tenure_error *err);
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
 int32_t tenure_shared_gate_reap(void *memory, uint32_t slot, tenure_error *err);
+
+/**
+ * Like tenure_gate_enter(), for a worker of a shared gate. Only the process that took a permit may
+ * end it: a forked child must discard its copy.
+ *
+ * @param memory An initialized shared gate.
+ * @param slot This process's slot, from 0. Any number of its threads may use the slot.
+ * @param out_permit Receives the permit. After a rejection, it has already ended.
+ * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection; #TENURE_REASON_CLOSED if
+ *   the slot does not exist, or if the owner process has shut down its gate and no other process
+ *   has become the owner.
+ * @note Thread-safe and non-blocking.
+ */
+int32_t tenure_shared_gate_enter(void *memory, uint32_t slot, tenure_permit *out_permit);
+
+/**
+ * Like tenure_gate_check(), for a worker of a shared gate.
+ *
+ * @param memory An initialized shared gate.
+ * @param out_epoch Receives the epoch; 0 if only an unsafe option admits writes. May be NULL.
+ * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
+ * @note Thread-safe and non-blocking.
+ */
+int32_t tenure_shared_gate_check(const void *memory, uint64_t *out_epoch);
 
 #ifdef __cplusplus
 }  // extern "C"

@@ -4,8 +4,6 @@
  * Compatibility functions for ThemisDB, a database whose maintenance scheduler Tenure can replace.
  * They read and write schedules and runs in ThemisDB's JSON formats, with ThemisDB's field names
  * and rules. ThemisDB calls a run a *job*.
- *
- * @warning Experimental: this API may change in any release.
  */
 #ifndef TENURE_THEMIS_H
 #define TENURE_THEMIS_H
@@ -42,7 +40,7 @@ int32_t tenure_themis_put(tenure_orchestrator orchestrator,
  * @param entry The new schedule as JSON, at most 1 MiB.
  * @param out_revision Receives the new revision. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_CONFLICT if the ID is taken. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_EXISTS if the ID is taken. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_themis_create(tenure_orchestrator orchestrator,

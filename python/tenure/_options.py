@@ -397,8 +397,9 @@ class AlterableGroupOptions(TypedDict, total=False):
     persistence: Literal["fsync", "buffered", "none"] | None
     """What a server keeps in a crash: everything that it has confirmed or reported (`fsync`),
     all but the end of its log (`buffered`), or nothing (`none`). Decides whether the group
-    elects a primary after all replicas have lost records. Defaults to `fsync` in `sync` mode,
-    and to `buffered` in `async` mode, unless a host declares that it keeps less.
+    elects a primary after all replicas have lost records. Defaults to `fsync` in `sync` mode
+    if all hosts declare it, and otherwise to `buffered`, unless a host declares that it keeps
+    less.
     """
     size: int | None
     """Target number of replicas. Lowering it removes no replica. Defaults to the number of
@@ -462,8 +463,9 @@ class GroupSettings(TypedDict):
     persistence: Literal["fsync", "buffered", "none"]
     """What a server keeps in a crash: everything that it has confirmed or reported (`fsync`),
     all but the end of its log (`buffered`), or nothing (`none`). Decides whether the group
-    elects a primary after all replicas have lost records. Defaults to `fsync` in `sync` mode,
-    and to `buffered` in `async` mode, unless a host declares that it keeps less.
+    elects a primary after all replicas have lost records. Defaults to `fsync` in `sync` mode
+    if all hosts declare it, and otherwise to `buffered`, unless a host declares that it keeps
+    less.
     """
     size: int
     """Target number of replicas. Lowering it removes no replica. Defaults to the number of

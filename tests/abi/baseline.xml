@@ -1,6 +1,12 @@
 <abi-corpus version='2.1' architecture='elf-amd-x86_64'>
   <elf-variable-symbols>
     <elf-symbol name='abi_tenure_abi_version' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_borrow_gate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_borrow_leave' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_borrow_nothing_written' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_borrow_precommit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_borrow_storage_failed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_borrow_written' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_catalog_change_add' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_catalog_change_begin' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_catalog_change_commit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -15,11 +21,6 @@
     <elf-symbol name='abi_tenure_catalog_lease_replaced' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_catalog_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_connect_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_copy_permit_finish_at' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_copy_permit_finish_at_async' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_copy_permit_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_copy_permit_group' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_copy_permit_storage_failed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_election_campaign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_election_leader' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_election_proclaim' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -34,38 +35,35 @@
     <elf-symbol name='abi_tenure_epoch_read' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_accept' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_gate_borrow_bound' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_campaign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_cancel_drain' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_cell_of_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_check_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_clock_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_gate_check' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_gate_check_epoch' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_decline' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_drain' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_enter_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_finish_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_gate_enter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_gate_enter_class' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_grace' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_heartbeat' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_hold' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_leader' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_leave_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_next_nonce' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_observe' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_ping_watchdog' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_precommit_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_preempt' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_gate_properties' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_record' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_gate_ref_of' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_reset' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_resign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_resign_to' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_set_mode' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_set_record' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_share' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_state_of' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_thread_index_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_gate_standalone' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_gate_status_of' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_wait' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_wait_for_grant' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_granter_acknowledge' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -75,15 +73,13 @@
     <elf-symbol name='abi_tenure_granter_promote' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_granter_resign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_granter_term' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_group_finish_at_async_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_group_finish_at_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_group_storage_failed_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_accept_loss' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_add' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_alter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_create' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_drop' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_failover' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_history' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_list' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_pause' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_remove' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -153,11 +149,23 @@
     <elf-symbol name='abi_tenure_orchestrator_set_topology' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_task' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_permit_bind' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_permit_borrow' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_permit_check' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_permit_finish' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_permit_finish_async' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_permit_finish_at' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_permit_leave' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_permit_nothing_written' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_permit_precommit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_permit_storage_failed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_permit_try_finish' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_permit_written' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_reason_name' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_confirmed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_replica_gate_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_replica_gate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_peers' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_primary' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -166,8 +174,13 @@
     <elf-symbol name='abi_tenure_replica_report_unhealthy' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_resign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_role_of' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_replica_set_persistence' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_replica_set_priority' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_start' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_route_check' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_route_enter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_route_extend' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_servers_decommission' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_servers_evacuate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_servers_list' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -211,7 +224,7 @@
     <elf-symbol name='abi_tenure_shards_explain' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_explain_migration' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_gate_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_gate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_locate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_may_read' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_migrate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -229,13 +242,15 @@
     <elf-symbol name='abi_tenure_shards_report_unhealthy' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_resign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_role_of' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_routes_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_routes' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_routing' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_routing_version' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_set_persistence' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_start' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_wait' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_wait_routing' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shared_gate_enter_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shared_gate_check' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shared_gate_enter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shared_gate_init' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shared_gate_reap' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shared_gate_size' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -264,6 +279,7 @@
     <elf-symbol name='abi_tenure_themis_schedules' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_version_number' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_version_string' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_type_tenure_borrow' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_budget' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_bytes' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_catalog' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -276,7 +292,6 @@
     <elf-symbol name='abi_type_tenure_catalog_opts' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_catalog_step' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_contenders' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_copy_permit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_copy_progress' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_epoch_fence' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_epoch_pass' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -284,23 +299,15 @@
     <elf-symbol name='abi_type_tenure_error' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_event' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_gate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_gate_cell' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_gate_counters' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_gate_opts' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_gate_permit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_gate_slot' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_gate_state' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_gate_window' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_type_tenure_gate_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_grant' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_granter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_group_gate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_group_permit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_group_spec' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_heartbeat' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_heartbeat_reply' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_holder' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_issued_lease' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_leader' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_lease_grant' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_location' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_lock_holder' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -317,17 +324,15 @@
     <elf-symbol name='abi_type_tenure_pair' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_peer' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_peer_change' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_pending_grant' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_type_tenure_permit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_position' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_read' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_replica' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_replica_host' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_replica_opts' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_type_tenure_replica_peer' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_route_group' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_route_permit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_route_range' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_route_replica' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_routes' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_routing' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_run_opts' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_schedule' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -359,6 +364,14 @@
     <type-decl name='float' size-in-bits='32' id='a6c45d85'/>
     <type-decl name='int' size-in-bits='32' id='95e97e5e'/>
     <type-decl name='long int' size-in-bits='64' id='95e97e5f'/>
+    <class-decl name='tenure_borrow' size-in-bits='512' is-struct='yes' visibility='default' id='116f1312'>
+      <data-member access='public' layout-offset-in-bits='0'>
+        <var-decl name='epoch' type-id='9c313c2d' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='64'>
+        <var-decl name='opaque' type-id='c5c8f07d' visibility='default'/>
+      </data-member>
+    </class-decl>
     <class-decl name='tenure_budget' size-in-bits='192' is-struct='yes' visibility='default' id='9ced7f72'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='name' type-id='f5c976c3' visibility='default'/>
@@ -542,24 +555,19 @@
     </class-decl>
     <class-decl name='tenure_contenders' size-in-bits='320' is-struct='yes' visibility='default' id='e30730d4'>
       <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='holders' type-id='bc4f42f4' visibility='default'/>
+        <var-decl name='holders' type-id='7393698f' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='64'>
         <var-decl name='holder_count' type-id='b59d7dce' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='waiters' type-id='bc4f42f4' visibility='default'/>
+        <var-decl name='waiters' type-id='7393698f' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='192'>
         <var-decl name='waiter_count' type-id='b59d7dce' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='256'>
         <var-decl name='delay_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_copy_permit' size-in-bits='64' is-struct='yes' visibility='default' id='b0346878'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='id' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_copy_progress' size-in-bits='256' is-struct='yes' visibility='default' id='45ee7a5c'>
@@ -669,79 +677,6 @@
         <var-decl name='id' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_gate_cell' size-in-bits='1216' is-struct='yes' visibility='default' id='7fda2e15'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='mode' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='layout' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='epoch' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='boottime' type-id='a6d589cc' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='384'>
-        <var-decl name='clock' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='448'>
-        <var-decl name='phase' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='480'>
-        <var-decl name='drain' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='512'>
-        <var-decl name='tsc' type-id='a6d589cc' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='768'>
-        <var-decl name='kind' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='800'>
-        <var-decl name='needs_memory_fence' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='832'>
-        <var-decl name='reason' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='864'>
-        <var-decl name='idle' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='896'>
-        <var-decl name='lease_end' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='960'>
-        <var-decl name='injected' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1024'>
-        <var-decl name='epoch_seen' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1088'>
-        <var-decl name='shared_slots' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1120'>
-        <var-decl name='awaits_write' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1152'>
-        <var-decl name='async_epoch' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_gate_counters' size-in-bits='512' is-struct='yes' visibility='default' id='639ad550'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='entered' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='left' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='left_remote' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='closest' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='padding' type-id='85c64d26' visibility='default'/>
-      </data-member>
-    </class-decl>
     <class-decl name='tenure_gate_opts' size-in-bits='192' is-struct='yes' visibility='default' id='f948308b'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
@@ -756,36 +691,14 @@
         <var-decl name='setting_count' type-id='b59d7dce' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_gate_permit' size-in-bits='192' is-struct='yes' visibility='default' id='7dbe9576'>
+    <class-decl name='tenure_gate_status' size-in-bits='1280' is-struct='yes' visibility='default' id='bebc714f'>
       <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='cell' type-id='e268e1b2' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='epoch' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='slot' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='160'>
-        <var-decl name='mode' type-id='8f92235e' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_gate_slot' size-in-bits='1024' is-struct='yes' visibility='default' id='a35863d1'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='phases' type-id='314ed4a4' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_gate_state' size-in-bits='832' is-struct='yes' visibility='default' id='0155afd6'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
         <var-decl name='reason' type-id='3ff5601b' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
+      <data-member access='public' layout-offset-in-bits='32'>
         <var-decl name='phase' type-id='3ff5601b' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='96'>
+      <data-member access='public' layout-offset-in-bits='64'>
         <var-decl name='mode' type-id='3ff5601b' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='128'>
@@ -821,19 +734,17 @@
       <data-member access='public' layout-offset-in-bits='768'>
         <var-decl name='uncertain' type-id='9c313c2d' visibility='default'/>
       </data-member>
-    </class-decl>
-    <class-decl name='tenure_gate_window' size-in-bits='256' is-struct='yes' visibility='default' id='079fae3d'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='soft' type-id='9c313c2d' visibility='default'/>
+      <data-member access='public' layout-offset-in-bits='832'>
+        <var-decl name='leader' type-id='f5c976c3' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='hard' type-id='9c313c2d' visibility='default'/>
+      <data-member access='public' layout-offset-in-bits='960'>
+        <var-decl name='leader_metadata' type-id='f5c976c3' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='limit' type-id='9c313c2d' visibility='default'/>
+      <data-member access='public' layout-offset-in-bits='1088'>
+        <var-decl name='leader_epoch' type-id='9c313c2d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='last' type-id='9c313c2d' visibility='default'/>
+      <data-member access='public' layout-offset-in-bits='1152'>
+        <var-decl name='json' type-id='f5c976c3' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_grant' size-in-bits='192' is-struct='yes' visibility='default' id='fc1cc0c7'>
@@ -847,22 +758,6 @@
     <class-decl name='tenure_granter' size-in-bits='64' is-struct='yes' visibility='default' id='16dce39c'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='id' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_group_gate' size-in-bits='64' is-struct='yes' visibility='default' id='ae70f10c'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='private_cell' type-id='e268e1b2' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_group_permit' size-in-bits='384' is-struct='yes' visibility='default' id='3b074a30'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='epoch' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='private_zero' type-id='6f6d70c7' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='private_lease' type-id='caebad63' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_group_spec' size-in-bits='704' is-struct='yes' visibility='default' id='ed9854ac'>
@@ -989,17 +884,6 @@
         <var-decl name='acknowledged' type-id='c894953d' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_leader' size-in-bits='320' is-struct='yes' visibility='default' id='2da4abba'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='node' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='value' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='token' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
     <class-decl name='tenure_lease_grant' size-in-bits='640' is-struct='yes' visibility='default' id='99927a6a'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='holder' type-id='f5c976c3' visibility='default'/>
@@ -1044,7 +928,7 @@
         <var-decl name='key' type-id='f5c976c3' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='holders' type-id='bc4f42f4' visibility='default'/>
+        <var-decl name='holders' type-id='7393698f' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='192'>
         <var-decl name='holder_count' type-id='b59d7dce' visibility='default'/>
@@ -1221,7 +1105,7 @@
         <var-decl name='capacity' type-id='8f92235e' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='352'>
-        <var-decl name='drive' type-id='c894953d' visibility='default'/>
+        <var-decl name='no_drive' type-id='c894953d' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='360'>
         <var-decl name='lock_only' type-id='c894953d' visibility='default'/>
@@ -1275,12 +1159,12 @@
         <var-decl name='node' type-id='f5c976c3' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_pending_grant' size-in-bits='192' is-struct='yes' visibility='default' id='1bb6a2db'>
+    <class-decl name='tenure_permit' size-in-bits='1024' is-struct='yes' visibility='default' id='fd8e6bec'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='epoch' type-id='9c313c2d' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='record' type-id='f5c976c3' visibility='default'/>
+        <var-decl name='opaque' type-id='f3136236' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_position' size-in-bits='192' is-struct='yes' visibility='default' id='3893021c'>
@@ -1359,46 +1243,7 @@
         <var-decl name='unreachable_ms' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_route_group' size-in-bits='384' is-struct='yes' visibility='default' id='4d4b27b8'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='name' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='epoch' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='primary' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='replicas' type-id='cfd580a4' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='320'>
-        <var-decl name='replica_count' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_route_permit' size-in-bits='512' is-struct='yes' visibility='default' id='be8e9a0a'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='group' type-id='48c935b7' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='384'>
-        <var-decl name='routes' type-id='63dae4c8' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='448'>
-        <var-decl name='shard' type-id='8f92235e' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_route_range' size-in-bits='128' is-struct='yes' visibility='default' id='667e406e'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='first' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='last' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='group' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_route_replica' size-in-bits='320' is-struct='yes' visibility='default' id='3de584eb'>
+    <class-decl name='tenure_replica_peer' size-in-bits='320' is-struct='yes' visibility='default' id='772e9186'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='node' type-id='f5c976c3' visibility='default'/>
       </data-member>
@@ -1412,18 +1257,32 @@
         <var-decl name='is_reachable' type-id='c894953d' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_routes' size-in-bits='192' is-struct='yes' visibility='default' id='3abef7f5'>
+    <class-decl name='tenure_route_group' size-in-bits='384' is-struct='yes' visibility='default' id='4d4b27b8'>
       <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='layout' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='shards' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='words' type-id='713a56f5' visibility='default'/>
+        <var-decl name='name' type-id='f5c976c3' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='gates' type-id='63f08035' visibility='default'/>
+        <var-decl name='epoch' type-id='9c313c2d' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='192'>
+        <var-decl name='primary' type-id='b59d7dce' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='256'>
+        <var-decl name='replicas' type-id='a60687f8' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='320'>
+        <var-decl name='replica_count' type-id='b59d7dce' visibility='default'/>
+      </data-member>
+    </class-decl>
+    <class-decl name='tenure_route_range' size-in-bits='128' is-struct='yes' visibility='default' id='667e406e'>
+      <data-member access='public' layout-offset-in-bits='0'>
+        <var-decl name='first' type-id='8f92235e' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='32'>
+        <var-decl name='last' type-id='8f92235e' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='64'>
+        <var-decl name='group' type-id='b59d7dce' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_routing' size-in-bits='320' is-struct='yes' visibility='default' id='e1245e77'>
@@ -1431,13 +1290,13 @@
         <var-decl name='version' type-id='9c313c2d' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='ranges' type-id='74e8a593' visibility='default'/>
+        <var-decl name='ranges' type-id='a7378126' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='128'>
         <var-decl name='range_count' type-id='b59d7dce' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='groups' type-id='b2584ee1' visibility='default'/>
+        <var-decl name='groups' type-id='ad9edafc' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='256'>
         <var-decl name='group_count' type-id='b59d7dce' visibility='default'/>
@@ -1546,7 +1405,7 @@
         <var-decl name='intensity' type-id='8f92235e' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='1888'>
-        <var-decl name='max_parallel' type-id='3ff5601b' visibility='default'/>
+        <var-decl name='max_parallel' type-id='8f92235e' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='1920'>
         <var-decl name='max_parallel_percent' type-id='8f92235e' visibility='default'/>
@@ -1588,7 +1447,7 @@
         <var-decl name='grace_ms' type-id='8f92235e' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='2336'>
-        <var-decl name='lost_retries' type-id='3ff5601b' visibility='default'/>
+        <var-decl name='lost_retries' type-id='8f92235e' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='2368'>
         <var-decl name='min_version' type-id='8f92235e' visibility='default'/>
@@ -1600,7 +1459,7 @@
         <var-decl name='halt_on_failure' type-id='c894953d' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='2416'>
-        <var-decl name='enabled' type-id='c894953d' visibility='default'/>
+        <var-decl name='disabled' type-id='c894953d' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='2424'>
         <var-decl name='reserved' type-id='0f44e2af' visibility='default'/>
@@ -1928,9 +1787,6 @@
         <var-decl name='replica_id' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
-    <array-type-def dimensions='1' type-id='10aa1885' size-in-bits='1024' id='314ed4a4'>
-      <subrange length='2' type-id='f0981eeb' id='52efc4ef'/>
-    </array-type-def>
     <typedef-decl name='__int32_t' type-id='95e97e5e' id='33f57a65'/>
     <typedef-decl name='__int64_t' type-id='95e97e5f' id='0c9942d2'/>
     <typedef-decl name='__uint16_t' type-id='f0981eec' id='253c2d2a'/>
@@ -1940,6 +1796,7 @@
     <typedef-decl name='int32_t' type-id='33f57a65' id='3ff5601b'/>
     <typedef-decl name='int64_t' type-id='0c9942d2' id='9da381c4'/>
     <typedef-decl name='size_t' type-id='f0981eeb' id='b59d7dce'/>
+    <typedef-decl name='tenure_borrow' type-id='116f1312' id='98dd2219'/>
     <typedef-decl name='tenure_budget' type-id='9ced7f72' id='8f2e5c79'/>
     <typedef-decl name='tenure_bytes' type-id='0b2315ea' id='f5c976c3'/>
     <typedef-decl name='tenure_catalog' type-id='bdfde822' id='c148e027'/>
@@ -1954,7 +1811,6 @@
     <typedef-decl name='tenure_catalog_opts' type-id='acf48dd5' id='4ca3c136'/>
     <typedef-decl name='tenure_catalog_step' type-id='ee6770f5' id='a488c20a'/>
     <typedef-decl name='tenure_contenders' type-id='e30730d4' id='06a87577'/>
-    <typedef-decl name='tenure_copy_permit' type-id='b0346878' id='5a505b5d'/>
     <typedef-decl name='tenure_copy_progress' type-id='45ee7a5c' id='f321f9f1'/>
     <typedef-decl name='tenure_done_fn' type-id='39bb2dac' id='4e539785'/>
     <typedef-decl name='tenure_epoch_fence' type-id='c28d352a' id='4551cd4f'/>
@@ -1965,23 +1821,16 @@
     <typedef-decl name='tenure_event_fn' type-id='3a3de49d' id='2e64bb2d'/>
     <typedef-decl name='tenure_follow_fn' type-id='843646f6' id='534102f2'/>
     <typedef-decl name='tenure_gate' type-id='9ffbfe38' id='a991ae0f'/>
-    <typedef-decl name='tenure_gate_cell' type-id='7fda2e15' id='e0ba7e9c'/>
-    <typedef-decl name='tenure_gate_counters' type-id='639ad550' id='10aa1885'/>
     <typedef-decl name='tenure_gate_opts' type-id='f948308b' id='5521240e'/>
-    <typedef-decl name='tenure_gate_permit' type-id='7dbe9576' id='caebad63'/>
-    <typedef-decl name='tenure_gate_slot' type-id='a35863d1' id='9f6fc7fc'/>
-    <typedef-decl name='tenure_gate_state' type-id='0155afd6' id='c6e0b445'/>
-    <typedef-decl name='tenure_gate_window' type-id='079fae3d' id='a6d589cc'/>
+    <typedef-decl name='tenure_gate_ref' type-id='fd2032e2' id='ff78894d'/>
+    <typedef-decl name='tenure_gate_status' type-id='bebc714f' id='49e2c072'/>
     <typedef-decl name='tenure_grant' type-id='fc1cc0c7' id='ee715f1e'/>
     <typedef-decl name='tenure_granter' type-id='16dce39c' id='06f71629'/>
-    <typedef-decl name='tenure_group_gate' type-id='ae70f10c' id='565805ab'/>
-    <typedef-decl name='tenure_group_permit' type-id='3b074a30' id='48c935b7'/>
     <typedef-decl name='tenure_group_spec' type-id='ed9854ac' id='13309bbf'/>
     <typedef-decl name='tenure_heartbeat' type-id='ff5c85b5' id='e4aed968'/>
     <typedef-decl name='tenure_heartbeat_reply' type-id='3c832e82' id='aec891b7'/>
     <typedef-decl name='tenure_holder' type-id='1803de71' id='028d9246'/>
     <typedef-decl name='tenure_issued_lease' type-id='10565387' id='ae42c15c'/>
-    <typedef-decl name='tenure_leader' type-id='2da4abba' id='6b08e309'/>
     <typedef-decl name='tenure_lease_grant' type-id='99927a6a' id='f32d7683'/>
     <typedef-decl name='tenure_location' type-id='c37e7658' id='1c6df1af'/>
     <typedef-decl name='tenure_lock_holder' type-id='dbb6038f' id='42637e8e'/>
@@ -2000,7 +1849,7 @@
     <typedef-decl name='tenure_peer' type-id='01d891ff' id='fe7c7efc'/>
     <typedef-decl name='tenure_peer_change' type-id='77c58878' id='b4865b39'/>
     <typedef-decl name='tenure_peer_fn' type-id='be33b0ce' id='967331b9'/>
-    <typedef-decl name='tenure_pending_grant' type-id='1bb6a2db' id='25061f3a'/>
+    <typedef-decl name='tenure_permit' type-id='fd8e6bec' id='c9310d6b'/>
     <typedef-decl name='tenure_position' type-id='3893021c' id='ee5321eb'/>
     <typedef-decl name='tenure_position_fn' type-id='8a1d9e51' id='984f3160'/>
     <typedef-decl name='tenure_precondition_fn' type-id='d1a245a1' id='1de7e6d7'/>
@@ -2009,10 +1858,9 @@
     <typedef-decl name='tenure_replica' type-id='b91f6d4d' id='04c17c04'/>
     <typedef-decl name='tenure_replica_host' type-id='1f391760' id='218b70bb'/>
     <typedef-decl name='tenure_replica_opts' type-id='ac2597e4' id='e50a96a7'/>
+    <typedef-decl name='tenure_replica_peer' type-id='772e9186' id='f15d8c85'/>
     <typedef-decl name='tenure_route_group' type-id='4d4b27b8' id='2c7681a1'/>
-    <typedef-decl name='tenure_route_permit' type-id='be8e9a0a' id='46d33a6d'/>
     <typedef-decl name='tenure_route_range' type-id='667e406e' id='d824527b'/>
-    <typedef-decl name='tenure_route_replica' type-id='3de584eb' id='2a694956'/>
     <typedef-decl name='tenure_routes' type-id='3abef7f5' id='62d24cc2'/>
     <typedef-decl name='tenure_routing' type-id='e1245e77' id='f8652c7e'/>
     <typedef-decl name='tenure_run_opts' type-id='3c12364b' id='f7409864'/>
@@ -2040,8 +1888,8 @@
     <typedef-decl name='uint32_t' type-id='62f1140c' id='8f92235e'/>
     <typedef-decl name='uint64_t' type-id='8910171f' id='9c313c2d'/>
     <typedef-decl name='uint8_t' type-id='c51d6389' id='b96825af'/>
-    <array-type-def dimensions='1' type-id='8f92235e' size-in-bits='128' id='6f6d70c7'>
-      <subrange length='4' type-id='f0981eeb' id='16fe7105'/>
+    <array-type-def dimensions='1' type-id='9c313c2d' size-in-bits='960' id='f3136236'>
+      <subrange length='15' type-id='f0981eeb' id='8484ba73'/>
     </array-type-def>
     <array-type-def dimensions='1' type-id='9c313c2d' size-in-bits='128' id='c1c22e6c'>
       <subrange length='2' type-id='f0981eeb' id='52efc4ef'/>
@@ -2051,6 +1899,9 @@
     </array-type-def>
     <array-type-def dimensions='1' type-id='9c313c2d' size-in-bits='256' id='85c64d26'>
       <subrange length='4' type-id='f0981eeb' id='16fe7105'/>
+    </array-type-def>
+    <array-type-def dimensions='1' type-id='9c313c2d' size-in-bits='448' id='c5c8f07d'>
+      <subrange length='7' type-id='f0981eeb' id='16fc326e'/>
     </array-type-def>
     <array-type-def dimensions='1' type-id='b96825af' size-in-bits='8' id='0f44e2af'>
       <subrange length='1' type-id='f0981eeb' id='52f813b4'/>
@@ -2065,6 +1916,7 @@
     <type-decl name='unsigned int' size-in-bits='32' id='f0981eed'/>
     <type-decl name='unsigned long int' size-in-bits='64' id='f0981eeb'/>
     <type-decl name='unsigned short int' size-in-bits='16' id='f0981eec'/>
+    <pointer-type-def type-id='7dea46e4' size-in-bits='64' id='1660d7fe'/>
     <pointer-type-def type-id='9478eaeb' size-in-bits='64' id='5fc4a617'/>
     <pointer-type-def type-id='c894953d' size-in-bits='64' id='d8e6b335'/>
     <pointer-type-def type-id='a84c031d' size-in-bits='64' id='26a90f95'/>
@@ -2089,27 +1941,43 @@
     <pointer-type-def type-id='71d7408e' size-in-bits='64' id='d9dac22c'/>
     <qualified-type-def type-id='cb1463fd' const='yes' id='f6cf3370'/>
     <pointer-type-def type-id='f6cf3370' size-in-bits='64' id='e22dd6ae'/>
-    <qualified-type-def type-id='e0ba7e9c' const='yes' id='53ebeeec'/>
-    <pointer-type-def type-id='53ebeeec' size-in-bits='64' id='e268e1b2'/>
-    <qualified-type-def type-id='e268e1b2' const='yes' id='7df7b43d'/>
-    <pointer-type-def type-id='7df7b43d' size-in-bits='64' id='63f08035'/>
-    <pointer-type-def type-id='e268e1b2' size-in-bits='64' id='031b2248'/>
     <qualified-type-def type-id='f948308b' const='yes' id='615ff87e'/>
     <pointer-type-def type-id='615ff87e' size-in-bits='64' id='9e13ec3c'/>
-    <qualified-type-def type-id='caebad63' const='yes' id='0e65c113'/>
-    <pointer-type-def type-id='0e65c113' size-in-bits='64' id='e32f2cbb'/>
+    <qualified-type-def type-id='ff78894d' const='yes' id='3bf7645d'/>
+    <pointer-type-def type-id='3bf7645d' size-in-bits='64' id='dd732755'/>
+    <pointer-type-def type-id='fe200978' size-in-bits='64' id='83cc4e2a'/>
+    <pointer-type-def type-id='0ec34d97' size-in-bits='64' id='d6c148c3'/>
+    <pointer-type-def type-id='dd732755' size-in-bits='64' id='1b472ced'/>
+    <qualified-type-def type-id='fc1cc0c7' const='yes' id='93d1b8ae'/>
+    <pointer-type-def type-id='93d1b8ae' size-in-bits='64' id='372577cc'/>
+    <pointer-type-def type-id='372577cc' size-in-bits='64' id='b5fbbf12'/>
+    <pointer-type-def type-id='b5fbbf12' size-in-bits='64' id='b34e0528'/>
     <qualified-type-def type-id='ed9854ac' const='yes' id='5fa014ef'/>
     <pointer-type-def type-id='5fa014ef' size-in-bits='64' id='4e00b21f'/>
     <qualified-type-def type-id='ff5c85b5' const='yes' id='0b978f98'/>
     <pointer-type-def type-id='0b978f98' size-in-bits='64' id='f1973536'/>
     <qualified-type-def type-id='1803de71' const='yes' id='62765996'/>
     <pointer-type-def type-id='62765996' size-in-bits='64' id='bc4f42f4'/>
+    <qualified-type-def type-id='bc4f42f4' const='yes' id='106ee5bf'/>
+    <pointer-type-def type-id='106ee5bf' size-in-bits='64' id='7393698f'/>
+    <qualified-type-def type-id='10565387' const='yes' id='1702ffec'/>
+    <pointer-type-def type-id='1702ffec' size-in-bits='64' id='ffb8a4b2'/>
+    <pointer-type-def type-id='ffb8a4b2' size-in-bits='64' id='27ab1b48'/>
+    <pointer-type-def type-id='27ab1b48' size-in-bits='64' id='d45c1b46'/>
+    <qualified-type-def type-id='f61ed605' const='yes' id='39b1f59c'/>
+    <pointer-type-def type-id='39b1f59c' size-in-bits='64' id='8925cd82'/>
+    <pointer-type-def type-id='8925cd82' size-in-bits='64' id='8e82bf78'/>
+    <pointer-type-def type-id='8e82bf78' size-in-bits='64' id='a9d32e16'/>
     <qualified-type-def type-id='acee502b' const='yes' id='8341553e'/>
     <pointer-type-def type-id='8341553e' size-in-bits='64' id='b3d8ee7c'/>
     <qualified-type-def type-id='80e78364' const='yes' id='39f66713'/>
     <qualified-type-def type-id='c9284de3' const='yes' id='39f66714'/>
     <pointer-type-def type-id='39f66713' size-in-bits='64' id='77e47ebb'/>
     <pointer-type-def type-id='39f66714' size-in-bits='64' id='77e47ebc'/>
+    <qualified-type-def type-id='26f3943d' const='yes' id='961895ba'/>
+    <pointer-type-def type-id='961895ba' size-in-bits='64' id='d8b371b0'/>
+    <pointer-type-def type-id='d8b371b0' size-in-bits='64' id='bc7bd56e'/>
+    <pointer-type-def type-id='bc7bd56e' size-in-bits='64' id='faf0ba0c'/>
     <qualified-type-def type-id='dd76d89e' const='yes' id='ce954677'/>
     <qualified-type-def type-id='79d7b127' const='yes' id='ce954678'/>
     <pointer-type-def type-id='ce954677' size-in-bits='64' id='91fdc467'/>
@@ -2118,18 +1986,34 @@
     <pointer-type-def type-id='f090e0e3' size-in-bits='64' id='7d11dc6b'/>
     <qualified-type-def type-id='4a39c50c' const='yes' id='0f8dd23c'/>
     <pointer-type-def type-id='0f8dd23c' size-in-bits='64' id='9241b8a2'/>
+    <qualified-type-def type-id='01d891ff' const='yes' id='c46fefec'/>
+    <pointer-type-def type-id='c46fefec' size-in-bits='64' id='023674b2'/>
+    <pointer-type-def type-id='023674b2' size-in-bits='64' id='13b98b48'/>
+    <pointer-type-def type-id='13b98b48' size-in-bits='64' id='6f166b46'/>
     <qualified-type-def type-id='77c58878' const='yes' id='cf6ea029'/>
     <pointer-type-def type-id='cf6ea029' size-in-bits='64' id='8e25e4b9'/>
     <qualified-type-def type-id='1f391760' const='yes' id='0290cb0b'/>
     <pointer-type-def type-id='0290cb0b' size-in-bits='64' id='2aefc4f3'/>
     <qualified-type-def type-id='ac2597e4' const='yes' id='0f4f6697'/>
     <pointer-type-def type-id='0f4f6697' size-in-bits='64' id='d6febb87'/>
+    <qualified-type-def type-id='772e9186' const='yes' id='52411415'/>
+    <qualified-type-def type-id='f15d8c85' const='yes' id='52411416'/>
+    <pointer-type-def type-id='52411415' size-in-bits='64' id='bb72df2d'/>
+    <pointer-type-def type-id='52411416' size-in-bits='64' id='bb72df2e'/>
+    <qualified-type-def type-id='bb72df2e' const='yes' id='75323302'/>
+    <pointer-type-def type-id='75323302' size-in-bits='64' id='a60687f8'/>
+    <pointer-type-def type-id='bb72df2d' size-in-bits='64' id='1cd51805'/>
+    <pointer-type-def type-id='bb72df2e' size-in-bits='64' id='1cd51806'/>
+    <pointer-type-def type-id='1cd51805' size-in-bits='64' id='927511fd'/>
+    <pointer-type-def type-id='1cd51806' size-in-bits='64' id='927511fe'/>
     <qualified-type-def type-id='4d4b27b8' const='yes' id='16878611'/>
     <pointer-type-def type-id='16878611' size-in-bits='64' id='b2584ee1'/>
+    <qualified-type-def type-id='b2584ee1' const='yes' id='eee986be'/>
+    <pointer-type-def type-id='eee986be' size-in-bits='64' id='ad9edafc'/>
     <qualified-type-def type-id='667e406e' const='yes' id='e96b4c2b'/>
     <pointer-type-def type-id='e96b4c2b' size-in-bits='64' id='74e8a593'/>
-    <qualified-type-def type-id='2a694956' const='yes' id='e4607366'/>
-    <pointer-type-def type-id='e4607366' size-in-bits='64' id='cfd580a4'/>
+    <qualified-type-def type-id='74e8a593' const='yes' id='8e114a28'/>
+    <pointer-type-def type-id='8e114a28' size-in-bits='64' id='a7378126'/>
     <qualified-type-def type-id='62d24cc2' const='yes' id='6c2da532'/>
     <pointer-type-def type-id='6c2da532' size-in-bits='64' id='63dae4c8'/>
     <pointer-type-def type-id='63dae4c8' size-in-bits='64' id='13964fc6'/>
@@ -2162,6 +2046,7 @@
     <pointer-type-def type-id='9da381c4' size-in-bits='64' id='cb785ebf'/>
     <pointer-type-def type-id='cb785ebf' size-in-bits='64' id='e37ce48f'/>
     <pointer-type-def type-id='b59d7dce' size-in-bits='64' id='78c01427'/>
+    <pointer-type-def type-id='98dd2219' size-in-bits='64' id='171fbad0'/>
     <pointer-type-def type-id='8f2e5c79' size-in-bits='64' id='f26b6ff0'/>
     <pointer-type-def type-id='f5c976c3' size-in-bits='64' id='de1bb7e8'/>
     <pointer-type-def type-id='bdfde822' size-in-bits='64' id='deb9c590'/>
@@ -2181,8 +2066,6 @@
     <pointer-type-def type-id='e30730d4' size-in-bits='64' id='092e0412'/>
     <pointer-type-def type-id='06a87577' size-in-bits='64' id='092e0413'/>
     <pointer-type-def type-id='092e0412' size-in-bits='64' id='ab70a428'/>
-    <pointer-type-def type-id='b0346878' size-in-bits='64' id='dbeabfde'/>
-    <pointer-type-def type-id='5a505b5d' size-in-bits='64' id='dbeabfdf'/>
     <pointer-type-def type-id='45ee7a5c' size-in-bits='64' id='4ef0ca9a'/>
     <pointer-type-def type-id='f321f9f1' size-in-bits='64' id='4ef0ca9b'/>
     <pointer-type-def type-id='c28d352a' size-in-bits='64' id='d789f158'/>
@@ -2191,26 +2074,17 @@
     <pointer-type-def type-id='c533b627' size-in-bits='64' id='01b251f3'/>
     <pointer-type-def type-id='9b60dfe0' size-in-bits='64' id='b3ab2826'/>
     <pointer-type-def type-id='bd73f5b3' size-in-bits='64' id='b3ab2827'/>
-    <pointer-type-def type-id='0552fd8f' size-in-bits='64' id='45eeb267'/>
-    <pointer-type-def type-id='6771e65e' size-in-bits='64' id='45eeb268'/>
+    <pointer-type-def type-id='6771e65e' size-in-bits='64' id='45eeb267'/>
     <pointer-type-def type-id='4f93d4a0' size-in-bits='64' id='b353207d'/>
     <pointer-type-def type-id='9ffbfe38' size-in-bits='64' id='0dfd58be'/>
     <pointer-type-def type-id='a991ae0f' size-in-bits='64' id='0dfd58bf'/>
-    <pointer-type-def type-id='e0ba7e9c' size-in-bits='64' id='4d464a35'/>
-    <pointer-type-def type-id='10aa1885' size-in-bits='64' id='278e48b6'/>
     <pointer-type-def type-id='5521240e' size-in-bits='64' id='0b2bef0b'/>
-    <pointer-type-def type-id='caebad63' size-in-bits='64' id='d8667c1c'/>
-    <pointer-type-def type-id='9f6fc7fc' size-in-bits='64' id='cc5224e9'/>
-    <pointer-type-def type-id='0155afd6' size-in-bits='64' id='ea3a3bac'/>
-    <pointer-type-def type-id='c6e0b445' size-in-bits='64' id='ea3a3bad'/>
-    <pointer-type-def type-id='a6d589cc' size-in-bits='64' id='53e3ac0d'/>
-    <pointer-type-def type-id='fc1cc0c7' size-in-bits='64' id='778629df'/>
-    <pointer-type-def type-id='ee715f1e' size-in-bits='64' id='778629e0'/>
-    <pointer-type-def type-id='778629df' size-in-bits='64' id='1d340caf'/>
+    <pointer-type-def type-id='bebc714f' size-in-bits='64' id='129103c7'/>
+    <pointer-type-def type-id='49e2c072' size-in-bits='64' id='129103c8'/>
+    <pointer-type-def type-id='129103c7' size-in-bits='64' id='27492e17'/>
+    <pointer-type-def type-id='ee715f1e' size-in-bits='64' id='778629df'/>
     <pointer-type-def type-id='16dce39c' size-in-bits='64' id='54cd204a'/>
     <pointer-type-def type-id='06f71629' size-in-bits='64' id='54cd204b'/>
-    <pointer-type-def type-id='565805ab' size-in-bits='64' id='5b3defba'/>
-    <pointer-type-def type-id='48c935b7' size-in-bits='64' id='c0555c96'/>
     <pointer-type-def type-id='13309bbf' size-in-bits='64' id='630f4f5a'/>
     <pointer-type-def type-id='e4aed968' size-in-bits='64' id='ff7be975'/>
     <pointer-type-def type-id='3c832e82' size-in-bits='64' id='c36dc4d0'/>
@@ -2218,12 +2092,7 @@
     <pointer-type-def type-id='1803de71' size-in-bits='64' id='ba945b99'/>
     <pointer-type-def type-id='028d9246' size-in-bits='64' id='ba945b9a'/>
     <pointer-type-def type-id='ba945b99' size-in-bits='64' id='6a8c5ac9'/>
-    <pointer-type-def type-id='10565387' size-in-bits='64' id='5c1b782f'/>
-    <pointer-type-def type-id='ae42c15c' size-in-bits='64' id='5c1b7830'/>
-    <pointer-type-def type-id='5c1b782f' size-in-bits='64' id='043defdf'/>
-    <pointer-type-def type-id='2da4abba' size-in-bits='64' id='dd3b3bc8'/>
-    <pointer-type-def type-id='6b08e309' size-in-bits='64' id='dd3b3bc9'/>
-    <pointer-type-def type-id='dd3b3bc8' size-in-bits='64' id='263f44c6'/>
+    <pointer-type-def type-id='ae42c15c' size-in-bits='64' id='5c1b782f'/>
     <pointer-type-def type-id='99927a6a' size-in-bits='64' id='84dbad08'/>
     <pointer-type-def type-id='f32d7683' size-in-bits='64' id='84dbad09'/>
     <pointer-type-def type-id='84dbad08' size-in-bits='64' id='47d18c86'/>
@@ -2233,15 +2102,11 @@
     <pointer-type-def type-id='57774e0f' size-in-bits='64' id='d4d002ad'/>
     <pointer-type-def type-id='dbb6038f' size-in-bits='64' id='0e9ce627'/>
     <pointer-type-def type-id='42637e8e' size-in-bits='64' id='0e9ce628'/>
-    <pointer-type-def type-id='f61ed605' size-in-bits='64' id='40cc7945'/>
-    <pointer-type-def type-id='78d8046c' size-in-bits='64' id='40cc7946'/>
-    <pointer-type-def type-id='40cc7945' size-in-bits='64' id='70e329bd'/>
+    <pointer-type-def type-id='78d8046c' size-in-bits='64' id='40cc7945'/>
     <pointer-type-def type-id='4541dfee' size-in-bits='64' id='ae8f911b'/>
     <pointer-type-def type-id='c9284de3' size-in-bits='64' id='fea87162'/>
     <pointer-type-def type-id='a4298fcc' size-in-bits='64' id='b69aa1c3'/>
-    <pointer-type-def type-id='26f3943d' size-in-bits='64' id='3948b75d'/>
-    <pointer-type-def type-id='cdd692aa' size-in-bits='64' id='3948b75e'/>
-    <pointer-type-def type-id='3948b75d' size-in-bits='64' id='a478d055'/>
+    <pointer-type-def type-id='cdd692aa' size-in-bits='64' id='3948b75d'/>
     <pointer-type-def type-id='de83407f' size-in-bits='64' id='a48c81f7'/>
     <pointer-type-def type-id='62f8cf84' size-in-bits='64' id='a48c81f8'/>
     <pointer-type-def type-id='ca98879c' size-in-bits='64' id='416c6bca'/>
@@ -2251,13 +2116,9 @@
     <pointer-type-def type-id='77b400d0' size-in-bits='64' id='f3807160'/>
     <pointer-type-def type-id='31433f93' size-in-bits='64' id='4fe88b8c'/>
     <pointer-type-def type-id='4a39c50c' size-in-bits='64' id='044d7d97'/>
-    <pointer-type-def type-id='01d891ff' size-in-bits='64' id='288959d7'/>
-    <pointer-type-def type-id='fe7c7efc' size-in-bits='64' id='288959d8'/>
-    <pointer-type-def type-id='288959d7' size-in-bits='64' id='cd38a947'/>
+    <pointer-type-def type-id='fe7c7efc' size-in-bits='64' id='288959d7'/>
     <pointer-type-def type-id='b4865b39' size-in-bits='64' id='d551823e'/>
-    <pointer-type-def type-id='1bb6a2db' size-in-bits='64' id='0be41cab'/>
-    <pointer-type-def type-id='25061f3a' size-in-bits='64' id='0be41cac'/>
-    <pointer-type-def type-id='0be41cab' size-in-bits='64' id='3918df13'/>
+    <pointer-type-def type-id='c9310d6b' size-in-bits='64' id='ff86ffda'/>
     <pointer-type-def type-id='3893021c' size-in-bits='64' id='68538a3a'/>
     <pointer-type-def type-id='ee5321eb' size-in-bits='64' id='68538a3b'/>
     <pointer-type-def type-id='cf46df83' size-in-bits='64' id='e790e093'/>
@@ -2266,14 +2127,9 @@
     <pointer-type-def type-id='04c17c04' size-in-bits='64' id='c5d1f99e'/>
     <pointer-type-def type-id='218b70bb' size-in-bits='64' id='68e3f216'/>
     <pointer-type-def type-id='e50a96a7' size-in-bits='64' id='8f151012'/>
+    <pointer-type-def type-id='f15d8c85' size-in-bits='64' id='7eed1ddc'/>
     <pointer-type-def type-id='2c7681a1' size-in-bits='64' id='876492be'/>
-    <pointer-type-def type-id='46d33a6d' size-in-bits='64' id='47353b28'/>
     <pointer-type-def type-id='d824527b' size-in-bits='64' id='eaac66d4'/>
-    <pointer-type-def type-id='3de584eb' size-in-bits='64' id='02cba46b'/>
-    <pointer-type-def type-id='2a694956' size-in-bits='64' id='02cba46c'/>
-    <pointer-type-def type-id='02cba46b' size-in-bits='64' id='a7939253'/>
-    <pointer-type-def type-id='02cba46c' size-in-bits='64' id='a7939254'/>
-    <pointer-type-def type-id='62d24cc2' size-in-bits='64' id='414c3045'/>
     <pointer-type-def type-id='e1245e77' size-in-bits='64' id='e1adde4f'/>
     <pointer-type-def type-id='f8652c7e' size-in-bits='64' id='e1adde50'/>
     <pointer-type-def type-id='e1adde4f' size-in-bits='64' id='a9b518ff'/>
@@ -2297,9 +2153,12 @@
     <pointer-type-def type-id='3ae5ebd9' size-in-bits='64' id='6f4c7392'/>
     <pointer-type-def type-id='49d29106' size-in-bits='64' id='5c4573bb'/>
     <pointer-type-def type-id='59e22285' size-in-bits='64' id='899a41a0'/>
-    <pointer-type-def type-id='c9f9a9d7' size-in-bits='64' id='83e9b5e3'/>
-    <pointer-type-def type-id='d33b1217' size-in-bits='64' id='177368ab'/>
-    <pointer-type-def type-id='5962fdb1' size-in-bits='64' id='0d69eead'/>
+    <pointer-type-def type-id='8b88eccc' size-in-bits='64' id='2a9277ee'/>
+    <pointer-type-def type-id='59e20191' size-in-bits='64' id='7043a2dd'/>
+    <pointer-type-def type-id='90854c32' size-in-bits='64' id='57dcab8c'/>
+    <pointer-type-def type-id='9231ca52' size-in-bits='64' id='1193068c'/>
+    <pointer-type-def type-id='ce36b345' size-in-bits='64' id='ede30151'/>
+    <pointer-type-def type-id='3ea68279' size-in-bits='64' id='19e5ebf5'/>
     <pointer-type-def type-id='6870396a' size-in-bits='64' id='aafa889c'/>
     <pointer-type-def type-id='0a46595c' size-in-bits='64' id='f2f3eb06'/>
     <pointer-type-def type-id='de5e7bd4' size-in-bits='64' id='87b1d4b6'/>
@@ -2310,17 +2169,12 @@
     <pointer-type-def type-id='80c249a7' size-in-bits='64' id='cd386d03'/>
     <pointer-type-def type-id='154d1374' size-in-bits='64' id='0e4095fe'/>
     <pointer-type-def type-id='8ea2ab5e' size-in-bits='64' id='5db77d78'/>
-    <pointer-type-def type-id='8f90259a' size-in-bits='64' id='c9b8d434'/>
-    <pointer-type-def type-id='03c861dc' size-in-bits='64' id='379264a6'/>
-    <pointer-type-def type-id='0e5131f4' size-in-bits='64' id='f8c03d4e'/>
-    <pointer-type-def type-id='2cde6602' size-in-bits='64' id='aafc7084'/>
     <pointer-type-def type-id='98a730ca' size-in-bits='64' id='a8696b44'/>
     <pointer-type-def type-id='dbac5df0' size-in-bits='64' id='2fcd4cea'/>
-    <pointer-type-def type-id='6827d028' size-in-bits='64' id='8d5df7f2'/>
+    <pointer-type-def type-id='66f25bea' size-in-bits='64' id='ff8edad4'/>
     <pointer-type-def type-id='7173a83e' size-in-bits='64' id='9c61cf98'/>
     <pointer-type-def type-id='08cbd8ee' size-in-bits='64' id='5ccd3fb8'/>
-    <pointer-type-def type-id='7e4ae9e7' size-in-bits='64' id='a06d2033'/>
-    <pointer-type-def type-id='b18d9881' size-in-bits='64' id='b63259fd'/>
+    <pointer-type-def type-id='6f094ecc' size-in-bits='64' id='4d4a804e'/>
     <pointer-type-def type-id='b2a21c09' size-in-bits='64' id='7c589265'/>
     <pointer-type-def type-id='c212963b' size-in-bits='64' id='0c6ce117'/>
     <pointer-type-def type-id='324ec938' size-in-bits='64' id='e642636a'/>
@@ -2363,30 +2217,34 @@
     <pointer-type-def type-id='eec4d768' size-in-bits='64' id='f2c523ea'/>
     <pointer-type-def type-id='cffedd91' size-in-bits='64' id='e80fa42d'/>
     <pointer-type-def type-id='8df3e025' size-in-bits='64' id='06e7e709'/>
+    <pointer-type-def type-id='c890a737' size-in-bits='64' id='ef3b9a3b'/>
+    <pointer-type-def type-id='f1629869' size-in-bits='64' id='6a362e55'/>
     <pointer-type-def type-id='7530d172' size-in-bits='64' id='dbaec48c'/>
     <pointer-type-def type-id='a4a295e1' size-in-bits='64' id='6bd7ddfd'/>
     <pointer-type-def type-id='be591972' size-in-bits='64' id='106b3a9c'/>
-    <pointer-type-def type-id='e6393a6f' size-in-bits='64' id='6571bfe3'/>
     <pointer-type-def type-id='6f441bf6' size-in-bits='64' id='a9dbef80'/>
     <pointer-type-def type-id='67750cd6' size-in-bits='64' id='172556e8'/>
-    <pointer-type-def type-id='1836e29b' size-in-bits='64' id='8a3b213f'/>
     <pointer-type-def type-id='8c9724c7' size-in-bits='64' id='7ecb9e3b'/>
+    <pointer-type-def type-id='1836e29b' size-in-bits='64' id='8a3b213f'/>
+    <pointer-type-def type-id='8c9724c8' size-in-bits='64' id='7ecb9e3c'/>
+    <pointer-type-def type-id='a5108fbc' size-in-bits='64' id='9dc2a27e'/>
     <pointer-type-def type-id='4b62d2cd' size-in-bits='64' id='a1577f89'/>
-    <pointer-type-def type-id='aa7c4ebb' size-in-bits='64' id='fc5ae9af'/>
     <pointer-type-def type-id='4b373baa' size-in-bits='64' id='17e9e244'/>
     <pointer-type-def type-id='d90a0596' size-in-bits='64' id='76efc270'/>
     <pointer-type-def type-id='b1514dee' size-in-bits='64' id='3395fc98'/>
+    <pointer-type-def type-id='10cc4faf' size-in-bits='64' id='039754b3'/>
     <pointer-type-def type-id='b2802f03' size-in-bits='64' id='df504cdf'/>
     <pointer-type-def type-id='d95753c0' size-in-bits='64' id='b8fc5a6a'/>
     <pointer-type-def type-id='2f30ac4a' size-in-bits='64' id='23896aac'/>
     <pointer-type-def type-id='3e74b31b' size-in-bits='64' id='9b5f80ff'/>
     <pointer-type-def type-id='720e2873' size-in-bits='64' id='526cbc27'/>
     <pointer-type-def type-id='46ee77ff' size-in-bits='64' id='f592caeb'/>
+    <pointer-type-def type-id='e8a820f5' size-in-bits='64' id='222579f1'/>
+    <pointer-type-def type-id='9894fb2b' size-in-bits='64' id='67f7acdf'/>
     <pointer-type-def type-id='bd727ec4' size-in-bits='64' id='6f6c2e7e'/>
     <pointer-type-def type-id='651bb197' size-in-bits='64' id='ed8466d3'/>
-    <pointer-type-def type-id='816e5c53' size-in-bits='64' id='c5015f4f'/>
+    <pointer-type-def type-id='455a7d4f' size-in-bits='64' id='afa88393'/>
     <pointer-type-def type-id='e5a21f89' size-in-bits='64' id='1ecafd3d'/>
-    <pointer-type-def type-id='46dfe441' size-in-bits='64' id='6c6357a5'/>
     <pointer-type-def type-id='d549582b' size-in-bits='64' id='76a93f67'/>
     <pointer-type-def type-id='087e96f4' size-in-bits='64' id='6eb2cfc6'/>
     <pointer-type-def type-id='c0773eec' size-in-bits='64' id='cb20b056'/>
@@ -2397,7 +2255,7 @@
     <pointer-type-def type-id='885008f0' size-in-bits='64' id='c587e802'/>
     <pointer-type-def type-id='7e93d957' size-in-bits='64' id='944f80c9'/>
     <pointer-type-def type-id='71b9e808' size-in-bits='64' id='76d65242'/>
-    <pointer-type-def type-id='fcd5ab94' size-in-bits='64' id='d235878e'/>
+    <pointer-type-def type-id='c3f87231' size-in-bits='64' id='b7973a4d'/>
     <pointer-type-def type-id='cf751df7' size-in-bits='64' id='26500a9b'/>
     <pointer-type-def type-id='8a5d0f8f' size-in-bits='64' id='43a15163'/>
     <pointer-type-def type-id='92f09fe2' size-in-bits='64' id='c3b53f14'/>
@@ -2408,39 +2266,43 @@
     <pointer-type-def type-id='d9a51376' size-in-bits='64' id='17caf478'/>
     <pointer-type-def type-id='d4e9f795' size-in-bits='64' id='630cae89'/>
     <pointer-type-def type-id='57cd366f' size-in-bits='64' id='aabd1253'/>
-    <pointer-type-def type-id='31f499b0' size-in-bits='64' id='540d3ca2'/>
-    <pointer-type-def type-id='bbb152a8' size-in-bits='64' id='86cac4e2'/>
+    <pointer-type-def type-id='2dcde402' size-in-bits='64' id='d9f34af4'/>
+    <pointer-type-def type-id='f8106fbc' size-in-bits='64' id='711f403e'/>
+    <pointer-type-def type-id='c1af62f6' size-in-bits='64' id='ba228740'/>
+    <pointer-type-def type-id='1b993392' size-in-bits='64' id='41d3dfbc'/>
+    <pointer-type-def type-id='74a0a884' size-in-bits='64' id='10116a76'/>
     <pointer-type-def type-id='7e87dafe' size-in-bits='64' id='fa5c5ad0'/>
-    <pointer-type-def type-id='6870396b' size-in-bits='64' id='aafa889d'/>
     <pointer-type-def type-id='bcb61765' size-in-bits='64' id='47c54201'/>
     <pointer-type-def type-id='e7e05dc5' size-in-bits='64' id='2155a301'/>
+    <pointer-type-def type-id='d4938921' size-in-bits='64' id='2700f79d'/>
     <pointer-type-def type-id='d124d56d' size-in-bits='64' id='dc958e91'/>
-    <pointer-type-def type-id='83e1a442' size-in-bits='64' id='ea11d1ec'/>
+    <pointer-type-def type-id='141ab2d7' size-in-bits='64' id='0c842663'/>
     <pointer-type-def type-id='faadf62c' size-in-bits='64' id='6a8b46d6'/>
     <pointer-type-def type-id='5e01df77' size-in-bits='64' id='109a390b'/>
     <pointer-type-def type-id='0f2a04a9' size-in-bits='64' id='bc35ba25'/>
     <pointer-type-def type-id='3eeeed47' size-in-bits='64' id='19cc6263'/>
+    <pointer-type-def type-id='3089adce' size-in-bits='64' id='ecaad458'/>
     <pointer-type-def type-id='5a04f78f' size-in-bits='64' id='ae4c1f8b'/>
+    <pointer-type-def type-id='3ed0d628' size-in-bits='64' id='bf221502'/>
     <pointer-type-def type-id='27e1029f' size-in-bits='64' id='23c1a81b'/>
-    <pointer-type-def type-id='fabbc43f' size-in-bits='64' id='579ff95b'/>
-    <pointer-type-def type-id='fe3ea509' size-in-bits='64' id='4430ef95'/>
     <pointer-type-def type-id='ae05939f' size-in-bits='64' id='f4a9cbbb'/>
     <pointer-type-def type-id='b9053ab9' size-in-bits='64' id='07186f8d'/>
     <pointer-type-def type-id='9d1c3630' size-in-bits='64' id='ab760912'/>
     <pointer-type-def type-id='c9792a54' size-in-bits='64' id='93de0236'/>
+    <pointer-type-def type-id='99b518f5' size-in-bits='64' id='24aa6151'/>
     <pointer-type-def type-id='f19a9297' size-in-bits='64' id='cd50fa63'/>
     <pointer-type-def type-id='33582412' size-in-bits='64' id='a76ce46c'/>
     <pointer-type-def type-id='dc2905aa' size-in-bits='64' id='0b0cce44'/>
-    <pointer-type-def type-id='5d5b4b2a' size-in-bits='64' id='816bae24'/>
     <pointer-type-def type-id='c4851ed0' size-in-bits='64' id='9325781a'/>
-    <pointer-type-def type-id='9b565a7b' size-in-bits='64' id='b738b52f'/>
+    <pointer-type-def type-id='7d959ad4' size-in-bits='64' id='72b744f6'/>
     <pointer-type-def type-id='4b688cd8' size-in-bits='64' id='67e3a20a'/>
     <pointer-type-def type-id='c69515ff' size-in-bits='64' id='e3ea8383'/>
     <pointer-type-def type-id='ebb63525' size-in-bits='64' id='1486b191'/>
     <pointer-type-def type-id='36917d29' size-in-bits='64' id='d26cd305'/>
     <pointer-type-def type-id='f634668c' size-in-bits='64' id='b10a0b6e'/>
-    <pointer-type-def type-id='e8b58474' size-in-bits='64' id='9c83baf6'/>
     <pointer-type-def type-id='72568f52' size-in-bits='64' id='c2026384'/>
+    <pointer-type-def type-id='e8b58474' size-in-bits='64' id='9c83baf6'/>
+    <pointer-type-def type-id='72568f53' size-in-bits='64' id='c2026385'/>
     <pointer-type-def type-id='e8b58475' size-in-bits='64' id='9c83baf7'/>
     <pointer-type-def type-id='2d9fe1ec' size-in-bits='64' id='d9876906'/>
     <pointer-type-def type-id='91161751' size-in-bits='64' id='ab15d715'/>
@@ -2472,10 +2334,6 @@
     <pointer-type-def type-id='dbe97921' size-in-bits='64' id='174c4d2d'/>
     <pointer-type-def type-id='d36ddc54' size-in-bits='64' id='962a0596'/>
     <pointer-type-def type-id='7542de59' size-in-bits='64' id='b99ca065'/>
-    <pointer-type-def type-id='0f32dd29' size-in-bits='64' id='d699ad95'/>
-    <pointer-type-def type-id='e0ed7a3c' size-in-bits='64' id='04be8966'/>
-    <pointer-type-def type-id='a282a881' size-in-bits='64' id='0c87930d'/>
-    <pointer-type-def type-id='d8719946' size-in-bits='64' id='1fd71f88'/>
     <pointer-type-def type-id='b90a8758' size-in-bits='64' id='580c6822'/>
     <pointer-type-def type-id='addcfbca' size-in-bits='64' id='bea5fb84'/>
     <pointer-type-def type-id='8f906a7d' size-in-bits='64' id='f641b569'/>
@@ -2497,18 +2355,19 @@
     <pointer-type-def type-id='338213a0' size-in-bits='64' id='fa0a935a'/>
     <pointer-type-def type-id='7187df01' size-in-bits='64' id='66bbcd9d'/>
     <pointer-type-def type-id='9a38d5b7' size-in-bits='64' id='b66c7013'/>
-    <pointer-type-def type-id='9808ffce' size-in-bits='64' id='f01191c0'/>
+    <pointer-type-def type-id='6827bcf6' size-in-bits='64' id='aafb5f30'/>
     <pointer-type-def type-id='9f19269b' size-in-bits='64' id='3a0b4ecf'/>
+    <pointer-type-def type-id='cf9d3016' size-in-bits='64' id='c15c3050'/>
     <pointer-type-def type-id='32efe300' size-in-bits='64' id='17a94daa'/>
     <pointer-type-def type-id='ae2eaa42' size-in-bits='64' id='0838a534'/>
-    <pointer-type-def type-id='ae2eaa43' size-in-bits='64' id='0838a535'/>
+    <pointer-type-def type-id='93976292' size-in-bits='64' id='85bd2cac'/>
+    <pointer-type-def type-id='9eb53f84' size-in-bits='64' id='dfbacc06'/>
     <pointer-type-def type-id='8f92235e' size-in-bits='64' id='90421557'/>
     <pointer-type-def type-id='9c313c2d' size-in-bits='64' id='5d6479ae'/>
     <pointer-type-def type-id='b96825af' size-in-bits='64' id='ae3e8ca6'/>
     <pointer-type-def type-id='84ec4a2f' size-in-bits='64' id='89c66dcb'/>
     <pointer-type-def type-id='0ac03c50' size-in-bits='64' id='417a0e42'/>
     <pointer-type-def type-id='cd273fac' size-in-bits='64' id='ff1637ae'/>
-    <pointer-type-def type-id='bada39ed' size-in-bits='64' id='5dc5f809'/>
     <pointer-type-def type-id='ff564fc3' size-in-bits='64' id='9c885aaf'/>
     <pointer-type-def type-id='c214e5d1' size-in-bits='64' id='26b6be4d'/>
     <pointer-type-def type-id='61fd5d0d' size-in-bits='64' id='db1706b1'/>
@@ -2520,9 +2379,11 @@
     <pointer-type-def type-id='981029af' size-in-bits='64' id='4e297fdb'/>
     <pointer-type-def type-id='9b9cd0ae' size-in-bits='64' id='0d9eb078'/>
     <pointer-type-def type-id='eb60bb0b' size-in-bits='64' id='cf7cf50f'/>
-    <pointer-type-def type-id='1f2e6581' size-in-bits='64' id='01cad475'/>
-    <pointer-type-def type-id='44242c1b' size-in-bits='64' id='550b694f'/>
-    <pointer-type-def type-id='c7043293' size-in-bits='64' id='7f6b871f'/>
+    <pointer-type-def type-id='d4b7325d' size-in-bits='64' id='54e55271'/>
+    <pointer-type-def type-id='2c128087' size-in-bits='64' id='3abbd90b'/>
+    <pointer-type-def type-id='2d09f04f' size-in-bits='64' id='f6a097ab'/>
+    <pointer-type-def type-id='d7242cdd' size-in-bits='64' id='d994da59'/>
+    <pointer-type-def type-id='0e953409' size-in-bits='64' id='0f748cf5'/>
     <pointer-type-def type-id='8b9ae9fd' size-in-bits='64' id='dc18ef91'/>
     <pointer-type-def type-id='c5c76c9c' size-in-bits='64' id='b7f9d8e6'/>
     <pointer-type-def type-id='92663839' size-in-bits='64' id='3a3de49d'/>
@@ -2531,6 +2392,8 @@
     <pointer-type-def type-id='5dedb03d' size-in-bits='64' id='307a1e39'/>
     <pointer-type-def type-id='5a3e3222' size-in-bits='64' id='39bb2dac'/>
     <pointer-type-def type-id='48b5725f' size-in-bits='64' id='eaa32e2f'/>
+    <class-decl name='tenure_gate_ref' is-struct='yes' visibility='default' is-declaration-only='yes' id='fd2032e2'/>
+    <class-decl name='tenure_routes' is-struct='yes' visibility='default' is-declaration-only='yes' id='3abef7f5'/>
     <type-decl name='void' id='48b5725f'/>
     <var-decl name='abi_tenure_version_number' type-id='0838a534' mangled-name='abi_tenure_version_number' visibility='default' elf-symbol-id='abi_tenure_version_number'/>
     <var-decl name='abi_tenure_version_string' type-id='e5f872ed' mangled-name='abi_tenure_version_string' visibility='default' elf-symbol-id='abi_tenure_version_string'/>
@@ -2569,41 +2432,52 @@
     <var-decl name='abi_tenure_catalog_lease_replaced' type-id='c4600745' mangled-name='abi_tenure_catalog_lease_replaced' visibility='default' elf-symbol-id='abi_tenure_catalog_lease_replaced'/>
     <var-decl name='abi_tenure_catalog_lease_finish' type-id='cd386d03' mangled-name='abi_tenure_catalog_lease_finish' visibility='default' elf-symbol-id='abi_tenure_catalog_lease_finish'/>
     <var-decl name='abi_tenure_catalog_lease_free' type-id='ff1637ae' mangled-name='abi_tenure_catalog_lease_free' visibility='default' elf-symbol-id='abi_tenure_catalog_lease_free'/>
-    <var-decl name='abi_tenure_node_members' type-id='579ff95b' mangled-name='abi_tenure_node_members' visibility='default' elf-symbol-id='abi_tenure_node_members'/>
+    <var-decl name='abi_tenure_node_members' type-id='ecaad458' mangled-name='abi_tenure_node_members' visibility='default' elf-symbol-id='abi_tenure_node_members'/>
     <var-decl name='abi_tenure_node_transfer_leader' type-id='0b0cce44' mangled-name='abi_tenure_node_transfer_leader' visibility='default' elf-symbol-id='abi_tenure_node_transfer_leader'/>
     <var-decl name='abi_tenure_node_remove_member' type-id='9c83baf6' mangled-name='abi_tenure_node_remove_member' visibility='default' elf-symbol-id='abi_tenure_node_remove_member'/>
-    <var-decl name='abi_tenure_node_join_token_create' type-id='c2026384' mangled-name='abi_tenure_node_join_token_create' visibility='default' elf-symbol-id='abi_tenure_node_join_token_create'/>
+    <var-decl name='abi_tenure_node_join_token_create' type-id='c2026385' mangled-name='abi_tenure_node_join_token_create' visibility='default' elf-symbol-id='abi_tenure_node_join_token_create'/>
     <var-decl name='abi_tenure_node_acl' type-id='07a327ad' mangled-name='abi_tenure_node_acl' visibility='default' elf-symbol-id='abi_tenure_node_acl'/>
     <var-decl name='abi_tenure_node_set_acl' type-id='0b0cce44' mangled-name='abi_tenure_node_set_acl' visibility='default' elf-symbol-id='abi_tenure_node_set_acl'/>
     <var-decl name='abi_tenure_node_client_usage' type-id='07a327ad' mangled-name='abi_tenure_node_client_usage' visibility='default' elf-symbol-id='abi_tenure_node_client_usage'/>
     <var-decl name='abi_tenure_node_gate_leases' type-id='07a327ad' mangled-name='abi_tenure_node_gate_leases' visibility='default' elf-symbol-id='abi_tenure_node_gate_leases'/>
     <var-decl name='abi_tenure_node_switchover' type-id='d26cd305' mangled-name='abi_tenure_node_switchover' visibility='default' elf-symbol-id='abi_tenure_node_switchover'/>
-    <var-decl name='abi_tenure_node_watch_peers' type-id='dc98148b' mangled-name='abi_tenure_node_watch_peers' visibility='default' elf-symbol-id='abi_tenure_node_watch_peers'/>
-    <var-decl name='abi_tenure_node_peers' type-id='4430ef95' mangled-name='abi_tenure_node_peers' visibility='default' elf-symbol-id='abi_tenure_node_peers'/>
-    <var-decl name='abi_tenure_node_gossip_key' type-id='ab760912' mangled-name='abi_tenure_node_gossip_key' visibility='default' elf-symbol-id='abi_tenure_node_gossip_key'/>
     <var-decl name='abi_tenure_node_ops' type-id='67e3a20a' mangled-name='abi_tenure_node_ops' visibility='default' elf-symbol-id='abi_tenure_node_ops'/>
-    <var-decl name='abi_tenure_statements_open' type-id='07186f8d' mangled-name='abi_tenure_statements_open' visibility='default' elf-symbol-id='abi_tenure_statements_open'/>
-    <var-decl name='abi_tenure_statements_execute' type-id='c3b53f14' mangled-name='abi_tenure_statements_execute' visibility='default' elf-symbol-id='abi_tenure_statements_execute'/>
-    <var-decl name='abi_tenure_statements_free' type-id='0d9eb078' mangled-name='abi_tenure_statements_free' visibility='default' elf-symbol-id='abi_tenure_statements_free'/>
     <var-decl name='abi_tenure_epoch_admit' type-id='47c54201' mangled-name='abi_tenure_epoch_admit' visibility='default' elf-symbol-id='abi_tenure_epoch_admit'/>
     <var-decl name='abi_tenure_epoch_read' type-id='2155a301' mangled-name='abi_tenure_epoch_read' visibility='default' elf-symbol-id='abi_tenure_epoch_read'/>
-    <var-decl name='abi_tenure_epoch_fence_create' type-id='aafa889d' mangled-name='abi_tenure_epoch_fence_create' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_create'/>
+    <var-decl name='abi_tenure_epoch_fence_create' type-id='aafa889c' mangled-name='abi_tenure_epoch_fence_create' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_create'/>
     <var-decl name='abi_tenure_epoch_fence_open_abi' type-id='b99ca065' mangled-name='abi_tenure_epoch_fence_open_abi' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_open_abi'/>
     <var-decl name='abi_tenure_epoch_fence_highest' type-id='2fcd4cea' mangled-name='abi_tenure_epoch_fence_highest' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_highest'/>
     <var-decl name='abi_tenure_epoch_fence_enter' type-id='a8696b44' mangled-name='abi_tenure_epoch_fence_enter' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_enter'/>
     <var-decl name='abi_tenure_epoch_pass_free' type-id='26b6be4d' mangled-name='abi_tenure_epoch_pass_free' visibility='default' elf-symbol-id='abi_tenure_epoch_pass_free'/>
     <var-decl name='abi_tenure_epoch_fence_free' type-id='9c885aaf' mangled-name='abi_tenure_epoch_fence_free' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_free'/>
-    <var-decl name='abi_tenure_gate_thread_index_v2' type-id='0838a534' mangled-name='abi_tenure_gate_thread_index_v2' visibility='default' elf-symbol-id='abi_tenure_gate_thread_index_v2'/>
-    <var-decl name='abi_tenure_gate_enter_slow_v2' type-id='83e9b5e3' mangled-name='abi_tenure_gate_enter_slow_v2' visibility='default' elf-symbol-id='abi_tenure_gate_enter_slow_v2'/>
-    <var-decl name='abi_tenure_shared_gate_enter_slow_v2' type-id='f01191c0' mangled-name='abi_tenure_shared_gate_enter_slow_v2' visibility='default' elf-symbol-id='abi_tenure_shared_gate_enter_slow_v2'/>
-    <var-decl name='abi_tenure_gate_clock_slow_v2' type-id='0838a535' mangled-name='abi_tenure_gate_clock_slow_v2' visibility='default' elf-symbol-id='abi_tenure_gate_clock_slow_v2'/>
-    <var-decl name='abi_tenure_gate_finish_slow_v2' type-id='540d3ca2' mangled-name='abi_tenure_gate_finish_slow_v2' visibility='default' elf-symbol-id='abi_tenure_gate_finish_slow_v2'/>
-    <var-decl name='abi_tenure_gate_precommit_slow_v2' type-id='0d69eead' mangled-name='abi_tenure_gate_precommit_slow_v2' visibility='default' elf-symbol-id='abi_tenure_gate_precommit_slow_v2'/>
-    <var-decl name='abi_tenure_gate_leave_slow_v2' type-id='01cad475' mangled-name='abi_tenure_gate_leave_slow_v2' visibility='default' elf-symbol-id='abi_tenure_gate_leave_slow_v2'/>
-    <var-decl name='abi_tenure_gate_check_slow_v2' type-id='177368ab' mangled-name='abi_tenure_gate_check_slow_v2' visibility='default' elf-symbol-id='abi_tenure_gate_check_slow_v2'/>
+    <var-decl name='abi_tenure_gate_standalone' type-id='83cc4e2a' mangled-name='abi_tenure_gate_standalone' visibility='default' elf-symbol-id='abi_tenure_gate_standalone'/>
+    <var-decl name='abi_tenure_gate_enter' type-id='2a9277ee' mangled-name='abi_tenure_gate_enter' visibility='default' elf-symbol-id='abi_tenure_gate_enter'/>
+    <var-decl name='abi_tenure_gate_enter_class' type-id='57dcab8c' mangled-name='abi_tenure_gate_enter_class' visibility='default' elf-symbol-id='abi_tenure_gate_enter_class'/>
+    <var-decl name='abi_tenure_gate_check' type-id='1193068c' mangled-name='abi_tenure_gate_check' visibility='default' elf-symbol-id='abi_tenure_gate_check'/>
+    <var-decl name='abi_tenure_gate_check_epoch' type-id='dfbacc06' mangled-name='abi_tenure_gate_check_epoch' visibility='default' elf-symbol-id='abi_tenure_gate_check_epoch'/>
+    <var-decl name='abi_tenure_gate_properties' type-id='85bd2cac' mangled-name='abi_tenure_gate_properties' visibility='default' elf-symbol-id='abi_tenure_gate_properties'/>
+    <var-decl name='abi_tenure_permit_precommit' type-id='711f403e' mangled-name='abi_tenure_permit_precommit' visibility='default' elf-symbol-id='abi_tenure_permit_precommit'/>
+    <var-decl name='abi_tenure_permit_check' type-id='711f403e' mangled-name='abi_tenure_permit_check' visibility='default' elf-symbol-id='abi_tenure_permit_check'/>
+    <var-decl name='abi_tenure_permit_written' type-id='d994da59' mangled-name='abi_tenure_permit_written' visibility='default' elf-symbol-id='abi_tenure_permit_written'/>
+    <var-decl name='abi_tenure_permit_nothing_written' type-id='f6a097ab' mangled-name='abi_tenure_permit_nothing_written' visibility='default' elf-symbol-id='abi_tenure_permit_nothing_written'/>
+    <var-decl name='abi_tenure_permit_finish' type-id='41d3dfbc' mangled-name='abi_tenure_permit_finish' visibility='default' elf-symbol-id='abi_tenure_permit_finish'/>
+    <var-decl name='abi_tenure_permit_finish_at' type-id='10116a76' mangled-name='abi_tenure_permit_finish_at' visibility='default' elf-symbol-id='abi_tenure_permit_finish_at'/>
+    <var-decl name='abi_tenure_permit_try_finish' type-id='1660d7fe' mangled-name='abi_tenure_permit_try_finish' visibility='default' elf-symbol-id='abi_tenure_permit_try_finish'/>
+    <var-decl name='abi_tenure_permit_finish_async' type-id='0f748cf5' mangled-name='abi_tenure_permit_finish_async' visibility='default' elf-symbol-id='abi_tenure_permit_finish_async'/>
+    <var-decl name='abi_tenure_permit_leave' type-id='f6a097ab' mangled-name='abi_tenure_permit_leave' visibility='default' elf-symbol-id='abi_tenure_permit_leave'/>
+    <var-decl name='abi_tenure_permit_storage_failed' type-id='f6a097ab' mangled-name='abi_tenure_permit_storage_failed' visibility='default' elf-symbol-id='abi_tenure_permit_storage_failed'/>
+    <var-decl name='abi_tenure_permit_borrow' type-id='ba228740' mangled-name='abi_tenure_permit_borrow' visibility='default' elf-symbol-id='abi_tenure_permit_borrow'/>
+    <var-decl name='abi_tenure_permit_bind' type-id='711f403e' mangled-name='abi_tenure_permit_bind' visibility='default' elf-symbol-id='abi_tenure_permit_bind'/>
+    <var-decl name='abi_tenure_gate_borrow_bound' type-id='7043a2dd' mangled-name='abi_tenure_gate_borrow_bound' visibility='default' elf-symbol-id='abi_tenure_gate_borrow_bound'/>
+    <var-decl name='abi_tenure_borrow_gate' type-id='d6c148c3' mangled-name='abi_tenure_borrow_gate' visibility='default' elf-symbol-id='abi_tenure_borrow_gate'/>
+    <var-decl name='abi_tenure_borrow_precommit' type-id='d9f34af4' mangled-name='abi_tenure_borrow_precommit' visibility='default' elf-symbol-id='abi_tenure_borrow_precommit'/>
+    <var-decl name='abi_tenure_borrow_written' type-id='3abbd90b' mangled-name='abi_tenure_borrow_written' visibility='default' elf-symbol-id='abi_tenure_borrow_written'/>
+    <var-decl name='abi_tenure_borrow_nothing_written' type-id='54e55271' mangled-name='abi_tenure_borrow_nothing_written' visibility='default' elf-symbol-id='abi_tenure_borrow_nothing_written'/>
+    <var-decl name='abi_tenure_borrow_leave' type-id='54e55271' mangled-name='abi_tenure_borrow_leave' visibility='default' elf-symbol-id='abi_tenure_borrow_leave'/>
+    <var-decl name='abi_tenure_borrow_storage_failed' type-id='54e55271' mangled-name='abi_tenure_borrow_storage_failed' visibility='default' elf-symbol-id='abi_tenure_borrow_storage_failed'/>
     <var-decl name='abi_tenure_reason_name' type-id='36b5e028' mangled-name='abi_tenure_reason_name' visibility='default' elf-symbol-id='abi_tenure_reason_name'/>
     <var-decl name='abi_tenure_gate_open' type-id='93de0236' mangled-name='abi_tenure_gate_open' visibility='default' elf-symbol-id='abi_tenure_gate_open'/>
-    <var-decl name='abi_tenure_gate_cell_of_abi' type-id='d699ad95' mangled-name='abi_tenure_gate_cell_of_abi' visibility='default' elf-symbol-id='abi_tenure_gate_cell_of_abi'/>
+    <var-decl name='abi_tenure_gate_ref_of' type-id='ff8edad4' mangled-name='abi_tenure_gate_ref_of' visibility='default' elf-symbol-id='abi_tenure_gate_ref_of'/>
     <var-decl name='abi_tenure_gate_set_mode' type-id='7c589265' mangled-name='abi_tenure_gate_set_mode' visibility='default' elf-symbol-id='abi_tenure_gate_set_mode'/>
     <var-decl name='abi_tenure_gate_wait' type-id='b3d4480b' mangled-name='abi_tenure_gate_wait' visibility='default' elf-symbol-id='abi_tenure_gate_wait'/>
     <var-decl name='abi_tenure_gate_heartbeat' type-id='9c61cf98' mangled-name='abi_tenure_gate_heartbeat' visibility='default' elf-symbol-id='abi_tenure_gate_heartbeat'/>
@@ -2612,16 +2486,16 @@
     <var-decl name='abi_tenure_gate_observe' type-id='a25d3a4b' mangled-name='abi_tenure_gate_observe' visibility='default' elf-symbol-id='abi_tenure_gate_observe'/>
     <var-decl name='abi_tenure_gate_reset' type-id='5ccd3fb8' mangled-name='abi_tenure_gate_reset' visibility='default' elf-symbol-id='abi_tenure_gate_reset'/>
     <var-decl name='abi_tenure_gate_hold' type-id='e642636a' mangled-name='abi_tenure_gate_hold' visibility='default' elf-symbol-id='abi_tenure_gate_hold'/>
-    <var-decl name='abi_tenure_gate_leader' type-id='b63259fd' mangled-name='abi_tenure_gate_leader' visibility='default' elf-symbol-id='abi_tenure_gate_leader'/>
     <var-decl name='abi_tenure_gate_drain' type-id='49774fd2' mangled-name='abi_tenure_gate_drain' visibility='default' elf-symbol-id='abi_tenure_gate_drain'/>
     <var-decl name='abi_tenure_gate_cancel_drain' type-id='5ccd3fb8' mangled-name='abi_tenure_gate_cancel_drain' visibility='default' elf-symbol-id='abi_tenure_gate_cancel_drain'/>
     <var-decl name='abi_tenure_gate_grace' type-id='49774fd2' mangled-name='abi_tenure_gate_grace' visibility='default' elf-symbol-id='abi_tenure_gate_grace'/>
-    <var-decl name='abi_tenure_gate_resign' type-id='49774fd2' mangled-name='abi_tenure_gate_resign' visibility='default' elf-symbol-id='abi_tenure_gate_resign'/>
-    <var-decl name='abi_tenure_gate_resign_to' type-id='0c6ce117' mangled-name='abi_tenure_gate_resign_to' visibility='default' elf-symbol-id='abi_tenure_gate_resign_to'/>
-    <var-decl name='abi_tenure_gate_status' type-id='8d5df7f2' mangled-name='abi_tenure_gate_status' visibility='default' elf-symbol-id='abi_tenure_gate_status'/>
-    <var-decl name='abi_tenure_gate_state_of' type-id='a06d2033' mangled-name='abi_tenure_gate_state_of' visibility='default' elf-symbol-id='abi_tenure_gate_state_of'/>
+    <var-decl name='abi_tenure_gate_resign' type-id='0c6ce117' mangled-name='abi_tenure_gate_resign' visibility='default' elf-symbol-id='abi_tenure_gate_resign'/>
+    <var-decl name='abi_tenure_gate_status_of' type-id='4d4a804e' mangled-name='abi_tenure_gate_status_of' visibility='default' elf-symbol-id='abi_tenure_gate_status_of'/>
     <var-decl name='abi_tenure_gate_close' type-id='5ccd3fb8' mangled-name='abi_tenure_gate_close' visibility='default' elf-symbol-id='abi_tenure_gate_close'/>
     <var-decl name='abi_tenure_gate_free' type-id='db1706b1' mangled-name='abi_tenure_gate_free' visibility='default' elf-symbol-id='abi_tenure_gate_free'/>
+    <var-decl name='abi_tenure_node_watch_peers' type-id='dc98148b' mangled-name='abi_tenure_node_watch_peers' visibility='default' elf-symbol-id='abi_tenure_node_watch_peers'/>
+    <var-decl name='abi_tenure_node_peers' type-id='bf221502' mangled-name='abi_tenure_node_peers' visibility='default' elf-symbol-id='abi_tenure_node_peers'/>
+    <var-decl name='abi_tenure_node_gossip_key' type-id='ab760912' mangled-name='abi_tenure_node_gossip_key' visibility='default' elf-symbol-id='abi_tenure_node_gossip_key'/>
     <var-decl name='abi_tenure_granter_open' type-id='34100c35' mangled-name='abi_tenure_granter_open' visibility='default' elf-symbol-id='abi_tenure_granter_open'/>
     <var-decl name='abi_tenure_granter_term' type-id='5c10527d' mangled-name='abi_tenure_granter_term' visibility='default' elf-symbol-id='abi_tenure_granter_term'/>
     <var-decl name='abi_tenure_granter_promote' type-id='33ddf979' mangled-name='abi_tenure_granter_promote' visibility='default' elf-symbol-id='abi_tenure_granter_promote'/>
@@ -2629,10 +2503,7 @@
     <var-decl name='abi_tenure_granter_acknowledge' type-id='d8576435' mangled-name='abi_tenure_granter_acknowledge' visibility='default' elf-symbol-id='abi_tenure_granter_acknowledge'/>
     <var-decl name='abi_tenure_granter_resign' type-id='2ba073a2' mangled-name='abi_tenure_granter_resign' visibility='default' elf-symbol-id='abi_tenure_granter_resign'/>
     <var-decl name='abi_tenure_granter_free' type-id='2e10c40d' mangled-name='abi_tenure_granter_free' visibility='default' elf-symbol-id='abi_tenure_granter_free'/>
-    <var-decl name='abi_tenure_node_issued_leases' type-id='816bae24' mangled-name='abi_tenure_node_issued_leases' visibility='default' elf-symbol-id='abi_tenure_node_issued_leases'/>
-    <var-decl name='abi_tenure_group_finish_at_slow_v2' type-id='86cac4e2' mangled-name='abi_tenure_group_finish_at_slow_v2' visibility='default' elf-symbol-id='abi_tenure_group_finish_at_slow_v2'/>
-    <var-decl name='abi_tenure_group_finish_at_async_slow_v2' type-id='7f6b871f' mangled-name='abi_tenure_group_finish_at_async_slow_v2' visibility='default' elf-symbol-id='abi_tenure_group_finish_at_async_slow_v2'/>
-    <var-decl name='abi_tenure_group_storage_failed_slow_v2' type-id='550b694f' mangled-name='abi_tenure_group_storage_failed_slow_v2' visibility='default' elf-symbol-id='abi_tenure_group_storage_failed_slow_v2'/>
+    <var-decl name='abi_tenure_node_issued_leases' type-id='24aa6151' mangled-name='abi_tenure_node_issued_leases' visibility='default' elf-symbol-id='abi_tenure_node_issued_leases'/>
     <var-decl name='abi_tenure_groups_create' type-id='19cc6263' mangled-name='abi_tenure_groups_create' visibility='default' elf-symbol-id='abi_tenure_groups_create'/>
     <var-decl name='abi_tenure_groups_alter' type-id='cd50fa63' mangled-name='abi_tenure_groups_alter' visibility='default' elf-symbol-id='abi_tenure_groups_alter'/>
     <var-decl name='abi_tenure_groups_drop' type-id='9c83baf6' mangled-name='abi_tenure_groups_drop' visibility='default' elf-symbol-id='abi_tenure_groups_drop'/>
@@ -2645,6 +2516,7 @@
     <var-decl name='abi_tenure_groups_resume' type-id='0b0cce44' mangled-name='abi_tenure_groups_resume' visibility='default' elf-symbol-id='abi_tenure_groups_resume'/>
     <var-decl name='abi_tenure_groups_accept_loss' type-id='1486b191' mangled-name='abi_tenure_groups_accept_loss' visibility='default' elf-symbol-id='abi_tenure_groups_accept_loss'/>
     <var-decl name='abi_tenure_groups_status' type-id='ac274dfe' mangled-name='abi_tenure_groups_status' visibility='default' elf-symbol-id='abi_tenure_groups_status'/>
+    <var-decl name='abi_tenure_groups_history' type-id='c2026384' mangled-name='abi_tenure_groups_history' visibility='default' elf-symbol-id='abi_tenure_groups_history'/>
     <var-decl name='abi_tenure_groups_list' type-id='07a327ad' mangled-name='abi_tenure_groups_list' visibility='default' elf-symbol-id='abi_tenure_groups_list'/>
     <var-decl name='abi_tenure_servers_evacuate' type-id='0b0cce44' mangled-name='abi_tenure_servers_evacuate' visibility='default' elf-symbol-id='abi_tenure_servers_evacuate'/>
     <var-decl name='abi_tenure_servers_restore' type-id='0b0cce44' mangled-name='abi_tenure_servers_restore' visibility='default' elf-symbol-id='abi_tenure_servers_restore'/>
@@ -2652,10 +2524,10 @@
     <var-decl name='abi_tenure_servers_wait' type-id='9c83baf7' mangled-name='abi_tenure_servers_wait' visibility='default' elf-symbol-id='abi_tenure_servers_wait'/>
     <var-decl name='abi_tenure_servers_list' type-id='07a327ad' mangled-name='abi_tenure_servers_list' visibility='default' elf-symbol-id='abi_tenure_servers_list'/>
     <var-decl name='abi_tenure_gate_campaign' type-id='e642636a' mangled-name='abi_tenure_gate_campaign' visibility='default' elf-symbol-id='abi_tenure_gate_campaign'/>
-    <var-decl name='abi_tenure_gate_wait_for_grant' type-id='ea11d1ec' mangled-name='abi_tenure_gate_wait_for_grant' visibility='default' elf-symbol-id='abi_tenure_gate_wait_for_grant'/>
+    <var-decl name='abi_tenure_gate_wait_for_grant' type-id='0c842663' mangled-name='abi_tenure_gate_wait_for_grant' visibility='default' elf-symbol-id='abi_tenure_gate_wait_for_grant'/>
     <var-decl name='abi_tenure_gate_accept' type-id='a25d3a4b' mangled-name='abi_tenure_gate_accept' visibility='default' elf-symbol-id='abi_tenure_gate_accept'/>
     <var-decl name='abi_tenure_gate_decline' type-id='49774fd2' mangled-name='abi_tenure_gate_decline' visibility='default' elf-symbol-id='abi_tenure_gate_decline'/>
-    <var-decl name='abi_tenure_gate_record' type-id='8d5df7f2' mangled-name='abi_tenure_gate_record' visibility='default' elf-symbol-id='abi_tenure_gate_record'/>
+    <var-decl name='abi_tenure_gate_record' type-id='2700f79d' mangled-name='abi_tenure_gate_record' visibility='default' elf-symbol-id='abi_tenure_gate_record'/>
     <var-decl name='abi_tenure_gate_set_record' type-id='a25d3a4b' mangled-name='abi_tenure_gate_set_record' visibility='default' elf-symbol-id='abi_tenure_gate_set_record'/>
     <var-decl name='abi_tenure_gate_preempt' type-id='dc958e91' mangled-name='abi_tenure_gate_preempt' visibility='default' elf-symbol-id='abi_tenure_gate_preempt'/>
     <var-decl name='abi_tenure_node_session' type-id='f4a9cbbb' mangled-name='abi_tenure_node_session' visibility='default' elf-symbol-id='abi_tenure_node_session'/>
@@ -2664,7 +2536,7 @@
     <var-decl name='abi_tenure_session_free' type-id='a9a49210' mangled-name='abi_tenure_session_free' visibility='default' elf-symbol-id='abi_tenure_session_free'/>
     <var-decl name='abi_tenure_session_secret' type-id='17e9e244' mangled-name='abi_tenure_session_secret' visibility='default' elf-symbol-id='abi_tenure_session_secret'/>
     <var-decl name='abi_tenure_node_take_over' type-id='ab15d715' mangled-name='abi_tenure_node_take_over' visibility='default' elf-symbol-id='abi_tenure_node_take_over'/>
-    <var-decl name='abi_tenure_session_inherited' type-id='fc5ae9af' mangled-name='abi_tenure_session_inherited' visibility='default' elf-symbol-id='abi_tenure_session_inherited'/>
+    <var-decl name='abi_tenure_session_inherited' type-id='9dc2a27e' mangled-name='abi_tenure_session_inherited' visibility='default' elf-symbol-id='abi_tenure_session_inherited'/>
     <var-decl name='abi_tenure_session_try_acquire' type-id='dff6e48c' mangled-name='abi_tenure_session_try_acquire' visibility='default' elf-symbol-id='abi_tenure_session_try_acquire'/>
     <var-decl name='abi_tenure_session_acquire' type-id='348f9ab2' mangled-name='abi_tenure_session_acquire' visibility='default' elf-symbol-id='abi_tenure_session_acquire'/>
     <var-decl name='abi_tenure_session_acquire_all' type-id='e655a151' mangled-name='abi_tenure_session_acquire_all' visibility='default' elf-symbol-id='abi_tenure_session_acquire_all'/>
@@ -2684,13 +2556,13 @@
     <var-decl name='abi_tenure_session_holder' type-id='55f3bf24' mangled-name='abi_tenure_session_holder' visibility='default' elf-symbol-id='abi_tenure_session_holder'/>
     <var-decl name='abi_tenure_session_holder_local' type-id='c9b96032' mangled-name='abi_tenure_session_holder_local' visibility='default' elf-symbol-id='abi_tenure_session_holder_local'/>
     <var-decl name='abi_tenure_session_contenders' type-id='52d28f5b' mangled-name='abi_tenure_session_contenders' visibility='default' elf-symbol-id='abi_tenure_session_contenders'/>
-    <var-decl name='abi_tenure_node_locks' type-id='b738b52f' mangled-name='abi_tenure_node_locks' visibility='default' elf-symbol-id='abi_tenure_node_locks'/>
+    <var-decl name='abi_tenure_node_locks' type-id='72b744f6' mangled-name='abi_tenure_node_locks' visibility='default' elf-symbol-id='abi_tenure_node_locks'/>
     <var-decl name='abi_tenure_election_campaign' type-id='5042698e' mangled-name='abi_tenure_election_campaign' visibility='default' elf-symbol-id='abi_tenure_election_campaign'/>
     <var-decl name='abi_tenure_election_proclaim' type-id='d06dea77' mangled-name='abi_tenure_election_proclaim' visibility='default' elf-symbol-id='abi_tenure_election_proclaim'/>
     <var-decl name='abi_tenure_election_leader' type-id='55f3bf24' mangled-name='abi_tenure_election_leader' visibility='default' elf-symbol-id='abi_tenure_election_leader'/>
     <var-decl name='abi_tenure_election_resign' type-id='68aae32e' mangled-name='abi_tenure_election_resign' visibility='default' elf-symbol-id='abi_tenure_election_resign'/>
     <var-decl name='abi_tenure_node_once' type-id='9325781a' mangled-name='abi_tenure_node_once' visibility='default' elf-symbol-id='abi_tenure_node_once'/>
-    <var-decl name='abi_tenure_node_job_ticks' type-id='c2026384' mangled-name='abi_tenure_node_job_ticks' visibility='default' elf-symbol-id='abi_tenure_node_job_ticks'/>
+    <var-decl name='abi_tenure_node_job_ticks' type-id='c2026385' mangled-name='abi_tenure_node_job_ticks' visibility='default' elf-symbol-id='abi_tenure_node_job_ticks'/>
     <var-decl name='abi_tenure_node_open_with_service_abi' type-id='92412e5f' mangled-name='abi_tenure_node_open_with_service_abi' visibility='default' elf-symbol-id='abi_tenure_node_open_with_service_abi'/>
     <var-decl name='abi_tenure_orchestrator_open' type-id='ae4c1f8b' mangled-name='abi_tenure_orchestrator_open' visibility='default' elf-symbol-id='abi_tenure_orchestrator_open'/>
     <var-decl name='abi_tenure_orchestrator_close' type-id='5d757997' mangled-name='abi_tenure_orchestrator_close' visibility='default' elf-symbol-id='abi_tenure_orchestrator_close'/>
@@ -2729,18 +2601,23 @@
     <var-decl name='abi_tenure_task_free' type-id='cf7cf50f' mangled-name='abi_tenure_task_free' visibility='default' elf-symbol-id='abi_tenure_task_free'/>
     <var-decl name='abi_tenure_replica_open' type-id='a76ce46c' mangled-name='abi_tenure_replica_open' visibility='default' elf-symbol-id='abi_tenure_replica_open'/>
     <var-decl name='abi_tenure_replica_start' type-id='6bd7ddfd' mangled-name='abi_tenure_replica_start' visibility='default' elf-symbol-id='abi_tenure_replica_start'/>
-    <var-decl name='abi_tenure_replica_gate_abi' type-id='04be8966' mangled-name='abi_tenure_replica_gate_abi' visibility='default' elf-symbol-id='abi_tenure_replica_gate_abi'/>
+    <var-decl name='abi_tenure_replica_gate' type-id='ef3b9a3b' mangled-name='abi_tenure_replica_gate' visibility='default' elf-symbol-id='abi_tenure_replica_gate'/>
     <var-decl name='abi_tenure_replica_primary' type-id='106b3a9c' mangled-name='abi_tenure_replica_primary' visibility='default' elf-symbol-id='abi_tenure_replica_primary'/>
     <var-decl name='abi_tenure_replica_role_of' type-id='dbaec48c' mangled-name='abi_tenure_replica_role_of' visibility='default' elf-symbol-id='abi_tenure_replica_role_of'/>
-    <var-decl name='abi_tenure_replica_peers' type-id='6571bfe3' mangled-name='abi_tenure_replica_peers' visibility='default' elf-symbol-id='abi_tenure_replica_peers'/>
+    <var-decl name='abi_tenure_replica_peers' type-id='6a362e55' mangled-name='abi_tenure_replica_peers' visibility='default' elf-symbol-id='abi_tenure_replica_peers'/>
     <var-decl name='abi_tenure_replica_status' type-id='06e7e709' mangled-name='abi_tenure_replica_status' visibility='default' elf-symbol-id='abi_tenure_replica_status'/>
     <var-decl name='abi_tenure_replica_resign' type-id='172556e8' mangled-name='abi_tenure_replica_resign' visibility='default' elf-symbol-id='abi_tenure_replica_resign'/>
     <var-decl name='abi_tenure_replica_report_unhealthy' type-id='a9dbef80' mangled-name='abi_tenure_replica_report_unhealthy' visibility='default' elf-symbol-id='abi_tenure_replica_report_unhealthy'/>
     <var-decl name='abi_tenure_replica_report_healthy' type-id='6bd7ddfd' mangled-name='abi_tenure_replica_report_healthy' visibility='default' elf-symbol-id='abi_tenure_replica_report_healthy'/>
     <var-decl name='abi_tenure_replica_report_link' type-id='e80fa42d' mangled-name='abi_tenure_replica_report_link' visibility='default' elf-symbol-id='abi_tenure_replica_report_link'/>
-    <var-decl name='abi_tenure_replica_close' type-id='7ecb9e3b' mangled-name='abi_tenure_replica_close' visibility='default' elf-symbol-id='abi_tenure_replica_close'/>
+    <var-decl name='abi_tenure_replica_set_priority' type-id='7ecb9e3b' mangled-name='abi_tenure_replica_set_priority' visibility='default' elf-symbol-id='abi_tenure_replica_set_priority'/>
+    <var-decl name='abi_tenure_replica_set_persistence' type-id='a9dbef80' mangled-name='abi_tenure_replica_set_persistence' visibility='default' elf-symbol-id='abi_tenure_replica_set_persistence'/>
+    <var-decl name='abi_tenure_replica_close' type-id='7ecb9e3c' mangled-name='abi_tenure_replica_close' visibility='default' elf-symbol-id='abi_tenure_replica_close'/>
     <var-decl name='abi_tenure_replica_free' type-id='9d376300' mangled-name='abi_tenure_replica_free' visibility='default' elf-symbol-id='abi_tenure_replica_free'/>
     <var-decl name='abi_tenure_replica_confirmed' type-id='8a3b213f' mangled-name='abi_tenure_replica_confirmed' visibility='default' elf-symbol-id='abi_tenure_replica_confirmed'/>
+    <var-decl name='abi_tenure_route_enter' type-id='ede30151' mangled-name='abi_tenure_route_enter' visibility='default' elf-symbol-id='abi_tenure_route_enter'/>
+    <var-decl name='abi_tenure_route_extend' type-id='ede30151' mangled-name='abi_tenure_route_extend' visibility='default' elf-symbol-id='abi_tenure_route_extend'/>
+    <var-decl name='abi_tenure_route_check' type-id='19e5ebf5' mangled-name='abi_tenure_route_check' visibility='default' elf-symbol-id='abi_tenure_route_check'/>
     <var-decl name='abi_tenure_shards_open' type-id='23c1a81b' mangled-name='abi_tenure_shards_open' visibility='default' elf-symbol-id='abi_tenure_shards_open'/>
     <var-decl name='abi_tenure_shards_start' type-id='b8fc5a6a' mangled-name='abi_tenure_shards_start' visibility='default' elf-symbol-id='abi_tenure_shards_start'/>
     <var-decl name='abi_tenure_shards_report_unhealthy' type-id='ed8466d3' mangled-name='abi_tenure_shards_report_unhealthy' visibility='default' elf-symbol-id='abi_tenure_shards_report_unhealthy'/>
@@ -2748,8 +2625,9 @@
     <var-decl name='abi_tenure_shards_report_link' type-id='526cbc27' mangled-name='abi_tenure_shards_report_link' visibility='default' elf-symbol-id='abi_tenure_shards_report_link'/>
     <var-decl name='abi_tenure_shards_close' type-id='944f80c9' mangled-name='abi_tenure_shards_close' visibility='default' elf-symbol-id='abi_tenure_shards_close'/>
     <var-decl name='abi_tenure_shards_free' type-id='4e297fdb' mangled-name='abi_tenure_shards_free' visibility='default' elf-symbol-id='abi_tenure_shards_free'/>
-    <var-decl name='abi_tenure_shards_routes_abi' type-id='0c87930d' mangled-name='abi_tenure_shards_routes_abi' visibility='default' elf-symbol-id='abi_tenure_shards_routes_abi'/>
-    <var-decl name='abi_tenure_shards_gate_abi' type-id='1fd71f88' mangled-name='abi_tenure_shards_gate_abi' visibility='default' elf-symbol-id='abi_tenure_shards_gate_abi'/>
+    <var-decl name='abi_tenure_shards_routes' type-id='039754b3' mangled-name='abi_tenure_shards_routes' visibility='default' elf-symbol-id='abi_tenure_shards_routes'/>
+    <var-decl name='abi_tenure_shards_gate' type-id='222579f1' mangled-name='abi_tenure_shards_gate' visibility='default' elf-symbol-id='abi_tenure_shards_gate'/>
+    <var-decl name='abi_tenure_shards_set_persistence' type-id='ed8466d3' mangled-name='abi_tenure_shards_set_persistence' visibility='default' elf-symbol-id='abi_tenure_shards_set_persistence'/>
     <var-decl name='abi_tenure_shards_resign' type-id='cb20b056' mangled-name='abi_tenure_shards_resign' visibility='default' elf-symbol-id='abi_tenure_shards_resign'/>
     <var-decl name='abi_tenure_shards_define' type-id='944f80c8' mangled-name='abi_tenure_shards_define' visibility='default' elf-symbol-id='abi_tenure_shards_define'/>
     <var-decl name='abi_tenure_shards_migrate' type-id='76a93f67' mangled-name='abi_tenure_shards_migrate' visibility='default' elf-symbol-id='abi_tenure_shards_migrate'/>
@@ -2764,20 +2642,15 @@
     <var-decl name='abi_tenure_shards_ranges' type-id='3395fc98' mangled-name='abi_tenure_shards_ranges' visibility='default' elf-symbol-id='abi_tenure_shards_ranges'/>
     <var-decl name='abi_tenure_shards_migrations' type-id='3395fc98' mangled-name='abi_tenure_shards_migrations' visibility='default' elf-symbol-id='abi_tenure_shards_migrations'/>
     <var-decl name='abi_tenure_shards_confirmed' type-id='3c3a48f9' mangled-name='abi_tenure_shards_confirmed' visibility='default' elf-symbol-id='abi_tenure_shards_confirmed'/>
-    <var-decl name='abi_tenure_shards_enter_all' type-id='c5015f4f' mangled-name='abi_tenure_shards_enter_all' visibility='default' elf-symbol-id='abi_tenure_shards_enter_all'/>
-    <var-decl name='abi_tenure_shards_enter_copy' type-id='d235878e' mangled-name='abi_tenure_shards_enter_copy' visibility='default' elf-symbol-id='abi_tenure_shards_enter_copy'/>
-    <var-decl name='abi_tenure_copy_permit_group' type-id='c9b8d434' mangled-name='abi_tenure_copy_permit_group' visibility='default' elf-symbol-id='abi_tenure_copy_permit_group'/>
-    <var-decl name='abi_tenure_copy_permit_finish_at' type-id='f8c03d4e' mangled-name='abi_tenure_copy_permit_finish_at' visibility='default' elf-symbol-id='abi_tenure_copy_permit_finish_at'/>
-    <var-decl name='abi_tenure_copy_permit_finish_at_async' type-id='aafc7084' mangled-name='abi_tenure_copy_permit_finish_at_async' visibility='default' elf-symbol-id='abi_tenure_copy_permit_finish_at_async'/>
-    <var-decl name='abi_tenure_copy_permit_storage_failed' type-id='379264a6' mangled-name='abi_tenure_copy_permit_storage_failed' visibility='default' elf-symbol-id='abi_tenure_copy_permit_storage_failed'/>
-    <var-decl name='abi_tenure_copy_permit_free' type-id='5dc5f809' mangled-name='abi_tenure_copy_permit_free' visibility='default' elf-symbol-id='abi_tenure_copy_permit_free'/>
+    <var-decl name='abi_tenure_shards_enter_all' type-id='afa88393' mangled-name='abi_tenure_shards_enter_all' visibility='default' elf-symbol-id='abi_tenure_shards_enter_all'/>
+    <var-decl name='abi_tenure_shards_enter_copy' type-id='b7973a4d' mangled-name='abi_tenure_shards_enter_copy' visibility='default' elf-symbol-id='abi_tenure_shards_enter_copy'/>
     <var-decl name='abi_tenure_shards_locate' type-id='a45d72a3' mangled-name='abi_tenure_shards_locate' visibility='default' elf-symbol-id='abi_tenure_shards_locate'/>
     <var-decl name='abi_tenure_shards_redirect' type-id='a45d72a3' mangled-name='abi_tenure_shards_redirect' visibility='default' elf-symbol-id='abi_tenure_shards_redirect'/>
     <var-decl name='abi_tenure_shards_routing' type-id='23896aac' mangled-name='abi_tenure_shards_routing' visibility='default' elf-symbol-id='abi_tenure_shards_routing'/>
     <var-decl name='abi_tenure_shards_routing_version' type-id='43a15163' mangled-name='abi_tenure_shards_routing_version' visibility='default' elf-symbol-id='abi_tenure_shards_routing_version'/>
     <var-decl name='abi_tenure_shards_wait_routing' type-id='26500a9b' mangled-name='abi_tenure_shards_wait_routing' visibility='default' elf-symbol-id='abi_tenure_shards_wait_routing'/>
     <var-decl name='abi_tenure_shards_role_of' type-id='6f6c2e7e' mangled-name='abi_tenure_shards_role_of' visibility='default' elf-symbol-id='abi_tenure_shards_role_of'/>
-    <var-decl name='abi_tenure_shards_peers' type-id='6c6357a5' mangled-name='abi_tenure_shards_peers' visibility='default' elf-symbol-id='abi_tenure_shards_peers'/>
+    <var-decl name='abi_tenure_shards_peers' type-id='67f7acdf' mangled-name='abi_tenure_shards_peers' visibility='default' elf-symbol-id='abi_tenure_shards_peers'/>
     <var-decl name='abi_tenure_shards_begin_read' type-id='1ecafd3d' mangled-name='abi_tenure_shards_begin_read' visibility='default' elf-symbol-id='abi_tenure_shards_begin_read'/>
     <var-decl name='abi_tenure_shards_may_read' type-id='df504cdf' mangled-name='abi_tenure_shards_may_read' visibility='default' elf-symbol-id='abi_tenure_shards_may_read'/>
     <var-decl name='abi_tenure_shards_read_index_request' type-id='f592caeb' mangled-name='abi_tenure_shards_read_index_request' visibility='default' elf-symbol-id='abi_tenure_shards_read_index_request'/>
@@ -2788,6 +2661,11 @@
     <var-decl name='abi_tenure_shared_gate_init' type-id='b66c7013' mangled-name='abi_tenure_shared_gate_init' visibility='default' elf-symbol-id='abi_tenure_shared_gate_init'/>
     <var-decl name='abi_tenure_gate_share' type-id='6a8b46d6' mangled-name='abi_tenure_gate_share' visibility='default' elf-symbol-id='abi_tenure_gate_share'/>
     <var-decl name='abi_tenure_shared_gate_reap' type-id='b66c7013' mangled-name='abi_tenure_shared_gate_reap' visibility='default' elf-symbol-id='abi_tenure_shared_gate_reap'/>
+    <var-decl name='abi_tenure_shared_gate_enter' type-id='aafb5f30' mangled-name='abi_tenure_shared_gate_enter' visibility='default' elf-symbol-id='abi_tenure_shared_gate_enter'/>
+    <var-decl name='abi_tenure_shared_gate_check' type-id='c15c3050' mangled-name='abi_tenure_shared_gate_check' visibility='default' elf-symbol-id='abi_tenure_shared_gate_check'/>
+    <var-decl name='abi_tenure_statements_open' type-id='07186f8d' mangled-name='abi_tenure_statements_open' visibility='default' elf-symbol-id='abi_tenure_statements_open'/>
+    <var-decl name='abi_tenure_statements_execute' type-id='c3b53f14' mangled-name='abi_tenure_statements_execute' visibility='default' elf-symbol-id='abi_tenure_statements_execute'/>
+    <var-decl name='abi_tenure_statements_free' type-id='0d9eb078' mangled-name='abi_tenure_statements_free' visibility='default' elf-symbol-id='abi_tenure_statements_free'/>
     <var-decl name='abi_tenure_themis_put' type-id='2a3d8047' mangled-name='abi_tenure_themis_put' visibility='default' elf-symbol-id='abi_tenure_themis_put'/>
     <var-decl name='abi_tenure_themis_create' type-id='4c8ea97e' mangled-name='abi_tenure_themis_create' visibility='default' elf-symbol-id='abi_tenure_themis_create'/>
     <var-decl name='abi_tenure_themis_replace' type-id='4c8ea97e' mangled-name='abi_tenure_themis_replace' visibility='default' elf-symbol-id='abi_tenure_themis_replace'/>
@@ -2797,8 +2675,8 @@
     <var-decl name='abi_tenure_themis_job' type-id='9d0f4ce0' mangled-name='abi_tenure_themis_job' visibility='default' elf-symbol-id='abi_tenure_themis_job'/>
     <var-decl name='abi_tenure_themis_jobs' type-id='39c67aad' mangled-name='abi_tenure_themis_jobs' visibility='default' elf-symbol-id='abi_tenure_themis_jobs'/>
     <var-decl name='abi_type_tenure_bytes' type-id='de1bb7e8' mangled-name='abi_type_tenure_bytes' visibility='default' elf-symbol-id='abi_type_tenure_bytes'/>
-    <var-decl name='abi_type_tenure_error' type-id='45eeb268' mangled-name='abi_type_tenure_error' visibility='default' elf-symbol-id='abi_type_tenure_error'/>
     <var-decl name='abi_type_tenure_pair' type-id='044d7d97' mangled-name='abi_type_tenure_pair' visibility='default' elf-symbol-id='abi_type_tenure_pair'/>
+    <var-decl name='abi_type_tenure_error' type-id='45eeb267' mangled-name='abi_type_tenure_error' visibility='default' elf-symbol-id='abi_type_tenure_error'/>
     <var-decl name='abi_type_tenure_node_opts' type-id='e29d0794' mangled-name='abi_type_tenure_node_opts' visibility='default' elf-symbol-id='abi_type_tenure_node_opts'/>
     <var-decl name='abi_type_tenure_node' type-id='a48c81f8' mangled-name='abi_type_tenure_node' visibility='default' elf-symbol-id='abi_type_tenure_node'/>
     <var-decl name='abi_type_tenure_event' type-id='b353207d' mangled-name='abi_type_tenure_event' visibility='default' elf-symbol-id='abi_type_tenure_event'/>
@@ -2811,37 +2689,29 @@
     <var-decl name='abi_type_tenure_catalog_committed' type-id='a441c4b8' mangled-name='abi_type_tenure_catalog_committed' visibility='default' elf-symbol-id='abi_type_tenure_catalog_committed'/>
     <var-decl name='abi_type_tenure_catalog_lease' type-id='353217bc' mangled-name='abi_type_tenure_catalog_lease' visibility='default' elf-symbol-id='abi_type_tenure_catalog_lease'/>
     <var-decl name='abi_type_tenure_catalog_object' type-id='9aad6143' mangled-name='abi_type_tenure_catalog_object' visibility='default' elf-symbol-id='abi_type_tenure_catalog_object'/>
-    <var-decl name='abi_type_tenure_member' type-id='3948b75e' mangled-name='abi_type_tenure_member' visibility='default' elf-symbol-id='abi_type_tenure_member'/>
-    <var-decl name='abi_type_tenure_peer_change' type-id='d551823e' mangled-name='abi_type_tenure_peer_change' visibility='default' elf-symbol-id='abi_type_tenure_peer_change'/>
-    <var-decl name='abi_type_tenure_peer' type-id='288959d8' mangled-name='abi_type_tenure_peer' visibility='default' elf-symbol-id='abi_type_tenure_peer'/>
-    <var-decl name='abi_type_tenure_statements' type-id='900c3056' mangled-name='abi_type_tenure_statements' visibility='default' elf-symbol-id='abi_type_tenure_statements'/>
+    <var-decl name='abi_type_tenure_member' type-id='3948b75d' mangled-name='abi_type_tenure_member' visibility='default' elf-symbol-id='abi_type_tenure_member'/>
     <var-decl name='abi_type_tenure_epoch_record' type-id='b3ab2827' mangled-name='abi_type_tenure_epoch_record' visibility='default' elf-symbol-id='abi_type_tenure_epoch_record'/>
     <var-decl name='abi_type_tenure_epoch_fence' type-id='d789f159' mangled-name='abi_type_tenure_epoch_fence' visibility='default' elf-symbol-id='abi_type_tenure_epoch_fence'/>
     <var-decl name='abi_type_tenure_epoch_pass' type-id='01b251f3' mangled-name='abi_type_tenure_epoch_pass' visibility='default' elf-symbol-id='abi_type_tenure_epoch_pass'/>
-    <var-decl name='abi_type_tenure_gate_window' type-id='53e3ac0d' mangled-name='abi_type_tenure_gate_window' visibility='default' elf-symbol-id='abi_type_tenure_gate_window'/>
-    <var-decl name='abi_type_tenure_gate_cell' type-id='4d464a35' mangled-name='abi_type_tenure_gate_cell' visibility='default' elf-symbol-id='abi_type_tenure_gate_cell'/>
-    <var-decl name='abi_type_tenure_gate_counters' type-id='278e48b6' mangled-name='abi_type_tenure_gate_counters' visibility='default' elf-symbol-id='abi_type_tenure_gate_counters'/>
-    <var-decl name='abi_type_tenure_gate_slot' type-id='cc5224e9' mangled-name='abi_type_tenure_gate_slot' visibility='default' elf-symbol-id='abi_type_tenure_gate_slot'/>
-    <var-decl name='abi_type_tenure_gate_permit' type-id='d8667c1c' mangled-name='abi_type_tenure_gate_permit' visibility='default' elf-symbol-id='abi_type_tenure_gate_permit'/>
+    <var-decl name='abi_type_tenure_permit' type-id='ff86ffda' mangled-name='abi_type_tenure_permit' visibility='default' elf-symbol-id='abi_type_tenure_permit'/>
+    <var-decl name='abi_type_tenure_borrow' type-id='171fbad0' mangled-name='abi_type_tenure_borrow' visibility='default' elf-symbol-id='abi_type_tenure_borrow'/>
     <var-decl name='abi_type_tenure_gate_opts' type-id='0b2bef0b' mangled-name='abi_type_tenure_gate_opts' visibility='default' elf-symbol-id='abi_type_tenure_gate_opts'/>
     <var-decl name='abi_type_tenure_gate' type-id='0dfd58bf' mangled-name='abi_type_tenure_gate' visibility='default' elf-symbol-id='abi_type_tenure_gate'/>
     <var-decl name='abi_type_tenure_heartbeat' type-id='ff7be975' mangled-name='abi_type_tenure_heartbeat' visibility='default' elf-symbol-id='abi_type_tenure_heartbeat'/>
     <var-decl name='abi_type_tenure_heartbeat_reply' type-id='c36dc4d1' mangled-name='abi_type_tenure_heartbeat_reply' visibility='default' elf-symbol-id='abi_type_tenure_heartbeat_reply'/>
-    <var-decl name='abi_type_tenure_leader' type-id='dd3b3bc9' mangled-name='abi_type_tenure_leader' visibility='default' elf-symbol-id='abi_type_tenure_leader'/>
-    <var-decl name='abi_type_tenure_gate_state' type-id='ea3a3bad' mangled-name='abi_type_tenure_gate_state' visibility='default' elf-symbol-id='abi_type_tenure_gate_state'/>
+    <var-decl name='abi_type_tenure_gate_status' type-id='129103c8' mangled-name='abi_type_tenure_gate_status' visibility='default' elf-symbol-id='abi_type_tenure_gate_status'/>
+    <var-decl name='abi_type_tenure_peer_change' type-id='d551823e' mangled-name='abi_type_tenure_peer_change' visibility='default' elf-symbol-id='abi_type_tenure_peer_change'/>
+    <var-decl name='abi_type_tenure_peer' type-id='288959d7' mangled-name='abi_type_tenure_peer' visibility='default' elf-symbol-id='abi_type_tenure_peer'/>
     <var-decl name='abi_type_tenure_granter' type-id='54cd204b' mangled-name='abi_type_tenure_granter' visibility='default' elf-symbol-id='abi_type_tenure_granter'/>
     <var-decl name='abi_type_tenure_lease_grant' type-id='84dbad09' mangled-name='abi_type_tenure_lease_grant' visibility='default' elf-symbol-id='abi_type_tenure_lease_grant'/>
-    <var-decl name='abi_type_tenure_issued_lease' type-id='5c1b7830' mangled-name='abi_type_tenure_issued_lease' visibility='default' elf-symbol-id='abi_type_tenure_issued_lease'/>
-    <var-decl name='abi_type_tenure_group_gate' type-id='5b3defba' mangled-name='abi_type_tenure_group_gate' visibility='default' elf-symbol-id='abi_type_tenure_group_gate'/>
-    <var-decl name='abi_type_tenure_group_permit' type-id='c0555c96' mangled-name='abi_type_tenure_group_permit' visibility='default' elf-symbol-id='abi_type_tenure_group_permit'/>
+    <var-decl name='abi_type_tenure_issued_lease' type-id='5c1b782f' mangled-name='abi_type_tenure_issued_lease' visibility='default' elf-symbol-id='abi_type_tenure_issued_lease'/>
     <var-decl name='abi_type_tenure_group_spec' type-id='630f4f5a' mangled-name='abi_type_tenure_group_spec' visibility='default' elf-symbol-id='abi_type_tenure_group_spec'/>
-    <var-decl name='abi_type_tenure_pending_grant' type-id='0be41cac' mangled-name='abi_type_tenure_pending_grant' visibility='default' elf-symbol-id='abi_type_tenure_pending_grant'/>
     <var-decl name='abi_type_tenure_session' type-id='66d89642' mangled-name='abi_type_tenure_session' visibility='default' elf-symbol-id='abi_type_tenure_session'/>
-    <var-decl name='abi_type_tenure_grant' type-id='778629e0' mangled-name='abi_type_tenure_grant' visibility='default' elf-symbol-id='abi_type_tenure_grant'/>
+    <var-decl name='abi_type_tenure_grant' type-id='778629df' mangled-name='abi_type_tenure_grant' visibility='default' elf-symbol-id='abi_type_tenure_grant'/>
     <var-decl name='abi_type_tenure_lock_opts' type-id='ae8f911b' mangled-name='abi_type_tenure_lock_opts' visibility='default' elf-symbol-id='abi_type_tenure_lock_opts'/>
     <var-decl name='abi_type_tenure_holder' type-id='ba945b9a' mangled-name='abi_type_tenure_holder' visibility='default' elf-symbol-id='abi_type_tenure_holder'/>
     <var-decl name='abi_type_tenure_contenders' type-id='092e0413' mangled-name='abi_type_tenure_contenders' visibility='default' elf-symbol-id='abi_type_tenure_contenders'/>
-    <var-decl name='abi_type_tenure_lock_info' type-id='40cc7946' mangled-name='abi_type_tenure_lock_info' visibility='default' elf-symbol-id='abi_type_tenure_lock_info'/>
+    <var-decl name='abi_type_tenure_lock_info' type-id='40cc7945' mangled-name='abi_type_tenure_lock_info' visibility='default' elf-symbol-id='abi_type_tenure_lock_info'/>
     <var-decl name='abi_type_tenure_lock_holder' type-id='0e9ce628' mangled-name='abi_type_tenure_lock_holder' visibility='default' elf-symbol-id='abi_type_tenure_lock_holder'/>
     <var-decl name='abi_type_tenure_lock_service' type-id='fea87162' mangled-name='abi_type_tenure_lock_service' visibility='default' elf-symbol-id='abi_type_tenure_lock_service'/>
     <var-decl name='abi_type_tenure_orchestrator_opts' type-id='4fe88b8c' mangled-name='abi_type_tenure_orchestrator_opts' visibility='default' elf-symbol-id='abi_type_tenure_orchestrator_opts'/>
@@ -2861,10 +2731,8 @@
     <var-decl name='abi_type_tenure_replica_opts' type-id='8f151012' mangled-name='abi_type_tenure_replica_opts' visibility='default' elf-symbol-id='abi_type_tenure_replica_opts'/>
     <var-decl name='abi_type_tenure_replica' type-id='c5d1f99e' mangled-name='abi_type_tenure_replica' visibility='default' elf-symbol-id='abi_type_tenure_replica'/>
     <var-decl name='abi_type_tenure_location' type-id='57774e0f' mangled-name='abi_type_tenure_location' visibility='default' elf-symbol-id='abi_type_tenure_location'/>
-    <var-decl name='abi_type_tenure_route_replica' type-id='02cba46c' mangled-name='abi_type_tenure_route_replica' visibility='default' elf-symbol-id='abi_type_tenure_route_replica'/>
+    <var-decl name='abi_type_tenure_replica_peer' type-id='7eed1ddc' mangled-name='abi_type_tenure_replica_peer' visibility='default' elf-symbol-id='abi_type_tenure_replica_peer'/>
     <var-decl name='abi_type_tenure_log_position' type-id='b69aa1c3' mangled-name='abi_type_tenure_log_position' visibility='default' elf-symbol-id='abi_type_tenure_log_position'/>
-    <var-decl name='abi_type_tenure_routes' type-id='414c3045' mangled-name='abi_type_tenure_routes' visibility='default' elf-symbol-id='abi_type_tenure_routes'/>
-    <var-decl name='abi_type_tenure_route_permit' type-id='47353b28' mangled-name='abi_type_tenure_route_permit' visibility='default' elf-symbol-id='abi_type_tenure_route_permit'/>
     <var-decl name='abi_type_tenure_shard_range' type-id='b3a9cb47' mangled-name='abi_type_tenure_shard_range' visibility='default' elf-symbol-id='abi_type_tenure_shard_range'/>
     <var-decl name='abi_type_tenure_shard_copy' type-id='440225a7' mangled-name='abi_type_tenure_shard_copy' visibility='default' elf-symbol-id='abi_type_tenure_shard_copy'/>
     <var-decl name='abi_type_tenure_copy_progress' type-id='4ef0ca9b' mangled-name='abi_type_tenure_copy_progress' visibility='default' elf-symbol-id='abi_type_tenure_copy_progress'/>
@@ -2872,14 +2740,19 @@
     <var-decl name='abi_type_tenure_shard_host' type-id='131368fa' mangled-name='abi_type_tenure_shard_host' visibility='default' elf-symbol-id='abi_type_tenure_shard_host'/>
     <var-decl name='abi_type_tenure_shards_opts' type-id='6a018729' mangled-name='abi_type_tenure_shards_opts' visibility='default' elf-symbol-id='abi_type_tenure_shards_opts'/>
     <var-decl name='abi_type_tenure_shards' type-id='d5b7fee5' mangled-name='abi_type_tenure_shards' visibility='default' elf-symbol-id='abi_type_tenure_shards'/>
-    <var-decl name='abi_type_tenure_copy_permit' type-id='dbeabfdf' mangled-name='abi_type_tenure_copy_permit' visibility='default' elf-symbol-id='abi_type_tenure_copy_permit'/>
     <var-decl name='abi_type_tenure_route_range' type-id='eaac66d4' mangled-name='abi_type_tenure_route_range' visibility='default' elf-symbol-id='abi_type_tenure_route_range'/>
     <var-decl name='abi_type_tenure_route_group' type-id='876492be' mangled-name='abi_type_tenure_route_group' visibility='default' elf-symbol-id='abi_type_tenure_route_group'/>
     <var-decl name='abi_type_tenure_routing' type-id='e1adde50' mangled-name='abi_type_tenure_routing' visibility='default' elf-symbol-id='abi_type_tenure_routing'/>
     <var-decl name='abi_type_tenure_read' type-id='e790e094' mangled-name='abi_type_tenure_read' visibility='default' elf-symbol-id='abi_type_tenure_read'/>
+    <var-decl name='abi_type_tenure_statements' type-id='900c3056' mangled-name='abi_type_tenure_statements' visibility='default' elf-symbol-id='abi_type_tenure_statements'/>
     <function-type size-in-bits='64' id='9478eaeb'>
       <parameter type-id='3ff5601b'/>
       <parameter type-id='8f92235e'/>
+      <return type-id='c894953d'/>
+    </function-type>
+    <function-type size-in-bits='64' id='7dea46e4'>
+      <parameter type-id='ff86ffda'/>
+      <parameter type-id='4aafb922'/>
       <return type-id='c894953d'/>
     </function-type>
     <function-type size-in-bits='64' id='403dbc71'>
@@ -2889,20 +2762,22 @@
       <parameter type-id='3ff5601b'/>
       <return type-id='80f4b756'/>
     </function-type>
+    <function-type size-in-bits='64' id='fe200978'>
+      <return type-id='dd732755'/>
+    </function-type>
+    <function-type size-in-bits='64' id='0ec34d97'>
+      <parameter type-id='171fbad0'/>
+      <return type-id='dd732755'/>
+    </function-type>
     <function-type size-in-bits='64' id='6870396a'>
       <parameter type-id='0b2315ea'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='6870396b'>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='e7e05dc5'>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='bcb61765'>
@@ -2910,44 +2785,44 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='b3ab2826'/>
       <parameter type-id='d8e6b335'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='0a46595c'>
       <parameter type-id='bdfde822'/>
       <parameter type-id='8e6e2383'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='de5e7bd4'>
       <parameter type-id='bdfde822'/>
       <parameter type-id='353217bb'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='ce708144'>
       <parameter type-id='bdfde822'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='95f93ea8'>
       <parameter type-id='f4185f63'/>
       <parameter type-id='c034c550'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='e4c58acb'>
       <parameter type-id='f4185f63'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='a441c4b7'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='4dc59c61'>
       <parameter type-id='a678535b'/>
       <parameter type-id='d8e6b335'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='154d1374'>
@@ -2955,7 +2830,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9aad6142'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='8ea2ab5e'>
@@ -2964,47 +2839,19 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='b59d7dce'/>
       <parameter type-id='9aad6142'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='80c249a7'>
       <parameter type-id='a678535b'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='8f90259a'>
-      <parameter type-id='b0346878'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='03c861dc'>
-      <parameter type-id='b0346878'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='0e5131f4'>
-      <parameter type-id='b0346878'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='2cde6602'>
-      <parameter type-id='b0346878'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='0ff4b12c'/>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='dbac5df0'>
       <parameter type-id='c28d352a'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='98a730ca'>
@@ -3013,20 +2860,21 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='01b251f2'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='6827d028'>
-      <parameter type-id='9ffbfe38'/>
+    <function-type size-in-bits='64' id='d4938921'>
+      <parameter type-id='a991ae0f'/>
+      <parameter type-id='f5c976c3'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='d124d56d'>
       <parameter type-id='a991ae0f'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='324ec938'>
@@ -3034,83 +2882,85 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='c212963b'>
       <parameter type-id='9ffbfe38'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='66f25bea'>
+      <parameter type-id='9ffbfe38'/>
+      <parameter type-id='1b472ced'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='7173a83e'>
       <parameter type-id='9ffbfe38'/>
       <parameter type-id='f1973536'/>
       <parameter type-id='c36dc4d0'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='b2a21c09'>
       <parameter type-id='9ffbfe38'/>
       <parameter type-id='3ff5601b'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='08cbd8ee'>
       <parameter type-id='9ffbfe38'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='7e4ae9e7'>
+    <function-type size-in-bits='64' id='6f094ecc'>
       <parameter type-id='9ffbfe38'/>
-      <parameter type-id='ea3a3bac'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='b18d9881'>
-      <parameter type-id='9ffbfe38'/>
-      <parameter type-id='263f44c6'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='27492e17'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='d45357e1'>
       <parameter type-id='9ffbfe38'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='480de997'>
       <parameter type-id='9ffbfe38'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='23780bc0'>
       <parameter type-id='9ffbfe38'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='83e1a442'>
+    <function-type size-in-bits='64' id='141ab2d7'>
       <parameter type-id='a991ae0f'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='3918df13'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='5d6479ae'/>
+      <parameter type-id='9b23c9ad'/>
+      <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='5b6ff78f'>
       <parameter type-id='9ffbfe38'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='faadf62c'>
       <parameter type-id='a991ae0f'/>
       <parameter type-id='eaa32e2f'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='a5a96b35'>
@@ -3119,7 +2969,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='370da948'>
@@ -3128,33 +2978,33 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='713a56f5'/>
       <parameter type-id='47d18c86'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='226baca1'>
       <parameter type-id='16dce39c'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='9c86eb38'>
       <parameter type-id='16dce39c'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='e526b941'>
       <parameter type-id='16dce39c'/>
       <parameter type-id='5d6479ae'/>
       <parameter type-id='d8e6b335'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='95016f59'>
       <parameter type-id='de83407f'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='e8c86154'>
@@ -3162,7 +3012,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='4b688cd8'>
@@ -3172,7 +3022,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='c69515ff'>
@@ -3182,7 +3032,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='8f92235e'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='f634668c'>
@@ -3190,17 +3040,17 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='9b565a7b'>
+    <function-type size-in-bits='64' id='7d959ad4'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='b59d7dce'/>
-      <parameter type-id='70e329bd'/>
+      <parameter type-id='a9d32e16'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='36917d29'>
@@ -3210,7 +3060,7 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='ebb63525'>
@@ -3221,7 +3071,7 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='c9792a54'>
@@ -3229,7 +3079,15 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9e13ec3c'/>
       <parameter type-id='0dfd58be'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='99b518f5'>
+      <parameter type-id='62f8cf84'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='d45c1b46'/>
+      <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='f19a9297'>
@@ -3237,7 +3095,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9241b8a2'/>
       <parameter type-id='b59d7dce'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='33582412'>
@@ -3246,7 +3104,7 @@
       <parameter type-id='2aefc4f3'/>
       <parameter type-id='d6febb87'/>
       <parameter type-id='c5d1f99d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='c4851ed0'>
@@ -3254,30 +3112,31 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9da381c4'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='dc2905aa'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='5d5b4b2a'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='043defdf'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='72568f52'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='f5c976c3'/>
+      <parameter type-id='8f92235e'/>
+      <parameter type-id='9b23c9ad'/>
+      <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='72568f53'>
+      <parameter type-id='62f8cf84'/>
+      <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='91161751'>
@@ -3287,21 +3146,21 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='c894953d'/>
       <parameter type-id='66d89641'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='e8b58474'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='8f92235e'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='e8b58475'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='2d9fe1ec'>
@@ -3309,7 +3168,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='66d89641'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='91082eb1'>
@@ -3318,7 +3177,7 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='54cd204a'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='11452399'>
@@ -3328,34 +3187,48 @@
       <parameter type-id='2e64bb2d'/>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='5e01df77'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='118aea5b'/>
       <parameter type-id='b59d7dce'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='0f2a04a9'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='725602c4'/>
       <parameter type-id='deb9c590'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='3eeeed47'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='4e00b21f'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='3089adce'>
+      <parameter type-id='62f8cf84'/>
+      <parameter type-id='faf0ba0c'/>
+      <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='5a04f78f'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='7d11dc6b'/>
       <parameter type-id='f380715f'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='3ed0d628'>
+      <parameter type-id='62f8cf84'/>
+      <parameter type-id='6f166b46'/>
+      <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='27e1029f'>
@@ -3363,13 +3236,13 @@
       <parameter type-id='a42f0ae7'/>
       <parameter type-id='487aacee'/>
       <parameter type-id='d5b7fee4'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='5dfc649c'>
       <parameter type-id='de83407f'/>
       <parameter type-id='7292109c'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='9d1c3630'>
@@ -3377,58 +3250,44 @@
       <parameter type-id='3ff5601b'/>
       <parameter type-id='8f92235e'/>
       <parameter type-id='90421557'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='2432af05'>
       <parameter type-id='de83407f'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='fabbc43f'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='a478d055'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='fe3ea509'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='cd38a947'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='ae05939f'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='66d89641'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='b9053ab9'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='900c3055'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='019a9e8f'>
       <parameter type-id='de83407f'/>
       <parameter type-id='b59d7dce'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='293c5493'>
       <parameter type-id='de83407f'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='8658cd3d'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='142aa844'>
@@ -3436,7 +3295,7 @@
       <parameter type-id='2e64bb2d'/>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='cf52545f'>
@@ -3444,7 +3303,7 @@
       <parameter type-id='967331b9'/>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='4a1b8ca1'>
@@ -3452,21 +3311,21 @@
       <parameter type-id='c894953d'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='419f42d1'>
       <parameter type-id='c27b0f57'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='529ac146'>
       <parameter type-id='c27b0f57'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='c894953d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='10f321dc'>
@@ -3474,7 +3333,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='248ab3fa'>
@@ -3484,7 +3343,7 @@
       <parameter type-id='9da381c4'/>
       <parameter type-id='9da381c4'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='43707430'>
@@ -3492,7 +3351,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9da381c4'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='114dfb44'>
@@ -3500,7 +3359,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='eef858b4'>
@@ -3508,7 +3367,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='1cd2859a'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='8276a802'>
@@ -3518,13 +3377,13 @@
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='b7f9d8e6'/>
       <parameter type-id='8f92235e'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='11bbc572'>
       <parameter type-id='c27b0f57'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='97a3d1da'>
@@ -3533,7 +3392,7 @@
       <parameter type-id='8f92235e'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='761fe848'>
@@ -3542,21 +3401,21 @@
       <parameter type-id='8f92235e'/>
       <parameter type-id='e37ce48f'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='084dd09c'>
       <parameter type-id='c27b0f57'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='8f92235e'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='084dd09d'>
       <parameter type-id='c27b0f57'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='0d2c5b33'>
@@ -3564,13 +3423,13 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='3c51e27f'>
       <parameter type-id='c27b0f57'/>
       <parameter type-id='77e47ebc'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='e1fa5dce'>
@@ -3578,7 +3437,7 @@
       <parameter type-id='425ba0cd'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='5e2b5f2a'>
@@ -3586,7 +3445,7 @@
       <parameter type-id='1de7e6d7'/>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='b7f9d8e6'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='bff3a1e2'>
@@ -3594,7 +3453,7 @@
       <parameter type-id='90e6c21a'/>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='b7f9d8e6'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='baf5f583'>
@@ -3602,7 +3461,7 @@
       <parameter type-id='8f92235e'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='baf5f584'>
@@ -3610,39 +3469,39 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='eec4d768'>
       <parameter type-id='c27b0f57'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='509c09cb'>
       <parameter type-id='c27b0f57'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='cffedd91'>
       <parameter type-id='b91f6d4d'/>
       <parameter type-id='c894953d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='8df3e025'>
       <parameter type-id='b91f6d4d'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='6f441bf6'>
       <parameter type-id='b91f6d4d'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='67750cd6'>
@@ -3651,44 +3510,56 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='c890a737'>
+      <parameter type-id='b91f6d4d'/>
+      <parameter type-id='1b472ced'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='f1629869'>
+      <parameter type-id='b91f6d4d'/>
+      <parameter type-id='927511fd'/>
+      <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='7530d172'>
       <parameter type-id='b91f6d4d'/>
       <parameter type-id='4aafb922'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='a4a295e1'>
       <parameter type-id='b91f6d4d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='be591972'>
       <parameter type-id='b91f6d4d'/>
       <parameter type-id='d4d002ac'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='e6393a6f'>
-      <parameter type-id='b91f6d4d'/>
-      <parameter type-id='a7939253'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='1836e29b'>
       <parameter type-id='b91f6d4d'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='c56f1ef3'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='8c9724c7'>
       <parameter type-id='b91f6d4d'/>
+      <parameter type-id='8f92235e'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='8c9724c8'>
+      <parameter type-id='b91f6d4d'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='9f3491bc'>
@@ -3698,7 +3569,7 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='b7d31e3a'>
@@ -3706,7 +3577,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='b3d8ee7c'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='2a645690'>
@@ -3715,7 +3586,7 @@
       <parameter type-id='b3d8ee7c'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='27b347d7'>
@@ -3726,21 +3597,21 @@
       <parameter type-id='4e539785'/>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='009ce59f'>
       <parameter type-id='f3431fe4'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='ab70a428'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='a1bdbb6a'>
       <parameter type-id='f3431fe4'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='6a8c5ac9'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='95fc41e0'>
@@ -3749,7 +3620,7 @@
       <parameter type-id='6a8c5ac9'/>
       <parameter type-id='5d6479ae'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='05e31cc4'>
@@ -3757,7 +3628,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='d8e6b335'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='e408ef83'>
@@ -3765,7 +3636,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='9a0ba108'>
@@ -3775,14 +3646,14 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='09eef3cc'>
       <parameter type-id='f3431fe4'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='c6c95fc3'>
@@ -3790,7 +3661,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='29adcd75'>
@@ -3799,7 +3670,7 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='4f78c7e5'>
@@ -3808,7 +3679,7 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='4e539785'/>
       <parameter type-id='eaa32e2f'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='40a20305'>
@@ -3818,45 +3689,45 @@
       <parameter type-id='b3d8ee7c'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='a5108fbc'>
+      <parameter type-id='c9d5e909'/>
+      <parameter type-id='b34e0528'/>
+      <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='4b62d2cd'>
       <parameter type-id='c9d5e909'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='aa7c4ebb'>
-      <parameter type-id='c9d5e909'/>
-      <parameter type-id='1d340caf'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='0901c988'>
       <parameter type-id='f3431fe4'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='4b373baa'>
       <parameter type-id='c9d5e909'/>
       <parameter type-id='ae3e8ca6'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='c92afd8d'>
       <parameter type-id='f3431fe4'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='d8e6b335'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='ab3012f0'>
       <parameter type-id='f3431fe4'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='4aafb922'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='d90a0596'>
@@ -3866,21 +3737,21 @@
       <parameter type-id='b59d7dce'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='b1514dee'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='720e2873'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='c894953d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='46ee77ff'>
@@ -3888,7 +3759,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='d549582b'>
@@ -3897,14 +3768,14 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='713a56f5'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='087e96f4'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='c0773eec'>
@@ -3914,50 +3785,57 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='e8a820f5'>
+      <parameter type-id='ab04536e'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='1b472ced'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='9894fb2b'>
+      <parameter type-id='ab04536e'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='927511fe'/>
+      <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='bd727ec4'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='4aafb922'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='651bb197'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='816e5c53'>
+    <function-type size-in-bits='64' id='455a7d4f'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='c0555c96'/>
+      <parameter type-id='ff86ffda'/>
       <parameter type-id='4aafb922'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='e5a21f89'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='e790e093'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='46dfe441'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='a7939254'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='73291e0e'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='ce88d8a5'>
@@ -3965,7 +3843,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='a4298fcc'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='b2802f03'>
@@ -3975,30 +3853,36 @@
       <parameter type-id='a4298fcc'/>
       <parameter type-id='4aafb922'/>
       <parameter type-id='b69aa1c3'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='10cc4faf'>
+      <parameter type-id='ab04536e'/>
+      <parameter type-id='13964fc6'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='3e74b31b'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='3ff5601b'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='d95753c0'>
       <parameter type-id='ab04536e'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='2f30ac4a'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='a9b518ff'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='8a5d0f8f'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='885008f0'>
@@ -4006,33 +3890,33 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='7e93d956'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='8f92235e'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='7e93d957'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='f22d49d7'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='8f92235e'/>
       <parameter type-id='d4d002ad'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='71b9e808'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='cf751df7'>
@@ -4040,17 +3924,17 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='fcd5ab94'>
+    <function-type size-in-bits='64' id='c3f87231'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='dbeabfde'/>
-      <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='ff86ffda'/>
+      <parameter type-id='9b23c9ad'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='92f09fe2'>
@@ -4058,67 +3942,86 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='f36166ce'>
       <parameter type-id='679c6ad6'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='fb33a6f7'>
       <parameter type-id='679c6ad6'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='762d2738'>
       <parameter type-id='679c6ad6'/>
       <parameter type-id='3ff5601b'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='19911242'>
       <parameter type-id='679c6ad6'/>
       <parameter type-id='1fac7a27'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='57cd366f'>
       <parameter type-id='679c6ad6'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='d4e9f795'>
       <parameter type-id='679c6ad6'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='4aafb922'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='d9a51376'>
       <parameter type-id='679c6ad6'/>
       <parameter type-id='8f92235e'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='d33b1217'>
-      <parameter type-id='e268e1b2'/>
+    <function-type size-in-bits='64' id='59e20191'>
+      <parameter type-id='dd732755'/>
+      <parameter type-id='3ff5601b'/>
+      <parameter type-id='171fbad0'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='8b88eccc'>
+      <parameter type-id='dd732755'/>
+      <parameter type-id='ff86ffda'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='9231ca52'>
+      <parameter type-id='dd732755'/>
       <parameter type-id='5d6479ae'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='c9f9a9d7'>
-      <parameter type-id='e268e1b2'/>
+    <function-type size-in-bits='64' id='90854c32'>
+      <parameter type-id='dd732755'/>
       <parameter type-id='8f92235e'/>
-      <parameter type-id='d8667c1c'/>
+      <parameter type-id='ff86ffda'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='5962fdb1'>
-      <parameter type-id='e32f2cbb'/>
+    <function-type size-in-bits='64' id='ce36b345'>
+      <parameter type-id='63dae4c8'/>
+      <parameter type-id='8f92235e'/>
+      <parameter type-id='ff86ffda'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='3ea68279'>
+      <parameter type-id='63dae4c8'/>
+      <parameter type-id='8f92235e'/>
+      <parameter type-id='5d6479ae'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='7e87dafe'>
@@ -4128,12 +4031,27 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='31f499b0'>
-      <parameter type-id='d8667c1c'/>
+    <function-type size-in-bits='64' id='2dcde402'>
+      <parameter type-id='171fbad0'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='bbb152a8'>
-      <parameter type-id='c0555c96'/>
+    <function-type size-in-bits='64' id='f8106fbc'>
+      <parameter type-id='ff86ffda'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='c1af62f6'>
+      <parameter type-id='ff86ffda'/>
+      <parameter type-id='3ff5601b'/>
+      <parameter type-id='171fbad0'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='1b993392'>
+      <parameter type-id='ff86ffda'/>
+      <parameter type-id='9c313c2d'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='74a0a884'>
+      <parameter type-id='ff86ffda'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
       <return type-id='3ff5601b'/>
@@ -4143,43 +4061,14 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='91fdc467'/>
       <parameter type-id='a48c81f7'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='7542de59'>
       <parameter type-id='8f92235e'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='d789f158'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='0f32dd29'>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9ffbfe38'/>
-      <parameter type-id='031b2248'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='e0ed7a3c'>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='b91f6d4d'/>
-      <parameter type-id='5b3defba'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='d8719946'>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='5b3defba'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='a282a881'>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='13964fc6'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='baff165b'>
@@ -4187,21 +4076,21 @@
       <parameter type-id='91fdc468'/>
       <parameter type-id='77e47ebb'/>
       <parameter type-id='a48c81f8'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='dbe97921'>
       <parameter type-id='8f92235e'/>
       <parameter type-id='91fdc467'/>
       <parameter type-id='a48c81f7'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='437558d5'>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='8dbea13c'>
@@ -4216,7 +4105,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='88f6dfd0'/>
       <parameter type-id='b59d7dce'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='1c3f7df4'>
@@ -4224,7 +4113,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='e8d2f96d'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='a1624aed'>
@@ -4232,27 +4121,27 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='16b72eee'/>
       <parameter type-id='eaa32e2f'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='2116f166'>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='5b29320d'>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='68538a3a'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='476081b8'>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='5a367732'>
@@ -4260,7 +4149,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='0e9ce627'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='8bf0e64e'>
@@ -4268,7 +4157,7 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='7187df01'>
@@ -4277,7 +4166,7 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='338213a0'>
@@ -4286,53 +4175,53 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='3d19dcec'>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='679c6ad6'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='b90a8758'>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='559c554e'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='addcfbca'>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='c034c550'/>
       <parameter type-id='b59d7dce'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='7c1d8bb1'>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='9c0097d2'/>
       <parameter type-id='3ff5601b'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='8f906a7d'>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='9c0097d2'/>
       <parameter type-id='4ef0ca9a'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='8fd767d6'>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='9c0097d2'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='f325d288'>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='9c0097d2'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='cd280be8'>
@@ -4340,19 +4229,24 @@
       <parameter type-id='416c6bca'/>
       <parameter type-id='73121ece'/>
       <parameter type-id='eaa32e2f'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='cf9d3016'>
+      <parameter type-id='eaa32e2f'/>
+      <parameter type-id='5d6479ae'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='9a38d5b7'>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='8f92235e'/>
-      <parameter type-id='45eeb268'/>
+      <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='9808ffce'>
+    <function-type size-in-bits='64' id='6827bcf6'>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='8f92235e'/>
-      <parameter type-id='d8667c1c'/>
+      <parameter type-id='ff86ffda'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='9f19269b'>
@@ -4365,7 +4259,13 @@
     <function-type size-in-bits='64' id='ae2eaa42'>
       <return type-id='8f92235e'/>
     </function-type>
-    <function-type size-in-bits='64' id='ae2eaa43'>
+    <function-type size-in-bits='64' id='93976292'>
+      <parameter type-id='dd732755'/>
+      <return type-id='8f92235e'/>
+    </function-type>
+    <function-type size-in-bits='64' id='9eb53f84'>
+      <parameter type-id='dd732755'/>
+      <parameter type-id='9c313c2d'/>
       <return type-id='9c313c2d'/>
     </function-type>
     <function-type size-in-bits='64' id='32efe300'>
@@ -4382,10 +4282,6 @@
     </function-type>
     <function-type size-in-bits='64' id='cd273fac'>
       <parameter type-id='a678535b'/>
-      <return type-id='48b5725f'/>
-    </function-type>
-    <function-type size-in-bits='64' id='bada39ed'>
-      <parameter type-id='b0346878'/>
       <return type-id='48b5725f'/>
     </function-type>
     <function-type size-in-bits='64' id='ff564fc3'>
@@ -4438,17 +4334,26 @@
       <parameter type-id='679c6ad6'/>
       <return type-id='48b5725f'/>
     </function-type>
-    <function-type size-in-bits='64' id='1f2e6581'>
-      <parameter type-id='d8667c1c'/>
+    <function-type size-in-bits='64' id='d4b7325d'>
+      <parameter type-id='171fbad0'/>
       <return type-id='48b5725f'/>
     </function-type>
-    <function-type size-in-bits='64' id='44242c1b'>
-      <parameter type-id='c0555c96'/>
-      <return type-id='48b5725f'/>
-    </function-type>
-    <function-type size-in-bits='64' id='c7043293'>
-      <parameter type-id='c0555c96'/>
+    <function-type size-in-bits='64' id='2c128087'>
+      <parameter type-id='171fbad0'/>
       <parameter type-id='9c313c2d'/>
+      <return type-id='48b5725f'/>
+    </function-type>
+    <function-type size-in-bits='64' id='2d09f04f'>
+      <parameter type-id='ff86ffda'/>
+      <return type-id='48b5725f'/>
+    </function-type>
+    <function-type size-in-bits='64' id='d7242cdd'>
+      <parameter type-id='ff86ffda'/>
+      <parameter type-id='9c313c2d'/>
+      <return type-id='48b5725f'/>
+    </function-type>
+    <function-type size-in-bits='64' id='0e953409'>
+      <parameter type-id='ff86ffda'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='0ff4b12c'/>
       <parameter type-id='eaa32e2f'/>
