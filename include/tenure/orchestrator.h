@@ -437,7 +437,7 @@ typedef struct tenure_time_window {
    */
   uint16_t to_min;
   /**
-   * Days on which the window opens: bit 0 is Sunday, and 0x7f is every day.
+   * Days on which the window opens: bit 0 is Sunday, and so on. The default is every day.
    */
   uint8_t days;
 } tenure_time_window;
@@ -1307,7 +1307,7 @@ int32_t tenure_task_get_info(struct tenure_task task,
  * Returns whether the handler must stop, and why.
  *
  * @param task Task handle.
- * @param timeout_ms Maximum time to wait for a stop request, in ms. 0 does not wait.
+ * @param timeout_ms Time to sleep first, in ms. A stop request ends the sleep.
  * @param out_stop Receives a #tenure_stop_reason.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.

@@ -89,7 +89,8 @@ typedef struct tenure_permit {
 
 /**
  * One write under a permit that someone else owns. End the borrow before the permit ends or moves;
- * otherwise the verdict is uncertain. The permit's memory must outlive the borrow.
+ * otherwise the verdict is uncertain. The permit's memory must outlive the borrow, and the
+ * permit must not end, move or be bound while another thread is in a call on the borrow.
  */
 typedef struct tenure_borrow {
   /**
@@ -322,6 +323,15 @@ int32_t tenure_permit_bind(tenure_permit *permit);
 int32_t tenure_gate_borrow_bound(const tenure_gate_ref *gate,
                                  int32_t purpose,
                                  tenure_borrow *out_borrow);
+
+/**
+ * Returns the gate that has issued a borrowed permit, so that storage can reject that of another.
+ *
+ * @param borrow The borrow.
+ * @return The gate, or NULL if the borrow has ended.
+ * @note Non-blocking.
+ */
+const tenure_gate_ref *tenure_borrow_gate(tenure_borrow *borrow);
 
 /**
  * Like tenure_permit_precommit(), for a borrower.

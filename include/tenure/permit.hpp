@@ -95,8 +95,8 @@ void deliver_verdict(void* user, int32_t verdict) noexcept {
 
 }  // namespace detail
 
-/// One write under a Permit that the caller owns. It has no verdict, and must not outlive the
-/// permit. Like a Permit, it has `operator bool`, `reason()`, `reason_name()`, `epoch()` and
+/// One write under a Permit that the caller owns. It has no verdict. Like a reference, it must
+/// not outlive the Permit object that has lent it, even if that has been moved. Like a Permit, it has `operator bool`, `reason()`, `reason_name()`, `epoch()` and
 /// `precommit()`. If it is destroyed without having ended, a group's verdict is uncertain.
 class [[nodiscard]] Borrow
     : public detail::WriteGuard<tenure_borrow, tenure_borrow_precommit, tenure_borrow_leave> {
@@ -104,6 +104,8 @@ class [[nodiscard]] Borrow
   /// Creates a borrow that is rejected.
   Borrow() noexcept = default;
 
+  /// Returns the gate of the permit, or null if the borrow has ended.
+  const tenure_gate_ref* gate() noexcept { return tenure_borrow_gate(&raw_); }
   /// Ends the borrow. `offset` is the end of its write in the local log.
   void written(uint64_t offset) noexcept {
     if (end()) tenure_borrow_written(&raw_, offset);

@@ -149,8 +149,7 @@ pub extern "C" fn tenure_abi_version() -> u32 {
     guard_or(TENURE_ABI_VERSION, || TENURE_ABI_VERSION)
 }
 
-/// Fails if the caller's header and the library disagree on a value. `what` names the value: the
-/// ABI version or a memory layout.
+/// Fails if the caller's header and the library disagree on the ABI version.
 pub(crate) fn check_abi_version(header: u32) -> Result<()> {
     let library = TENURE_ABI_VERSION;
     if header == library {

@@ -13,7 +13,7 @@ use tenure::base::Result;
 use tenure::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
 
 use crate::args::{OutParameter, duration_or, given, options, reserved, sized, text};
-use crate::base::{tenure_bytes, tenure_error, tenure_pair};
+use crate::base::{tenure_bytes, tenure_pair};
 use crate::error::ErrorOut;
 use crate::guard::{guard_blocking, guard_clone, guard_free};
 use crate::lock_service::{HostLockService, LOCK_SERVICE_MIN_SIZE, tenure_lock_service};

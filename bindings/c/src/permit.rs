@@ -76,7 +76,8 @@ pub struct tenure_permit {
 }
 
 /// One write under a permit that someone else owns. End the borrow before the permit ends or moves;
-/// otherwise the verdict is uncertain. The permit's memory must outlive the borrow.
+/// otherwise the verdict is uncertain. The permit's memory must outlive the borrow, and the
+/// permit must not end, move or be bound while another thread is in a call on the borrow.
 #[repr(C)]
 pub struct tenure_borrow {
     /// See #tenure_permit.
@@ -395,6 +396,16 @@ pub unsafe extern "C" fn tenure_gate_borrow_bound(
     out_borrow: BorrowArg,
 ) -> i32 {
     out_borrow.fill(|| borrow_bound(gate.ok_or(Rejection::CLOSED)?, needs_lease(purpose)?))
+}
+
+/// Returns the gate that has issued a borrowed permit, so that storage can reject that of another.
+///
+/// @param borrow The borrow.
+/// @return The gate, or NULL if the borrow has ended.
+/// @note Non-blocking.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_borrow_gate(borrow: BorrowArg) -> GateArg {
+    borrow.with(None, |borrower| borrower.gate())
 }
 
 /// Like tenure_permit_precommit(), for a borrower.

@@ -108,7 +108,7 @@ pub struct tenure_time_window {
     pub from_min: u16,
     /// Closing minute of the day, 0 to 1439.
     pub to_min: u16,
-    /// Days on which the window opens: bit 0 is Sunday, and 0x7f is every day.
+    /// Days on which the window opens: bit 0 is Sunday, and so on. The default is every day.
     pub days: u8,
 }
 
@@ -352,7 +352,9 @@ fn choose<T, const N: usize>(name: &str, input: i32, choices: [(i32, T); N]) -> 
 }
 
 fn window_from_c(window: &tenure_time_window) -> TimeWindow {
-    TimeWindow { from_min: window.from_min, to_min: window.to_min, days: window.days }
+    const EVERY_DAY: u8 = 0x7f;
+    let days = if window.days == 0 { EVERY_DAY } else { window.days };
+    TimeWindow { from_min: window.from_min, to_min: window.to_min, days }
 }
 
 fn scope_from_c(s: &tenure_schedule) -> Result<RunScope> {

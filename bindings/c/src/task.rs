@@ -240,7 +240,7 @@ pub unsafe extern "C" fn tenure_task_get_info(
 /// Returns whether the handler must stop, and why.
 ///
 /// @param task Task handle.
-/// @param timeout_ms Maximum time to wait for a stop request, in ms. 0 does not wait.
+/// @param timeout_ms Time to sleep first, in ms. A stop request ends the sleep.
 /// @param out_stop Receives a #tenure_stop_reason.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.

@@ -67,6 +67,7 @@ class GatedDB {
     family_ids_ = ids_of(families);
     epoch_ = epoch;
     health_ = has_marker(db, Health::Damaged) ? Health::Damaged : Health::Sound;
+    has_unsynced_ = db->GetLatestSequenceNumber() != 0;
     is_open_ = true;
     return rocksdb::Status::OK();
   }
@@ -102,13 +103,16 @@ class GatedDB {
   /// one pair. In an `fsync` group, it covers only what is synced. The position is *unknown* from
   /// the time that a replicated batch has been applied in part until the next resync().
   Position position() const {
-    const std::shared_lock lock(mutex_);
-    if (!is_open_) return Position::resyncing();
-    store_marker();
-    if (health_ == Health::Damaged) return Position::unknown();
-    const uint64_t sequence = db_->GetLatestSequenceNumber();
-    sync_backlog();
-    return sequence == 0 ? Position::empty() : Position::at(epoch_, sequence);
+    for (;; sync_backlog()) {
+      const std::shared_lock lock(mutex_);
+      if (!is_open_) return Position::resyncing();
+      store_marker();
+      if (health_ == Health::Damaged) return Position::unknown();
+      const uint64_t sequence = db_->GetLatestSequenceNumber();
+      if (sequence == 0) return Position::empty();
+      if (!has_unsynced_ || !gate_.load().requires_sync()) return Position::at(epoch_, sequence);
+      if (has_failed()) return Position::unknown();
+    }
   }
 
   /// Returns the highest epoch in the database, or 0 if it has none. Never blocks.
@@ -196,6 +200,7 @@ class GatedDB {
     if (transaction->GetState() == rocksdb::Transaction::PREPARED) {
       const std::shared_lock lock(mutex_);
       if (is_open_) fail(Health::Failed);
+      if (borrow) borrow->storage_failed();
       return two_phase();
     }
     rocksdb::WriteBatch* const batch = transaction->GetWriteBatch()->GetWriteBatch();
@@ -251,14 +256,19 @@ class GatedDB {
     return status;
   }
 
-  /// Installs a full sync, unless the server no longer follows the primary that has sent it. Calls
-  /// close(), and then returns the `rocksdb::Status` of `replace()`, which replaces the database
+  /// Installs a full sync, unless the server no longer follows the primary that has sent it. Acts
+  /// as close(), and then returns the `rocksdb::Status` of `replace()`, which replaces the database
   /// and calls open(). A change of role waits for it. `epoch` is as in replicate().
   template <class F>
   rocksdb::Status resync(std::optional<uint64_t> epoch, F replace) {
+    const std::lock_guard one_at_a_time(resync_mutex_);
+    // Wait for slow reads first, so that they do not delay a change of role.
+    std::unique_lock no_readers(readers_);
     const std::lock_guard change(role_mutex_);
     if (!is_following(epoch)) return not_following();
-    close();
+    is_open_ = false;
+    no_readers.unlock();
+    wait_for_writes();
     const rocksdb::Status status = replace();
     if (!status.ok() || health_ != Health::Damaged) return status;
     // The new files are in the old directory.
@@ -449,6 +459,7 @@ class GatedDB {
     const rocksdb::DBOptions options = db->GetDBOptions();
     if (options.unordered_write) return rocksdb::Status::NotSupported("unset unordered_write");
     if (options.manual_wal_flush) return rocksdb::Status::NotSupported("unset manual_wal_flush");
+    if (options.allow_mmap_writes) return rocksdb::Status::NotSupported("unset allow_mmap_writes");
     // After such a recovery, the sequence number covers records that are missing.
     if (options.wal_recovery_mode == rocksdb::WALRecoveryMode::kSkipAnyCorruptedRecords)
       return rocksdb::Status::NotSupported("set wal_recovery_mode to kPointInTimeRecovery");
@@ -509,9 +520,10 @@ class GatedDB {
   }
   // Syncs what was written before the group's `persistence` became `fsync`.
   void sync_backlog() const {
-    if (!gate_.load().requires_sync() || has_failed()) return;
-    const std::lock_guard one_at_a_time(sync_mutex_);
-    if (has_unsynced_.exchange(false) && is_storage_failure(db_->SyncWAL())) fail(Health::Failed);
+    const std::lock_guard lock(mutex_);
+    if (!is_open_ || has_failed()) return;
+    if (!db_->SyncWAL().ok()) return fail(Health::Failed);
+    has_unsynced_ = false;
   }
 
   static uint64_t decode(const char* bytes) {
@@ -605,6 +617,11 @@ class GatedDB {
 
   rocksdb::Status write_borrowed(const Write& write, Borrow& borrow) {
     if (!borrow.precommit()) return rejected(borrow.reason_name());
+    const tenure_gate_ref* const gate = gate_.load().ref();
+    if (gate != nullptr && gate != borrow.gate()) {
+      borrow.nothing_written();
+      return bad_batch("its permit is from another gate");
+    }
     uint64_t offset = 0;
     const rocksdb::Status status = append(write, borrow.epoch(), &offset);
     // RocksDB reports a stall as `Incomplete`, which to our caller means an unknown outcome.
@@ -661,10 +678,10 @@ class GatedDB {
       write.options.disableWAL = false;
       if (write.transaction != nullptr) write.transaction->SetWriteOptions(write.options);
     }
+    if (!write.options.sync && !has_unsynced_) has_unsynced_ = true;
     const rocksdb::Status status = write.transaction != nullptr
                                        ? write.transaction->Commit()
                                        : db->Write(write.options, write.batch);
-    if (!write.options.sync && !has_unsynced_) has_unsynced_ = true;
     if (status.ok() && is_new_epoch) epoch_ = epoch;
     if (epoch != 0 && is_storage_failure(status)) fail(Health::Failed);
     // This write may have reused the sequence numbers of a concurrent one that has failed.
@@ -676,11 +693,11 @@ class GatedDB {
   // Serializes resync() and the changes of role. It is locked before `mutex_`.
   std::mutex role_mutex_;
   std::mutex replicate_mutex_;
-  // Shared during read(), and exclusive only in close().
+  std::mutex resync_mutex_;
+  // Shared during read(), and exclusive only while the database closes.
   mutable FairMutex readers_;
   // Whether the WAL may have a batch that was written without a sync.
-  mutable std::atomic<bool> has_unsynced_{true};
-  mutable std::mutex sync_mutex_;
+  mutable std::atomic<bool> has_unsynced_{false};
   mutable std::atomic<Health> health_{Health::Sound};
   std::atomic<Clock::time_point> replicated_at_{Clock::time_point::min()};
   // Shared during a write, and exclusive to change the members below. `is_open_` and

@@ -5,7 +5,7 @@ use std::ptr::NonNull;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64};
 
-use tenure::gate::PermitView;
+use tenure::gate::{GateRef, PermitView};
 
 use super::{Rejection, Written};
 
@@ -130,6 +130,10 @@ impl Borrower {
         // SAFETY: guaranteed by the host, which owns every value of this type.
         let loan = unsafe { self.loan?.as_ref() };
         (loan.id.load(Acquire) == self.id).then_some(loan)
+    }
+
+    pub(crate) fn gate(&self) -> Option<GateRef> {
+        self.loan().and(self.permit.gate())
     }
 
     pub(crate) fn precommit(&self) -> Result<(), Rejection> {
