@@ -3,7 +3,8 @@
  * @file
  * The stable C API. tenure/base.h describes its conventions.
  *
- * The headers for shards, the catalog, gossip and statements are experimental. Include them by name.
+ * The headers for shards, the catalog, gossip and statements are experimental. Include them by
+ * name.
  */
 #ifndef TENURE_H
 #define TENURE_H

@@ -14,7 +14,7 @@
 #include <vector>
 
 #include "report.h"
-#include "tenure.hpp"
+#include "tenure/catalog.hpp"
 
 namespace {
 

@@ -101,8 +101,8 @@ struct Target {
 /// Lists the targets of a schedule. See #tenure_topology_fn.
 using Topology = std::function<Result<std::vector<Target>>(std::string_view schedule)>;
 
-/// See #tenure_orchestrator_opts, from which the scalar fields are inherited. In those, zero selects
-/// the default; see #TENURE_ZERO.
+/// See #tenure_orchestrator_opts, from which the scalar fields are inherited. In those, zero
+/// selects the default; see #TENURE_ZERO.
 struct OrchestratorOptions : tenure_orchestrator_opts {
   OrchestratorOptions() : tenure_orchestrator_opts TENURE_ORCHESTRATOR_OPTS_INIT {}
   Settings labels;

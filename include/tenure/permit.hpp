@@ -96,8 +96,9 @@ void deliver_verdict(void* user, int32_t verdict) noexcept {
 }  // namespace detail
 
 /// One write under a Permit that the caller owns. It has no verdict. Like a reference, it must
-/// not outlive the Permit object that has lent it, even if that has been moved. Like a Permit, it has `operator bool`, `reason()`, `reason_name()`, `epoch()` and
-/// `precommit()`. If it is destroyed without having ended, a group's verdict is uncertain.
+/// not outlive the Permit object that has lent it, even if that has been moved. Like a Permit, it
+/// has `operator bool`, `reason()`, `reason_name()`, `epoch()` and `precommit()`. If it is
+/// destroyed without having ended, a group's verdict is uncertain.
 class [[nodiscard]] Borrow
     : public detail::WriteGuard<tenure_borrow, tenure_borrow_precommit, tenure_borrow_leave> {
  public:

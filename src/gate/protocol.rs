@@ -255,3 +255,18 @@ pub(super) fn extend<P: Platform>(window: &DeadlineWindow<P>, soft: u64, last: u
     window.last.store(last, Release);
     window.soft.store(soft, Release);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gate::cell::FAILED_READ;
+
+    #[test]
+    fn failed_clock_read_meets_no_deadline() {
+        let window: DeadlineWindow =
+            DeadlineWindow { soft: 0.into(), limit: (1 << 40).into(), last: 0.into() };
+        for deadline in [0, 1 << 40, NEVER] {
+            assert_eq!(margin_until(&window, deadline, FAILED_READ), None);
+        }
+    }
+}

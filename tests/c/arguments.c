@@ -1,7 +1,6 @@
 /* Calls every function with every kind of bad argument. Each call must return its typed error,
  * write to no output, and change no lock. */
 #include "common.h"
-#include "tenure/permit.h"
 
 static tenure_node node;
 static tenure_session session;
@@ -19,19 +18,17 @@ static struct outputs {
   char *text;
   tenure_holder *holder;
   tenure_contenders *contenders;
-  tenure_lock_info *locks;
-  tenure_grant *grants;
-  tenure_leader *leader;
-  tenure_pending_grant *pending_grant;
-  tenure_member *members;
-  tenure_peer *peers;
-  const struct tenure_gate_ref *cell;
+  const tenure_lock_info **locks;
+  const tenure_grant **grants;
+  const tenure_member **members;
+  const tenure_peer **peers;
+  const struct tenure_gate_ref *ref;
   tenure_node node;
   tenure_session session;
   tenure_gate gate;
   tenure_statements statements;
   tenure_heartbeat_reply reply;
-  tenure_gate_state state;
+  tenure_gate_status *status;
 } o, canary;
 
 /* Copies the lock table's counters from the node status. */
@@ -158,7 +155,7 @@ static tenure_bytes null_with_length, empty, too_long, huge, not_utf8, key;
         case 4: opts.flags = UINT32_MAX; break;                                       \
         case 5: opts.mode = 3; break;                                                 \
         case 6: opts.mode = -1; break;                                                \
-        case 7: opts.ttl_ms = 0; break;                                               \
+        case 7: opts.ttl_ms = TENURE_ZERO; break;                                     \
         case 8: opts.ttl_ms = 99; break;                                              \
         case 9: opts.ttl_ms = UINT64_MAX; break;                                      \
         case 10: opts.lock_delay_ms = UINT64_MAX; break;                              \
@@ -166,7 +163,9 @@ static tenure_bytes null_with_length, empty, too_long, huge, not_utf8, key;
         case 12: opts.units = 2; break;                                               \
         case 13: opts.metadata = null_with_length; break;                             \
         case 14: opts.metadata = too_long; break;                                     \
-        case 15: opts.mode = TENURE_LOCK_MODE_SEMAPHORE; opts.units = 0; break;       \
+        case 15:                                                                      \
+          opts.mode = TENURE_LOCK_MODE_SEMAPHORE, opts.units = TENURE_ZERO;           \
+          break;                                                                      \
         case 16: opts.mode = TENURE_LOCK_MODE_SEMAPHORE; opts.units = 2; break;       \
         case 17:                                                                      \
           /* a field of a newer header that is not 0 */                               \
@@ -218,8 +217,6 @@ static void settings(void) {
   REJECTED(TENURE_ERR_ABI_MISMATCH,
           tenure_node_open_with_service_abi(other, NULL, NULL, &o.node, err));
   REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_epoch_fence_open_abi(other, key, NULL, err));
-  REJECTED(TENURE_ERR_ABI_MISMATCH,
-          tenure_gate_ref_of_abi(TENURE_GATE_LAYOUT_ID + 8, gate, &o.cell, err));
   BAD_TEXT(OPEN(setting(t, text("disabled"))));
   BAD_TEXT(OPEN(setting(text("data_dir"), t)));
   REJECTED(TENURE_ERR_UNKNOWN_OPTION, OPEN(setting(text("gate.mod"), text("disabled"))));
@@ -680,8 +677,8 @@ static void gates(void) {
   BAD_TEXT(tenure_gate_open(node, t, NULL, &o.gate, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_open(node, empty, NULL, &o.gate, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_open(node, text("h"), NULL, NULL, err));
-  REJECTED(TENURE_ERR_MISUSE, tenure_gate_open(node, text("g"), NULL, &o.gate, err));
-  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_ref_of(g, &o.cell, err));
+  REJECTED(TENURE_ERR_EXISTS, tenure_gate_open(node, text("g"), NULL, &o.gate, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_ref_of(g, &o.ref, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_ref_of(gate, NULL, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_wait(g, 0, &o.number, err));
   REJECTED(TENURE_ERR_TIMEOUT, tenure_gate_wait(gate, 1, &o.number, err));
@@ -730,22 +727,19 @@ static void gates(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_hold(gate, key, 1000, null_with_length, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_hold(gate, key, 1000, too_long, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate,
-             tenure_gate_leader(g, &o.leader, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_gate_leader(gate, NULL, err));
-  BAD_HANDLE(tenure_gate, g, gate, stale_gate,
              tenure_gate_campaign(g, text("k"), 1000, empty, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_campaign(gate, empty, 1000, empty, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_campaign(gate, text("k"), 1, empty, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate,
-             tenure_gate_wait_for_grant(g, 0, &o.pending_grant, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_wait_for_grant(gate, 0, NULL, err));
-  REJECTED(TENURE_ERR_MISUSE, tenure_gate_wait_for_grant(gate, 0, &o.pending_grant, err));
+             tenure_gate_wait_for_grant(g, 0, &o.number, NULL, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_wait_for_grant(gate, 0, NULL, NULL, NULL, err));
+  REJECTED(TENURE_ERR_MISUSE, tenure_gate_wait_for_grant(gate, 0, &o.number, NULL, NULL, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_accept(g, 1, empty, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_accept(gate, 1, null_with_length, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_decline(g, 1, err));
-  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_record(g, (tenure_bytes){NULL, 0}, &o.text, &o.needed, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_record(gate, (tenure_bytes){NULL, 0}, NULL, &o.needed, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate,
+             tenure_gate_record(g, NO_BYTES, &o.text, &o.needed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_record(gate, NO_BYTES, NULL, &o.needed, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate,
              tenure_gate_record(g, text("k"), &o.text, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
@@ -760,9 +754,8 @@ static void gates(void) {
   tenure_permit shared_permit;
   CHECK(tenure_shared_gate_size(1) <= sizeof memory);
   CHECK(tenure_shared_gate_enter(memory, 0, &shared_permit) == TENURE_REASON_CLOSED);
-  CHECK(tenure_shared_gate_enter_slow_v2(NULL, 0, &shared_permit) == TENURE_REASON_CLOSED);
-  CHECK(tenure_shared_gate_enter_slow_v2(memory, 0, NULL) == TENURE_REASON_CLOSED);
-  CHECK(tenure_gate_clock_slow_v2() != 0);
+  CHECK(tenure_shared_gate_enter(NULL, 0, &shared_permit) == TENURE_REASON_CLOSED);
+  CHECK(tenure_shared_gate_enter(memory, 0, NULL) == TENURE_REASON_MISUSE);
   CHECK(tenure_shared_gate_check(memory, NULL) != TENURE_REASON_NONE);
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_share(g, memory, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_share(gate, NULL, err));
@@ -778,42 +771,19 @@ static void gates(void) {
   REJECTED(TENURE_ERR_MISUSE, tenure_gate_cancel_drain(gate, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_cancel_drain(g, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_grace(g, 0, err));
-  REJECTED(TENURE_ERR_MISUSE, tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, 0, err));
-  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_resign(g, (tenure_bytes){NULL, 0}, 0, err));
+  REJECTED(TENURE_ERR_MISUSE, tenure_gate_resign(gate, NO_BYTES, 0, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_resign(g, NO_BYTES, 0, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_gate_resign(gate, text("b"), 0, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_resign(gate, empty, 0, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_resign(gate, text(""), 0, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_resign(gate, not_utf8, 0, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_resign(gate, null_with_length, 0, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_resign(g, text("b"), 0, err));
-  BAD_HANDLE(tenure_gate, g, gate, stale_gate,
-             tenure_gate_status(g, &o.text, &o.needed, err));
-  BAD_OUTPUT(b, n, tenure_gate_status(gate, b, n, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_state_of(gate, NULL, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_status_of(g, &o.status, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_status_of(gate, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_gate_state_of(gate, (tenure_gate_state *)((char *)&o.state + 1), err));
-  o.state.struct_size = canary.state.struct_size = sizeof o.state - 1;
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_state_of(gate, &o.state, err));
-  o.state.struct_size = canary.state.struct_size = sizeof o.state;
-  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_state_of(g, &o.state, err));
+           tenure_gate_status_of(gate, (void *)((char *)&o.status + 1), err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_close(g, err));
 
-  /* The slow-path functions behind tenure/permit.h, with arguments that it never passes. */
-  tenure_permit permit;
-  memset(&permit, 0, sizeof permit);
-  CHECK(tenure_gate_enter_slow_v2(NULL, TENURE_WRITE_CLASS_CLIENT, &permit) != TENURE_REASON_NONE);
-  CHECK(tenure_gate_enter_slow_v2(NULL, TENURE_WRITE_CLASS_CLIENT, NULL) != TENURE_REASON_NONE);
-  CHECK(tenure_gate_check_slow_v2(NULL, NULL) != TENURE_REASON_NONE);
-  CHECK(tenure_gate_finish_slow_v2(NULL) == TENURE_VERDICT_UNCERTAIN);
-  CHECK(tenure_gate_finish_slow_v2(&permit) == TENURE_VERDICT_UNCERTAIN);
-  CHECK(tenure_gate_precommit_slow_v2(NULL) == TENURE_VERDICT_UNCERTAIN);
-  CHECK(tenure_gate_precommit_slow_v2(&permit) == TENURE_VERDICT_UNCERTAIN);
-  tenure_gate_leave_slow_v2(NULL);
-  tenure_gate_leave_slow_v2(&permit);
-  const struct tenure_gate_ref *cell;
-  OK(tenure_gate_ref_of(gate, &cell, err));
-  CHECK(tenure_gate_enter_slow_v2(cell, 77, &permit) != TENURE_REASON_NONE);
-  CHECK(tenure_gate_enter_slow_v2(cell, TENURE_WRITE_CLASS_CLIENT, NULL) != TENURE_REASON_NONE);
-  CHECK(tenure_gate_thread_index_v2() != 0);
   CHECK(strcmp(tenure_reason_name(TENURE_REASON_EXPIRED), "expired") == 0);
   CHECK(strcmp(tenure_reason_name(-1), "unknown") == 0 &&
         strcmp(tenure_reason_name(0), "none") == 0);

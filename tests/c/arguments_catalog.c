@@ -114,7 +114,7 @@ int main(void) {
       case 2: wrong.flags = TENURE_CATALOG_CASCADE; break;
       case 3: wrong.kind = text("Collection"); break;
       case 4: wrong.kind = not_utf8; break;
-      case 5: wrong.name = (tenure_bytes){NULL, 0}; break;
+      case 5: wrong.name = NO_BYTES; break;
       case 6: wrong.name = null_with_length; break;
       case 7: wrong.payload = too_long; break;
       case 8: wrong.parent = huge; break;

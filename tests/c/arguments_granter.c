@@ -8,7 +8,7 @@ static struct {
   uint64_t number;
   size_t needed;
   bool flag;
-  tenure_issued_lease *leases;
+  const tenure_issued_lease **leases;
 } o, canary;
 
 #define REJECTED(want, call)                   \

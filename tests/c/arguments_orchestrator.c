@@ -188,7 +188,7 @@ int main(void) {
     if (i == 2) s.halt_after_failures = 1;
     if (i == 3) s.overlap_limit = 1;
     if (i == 4) s.misfire = 9;
-    if (i == 5) s.lost_retries = -2;
+    if (i == 5) s.lease_ms = TENURE_ZERO;
     if (i == 6) s.attributes = twice, s.attribute_count = 2;
     if (i == 7) s.task_count = SIZE_MAX;
     if (i == 8) spec.struct_size = 0;

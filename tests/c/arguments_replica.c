@@ -6,7 +6,7 @@ static struct {
   tenure_replica replica;
   const tenure_gate_ref *gate;
   tenure_location *primary;
-  tenure_replica_peer *peers;
+  const tenure_replica_peer **peers;
   int32_t role;
   char *text;
   size_t length;
@@ -21,31 +21,6 @@ static struct {
 #define OPEN(n, group, host, opts) tenure_replica_open(n, group, host, opts, &o.replica, err)
 
 static void count_free(void *user) { ++*(int *)user; }
-
-static void count_uncertain(void *user, int32_t verdict) {
-  CHECK(verdict == TENURE_VERDICT_UNCERTAIN);
-  ++*(int *)user;
-}
-
-/* A zeroed gate rejects writes, and a rejected or missing permit is uncertain. */
-static void check_invalid_permits(void) {
-  const const tenure_gate_ref *none = {0};
-  tenure_permit permit;
-  int calls = 0;
-  memset(&permit, 0x5a, sizeof permit);
-  CHECK(tenure_gate_check(none, NULL) == TENURE_REASON_CLOSED);
-  CHECK(tenure_gate_enter(none, &permit) == TENURE_REASON_CLOSED);
-  CHECK(!tenure_group_may_commit(&permit));
-  CHECK(tenure_permit_finish_at(&permit, 1, TENURE_FOREVER) == TENURE_VERDICT_UNCERTAIN);
-  CHECK(tenure_group_finish_at_slow_v2(NULL, 1, TENURE_FOREVER) == TENURE_VERDICT_UNCERTAIN);
-  tenure_group_finish_at_async(&permit, 1, 0, NULL, NULL);
-  tenure_group_finish_at_async(&permit, 1, 0, count_uncertain, &calls);
-  tenure_group_finish_at_async_slow_v2(NULL, 1, 0, count_uncertain, &calls);
-  CHECK(calls == 2);
-  tenure_permit_leave(&permit);
-  tenure_permit_storage_failed(&permit);
-  tenure_group_storage_failed_slow_v2(NULL);
-}
 
 int main(void) {
   const tenure_bytes db = text("db"), bad[] = {{NULL, 5}, {"x", SIZE_MAX}, {"\xff\xfe", 2}};
@@ -72,21 +47,21 @@ int main(void) {
   for (int i = 0; i < 4; i++) {
     tenure_replica_opts opts = TENURE_REPLICA_OPTS_INIT;
     if (i == 0) opts.struct_size = 8;
-    if (i == 1) opts = (tenure_replica_opts){.struct_size = sizeof opts}; /* Not priority 0. */
+    if (i == 1) opts.label_count = 1;
     if (i == 2) opts.unreachable_ms = UINT64_MAX;
-    if (i == 3) opts.callback_timeout_ms = 0;
+    if (i == 3) opts.callback_timeout_ms = TENURE_ZERO;
     INVALID(OPEN(node, db, &host, &opts));
   }
   INVALID(OPEN(node, db, NULL, NULL));
   INVALID(OPEN(node, NO_BYTES, &host, NULL));
   INVALID(tenure_replica_open(node, db, &host, NULL, NULL, err));
   OK(tenure_replica_open(node, db, &host, NULL, &r, err));
-  REJECTED(TENURE_ERR_MISUSE, OPEN(node, db, &host, NULL));
+  REJECTED(TENURE_ERR_EXISTS, OPEN(node, db, &host, NULL));
 
   /* A replica of another group needs the same node-wide options. */
   tenure_replica second;
   tenure_replica_opts different = TENURE_REPLICA_OPTS_INIT;
-  different.callback_timeout_ms++;
+  different.callback_timeout_ms = 20000;
   const tenure_replica_host second_host = idle_host();
   INVALID(OPEN(node, text("second"), &second_host, &different));
   OK(tenure_replica_open(node, text("second"), &second_host, NULL, &second, err));
@@ -113,7 +88,6 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_close(g, 0, err));
     tenure_replica_free(g);
   }
-  check_invalid_permits();
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
     INVALID(OPEN(node, bad[i], &host, NULL));
     INVALID(tenure_replica_report_unhealthy(r, bad[i], err));
@@ -123,7 +97,6 @@ int main(void) {
   INVALID(tenure_replica_role_of(r, NULL, err));
   INVALID(tenure_replica_peers(r, NULL, &o.length, err));
   INVALID(tenure_replica_peers(r, &o.peers, NULL, err));
-  REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_replica_gate_abi(0, r, &o.gate, err));
   INVALID(tenure_replica_gate(r, NULL, err));
   INVALID(tenure_replica_primary(r, NULL, err));
   INVALID(tenure_replica_status(r, NULL, &o.length, err));

@@ -11,11 +11,10 @@ static struct {
   size_t needed;
   int32_t decision;
   char *text;
-  tenure_replica_peer *peers;
+  const tenure_replica_peer **peers;
   tenure_location *location;
   tenure_routing *routing;
   tenure_permit permit;
-  tenure_copy_permit copy;
 } o, canary;
 
 #define REJECTED(want, call)                   \
@@ -40,20 +39,11 @@ static void never_freed(void *user) {
 
 static void check_copy_permit(void) {
   tenure_shards s;
-  tenure_copy_permit copy;
+  tenure_permit copy;
   const tenure_node node = open_migrating_node(&s, &copy);
-  char *group;
-  OK(tenure_copy_permit_group(copy, &group, NULL, err));
-  CHECK(strcmp(group, "2") == 0);
-  tenure_free(group);
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_copy_permit_group(copy, NULL, NULL, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-           tenure_copy_permit_finish_at_async(copy, 0, 0, NULL, NULL, err));
-  OK(tenure_copy_permit_finish_at(copy, 0, wait_limit_ms(), err));
-  REJECTED(TENURE_ERR_MISUSE, tenure_copy_permit_finish_at(copy, 0, 0, err));
-  REJECTED(TENURE_ERR_MISUSE, tenure_copy_permit_storage_failed(copy, err));
-  REJECTED(TENURE_ERR_MISUSE, tenure_copy_permit_group(copy, &o.text, NULL, err));
-  tenure_copy_permit_free(copy);
+  /* A batch always has an offset. */
+  tenure_permit_nothing_written(&copy);
+  CHECK(tenure_permit_finish(&copy, wait_limit_ms()) == TENURE_VERDICT_UNCERTAIN);
   tenure_shards_free(s);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);
@@ -80,7 +70,6 @@ int main(void) {
       0, UINT64_MAX, s.id ^ 1, s.id ^ (UINT64_C(1) << 24), s.id ^ (UINT64_C(1) << 32), node.id};
   for (size_t i = 0; i < sizeof ids / sizeof ids[0]; i++) {
     const tenure_shards g = {ids[i]};
-    const tenure_copy_permit c = {ids[i]};
     const tenure_node n = {ids[i] == node.id ? s.id : ids[i]};
     REJECTED(TENURE_ERR_BAD_HANDLE, OPEN(n, NULL, NULL));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_close(g, 0, err));
@@ -110,13 +99,10 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait_routing(g, 0, 0, &o.id, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_report_unhealthy(g, text("full"), err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_report_healthy(g, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_set_persistence(g, text("none"), err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_report_link(g, g1, true, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_confirmed(g, g1, 1, start, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_enter_copy(g, 1, 1, 0, &o.copy, &o.id, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_copy_permit_storage_failed(c, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_copy_permit_group(c, &o.text, NULL, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_copy_permit_finish_at(c, 1, 0, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_copy_permit_finish_at_async(c, 1, 0, NULL, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_enter_copy(g, 1, 1, 0, &o.permit, &o.text, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_begin_read(g, text("strong"), &o.read, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, MAY_READ(g, &o.decision));
     REJECTED(TENURE_ERR_BAD_HANDLE, READ_REQUEST(g, text("a")));
@@ -124,7 +110,6 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_read_index_receive(g, empty, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_closed_time(g, text("g1"), &o.id, err));
     tenure_shards_free(g);
-    tenure_copy_permit_free(c);
   }
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
     tenure_shards_opts opts = TENURE_SHARDS_OPTS_INIT;
@@ -153,12 +138,13 @@ int main(void) {
   for (int i = 0; i < 5; i++) {
     tenure_shards_opts opts = TENURE_SHARDS_OPTS_INIT;
     if (i == 0) opts.struct_size = 8;
-    if (i == 1) opts.callback_timeout_ms = 0;
-    if (i == 2) opts.copies = 0;
+    if (i == 1) opts.callback_timeout_ms = TENURE_ZERO;
+    if (i == 2) opts.copies = TENURE_ZERO;
     if (i == 3) opts.reserved0 = 1;
-    if (i == 4) opts = (tenure_shards_opts){.struct_size = sizeof opts}; /* Not priority 0. */
+    if (i == 4) opts.label_count = 1;
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, NULL, &opts));
   }
+  REJECTED(TENURE_ERR_TIMEOUT, tenure_shards_wait_routing(s, UINT64_MAX, 1, &o.id, err));
   INVALID(MIGRATE(empty, g1, NULL));
   INVALID(MIGRATE(text("4-3"), g1, NULL));
   INVALID(MIGRATE(text("0"), g1, (uint64_t *)((char *)&o.id + 1)));
@@ -168,8 +154,6 @@ int main(void) {
   INVALID(tenure_shards_role_of(s, g1, NULL, err));
   INVALID(tenure_shards_peers(s, g1, NULL, &o.needed, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_shards_define(s, 17, err));
-  REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_shards_routes_abi(0, s, &o.routes, err));
-  REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_shards_gate_abi(0, s, text("g1"), &o.gate, err));
   tenure_shard_host host = TENURE_SHARD_HOST_INIT;
   host.free = never_freed;
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, &host, NULL));
@@ -198,8 +182,8 @@ int main(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_routing_version(s, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_enter_all(s, g1, NULL, &o.decision, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_enter_all(s, g1, &o.permit, NULL, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_enter_copy(s, 99, 1, 0, NULL, &o.id, err));
-  REJECTED(TENURE_ERR_AGAIN, tenure_shards_enter_copy(s, 99, 1, 0, &o.copy, &o.id, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_enter_copy(s, 99, 1, 0, NULL, &o.text, err));
+  REJECTED(TENURE_ERR_AGAIN, tenure_shards_enter_copy(s, 99, 1, 0, &o.permit, &o.text, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, text("session"), &o.read, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, text("strong"), NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, MAY_READ(s, NULL));

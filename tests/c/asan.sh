@@ -44,18 +44,19 @@ fi
 with_directory="fence arguments_fence panics_fence"
 for name in arguments verbs gates panics granter arguments_granter panics_granter orchestrator \
   arguments_groups panics_groups arguments_replica panics_replica arguments_shards panics_shards \
-  orchestrator_host arguments_orchestrator panics_orchestrator process fuzz $with_directory; do
+  orchestrator_host arguments_orchestrator panics_orchestrator process fuzz arguments_permit \
+  $with_directory; do
   cc -std=c11 $flags "$root/tests/c/$name.c" $library -o "$out/$name" $system
 done
-for name in wrapper lock maintenance orchestrator; do
+for name in wrapper lock permits maintenance orchestrator; do
   [ $name = orchestrator ] && as=orchestrator_cpp || as=$name
   c++ -std=c++17 $flags "$root/tests/cpp/$name.cpp" $library -o "$out/$as" $system
 done
 c++ -std=c++17 $flags "$root/tests/cpp/gated_db.cpp" $library -o "$out/gated_db" -lrocksdb $system
 for name in arguments verbs gates panics granter arguments_granter panics_granter orchestrator \
   arguments_groups panics_groups arguments_replica panics_replica arguments_shards panics_shards \
-  orchestrator_host arguments_orchestrator panics_orchestrator orchestrator_cpp maintenance lock; \
-  do
+  orchestrator_host arguments_orchestrator panics_orchestrator orchestrator_cpp maintenance lock \
+  permits arguments_permit; do
   check $name
 done
 for name in $with_directory wrapper gated_db; do

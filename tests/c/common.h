@@ -13,6 +13,10 @@
 
 #include "check.h"
 #include "tenure.h"
+#include "tenure/catalog.h"
+#include "tenure/gossip.h"
+#include "tenure/shards.h"
+#include "tenure/statements.h"
 
 #define CHECK_STATUS(want, call)                                                            \
   do {                                                                                      \
@@ -44,6 +48,13 @@ static inline bool equals(tenure_bytes b, const char *s) {
 
 /* Frees the previous result in a variable, and returns its address for the next one. */
 #define fresh(result) (tenure_free(*(result)), *(result) = NULL, (result))
+
+/* Returns a gate's status, which is valid until the next call. */
+static inline const tenure_gate_status *status_of(tenure_gate gate) {
+  static tenure_gate_status *status;
+  OK(tenure_gate_status_of(gate, fresh(&status), err));
+  return status;
+}
 
 /* Returns node options that apply these `name = value` lines. They are valid until the next call.
  */
@@ -83,7 +94,7 @@ static inline void put_singleton(tenure_orchestrator x, const char *id, const ch
 static inline tenure_orchestrator open_orchestrator(tenure_node node) {
   tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
   tenure_orchestrator x;
-  opts.ramp_up_ms = 0;
+  opts.ramp_up_ms = TENURE_ZERO;
   OK(tenure_orchestrator_open(node, &opts, &x, err));
   return x;
 }

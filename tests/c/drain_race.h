@@ -5,9 +5,8 @@
 #include <pthread.h>
 
 #include "common.h"
-#include "tenure/permit.h"
 
-static const tenure_gate_ref *cell;
+static const tenure_gate_ref *ref;
 static uint64_t written;
 static int stop, drained, late;
 
@@ -15,7 +14,7 @@ static void *writer(void *unused) {
   (void)unused;
   while (!__atomic_load_n(&stop, __ATOMIC_SEQ_CST)) {
     tenure_permit permit;
-    if (tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE) continue;
+    if (tenure_gate_enter(ref, &permit) != TENURE_REASON_NONE) continue;
     /* The writer holds a permit here, so the drain cannot have returned. */
     if (__atomic_load_n(&drained, __ATOMIC_SEQ_CST)) __atomic_store_n(&late, 1, __ATOMIC_SEQ_CST);
     __atomic_fetch_add(&written, 1, __ATOMIC_RELAXED);
@@ -27,7 +26,7 @@ static void *writer(void *unused) {
 
 /* Opens and drains the gate once per epoch, and fails if a write overlaps a completed drain. */
 static void race_writers_with_drains(tenure_gate gate, uint64_t epochs) {
-  OK(tenure_gate_ref_of(gate, &cell, err));
+  OK(tenure_gate_ref_of(gate, &ref, err));
   pthread_t threads[3];
   for (size_t i = 0; i < 3; i++) CHECK(pthread_create(&threads[i], NULL, writer, NULL) == 0);
   for (uint64_t epoch = 1; epoch <= epochs; epoch++) {

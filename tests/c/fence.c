@@ -46,7 +46,7 @@ int main(int argc, char **argv) {
 
   CHECK_STATUS(TENURE_ERR_DATA_LOST, tenure_epoch_fence_open(text(path), &fence, err));
   OK(tenure_epoch_fence_create(text(path), err));
-  CHECK_STATUS(TENURE_ERR_MISUSE, tenure_epoch_fence_create(text(path), err));
+  CHECK_STATUS(TENURE_ERR_EXISTS, tenure_epoch_fence_create(text(path), err));
   OK(tenure_epoch_fence_open(text(path), &fence, err));
   CHECK_STATUS(TENURE_ERR_DATA_LOCKED, tenure_epoch_fence_open(text(path), &again, err));
 

@@ -84,7 +84,7 @@ static int32_t call_replica(source *s, tenure_node n, tenure_bytes name, tenure_
     case 2: status = tenure_replica_primary(r, &primary, e); break;
     case 3: status = tenure_replica_confirmed(r, next(s) % 3, position, e); break;
     case 4: tenure_permit_finish_at(&permit, 1, next(s) % 3); break;
-    case 5: tenure_group_finish_at_async(&permit, 1, 0, on_verdict, NULL); break;
+    case 5: tenure_permit_finish_async(&permit, 0, on_verdict, NULL); break;
     case 6: status = tenure_replica_close(r, next(s) % 3, e); break;
     case 7: tenure_replica_free(r); break;
     case 8: status = tenure_replica_report_unhealthy(r, name, e); break;
@@ -104,8 +104,8 @@ static void call(source *s) {
   tenure_node_opts node_opts = TENURE_NODE_OPTS_INIT;
   tenure_gate_opts gate_opts = TENURE_GATE_OPTS_INIT;
   tenure_holder *holder = NULL;
-  tenure_lock_info *locks = NULL;
-  tenure_leader *leader = NULL;
+  const tenure_lock_info **locks = NULL;
+  tenure_gate_status *gate_status = NULL;
   tenure_contenders *contenders = NULL;
   const tenure_node n = {some_handle(s)};
   const tenure_session ses = {some_handle(s)};
@@ -113,7 +113,7 @@ static void call(source *s) {
   tenure_lock_opts opts = TENURE_LOCK_OPTS_INIT;
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
-  const struct tenure_gate_ref *cell = NULL;
+  const struct tenure_gate_ref *ref = NULL;
   uint64_t number = 0, tokens[2];
   size_t needed;
   bool flag;
@@ -129,7 +129,7 @@ static void call(source *s) {
   h.epoch = next(s) % 50, h.ttl_ms = next(s) % 3000;
   switch (next(s) % 44) {
     case 0: status = tenure_gate_wait(g, next(s) % 3, &number, &e); break;
-    case 1: status = tenure_gate_leader(g, &leader, &e); break;
+    case 1: status = tenure_gate_status_of(g, &gate_status, &e); break;
     case 2: status = tenure_session_contenders(ses, key, &contenders, &e); break;
     case 3: status = tenure_session_holder_local(ses, key, &holder, NULL, NULL, &e); break;
     case 4: status = tenure_gate_ping_watchdog(g, &e); break;
@@ -199,9 +199,9 @@ static void call(source *s) {
       break;
     }
     case 37: {
-      status = tenure_gate_ref_of(g, &cell, &e);
+      status = tenure_gate_ref_of(g, &ref, &e);
       tenure_permit p;
-      if (status == TENURE_OK && tenure_gate_enter(cell, &p) == TENURE_REASON_NONE)
+      if (status == TENURE_OK && tenure_gate_enter(ref, &p) == TENURE_REASON_NONE)
         tenure_permit_finish(&p, 0);
       break;
     }
@@ -213,11 +213,11 @@ static void call(source *s) {
     case 40: status = tenure_gate_hold(g, key, 300, NO_BYTES, &e); break;
     case 41:
       status = next(s) % 2 ? tenure_gate_drain(g, next(s) % 3, &e)
-                           : tenure_gate_resign(g, (tenure_bytes){NULL, 0}, next(s) % 3, &e);
+                           : tenure_gate_resign(g, NO_BYTES, next(s) % 3, &e);
       break;
     case 42:
       status = next(s) % 2 ? tenure_gate_set_mode(g, TENURE_GATE_MODE_LOG_ONLY, &e)
-                           : tenure_gate_status(g, &text_out, &needed, &e);
+                           : tenure_gate_record(g, NO_BYTES, &text_out, &needed, &e);
       break;
     case 43:
       if (next(s) % 2) {
@@ -230,7 +230,7 @@ static void call(source *s) {
   tenure_free(text_out);
   tenure_free(holder);
   tenure_free(locks);
-  tenure_free(leader);
+  tenure_free(gate_status);
   tenure_free(contenders);
   CHECK(strcmp(tenure_status_name(status), "TENURE_?") != 0);
   if (status == TENURE_ERR_PANIC || status == TENURE_ERR_INTERNAL ||

@@ -24,11 +24,8 @@ int main(void) {
 
   tenure_node node = open_node(NULL);
   tenure_gate gate;
-  static char *json;
-  size_t needed;
   OK(tenure_gate_open(node, text("master"), NULL, &gate, err));
-  OK(tenure_gate_status(gate, fresh(&json), &needed, err));
-  CHECK(strstr(json, "\"barrier\":\"fence\"") != NULL);
+  CHECK(strstr(status_of(gate)->json.ptr, "\"barrier\":\"fence\"") != NULL);
 
   race_writers_with_drains(gate, 50);
   tenure_gate_free(gate);

@@ -1,9 +1,8 @@
-/* Gates through the C API: opened by heartbeats or by holding a lease, and checked with the inline
- * header. Usage: gates [DIRECTORY]; with a directory, the node is durable. */
+/* Gates through the C API: opened by heartbeats or by holding a lease.
+ * Usage: gates [DIRECTORY]; with a directory, the node is durable. */
 #include <unistd.h>
 
 #include "common.h"
-#include "tenure/permit.h"
 
 static tenure_heartbeat_reply send_heartbeat(tenure_gate gate, uint64_t epoch, uint64_t ttl_ms,
                                    uint64_t nonce) {
@@ -18,27 +17,27 @@ static tenure_heartbeat_reply send_heartbeat(tenure_gate gate, uint64_t epoch, u
 
 static void heartbeats(tenure_node node) {
   tenure_gate gate;
-  const tenure_gate_ref *cell;
+  const tenure_gate_ref *ref;
   tenure_permit p;
   uint64_t nonce, epoch = 0;
   OK(tenure_gate_open(node, text("pushed"), NULL, &gate, err));
-  OK(tenure_gate_ref_of(gate, &cell, err));
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NEVER_GRANTED);
-  CHECK(tenure_gate_check(cell, &epoch) == TENURE_REASON_NEVER_GRANTED);
+  OK(tenure_gate_ref_of(gate, &ref, err));
+  CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NEVER_GRANTED);
+  CHECK(tenure_gate_check(ref, &epoch) == TENURE_REASON_NEVER_GRANTED);
 
   tenure_heartbeat_reply r = send_heartbeat(gate, 7, 60000, 0);
   CHECK(!r.accepted && r.rejection == TENURE_HEARTBEAT_REJECTION_NO_NONCE);
-  CHECK(tenure_gate_enter(cell, &p) != TENURE_REASON_NONE);
+  CHECK(tenure_gate_enter(ref, &p) != TENURE_REASON_NONE);
   OK(tenure_gate_next_nonce(gate, &nonce, err));
   r = send_heartbeat(gate, 7, 60000, nonce);
   CHECK(r.accepted && r.epoch == 7 && r.remaining_ms > 0 && r.remaining_ms <= 60000 &&
         r.rejection == TENURE_HEARTBEAT_REJECTION_NONE);
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE && p.epoch == 7);
-  CHECK(tenure_permit_precommit(&p) == TENURE_VERDICT_HELD);
+  CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE && p.epoch == 7);
+  CHECK(tenure_permit_precommit(&p) == TENURE_REASON_NONE);
   CHECK(tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
   CHECK(tenure_permit_finish(&p, 0) == TENURE_VERDICT_UNCERTAIN);
-  CHECK(tenure_gate_check(cell, &epoch) == TENURE_REASON_NONE && epoch == 7);
-  CHECK(tenure_gate_check_epoch(cell, 7) == 0 && tenure_gate_check_epoch(cell, 6) == 7);
+  CHECK(tenure_gate_check(ref, &epoch) == TENURE_REASON_NONE && epoch == 7);
+  CHECK(tenure_gate_check_epoch(ref, 7) == 0 && tenure_gate_check_epoch(ref, 6) == 7);
 
   /* A heartbeat with an older epoch is fenced. */
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
@@ -47,50 +46,46 @@ static void heartbeats(tenure_node node) {
   CHECK(tenure_gate_heartbeat(gate, &h, &r, &e) == TENURE_ERR_FENCED && e.token == 7);
 
   /* Another node's higher epoch closes the gate during a write. */
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE);
+  CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE);
   OK(tenure_gate_observe(gate, 8, text("other"), err));
   CHECK(tenure_permit_finish(&p, 0) == TENURE_VERDICT_UNCERTAIN);
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_SUPERSEDED);
+  CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_SUPERSEDED);
 
   /* The mode can change at run time. */
   OK(tenure_gate_set_mode(gate, TENURE_GATE_MODE_LOG_ONLY, err));
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE && p.epoch == 0 &&
+  CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE && p.epoch == 0 &&
         tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
-  CHECK(tenure_gate_check(cell, &epoch) == TENURE_REASON_NONE && epoch == 0);
+  CHECK(tenure_gate_check(ref, &epoch) == TENURE_REASON_NONE && epoch == 0);
   OK(tenure_gate_set_mode(gate, TENURE_GATE_MODE_DISABLED, err));
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE && p.epoch == 0 &&
+  CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE && p.epoch == 0 &&
         tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
-  CHECK(tenure_gate_check(cell, &epoch) == TENURE_REASON_NONE && epoch == 0);
+  CHECK(tenure_gate_check(ref, &epoch) == TENURE_REASON_NONE && epoch == 0);
   OK(tenure_gate_set_mode(gate, TENURE_GATE_MODE_BLOCK_WRITE, err));
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_SUPERSEDED);
+  CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_SUPERSEDED);
   OK(tenure_gate_reset(gate, err));
-  CHECK(tenure_gate_enter(cell, &p) != TENURE_REASON_NONE);
+  CHECK(tenure_gate_enter(ref, &p) != TENURE_REASON_NONE);
 
-  static char *json;
-  size_t needed;
-  OK(tenure_gate_status(gate, fresh(&json), &needed, err));
-  CHECK(strstr(json, "\"name\":\"pushed\"") && strstr(json, "\"uncertain\""));
-  tenure_gate_state state = TENURE_GATE_STATE_INIT;
-  OK(tenure_gate_state_of(gate, &state, err));
+  const tenure_gate_status state = *status_of(gate);
+  CHECK(strstr(state.json.ptr, "\"name\":\"pushed\"") && strstr(state.json.ptr, "\"uncertain\""));
   CHECK(state.phase == TENURE_GATE_PHASE_CLOSED && state.mode == TENURE_GATE_MODE_BLOCK_WRITE &&
         state.reason == TENURE_REASON_NEVER_GRANTED);
-  CHECK(state.struct_size == sizeof state && state.epoch_seen == 8 && state.grants == 1 &&
+  CHECK(state.epoch_seen == 8 && state.grants == 1 &&
         state.remaining_ms == 0 && state.passed != 0);
   OK(tenure_gate_close(gate, err));
   OK(tenure_gate_close(gate, err));
   tenure_gate_free(gate);
-  /* The cell outlives its gate and then reports "closed". */
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_CLOSED);
+  /* The reference outlives its gate and then reports "closed". */
+  CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_CLOSED);
 }
 
 static void held_lease(tenure_node node) {
   tenure_gate gate;
-  const tenure_gate_ref *cell;
+  const tenure_gate_ref *ref;
   tenure_permit p;
   uint64_t epoch = 0;
   OK(tenure_gate_open(node, text("held"), NULL, &gate, err));
-  OK(tenure_gate_ref_of(gate, &cell, err));
-  CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, 10, err));
+  OK(tenure_gate_ref_of(gate, &ref, err));
+  CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_resign(gate, NO_BYTES, 10, err));
   CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_cancel_drain(gate, err));
   OK(tenure_gate_hold(gate, text("lease"), 60000, NO_BYTES, err));
   CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_hold(gate, text("lease"), 60000, NO_BYTES, err));
@@ -100,17 +95,17 @@ static void held_lease(tenure_node node) {
   CHECK(holder->token == epoch && equals(holder->node, "gates"));
 
   /* A drain waits for writes in flight, and can be cancelled. */
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE);
+  CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE);
   CHECK_STATUS(TENURE_ERR_TIMEOUT, tenure_gate_drain(gate, 20, err));
   tenure_permit late;
-  CHECK(tenure_gate_enter(cell, &late) == TENURE_REASON_DRAINING);
+  CHECK(tenure_gate_enter(ref, &late) == TENURE_REASON_DRAINING);
   OK(tenure_gate_cancel_drain(gate, err));
-  WAIT_UNTIL(tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
+  WAIT_UNTIL(tenure_gate_check(ref, NULL) == TENURE_REASON_NONE);
   CHECK(tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
   CHECK_STATUS(TENURE_ERR_UNAVAILABLE, tenure_gate_resign(gate, text("nobody"), 60000, err));
-  CHECK(tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
-  OK(tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, 60000, err));
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_DRAINING);
+  CHECK(tenure_gate_check(ref, NULL) == TENURE_REASON_NONE);
+  OK(tenure_gate_resign(gate, NO_BYTES, 60000, err));
+  CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_DRAINING);
   OK(tenure_session_holder(session_of(node), text("lease"), fresh(&holder), err));
   CHECK(holder == NULL);
   tenure_gate_free(gate);
@@ -119,16 +114,14 @@ static void held_lease(tenure_node node) {
 /* If `held`, returns whether the lease holder advertises `address`. Otherwise returns whether the
  * lease has no holder. */
 static int holder_is(tenure_gate gate, const char *address, int held) {
-  static tenure_leader *leader;
-  OK(tenure_gate_leader(gate, fresh(&leader), err));
-  return leader == NULL ? !held : held && equals(leader->value, address);
+  const tenure_gate_status *status = status_of(gate);
+  return status->leader_epoch == 0 ? !held : held && equals(status->leader_metadata, address);
 }
 
 static void standby(tenure_node node) {
   tenure_gate gate;
   tenure_session other;
   uint64_t token;
-  static char *json;
   tenure_lock_opts options = TENURE_LOCK_OPTS_INIT;
   options.metadata = text("10.0.0.1:6379");
   OK(tenure_session_open(node, text("incumbent"), 60000, &other, err));
@@ -137,11 +130,10 @@ static void standby(tenure_node node) {
   CHECK(holder_is(gate, "", 0));
   OK(tenure_gate_hold(gate, text("shard"), 60000, text("10.0.0.2:6379"), err));
   WAIT_UNTIL(holder_is(gate, "10.0.0.1:6379", 1));
-  OK(tenure_gate_status(gate, fresh(&json), NULL, err));
-  CHECK(strstr(json, "\"holder_hint\":\"incumbent\""));
+  CHECK(strstr(status_of(gate)->json.ptr, "\"holder_hint\":\"incumbent\""));
   OK(tenure_session_release(other, text("shard"), token, err));
   WAIT_UNTIL(holder_is(gate, "10.0.0.2:6379", 1));
-  OK(tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, 60000, err));
+  OK(tenure_gate_resign(gate, NO_BYTES, 60000, err));
   WAIT_UNTIL(holder_is(gate, "", 0));
   tenure_session_free(other);
   tenure_gate_free(gate);
@@ -153,7 +145,7 @@ static void closed_while_campaigning(void) {
   tenure_session other;
   tenure_gate gate;
   uint64_t token;
-  static tenure_lock_info *locks;
+  static const tenure_lock_info **locks;
   size_t count;
   OK(tenure_session_open(node, text("incumbent"), 60000, &other, err));
   OK(tenure_session_try_acquire(other, text("taken"), NULL, &token, err));
@@ -161,7 +153,7 @@ static void closed_while_campaigning(void) {
   OK(tenure_gate_hold(gate, text("taken"), 60000, NO_BYTES, err));
   WAIT_UNTIL(tenure_node_locks(node, text("taken"), text(""), 10, fresh(&locks), &count, NULL) ==
                  TENURE_OK &&
-             count == 1 && locks->holders->waiters == 1);
+             count == 1 && locks[0]->holders[0]->waiters == 1);
   alarm(100);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   alarm(0);
@@ -172,14 +164,14 @@ static void closed_while_campaigning(void) {
 
 static void record_rejects_hold(void) {
   const tenure_node node = open_node(NULL);
-  tenure_pending_grant *grant;
+  uint64_t epoch;
   tenure_gate gate;
   OK(tenure_gate_open(node, text("writes"), NULL, &gate, err));
   OK(tenure_gate_campaign(gate, text("lease"), 60000, NO_BYTES, err));
-  OK(tenure_gate_wait_for_grant(gate, wait_limit_ms(), &grant, err));
-  OK(tenure_gate_accept(gate, grant->epoch, text("timeline 1"), err));
-  tenure_free(grant);
-  OK(tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, wait_limit_ms(), err));
+  OK(tenure_gate_wait_for_grant(gate, wait_limit_ms(), &epoch, NULL, NULL, err));
+  OK(tenure_gate_accept(gate, epoch, text("timeline 1"), err));
+  CHECK_STATUS(TENURE_ERR_TIMEOUT, tenure_gate_wait_for_grant(gate, 1, &epoch, NULL, NULL, err));
+  OK(tenure_gate_resign(gate, NO_BYTES, wait_limit_ms(), err));
   /* A node with a disk reads the record in the background. */
   const int32_t status = tenure_gate_hold(gate, text("lease"), 60000, NO_BYTES, NULL);
   CHECK(status == TENURE_ERR_MISUSE || status == TENURE_OK);

@@ -1,14 +1,13 @@
 /* A granter on one node issues a lease to a gate on another. */
 #include "common.h"
-#include "tenure/permit.h"
 
 int main(void) {
   tenure_node controller = open_node(NULL), server = open_node(NULL);
   tenure_granter first, second;
   tenure_gate gate;
-  const tenure_gate_ref *cell;
+  const tenure_gate_ref *ref;
   tenure_lease_grant *grant;
-  tenure_issued_lease *leases;
+  const tenure_issued_lease **leases;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
   tenure_error e;
   uint64_t epoch = 0, nonce = 0, term = 0, later = 0;
@@ -17,7 +16,7 @@ int main(void) {
   const tenure_bytes shard = text("shard");
 
   OK(tenure_gate_open(server, text("master"), NULL, &gate, err));
-  OK(tenure_gate_ref_of(gate, &cell, err));
+  OK(tenure_gate_ref_of(gate, &ref, err));
   OK(tenure_granter_open(controller, text("controller"), 60000, 0, &first, err));
   CHECK_STATUS(TENURE_ERR_BUSY,
                tenure_granter_open(controller, text("controller"), 60000, 0, &second, err));
@@ -34,7 +33,7 @@ int main(void) {
         h.flags == TENURE_HEARTBEAT_NONCE);
   tenure_free(grant);
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
-  CHECK(r.accepted && tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
+  CHECK(r.accepted && tenure_gate_check(ref, NULL) == TENURE_REASON_NONE);
 
   /* No other holder can be promoted while the current one may still write. The error gives the
    * remaining time. */
@@ -64,8 +63,8 @@ int main(void) {
   OK(tenure_granter_promote(second, shard, text("b"), 0, &epoch, err));
   CHECK(epoch == 6);
   OK(tenure_node_issued_leases(controller, text("sh"), &leases, &needed, err));
-  CHECK(needed == 1 && equals(leases->key, "shard") && leases->epoch == 6 &&
-        equals(leases->holder, "b"));
+  CHECK(needed == 1 && equals(leases[0]->key, "shard") && leases[0]->epoch == 6 &&
+        equals(leases[0]->holder, "b"));
   tenure_free(leases);
 
   OK(tenure_granter_resign(second, err));

@@ -62,7 +62,7 @@ static void start(server *s) {
   host.modes = TENURE_REPLICATION_MODE_ASYNC, host.user = s, host.free = free_host;
   host.position = position, host.follow = follow, host.promote = promote;
   opts.address = text(s->name);
-  if (s->is_never_primary) opts.priority = 0;
+  if (s->is_never_primary) opts.priority = TENURE_ZERO;
   const char *const session =
       s->has_long_session ? "session_ttl_ms = 60000\ngate.refresh_window_ms = 10000" : "";
   OK(tenure_connect(text(address), configured("node_id = %s\n%s", s->name, session), &s->node,
@@ -91,10 +91,11 @@ static int32_t role_of(const server *s) {
 }
 
 static bool has_only_peer(const server *s, const char *name) {
-  static tenure_replica_peer *peers;
+  static const tenure_replica_peer **peers;
   size_t count;
   OK(tenure_replica_peers(s->replica, fresh(&peers), &count, err));
-  return count == 1 && equals(peers->node, name) && equals(peers->address, name) && peers->in_sync;
+  return count == 1 && equals(peers[0]->node, name) && equals(peers[0]->address, name) &&
+         peers[0]->in_sync;
 }
 
 static void create_and_alter(void) {
@@ -113,7 +114,7 @@ static void create_and_alter(void) {
   /* A corrected primary is not mistaken for a retry. */
   OK(tenure_groups_create(admin, &spec, err));
   spec.primary = text("b");
-  CHECK_STATUS(TENURE_ERR_MISUSE, tenure_groups_create(admin, &spec, err));
+  CHECK_STATUS(TENURE_ERR_EXISTS, tenure_groups_create(admin, &spec, err));
 
   OK(tenure_groups_alter(admin, db, &lag, 1, err));
   CHECK(reports("\"lag_limit_ms\":6000"));

@@ -1,7 +1,12 @@
 /* Checks the sizes, offsets and constants that compiled programs rely on. A change here breaks the
  * ABI: increment TENURE_ABI_VERSION. */
+#include <strings.h>
+
 #include "tenure.h"
-#include "tenure/route.h"
+#include "tenure/catalog.h"
+#include "tenure/gossip.h"
+#include "tenure/shards.h"
+#include "tenure/statements.h"
 
 #define IS(what, value) _Static_assert((what) == (value), #what " is not " #value)
 
@@ -108,7 +113,6 @@ IS(TENURE_REPLICA_ROLE_PRIMARY, 3);
 IS(TENURE_BALANCE_MODE_NOW, 3);
 
 IS(sizeof(tenure_shards), 8);
-IS(sizeof(tenure_copy_permit), 8);
 IS(sizeof(tenure_routing), 40);
 IS(sizeof(tenure_route_range), 16);
 IS(sizeof(tenure_route_group), 48);
@@ -182,13 +186,13 @@ IS(offsetof(tenure_heartbeat_reply, remaining_ms), 16);
 IS(offsetof(tenure_heartbeat_reply, next_nonce), 24);
 IS(offsetof(tenure_heartbeat_reply, rejection), 32);
 
-IS(sizeof(tenure_gate_state), 104);
-IS(offsetof(tenure_gate_state, reason), 4);
-IS(offsetof(tenure_gate_state, phase), 8);
-IS(offsetof(tenure_gate_state, mode), 12);
-IS(offsetof(tenure_gate_state, epoch), 16);
-IS(offsetof(tenure_gate_state, remaining_ms), 32);
-IS(offsetof(tenure_gate_state, uncertain), 96);
+IS(offsetof(tenure_gate_status, json), 144);
+IS(offsetof(tenure_gate_status, reason), 0);
+IS(offsetof(tenure_gate_status, phase), 4);
+IS(offsetof(tenure_gate_status, mode), 8);
+IS(offsetof(tenure_gate_status, epoch), 16);
+IS(offsetof(tenure_gate_status, remaining_ms), 32);
+IS(offsetof(tenure_gate_status, uncertain), 96);
 
 IS(sizeof(tenure_event), 112);
 IS(offsetof(tenure_event, epoch), 80);
@@ -201,17 +205,13 @@ IS(offsetof(tenure_event, key), 32);
 IS(offsetof(tenure_event, name), 48);
 IS(offsetof(tenure_event, text), 64);
 
-/* If one of these changes, increment TENURE_GATE_LAYOUT. */
-IS(TENURE_GATE_LAYOUT_ID, 0x0208103840808018);
-IS(TENURE_ROUTE_LAYOUT_ID, 0x0208103a5e848808);
-IS(TENURE_GATE_SLOTS, 1024);
-IS(TENURE_GATE_SLOTS_OFFSET, 4096);
-IS(TENURE_GATE_PHASE, 64);
-IS(TENURE_CELL_MODE_WIPED, 0);
-IS(TENURE_CELL_MODE_DISABLED, 1);
-IS(TENURE_CELL_MODE_BOOTTIME, 2);
-IS(TENURE_CELL_MODE_TSC, 3);
-IS(TENURE_CELL_MODE_EMPTY, 8);
+IS(sizeof(tenure_permit), 128);
+IS(offsetof(tenure_permit, epoch), 0);
+IS(sizeof(tenure_borrow), 64);
+IS(offsetof(tenure_borrow, epoch), 0);
+IS(TENURE_VERDICT_UNCERTAIN, 0);
+IS(TENURE_VERDICT_HELD, 1000);
+IS(TENURE_ZERO, 0x80000000);
 
 /* A struct that can grow must not end in padding, which a new field would reuse. */
 #define ENDS_WITH(type, field) IS(offsetof(type, field) + sizeof(((type *)0)->field), sizeof(type))
@@ -229,7 +229,7 @@ ENDS_WITH(tenure_shards_opts, reserved0);
 ENDS_WITH(tenure_heartbeat_reply, reserved);
 ENDS_WITH(tenure_event, reserved);
 
-IS(TENURE_ABI_VERSION, 3);
+IS(TENURE_ABI_VERSION, 4);
 IS(TENURE_FOREVER, UINT64_MAX);
 IS(TENURE_LOCK_MANUAL, 2);
 IS(TENURE_IS_RETRIABLE, 1);
@@ -282,7 +282,30 @@ IS(TENURE_LOG_LEVEL_INFO, 3);
 IS(TENURE_LOG_LEVEL_DEBUG, 4);
 IS(TENURE_LOG_LEVEL_TRACE, 5);
 
+/* The core has its own type for reasons, whose numbers must agree with the header's. */
+#define REASON(name, value)        \
+  IS(TENURE_REASON_##name, value); \
+  if (strcasecmp(tenure_reason_name(value), #name) != 0) return 2
+
 int main(void) {
+  REASON(NONE, 0);
+  REASON(NEVER_GRANTED, 1);
+  REASON(EXPIRED, 2);
+  REASON(SUPERSEDED, 3);
+  REASON(DRAINING, 4);
+  REASON(CLOCK, 5);
+  REASON(POISONED, 6);
+  REASON(FORKED, 7);
+  REASON(CLOSED, 8);
+  REASON(SUSPENDED, 9);
+  REASON(RESTORED, 10);
+  REASON(WATCHDOG_EXPIRED, 11);
+  REASON(AWAY, 32);
+  REASON(FROZEN, 33);
+  REASON(UNKNOWN_SHARD, 34);
+  REASON(MIGRATING, 35);
+  REASON(MISUSE, 64);
+  REASON(UNBOUND, 65);
   /* The headers and the linked library have the same version. */
   return tenure_version_number() == TENURE_VERSION_NUMBER &&
                  tenure_abi_version() == TENURE_ABI_VERSION

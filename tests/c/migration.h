@@ -36,7 +36,7 @@ SUCCEEDS(drop_group, tenure_bytes group)
 #pragma GCC diagnostic pop
 
 /* Opens a node that migrates shard 0 from group `1` to group `2`, and admits a batch. */
-static tenure_node open_migrating_node(tenure_shards *s, tenure_copy_permit *permit) {
+static tenure_node open_migrating_node(tenure_shards *s, tenure_permit *permit) {
   const tenure_node node = open_node("node_id", "n", NULL);
   const tenure_bytes name = text("n");
   const tenure_pair lease_ttl = {text("lease_ttl_ms"), text("60000")};

@@ -5,28 +5,27 @@
 #include <unistd.h>
 
 #include "common.h"
-#include "tenure/permit.h"
 
 static void write_under(const char *directory, uint64_t epoch) {
   tenure_node node = open_node("data_dir", directory, NULL);
   tenure_heartbeat heartbeat = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply reply = TENURE_HEARTBEAT_REPLY_INIT;
-  const tenure_gate_ref *cell;
+  const tenure_gate_ref *ref;
   tenure_permit permit;
   tenure_error error;
   tenure_gate gate;
   OK(tenure_gate_open(node, text("writes"), NULL, &gate, err));
-  OK(tenure_gate_ref_of(gate, &cell, err));
-  CHECK(tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE);
+  OK(tenure_gate_ref_of(gate, &ref, err));
+  CHECK(tenure_gate_enter(ref, &permit) != TENURE_REASON_NONE);
   OK(tenure_gate_next_nonce(gate, &heartbeat.nonce, err));
   heartbeat.flags = TENURE_HEARTBEAT_NONCE;
   heartbeat.epoch = epoch;
   heartbeat.ttl_ms = 60000;
   if (tenure_gate_heartbeat(gate, &heartbeat, &reply, &error) == TENURE_ERR_FENCED) {
-    CHECK(tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE);
+    CHECK(tenure_gate_enter(ref, &permit) != TENURE_REASON_NONE);
     printf("fenced by %" PRIu64 "\n", error.token);
   } else {
-    CHECK(tenure_gate_enter(cell, &permit) == TENURE_REASON_NONE);
+    CHECK(tenure_gate_enter(ref, &permit) == TENURE_REASON_NONE);
     printf("wrote under %" PRIu64 "\n", permit.epoch);
     CHECK(tenure_permit_finish(&permit, 0) == TENURE_VERDICT_HELD);
   }

@@ -101,7 +101,7 @@ int main(int argc, char **argv) {
   tenure_node node = open_node(NULL);
   const tenure_pair ssd = {text("disk"), text("ssd")};
   tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
-  opts.ramp_up_ms = 0, opts.labels = &ssd, opts.label_count = 1;
+  opts.ramp_up_ms = TENURE_ZERO, opts.labels = &ssd, opts.label_count = 1;
   OK(tenure_orchestrator_open(node, &opts, &orchestrator, err));
   OK(tenure_orchestrator_task(orchestrator, text("work"), work, &done, on_free, 0, err));
   OK(tenure_orchestrator_task(orchestrator, text("fail"), fail, NULL, NULL, 0, err));
@@ -119,7 +119,7 @@ int main(int argc, char **argv) {
   tenure_run_opts keyed = TENURE_RUN_OPTS_INIT;
   keyed.key = text("k");
   OK(tenure_orchestrator_schedule(orchestrator, &s, 0, &revision, err));
-  CHECK(tenure_orchestrator_schedule(orchestrator, &s, 0, &other, &e) == TENURE_ERR_CONFLICT);
+  CHECK(tenure_orchestrator_schedule(orchestrator, &s, 0, &other, &e) == TENURE_ERR_EXISTS);
   CHECK(e.token == revision && other == 0);
   OK(tenure_orchestrator_run_now(orchestrator, text("s"), &keyed, &run, err));
   OK(tenure_orchestrator_run_now(orchestrator, text("s"), &keyed, &again, err));

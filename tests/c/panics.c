@@ -1,13 +1,12 @@
 /* Injects a panic into each function and callback. The host gets TENURE_ERR_PANIC, the node is
  * poisoned, its gate rejects writes, and the process survives. Requires the `inject` feature. */
 #include "common.h"
-#include "tenure/permit.h"
 
 static tenure_node node;
 static tenure_session session;
 static tenure_gate gate;
 static tenure_statements statements;
-static const tenure_gate_ref *cell;
+static const tenure_gate_ref *ref;
 static int panics, panic_lines;
 
 static void on_line(void *user, int32_t level, tenure_bytes target, tenure_bytes message) {
@@ -40,11 +39,11 @@ static void set_up(void) {
   session = session_of(node);
   OK(tenure_statements_open(node, &statements, err));
   OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
-  OK(tenure_gate_ref_of(gate, &cell, err));
+  OK(tenure_gate_ref_of(gate, &ref, err));
   OK(tenure_gate_next_nonce(gate, &nonce, err));
   h.epoch = 1, h.ttl_ms = 60000, h.nonce = nonce, h.flags = TENURE_HEARTBEAT_NONCE;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
-  CHECK(tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
+  CHECK(tenure_gate_check(ref, NULL) == TENURE_REASON_NONE);
 }
 
 static void tear_down(void) {
@@ -77,7 +76,7 @@ static void tear_down(void) {
     PANICS(call);                                                                             \
     CHECK_STATUS(TENURE_ERR_POISONED,                                                         \
                  tenure_session_try_acquire(session, text("x"), NULL, &poisoned_token, err)); \
-    CHECK(tenure_gate_check(cell, NULL) == TENURE_REASON_POISONED);                           \
+    CHECK(tenure_gate_check(ref, NULL) == TENURE_REASON_POISONED);                           \
     OK(tenure_node_status(node, fresh(&poisoned_json), &poisoned_needed, err));               \
     CHECK(strstr(poisoned_json, "\"state\":\"poisoned\"") != NULL);                           \
     tear_down();                                                                              \
@@ -177,12 +176,11 @@ int main(void) {
   POISONS(tenure_gate_ping_watchdog(gate, err));
   POISONS(tenure_node_ping_watchdog(node, err));
   POISONS(tenure_gate_hold(gate, key, 1000, key, err));
-  POISONS(tenure_gate_leader(gate, NULL, err));
   POISONS(tenure_gate_campaign(gate, key, 1000, key, err));
-  POISONS(tenure_gate_wait_for_grant(gate, 0, NULL, err));
+  POISONS(tenure_gate_wait_for_grant(gate, 0, NULL, NULL, NULL, err));
   POISONS(tenure_gate_accept(gate, 1, key, err));
   POISONS(tenure_gate_decline(gate, 1, err));
-  POISONS(tenure_gate_record(gate, (tenure_bytes){NULL, 0}, fresh(&buf), &needed, err));
+  POISONS(tenure_gate_record(gate, NO_BYTES, fresh(&buf), &needed, err));
   POISONS(tenure_gate_record(gate, key, fresh(&buf), &needed, err));
   POISONS(tenure_gate_set_record(gate, 1, key, err));
   POISONS(tenure_gate_preempt(gate, key, err));
@@ -190,11 +188,9 @@ int main(void) {
   POISONS(tenure_gate_drain(gate, 0, err));
   POISONS(tenure_gate_cancel_drain(gate, err));
   POISONS(tenure_gate_grace(gate, 0, err));
-  POISONS(tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, 0, err));
+  POISONS(tenure_gate_resign(gate, NO_BYTES, 0, err));
   POISONS(tenure_gate_resign(gate, text("b"), 0, err));
-  POISONS(tenure_gate_status(gate, fresh(&buf), &needed, err));
-  tenure_gate_state state = TENURE_GATE_STATE_INIT;
-  POISONS(tenure_gate_state_of(gate, &state, err));
+  POISONS(tenure_gate_status_of(gate, NULL, err));
   POISONS(tenure_gate_close(gate, err));
   CHECK(calls == 0);
   WAIT_UNTIL(__atomic_load_n(&panic_lines, __ATOMIC_SEQ_CST) >= panics);
@@ -221,7 +217,7 @@ int main(void) {
   set_up();
   tenure_test_inject(1, 0);
   tenure_session_release_later(session, key, 1);
-  CHECK(tenure_gate_check(cell, NULL) == TENURE_REASON_POISONED);
+  CHECK(tenure_gate_check(ref, NULL) == TENURE_REASON_POISONED);
   tenure_test_inject(1, 0);
   tenure_gate_free(gate);
   tenure_test_inject(1, 0);

@@ -23,7 +23,7 @@ int main(void) {
   uint64_t number;
   const uint64_t nonce = 1;
   size_t needed;
-  tenure_issued_lease *leases;
+  const tenure_issued_lease **leases;
   POISONS(tenure_granter_open(node, text("k"), 1000, 0, &other, err));
   POISONS(tenure_granter_term(granter, &number, NULL, err));
   POISONS(tenure_granter_promote(granter, text("o"), text("a"), 0, &number, err));

@@ -25,7 +25,7 @@ int main(void) {
   tenure_read read = {0, 0};
   const tenure_log_position start = {0, 0};
   tenure_permit permit = {0};
-  tenure_copy_permit copy;
+  tenure_permit copy;
   tenure_location *location;
   tenure_routing *routing;
   int32_t decision;
@@ -59,6 +59,7 @@ int main(void) {
   POISONS(tenure_shards_wait_routing(s, 0, 0, &id, err));
   POISONS(tenure_shards_report_unhealthy(s, text("full"), err));
   POISONS(tenure_shards_report_healthy(s, err));
+  POISONS(tenure_shards_set_persistence(s, text("none"), err));
   POISONS(tenure_shards_report_link(s, g1, true, err));
   POISONS(tenure_shards_confirmed(s, text("g1"), 1, start, err));
   POISONS(tenure_shards_enter_all(s, text("g1"), &permit, &decision, err));
@@ -70,38 +71,22 @@ int main(void) {
   POISONS(tenure_shards_read_index_receive(s, empty, err));
   POISONS(tenure_shards_closed_time(s, text("g1"), &id, err));
 
-  for (int i = 0; i < 4; i++) {
-    node = open_migrating_node(&s, &copy);
-    tenure_test_inject(1, 0);
-    tenure_copy_permit_free(copy);
-    tenure_test_inject(1, 0);
-    CHECK_STATUS(TENURE_ERR_PANIC,
-                 i == 0   ? tenure_copy_permit_group(copy, fresh(&buf), NULL, err)
-                 : i == 1 ? tenure_copy_permit_finish_at(copy, 1, 0, err)
-                 : i == 2 ? tenure_copy_permit_storage_failed(copy, err)
-                          : tenure_copy_permit_finish_at_async(copy, 1, 0, NULL, NULL, err));
-    tenure_test_inject(0, 0);
-    CHECK_STATUS(TENURE_ERR_POISONED, tenure_shards_locate(s, 0, &location, err));
-    tenure_copy_permit_free(copy);
-    tenure_shards_free(s);
-    OK(tenure_node_close(node, TENURE_FOREVER, err));
-    tenure_node_free(node);
-  }
-
   /* A panic while a permit ends poisons its node, and the write is uncertain. */
   for (int i = 0; i < 3; i++) {
     int32_t verdict = TENURE_VERDICT_HELD;
     node = open_migrating_node(&s, &copy);
     OK(tenure_shards_gate(s, text("2"), &gate, err));
     WAIT_UNTIL(tenure_gate_enter(gate, &permit) == TENURE_REASON_NONE);
+    tenure_permit_written(&permit, 1);
     tenure_test_inject(1, 0);
-    if (i == 0) verdict = tenure_group_finish_at_slow_v2(&permit, 1, 0);
-    if (i == 1) tenure_group_finish_at_async_slow_v2(&permit, 1, 0, store_verdict, &verdict);
-    if (i == 2) tenure_group_storage_failed_slow_v2(&permit);
+    if (i == 0) verdict = tenure_permit_finish(&permit, 0);
+    if (i == 1) tenure_permit_finish_async(&permit, 0, store_verdict, &verdict);
+    if (i == 2) verdict = tenure_permit_finish_at(&copy, 1, 0);
     tenure_test_inject(0, 0);
-    CHECK(i == 2 || verdict == TENURE_VERDICT_UNCERTAIN);
+    CHECK(verdict == TENURE_VERDICT_UNCERTAIN);
     CHECK_STATUS(TENURE_ERR_POISONED, tenure_shards_locate(s, 0, &location, err));
-    tenure_copy_permit_free(copy);
+    tenure_permit_leave(&permit);
+    tenure_permit_leave(&copy);
     tenure_shards_free(s);
     OK(tenure_node_close(node, TENURE_FOREVER, err));
     tenure_node_free(node);

@@ -15,7 +15,6 @@
 #include <unistd.h>
 
 #include "common.h"
-#include "tenure/permit.h"
 
 static void on_line(void *user, int32_t level, tenure_bytes target, tenure_bytes message) {
   (void)user, (void)level, (void)target, (void)message;
@@ -33,15 +32,15 @@ static tenure_node busy_node(const char *data_dir, const char *delivery) {
   tenure_node node = data_dir ? open_node("delivery", delivery, "data_dir", data_dir, NULL)
                               : open_node("delivery", delivery, NULL);
   tenure_gate gate;
-  const tenure_gate_ref *cell;
+  const tenure_gate_ref *ref;
   uint64_t token;
   OK(tenure_log_set(TENURE_LOG_LEVEL_TRACE, on_line, NULL, err));
   OK(tenure_node_subscribe(node, on_event, NULL, NULL, err));
   OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
   OK(tenure_gate_hold(gate, text("lease"), 10000, NO_BYTES, err));
-  OK(tenure_gate_ref_of(gate, &cell, err));
+  OK(tenure_gate_ref_of(gate, &ref, err));
   OK(tenure_session_acquire(session_of(node), text("k"), NULL, TENURE_FOREVER, &token, err));
-  WAIT_UNTIL(tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
+  WAIT_UNTIL(tenure_gate_check(ref, NULL) == TENURE_REASON_NONE);
   return node;
 }
 
@@ -211,7 +210,7 @@ static void do_not_wipe(int error_code) {
 }
 
 static int in_child(tenure_node node, tenure_session session, tenure_gate gate,
-                    const tenure_gate_ref *cell) {
+                    const tenure_gate_ref *ref) {
   tenure_permit p;
   uint64_t token = 42;
   static char *buf;
@@ -229,8 +228,8 @@ static int in_child(tenure_node node, tenure_session session, tenure_gate gate,
   CHECK_STATUS(TENURE_ERR_FORKED, tenure_gate_ref_of(gate, &again, err));
   CHECK_STATUS(TENURE_ERR_FORKED, tenure_gate_drain(gate, 10, err));
   CHECK(token == 42);
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_FORKED &&
-        tenure_gate_check(cell, NULL) == TENURE_REASON_FORKED);
+  CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_FORKED &&
+        tenure_gate_check(ref, NULL) == TENURE_REASON_FORKED);
   tenure_session_release_later(session, text("k"), 1);
   tenure_gate_free(gate);
   tenure_session_free(session);
@@ -264,17 +263,17 @@ static int forks(const char *wipe) {
   tenure_node node = busy_node(NULL, "thread"), other = open_node(NULL);
   tenure_session session = session_of(node);
   tenure_gate gate;
-  const tenure_gate_ref *cell;
+  const tenure_gate_ref *ref;
   tenure_permit p;
   uint64_t nonce, token;
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
   OK(tenure_gate_open(node, text("forked"), NULL, &gate, err));
-  OK(tenure_gate_ref_of(gate, &cell, err));
+  OK(tenure_gate_ref_of(gate, &ref, err));
   OK(tenure_gate_next_nonce(gate, &nonce, err));
   h.epoch = 1, h.ttl_ms = 300000, h.nonce = nonce, h.flags = TENURE_HEARTBEAT_NONCE;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
-  CHECK(r.accepted && tenure_gate_enter(cell, &p) == TENURE_REASON_NONE &&
+  CHECK(r.accepted && tenure_gate_enter(ref, &p) == TENURE_REASON_NONE &&
         tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
 
   static char *json;
@@ -290,7 +289,7 @@ static int forks(const char *wipe) {
     CHECK(child >= 0);
     if (child == 0) {
       alarm(100);
-      _exit(in_child(node, session, gate, cell));
+      _exit(in_child(node, session, gate, ref));
     }
     int wait_status;
     CHECK(waitpid(child, &wait_status, 0) == child);
@@ -300,7 +299,7 @@ static int forks(const char *wipe) {
     }
   }
   /* The parent is not affected. */
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE &&
+  CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE &&
         tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
   OK(tenure_session_try_acquire(session, text("mine"), NULL, &token, err));
   OK(tenure_node_close(other, TENURE_FOREVER, err));

@@ -156,14 +156,8 @@ static void write_async(server *s, int32_t *verdict) {
   tenure_permit permit;
   const uint64_t offset = append(s, &permit);
   *verdict = -1;
-  tenure_group_finish_at_async(&permit, offset, TENURE_FOREVER, store_verdict, verdict);
-}
-
-/* What a host gets if it ignores the compiler's warning about the permit's type. */
-static int plain_finish(const tenure_permit *permit) {
-  tenure_permit plain;
-  memcpy(&plain, permit, sizeof plain);
-  return tenure_permit_finish(&plain, 0);
+  tenure_permit_written(&permit, offset);
+  tenure_permit_finish_async(&permit, TENURE_FOREVER, store_verdict, verdict);
 }
 
 int main(int argc, char **argv) {
@@ -199,8 +193,9 @@ int main(int argc, char **argv) {
   /* No write is acknowledged without a replica. */
   LOCKED(b->is_stalled = c->is_stalled = true);
   write_async(a, &verdict);
+  append(a, &permit);
+  CHECK(tenure_permit_finish(&permit, 0) == TENURE_VERDICT_UNCERTAIN);
   const uint64_t unconfirmed = append(a, &permit);
-  CHECK(plain_finish(&permit) == TENURE_VERDICT_UNCERTAIN);
   CHECK(tenure_permit_finish_at(&permit, unconfirmed, 20) == TENURE_VERDICT_UNCERTAIN);
   CHECK(__atomic_load_n(&verdict, __ATOMIC_SEQ_CST) == -1);
   LOCKED(b->is_stalled = c->is_stalled = false);
@@ -210,7 +205,8 @@ int main(int argc, char **argv) {
   append(a, &permit);
   tenure_permit_storage_failed(&permit);
   append(a, &permit);
-  tenure_group_finish_at_async(&permit, 0, 0, NULL, NULL);
+  tenure_permit_written(&permit, 0);
+  tenure_permit_finish_async(&permit, 0, NULL, NULL);
   WAIT_UNTIL(is_healthy(a));
   acknowledged = write_and_wait(a);
   CHECK_STATUS(TENURE_ERR_NOT_HOLDER,

@@ -12,13 +12,13 @@ int main(void) {
   const uint64_t max_pause_ms = 500;
   static char *json;
   tenure_shards s;
-  tenure_copy_permit copy;
-  tenure_replica_peer *peers;
+  tenure_permit copy;
+  const tenure_replica_peer **peers;
   uint64_t first, second;
   size_t count;
   int32_t role;
   const tenure_node node = open_migrating_node(&s, &copy);
-  tenure_copy_permit_free(copy);
+  tenure_permit_leave(&copy);
   WAIT_UNTIL(tenure_shards_role_of(s, source, &role, NULL) == TENURE_OK &&
              role == TENURE_REPLICA_ROLE_PRIMARY);
   OK(tenure_shards_peers(s, source, &peers, &count, err));

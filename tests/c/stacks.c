@@ -3,7 +3,6 @@
 #include <pthread.h>
 
 #include "common.h"
-#include "tenure/permit.h"
 
 #define STACK (64u << 10)
 
@@ -13,7 +12,7 @@ static void locks(tenure_node node) {
   tenure_session own, other;
   uint64_t token, tokens[2];
   const tenure_bytes keys[2] = {text("a"), text("b")};
-  static tenure_lock_info *held;
+  static const tenure_lock_info **held;
   size_t needed;
   OK(tenure_node_wait_ready(node, 60000, err));
   OK(tenure_node_session(node, &own, err));
@@ -29,16 +28,16 @@ static void locks(tenure_node node) {
 
 static void gates(tenure_node node) {
   tenure_gate gate;
-  const tenure_gate_ref *cell;
+  const tenure_gate_ref *ref;
   tenure_permit p;
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
   OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
-  OK(tenure_gate_ref_of(gate, &cell, err));
+  OK(tenure_gate_ref_of(gate, &ref, err));
   OK(tenure_gate_next_nonce(gate, &h.nonce, err));
   h.epoch = 1, h.ttl_ms = 60000, h.flags = TENURE_HEARTBEAT_NONCE;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
-  CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE &&
+  CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE &&
         tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
   OK(tenure_gate_drain(gate, 60000, err));
   OK(tenure_gate_close(gate, err));

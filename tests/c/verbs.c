@@ -27,7 +27,7 @@ static void one_thread(void) {
 
   static char *json;
   static tenure_holder *holder;
-  static tenure_lock_info *locks;
+  static const tenure_lock_info **locks;
   size_t needed;
   OK(tenure_session_holder(b, text("k"), fresh(&holder), err));
   CHECK(equals(holder->node, "one") && holder->token == t1 && holder->remaining_ms > 0 &&
@@ -37,7 +37,7 @@ static void one_thread(void) {
   OK(tenure_session_remaining(a, text("k"), t1, &remaining, err));
   CHECK(remaining > 0 && remaining <= 60000);
   OK(tenure_node_locks(node, text("k"), text(""), 10, fresh(&locks), &needed, err));
-  CHECK(needed == 1 && equals(locks->key, "k") && equals(locks->holders->node, "one"));
+  CHECK(needed == 1 && equals(locks[0]->key, "k") && equals(locks[0]->holders[0]->node, "one"));
   OK(tenure_session_renew(a, text("k"), t1, 120000, &remaining, err));
   CHECK(remaining > 0);
 
@@ -82,11 +82,11 @@ static void one_thread(void) {
   again.owner = 2;
   CHECK_STATUS(TENURE_ERR_BUSY, tenure_session_try_acquire(a, text("r"), &again, &t2, err));
   OK(tenure_node_locks(node, text("r"), text(""), 10, fresh(&locks), &needed, err));
-  CHECK(equals(locks->holders->metadata, "why\n"));
+  CHECK(equals(locks[0]->holders[0]->metadata, "why\n"));
   OK(tenure_node_locks(node, text("r"), text("q"), 10, fresh(&locks), &needed, err));
-  CHECK(needed >= 1 && equals(locks->key, "r"));
+  CHECK(needed >= 1 && equals(locks[0]->key, "r"));
   OK(tenure_node_locks(node, text("r"), text("r"), 10, fresh(&locks), &needed, err));
-  CHECK(needed == 0 || !equals(locks->key, "r"));
+  CHECK(needed == 0 || !equals(locks[0]->key, "r"));
 
   const tenure_bytes both[] = {text("x"), text("y")};
   uint64_t tokens[2] = {0, 0};
@@ -336,12 +336,12 @@ static void watches(void) {
   uint64_t w1, w2, sub, t, number, remaining;
   static tenure_holder *found;
   static tenure_contenders *contenders;
-  tenure_grant *grants;
+  const tenure_grant **grants;
   int32_t loss;
   size_t needed;
   OK(tenure_node_watch(node, text("e"), 0, on_watch, &one, &w1, err));
   WAIT_UNTIL(atomic_load(&one.freed) == 1);
-  OK(tenure_node_watch(node, (tenure_bytes){NULL, 0}, TENURE_WATCH_PREFIX, on_watch, &all, &w2,
+  OK(tenure_node_watch(node, NO_BYTES, TENURE_WATCH_PREFIX, on_watch, &all, &w2,
                        err));
   OK(tenure_node_subscribe(node, on_watch, &holder, &sub, err));
 
@@ -368,7 +368,7 @@ static void watches(void) {
   OK(tenure_session_acquire_async(b, text("e"), NULL, TENURE_FOREVER, on_done, &call, &op, err));
   do OK(tenure_session_contenders(a, text("e"), fresh(&contenders), err));
   while (contenders->waiter_count == 0);
-  CHECK(equals(contenders->waiters->node, "two"));
+  CHECK(equals(contenders->waiters[0]->node, "two"));
 
   /* The holder ignores a revocation request and loses the lock. */
   OK(tenure_session_revoke(b, text("e"), 0, text("please"), 50, &number, err));
@@ -393,8 +393,8 @@ static void watches(void) {
   OK(tenure_node_take_over(node, text("three"), 60000, (tenure_bytes){secret, sizeof secret}, true,
                            &c, err));
   OK(tenure_session_inherited(c, &grants, &needed, err));
-  CHECK(needed == 1 && equals(grants->key, "e"));
-  number = grants->token;
+  CHECK(needed == 1 && equals(grants[0]->key, "e"));
+  number = grants[0]->token;
   tenure_free(grants);
   OK(tenure_session_holder(a, text("e"), fresh(&found), err));
   CHECK(equals(found->node, "three") && found->token == number && number > t);
@@ -426,7 +426,7 @@ static void logging(void) {
   WAIT_UNTIL(atomic_load(&lines) > 0);
   OK(tenure_log_set(TENURE_LOG_LEVEL_OFF, NULL, NULL, err));
   const int before = atomic_load(&lines);
-  OK(tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, 60000, err));
+  OK(tenure_gate_resign(gate, NO_BYTES, 60000, err));
   tenure_gate_free(gate);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);

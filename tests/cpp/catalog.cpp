@@ -1,5 +1,6 @@
 // Tests of tenure::Catalog: one host that keeps the definitions in memory.
-#include <tenure.hpp>
+#include <tenure/catalog.hpp>
+#include <tenure/statements.hpp>
 
 #include <atomic>
 #include <cstdio>
@@ -128,7 +129,7 @@ int main() {
     auto bad = catalog.change().value();
     bad.create("collection", "x", "bad").value();
     CHECK(bad.commit(60s).error().message() == "a bad definition");
-    const auto rejected = tenure::Admin(node).execute("CREATE COLLECTION x AS 'bad'");
+    const auto rejected = tenure::Statements::open(node)->execute("CREATE COLLECTION x AS 'bad'");
     CHECK(rejected.error().message() == "a bad definition (SQLSTATE 22023)");
     auto unknown = catalog.change().value();
     unknown.create("trigger", "x", "").value();

@@ -259,8 +259,10 @@ static void failure_stops_writes_until_the_database_is_reopened() {
   CHECK(d.write_in(3).ToString().find("reopen the database") != std::string::npos);
   CHECK(d.end() == (LogPosition{3, 1}) && d.gated.may_serve_replicas());
   CHECK(d.reopen(d.path).ok() && d.write_in(3).ok());
-  // Replicas are not offered the WAL that may have the failed batch.
-  CHECK(d.log().size() == 1);
+  // Replicas are not offered an archived WAL, which may have the failed batch.
+  rocksdb::VectorLogPtr files;
+  CHECK(d.db->GetSortedWalFiles(files).ok());
+  for (const auto& file : files) CHECK(file->Type() == rocksdb::kAliveLogFile);
 }
 
 static void unknown_column_family_is_rejected_before_it_is_written() {
@@ -301,6 +303,12 @@ static void slow_read_delays_no_change_of_role() {
     return Status();
   });
   CHECK(status.ok());
+}
+
+static void permit_of_another_gate_is_rejected() {
+  Database d;
+  d.gated.set_gate(gate_of(1));
+  CHECK(d.write_in(2).IsInvalidArgument() && d.gated.epoch() == 0 && d.write_in(1).ok());
 }
 
 static void what_cannot_be_replicated_is_rejected() {
@@ -611,7 +619,8 @@ static void transactions_that_cannot_commit() {
     CHECK(d.set("k", {}, &command).ok() && command.finish(60s) == tenure::Verdict::Held);
   } else {
     CHECK(failing->SetName("xid").ok() && failing->Prepare().ok());
-    CHECK(d.write_in(d.end().epoch, *failing->GetWriteBatch()->GetWriteBatch()).IsNotSupported());
+    WriteBatch prepared = *failing->GetWriteBatch()->GetWriteBatch();
+    CHECK(d.gated.write({}, &prepared).IsNotSupported());
     CHECK(d.gated.commit(failing.get()).IsNotSupported() && failing->Rollback().ok());
     CHECK(d.gated.has_failed() && d.set("never replicated").IsIOError());
   }
@@ -656,6 +665,7 @@ int main(int argc, char** argv) {
   g_directory = argv[1];
   what_bypasses_the_wal_is_rejected();
   what_cannot_be_replicated_is_rejected();
+  permit_of_another_gate_is_rejected();
   for (const Kind kind : {Kind::Plain, Kind::Pessimistic, Kind::Optimistic}) {
     g_kind = kind;
     fprintf(stderr, "database kind %d\n", static_cast<int>(kind));

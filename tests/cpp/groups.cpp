@@ -97,7 +97,7 @@ static void create_and_alter(const tenure::Groups& groups) {
   // A corrected primary is not mistaken for a retry.
   CHECK(create());
   options.primary = "b";
-  CHECK(fails(create(), Status::Misuse));
+  CHECK(fails(create(), Status::Exists));
 
   groups.alter("db", {{"lag_limit_ms", "6000"}}).value();
   CHECK(contains(groups.list(), R"("lag_limit_ms":6000)"));

@@ -15,7 +15,7 @@ using tenure::DatabaseMaintenanceOrchestrator;
 
 static tenure::OrchestratorOptions no_ramp_up() {
   tenure::OrchestratorOptions options;
-  options.ramp_up_ms = 0;
+  options.ramp_up_ms = TENURE_ZERO;
   return options;
 }
 
@@ -175,7 +175,7 @@ int main() {
   CHECK(contains(a, "\"cron_expression\":\"0 2 * * 0\"") && contains(a, "\"enforce_window\":true"));
   auto again =
       o.createSchedule("a", R"({"id": "a", "name": "A", "tasks": ["storage_compaction"]})");
-  CHECK(!again && again.error().status() == tenure::Status::Conflict);
+  CHECK(!again && again.error().status() == tenure::Status::Exists);
   auto replaced = o.updateSchedule(
       "a",
       R"({"id": "ignored", "name": "B", "tasks": ["storage_compaction"], )"

@@ -39,7 +39,7 @@ int main() {
   auto node = tenure::Node::open({{"node_id", "c++"}});
   CHECK(node);
   tenure::OrchestratorOptions options;
-  options.ramp_up_ms = 0;
+  options.ramp_up_ms = TENURE_ZERO;
   auto opened = tenure::Orchestrator::open(*node, options);
   CHECK(opened);
   auto& orchestrator = *opened;
@@ -73,7 +73,7 @@ int main() {
   nightly.cron = "0 3 * * *";
   CHECK(orchestrator.schedule(nightly, 0));
   auto stale = orchestrator.schedule(nightly, 0);
-  CHECK(!stale && stale.error().status() == tenure::Status::Conflict);
+  CHECK(!stale && stale.error().status() == tenure::Status::Exists);
   auto run = orchestrator.run_now("nightly", {false, "", "by-hand", R"({"level":2})"});
   CHECK(run);
   WAIT_UNTIL(contains(orchestrator.run(*run), "\"succeeded\""));

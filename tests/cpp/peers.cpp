@@ -1,6 +1,6 @@
 // A client that participates in gossip. Prints one "OLD NOW" line for each state change of PEER,
 // until stdin is closed. Usage: peers ADDRESSES GOSSIP_ADDRESS PEER
-#include <tenure.hpp>
+#include <tenure/gossip.hpp>
 
 #include <cstdio>
 
@@ -24,7 +24,7 @@ int main(int argc, char** argv) {
   if (!node) return failed(node.error());
   if (auto ready = node->wait_ready(60s); !ready) return failed(ready.error());
   const std::string_view watched = argv[3];
-  auto watch = tenure::Admin(*node).watch_peers([&](const tenure::PeerChange& change) {
+  auto watch = tenure::Gossip(*node).watch_peers([&](const tenure::PeerChange& change) {
     if (change.node != watched) return;
     std::printf("%d %d\n", static_cast<int>(change.old), static_cast<int>(change.current));
     std::fflush(stdout);
@@ -32,5 +32,5 @@ int main(int argc, char** argv) {
   if (!watch) return failed(watch.error());
   while (std::getchar() != EOF) {
   }
-  return tenure::Admin(*node).peers() ? 0 : 3;
+  return tenure::Gossip(*node).peers() ? 0 : 3;
 }

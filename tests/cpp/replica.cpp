@@ -1,5 +1,5 @@
-// Tests of tenure::Replica: groups of servers in one process, their scopes, and the lifetime of the
-// host.
+// Tests of tenure::Replica: groups of servers in one process, their permits, and the lifetime of
+// the host.
 // Usage: replica DIRECTORY ADDRESS
 #include <tenure/replica.hpp>
 
@@ -12,8 +12,7 @@
 #include "../c/check.h"
 
 using namespace std::chrono_literals;
-using tenure::GroupScope;
-using tenure::ScopeVerdict;
+using tenure::Permit;
 using tenure::Verdict;
 
 static const tenure::milliseconds kLimit(wait_limit_ms());
@@ -92,13 +91,17 @@ struct Server {
     replica->start().value();
   }
 
-  // Writes like a storage layer, which does not know whether it is part of a script.
+  uint64_t store(tenure::Borrow borrow) {
+    CHECK(borrow.precommit());
+    const uint64_t offset = log->append(borrow.epoch());
+    borrow.written(offset);
+    return offset;
+  }
   uint64_t write() {
-    GroupScope scope(gate);
-    CHECK(scope.precommit());
-    const uint64_t offset = log->append(scope.epoch());
-    const ScopeVerdict expected = scope.nested() ? ScopeVerdict::Deferred : ScopeVerdict::Held;
-    CHECK(scope.finish_at(offset, kLimit) == expected);
+    Permit permit = gate.enter();
+    permit.nothing_written();
+    const uint64_t offset = store(permit.borrow());
+    CHECK(permit.finish(kLimit) == Verdict::Held);
     return offset;
   }
   bool reports(std::string_view text) const {
@@ -113,28 +116,20 @@ struct Server {
 };
 
 static void switchover_waits_for_scripts_and_replicas(Server& from, Server& to) {
-  GroupScope script(from.gate);
-  from.write();
+  Permit script = from.gate.enter();
+  from.store(script.borrow());
   std::thread resigning([&] { CHECK(from.replica->resign("b", kLimit).value() == "b"); });
   WAIT_UNTIL(from.gate.enter().reason() == tenure::DenialReason::Draining);
   to.log->is_stalled = true;
-  const uint64_t last = from.write();
-  std::optional<ScopeVerdict> verdict;
-  script.finish_at_async(last, kLimit, [&](ScopeVerdict v) { verdict = v; });
-  CHECK(verdict == ScopeVerdict::Held && !to.gate.check());
+  const uint64_t last = from.store(script.borrow());
+  std::optional<Verdict> verdict;
+  script.finish_at_async(last, kLimit, [&](Verdict v) { verdict = v; });
+  CHECK(verdict == Verdict::Held && !to.gate.check());
   to.log->is_stalled = false;
   resigning.join();
   WAIT_UNTIL(to.gate.check());
   CHECK(to.log->offset() == last + 1 && !from.gate.check());
   CHECK(from.replica->primary().value()->node == "b");
-}
-
-static void replica_admits_only_empty_batches(Server& server) {
-  GroupScope reads = GroupScope::batch(server.gate, 0);
-  CHECK(reads && !GroupScope(server.gate) && !GroupScope::batch(server.gate, 1));
-  CHECK(reads.finish_at(0, 0ms) == ScopeVerdict::Uncertain);
-  CHECK(reads.nothing_written() == ScopeVerdict::NothingWritten);
-  CHECK(server.gate.enter().finish_at(0, 0ms) == Verdict::Uncertain);
 }
 
 static void group_survives_the_loss_of_its_primaries(const std::string& ledger) {
@@ -145,7 +140,7 @@ static void group_survives_the_loss_of_its_primaries(const std::string& ledger) 
       {"mode", "async"}, {"lease_ttl_ms", "60000"}, {"switchover_timeout_ms", "60000"}};
   WAIT_UNTIL(bool(a.node.groups().create("db", {"a", "b", "c"}, options)));
   WAIT_UNTIL(a.gate.check() && a.is_healthy());
-  replica_admits_only_empty_batches(b);
+  CHECK(b.gate.enter().finish_at(0, 0ms) == Verdict::Uncertain);
   switchover_waits_for_scripts_and_replicas(a, b);
 
   // A failover elects the furthest replica. In `async` mode, it waits for both reports.
@@ -173,29 +168,38 @@ static void group_survives_the_loss_of_its_primaries(const std::string& ledger) 
 }
 
 // The replica has confirmed the log up to offset 5.
-static void no_scope_acknowledges_an_unconfirmed_write(tenure::GateRef gate) {
-  const auto command = [&](auto storage_layer) {
-    GroupScope outer(gate);
-    CHECK(outer && !outer.nested());
-    storage_layer();
-    return outer.finish_at(1, 10ms);
-  };
-  const auto store = [&](uint64_t offset) {
-    CHECK(GroupScope(gate).finish_at(offset, kLimit) == ScopeVerdict::Deferred);
-  };
-  CHECK(command([&] { store(5); }) == ScopeVerdict::Held);
-  CHECK(command([&] { store(6), store(5); }) == ScopeVerdict::Uncertain);
-  CHECK(command([&] { (void)GroupScope(gate).nothing_written(); }) == ScopeVerdict::Held);
-  CHECK(command([&] { const GroupScope dropped(gate); }) == ScopeVerdict::Uncertain);
-  CHECK(command([&] { GroupScope(gate).storage_failed(); }) == ScopeVerdict::Uncertain);
-
-  GroupScope reads = GroupScope::batch(gate, 0);
-  CHECK(GroupScope(gate).finish_at(6, 10ms) == ScopeVerdict::Uncertain);
-  CHECK(reads.finish_at(6, 10ms) == ScopeVerdict::Uncertain);
-
-  GroupScope unaware(gate);
-  store(6);
-  CHECK(unaware.nothing_written() == ScopeVerdict::Uncertain);
+static void no_permit_acknowledges_an_unconfirmed_write(tenure::GateRef gate) {
+  const std::function<void(Permit&, uint64_t)> writers[] = {
+      [](Permit& permit, uint64_t offset) { permit.written(offset); },
+      [](Permit& permit, uint64_t offset) { permit.borrow().written(offset); },
+      [&](Permit& permit, uint64_t offset) {
+        CHECK(permit.bind());
+        gate.borrow_bound().written(offset);
+      },
+      [](Permit& permit, uint64_t offset) {
+        permit.borrow().written(offset);
+        CHECK(permit.bind());
+        permit.borrow().written(1);
+      }};
+  const std::function<Verdict(Permit&)> endings[] = {
+      [](Permit& permit) { return permit.finish(10ms); },
+      [](Permit& permit) { return permit.finish_at(1, 10ms); },
+      [](Permit& permit) {
+        std::atomic<int> verdict{-1};
+        permit.finish_async(10ms, [&](Verdict v) { verdict = int(v); });
+        WAIT_UNTIL(verdict != -1);
+        return Verdict(verdict.load());
+      }};
+  for (const auto& write : writers) {
+    for (const auto& end : endings) {
+      for (const uint64_t offset : {6, 5}) {
+        Permit permit = gate.enter();
+        write(permit, offset);
+        permit.nothing_written();
+        CHECK(permit && end(permit) == (offset == 5 ? Verdict::Held : Verdict::Uncertain));
+      }
+    }
+  }
 }
 
 static void sync_group_acknowledges_only_confirmed_writes(const std::string& ledger) {
@@ -208,24 +212,17 @@ static void sync_group_acknowledges_only_confirmed_writes(const std::string& led
   WAIT_UNTIL(x.gate.check(&epoch) && y.log->replica_id != 0);
   x.replica->confirmed(y.log->replica_id, {epoch, 5});
   CHECK(x.gate.enter().finish_at(5, kLimit) == Verdict::Held && !y.gate.enter());
-  no_scope_acknowledges_an_unconfirmed_write(x.gate);
+  no_permit_acknowledges_an_unconfirmed_write(x.gate);
 
-  std::atomic<ScopeVerdict> verdict{ScopeVerdict::Deferred};
-  GroupScope outer(x.gate);
-  CHECK(GroupScope(x.gate).finish_at(6, kLimit) == ScopeVerdict::Deferred);
-  outer.finish_at_async(1, kLimit, [&](ScopeVerdict v) { verdict = v; });
-  CHECK(verdict == ScopeVerdict::Deferred);
+  std::atomic<bool> is_held{false};
+  Permit permit = x.gate.enter();
+  permit.borrow().written(6);
+  permit.finish_at_async(1, kLimit, [&](Verdict v) { is_held = v == Verdict::Held; });
+  CHECK(!is_held);
   x.replica->confirmed(y.log->replica_id, {epoch, 6});
-  WAIT_UNTIL(verdict == ScopeVerdict::Held);
+  WAIT_UNTIL(is_held);
   tenure_replica_free(y.replica->get());
   tenure_replica_free(x.replica->get());
-}
-
-static void only_a_standalone_gate_admits_writes_without_a_group() {
-  CHECK(!tenure::GateRef().enter() && !GroupScope(tenure::GateRef()));
-  const auto gate = tenure::GateRef::standalone();
-  CHECK(GroupScope(gate).finish_at(1, 0ms) == ScopeVerdict::Held);
-  gate.enter().storage_failed();
 }
 
 static void callbacks_run_between_start_and_destruction() {
@@ -293,7 +290,7 @@ static void replicas_of_one_node_are_independent() {
     WAIT_UNTIL(bool(node.groups().create(group, {"n"}, options)));
     WAIT_UNTIL(replicas.at(group).gate().check());
   }
-  CHECK(tenure::Replica::open(node, "y", logs["y"]).error().status() == tenure::Status::Misuse);
+  CHECK(tenure::Replica::open(node, "y", logs["y"]).error().status() == tenure::Status::Exists);
 
   const tenure::GateRef closed = replicas.at("x").gate();
   replicas.erase("x");
@@ -318,5 +315,4 @@ int main(int argc, char** argv) {
   CHECK(ledger);
   group_survives_the_loss_of_its_primaries(address);
   sync_group_acknowledges_only_confirmed_writes(address);
-  only_a_standalone_gate_admits_writes_without_a_group();
 }

@@ -1,6 +1,6 @@
 // Tests of tenure::Shards on one node. Its host keeps shards in memory, in two single-replica
 // groups.
-#include <tenure.hpp>
+#include <tenure/shards.hpp>
 
 #include <atomic>
 #include <cstdio>
@@ -12,8 +12,8 @@
 
 using namespace std::chrono_literals;
 using tenure::DenialReason;
-using tenure::GroupScope;
-using tenure::ScopeVerdict;
+using tenure::Permit;
+using tenure::Verdict;
 
 static bool contains(const tenure::Result<std::string>& json, const char* expected) {
   return json && json->find(expected) != std::string::npos;
@@ -113,9 +113,10 @@ class MemoryHost final : public tenure::ShardHost {
   }
   // Copies the shards to the target, which is in this process too.
   tenure::Result<void> send(const tenure::ShardCopy& copy) {
-    auto permit = shards->enter_copy(copy.id, copy.epoch, 0ms);
+    std::string group;
+    auto permit = shards->enter_copy(copy.id, copy.epoch, 0ms, &group);
     if (!permit) return permit.error();
-    CHECK(permit->group() == copy.to && permit->epoch() == copy.target_epoch);
+    CHECK(group == copy.to && permit->epoch() == copy.target_epoch);
     std::unique_lock<std::mutex> lock(mutex_);
     Log& from = logs_[std::string(copy.from)];
     Log& to = logs_[std::string(copy.to)];
@@ -143,59 +144,45 @@ static std::string owner(const tenure::Shards& shards, uint32_t shard) {
   return location ? location->group : "";
 }
 
-// Writes like a storage layer, which does not know whether it is part of a script.
 static DenialReason write(const tenure::Shards& shards, MemoryHost& host, uint32_t shard) {
-  GroupScope scope(shards.routes(), shard);
-  if (!scope.precommit()) return scope.reason();
-  const ScopeVerdict expected = scope.nested() ? ScopeVerdict::Deferred : ScopeVerdict::Held;
-  CHECK(scope.finish_at(host.add(scope.epoch(), shard), 60s) == expected);
+  Permit permit = shards.enter(shard);
+  if (!permit.precommit()) return permit.reason();
+  CHECK(permit.finish_at(host.add(permit.epoch(), shard), 60s) == Verdict::Held);
   return DenialReason::None;
 }
 
-static bool is_nested(GroupScope&& scope) {
-  return scope.nested() && scope.nothing_written() == ScopeVerdict::NothingWritten;
-}
-
-static void nested_scopes_share_one_permit(const tenure::Shards& shards) {
+static void permit_extends_to_other_shards(const tenure::Shards& shards) {
   const tenure::RouteRef routes = shards.routes();
-  const tenure::GateRef gate = shards.gate("g1").value();
-  {
-    GroupScope outer(routes, 3);
-    CHECK(outer && !outer.nested() && is_nested(GroupScope(gate)));
-    CHECK(is_nested(GroupScope(routes, 4)) && is_nested(shards.scope_all("g1")));
-    // A rejection covers the rejected scope, but leaves the enclosing one usable.
-    const uint32_t keys[] = {3, 16};
-    {
-      const GroupScope rejected(routes, keys, 2);
-      CHECK(rejected.reason() == DenialReason::UnknownShard && !GroupScope(routes, 3));
-    }
-    CHECK(is_nested(GroupScope(routes, 3)) && outer.finish_at(0, 60s) == ScopeVerdict::Held);
+  Permit permits[] = {routes.enter(3), shards.enter_all("g1"), shards.gate("g1")->enter()};
+  for (Permit& original : permits) {
+    Permit permit = std::move(original);
+    CHECK(routes.extend(4, original) == DenialReason::Closed);
+    // A rejection leaves the permit usable.
+    CHECK(routes.extend(16, permit) == DenialReason::UnknownShard);
+    CHECK(routes.extend(4, permit) == DenialReason::None);
+    CHECK(permit.finish_at(0, 60s) == Verdict::Held);
   }
-  {
-    GroupScope all = shards.scope_all("g1");
-    CHECK(all && is_nested(GroupScope(routes, 9)) && is_nested(GroupScope(gate)));
-    CHECK(all.finish_at(0, 60s) == ScopeVerdict::Held);
-  }
-  CHECK(shards.scope_all("g3").reason() == DenialReason::Away);
-  // A read-only transaction needs no shard here, and admits no write.
-  GroupScope reads(tenure::RouteRef(), nullptr, 0);
-  CHECK(reads && !GroupScope(tenure::RouteRef(), 3));
-  CHECK(reads.finish_at(0, 0ms) == ScopeVerdict::Uncertain);
-  CHECK(reads.nothing_written() == ScopeVerdict::NothingWritten);
+  CHECK(routes.enter(3).finish() == Verdict::Uncertain);
+  CHECK(shards.enter_all("g3").reason() == DenialReason::Away && !tenure::RouteRef().enter(3));
 }
 
 // Shards 0 to 3 are fenced between two writes of a script.
 static void cutover_waits_for_a_script(const tenure::Shards& shards, MemoryHost& host) {
-  const uint32_t keys[] = {4, 3};
-  GroupScope script(shards.routes(), keys, 2);
-  CHECK(script && write(shards, host, 3) == DenialReason::None);
-  const tenure::Permit permit = shards.enter(3);
+  const tenure::RouteRef routes = shards.routes();
+  Permit script = routes.enter(4), permit = routes.enter(3);
+  const auto store = [&](tenure::Borrow borrow) {
+    CHECK(borrow.precommit());
+    borrow.written(host.add(borrow.epoch(), 3));
+  };
+  CHECK(routes.extend(3, script) == DenialReason::None);
+  store(script.borrow());
   host.may_cut_over = true;
   WAIT_UNTIL(shards.enter(3).reason() == DenialReason::Frozen);
-  CHECK(write(shards, host, 3) == DenialReason::None && !shards.redirect(3).value());
-  CHECK(permit.extend(3) == DenialReason::None && permit.extend(2) == DenialReason::Frozen);
-  CHECK(write(shards, host, 2) == DenialReason::Frozen);
-  CHECK(script.finish_at(0, 60s) == ScopeVerdict::Held);
+  CHECK(routes.extend(3, permit) == DenialReason::None);
+  CHECK(routes.extend(2, permit) == DenialReason::Frozen);
+  permit.leave();
+  store(script.borrow());
+  CHECK(!shards.redirect(3).value() && script.finish_at(0, 60s) == Verdict::Held);
 }
 
 // Group g2 owns shards 0 to 3, and g1 owns the others.
@@ -270,14 +257,8 @@ int main() {
   CHECK(write(shards, host, 3) == DenialReason::None);
   CHECK(write(shards, host, 4) == DenialReason::None);
   CHECK(host.read("g1", 3) == 1 && shards.locate(3)->address == "here:1" && !shards.gate("g3"));
-  nested_scopes_share_one_permit(shards);
+  permit_extends_to_other_shards(shards);
   CHECK(!shards.locate(16) && shards.enter(16).reason() == DenialReason::UnknownShard);
-  {
-    tenure::Permit permit = shards.enter(3);
-    const tenure::Permit moved = std::move(permit);
-    CHECK(!permit && moved && moved.extend(4) == DenialReason::None);
-    CHECK(moved.extend(16) == DenialReason::UnknownShard);
-  }
 
   // Migrate shards during writes. Every write must end up in the destination group.
   WAIT_UNTIL(bool(shards.enter_all("g2")));
@@ -288,7 +269,7 @@ int main() {
   CHECK(migration);
   WAIT_UNTIL(host.source_epoch != 0);
   CHECK(shards.enter_all("g1").reason() == DenialReason::Migrating);
-  CHECK(std::string_view(shards.scope_all("g2").reason_name()) == "migrating");
+  CHECK(std::string_view(shards.enter_all("g2").reason_name()) == "migrating");
   cutover_waits_for_a_script(shards, host);
   uint64_t written = 3;
   WAIT_UNTIL([&] {
@@ -304,8 +285,8 @@ int main() {
   const tenure::RouteGroup& target = routing.groups[routing.ranges[0].group];
   CHECK(target.name == "g2" && target.replicas[target.primary.value()].address == "here:1");
   {
-    const tenure::Permit permit = shards.enter(3);
-    CHECK(permit && permit.extend(4) == DenialReason::Away);
+    Permit permit = shards.enter(3);
+    CHECK(permit && shards.routes().extend(4, permit) == DenialReason::Away);
   }
   CHECK(std::string_view(tenure_reason_name(TENURE_REASON_AWAY)) == "away");
   const auto late = shards.enter_copy(*migration, host.source_epoch, 0ms);

@@ -1,4 +1,4 @@
-// A shared gate with real worker processes, through the inline write path.
+// A shared gate with real worker processes.
 #include <signal.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
@@ -77,13 +77,13 @@ void no_write_outlasts_a_handover() {
     const uint64_t epoch = owner.open();
     WAIT_UNTIL(counters.acknowledged_epoch >= epoch);
     CHECK(owner.gate.resign(LIMIT));
-    counters.resigned_epoch = owner.gate.state().value().epoch;
+    counters.resigned_epoch = owner.gate.status().value().epoch;
   }
   for (pid_t worker : workers) kill_and_wait(worker);
   const tenure::Permit rejected = shared.enter(0);
   CHECK(!rejected && rejected.epoch() == 0);
   CHECK(counters.late == 0);
-  CHECK(owner.gate.state().value().permits >= 1000);
+  CHECK(owner.gate.status().value().permits >= 1000);
 }
 
 void reaped_worker_blocks_nothing() {
@@ -98,7 +98,7 @@ void reaped_worker_blocks_nothing() {
   CHECK(owner.gate.share(shared));
   owner.open();
   WAIT_UNTIL(waitpid(worker, nullptr, WNOHANG) == worker);
-  CHECK(owner.gate.state().value().in_flight == 1);
+  CHECK(owner.gate.status().value().in_flight == 1);
   CHECK(owner.gate.grace(10ms).error().status() == tenure::Status::Timeout);
   CHECK(owner.gate.drain(10ms).error().status() == tenure::Status::Timeout);
   CHECK(shared.enter(0).reason() == DenialReason::Draining);
@@ -118,7 +118,7 @@ void gate_closes_without_its_owner(int signal) {
   tenure_permit permit;
   WAIT_UNTIL(tenure_shared_gate_enter(shared.memory(), 0, &permit) == TENURE_REASON_NONE);
   CHECK(kill(first, signal) == 0 && waitpid(first, nullptr, WUNTRACED) == first);
-  WAIT_UNTIL(tenure_permit_precommit(&permit) == TENURE_VERDICT_UNCERTAIN && !shared.check());
+  WAIT_UNTIL(tenure_permit_check(&permit) != TENURE_REASON_NONE && !shared.check());
   CHECK(tenure_permit_finish(&permit, 0) == TENURE_VERDICT_UNCERTAIN);
   CHECK(!shared.enter(1));
 
@@ -145,28 +145,21 @@ void memory_is_position_independent() {
   void* const alias = mremap(shared.memory(), 0, size, MREMAP_MAYMOVE);
   CHECK(alias != MAP_FAILED && alias != shared.memory());
   WAIT_UNTIL(tenure::SharedGate(alias).enter(3).epoch() >= epoch);
-  CHECK(owner.gate.state().value().permits == 1);
-}
-
-void failed_clock_read_opens_no_closed_gate() {
-  tenure_gate_ref cell{};
-  cell.clock = reinterpret_cast<uintptr_t>(+[](int32_t, void*) { return -1; });
-  cell.boottime.soft = uint64_t{1} << 63;
-  cell.boottime.limit = 1'000'000'000;
-  CHECK(!tenure_gate_check_as(&cell, nullptr, TENURE_CELL_MODE_BOOTTIME));
+  CHECK(owner.gate.status().value().permits == 1);
 }
 
 void host_decides_on_each_grant() {
   Owner owner;
   CHECK(owner.gate.campaign("primary", 10s));
-  const tenure::PendingGrant grant = *owner.gate.wait_for_grant(LIMIT).value();
+  const tenure::PendingGrant grant = owner.gate.wait_for_grant(LIMIT).value();
   CHECK(grant.record.empty() && !owner.gate.check());
   CHECK(owner.gate.preempt("") && owner.gate.accept(grant.epoch, "timeline 1"));
-  CHECK(owner.gate.wait(LIMIT).value() == grant.epoch && !owner.gate.wait_for_grant(0ms).value());
+  CHECK(owner.gate.wait(LIMIT).value() == grant.epoch);
+  CHECK(owner.gate.wait_for_grant(0ms).error().status() == tenure::Status::Timeout);
   const std::string_view final_record("timeline 1\0end", 14);
   CHECK(owner.gate.drain(LIMIT) && owner.gate.set_record(grant.epoch, final_record));
   CHECK(owner.gate.resign(LIMIT) && owner.gate.campaign("primary", 10s));
-  const tenure::PendingGrant next = *owner.gate.wait_for_grant(LIMIT).value();
+  const tenure::PendingGrant next = owner.gate.wait_for_grant(LIMIT).value();
   CHECK(next.record == final_record && owner.gate.decline(next.epoch));
   CHECK(owner.gate.record().value() == final_record);
   CHECK(owner.gate.reset());
@@ -183,6 +176,5 @@ int main() {
   gate_closes_without_its_owner(SIGKILL);
   gate_closes_without_its_owner(SIGSTOP);
   memory_is_position_independent();
-  failed_clock_read_opens_no_closed_gate();
   host_decides_on_each_grant();
 }

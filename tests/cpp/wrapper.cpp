@@ -319,15 +319,12 @@ static void gates() {
     // lease is lost. A partially applied write can therefore complete.
     auto permit = gate.enter();
     CHECK(permit.precommit());
-    CHECK(must(gate.state()).in_flight == 1);
+    CHECK(must(gate.status()).in_flight == 1);
     must(gate.observe(5, "other"));
     CHECK(permit.precommit() && permit.finish() != tenure::Verdict::Held && !permit.precommit());
-    auto late = gate.enter_batch(1);
+    auto late = gate.enter();
     CHECK(!late && late.reason() == tenure::DenialReason::Superseded && late.epoch() == 0 &&
           !late.precommit());
-    auto empty = gate.enter_batch(0);
-    CHECK(empty && empty.epoch() == 0 && empty.precommit() &&
-          empty.finish() == tenure::Verdict::Held);
     reply = must(gate.heartbeat({6, 60s, reply.next_nonce}));
     CHECK(reply.accepted && gate.enter().epoch() == 6);
   }
@@ -345,17 +342,17 @@ static void gates() {
   must(gate.drain(10s));
   CHECK(!gate.enter());
   must(gate.set_mode(tenure::GateMode::Disabled));
-  CHECK(must(gate.state()).mode == tenure::GateMode::Disabled &&
+  CHECK(must(gate.status()).mode == tenure::GateMode::Disabled &&
         gate.enter(tenure::WriteClass::Replication) &&
         gate.enter().finish() == tenure::Verdict::Held);
-  CHECK(must(gate.status()).find("\"epoch\":6") != std::string::npos);
+  CHECK(must(gate.status()).json.find("\"epoch\":6") != std::string::npos);
   for (const auto unsafe_mode : {tenure::GateMode::Disabled, tenure::GateMode::LogOnly}) {
     // Writes admitted only because of an unsafe mode have epoch 0.
     must(gate.set_mode(unsafe_mode));
     CHECK(gate.enter() && gate.enter().epoch() == 0 && gate.check(&epoch) && epoch == 0);
     CHECK(gate.grace(20s).error().status() == tenure::Status::Unsafe);
   }
-  const tenure::GateState state = must(gate.state());
+  const tenure::GateStatus state = must(gate.status());
   CHECK(state.phase == tenure::GatePhase::Closed &&
         state.reason == tenure::DenialReason::Draining && state.mode == tenure::GateMode::LogOnly &&
         state.epoch == 6 && state.epoch_seen == 6);
@@ -383,21 +380,20 @@ static void gate_events() {
       CHECK(e.epoch == 4 && step++ == 1);
     }
   }));
-  CHECK(!gate.check() && must(gate.state()).rejected == 0);
+  CHECK(!gate.check() && must(gate.status()).rejected == 0);
   must(gate.heartbeat({4, 60s, must(gate.next_nonce())}));
   must(gate.observe(5, "other"));
   WAIT_UNTIL(step == 2);
 }
 
-static void null_gate() {
+static void standalone_gate() {
   using tenure::WriteClass;
-  for (const tenure::GateRef gate : {tenure::GateRef(), tenure::GateRef(nullptr)}) {
-    CHECK(gate.check() && gate.check_epoch(1) == 0 && gate.enter() && gate.enter_batch(0));
-    for (const auto origin : {WriteClass::Client, WriteClass::Replication, WriteClass::Bootstrap,
-                              WriteClass::Deferrable}) {
-      tenure::Scope scope(gate, origin);
-      CHECK(scope.precommit() && scope.epoch() == 0 && scope.finish() == tenure::Verdict::Held);
-    }
+  const auto gate = tenure::GateRef::standalone();
+  CHECK(gate.check() && gate.check_epoch(1) == 0 && gate.enter());
+  for (const auto origin : {WriteClass::Client, WriteClass::Replication, WriteClass::Bootstrap,
+                            WriteClass::Deferrable}) {
+    tenure::Permit permit = gate.enter(origin);
+    CHECK(permit.precommit() && permit.epoch() == 0 && permit.finish() == tenure::Verdict::Held);
   }
 }
 
@@ -412,7 +408,7 @@ static void log() {
   must(tenure::set_log(tenure::LogLevel::Trace, counted));
   auto node = must(tenure::Node::open());
   auto gate = must(node.gate("logged", {{"gate.refresh_window_ms", "10000"}}));
-  CHECK(!must(gate.leader()));
+  CHECK(!must(gate.status()).leader);
   must(gate.hold("lease", 10s, "10.0.0.1:6379"));
   WAIT_UNTIL([&] {
     const std::lock_guard<std::mutex> lock(mutex);
@@ -421,8 +417,8 @@ static void log() {
   must(tenure::clear_log());
   const int before = lines;
   CHECK(must(gate.wait()) != 0);
-  WAIT_UNTIL(must(gate.leader()));
-  CHECK(must(gate.leader())->value == "10.0.0.1:6379");
+  WAIT_UNTIL(must(gate.status()).leader);
+  CHECK(must(gate.status()).leader->value == "10.0.0.1:6379");
   CHECK(gate.resign_to("nobody", 10s).error().status() == tenure::Status::Unavailable);
   CHECK(gate.check());
   must(gate.resign(10s));
@@ -509,6 +505,6 @@ int main(int argc, char** argv) {
   watches();
   gates();
   gate_events();
-  null_gate();
+  standalone_gate();
   log();
 }

@@ -68,7 +68,8 @@ pub struct tenure_gate {
 pub enum tenure_gate_mode {
     /// Writes are rejected.
     BlockWrite = 0,
-    /// Unsafe option: writes are admitted, and counted in the `passed` field of #tenure_gate_status.
+    /// Unsafe option: writes are admitted, and counted in the `passed` field of
+    /// #tenure_gate_status.
     LogOnly = 1,
     /// Unsafe option: writes are admitted without a check.
     Disabled = 2,

@@ -19,9 +19,6 @@ pub(crate) const RAW: libc::clockid_t = libc::CLOCK_MONOTONIC_RAW;
 
 /// Returns the function with which the gate's write path reads [`BOOTTIME`]: the vDSO's
 /// `clock_gettime`, or else libc's.
-///
-/// The inline code in `include/tenure/permit.h` calls the returned function with the Linux value of
-/// [`BOOTTIME`].
 pub(crate) fn gate_clock() -> ClockFn {
     const NAME: &CStr = if cfg!(target_arch = "aarch64") {
         c"__kernel_clock_gettime"

@@ -60,7 +60,7 @@ fn missing_or_corrupt_file_is_rejected() {
     let disk = CrashDisk::new(1);
     assert_eq!(open(&disk).unwrap_err().status(), Status::DataLost);
     EpochFence::create_on(&disk, "fence").unwrap();
-    assert_eq!(EpochFence::create_on(&disk, "fence").unwrap_err().status(), Status::Misuse);
+    assert_eq!(EpochFence::create_on(&disk, "fence").unwrap_err().status(), Status::Exists);
     drop(open(&disk).unwrap().enter("", 1 << 40, NOW).unwrap());
     let original = disk.content("fence");
     for bit in 0..original.len() as u64 * 8 {

@@ -28,10 +28,11 @@ fn lease_expiry_is_reported_once() {
     r.advance(500);
     assert_eq!(r.events(), []);
     r.advance(200);
-    assert!(
-        matches!(r.events()[..], [GateEvent::AtRisk { epoch: 1, remaining_ns, heartbeat_interval: None }]
-            if remaining_ns <= USABLE_1S / 3)
-    );
+    assert!(matches!(
+        r.events()[..],
+        [GateEvent::AtRisk { epoch: 1, remaining_ns, heartbeat_interval: None }]
+            if remaining_ns <= USABLE_1S / 3
+    ));
     // In the last tenth of the TTL, new writes are rejected but in-flight writes may finish.
     r.advance(195);
     assert_eq!(r.denial_reason(), DenialReason::Expired);

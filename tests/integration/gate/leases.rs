@@ -405,7 +405,7 @@ fn thousands_of_gates_open_in_one_step_and_close_independently() {
     let gates: Vec<Gate> =
         (0..GATES).map(|n| v.node.gate(&format!("shard-{n}"), &Config::new()).unwrap()).collect();
     let again = v.node.gate("shard-7", &Config::new()).map(|gate| gate.name().to_owned());
-    assert_eq!(again.unwrap_err().status(), Status::Misuse);
+    assert_eq!(again.unwrap_err().status(), Status::Exists);
     for gate in &gates {
         gate.hold(gate.name().as_bytes(), Duration::from_secs(10)).unwrap();
     }

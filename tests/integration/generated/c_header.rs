@@ -120,6 +120,8 @@ fn declarations(modules: &str) -> String {
     config.export.include = types.map(|(name, _)| name.to_owned()).collect();
     let aliases = sources.split("\npub type ").skip(1).filter_map(|rest| rest.split_once(' '));
     config.export.include.extend(aliases.map(|(name, _)| name.to_owned()));
+    let renamed = POINTER_TYPES.iter().map(|&(rust, c)| (rust.to_owned(), c.to_owned()));
+    config.export.rename.extend(renamed);
     let builder = cbindgen::Builder::new().with_config(config);
     let builder = modules.split(' ').map(module_path).fold(builder, cbindgen::Builder::with_src);
     let mut bytes = Vec::new();
@@ -128,8 +130,8 @@ fn declarations(modules: &str) -> String {
         .unwrap()
         .replace("TENURE_STATUS_OK", "TENURE_OK")
         .replace("TENURE_STATUS_", "TENURE_ERR_");
-    for (rust, c) in POINTER_TYPES {
-        text = text.replace(&format!("{rust} "), c);
+    for (_, c) in POINTER_TYPES {
+        text = text.replace(&format!("{c} "), c);
     }
     for (name, body) in items(&sources, "struct") {
         if name.ends_with("_opts") || INITIALIZED.split(' ').any(|s| name == format!("tenure_{s}"))
@@ -175,7 +177,7 @@ fn umbrella() -> String {
         "/* {GENERATED} */\n/**\n * @file\n * The stable C API. \
          tenure/base.h describes its conventions.\n *\n \
          * The headers for shards, the catalog, gossip and statements are experimental. Include \
-         them by name.\n \
+         them by\n * name.\n \
          */\n#ifndef TENURE_H\n#define TENURE_H\n\n{includes}\n#endif /* TENURE_H */\n"
     )
 }

@@ -84,7 +84,7 @@ fn each_tick_runs_once_and_is_recorded() {
     let sim = sim(&["work"]);
     let revision = sim.orchestrator().put(&schedule("s", "*/10 * * * *"), Some(0)).unwrap();
     let error = sim.orchestrator().put(&schedule("s", "* * * * *"), Some(0)).unwrap_err();
-    assert_eq!((error.status(), error.token()), (Status::Conflict, revision));
+    assert_eq!((error.status(), error.token()), (Status::Exists, revision));
     let done = run_until(&sim, START + 60 * MINUTE);
     let ticks: Vec<i64> = (1..=6).map(|n| (START + n * 10 * MINUTE) as i64).collect();
     assert_eq!(done.keys().copied().collect::<Vec<_>>(), ticks);

@@ -37,6 +37,7 @@ def c_program(prefix: Path, tmp_path: Path):
 PROGRAMS = [
     "layout",
     "arguments",
+    "arguments_permit",
     "verbs",
     "gates",
     "panics",
@@ -53,6 +54,8 @@ PROGRAMS = [
     "arguments_catalog",
     "panics_catalog",
     "gate_fallback",
+    "gate_ordering",
+    "gate_hot_path",
 ]
 
 
@@ -120,17 +123,6 @@ def test_callbacks_that_throw(prefix, tmp_path):
             tmp_path / "stderr",
         ]
     )
-
-
-@pytest.mark.parametrize("compiler", ["cc", "musl-gcc"])
-def test_inline_gate_in_a_loaded_module(tmp_path, compiler):
-    """A program loads a plug-in that includes tenure/permit.h, with glibc and with musl."""
-    if shutil.which(compiler) is None:
-        pytest.skip(f"{compiler} is not installed")
-    build = [compiler, "-std=c11", *WARNINGS, "-I", ROOT / "include", ROOT / "tests/c/module.c"]
-    run([*build, "-DMODULE", "-shared", "-fPIC", "-O1", "-o", tmp_path / "module.so"])
-    run([*build, "-o", tmp_path / "program", "-ldl"])
-    run([tmp_path / "program", tmp_path / "module.so"])
 
 
 def test_unusable_data_directories_are_rejected(c_program, tmp_path):
@@ -212,91 +204,55 @@ def test_shared_gate_with_worker_processes(prefix, tmp_path):
     run([compile_program(prefix, source, out, "-std=c++17", compiler="c++")])
 
 
-def test_scope_passes_its_permit_to_storage(prefix, tmp_path):
-    """``tenure::Scope`` passes a permit down to the storage layer.
-
-    The cases are PUBLISH, an unblocked BLPOP, scripts and background work.
-    """
-    run(
-        [
-            compile_program(
-                prefix,
-                ["tests/cpp/scope.cpp"],
-                tmp_path / "scope",
-                "-std=c++17",
-                *CXX_NO_EXCEPTIONS,
-                compiler="c++",
-            )
-        ]
-    )
+@pytest.mark.parametrize("flags", [CXX17, NO_EXCEPTIONS])
+def test_owners_and_borrowers_of_permits(prefix, tmp_path, flags):
+    source, out = ["tests/cpp/permits.cpp"], tmp_path / "permits"
+    run([compile_program(prefix, source, out, *flags, compiler="c++")])
 
 
-C_GROUP_WRITE = """#include <tenure/shards.h>
-void f(tenure_replica r, const tenure_gate_ref *g, tenure_permit *p, tenure_permit *routed,
-       const tenure_gate_ref *cell, tenure_permit *plain) {
-  tenure_replica_gate(r, &g, 0); tenure_gate_enter(g, p); tenure_permit_finish_at(p, 1, 0);
-  tenure_permit_finish(p, 0); // error
-  tenure_permit_finish(&routed->group, 0); // error
-  tenure_route_finish(routed); // error
-  tenure_gate_enter(g, plain); // error
-  tenure_gate_enter_class(g, TENURE_WRITE_CLASS_BOOTSTRAP, plain); // error
-  tenure_replica_gate(r, &cell, 0); // error
+def test_daemon_logs_the_exception_of_a_callback(prefix, tmp_path):
+    source, out = ["tests/cpp/log.cpp"], tmp_path / "log"
+    run([compile_program(prefix, source, out, "-std=c++17", compiler="c++")])
+
+
+C_MISUSE = """#include <tenure.h>
+void f(const tenure_gate_ref *gate, tenure_permit *permit, tenure_borrow *borrow) {
+  tenure_gate_enter(gate, permit); tenure_permit_borrow(permit, 0, borrow);
+  tenure_permit_finish(borrow, 0); // error
+  if (tenure_borrow_written(borrow, 1)) {} // error
+  tenure_shards *experimental; // error
 }
 """
-CPP_GROUP_WRITE = """#include <tenure/shards.hpp>
+CPP_MISUSE = """#include <tenure.hpp>
 using namespace tenure;
-void f(Replica& r, Shards& s, GroupScope& scope) {
-  (void)r.gate().enter().finish_at(1, forever); (void)s.enter(0).finish_at(1, forever);
-  (void)r.gate().enter().finish(); // error
-  (void)s.enter(0).finish(); // error
-  (void)s.enter_all("g").finish(); // error
-  (void)scope.finish(); // error
-  (void)r.gate().enter(WriteClass::Bootstrap); // error
-  { Permit permit = r.gate().enter(); } // error
-  { GateRef gate(s.gate("g").value()); } // error
-  { Scope plain(r.gate()); } // error
-  { Scope plain(s.routes(), 0); } // error
-  { Scope plain = Scope::batch(r.gate(), 0); } // error
-  (void)(scope.finish_at(1, forever) == Verdict::Held); // error
-  scope.finish_at(1, forever); // error
+void f(Node& node, Session& session, GateRef gate, Permit& permit) {
+  permit.borrow().written(1); (void)permit.finish(); node.close().value();
+  (void)permit.borrow().finish(); // error
+  Borrow dangling = gate.enter().borrow(); // error
+  permit.finish_at(1); // error
+  permit.bind(); // error
+  gate.enter(); // error
+  permit.borrow(); // error
+  session.try_acquire("key").value(); // error
+  node.watch("key", [](auto&) {}).value(); // error
+  node.gate("writes").value(); // error
+  (void)sizeof(Shards); // error
 }
 """
 
 
 @pytest.mark.parametrize(
     ("name", "standard", "text"),
-    [("misuse.c", "c11", C_GROUP_WRITE), ("misuse.cpp", "c++17", CPP_GROUP_WRITE)],
+    [("misuse.c", "c11", C_MISUSE), ("misuse.cpp", "c++17", CPP_MISUSE)],
     ids=["c", "c++"],
 )
-def test_plain_gate_operations_do_not_compile_for_a_group(tmp_path, name, standard, text):
+def test_misuse_does_not_compile(tmp_path, name, standard, text):
     (tmp_path / name).write_text(text)
     command = ["cc", f"-std={standard}", "-Werror", "-fsyntax-only", "-I", ROOT / "include", name]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     rejected = {int(line) for line in re.findall(rf"{name}:(\d+):\d+: error", result.stderr)}
     marked = {n for n, line in enumerate(text.splitlines(), 1) if line.endswith("// error")}
     assert rejected == marked, result.stderr
-
-
-def test_permit_hpp_has_minimal_dependencies(prefix, tmp_path):
-    """tenure/permit.hpp needs neither tenure.hpp nor C++ standard library headers."""
-    source = tmp_path / "writes.cpp"
-    source.write_text(
-        "#include <tenure/permit.hpp>\nbool f(tenure::GateRef gate) { return "
-        "tenure::Scope(gate).finish() == tenure::Verdict::Held; }\n"
-    )
-    needed = (
-        run(["c++", "-std=c++17", *WARNINGS, "-I", prefix / "include", "-M", source])
-        .stdout.replace("\\\n", " ")
-        .split()[1:]
-    )
-    ours = sorted(Path(name).name for name in needed if Path(name).parent.name == "tenure")
-    assert ours == ["enums.hpp", "permit.h", "permit.hpp", "reason.h"]
-    assert [name for name in needed if "/c++/" in name] == []
-    # A shared object finds the thread's scopes without a call to __tls_get_addr.
-    flags = ["-std=c++17", *WARNINGS, "-O2", "-fPIC", "-I", prefix / "include"]
-    code = run(["c++", *flags, "-S", source, "-o", "-"]).stdout
-    assert "tenure_gate_enter_slow_v2" in code
-    assert "__tls_get_addr" not in code
 
 
 def test_in_process_distributed_lock(prefix, tmp_path):
@@ -446,9 +402,9 @@ def test_header_is_self_contained(prefix, name):
     run(["cc", *WARNINGS, "-fsyntax-only", "-x", *language, prefix / "include/tenure" / name])
 
 
-@pytest.mark.parametrize("name", ["lock.hpp", "gate.hpp"])
+@pytest.mark.parametrize("name", ["lock.hpp", "gate.hpp", "permit.hpp"])
 def test_lock_and_gate_headers_avoid_slow_includes(prefix, name):
-    """These includes would take the compile time of either header above one second."""
+    """These includes would take the compile time of each header above one second."""
     dependencies = run(["c++", "-std=c++17", "-M", prefix / "include/tenure" / name]).stdout
     included = {Path(word).name for word in dependencies.split()}
     assert not included & {"functional", "future", "map", "memory", "mutex", "variant", "node.hpp"}
@@ -463,9 +419,7 @@ def test_headers_declare_the_exported_symbols():
     declared = set()
     for header in (ROOT / "include/tenure").glob("*.h"):
         text = re.sub(r"/\*.*?\*/", "", header.read_text(), flags=re.DOTALL)
-        declared |= set(
-            re.findall(r"^(?!TENURE_GATE_)\w[\w ]*?[ *](tenure_\w+)\(", text, flags=re.MULTILINE)
-        )
+        declared |= set(re.findall(r"^\w[\w ]*?[ *](tenure_\w+)\(", text, flags=re.MULTILINE))
     assert declared - {"tenure_test_inject"} == set(
         (ROOT / "tests/abi/symbols.txt").read_text().split()
     )
@@ -476,9 +430,11 @@ def test_headers_declare_the_exported_symbols():
 def test_every_exported_function_is_covered(program):
     """Every function is called with bad arguments, and every function panics once."""
     text = "".join(path.read_text() for path in (ROOT / "tests/c").glob(f"{program}*.c"))
-    # The slow-path functions behind tenure/permit.h use a separate guard without panic injection.
     symbols = (ROOT / "tests/abi/symbols.txt").read_text().split()
     names = [symbol.removesuffix("_abi") for symbol in symbols]
     if program == "panics":
-        names = [n for n in names if not re.match(r"tenure_(\w+_v\d+|reason_name)$", n)]
+        # The write path has a cheaper guard, without panic injection.
+        headers = "".join((ROOT / f"include/tenure/{n}.h").read_text() for n in ("permit", "route"))
+        write_path = re.findall(r"(\w+)\([^)]", headers)
+        names = set(names) - {*write_path, "tenure_shared_gate_enter", "tenure_shared_gate_check"}
     assert [n for n in names if not re.search(rf"\b{n}\b", text)] == []

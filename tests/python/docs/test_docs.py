@@ -116,7 +116,8 @@ int main(int, char** argv) {
   Database db;
   const auto command = [&] {
     return execute(server->gate, [&](tenure::Permit& permit) {
-      return store(db, Batch{}, permit.borrow()), store(db, Batch{}, permit.borrow());
+      const std::string first = store(db, Batch{}, permit.borrow());
+      return first == "+OK" ? store(db, Batch{}, permit.borrow()) : first;
     });
   };
   // In log-only mode all writes are admitted, without an epoch.
@@ -131,7 +132,7 @@ int main(int, char** argv) {
   if (command() != "+OK" || db.written.back() != 7) return 6;
   // A write that the database rejects is not acknowledged.
   db.next = {"Aborted: epoch fenced"};
-  if (command().rfind("-UNCERTAIN", 0) != 0) return 9;
+  if (command() != "-ERR Aborted: epoch fenced") return 9;
   db.next = {};
   // The lease is lost before a command's first write, so nothing is written.
   db.written.clear();
@@ -139,7 +140,7 @@ int main(int, char** argv) {
     (void)server->gate.observe(8, "another");
     return store(db, Batch{}, permit.borrow());
   };
-  if (execute(server->gate, late).rfind("-UNCERTAIN", 0) != 0) return 10;
+  if (execute(server->gate, late) != "-MASTERLEASE master lease superseded") return 10;
   if (!db.written.empty()) return 12;
   request = {9, std::chrono::minutes(1), server->gate.next_nonce().value()};
   if (!heartbeat(*server, true, request)->accepted) return 11;

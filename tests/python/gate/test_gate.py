@@ -251,7 +251,7 @@ def test_reset_closes_the_gate_and_keeps_the_highest_epoch(gate):
 
 def test_close_is_permanent(node):
     gate = node.gate("g")
-    with pytest.raises(tenure.MisuseError):
+    with pytest.raises(tenure.errors.ExistsError):
         node.gate("g")
     send_heartbeat(gate)
     gate.close()

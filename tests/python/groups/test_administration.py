@@ -279,7 +279,7 @@ def test_creation_with_a_corrected_primary_is_not_a_retry(member, admin):
         db["a"].faults["position"] = AgainError()
         for _ in range(2):
             admin.groups.create("g1", ["a", "b"], primary="a", force=True)
-        with pytest.raises(tenure.MisuseError, match="primary"):
+        with pytest.raises(tenure.errors.ExistsError, match="primary"):
             admin.groups.create("g1", ["a", "b"], primary="b")
         create = ["group", "create", "g1", "--replicas", "a,b", "--primary", "b"]
         corrected = tenure_command(*create, "--connect", member[1], *LONG_TIMEOUTS)

@@ -56,7 +56,8 @@ def headers(pattern):
 @pytest.mark.parametrize("command", CLASSES)
 def test_every_subcommand_has_a_method_of_the_same_name(command):
     name = CLASSES[command].__name__
-    (cpp,) = re.findall(rf"\nclass {name}\b[^;{{]*\{{(.*?)\n\}};", headers("*.hpp"), re.DOTALL)
+    classes = headers("*.hpp").replace("[[nodiscard]] ", "")
+    (cpp,) = re.findall(rf"\nclass {name}\b[^;{{]*\{{(.*?)\n\}};", classes, re.DOTALL)
     languages = {
         "Python": dir(CLASSES[command]),
         "asyncio": dir(getattr(tenure.aio, name)),

@@ -103,6 +103,24 @@ def test_no_callback_runs_before_start_or_after_close(solo):
         replica.start()
 
 
+def test_watchdog_setting_is_rejected():
+    with (
+        tenure.Node(**{"gate.watchdog_timeout_ms": 1000}) as node,
+        pytest.raises(tenure.InvalidArgumentError, match="own health checks"),
+    ):
+        node.replica("g", Host())
+
+
+def test_sync_group_claims_fsync_only_once_its_host_declares_it(solo):
+    with solo.replica("g", Host(), callback_timeout=LIMIT) as replica:
+        wait_registered(solo, "a")
+        solo.groups.create("g", ["a"], mode="sync", **PATIENT)
+        wait_until(replica.check)
+        assert replica.status()["persistence"] == "buffered"
+        replica.set_persistence("fsync")
+        wait_until(lambda: replica.status()["persistence"] == "fsync")
+
+
 @pytest.mark.parametrize("owner", ["replica", "node"])
 def test_close_does_not_return_while_a_callback_runs(solo, owner):
     entered, release = threading.Event(), threading.Event()
