@@ -104,9 +104,12 @@ impl GateRef {
     ///
     /// # Errors
     /// The reason a write would be rejected.
-    #[inline]
+    #[inline(always)]
     pub fn check(self) -> Result<u64, DenialReason> {
-        writer::check(self)
+        match writer::try_check(self) {
+            Some(epoch) => Ok(epoch),
+            None => writer::check(self),
+        }
     }
 
     /// Checks that the epoch of an incoming record is not below the highest epoch this gate has

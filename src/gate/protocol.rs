@@ -151,8 +151,10 @@ pub(super) fn verdict<P: Platform>(
         let last = window.last.load(Acquire);
         (last, cell.epoch.load(Acquire))
     };
-    let same = current == epoch || P::is_enabled(GateMutant::EpochIgnored);
-    margin_until(window, last, clock()).filter(|_| same)
+    if current != epoch && !P::is_enabled(GateMutant::EpochIgnored) {
+        return None;
+    }
+    margin_until(window, last, clock())
 }
 
 /// Computes the verdict, then counts the write as finished. In the opposite order, a drain could

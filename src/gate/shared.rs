@@ -112,6 +112,7 @@ impl SharedGate {
     /// # Safety
     /// `memory` must be null or readable for the size of a [`GateCell`]. If it holds a shared gate,
     /// it must stay mapped as for [`SharedGate::init`].
+    #[inline]
     pub unsafe fn from_raw(memory: *mut u8) -> Result<SharedGate> {
         // SAFETY: guaranteed by the caller. The handle is returned only if the cell is initialized.
         let cell = unsafe { GateRef::from_ptr(cell_address(memory)?) };
@@ -148,6 +149,7 @@ impl SharedGate {
     ///
     /// # Errors
     /// The reason the write was rejected; [`DenialReason::Closed`] if `slot` does not exist.
+    #[inline]
     pub fn enter(self, slot: u32) -> std::result::Result<Permit, DenialReason> {
         if slot >= self.slots() {
             return Err(DenialReason::Closed);

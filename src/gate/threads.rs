@@ -53,7 +53,8 @@ pub(super) fn thread_index() -> u32 {
 /// Like [`thread_index`], but returns 0 if the thread has no index yet.
 #[inline(always)]
 pub(super) fn claimed_index() -> u32 {
-    INDEX.get()
+    // Without link-time optimization, `get` would be a call.
+    INDEX.try_with(Local::get).unwrap_or(0)
 }
 
 /// The highest index in use, stripes included.

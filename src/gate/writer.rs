@@ -45,11 +45,37 @@ fn active_clock(cell: &GateCell) -> (&DeadlineWindow, impl Fn() -> u64 + '_, u32
 #[inline(always)]
 fn fast_clock(cell: &GateCell, cell_mode: u32) -> (&DeadlineWindow, impl Fn() -> u64 + '_) {
     let window = if cell_mode == mode::TSC { &cell.tsc } else { &cell.boottime };
-    let read = move || match cell_mode {
-        mode::TSC => calibration::ticks(),
-        _ => region::boottime(cell.clock.load(Relaxed)).unwrap_or(FAILED_READ),
-    };
-    (window, read)
+    (
+        window,
+        #[inline(always)]
+        move || match cell_mode {
+            mode::TSC => calibration::ticks(),
+            _ => region::boottime(cell.clock.load(Relaxed)).unwrap_or_else(failed_read),
+        },
+    )
+}
+
+#[cold]
+fn failed_read() -> u64 {
+    FAILED_READ
+}
+
+/// Returns the epoch under which a client write would be admitted, if the gate is open.
+#[inline(always)]
+pub(super) fn try_check(cell: GateRef) -> Option<u64> {
+    let fields = cell.fields();
+    match fields.mode.load(Relaxed) {
+        mode::BOOTTIME => try_check_as(fields, mode::BOOTTIME),
+        mode::TSC => try_check_as(fields, mode::TSC),
+        mode::DISABLED => Some(0),
+        _ => None,
+    }
+}
+
+#[inline(always)]
+fn try_check_as(fields: &GateCell, cell_mode: u32) -> Option<u64> {
+    let (window, clock) = fast_clock(fields, cell_mode);
+    protocol::peek(fields, window, clock)
 }
 
 /// Admits a client write, if the gate is open and this thread has a slot of its own.
@@ -204,7 +230,7 @@ fn denial_reason(fields: &GateCell) -> DenialReason {
 ///
 /// # Errors
 /// The reason a write would be rejected.
-#[inline]
+#[inline(never)]
 pub(super) fn check(cell: GateRef) -> Result<u64, DenialReason> {
     let fields = cell.fields();
     let cell_mode = fields.mode.load(Relaxed);

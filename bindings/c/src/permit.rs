@@ -117,11 +117,12 @@ pub extern "C" fn tenure_gate_standalone() -> GateArg {
 /// @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
 /// @note Thread-safe and non-blocking.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_enter(gate: GateArg, out_permit: PermitArg) -> i32 {
-    if out_permit.is_valid()
+pub unsafe extern "C" fn tenure_gate_enter(gate: GateArg, mut out_permit: PermitArg) -> i32 {
+    if let Some(owner) = out_permit.clear()
         && let Some(permit) = gate.and_then(GateRef::try_enter)
     {
-        return out_permit.fill(|| Ok(Owner::new(permit)));
+        owner.admit(permit);
+        return tenure_reason::None as i32;
     }
     enter(gate, WriteClass::Client as u32, out_permit)
 }
@@ -488,14 +489,16 @@ pub extern "C" fn tenure_reason_name(reason: i32) -> *const c_char {
     name.as_ptr()
 }
 
+#[cold]
 #[inline(never)]
 fn enter(gate: GateArg, write_class: u32, out_permit: PermitArg) -> i32 {
-    out_permit.fill(|| {
+    out_permit.open(|owner| {
         let class = WriteClass::from_code(write_class).ok_or(Rejection::MISUSE)?;
-        Owner::enter(gate.ok_or(Rejection::CLOSED)?, class)
+        owner.enter(gate.ok_or(Rejection::CLOSED)?, class)
     })
 }
 
+#[cold]
 #[inline(never)]
 fn finish(owner: &mut Owner, timeout_ms: u64) -> Verdict {
     match owner.try_finish() {

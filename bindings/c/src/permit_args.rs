@@ -59,3 +59,27 @@ impl<T: Default> HostMemory<T> {
         verdict_to_c(self.with(Verdict::Uncertain, body))
     }
 }
+
+impl PermitArg {
+    /// Stores a permit that has ended, and returns it. Returns `None` for an invalid pointer.
+    #[inline(always)]
+    pub(crate) fn clear(&mut self) -> Option<&mut Owner> {
+        if !self.is_valid() {
+            return None;
+        }
+        // SAFETY: see the type. A zeroed `Owner` is valid.
+        unsafe {
+            self.0.write_bytes(0, 1);
+            Some(&mut *self.0)
+        }
+    }
+
+    /// Like [`HostMemory::fill`], but in place, which is much faster than a copy from the stack.
+    #[inline(always)]
+    pub(crate) fn open(mut self, enter: impl FnOnce(&mut Owner) -> Result<(), Rejection>) -> i32 {
+        Rejection::code(match self.clear() {
+            Some(owner) => guard_write(Err(Rejection::POISONED), || enter(owner)),
+            None => Err(Rejection::MISUSE),
+        })
+    }
+}

@@ -9,7 +9,6 @@
 
 use tenure::gate::RouteDenial;
 
-use crate::ownership::Owner;
 use crate::permit::check;
 use crate::permit_args::{PermitArg, RoutesArg};
 
@@ -34,7 +33,7 @@ pub unsafe extern "C" fn tenure_route_enter(
     shard: u32,
     out_permit: PermitArg,
 ) -> i32 {
-    out_permit.fill(|| Owner::enter_shard(routes.ok_or(RouteDenial::Unknown)?, shard))
+    out_permit.open(|owner| owner.enter_shard(routes.ok_or(RouteDenial::Unknown)?, shard))
 }
 
 /// Extends a permit to another shard of the same group. The permit stays valid even if the new

@@ -75,7 +75,10 @@ pub unsafe extern "C" fn tenure_shards_enter_all(
         let out_reason = OutParameter::required(out_reason, "out_reason")?;
         // SAFETY: guaranteed by the caller.
         let entered = s.0.enter_all(unsafe { text(group, "group", NAME_MAX)? });
-        let reason = out_permit.fill(|| Ok(Owner::new(entered?.untyped())));
+        let reason = out_permit.open(|owner| {
+            owner.admit(entered?.untyped());
+            Ok(())
+        });
         // SAFETY: guaranteed by the caller.
         unsafe { out_reason.set(reason) };
         Ok(())

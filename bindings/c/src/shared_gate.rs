@@ -18,7 +18,7 @@ use tenure::gate::SharedGate;
 use crate::error::ErrorOut;
 use crate::gate::{GateObject, tenure_gate};
 use crate::guard::{guard, guard_blocking, guard_or};
-use crate::ownership::{Owner, Rejection};
+use crate::ownership::Rejection;
 use crate::permit::check;
 use crate::permit_args::PermitArg;
 
@@ -111,10 +111,11 @@ pub unsafe extern "C" fn tenure_shared_gate_enter(
     slot: u32,
     out_permit: PermitArg,
 ) -> i32 {
-    out_permit.fill(|| {
+    out_permit.open(|owner| {
         // SAFETY: guaranteed by the caller.
         let gate = unsafe { SharedGate::from_raw(memory.cast()) }.map_err(|_| Rejection::CLOSED)?;
-        Ok(Owner::new(gate.enter(slot)?))
+        owner.admit(gate.enter(slot)?);
+        Ok(())
     })
 }
 

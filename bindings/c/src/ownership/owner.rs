@@ -45,20 +45,27 @@ pub(crate) enum Ending {
 }
 
 impl Owner {
+    /// Gives a new owner its permit.
     #[inline(always)]
-    pub(crate) fn new(permit: Permit) -> Owner {
-        Owner { epoch: permit.epoch(), permit, is_plain: true, ..Owner::default() }
+    pub(crate) fn admit(&mut self, permit: Permit) {
+        debug_assert!(self.permit.gate().is_none());
+        self.epoch = permit.epoch();
+        mem::forget(mem::replace(&mut self.permit, permit));
+        self.is_plain = true;
     }
 
-    pub(crate) fn enter(gate: GateRef, class: WriteClass) -> Result<Owner, Rejection> {
-        let is_exempt = matches!(class, WriteClass::Replication | WriteClass::Bootstrap);
-        Ok(Owner { is_exempt, is_plain: !is_exempt, ..Owner::new(gate.enter_class(class)?) })
+    pub(crate) fn enter(&mut self, gate: GateRef, class: WriteClass) -> Result<(), Rejection> {
+        self.admit(gate.enter_class(class)?);
+        self.is_exempt = matches!(class, WriteClass::Replication | WriteClass::Bootstrap);
+        self.is_plain = !self.is_exempt;
+        Ok(())
     }
 
     #[inline]
-    pub(crate) fn enter_shard(routes: RouteRef, shard: u32) -> Result<Owner, Rejection> {
-        let permit = routes.enter(shard)?.into_group_permit().untyped();
-        Ok(Owner { shard: NonZeroU32::MIN.checked_add(shard), ..Owner::new(permit) })
+    pub(crate) fn enter_shard(&mut self, routes: RouteRef, shard: u32) -> Result<(), Rejection> {
+        self.admit(routes.enter(shard)?.into_group_permit().untyped());
+        self.shard = NonZeroU32::MIN.checked_add(shard);
+        Ok(())
     }
 
     #[cfg(feature = "cluster")]
@@ -132,7 +139,10 @@ impl Owner {
     /// The fast path. Returns whether it has ended the permit as `Held`.
     #[inline(always)]
     pub(crate) fn finish_plain(&mut self, has_offset: bool) -> bool {
-        let Some(gate) = self.permit.gate().filter(|_| self.is_plain) else { return false };
+        if !self.is_plain {
+            return false;
+        }
+        let Some(gate) = self.permit.gate() else { return false };
         if gate.is_group() && !(has_offset && gate.record_async(self.permit.epoch())) {
             return false;
         }
@@ -141,6 +151,9 @@ impl Owner {
 
     /// Ends the permit, unless its write must wait for replicas.
     pub(crate) fn try_finish(&mut self) -> Ending {
+        if self.is_plain && self.permit.gate().is_some_and(|gate| !gate.is_group()) {
+            return Ending::Decided(mem::take(&mut self.permit).finish());
+        }
         match self.awaited_offset() {
             Ok(Some(offset)) => Ending::Awaits(offset),
             // A batch of a migration has no `permit`, so it is never `Held` without an offset.
