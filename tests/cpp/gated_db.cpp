@@ -305,6 +305,22 @@ static void slow_read_delays_no_change_of_role() {
   CHECK(status.ok());
 }
 
+static void resync_behind_a_slow_read_delays_no_change_of_role() {
+  Database d;
+  d.gated.follow(1);
+  const auto nothing = [](auto&...) { return Status(); };
+  std::thread resync;
+  const Status status = d.gated.read([&](rocksdb::DB&) {
+    resync = std::thread([&] { CHECK(d.gated.resync(1, nothing).IsAborted()); });
+    // Either order is valid. The pause makes it likely that the resync is already waiting.
+    std::this_thread::sleep_for(50ms);
+    std::thread([&] { d.gated.promote(2).value(); }).join();
+    return Status();
+  });
+  resync.join();
+  CHECK(status.ok() && d.gated.read(nothing).ok());
+}
+
 static void permit_of_another_gate_is_rejected() {
   Database d;
   d.gated.set_gate(gate_of(1));
@@ -674,6 +690,7 @@ int main(int argc, char** argv) {
     failure_stops_writes_until_the_database_is_reopened();
     unknown_column_family_is_rejected_before_it_is_written();
     slow_read_delays_no_change_of_role();
+    resync_behind_a_slow_read_delays_no_change_of_role();
     writes_are_synced_as_the_group_promises();
     stall_is_a_failed_write();
     role_changes_without_an_epoch_do_not_block();

@@ -256,19 +256,22 @@ class GatedDB {
     return status;
   }
 
-  /// Installs a full sync, unless the server no longer follows the primary that has sent it. Acts
-  /// as close(), and then returns the `rocksdb::Status` of `replace()`, which replaces the database
+  /// Installs a full sync, unless the server no longer follows the primary that has sent it. Calls
+  /// close(), and then returns the `rocksdb::Status` of `replace()`, which replaces the database
   /// and calls open(). A change of role waits for it. `epoch` is as in replicate().
   template <class F>
   rocksdb::Status resync(std::optional<uint64_t> epoch, F replace) {
-    const std::lock_guard one_at_a_time(resync_mutex_);
-    // Wait for slow reads first, so that they do not delay a change of role.
-    std::unique_lock no_readers(readers_);
-    const std::lock_guard change(role_mutex_);
+    std::unique_lock change(role_mutex_);
     if (!is_following(epoch)) return not_following();
-    is_open_ = false;
-    no_readers.unlock();
-    wait_for_writes();
+    // Wait for slow reads without the lock, so that they do not delay a change of role.
+    pending_resyncs_++;
+    change.unlock();
+    { const std::lock_guard wait(readers_); }
+    change.lock();
+    const bool is_wanted = is_following(epoch);
+    if (is_wanted) close();
+    pending_resyncs_--;
+    if (!is_wanted) return not_following();
     const rocksdb::Status status = replace();
     if (!status.ok() || health_ != Health::Damaged) return status;
     // The new files are in the old directory.
@@ -282,9 +285,9 @@ class GatedDB {
   /// resync(), and must not change the role.
   template <class F>
   rocksdb::Status read(F reader) const {
-    if (!is_open_) return closed();
+    if (!is_readable()) return closed();
     const std::shared_lock lock(readers_);
-    return is_open_ ? reader(*db_) : closed();
+    return is_readable() ? reader(*db_) : closed();
   }
 
   /// Returns whether a write's status means that the disk has failed. A conflict or a bad request
@@ -573,6 +576,7 @@ class GatedDB {
 
   // Epoch 0 is that of a write that a gate has admitted without a lease.
   bool is_stale(uint64_t epoch) const { return epoch != 0 && epoch < epoch_; }
+  bool is_readable() const { return pending_resyncs_ == 0 && is_open_; }
   bool has_role(Role wanted) const noexcept {
     const Role role = role_;
     return role == wanted || role == Role::Any;
@@ -693,7 +697,8 @@ class GatedDB {
   // Serializes resync() and the changes of role. It is locked before `mutex_`.
   std::mutex role_mutex_;
   std::mutex replicate_mutex_;
-  std::mutex resync_mutex_;
+  // The calls of resync() that wait for reads. No read starts meanwhile.
+  std::atomic<int> pending_resyncs_{0};
   // Shared during read(), and exclusive only while the database closes.
   mutable FairMutex readers_;
   // Whether the WAL may have a batch that was written without a sync.
