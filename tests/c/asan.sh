@@ -13,7 +13,7 @@ flags="-g -O0 -fsanitize=address,undefined -fno-sanitize-recover=all -fno-omit-f
 flags="$flags -D_GNU_SOURCE -DTENURE_ENABLE_INJECT -I$root/include"
 system="-lgcc_s -lutil -lrt -lpthread -lm -ldl -lc"
 # A routing table is never freed, so that the host's pointer to it cannot dangle.
-echo "leak:GroupGates3new" > "$out/permanent"
+echo "leak:GroupGates*new" > "$out/permanent"
 export LSAN_OPTIONS="suppressions=$out/permanent"
 check() {
   name=$1
