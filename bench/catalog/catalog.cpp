@@ -15,6 +15,8 @@
 
 #include "report.h"
 #include "tenure/catalog.hpp"
+#include "tenure/cluster.hpp"
+#include "tenure/statements.hpp"
 
 namespace {
 
@@ -110,7 +112,7 @@ void commits(int rounds, const std::string &directory) {
     tenure::Session session = node.session().value();
     // Wait until the other members have registered as hosts.
     const auto hosts_registered = [&node] {
-      const tenure::Result<std::string> hosts = tenure::Admin(node).execute("SHOW HOSTS");
+      const auto hosts = tenure::Statements::open(node)->execute("SHOW HOSTS");
       return hosts && hosts->find("\"b\"") != std::string::npos &&
              hosts->find("\"c\"") != std::string::npos;
     };

@@ -139,7 +139,7 @@ class Host : public tenure::ReplicaHost {
     tenure::Permit permit = replica.gate().enter();
     if (!permit) return reject();
     const uint32_t offset = append(permit.epoch());
-    permit.finish_at_async(offset, kWriteTimeout, [=](tenure::Verdict verdict) {
+    permit.finish_at_async(offset, kWriteTimeout, [=, this](tenure::Verdict verdict) {
       if (verdict != tenure::Verdict::Held) return reject();
       group_.acknowledged_offset = std::max(offset, group_.acknowledged_offset.load());
       const uint64_t disturbed_ns = group_.disturbed_ns;
