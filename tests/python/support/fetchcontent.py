@@ -12,6 +12,8 @@ from paths import ROOT
 
 GENERATORS = {"make": "Unix Makefiles", "ninja": "Ninja"}
 BUILD_TIMEOUT_S = 900
+# What bindings/cpp/archive.sh runs.
+ARCHIVE_TOOLS = ("ar", "mktemp", "mv", "objcopy", "readelf", "rm", "sed")
 
 
 class Consumer:
@@ -25,7 +27,7 @@ class Consumer:
         self.program = self.output / "consumer"
         self.tools = folder / "bin"
         self.tools.mkdir()
-        for name in ("as", "c++", "cmake", "ld", "uname", tool):
+        for name in ("as", "c++", "cmake", "ld", "uname", tool, *ARCHIVE_TOOLS):
             path = shutil.which(name)
             assert path, f"{name} is not installed"
             (self.tools / name).symlink_to(path)
