@@ -66,7 +66,7 @@ def node():
 
 def test_replicas_of_a_node_must_agree(node):
     node.replica("g0", IdleHost())
-    with pytest.raises(tenure.MisuseError, match="g0"):
+    with pytest.raises(tenure.errors.ExistsError, match="g0"):
         node.replica("g0", IdleHost())
     for name, value in {"labels": {"zone": "z"}, "callback_timeout": 7, "unreachable": 7}.items():
         with pytest.raises(tenure.InvalidArgumentError, match=name):
