@@ -260,11 +260,6 @@ impl<'a> PollContext<'a> {
     pub(super) fn request_progress(&mut self, group: &GroupRow) {
         self.wanted_progress.insert(group.id);
     }
-
-    /// Returns the number of groups whose primary is `node`.
-    pub(super) fn primary_count(&self, node: &str) -> usize {
-        self.primaries.values().filter(|primary| primary.node == node).count()
-    }
 }
 
 /// Returns whether two lists of ranges have a shard in common.

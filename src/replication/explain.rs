@@ -252,7 +252,7 @@ fn failsafe_problem(table: &RouteTable, group: &GroupRow, primary: &str) -> Opti
     }
     let message = if others.is_empty() {
         // A replica that is down or catching up has its own problem.
-        let is_settled = |r: &GroupReplica| r.session.is_some() && r.in_sync && r.is_proven();
+        let is_settled = |r: &GroupReplica| r.session.is_some() && r.is_settled();
         let silent =
             &group.others().find(|replica| is_settled(replica) && !replica.is_promising)?.node;
         let address = &table.endpoint(silent)?.address;

@@ -8,8 +8,7 @@ use super::status::{Problem, ProblemCode};
 use crate::base::LedgerTime;
 use crate::base::escape::name_argument;
 use crate::ledger::replication::{
-    ElectionBasis, ElectionBlocker, ExpectedLoss, GroupPhase, GroupProgress, GroupRow,
-    OperatorChoice, RouteTable,
+    ElectionBlocker, ExpectedLoss, GroupPhase, GroupProgress, GroupRow, RouteTable, Suggestion,
 };
 
 impl Problem {
@@ -47,7 +46,7 @@ fn describe_loss(loss: ExpectedLoss) -> String {
     }
 }
 
-fn describe_choice(OperatorChoice { node, loss, overridden }: &OperatorChoice) -> String {
+fn describe_choice(Suggestion { node, loss, overridden }: &Suggestion) -> String {
     let effect = format!("elects {node} now, and {}", describe_loss(*loss));
     if overridden.is_empty() {
         return effect;
@@ -73,7 +72,7 @@ pub(super) fn primary_problem(
     let promotion = group.last_promotion.as_ref()?;
     let primary = &promotion.node;
     let problem = ProblemCode::PrimaryFailing.with(format!("{primary} cannot serve: {fault}"));
-    if group.deposal.is_some() || group.successor.is_some() {
+    if promotion.is_revoked || group.successor.is_some() {
         return Some(problem.and("it is being replaced"));
     }
     let name = name_argument(&group.name);
@@ -133,7 +132,7 @@ pub(super) fn why_no_primary(
     let Some(blocker) = table.election_blocker(group, progress) else {
         let problem = ProblemCode::Electing.with("no primary: an election is in progress");
         let mut failed = group.members();
-        failed.retain(|node| progress.has_failed(node));
+        failed.retain(|node| group.has_failed(node));
         if failed.is_empty() {
             return problem;
         }
@@ -144,7 +143,9 @@ pub(super) fn why_no_primary(
         };
     };
     let mut problem = code(&blocker).with(format!("no primary: {blocker}; {positions}"));
-    if let ElectionBasis::AcceptedLoss(node) = &group.basis {
+    if let Some(node) = group.named_primary()
+        && !group.is_new()
+    {
         problem = problem.and(format_args!("a data loss has been accepted in favour of {node}"));
     }
     if let Some(repair) = repair(&blocker, group) {
@@ -186,15 +187,14 @@ fn repair(blocker: &ElectionBlocker, group: &GroupRow) -> Option<String> {
     })
 }
 
-fn suggest_election(problem: Problem, group: &GroupRow, choice: &OperatorChoice) -> Problem {
+fn suggest_election(problem: Problem, group: &GroupRow, choice: &Suggestion) -> Problem {
     let name = name_argument(&group.name);
     let node = name_argument(&choice.node);
     let force = if choice.overridden.is_empty() { "" } else { " --force" };
-    let command = match group.basis {
-        ElectionBasis::AllEmpty | ElectionBasis::FirstPrimary(_) => {
-            format!("tenure group switchover {name} --to {node}{force}")
-        }
-        _ => format!("tenure group accept-loss {name} {node}{force}"),
+    let command = if group.is_new() {
+        format!("tenure group switchover {name} --to {node}{force}")
+    } else {
+        format!("tenure group accept-loss {name} {node}{force}")
     };
     problem.suggest(command, describe_choice(choice))
 }

@@ -3,8 +3,8 @@
 use super::op::RouteOpResult;
 use super::state::RouteChange;
 use super::{
-    GroupRow, Migration, MigrationStep, NodeState, PrimaryOp, RouteCommand, RouteRejection,
-    group_of,
+    FailureKind, GroupRow, Migration, MigrationStep, NodeState, PrimaryOp, RouteCommand,
+    RouteRejection, group_of,
 };
 use crate::base::SessionId;
 use crate::base::mutant::mutant;
@@ -177,6 +177,7 @@ impl RouteChange<'_> {
             PrimaryOp::HandOver { position, pause, .. } => self.hand_over(group, *position, *pause),
             PrimaryOp::CancelSwitchover(reason) => {
                 if let Some(successor) = group.successor.take() {
+                    group.record_failure(&successor, FailureKind::SlowCatchUp, self.now);
                     let kind = HistoryKind::SwitchoverFailed;
                     self.record_switchover(&group, kind, successor, reason.clone());
                     self.put_group(GroupRow { switchover_error: Some(reason.clone()), ..group });

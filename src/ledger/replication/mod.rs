@@ -41,13 +41,14 @@ pub(crate) use group::command::SpecDifference;
 pub use group::election::{REPORT_WAIT, UNSAFE_WAIT};
 pub use group::events::{EventSummary, GroupCounts, LeaseLapse};
 pub use group::failsafe::PromiseUse;
-pub use group::outlook::{ExpectedLoss, OperatorChoice};
+pub use group::failure::{FailureKind, ReplicaFailure};
+pub use group::outlook::{ExpectedLoss, Suggestion};
 pub use group::placement::{Placement, Replacement};
 pub use group::position::{LogPosition, PositionHistory, ReplicaPosition};
 pub use group::progress::{GroupProgress, ReplicaProgress};
 pub use group::row::{
-    Deposal, ElectionBasis, ElectionResult, ElectionRule, FailoverBackoff, GroupId, GroupPhase,
-    GroupReplica, GroupRow, Persistence, PrimaryElect, Promotion, PromotionCause, ReplicationMode,
+    ElectionResult, ElectionRule, FailoverBackoff, GroupId, GroupPhase, GroupReplica, GroupRow,
+    OperatorChoice, Persistence, PrimaryElect, Promotion, PromotionCause, ReplicationMode,
     UnboundedLoss,
 };
 pub use group::server::{
@@ -57,6 +58,7 @@ pub use group::server::{
 pub use group::settings::{
     GROUP_SETTINGS, GroupConfig, GroupSetting, GroupSettingKind, GroupSettings, SettingsConflict,
 };
+pub use group::successor::{CatchUp, Drawback};
 pub use group::tally::ElectionBlocker;
 pub use migration::{
     AbortReason, FinishedMigration, Migration, MigrationKind, MigrationOutcome, MigrationStep,

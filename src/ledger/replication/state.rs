@@ -372,13 +372,12 @@ impl Routes {
             group.successor = None;
             // Discard an operator's choice of primary, because the chosen replica may no longer
             // have the same data.
-            group.discard_choice();
-            group.deposal = None;
+            group.choice = None;
             group.primary_fault = None;
             // The in-sync set may be out of date, so the election needs a report from every
             // replica. Marking all replicas as in sync and unproven has that effect.
             for replica in &mut group.replicas {
-                replica.in_sync = true;
+                replica.in_sync = group.last_promotion.is_some();
                 replica.unproven_rev = Some(rev);
             }
         }

@@ -1,7 +1,6 @@
 //! [`RouteTable`]: the routing rows and their indexes. The ledger owns the authoritative table.
 //! Each node keeps a copy and updates that copy by applying changed rows.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::permissions::NOT_PERMITTED;
@@ -10,7 +9,6 @@ use super::{
     Migration, MigrationKind, NodeRow, NodeState, Persistence, RANGES_MAX, RouteRow, RouteSettings,
     SHARDS_MAX, ShardRange,
 };
-use crate::base::LedgerTime;
 
 /// The routing table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -217,8 +215,7 @@ impl RouteTable {
     /// Returns whether a replica could replace the group's primary without that primary's help.
     pub fn can_take_over(&self, group: &GroupRow, replica: &GroupReplica) -> bool {
         replica.session.is_some()
-            && replica.in_sync
-            && replica.is_proven()
+            && replica.is_settled()
             && self.is_eligible(group, &replica.node)
             && self.can_report(group, &replica.node)
     }
@@ -230,17 +227,6 @@ impl RouteTable {
             && replica.session.is_some()
             && self.is_available(group, &replica.node)
             && self.is_eligible(group, &replica.node)
-    }
-
-    /// Returns a key by which the best target of a switchover sorts first.
-    pub fn successor_order(
-        &self,
-        group: &GroupRow,
-        replica: &GroupReplica,
-        now: LedgerTime,
-    ) -> impl Ord + use<> {
-        let priority = Reverse(self.priority(group, &replica.node));
-        (!replica.is_proven(), replica.is_link_down, replica.recent_failure(now), priority)
     }
 
     /// Returns the address at which the host's clients reach a node; empty if it is unknown.

@@ -203,8 +203,7 @@ fn is_unreachable(group: &GroupRow, lag: &LagMeter, context: &PollContext<'_>) -
     // Any other replica that has never reached this epoch may be waiting for a snapshot.
     let needs_only_the_log = |replica: &GroupReplica| {
         let has_log = reported(group, replica, context).is_some();
-        reached(group, replica, context).is_some()
-            || replica.in_sync && replica.is_proven() && has_log
+        reached(group, replica, context).is_some() || replica.is_settled() && has_log
     };
     // One stalled replica is as likely to be at fault as its primary.
     blocks_writes

@@ -154,9 +154,7 @@ impl InSyncSet {
         let is_async = group.settings.mode == ReplicationMode::Async;
         let is_behind = |replica: &GroupReplica| {
             let position = reached(group, replica, context);
-            !(replica.in_sync && replica.is_proven())
-                || position.is_none()
-                || is_async && position < lag.end()
+            !replica.is_settled() || position.is_none() || is_async && position < lag.end()
         };
         let floor = context.progress(group, None).and_then(|progress| progress.floor);
         if group.others().any(|replica| replica.session.is_some() && is_behind(replica))
@@ -330,7 +328,7 @@ impl InSyncSet {
         // log has changed.
         self.admissions.retain(|_, admission| group.replicas.contains(&admission.replica));
         self.next_admission.retain(|_, at| *at > now);
-        let is_settled = |replica: &GroupReplica| replica.in_sync && replica.is_proven();
+        let is_settled = |replica: &GroupReplica| replica.is_settled();
         for replica in
             group.others().filter(|r| r.session.is_some() && !r.is_joining && !is_settled(r))
         {

@@ -207,7 +207,7 @@ impl PositionSampler {
 fn is_awaited(group: &GroupRow, context: &PollContext<'_>) -> bool {
     let primary =
         group.incumbent().and_then(|promotion| context.table.host(group, &promotion.node));
-    let is_settled = group.replica(context.name).is_some_and(|own| own.in_sync && own.is_proven());
+    let is_settled = group.replica(context.name).is_some_and(|own| own.is_settled());
     primary.is_none_or(|host| host.stage != HostStage::Open)
         || !is_settled
         || group.successor.is_some()
@@ -222,7 +222,7 @@ fn is_awaited(group: &GroupRow, context: &PollContext<'_>) -> bool {
 /// Returns the longest interval between reads that the group's state allows.
 fn max_interval(group: &GroupRow, context: &PollContext<'_>) -> Duration {
     let mut interval = group.settings.report_interval();
-    if group.replicas.iter().any(|r| r.session.is_some() && !(r.in_sync && r.is_proven())) {
+    if group.replicas.iter().any(|r| r.session.is_some() && !r.is_settled()) {
         interval = interval.min(CATCH_UP_INTERVAL);
     }
     if group.settings.mode == ReplicationMode::Async && group.phase == GroupPhase::Serving {

@@ -34,8 +34,6 @@
 //!   handover is proposed, the gate reopens only after the table shows the cancellation, so a
 //!   delayed handover cannot apply after writes have resumed.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::health::PrimaryFault;
@@ -44,8 +42,8 @@ use super::sampler::{PositionMark, PositionSample, URGENT_INTERVAL};
 use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
-    GroupReplica, GroupRow, HostStage, LogPosition, Migration, MigrationStep, Persistence,
-    PrimaryOp, ReplicationMode,
+    CatchUp, Drawback, FailureKind, GroupReplica, GroupRow, HostStage, LogPosition, Migration,
+    Persistence, PrimaryOp, ReplicationMode,
 };
 use crate::replication::calls::{CallCompletion, CallPacer, RETRY_DELAY};
 use crate::replication::command::{CallId, DriverCommand};
@@ -53,8 +51,6 @@ use crate::replication::context::{CloseDeadlines, PollContext, truncate_note};
 
 /// Maximum number of concurrent switchovers that a node starts by itself.
 const MAX_SWITCHOVERS: usize = 16;
-/// How long the primary skips a replica as successor after a switchover to it has timed out.
-const SUCCESSOR_BACKOFF: Duration = Duration::from_secs(10);
 /// Timeout of a switchover that is unlikely to complete, while there is a quicker alternative.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval at which a primary that cannot serve asks the ledger to depose it.
@@ -100,9 +96,6 @@ pub(crate) struct SwitchoverMachine {
     pub(crate) pacer: CallPacer<SwitchoverCall>,
     attempt: Option<SwitchoverAttempt>,
     pause: Option<WritePause>,
-    /// For each replica to which a switchover has timed out, the time until which it is not chosen
-    /// as successor.
-    skipped_until: BTreeMap<String, LocalTime>,
     /// Earliest time of the next read of the successor's position.
     next_read: LocalTime,
     next_step_down: LocalTime,
@@ -118,7 +111,6 @@ impl SwitchoverMachine {
             pacer: CallPacer::default(),
             attempt: None,
             pause: None,
-            skipped_until: BTreeMap::new(),
             next_read: LocalTime::default(),
             next_step_down: LocalTime::default(),
             floor: None,
@@ -200,7 +192,6 @@ impl SwitchoverMachine {
             // A handover whose outcome is unknown would keep the gate closed for the whole outage.
             let is_cut_off = lag.unleased_at == Some(context.now) || context.session.is_none();
             if is_cut_off && fault.is_none() && context.closing.is_none() {
-                self.skipped_until.insert(successor.clone(), context.now + SUCCESSOR_BACKOFF);
                 return self.cancel(
                     group,
                     "the primary cannot renew its lease".to_owned(),
@@ -210,13 +201,16 @@ impl SwitchoverMachine {
             return self.switch_over(group, successor, fault, context);
         }
         self.attempt = None;
-        self.skipped_until.retain(|_, at| *at > context.now);
         let is_replaceable = fault.is_some()
             && group.others().any(|replica| context.table.can_take_over(group, replica));
         // A primary that cannot serve tries one switchover, not one for each replica.
-        let successor =
-            self.choose_successor(group, is_replaceable && self.skipped_until.is_empty(), context);
-        let has_tried = successor.is_none() || !self.skipped_until.is_empty();
+        let has_cancelled = group
+            .others()
+            .filter_map(|replica| replica.recent_failure(context.clock))
+            .any(|failure| failure.kind == FailureKind::SlowCatchUp);
+        let must_leave = self.must_leave(group, is_replaceable && !has_cancelled, context);
+        let successor = if must_leave { choose_successor(group, lag, context) } else { None };
+        let has_tried = successor.is_none() || has_cancelled;
         if context.closing.is_none() {
             if is_replaceable && has_tried && context.is_due(self.next_step_down) {
                 self.next_step_down = context.now + STEP_DOWN_INTERVAL;
@@ -239,58 +233,20 @@ impl SwitchoverMachine {
         }
     }
 
-    /// Returns the best successor if this node should give up the primary role; `None` if this node
-    /// should stay primary or no replica qualifies.
-    fn choose_successor(
+    /// Returns whether this node should hand over its role without a request.
+    fn must_leave(
         &self,
         group: &GroupRow,
         is_failing: bool,
         context: &mut PollContext<'_>,
-    ) -> Option<String> {
-        let table = context.table;
-        let migration = table.replica_migration(group.id);
-        let removed = migration.and_then(Migration::departing);
-        let preferred = migration.and_then(|row| match row.step {
-            MigrationStep::Replace => row.replica_change()?.added(),
-            MigrationStep::Rollback => row.replica_change()?.removed(),
-            _ => None,
-        });
-        let must_leave = match context.closing {
-            Some(deadlines) => self.is_drained() && !context.is_due(deadlines.switchover),
-            None => {
-                is_failing
-                    || removed == Some(context.name)
-                    || !table.is_available(group, context.name)
-            }
-        };
-        if !must_leave {
-            return None;
+    ) -> bool {
+        if let Some(deadlines) = context.closing {
+            return self.is_drained() && !context.is_due(deadlines.switchover);
         }
-        let is_skipped = |replica: &GroupReplica| {
-            // If the successor's promotion fails, this node is elected again and would retry at
-            // once.
-            let fails_promotion = replica.recent_failure(context.clock).is_some()
-                && table.is_failing(group, &replica.node, "promote");
-            self.skipped_until.contains_key(&replica.node)
-                || fails_promotion
-                || replica.has_missed_handover(context.clock)
-                || !table.can_report(group, &replica.node)
-        };
-        let candidates =
-            group.others().filter(|r| table.is_primary_candidate(group, r) && !is_skipped(r));
-        let best = candidates.min_by_key(|replica| {
-            let node = replica.node.as_str();
-            let roles = context.primary_count(node);
-            let position = Reverse(reached(group, replica, context));
-            (
-                Some(node) == removed,
-                Some(node) != preferred,
-                table.successor_order(group, replica, context.clock),
-                roles,
-                position,
-            )
-        });
-        best.map(|replica| replica.node.clone())
+        let removed = context.table.replica_migration(group.id).and_then(Migration::departing);
+        is_failing
+            || removed == Some(context.name)
+            || !context.table.is_available(group, context.name)
     }
 
     /// Advances the switchover to the successor that the group's row names.
@@ -334,7 +290,6 @@ impl SwitchoverMachine {
         let position =
             if successor.is_proven() { reached(group, successor, context) } else { None };
         if context.is_due(deadline) {
-            self.skipped_until.insert(name.to_owned(), now + SUCCESSOR_BACKOFF);
             let waited = (now - started_at).as_millis();
             let reason = match &self.pause {
                 Some(pause) if !pause.is_drained => {
@@ -357,7 +312,7 @@ impl SwitchoverMachine {
             {
                 debug_assert!(self.is_drained(), "the final position is read after the drain");
                 debug_assert!(
-                    successor.in_sync && successor.is_proven(),
+                    successor.is_settled(),
                     "the successor must have every acknowledged write"
                 );
                 let pause = now - paused_at;
@@ -472,6 +427,18 @@ impl SwitchoverMachine {
             || context.is_due(deadlines.switchover)
             || mutant!("close-stops-serving-log");
     }
+}
+
+/// Returns the best successor, unless it would probably fail. This node would then be elected
+/// again, and retry at once.
+fn choose_successor(group: &GroupRow, lag: &LagMeter, context: &PollContext<'_>) -> Option<String> {
+    let catch_up = |replica: &GroupReplica| {
+        let position = reached(group, replica, context);
+        let since = lag.behind_since(group, position).unwrap_or(context.now);
+        CatchUp { lag: context.now - since, position }
+    };
+    let (best, drawback) = context.table.choose_successor(group, context.clock, catch_up)?;
+    (drawback != Some(Drawback::Unlikely)).then(|| best.node.clone())
 }
 
 /// Returns whether another replica has every acknowledged write. The primary's log may still end

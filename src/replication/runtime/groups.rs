@@ -219,9 +219,7 @@ impl ReplicationCore {
         })?;
         let node = match to {
             Some(node) => NodeId::from_argument("to", node)?.to_string(),
-            None => self.with_state(|state| {
-                choose_successor(state.view().table, group, state.driver.clock(self.now()))
-            })??,
+            None => choose_successor(self.engine(), &self.snapshot()?.table, group)?,
         };
         let step = PrimaryOp::RequestSwitchover(node.clone());
         let op = RouteOp::Primary { lock: RequiredLock { key, token }, step };

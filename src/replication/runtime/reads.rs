@@ -101,10 +101,7 @@ impl Shards {
                 table.shard_migration(&[range]).is_some_and(|row| row.step == MigrationStep::Fence);
 
             let is_current = |replica: &GroupReplica| {
-                replica.session == session
-                    && session.is_some()
-                    && replica.in_sync
-                    && replica.is_proven()
+                replica.session == session && session.is_some() && replica.is_settled()
             };
             if is_fenced || !group.replica(name).is_some_and(is_current) {
                 return None;

@@ -126,7 +126,7 @@ impl ReplicationState {
         let replica = |replica: &GroupReplica| RouteReplica {
             node: replica.node.clone(),
             address: self.driver.table().address(group, &replica.node).to_owned(),
-            in_sync: replica.in_sync && replica.is_proven(),
+            in_sync: replica.is_settled(),
             is_reachable: (replica.session.is_some()
                 || replica.is_promising && primary.is_some()
                 || primary.as_ref() == Some(&replica.node))

@@ -145,9 +145,7 @@ impl<'a> BalanceRound<'a> {
     pub(crate) fn is_good_successor(&self, group: &GroupRow, replica: &GroupReplica) -> bool {
         let priority = |node| self.table.priority(group, node);
         self.table.is_primary_candidate(group, replica)
-            && !replica.is_link_down
-            && replica.recent_failure(self.now).is_none()
-            && !replica.has_missed_handover(self.now)
+            && self.table.drawback(group, replica, Duration::ZERO, self.now).is_none()
             && Some(priority(&replica.node)) >= group.last_primary().map(priority)
     }
 

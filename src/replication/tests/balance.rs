@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::base::{LedgerTime, Rng, SeededRng, SessionId, Token};
-use crate::ledger::replication::ReplicationMode;
+use crate::ledger::replication::{FailureKind, ReplicationMode};
 use crate::ledger::replication::{
     FinishedMigration, GroupId, GroupPhase, GroupReplica, GroupRow, GroupSet, GroupSettings,
     HostSpec, Migration, MigrationKind, MigrationOutcome, NodeRow, NodeSpec, NodeState, Placement,
@@ -460,7 +460,7 @@ fn load_does_not_override_a_pause_a_priority_or_a_recent_failure() {
         |model| model.node("n1").spec.hosts[0].priority += 1,
         |model| {
             for group in model.table.groups.values_mut() {
-                group.replicas[1].failed_at = Some(model.now);
+                group.record_failure(&group.members()[1], FailureKind::Interrupted, model.now);
             }
         },
     ];

@@ -20,8 +20,8 @@ use super::host::{OWN_DATA, ShardData};
 use super::tree::{EntryId, Tree};
 use crate::base::{SessionId, Token};
 use crate::ledger::replication::{
-    ElectionBasis, GroupId, GroupPhase, GroupReplica, GroupRow, MigrationKind, MigrationOutcome,
-    MigrationStep, Persistence, PromiseUse, ReplicationMode, RouteTable, ShardRange,
+    GroupId, GroupPhase, GroupReplica, GroupRow, MigrationKind, MigrationOutcome, MigrationStep,
+    Persistence, PromiseUse, ReplicationMode, RouteTable, ShardRange,
 };
 use crate::ledger::{HistoryEvent, HistoryKind};
 
@@ -183,7 +183,7 @@ impl Checks {
         for group in table.groups.values() {
             let names = group.replicas.iter().map(|replica| replica.node.clone());
             self.initial_replicas.entry(group.id).or_insert_with(|| names.collect());
-            let is_accepted = matches!(group.basis, ElectionBasis::AcceptedLoss(_));
+            let is_accepted = group.named_primary().is_some() && !group.is_new();
             if group.settings.unclean_election || is_accepted {
                 self.unsafe_groups.insert(group.id);
             }
@@ -416,7 +416,7 @@ impl Cluster {
                 return Some(format!("no primary: {group:?}"));
             }
             if group.successor.is_some()
-                || group.deposal.is_some()
+                || group.incumbent().is_none()
                 || group.primary_fault.is_some()
                 || group.previous_members.is_some()
                 || group.lease.is_none()

@@ -86,9 +86,7 @@ fn leaving_primary_skips_a_successor_that_missed_its_promotion() {
     c.start_writers(100_000);
     c.apply_fault(1, PermanentFault::SlowLedger);
     c.set_draining(0, true);
-    c.run_until("a missed handover", 30 * SECOND, |c| {
-        c.group().replicas[1].missed_handover_at.is_some()
-    });
+    c.run_until("a missed handover", 30 * SECOND, |c| c.group().replicas[1].failure.is_some());
     c.run_until("the old primary", 30 * SECOND, |c| c.primary_of("g1") == Some(0));
     c.assert_stable(25 * SECOND);
 

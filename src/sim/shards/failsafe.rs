@@ -158,7 +158,12 @@ fn slow_ledger_moves_no_primary_without_failsafe() {
         c.start_writers(50_000);
         c.set_ledger_delay(1_200_000);
         c.run_for(60 * SECOND);
-        assert!(c.group().replicas.iter().all(|replica| replica.failed_at.is_none()));
+        assert!(
+            c.group()
+                .replicas
+                .iter()
+                .all(|replica| replica.failure.is_none_or(|f| !f.kind.loses_ties()))
+        );
         c.assert_recovers_without_loss();
         assert_eq!(c.primary_of("g1"), Some(0));
     }
@@ -171,7 +176,9 @@ fn winner_is_not_blamed_for_a_slow_ledger() {
     c.kill(0);
     for _ in 0..60 {
         c.run_for(SECOND);
-        assert!(c.group().others().all(|replica| replica.failed_at.is_none()));
+        assert!(
+            c.group().others().all(|replica| replica.failure.is_none_or(|f| !f.kind.loses_ties()))
+        );
     }
     c.set_ledger_delay(0);
     assert_eq!(c.await_promotion(), 1);

@@ -6,7 +6,7 @@ use super::tally::{ElectionBlocker, ElectionTally};
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    ElectionBasis, GroupId, GroupPhase, GroupProgress, GroupRow, ReplicaPosition, RouteRejection,
+    GroupId, GroupPhase, GroupProgress, GroupRow, OperatorChoice, ReplicaPosition, RouteRejection,
 };
 
 impl RouteChange<'_> {
@@ -66,10 +66,6 @@ impl RouteChange<'_> {
         Ok(())
     }
 
-    pub(crate) fn name_first_primary(&mut self, group: GroupRow, node: &str) -> RouteOpResult {
-        self.choose(group, node, ElectionBasis::FirstPrimary)
-    }
-
     /// Makes the election choose `node`, or the best running copy, although it may lack writes. If
     /// a regular election becomes possible first, the regular result applies instead.
     pub(crate) fn accept_loss(&mut self, name: &str, node: Option<&str>) -> RouteOpResult {
@@ -85,14 +81,14 @@ impl RouteChange<'_> {
             GroupPhase::Serving => false,
             GroupPhase::Elected(elect) if node == Some(&elect.node) => return Ok(self.done()),
             // A winner that keeps failing blocks the group too.
-            GroupPhase::Elected(elect) => progress.has_failed(&elect.node),
+            GroupPhase::Elected(elect) => group.has_failed(&elect.node),
             GroupPhase::Electing => match tally.count(false) {
-                Ok((winner, _)) => progress.has_failed(&winner.replica.node),
+                Ok((winner, _)) => group.has_failed(&winner.replica.node),
                 Err(ElectionBlocker::Paused) => return Err(RouteRejection::Paused),
                 Err(_) => true,
             },
         };
-        if !is_blocked && !matches!(group.basis, ElectionBasis::AcceptedLoss(_)) {
+        if !is_blocked && group.named_primary().is_none() {
             return Err(RouteRejection::HasPrimary);
         }
         let node = match node {
@@ -102,15 +98,14 @@ impl RouteChange<'_> {
                 best.ok_or(RouteRejection::NoSuccessor)?.replica.node.clone()
             }
         };
-        self.choose(group, &node, ElectionBasis::AcceptedLoss)
+        self.name_primary(group, &node)
     }
 
     /// Discards an operator's choice of a server that has lost its permission on the group. The
     /// election would otherwise wait for that server forever.
     pub(crate) fn discard_forbidden_choice(&mut self, id: GroupId) {
         if let Some(group) = self.table().groups.get(&id)
-            && let ElectionBasis::FirstPrimary(node) | ElectionBasis::AcceptedLoss(node) =
-                &group.basis
+            && let Some(node) = group.named_primary()
             && self.table().is_forbidden(group, node)
         {
             let mut group = group.clone();
@@ -120,23 +115,15 @@ impl RouteChange<'_> {
         }
     }
 
-    fn choose(
-        &mut self,
-        group: GroupRow,
-        node: &str,
-        basis: fn(String) -> ElectionBasis,
-    ) -> RouteOpResult {
+    pub(super) fn name_primary(&mut self, group: GroupRow, node: &str) -> RouteOpResult {
         if self.table().is_forbidden(&group, node) {
             return Err(RouteRejection::NotPermitted);
         }
         let id = group.id;
         let progress = self.progress(id).clone();
         self.check_choice(&group, &progress, node)?;
-        self.put_group(GroupRow {
-            basis: basis(node.to_owned()),
-            is_forced: self.is_forced,
-            ..group
-        });
+        let choice = OperatorChoice::Primary { node: node.to_owned(), is_forced: self.is_forced };
+        self.put_group(GroupRow { choice: Some(choice), ..group });
         self.evaluate_election(id);
         Ok(self.done())
     }

@@ -7,9 +7,9 @@ use crate::ledger::history::HistoryKind;
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    ElectionBasis, GROUPS_MAX, GroupConfig, GroupId, GroupPhase, GroupProgress, GroupReplica,
-    GroupRow, GroupSettings, GroupSpec, Migration, MigrationKind, MigrationOutcome, MigrationStep,
-    NodeRow, NodeState, Placement, PromiseUse, REPLICAS_MAX, ReplicaChange, ReplicationMode,
+    GROUPS_MAX, GroupConfig, GroupId, GroupPhase, GroupProgress, GroupReplica, GroupRow,
+    GroupSettings, GroupSpec, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow,
+    NodeState, OperatorChoice, Placement, PromiseUse, REPLICAS_MAX, ReplicaChange, ReplicationMode,
     RouteOutcome, RouteRejection,
 };
 
@@ -22,7 +22,7 @@ impl RouteChange<'_> {
                 None => match &spec.primary {
                     // The retry overrides a better copy that has blocked the election.
                     Some(primary) if self.is_forced && existing.last_promotion.is_none() => {
-                        self.name_first_primary(existing.clone(), primary)
+                        self.name_primary(existing.clone(), primary)
                     }
                     _ => Ok(self.done()),
                 },
@@ -46,11 +46,10 @@ impl RouteChange<'_> {
             settings: GroupSettings::new(&spec.config, mode, spec.replicas.len() as u32),
             chosen_persistence: spec.config.value("persistence"),
             created_as: Box::new(spec.clone()),
-            basis: spec
+            choice: spec
                 .primary
                 .clone()
-                .map_or(ElectionBasis::AllEmpty, ElectionBasis::FirstPrimary),
-            is_forced: self.is_forced,
+                .map(|node| OperatorChoice::Primary { node, is_forced: self.is_forced }),
             ..GroupRow::default()
         };
         row.settings.check().map_err(RouteRejection::InvalidSettings)?;
@@ -266,29 +265,29 @@ impl RouteChange<'_> {
 
     pub(crate) fn request_switchover(&mut self, mut row: GroupRow, node: &str) -> RouteOpResult {
         let replica = row.replica(node).ok_or(RouteRejection::NoReplica)?;
-        match (&row.phase, &row.basis) {
-            (GroupPhase::Serving, _) if row.deposal.is_some() => {
+        match &row.phase {
+            GroupPhase::Serving if row.incumbent().is_none() => {
                 return Err(RouteRejection::NoPrimary);
             }
-            (GroupPhase::Serving, _) if row.is_last_primary(node) && row.successor.is_none() => {}
-            (GroupPhase::Serving, _) if !replica.in_sync => return Err(RouteRejection::NotInSync),
-            (GroupPhase::Serving, _) if !self.table().is_eligible(&row, node) => {
+            GroupPhase::Serving if row.is_last_primary(node) && row.successor.is_none() => {}
+            GroupPhase::Serving if !replica.in_sync => return Err(RouteRejection::NotInSync),
+            GroupPhase::Serving if !self.table().is_eligible(&row, node) => {
                 return Err(RouteRejection::NotEligible);
             }
-            (GroupPhase::Serving, _) if !self.table().is_primary_candidate(&row, replica) => {
+            GroupPhase::Serving if !self.table().is_primary_candidate(&row, replica) => {
                 return Err(RouteRejection::NotActive);
             }
-            (GroupPhase::Serving, _) if row.successor.as_deref() == Some(node) => {}
-            (GroupPhase::Serving, _) => {
+            GroupPhase::Serving if row.successor.as_deref() == Some(node) => {}
+            GroupPhase::Serving => {
                 // A switchover to the current primary cancels the pending switchover request.
                 row.successor =
                     if row.is_last_primary(node) { None } else { Some(node.to_owned()) };
                 row.switchover_error = None;
                 self.put_group(row);
             }
-            (GroupPhase::Elected(elect), _) if elect.node == node => {}
-            (GroupPhase::Electing, ElectionBasis::AllEmpty | ElectionBasis::FirstPrimary(_)) => {
-                return self.name_first_primary(row, node);
+            GroupPhase::Elected(elect) if elect.node == node => {}
+            GroupPhase::Electing if row.is_new() => {
+                return self.name_primary(row, node);
             }
             _ => return Err(RouteRejection::NoPrimary),
         }
@@ -382,7 +381,7 @@ impl GroupRow {
         }
         if let Some(primary) = primary
             && self.last_promotion.is_none()
-            && self.basis != ElectionBasis::FirstPrimary(primary.clone())
+            && self.named_primary() != Some(primary)
         {
             return Some(SpecDifference::Primary);
         }

@@ -15,7 +15,7 @@ use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::permissions::NOT_PERMITTED;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    Deposal, ElectionBasis, FailoverBackoff, GroupId, GroupPhase, GroupProgress, GroupRow,
+    FailoverBackoff, FailureKind, GroupId, GroupPhase, GroupProgress, GroupRow, OperatorChoice,
     RouteRejection, group_lock_key,
 };
 
@@ -79,7 +79,6 @@ impl RouteChange<'_> {
             return Err(RouteRejection::NoSuccessor);
         }
         self.back_off(&mut group);
-        group.deposal = Some(Deposal::Fault);
         self.depose(group)
     }
 
@@ -95,7 +94,6 @@ impl RouteChange<'_> {
         let progress = self.progress(id).clone();
         if self.survivors(&group, &progress).count_regular().is_ok() {
             group.primary_fault = Some(NOT_PERMITTED.to_owned());
-            group.deposal = Some(Deposal::Fault);
             _ = self.depose(group);
         }
     }
@@ -121,16 +119,16 @@ impl RouteChange<'_> {
                 return Err(RouteRejection::NotEligible);
             }
         }
-        let deposal = Some(Deposal::Requested(to.cloned()));
-        if group.deposal == deposal && !self.is_forced {
+        let mut choice = OperatorChoice::Failover { to: to.cloned(), is_forced: self.is_forced };
+        if group.choice.as_ref() == Some(&choice) && !self.is_forced {
             return Ok(self.done());
         }
         if matches!(group.phase, GroupPhase::Elected(_)) {
             return Err(RouteRejection::NoPrimary);
         }
-        group.deposal = deposal;
+        group.record_primary_failure(FailureKind::Deposed, self.now);
         // Count as if the command were forced, to see whether `to` can win at all.
-        group.is_forced = true;
+        group.choice = Some(OperatorChoice::Failover { to: to.cloned(), is_forced: true });
         let progress = self.progress(group.id).clone();
         let survivors = self.survivors(&group, &progress);
         let winner = survivors.count_regular().ok().map(|(winner, _)| &winner.replica.node);
@@ -151,9 +149,12 @@ impl RouteChange<'_> {
         } else if !can_win {
             let chosen = to.map_or_else(|| survivors.best_copy(), |node| survivors.reporter(node));
             let chosen = chosen.ok_or(RouteRejection::NoSuccessor)?;
-            group.basis = ElectionBasis::AcceptedLoss(chosen.replica.node.clone());
+            if to.is_none() {
+                choice =
+                    OperatorChoice::Primary { node: chosen.replica.node.clone(), is_forced: true };
+            }
         }
-        group.is_forced = self.is_forced;
+        group.choice = Some(choice);
         self.depose(group)
     }
 

@@ -20,9 +20,7 @@
 //! 4. If the winner is not promoted in time, the ledger voids the result and revokes the lease.
 //!    This needs no help from the winner, which may be hung or unaware that it holds the lease.
 //!
-//! A winner has *failed* if its host could not be promoted, or if it has missed two promotions
-//! while the ledger was responsive. So has a deposed primary. Until the next promotion, it wins
-//! only if no other replica can, and only after a backoff.
+//! A replica that has failed (see `failure`) wins only if no other can, and only after a backoff.
 
 use std::time::Duration;
 
@@ -33,7 +31,7 @@ use crate::ledger::history::HistoryKind;
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    ElectionBasis, ElectionResult, ElectionRule, GroupId, GroupPhase, GroupProgress, GroupReplica,
+    ElectionResult, ElectionRule, FailureKind, GroupId, GroupPhase, GroupProgress, GroupReplica,
     GroupRow, NodeRow, PositionHistory, PrimaryElect, PromiseUse, Promotion, PromotionCause,
     ReplicationMode, RouteRejection, UnboundedLoss, group_lock_key,
 };
@@ -56,6 +54,19 @@ fn promotion_timeout(group: &GroupRow, winner: &NodeRow) -> Duration {
     let new_ttl = group.settings.lease_ttl;
     let old_ttl = group.last_promotion.as_ref().map_or(new_ttl, |promotion| promotion.lease_ttl);
     winner.spec.callback_timeout.saturating_add(old_ttl).saturating_add(new_ttl)
+}
+
+/// Returns when a winner that has failed may try again. The backoff counts from the latest failure
+/// in the group, so that a fault which all servers share causes one election per backoff.
+fn retry_time(group: &GroupRow, winner: &str) -> Option<LedgerTime> {
+    let doublings = match group.failure_kind(winner)? {
+        FailureKind::Unable(count) => count.saturating_sub(1),
+        _ if group.is_suspect(winner) => 0,
+        _ => return None,
+    };
+    let delay = FIRST_RETRY_DELAY.saturating_mul(2_u32.saturating_pow(doublings));
+    let latest = group.replicas.iter().filter_map(|replica| Some(replica.failure?.at)).max()?;
+    Some(latest + delay.min(MAX_RETRY_DELAY))
 }
 
 impl RouteChange<'_> {
@@ -85,45 +96,17 @@ impl RouteChange<'_> {
             self.progress(id).vacant_since = Some(self.now);
         }
         let delayed_until = self.progress(id).lock_delayed_until;
-        let failed = match &group.phase {
-            GroupPhase::Elected(elect)
-                if (is_ledger_slow || delayed_until > Some(elect.since))
-                    && !mutant!("winner-blamed-for-latency") =>
-            {
-                None
+        if let GroupPhase::Elected(elect) = group.phase.clone() {
+            let is_excused = is_ledger_slow || delayed_until > Some(elect.since);
+            if !is_excused || mutant!("winner-blamed-for-latency") {
+                group.record_missed_promotion(&elect.node, elect.since, self.now);
             }
-            GroupPhase::Elected(elect) => {
-                if matches!(elect.cause, PromotionCause::Switchover { .. })
-                    && let Some(replica) = group.replicas.iter_mut().find(|r| r.node == elect.node)
-                {
-                    replica.missed_handover_at = Some(self.now);
-                }
-                // A winner reports a failure of its host. Otherwise the cause may be transient,
-                // and another winner may have fewer writes, so it gets a second try.
-                let report = self.progress(id).replicas.entry(elect.node.clone()).or_default();
-                std::mem::replace(&mut report.has_missed_promotion, true)
-                    .then_some(elect.node.as_str())
-            }
-            _ if group.primary_fault.is_some() || group.deposal.is_some() => group.last_primary(),
-            _ => None,
-        };
-        if let Some(node) = failed.map(str::to_owned) {
-            self.record_failure(&mut group, &node);
+        } else if group.primary_fault.is_some() {
+            group.record_primary_failure(FailureKind::Interrupted, self.now);
         }
         self.progress(id).replicas.values_mut().for_each(|report| report.is_detached = false);
         self.set_phase(group, GroupPhase::Electing);
         Ok(self.done())
-    }
-
-    /// Records that a replica has failed as winner or as primary.
-    pub(crate) fn record_failure(&mut self, group: &mut GroupRow, node: &str) {
-        if let Some(replica) = group.replica_mut(node)
-            && !mutant!("failed-winner-wins-again")
-        {
-            replica.failed_at = Some(self.now);
-            let report = self.progress(group.id).replicas.entry(node.to_owned()).or_default();
-            report.failures = report.failures.saturating_add(1);
-        }
     }
 
     pub(crate) fn set_phase(&mut self, mut group: GroupRow, phase: GroupPhase) {
@@ -190,16 +173,13 @@ impl RouteChange<'_> {
         if table.settings.frozen {
             return;
         }
-        let progress = self.progress(id);
-        for replica in &mut group.replicas {
-            replica.failed_at = replica.recent_failure(now);
-            if replica.failed_at.is_none()
-                && let Some(report) = progress.replicas.get_mut(&replica.node)
-            {
-                report.failures = 0;
+        if group.replicas.iter().any(|replica| replica.failure != replica.recent_failure(now)) {
+            for replica in &mut group.replicas {
+                replica.failure = replica.recent_failure(now);
             }
+            self.put_group(group.clone());
         }
-        let progress = progress.clone();
+        let progress = self.progress(id).clone();
         let tally = ElectionTally::new(self.table(), &group, &progress);
         let has_report = tally.silent().count() < group.replicas.len();
         let first_report_at = has_report.then_some(progress.first_report_at.unwrap_or(now));
@@ -237,11 +217,11 @@ impl RouteChange<'_> {
             since: now,
         };
         if result.rule == ElectionRule::Regular {
-            if group.basis == ElectionBasis::AllEmpty {
+            if group.is_new() {
                 // The group has no data yet, so every replica is in sync and proven.
                 group.replicas.iter_mut().for_each(GroupReplica::admit);
             }
-            group.basis = ElectionBasis::Positions;
+            group.discard_choice();
         } else if matches!(result.rule, ElectionRule::Operator | ElectionRule::Restored)
             && !mutant!("reported-epoch-reissued")
         {
@@ -265,16 +245,9 @@ impl RouteChange<'_> {
         result: ElectionResult,
     ) -> LedgerTime {
         let since = progress.enough_since.unwrap_or(self.now);
-        let failures = progress.failures(&winner.replica.node);
         let risks_confirmed_writes =
             result.rule == ElectionRule::Regular && !result.keeps_confirmed_writes;
-        let mut at = since;
-        if failures > 0
-            && let Some(failed_at) = winner.replica.failed_at
-        {
-            let delay = FIRST_RETRY_DELAY.saturating_mul(2_u32.saturating_pow(failures - 1));
-            at = at.max(failed_at + delay.min(MAX_RETRY_DELAY));
-        }
+        let mut at = since.max(retry_time(group, &winner.replica.node).unwrap_or(since));
         for replica in tally.silent() {
             if replica.session.is_some() {
                 at = at.max(since + REPORT_WAIT);
@@ -293,12 +266,12 @@ impl RouteChange<'_> {
             let last_rank =
                 progress.last_known(&replica.node).map(|p| progress.epochs.rank(&replica.node, p));
             let may_have_more = replica.is_proven() || last_rank > Some(winner.rank);
-            let is_named = group.basis == ElectionBasis::AcceptedLoss(replica.node.clone());
+            let is_named = group.named_primary() == Some(&replica.node);
             let is_awaited = risks_confirmed_writes && may_have_more
-                || failures > 0 && (replica.in_sync || is_named)
+                || group.is_suspect(&winner.replica.node) && (replica.in_sync || is_named)
                 || group.failover_target() == Some(&replica.node);
             if is_awaited
-                && !progress.has_failed(&replica.node)
+                && !group.is_suspect(&replica.node)
                 && let Some(end) = self.in_contact_until(group, replica)
                 && !mutant!("slow-replica-not-awaited")
             {
@@ -325,8 +298,7 @@ impl RouteChange<'_> {
         let promotion =
             group.last_promotion.as_ref().filter(|p| p.node == replica.node && !p.is_revoked)?;
         let report = progress.replicas.get(&replica.node)?;
-        if report.failures > 0
-            || report.has_missed_promotion
+        if group.failure_kind(&replica.node).is_some()
             || !self.table().can_take_over(group, replica)
         {
             return None;
@@ -398,13 +370,10 @@ impl RouteChange<'_> {
             let replica = &mut group.replicas[index];
             let report = progress.replicas.entry(replica.node.clone()).or_default();
             let has_reported = std::mem::take(&mut report.is_detached);
-            report.failures = 0;
-            report.has_missed_promotion = false;
             replica.is_link_down = false;
             if replica.node == elect.node {
                 replica.admit();
-                replica.failed_at = None;
-                replica.missed_handover_at = None;
+                replica.failure = None;
             } else if is_reset {
                 replica.in_sync = false;
                 replica.unproven_rev = Some(rev);
@@ -441,10 +410,8 @@ impl RouteChange<'_> {
             resumer: None,
             promises: PromiseUse::Unused,
         });
-        group.basis = ElectionBasis::Positions;
+        group.choice = None;
         group.successor = None;
-        group.is_forced = false;
-        group.deposal = None;
         group.primary_fault = None;
         let id = group.id;
         self.set_phase(group, GroupPhase::Serving);

@@ -15,9 +15,9 @@ use crate::ledger::history::{HistoryEvent, HistoryKind};
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    AbortReason, Deposal, ElectionBlocker, GroupPhase, GroupReplica, GroupRow, HostStage,
+    AbortReason, ElectionBlocker, FailureKind, GroupPhase, GroupReplica, GroupRow, HostStage,
     Migration, MigrationOutcome, NodeRow, NodeState, PrimaryElect, Promotion, PromotionCause,
-    ReplicaPosition, Routes, format_ranges, group_lock_key,
+    ReplicaPosition, RouteTable, Routes, format_ranges, group_lock_key,
 };
 
 /// Number of failovers whose times a group remembers.
@@ -129,6 +129,19 @@ impl GroupRow {
     }
 }
 
+impl RouteTable {
+    /// Says why a winner has not become the primary, with the error of its host.
+    pub(crate) fn why_not_promoted(&self, group: &GroupRow, node: &str) -> String {
+        let mut errors = self.nodes.get(node).into_iter().flat_map(|row| &row.spec.errors);
+        match errors.find(|error| error.is_failing && error.group.as_ref() == Some(&group.name)) {
+            Some(error) => {
+                format!("{node} was chosen, but its {} failed: {}", error.callback, error.message)
+            }
+            None => format!("{node} was chosen, but was not promoted"),
+        }
+    }
+}
+
 impl RouteChange<'_> {
     /// Appends an event about a group to the history.
     pub(crate) fn record(&mut self, group: &GroupRow, mut event: HistoryEvent) {
@@ -213,7 +226,11 @@ impl RouteChange<'_> {
                 (None, self.progress(new.id).events.departure.clone())
             }
             (GroupPhase::Elected(elect), GroupPhase::Electing) => {
-                (Some(elect.node.clone()), Some(self.why_not_promoted(new, &elect.node)))
+                // Further retries say nothing new, and would push the cause out of the history.
+                if matches!(new.failure_kind(&elect.node), Some(FailureKind::Unable(3..))) {
+                    return;
+                }
+                (Some(elect.node.clone()), Some(self.table().why_not_promoted(new, &elect.node)))
             }
             _ => return,
         };
@@ -235,7 +252,7 @@ impl RouteChange<'_> {
         let replica = group.replica(node);
         if group.is_dropping {
             "the group is being dropped".to_owned()
-        } else if matches!(group.deposal, Some(Deposal::Requested(_))) {
+        } else if group.choice.is_some() {
             "an operator requested the failover".to_owned()
         } else if let Some(fault) = &group.primary_fault {
             format!("{node} could not serve: {fault}")
@@ -269,16 +286,6 @@ impl RouteChange<'_> {
             format!("{node} was being removed from the group")
         } else {
             "the switchover was requested".to_owned()
-        }
-    }
-
-    fn why_not_promoted(&self, group: &GroupRow, node: &str) -> String {
-        let mut errors = self.table().nodes.get(node).into_iter().flat_map(|row| &row.spec.errors);
-        match errors.find(|error| error.is_failing && error.group.as_ref() == Some(&group.name)) {
-            Some(error) => {
-                format!("{node} was chosen, but its {} failed: {}", error.callback, error.message)
-            }
-            None => format!("{node} was chosen, but was not promoted"),
         }
     }
 
@@ -405,7 +412,6 @@ fn replica_changes(old: &GroupReplica, new: &GroupReplica, group: &GroupRow) -> 
         }
         _ => {}
     }
-    let has_data = |replica: &GroupReplica| replica.in_sync && replica.is_proven();
     if old.in_sync && !new.in_sync {
         changes.push(if group.phase != GroupPhase::Serving {
             "left the in-sync set until it has caught up with the new primary"
@@ -416,7 +422,7 @@ fn replica_changes(old: &GroupReplica, new: &GroupReplica, group: &GroupRow) -> 
         } else {
             "left the in-sync set because it did not confirm writes in time"
         });
-    } else if !has_data(old) && has_data(new) && group.last_promotion.is_some() {
+    } else if !old.is_settled() && new.is_settled() && group.last_promotion.is_some() {
         changes.push("is in sync");
     }
     if new.is_link_down && !old.is_link_down {

@@ -29,7 +29,7 @@ pub enum ExpectedLoss {
 
 /// The best replica that an operator can elect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OperatorChoice {
+pub struct Suggestion {
     /// Name of the replica.
     pub node: String,
     /// What its election would lose.
@@ -38,13 +38,13 @@ pub struct OperatorChoice {
     pub overridden: Vec<String>,
 }
 
-impl OperatorChoice {
+impl Suggestion {
     fn new(
         group: &GroupRow,
         progress: &GroupProgress,
         reporter: &Reporter<'_>,
         bound: Option<Duration>,
-    ) -> OperatorChoice {
+    ) -> Suggestion {
         let loss = match (bound, reporter.rank) {
             _ if group.last_promotion.is_none() => ExpectedLoss::OtherCopies,
             (Some(bound), _) => ExpectedLoss::Bounded(bound),
@@ -58,7 +58,7 @@ impl OperatorChoice {
             (None, LogRank::Empty) => ExpectedLoss::Everything,
             (None, _) => ExpectedLoss::Unknown,
         };
-        OperatorChoice { node: reporter.replica.node.clone(), loss, overridden: Vec::new() }
+        Suggestion { node: reporter.replica.node.clone(), loss, overridden: Vec::new() }
     }
 }
 
@@ -69,14 +69,14 @@ impl RouteTable {
         &self,
         group: &GroupRow,
         progress: &GroupProgress,
-    ) -> Option<OperatorChoice> {
+    ) -> Option<Suggestion> {
         let tally = ElectionTally::new(self, group, progress);
         let is_untried = |replica: &GroupReplica| {
-            tally.reporter(&replica.node).is_some() && !progress.has_failed(&replica.node)
+            tally.reporter(&replica.node).is_some() && !group.has_failed(&replica.node)
         };
         let best = match tally.count(false) {
             Err(_) if !group.may_be_promised(progress) => tally.best_copy()?,
-            Ok((winner, _)) if progress.has_failed(&winner.replica.node) => {
+            Ok((winner, _)) if group.has_failed(&winner.replica.node) => {
                 ElectionTally::of_last_reports(self, group, progress, is_untried).best_copy()?
             }
             _ => return None,
@@ -84,9 +84,9 @@ impl RouteTable {
         let copies = tally.copies_at_stake();
         let better = copies.better_copy(&best.replica.node).map(|better| better.replica);
         let silent = copies.silent().filter(|replica| tally.is_at_stake(replica));
-        Some(OperatorChoice {
+        Some(Suggestion {
             overridden: better.into_iter().chain(silent).map(|r| r.node.clone()).collect(),
-            ..OperatorChoice::new(group, progress, &best, tally.bound_for(&best))
+            ..Suggestion::new(group, progress, &best, tally.bound_for(&best))
         })
     }
 
@@ -95,10 +95,10 @@ impl RouteTable {
         &self,
         group: &GroupRow,
         progress: &GroupProgress,
-    ) -> Option<OperatorChoice> {
+    ) -> Option<Suggestion> {
         let resumed = GroupRow { is_paused: false, ..group.clone() };
         let (winner, result) = ElectionTally::new(self, &resumed, progress).count(false).ok()?;
-        Some(OperatorChoice::new(group, progress, &winner, result.max_loss))
+        Some(Suggestion::new(group, progress, &winner, result.max_loss))
     }
 
     /// Returns the best healthy replica for a forced failover of a primary that holds its lease.
@@ -106,13 +106,13 @@ impl RouteTable {
         &self,
         group: &GroupRow,
         progress: &GroupProgress,
-    ) -> Option<OperatorChoice> {
+    ) -> Option<Suggestion> {
         let others = ElectionTally::of_last_reports(self, group, progress, |replica| {
             replica.session.is_some()
                 && !group.is_last_primary(&replica.node)
                 && self.can_report(group, &replica.node)
                 && self.unhealthy(group, &replica.node).is_none()
         });
-        Some(OperatorChoice::new(group, progress, &others.best_copy()?, None))
+        Some(Suggestion::new(group, progress, &others.best_copy()?, None))
     }
 }

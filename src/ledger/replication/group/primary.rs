@@ -7,8 +7,9 @@ use crate::base::mutant::mutant;
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    AbortReason, GroupId, GroupPhase, GroupRow, LogPosition, Migration, MigrationOutcome,
-    MigrationStep, PrimaryElect, PromotionCause, ReplicaPosition, ReplicationMode, RouteRejection,
+    AbortReason, FailureKind, GroupId, GroupPhase, GroupRow, LogPosition, Migration,
+    MigrationOutcome, MigrationStep, PrimaryElect, PromotionCause, ReplicaPosition,
+    ReplicationMode, RouteRejection,
 };
 
 impl RouteChange<'_> {
@@ -35,10 +36,8 @@ impl RouteChange<'_> {
             progress.floor = progress.floor.max(Some(position));
         }
         self.progress(group.id).final_position = Some(position);
-        if group.primary_fault.is_some()
-            && let Some(former) = group.last_primary().map(str::to_owned)
-        {
-            self.record_failure(&mut group, &former);
+        if group.primary_fault.is_some() {
+            group.record_primary_failure(FailureKind::Interrupted, self.now);
             self.back_off(&mut group);
         }
         self.set_phase(group, GroupPhase::Elected(elect));

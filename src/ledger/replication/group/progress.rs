@@ -15,8 +15,8 @@ use crate::base::{LedgerTime, SessionId};
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    EventSummary, GroupId, GroupPhase, GroupRow, LogPosition, PositionHistory, PositionReport,
-    ReplicaPosition, RouteRejection,
+    EventSummary, FailureKind, GroupId, GroupPhase, GroupRow, LogPosition, PositionHistory,
+    PositionReport, ReplicaPosition, RouteRejection,
 };
 
 /// The latest report of one replica.
@@ -44,14 +44,8 @@ pub struct ReplicaProgress {
     /// proven. The new process's first report clears it.
     #[n(6)]
     pub(crate) clean_restart_rev: Option<u64>,
-    /// How often the replica has failed as winner or as primary since the last promotion.
-    #[n(7)]
-    pub(crate) failures: u32,
-    /// True if the replica has been chosen, but not promoted, since the last promotion.
-    #[n(8)]
-    pub(crate) has_missed_promotion: bool,
     /// Ledger time of the report.
-    #[n(9)]
+    #[n(7)]
     pub(crate) reported_at: LedgerTime,
 }
 
@@ -152,15 +146,6 @@ impl GroupProgress {
     pub(super) fn known_positions(&self) -> impl Iterator<Item = ReplicaPosition> {
         self.replicas.values().filter_map(|report| report.last_known)
     }
-
-    pub(super) fn failures(&self, node: &str) -> u32 {
-        self.replicas.get(node).map_or(0, |report| report.failures)
-    }
-
-    /// Returns whether a replica has failed as winner or as primary since the last promotion.
-    pub fn has_failed(&self, node: &str) -> bool {
-        self.failures(node) > 0
-    }
 }
 
 impl RouteChange<'_> {
@@ -206,7 +191,6 @@ impl RouteChange<'_> {
             let is_intact = replica.last_known.replace(report.position) == Some(report.position)
                 || mutant!("clean-restart-unchecked");
             let clean_restart_rev = replica.clean_restart_rev.take();
-            let has_failed = replica.failures > 0;
             if group.phase == GroupPhase::Electing {
                 // A report from an earlier election is only a position update: the replica may have
                 // followed a primary since.
@@ -221,8 +205,11 @@ impl RouteChange<'_> {
                     progress.history.push(now, written);
                 }
             }
-            if report.failed_in.is_some() && report.failed_in >= group.epoch() && !has_failed {
-                self.record_failure(&mut group, name);
+            if report.failed_in.is_some()
+                && report.failed_in >= group.epoch()
+                && !group.has_failed(name)
+            {
+                group.record_failure(name, FailureKind::Unable(1), now);
             }
             if group.is_last_primary(name)
                 && report.ended_in == group.epoch()
@@ -285,23 +272,24 @@ impl RouteChange<'_> {
             is_detached: report.is_detached && mutant!("restart-keeps-report"),
             last_known: report.last_known,
             clean_restart_rev: (is_clean && was_proven).then_some(rev),
-            failures: report.failures,
-            has_missed_promotion: report.has_missed_promotion,
+            reported_at: report.reported_at,
             ..ReplicaProgress::default()
         };
         let is_winner = matches!(&group.phase, GroupPhase::Elected(elect) if elect.node == name);
         if !is_clean
             && (is_winner || group.is_last_primary(name))
-            && let Some(replica) = group.replica_mut(name)
+            && group.failure_kind(name).is_none()
         {
-            replica.failed_at = Some(self.now);
+            group.record_failure(name, FailureKind::Interrupted, self.now);
         }
         if group.is_last_primary(name) {
             group.revoke();
         }
+        let is_serving = group.serving().is_some();
         if let Some(replica) = group.replica_mut(name) {
             replica.is_promising = false;
-            replica.missed_handover_at = None;
+            // The new process may well be quicker.
+            replica.failure.take_if(|failure| is_serving && !failure.kind.loses_ties());
         }
         if !mutant!("restarted-replica-stays-proven") {
             group.mark_unproven(name, self.rev);

@@ -7,11 +7,9 @@ use serde::Serialize;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{Error, LedgerTime, SessionId, Token};
 use crate::ledger::replication::{
-    GroupSettings, GroupSpec, HostSpec, LogPosition, PromiseUse, ReplicaPosition, ShardRange,
+    GroupSettings, GroupSpec, HostSpec, LogPosition, PromiseUse, ReplicaFailure, ReplicaPosition,
+    ShardRange,
 };
-
-/// How long other replicas are preferred to one that has failed.
-const FAILURE_MEMORY: Duration = Duration::from_secs(60);
 
 /// A replica of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -31,10 +29,9 @@ pub struct GroupReplica {
     /// if the primary has seen it catch up since.
     #[n(3)]
     pub unproven_rev: Option<u64>,
-    /// Ledger time at which the replica last crashed or was deposed as primary, or was not
-    /// promoted.
+    /// The latest failure, until the replica is promoted.
     #[cbor(n(4), decode_with = "tagged::optional")]
-    pub failed_at: Option<LedgerTime>,
+    pub failure: Option<ReplicaFailure>,
     /// True if the host reports that it cannot reach the primary.
     #[n(5)]
     pub is_link_down: bool,
@@ -44,9 +41,6 @@ pub struct GroupReplica {
     /// True while the primary may be serving on promises that do not include this new replica's.
     #[n(7)]
     pub is_joining: bool,
-    /// Ledger time at which the replica was last handed the primary role, and was not promoted.
-    #[cbor(n(8), decode_with = "tagged::optional")]
-    pub missed_handover_at: Option<LedgerTime>,
 }
 
 impl GroupReplica {
@@ -55,14 +49,9 @@ impl GroupReplica {
         self.unproven_rev.is_none()
     }
 
-    /// Returns [`GroupReplica::failed_at`], unless that is too long ago to matter.
-    pub fn recent_failure(&self, now: LedgerTime) -> Option<LedgerTime> {
-        self.failed_at.filter(|at| now - *at < FAILURE_MEMORY)
-    }
-
-    /// Returns whether the replica has recently failed to take over in a switchover.
-    pub fn has_missed_handover(&self, now: LedgerTime) -> bool {
-        self.missed_handover_at.is_some_and(|at| now - at < FAILURE_MEMORY)
+    /// Returns whether the replica is in sync and proven, so that it has what the mode promises.
+    pub fn is_settled(&self) -> bool {
+        self.in_sync && self.is_proven()
     }
 
     /// Adds the replica to the in-sync set, and marks it as proven.
@@ -229,17 +218,6 @@ pub struct UnboundedLoss {
     pub rule: ElectionRule,
 }
 
-/// Why the ledger has revoked a primary's lease.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Deposal {
-    /// The primary cannot serve.
-    #[n(0)]
-    Fault,
-    /// An operator has requested a failover, and may have named the next primary.
-    #[n(1)]
-    Requested(#[n(0)] Option<String>),
-}
-
 /// The wait between two replacements of a primary that cannot serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FailoverBackoff {
@@ -332,22 +310,29 @@ pub enum GroupPhase {
     Serving,
 }
 
-/// The rule by which a group's next primary is elected.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub enum ElectionBasis {
-    /// The replica with the highest position wins, once enough replicas have reported.
-    #[default]
+/// What an operator has decided about a group's next primary.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum OperatorChoice {
+    /// The replica becomes the primary, although no election could choose it.
     #[n(0)]
-    Positions,
-    /// The group is new. A replica is elected once all replicas have reported that they are empty.
+    Primary {
+        /// Name of the node.
+        #[n(0)]
+        node: String,
+        /// True if the choice applies even if there is a better copy.
+        #[n(1)]
+        is_forced: bool,
+    },
+    /// Another replica replaces the last primary.
     #[n(1)]
-    AllEmpty,
-    /// The group is new, and an operator has named the replica that has its data.
-    #[n(2)]
-    FirstPrimary(#[n(0)] String),
-    /// An operator has named a replica, and accepts the loss of the writes that it lacks.
-    #[n(3)]
-    AcceptedLoss(#[n(0)] String),
+    Failover {
+        /// The replica that is preferred among equals.
+        #[n(0)]
+        to: Option<String>,
+        /// True if `to` is elected whatever its data.
+        #[n(1)]
+        is_forced: bool,
+    },
 }
 
 /// A group's ID. IDs are never reused, so a group that is dropped and created again has a new one.
@@ -386,9 +371,9 @@ pub struct GroupRow {
     /// phase from earlier ones of the same kind.
     #[n(6)]
     pub round: u64,
-    /// The rule for the next election.
-    #[n(7)]
-    pub basis: ElectionBasis,
+    /// Set from an operator's command until the next promotion.
+    #[cbor(n(7), decode_with = "tagged::optional")]
+    pub choice: Option<OperatorChoice>,
     /// The last promotion. Its node may have failed or left the group since.
     #[cbor(n(8), decode_with = "tagged::optional")]
     pub last_promotion: Option<Promotion>,
@@ -411,36 +396,29 @@ pub struct GroupRow {
     /// Table revision at which the row last changed, ignoring `migrated` and the lease.
     #[n(13)]
     pub rev: u64,
-    /// True if the operator's choice in `basis` or `deposal` applies even if there is a better
-    /// copy.
-    #[n(14)]
-    pub is_forced: bool,
     /// True while automatic failover and repair are suspended.
-    #[n(15)]
+    #[n(14)]
     pub is_paused: bool,
     /// Why the last primary has been unable to serve for `failure_timeout`.
-    #[n(16)]
+    #[n(15)]
     pub primary_fault: Option<String>,
-    /// Set from the deposal of the last primary until the next promotion.
-    #[cbor(n(17), decode_with = "tagged::optional")]
-    pub deposal: Option<Deposal>,
     /// Set from the replacement of a primary that could not serve until a successor has served.
-    #[cbor(n(18), decode_with = "tagged::optional")]
+    #[cbor(n(16), decode_with = "tagged::optional")]
     pub backoff: Option<FailoverBackoff>,
     /// The last failover that had no bound on the lost writes.
-    #[cbor(n(19), decode_with = "tagged::optional")]
+    #[cbor(n(17), decode_with = "tagged::optional")]
     pub last_loss: Option<UnboundedLoss>,
     /// The token under which the group's lock is held.
-    #[n(20)]
+    #[n(18)]
     pub lease: Option<Token>,
     /// True while a command to drop the group waits for proof that its primary has stopped.
-    #[n(21)]
+    #[n(19)]
     pub is_dropping: bool,
     /// Table revision at which anything in the row last changed.
-    #[n(22)]
+    #[n(20)]
     pub changed_rev: u64,
     /// The `persistence` that an operator has set. Without it, the setting follows the hosts.
-    #[cbor(n(23), decode_with = "tagged::optional")]
+    #[cbor(n(21), decode_with = "tagged::optional")]
     pub chosen_persistence: Option<Persistence>,
 }
 
@@ -456,10 +434,24 @@ impl GroupRow {
 
     /// Returns the replica that an operator has named in a failover command.
     pub fn failover_target(&self) -> Option<&str> {
-        match &self.deposal {
-            Some(Deposal::Requested(to)) => to.as_deref(),
-            Some(Deposal::Fault) | None => None,
+        match self.choice.as_ref()? {
+            OperatorChoice::Failover { to, .. } => to.as_deref(),
+            OperatorChoice::Primary { .. } => None,
         }
+    }
+
+    /// Returns the replica whose data an operator has accepted, whatever it lacks.
+    pub fn named_primary(&self) -> Option<&str> {
+        match self.choice.as_ref()? {
+            OperatorChoice::Primary { node, .. } => Some(node),
+            OperatorChoice::Failover { to, is_forced: true } => to.as_deref(),
+            OperatorChoice::Failover { is_forced: false, .. } => None,
+        }
+    }
+
+    /// Returns whether the group has yet to decide which data it starts with.
+    pub fn is_new(&self) -> bool {
+        self.in_sync() == 0
     }
 
     /// Returns whether the primary cannot serve, and neither a pause nor the backoff protects it.
@@ -467,6 +459,13 @@ impl GroupRow {
         self.primary_fault.is_some()
             && !self.is_paused
             && self.backoff.is_none_or(|backoff| backoff.until <= now)
+    }
+
+    /// Returns the lag limit in force. In `async` mode it is part of the primary's loss bound, so a
+    /// lower setting applies from the next promotion.
+    pub fn lag_limit(&self) -> Duration {
+        let promised = self.last_promotion.as_ref().map(|p| p.max_loss.saturating_sub(p.lease_ttl));
+        self.settings.lag_limit.max(promised.unwrap_or_default())
     }
 
     /// Returns the node names of the replicas.
@@ -533,21 +532,19 @@ impl GroupRow {
             replica.unproven_rev = Some(rev);
         }
         self.void_election_of(node);
-        if matches!(&self.basis, ElectionBasis::AcceptedLoss(named) if named == node) {
+        if self.named_primary() == Some(node) && !self.is_new() {
             // The operator chose this replica for the data that it had then. That data may have
             // changed, so discard the choice.
             self.discard_choice();
         }
     }
 
-    /// Discards an operator's choice of the next primary.
+    /// Discards [`GroupRow::named_primary`]. A failover still takes place.
     pub(crate) fn discard_choice(&mut self) {
-        self.is_forced = false;
-        self.basis = if self.last_promotion.is_some() {
-            ElectionBasis::Positions
-        } else {
-            ElectionBasis::AllEmpty
-        };
+        match &mut self.choice {
+            Some(OperatorChoice::Failover { is_forced, .. }) => *is_forced = false,
+            choice => *choice = None,
+        }
     }
 
     /// Prevents the promotion of `node` if it has been elected. Called when the node's session or

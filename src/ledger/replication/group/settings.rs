@@ -190,7 +190,8 @@ group_settings! {
         level: FeatureLevel::FIRST,
         description: "How long a replica may lack a client's write before it leaves the in-sync \
                       set. In `sync` mode, a lagging replica can delay writes for this long. \
-                      Defaults to 1 s in `sync` mode, and to 5 s in `async` mode.",
+                      Defaults to 1 s in `sync` mode, and to 5 s in `async` mode, where a lower \
+                      value applies from the next switchover or failover.",
     }
     switchover_timeout: Duration {
         name: "switchover_timeout_ms",

@@ -38,8 +38,8 @@ use std::time::Duration;
 use super::epochs::LogRank;
 use crate::base::mutant::mutant;
 use crate::ledger::replication::{
-    Deposal, ElectionBasis, ElectionResult, ElectionRule, GroupProgress, GroupReplica, GroupRow,
-    LogPosition, Persistence, PromiseUse, ReplicaPosition, ReplicationMode, RouteTable,
+    ElectionResult, ElectionRule, GroupProgress, GroupReplica, GroupRow, LogPosition,
+    OperatorChoice, Persistence, PromiseUse, ReplicaPosition, ReplicationMode, RouteTable,
 };
 
 /// The reason why an election cannot choose a primary.
@@ -283,17 +283,17 @@ impl<'a> ElectionTally<'a> {
         if self.group.may_be_promised(self.progress) {
             return Err(self.missing_reports());
         }
-        match &self.group.basis {
-            ElectionBasis::AllEmpty => self.count_empty(),
-            ElectionBasis::FirstPrimary(node) => self.count_named(node),
+        match self.group.named_primary() {
+            None if self.group.is_new() => self.count_empty(),
+            Some(node) if self.group.last_promotion.is_none() => self.count_named(node),
             // The loss becomes unnecessary if the missing replicas come back.
-            ElectionBasis::AcceptedLoss(node) => match self.count_regular() {
+            Some(node) => match self.count_regular() {
                 Ok((winner, result)) if self.overrides_operator(&winner, node) => {
                     Ok((winner, result))
                 }
                 _ => self.count_named(node),
             },
-            ElectionBasis::Positions => {
+            None => {
                 let outcome = match self.count_regular() {
                     Err(
                         blocker @ (ElectionBlocker::MissingReports(_)
@@ -312,16 +312,13 @@ impl<'a> ElectionTally<'a> {
     /// Returns whether a regular winner takes precedence over the replica that an operator has
     /// named.
     fn overrides_operator(&self, winner: &Reporter<'_>, named: &str) -> bool {
-        if self.group.last_promotion.is_none() {
-            return false;
-        }
         // The election waits for the target of a failover, but not forever.
-        if self.reporter(named).is_none() || self.progress.has_failed(named) {
+        if self.reporter(named).is_none() || self.group.has_failed(named) {
             return true;
         }
         let node = winner.replica.node.as_str();
         let is_wanted = self.group.failover_target().is_none_or(|target| target == node);
-        is_wanted && !self.progress.has_failed(node)
+        is_wanted && !self.group.has_failed(node)
     }
 
     /// Elects a replica that has the data that the group's mode promises.
@@ -397,7 +394,7 @@ impl<'a> ElectionTally<'a> {
             group.primary_fault.is_some()
                 && group.is_last_primary(&replica.node)
                 && replica.is_proven()
-                && self.progress.has_failed(&replica.node)
+                && replica.failure.is_some()
         };
         qualified.retain(|r| {
             self.table.is_eligible(self.group, &r.replica.node)
@@ -408,7 +405,7 @@ impl<'a> ElectionTally<'a> {
             return Err(ElectionBlocker::NoEligibleReplica(names));
         }
         if group.is_paused
-            && !matches!(group.deposal, Some(Deposal::Requested(_)))
+            && group.choice.is_none()
             && let Some(incumbent) = group.last_primary()
             && !mutant!("paused-group-fails-over")
         {
@@ -426,7 +423,8 @@ impl<'a> ElectionTally<'a> {
         let is_target = self.group.failover_target() == Some(node);
         let is_incumbent = self.group.is_last_primary(node);
         // Replicas that have failed since the last promotion come last, and take turns.
-        let turn = if self.progress.has_failed(node) { replica.failed_at } else { None };
+        let is_last = self.group.has_failed(node) || !self.table.is_eligible(self.group, node);
+        let turn = replica.failure.filter(|_| is_last).map(|failure| failure.at);
         // In `sync` mode all witnesses have the same acknowledged writes. A log that seems further
         // may come from another deployment's disk.
         let is_complete = !self.is_async() && reporter.is_witness();
@@ -439,7 +437,8 @@ impl<'a> ElectionTally<'a> {
         };
         // No position shows it, but the last primary had every write.
         let is_likely_furthest = is_incumbent && reporter.rank == LogRank::Unknown;
-        let failed_at = if mutant!("crashed-primary-preferred") { None } else { replica.failed_at };
+        let failure = replica.failure.filter(|failure| failure.kind.loses_ties());
+        let failed_at = failure.filter(|_| !mutant!("crashed-primary-preferred")).map(|f| f.at);
         let priority =
             if mutant!("priority-ignored") { 0 } else { self.table.priority(self.group, node) };
         let among_equals = (
@@ -452,7 +451,8 @@ impl<'a> ElectionTally<'a> {
             is_complete.then_some(reporter.rank),
             replica.in_sync,
         );
-        (Reverse(turn), is_target && self.group.is_forced, data, is_likely_furthest, among_equals)
+        let is_forced = is_target && self.group.named_primary().is_some();
+        (Reverse(turn), is_forced, data, is_likely_furthest, among_equals)
     }
 
     fn quality(&self, reporter: &Reporter<'_>) -> CopyQuality {
@@ -559,7 +559,7 @@ impl<'a> ElectionTally<'a> {
     fn count_named(&self, node: &str) -> TallyOutcome<'a> {
         let missing = || ElectionBlocker::MissingReports(vec![node.to_owned()]);
         let winner = self.reporter(node).ok_or_else(missing)?;
-        if !self.group.is_forced {
+        if matches!(self.group.choice, Some(OperatorChoice::Primary { is_forced: false, .. })) {
             let copies = self.copies_at_stake();
             if let Some(better) = copies.better_copy(node) {
                 let better = better.replica.node.clone();

@@ -4,13 +4,16 @@ use std::time::Duration;
 
 use super::errors::unknown_group_error;
 use super::{Administrator, migration_result};
-use crate::base::{Error, LedgerTime, NodeId, Result, Status};
+use crate::base::{Error, NodeId, Result, Status};
+use crate::engine::Engine;
 use crate::ledger::HistoryRange;
 use crate::ledger::replication::{
-    GroupConfig, GroupPhase, GroupSpec, ReplicaChange, RouteCommand, RouteTable,
+    CatchUp, GroupConfig, GroupPhase, GroupReplica, GroupSpec, ReplicaChange, ReplicaPosition,
+    RouteCommand, RouteTable,
 };
 use crate::node::Node;
 use crate::node::ledger_events::{LedgerEvent, read_events};
+use crate::node::table_feed::read_progress;
 use crate::replication::{ExplainSubject, GroupStatus, TableView};
 
 /// Administers the cluster's replica groups. May be used from any thread.
@@ -129,7 +132,7 @@ impl Groups {
             Some(node) => node.to_owned(),
             None => {
                 let snapshot = self.admin.read()?;
-                choose_successor(&snapshot.table, group, snapshot.clock)?
+                choose_successor(self.admin.engine()?, &snapshot.table, group)?
             }
         };
         self.execute(RouteCommand::Switchover { group: group.to_owned(), node: node.clone() })?;
@@ -254,11 +257,15 @@ impl Groups {
 }
 
 /// Returns a replica that can take over from the group's primary.
-pub(crate) fn choose_successor(table: &RouteTable, group: &str, now: LedgerTime) -> Result<String> {
+pub(crate) fn choose_successor(engine: &Engine, table: &RouteTable, group: &str) -> Result<String> {
     let row = table.group(group).ok_or_else(|| unknown_group_error(group, table))?;
-    let candidates = row.others().filter(|replica| table.is_primary_candidate(row, replica));
-    let Some(best) = candidates.min_by_key(|replica| table.successor_order(row, replica, now))
-    else {
+    let page = read_progress(engine, &[row.id])?;
+    let progress = page.group(row.id).ok_or_else(|| unknown_group_error(group, table))?;
+    let catch_up = |replica: &GroupReplica| CatchUp {
+        lag: progress.lag(row, &replica.node, page.clock).unwrap_or_default(),
+        position: progress.position(&replica.node).and_then(ReplicaPosition::log),
+    };
+    let Some((best, _)) = table.choose_successor(row, page.clock, catch_up) else {
         let message =
             format!("cannot switch over group {group}: no replica is in sync and available");
         return Err(Error::new(Status::Unsafe, message));
