@@ -271,7 +271,7 @@ fn lag_problem(
 ) -> Option<Problem> {
     let node = &replica.node;
     // The margin gives the primary time to exclude the replica.
-    let limit = group.settings.lag_limit + group.settings.lease_ttl;
+    let limit = group.lag_limit() + group.settings.lease_ttl;
     let lag = progress.lag(group, node, now).filter(|lag| *lag > limit)?;
     let message = format!(
         "{node} has lacked a write for {} s, but is still in the in-sync set",

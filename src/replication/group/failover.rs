@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use super::primary::PrimaryMachine;
 use super::promiser::Promiser;
-use super::sampler::{PositionSample, PositionSampler, SentReport};
+use super::sampler::{PendingRead, PositionSample, PositionSampler, SentReport};
 use super::vacancy::VacancyWatch;
 use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Status, Token};
@@ -128,10 +128,7 @@ pub(crate) struct ReplicaMachine {
     step_down: Option<StepDown>,
     /// The last epoch in which this node has closed its gate permanently.
     ended_epoch: Option<Token>,
-    /// True if the last `position` call has failed.
-    is_position_failing: bool,
-    /// Time of the first `position` call since the last successful one.
-    reading_since: Option<LocalTime>,
+    read: Option<PendingRead>,
     /// The lease TTL that the campaign requests; `None` if this node is not campaigning.
     campaign: Option<Duration>,
     /// The last round (see [`GroupRow::round`]) that this node has seen.
@@ -169,8 +166,7 @@ impl ReplicaMachine {
             grant: None,
             step_down: None,
             ended_epoch: None,
-            is_position_failing: false,
-            reading_since: None,
+            read: None,
             campaign: None,
             round: None,
             won_round: None,
@@ -305,12 +301,11 @@ impl ReplicaMachine {
             }
             (ReplicaCall::Role(role), _) => {
                 self.host = role;
-                self.is_position_failing = false;
+                self.read.iter_mut().for_each(|read| read.has_failed = false);
                 self.sampler.invalidate();
             }
             (ReplicaCall::Position(issued_at), CallResult::Position(position)) => {
-                self.is_position_failing = false;
-                self.reading_since = None;
+                self.read = None;
                 if self.sampler.on_read(Some(position), issued_at)
                     && let Some(epoch) = self.lease_epoch()
                     && !mutant!("regressed-primary-keeps-lease")
@@ -325,7 +320,7 @@ impl ReplicaMachine {
             }
             (ReplicaCall::Position(issued_at), _) => {
                 self.sampler.on_read(None, issued_at);
-                self.is_position_failing = true;
+                self.read.iter_mut().for_each(|read| read.has_failed = true);
             }
             (ReplicaCall::Promoted(epoch), CallResult::Submitted(RouteOutcome::Rejected(_))) => {
                 if self.lease_epoch() == Some(epoch) {
@@ -383,8 +378,7 @@ impl ReplicaMachine {
         if let LeaseRole::Primary(primary) = &mut self.lease
             && primary.is_open
         {
-            primary.lag.is_position_failing = self.is_position_failing;
-            primary.step(group, self.grant.is_some(), self.reading_since, context);
+            primary.step(group, self.grant.is_some(), self.read, context);
             if group.settings.mode == ReplicationMode::Sync || group.replicas.len() == 1 {
                 self.secured_writes = None;
             } else if primary.is_secured(group, context) {
@@ -451,7 +445,8 @@ impl ReplicaMachine {
 
     /// Detaches a closing host and reads its final position. Gives up if the host fails.
     fn stop(&mut self, deadline: LocalTime, context: &mut PollContext<'_>) {
-        let has_failed = self.is_position_failing || self.next_follow > context.now;
+        let has_failed =
+            self.read.is_some_and(|read| read.has_failed) || self.next_follow > context.now;
         self.has_stopped |=
             self.sampler.is_final_recorded() || has_failed || context.is_due(deadline);
         if self.has_stopped || !context.can_call(&self.pacer) {
@@ -569,7 +564,7 @@ impl ReplicaMachine {
                     format!("the log is at \"{position}\", expected at least {}", elect.position),
                 );
             }
-            None if self.is_position_failing => {
+            None if self.read.is_some_and(|read| read.has_failed) => {
                 self.fail(epoch, "the position callback has failed".to_owned());
             }
             _ => {}
@@ -685,7 +680,8 @@ impl ReplicaMachine {
     }
 
     fn read_position(&mut self, context: &mut PollContext<'_>) {
-        self.reading_since.get_or_insert(context.now);
+        let after = context.calls.last_call;
+        self.read.get_or_insert(PendingRead { since: context.now, after, has_failed: false });
         let call = HostCall::Position { group: Some(self.name.clone()) };
         context.call_host(&mut self.pacer, ReplicaCall::Position(context.now), call);
     }

@@ -16,6 +16,8 @@
 //! - The required position is read after the replica last became unproven, so it covers everything
 //!   that the replica may have lost. The replica's own process must report to the ledger that it
 //!   has reached that position.
+//! - An admission can stay in doubt for as long as an outage lasts. Every wait and every check of
+//!   lag includes such a replica, whereas only a recorded member counts as a copy.
 //! - In `async` mode, a replica that has exceeded the lag limit stays in the set only while no
 //!   further write is acknowledged. The writes that it lacks thus stay within the loss bound.
 //!
@@ -24,13 +26,13 @@
 //! If all replicas fall behind, the primary is the likely cause, and excluding them would leave
 //! nobody to replace it. A `sync` primary therefore excludes a running replica only if that lets
 //! writes complete. An `async` primary that receives no writes postpones the exclusions until the
-//! next write.
+//! next write. A primary that has stalled gives its replicas time to catch up.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::lag::{LagMeter, reached, reported};
-use super::sampler::{PositionMark, PositionSample};
+use super::sampler::{PendingRead, PositionMark, PositionSample};
 use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
@@ -41,6 +43,9 @@ use crate::replication::context::PollContext;
 
 /// Backoff after an admission has timed out because the replica did not catch up.
 const ADMISSION_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Number of reporting intervals that the replicas get to catch up after their primary has stalled.
+const INTERVALS_AFTER_STALL: u32 = 4;
 
 /// An admission in progress. In `sync` mode, writes wait for the replica from the start of its
 /// admission.
@@ -54,6 +59,16 @@ struct ReplicaAdmission {
     is_caught_up: bool,
 }
 
+/// How much an `async` group could lose now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LossExposure {
+    WithinLimit,
+    /// A replica that may be in sync exceeds the lag limit.
+    OverLimit,
+    /// See [`super::acks::AckRule::is_at_bound`].
+    AtBound,
+}
+
 #[derive(Debug)]
 pub(crate) struct InSyncSet {
     epoch: Token,
@@ -61,18 +76,11 @@ pub(crate) struct InSyncSet {
     polled_at: LocalTime,
     /// Time at which the replicas' reports were last considered for a new read.
     read_at: LocalTime,
-    /// In `async` mode, the time since which an in-sync replica has exceeded the lag limit.
-    overdue_since: Option<LocalTime>,
-    /// See [`super::acks::AckRule::is_at_bound`].
-    pub(crate) is_at_bound: bool,
+    pub(crate) exposure: LossExposure,
     /// True while writes cannot complete until the ledger has changed the in-sync set.
     pub(crate) needs_ledger: bool,
-    /// No replica is excluded for lag in `sync` mode before this time.
+    /// No replica is excluded for lag before this time.
     tolerant_until: LocalTime,
-    /// The lag limit that exclusions use. See [`InSyncSet::update_lag_limit`].
-    lag_limit: Duration,
-    /// A lower lag limit, and the time from which it applies.
-    lower_limit: Option<(Duration, LocalTime)>,
     admissions: BTreeMap<String, ReplicaAdmission>,
     /// Earliest time of each replica's next admission.
     next_admission: BTreeMap<String, LocalTime>,
@@ -85,23 +93,28 @@ pub(crate) struct InSyncSet {
 }
 
 impl InSyncSet {
-    pub(crate) fn new(epoch: Token, lag_limit: Duration, now: LocalTime) -> InSyncSet {
+    pub(crate) fn new(epoch: Token, now: LocalTime) -> InSyncSet {
         InSyncSet {
             epoch,
             pacer: CallPacer::default(),
             polled_at: now,
             read_at: now,
-            overdue_since: None,
-            is_at_bound: false,
+            exposure: LossExposure::WithinLimit,
             needs_ledger: false,
             tolerant_until: LocalTime::default(),
-            lag_limit,
-            lower_limit: None,
             admissions: BTreeMap::new(),
             next_admission: BTreeMap::new(),
             membership_change: None,
             new_replica_down: None,
         }
+    }
+
+    /// Returns the other replicas that the ledger may have in the in-sync set.
+    fn possible_members<'a>(&self, group: &'a GroupRow) -> impl Iterator<Item = &'a GroupReplica> {
+        group.others().filter(|replica| {
+            let is_in_doubt = self.admissions.get(&replica.node).is_some_and(|a| a.is_caught_up);
+            replica.in_sync || is_in_doubt && !mutant!("admission-in-doubt-ignored")
+        })
     }
 
     /// Returns the replicas that must confirm a write in `sync` mode; `None` if no write can be
@@ -128,11 +141,6 @@ impl InSyncSet {
         let admissions = self.admissions.values().map(|admission| &admission.required);
         let change = self.membership_change.iter().map(|(_, mark)| mark);
         admissions.chain(change).any(|mark| mark.position.is_none())
-    }
-
-    /// Returns whether an in-sync replica of an `async` group exceeds the lag limit.
-    pub(crate) fn is_lagging(&self) -> bool {
-        self.overdue_since.is_some()
     }
 
     /// Records the primary's position.
@@ -168,23 +176,25 @@ impl InSyncSet {
     pub(crate) fn step(
         &mut self,
         group: &GroupRow,
-        lag: &mut LagMeter,
+        lag: &LagMeter,
+        read: Option<PendingRead>,
         context: &mut PollContext<'_>,
     ) {
         let interval = group.settings.report_interval();
-        if context.now - std::mem::replace(&mut self.polled_at, context.now) > 2 * interval {
-            // This process has stalled, and has probably not read the replicas' confirmations yet.
-            // Wait one reporting interval before excluding a replica for lag.
-            self.tolerant_until = context.now + interval;
+        let polled_at = std::mem::replace(&mut self.polled_at, context.now);
+        let is_host_stalled = lag.is_idle(group, context.now)
+            && read.is_some_and(|read| context.now - read.since > 2 * interval)
+            && !mutant!("stalled-primary-expels");
+        if is_host_stalled || context.now - polled_at > 2 * interval {
+            // A stalled primary neither sends records nor learns which ones its replicas have.
+            self.tolerant_until = context.now + INTERVALS_AFTER_STALL * interval;
         }
         if context.now - self.read_at > 2 * interval {
             // The `position` callback is slow.
             self.request_reports(group, lag, context);
         }
-        self.update_lag_limit(group.settings.lag_limit, context);
-        lag.trim(self.lag_limit, context.now);
         self.update_admissions(group, lag, context);
-        let laggard = self.laggard(group, lag, context);
+        let laggard = self.laggard(group, lag, read, context);
         self.needs_ledger =
             laggard.is_some() || group.in_sync() < group.settings.min_in_sync as usize;
         let change = self.confirm_membership(group, context);
@@ -199,22 +209,10 @@ impl InSyncSet {
             .or(admitted.map(|admission| &admission.replica))
             .map(|replica| PrimaryOp::Admit { node: replica.node.clone(), rev: group.rev });
         let exclude = laggard.map(|node| PrimaryOp::Exclude { node });
-        let op = exclude.or(admit).or(change).or_else(|| self.change_replica(group, context));
+        // An exclusion cannot undo an admission that is still in doubt, so settle that first.
+        let op = admit.or(exclude).or(change).or_else(|| self.change_replica(group, context));
         if let Some(op) = op {
             context.propose(&mut self.pacer, (), &group.name, self.epoch, op);
-        }
-    }
-
-    /// Adopts the group's lag limit. A lower limit applies only after it has been set for that
-    /// long. Earlier positions were read at a longer interval, so healthy replicas would appear to
-    /// exceed it. The ledger's loss bound still covers the higher limit.
-    fn update_lag_limit(&mut self, limit: Duration, context: &mut PollContext<'_>) {
-        let pending = self.lower_limit.take().filter(|(lower, _)| *lower == limit);
-        let start = pending.map_or(context.now + limit, |(_, start)| start);
-        if limit >= self.lag_limit || context.is_due(start) {
-            self.lag_limit = limit;
-        } else {
-            self.lower_limit = Some((limit, start));
         }
     }
 
@@ -224,18 +222,19 @@ impl InSyncSet {
         &mut self,
         group: &GroupRow,
         lag: &LagMeter,
+        read: Option<PendingRead>,
         context: &mut PollContext<'_>,
     ) -> Option<String> {
         let lagging = match group.settings.mode {
             _ if mutant!("laggard-stays-in-sync") => None,
             ReplicationMode::Sync => self.sync_laggard(group, lag, context),
-            ReplicationMode::Async => self.async_laggard(group, lag, context),
+            ReplicationMode::Async => self.async_laggard(group, lag, read, context),
         };
-        if group.in_sync() <= group.settings.min_in_sync as usize && !mutant!("too-few-in-sync") {
+        let remaining = self.possible_members(group).count();
+        if remaining < group.settings.min_in_sync as usize && !mutant!("too-few-in-sync") {
             return None;
         }
-        let down =
-            group.others().find(|replica| replica.in_sync && !context.is_running(group, replica));
+        let down = self.possible_members(group).find(|replica| !context.is_running(group, replica));
         let laggard = down.or(lagging)?;
         // After an outage, a replica gets as long as its primary to register and report again.
         let is_judged_by_ledger = (down.is_some() || group.settings.mode == ReplicationMode::Async)
@@ -255,20 +254,20 @@ impl InSyncSet {
         lag: &LagMeter,
         context: &mut PollContext<'_>,
     ) -> Option<&'a GroupReplica> {
-        let in_sync = || group.others().filter(|replica| replica.in_sync);
-        let behind =
-            in_sync().filter_map(|r| Some((lag.behind_since(reached(group, r, context))?, r)));
+        let in_sync = || self.possible_members(group);
+        let behind = in_sync()
+            .filter_map(|r| Some((lag.behind_since(group, reached(group, r, context))?, r)));
         let (since, laggard) = behind.min_by_key(|(since, _)| *since)?;
         let is_confirming = |replica: &&GroupReplica| {
             let position = reached(group, replica, context);
             let is_advancing =
-                position.is_some() && lag.stalled_for(replica, context.now) < self.lag_limit / 2;
+                position.is_some() && lag.stalled_for(replica, context.now) < group.lag_limit() / 2;
             replica.node != laggard.node && (is_advancing || position >= lag.written())
         };
         let helps = in_sync().filter(is_confirming).count() + 1
             >= group.settings.min_in_sync as usize
             || mutant!("isolated-primary-expels");
-        (helps && context.is_due((since + self.lag_limit).max(self.tolerant_until)))
+        (helps && context.is_due((since + group.lag_limit()).max(self.tolerant_until)))
             .then_some(laggard)
     }
 
@@ -277,43 +276,43 @@ impl InSyncSet {
         &mut self,
         group: &'a GroupRow,
         lag: &LagMeter,
+        read: Option<PendingRead>,
         context: &mut PollContext<'_>,
     ) -> Option<&'a GroupReplica> {
         let table = context.table;
         let is_candidate = |replica: &GroupReplica| table.can_take_over(group, replica);
         let mut overdue = Vec::new();
         let mut has_complete_candidate = false;
-        for replica in group.others().filter(|replica| replica.in_sync) {
-            let position = reached(group, replica, context);
-            if lag.all_written().is_some_and(|written| position >= Some(written)) {
-                has_complete_candidate |= is_candidate(replica);
-            } else if context.is_due(lag.caught_up_at(position) + self.lag_limit) {
-                overdue.push(replica);
+        for replica in self.possible_members(group) {
+            match lag.behind_since(group, reached(group, replica, context)) {
+                None => has_complete_candidate |= is_candidate(replica),
+                Some(since) if context.is_due(since + group.lag_limit()) => {
+                    overdue.push((since + group.lag_limit(), replica));
+                }
+                Some(_) => {}
             }
         }
-        if overdue.is_empty() {
-            self.overdue_since = None;
-            self.is_at_bound = false;
+        let Some(due_at) = overdue.iter().map(|(due_at, _)| *due_at).min() else {
+            self.exposure = LossExposure::WithinLimit;
             return None;
-        }
+        };
         // The loss bound allows one lease TTL for an exclusion. Renewals can succeed while it
         // fails.
-        let since = *self.overdue_since.get_or_insert(context.now);
-        let is_late = context.is_due(since + group.serving()?.lease_ttl / 4 * 3);
+        let is_late = context.is_due(due_at + group.serving()?.lease_ttl / 4 * 3)
+            && !mutant!("write-acknowledged-beyond-bound");
+        self.exposure = if is_late { LossExposure::AtBound } else { LossExposure::OverLimit };
+        if !context.is_due(self.tolerant_until) {
+            return None;
+        }
         // If the position is unreadable, writes wait while the primary recovers or is replaced. A
         // callback that is merely slow may itself be waiting for such a write.
-        let is_failing =
-            lag.is_position_failing && context.now - since < 2 * group.settings.failure_timeout;
-        let is_idle = !lag.activity.is_waiting
-            && lag.idle_for(context.now) >= group.settings.report_interval();
-        let postpones = (is_idle || is_failing)
+        let is_failing = read.is_some_and(|read| read.has_failed)
+            && context.now - due_at < 2 * group.settings.failure_timeout;
+        let keeps_candidates = (lag.is_idle(group, context.now) || is_failing)
             && !has_complete_candidate
-            && overdue.iter().any(|replica| is_candidate(replica))
             && !mutant!("idle-primary-expels");
-        if (postpones || is_late) && !mutant!("write-acknowledged-beyond-bound") {
-            self.is_at_bound = true;
-        }
-        overdue.into_iter().find(|replica| !postpones || !is_candidate(replica))
+        let mut replicas = overdue.into_iter().map(|(_, replica)| replica);
+        replicas.find(|replica| !keeps_candidates || !is_candidate(replica))
     }
 
     /// Starts, advances and abandons admissions.
@@ -328,18 +327,19 @@ impl InSyncSet {
         // log has changed.
         self.admissions.retain(|_, admission| group.replicas.contains(&admission.replica));
         self.next_admission.retain(|_, at| *at > now);
-        let is_settled = |replica: &GroupReplica| replica.is_settled();
         for replica in
-            group.others().filter(|r| r.session.is_some() && !r.is_joining && !is_settled(r))
+            group.others().filter(|r| r.session.is_some() && !r.is_joining && !r.is_settled())
         {
             let position = reached(group, replica, context);
+            let behind_by = now - lag.behind_since(group, position).unwrap_or(now);
             if let Some(admission) = self.admissions.get_mut(&replica.node) {
-                admission.is_caught_up |= admission.required.is_reached_by(position)
+                admission.is_caught_up |= behind_by < group.lag_limit()
+                    && admission.required.is_reached_by(position)
                     && admission.required.is_reached_by(reported(group, replica, context));
                 if mutant!("admit-unconfirmed") {
                     admission.is_caught_up = true;
                 }
-                let timeout = 2 * group.settings.lag_limit;
+                let timeout = 2 * group.lag_limit();
                 if !admission.is_caught_up && context.is_due(admission.started_at + timeout) {
                     self.admissions.remove(&replica.node);
                     self.next_admission.insert(replica.node.clone(), now + ADMISSION_RETRY_DELAY);
@@ -350,10 +350,9 @@ impl InSyncSet {
             // only when the replica has almost caught up.
             let max_lag = match group.settings.mode {
                 ReplicationMode::Sync => 2 * group.settings.report_interval(),
-                ReplicationMode::Async => group.settings.lag_limit / 2,
+                ReplicationMode::Async => group.lag_limit() / 2,
             };
-            let since = lag.behind_since(position).unwrap_or(now);
-            let is_close = position.is_some() && now - since <= max_lag;
+            let is_close = position.is_some() && behind_by <= max_lag;
             let is_forced = mutant!("admit-without-epoch-record");
             if (is_close || is_forced) && !self.next_admission.contains_key(&replica.node) {
                 let admission = ReplicaAdmission {

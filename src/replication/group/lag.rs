@@ -1,6 +1,7 @@
 //! [`LagMeter`]: how far each replica is behind its primary.
 //!
-//! A replica's *lag* is the age of the oldest client write that it lacks. Hosts also write
+//! A replica's *lag* is the age of the oldest client write that it lacks. The age counts from the
+//! write's acknowledgement or, in `sync` mode, from when it began to wait. Hosts also write
 //! keep-alive records, which nobody would miss. So a sample of the primary's position counts only
 //! if a write has finished since the previous sample. A missing sample or report makes the lag of
 //! an `async` group look larger, never smaller.
@@ -11,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::acks::WriteActivity;
-use super::sampler::PositionSample;
+use super::sampler::{PendingRead, PositionSample};
 use crate::base::LocalTime;
 use crate::base::mutant::mutant;
 use crate::ledger::replication::{
@@ -67,14 +68,14 @@ pub(crate) struct LagMeter {
     pub(crate) activity: WriteActivity,
     /// When this primary last saw a write finish.
     pub(crate) last_write_at: Option<LocalTime>,
-    /// True if the last `position` call has failed, so that every replica seems to lag.
-    pub(crate) is_position_failing: bool,
     /// The last time at which this primary had no lease from the ledger.
     pub(crate) unleased_at: Option<LocalTime>,
     /// Positions that cover the writes up to each time.
     history: PositionHistory<LocalTime>,
     /// Set while a write may be missing from `history`. A sample after this call covers it.
     uncovered_at: Option<CallId>,
+    /// The next sample covers every write that was acknowledged before this time.
+    covered_until: LocalTime,
     /// The end of the primary's log.
     end: Option<LogPosition>,
     stalls: BTreeMap<String, ReplicaStall>,
@@ -86,11 +87,11 @@ impl LagMeter {
             promoted_at: context.now,
             activity: context.writes.activity(&group.name),
             last_write_at: None,
-            is_position_failing: false,
             unleased_at: None,
             history: PositionHistory::default(),
             // The log contains the writes of earlier primaries.
             uncovered_at: Some(context.calls.last_call),
+            covered_until: context.now,
             end: None,
             stalls: BTreeMap::new(),
         }
@@ -101,6 +102,7 @@ impl LagMeter {
         &mut self,
         group: &GroupRow,
         sample: Option<&PositionSample>,
+        read: Option<PendingRead>,
         context: &PollContext<'_>,
     ) {
         let activity = context.writes.activity(&group.name);
@@ -113,22 +115,24 @@ impl LagMeter {
         {
             self.end = Some(end);
             if self.uncovered_at.is_some() || mutant!("keep-alives-count-as-lag") {
-                let written = match activity.awaited {
-                    Some(last)
-                        if group.settings.mode == ReplicationMode::Sync
-                            && group.is_in_epoch(last) =>
-                    {
-                        last.min(end)
-                    }
-                    _ => end,
-                };
-                self.record(sample.issued_at, written);
+                if group.settings.mode == ReplicationMode::Sync {
+                    let awaited = activity.awaited.filter(|last| group.is_in_epoch(*last));
+                    let since = self.last_write_at.unwrap_or(context.now);
+                    self.record(since, awaited.unwrap_or(end).min(end));
+                } else {
+                    self.record(sample.issued_at.max(self.covered_until), end);
+                }
                 self.uncovered_at.take_if(|call| sample.call > *call);
             }
         }
         if let Some(written) = self.all_written() {
             self.record(context.now, written);
         }
+        if read.is_some_and(|read| self.uncovered_at <= Some(read.after)) {
+            self.covered_until = context.now;
+        }
+        // Older samples cannot matter, and would make the others less dense.
+        self.history.forget_older_than(2 * group.lag_limit(), context.now);
         self.update_stalls(group, context);
     }
 
@@ -157,11 +161,6 @@ impl LagMeter {
         }
     }
 
-    /// Discards the samples that cannot matter under `lag_limit`, to keep the others dense.
-    pub(crate) fn trim(&mut self, lag_limit: Duration, now: LocalTime) {
-        self.history.forget_older_than(2 * lag_limit, now);
-    }
-
     /// Returns the end of the primary's log at the last sample.
     pub(crate) fn end(&self) -> Option<LogPosition> {
         self.end
@@ -177,14 +176,25 @@ impl LagMeter {
         if self.uncovered_at.is_none() { self.written() } else { None }
     }
 
-    /// Returns a time at which a replica at `position` certainly lacked a write.
-    pub(crate) fn behind_since(&self, position: Option<LogPosition>) -> Option<LocalTime> {
-        self.history.behind_since(position)
+    /// Returns the time from which the lag of a replica at `position` counts; `None` if it lacks no
+    /// write. An `async` group owes a bound on its loss, so its estimate errs on the early side.
+    pub(crate) fn behind_since(
+        &self,
+        group: &GroupRow,
+        position: Option<LogPosition>,
+    ) -> Option<LocalTime> {
+        if group.settings.mode == ReplicationMode::Sync {
+            return self.history.behind_since(position);
+        }
+        if self.all_written().is_some_and(|written| position >= Some(written)) {
+            return None;
+        }
+        Some(self.history.caught_up_at(position).unwrap_or(self.promoted_at))
     }
 
-    /// Returns a time up to which a replica at `position` certainly has all writes of this primary.
-    pub(crate) fn caught_up_at(&self, position: Option<LogPosition>) -> LocalTime {
-        self.history.caught_up_at(position).unwrap_or(self.promoted_at)
+    /// Returns whether the primary receives no writes, or has stalled before finishing them.
+    pub(crate) fn is_idle(&self, group: &GroupRow, now: LocalTime) -> bool {
+        !self.activity.is_waiting && self.idle_for(now) >= group.settings.report_interval()
     }
 
     /// Returns how long no write has finished.

@@ -6,11 +6,11 @@
 
 use super::acks::AckRule;
 use super::health::{PrimaryFault, PrimaryHealth};
-use super::in_sync::InSyncSet;
+use super::in_sync::{InSyncSet, LossExposure};
 use super::lag::LagMeter;
 use super::lapse::LapseReporter;
 use super::promises::PromiseCollector;
-use super::sampler::PositionSample;
+use super::sampler::{PendingRead, PositionSample};
 use super::switchover::SwitchoverMachine;
 use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Token};
@@ -47,7 +47,7 @@ impl PrimaryMachine {
         PrimaryMachine {
             epoch,
             is_open: false,
-            in_sync: InSyncSet::new(epoch, group.settings.lag_limit, now),
+            in_sync: InSyncSet::new(epoch, now),
             switchover: SwitchoverMachine::new(epoch),
             health: PrimaryHealth::new(epoch, &lag, now),
             lag,
@@ -73,7 +73,7 @@ impl PrimaryMachine {
             epoch: self.epoch,
             mode: group.settings.mode,
             replicas: self.in_sync.ack_set(group, table),
-            is_at_bound: self.in_sync.is_at_bound,
+            is_at_bound: self.in_sync.exposure == LossExposure::AtBound,
             floor,
         }
     }
@@ -104,7 +104,7 @@ impl PrimaryMachine {
         &mut self,
         group: &GroupRow,
         has_lease: bool,
-        reading_since: Option<LocalTime>,
+        read: Option<PendingRead>,
         context: &mut PollContext<'_>,
     ) {
         debug_assert!(
@@ -118,13 +118,13 @@ impl PrimaryMachine {
         if !has_lease {
             self.lag.unleased_at = Some(context.now);
         }
-        self.lag.observe(group, self.sample.as_ref(), context);
+        self.lag.observe(group, self.sample.as_ref(), read, context);
         if let Some(sample) = self.sample.take() {
             self.in_sync.on_sample(group, &sample, &self.lag, context);
             self.switchover.on_sample(&sample);
         }
-        self.in_sync.step(group, &mut self.lag, context);
-        self.health.step(group, &self.lag, reading_since, context);
+        self.in_sync.step(group, &self.lag, read, context);
+        self.health.step(group, &self.lag, read.map(|read| read.since), context);
         let fault = if group.may_replace_primary(context.clock) {
             self.health.fault.as_ref()
         } else {
@@ -139,7 +139,7 @@ impl PrimaryMachine {
             group,
             self.standing,
             self.lag.written(),
-            self.in_sync.is_lagging(),
+            self.in_sync.exposure != LossExposure::WithinLimit,
             context,
         );
     }

@@ -37,6 +37,17 @@ pub(crate) struct PositionSample {
     pub(crate) issued_at: LocalTime,
 }
 
+/// The `position` calls since the last successful one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PendingRead {
+    /// Time of the first of them.
+    pub(crate) since: LocalTime,
+    /// ID of the last call before it.
+    pub(crate) after: CallId,
+    /// True if the last of them has failed in the host's current role.
+    pub(crate) has_failed: bool,
+}
+
 /// The first position that the primary reads after an event, such as a drain. That position covers
 /// every write before the event.
 #[derive(Clone, Copy, Debug)]
