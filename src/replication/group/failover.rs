@@ -33,6 +33,7 @@
 
 use std::time::Duration;
 
+use super::health::PrimaryFault;
 use super::primary::PrimaryMachine;
 use super::promiser::Promiser;
 use super::sampler::{PendingRead, PositionSample, PositionSampler, SentReport};
@@ -67,14 +68,25 @@ enum HostRole {
 /// This node's relationship to the group's lease.
 #[derive(Debug)]
 enum LeaseRole {
-    None,
-    /// This node holds the lease, and is promoting the host. The gate is closed.
-    Winner {
-        epoch: Token,
-        ttl: Duration,
-        since: LocalTime,
-    },
-    Primary(Box<PrimaryMachine>),
+    /// This node does not campaign.
+    Idle,
+    /// It campaigns for a lease with this TTL.
+    Candidate { ttl: Duration },
+    /// It holds the lease, and is promoting the host. The gate is closed.
+    Winner { epoch: Token, ttl: Duration, since: LocalTime },
+    /// Its promotion is recorded. `grant` is `None` while its lease has lapsed.
+    Primary { primary: Box<PrimaryMachine>, ttl: Duration, grant: Option<LockGrant> },
+    /// It gives up the lease at the next step.
+    SteppingDown { epoch: Token, cause: StepDown },
+    /// It has stepped down, and campaigns again in the next round.
+    Resigned,
+}
+
+/// An epoch in which this node has closed its gate permanently.
+#[derive(Clone, Debug)]
+struct EndedEpoch {
+    epoch: Token,
+    cause: Option<StepDown>,
 }
 
 /// A grant of the group's lock.
@@ -86,10 +98,14 @@ struct LockGrant {
 }
 
 /// Why a winner or a primary gives up.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum StepDown {
     /// Its host has failed, which the next election holds against it.
     Failed(String),
+    /// Likewise, but no callback has returned the error.
+    BadPromotion(String),
+    /// It could not serve, which the next election holds against it only while the fault lasts.
+    Fault(PrimaryFault),
     /// The ledger has voided the election.
     Voided,
 }
@@ -124,21 +140,10 @@ pub(crate) struct ReplicaMachine {
     /// Earliest time of the next `follow` call. This backoff does not delay `position` calls.
     next_follow: LocalTime,
     lease: LeaseRole,
-    grant: Option<LockGrant>,
-    step_down: Option<StepDown>,
-    /// The last epoch in which this node has closed its gate permanently.
-    ended_epoch: Option<Token>,
+    ended: Option<EndedEpoch>,
     read: Option<PendingRead>,
-    /// The lease TTL that the campaign requests; `None` if this node is not campaigning.
-    campaign: Option<Duration>,
     /// The last round (see [`GroupRow::round`]) that this node has seen.
     round: Option<u64>,
-    /// The round in which this node was elected. Cleared when the round ends.
-    won_round: Option<u64>,
-    /// The round in which this node last stepped down.
-    failed_round: Option<u64>,
-    /// The epoch in which this node last stepped down.
-    failed_epoch: Option<Token>,
     /// Time at which the host reported that it cannot reach its current primary.
     link_down_since: Option<LocalTime>,
     /// While an election could lose this node's writes: the value of `WriteActivity::finished` up
@@ -162,16 +167,10 @@ impl ReplicaMachine {
             promiser: Promiser::default(),
             host: HostRole::Initial,
             next_follow: LocalTime::default(),
-            lease: LeaseRole::None,
-            grant: None,
-            step_down: None,
-            ended_epoch: None,
+            lease: LeaseRole::Idle,
+            ended: None,
             read: None,
-            campaign: None,
             round: None,
-            won_round: None,
-            failed_round: None,
-            failed_epoch: None,
             link_down_since: None,
             secured_writes: None,
             has_stopped: false,
@@ -183,20 +182,26 @@ impl ReplicaMachine {
 
     /// Records a newly acquired lease.
     pub(crate) fn on_elected(&mut self, token: Token, now: LocalTime) {
-        // Ignore a grant that arrives after the campaign was withdrawn: the withdrawal has already
-        // released that lease.
-        let Some(ttl) = self.campaign else { return };
-        self.grant = Some(LockGrant { token, is_active: false });
-        // A primary cannot have won an election, because it has reported in none.
-        if self.primary().is_none() {
-            self.lease = LeaseRole::Winner { epoch: token, ttl, since: now };
-            self.step_down = None;
+        match &mut self.lease {
+            LeaseRole::Candidate { ttl } | LeaseRole::Winner { ttl, .. } => {
+                self.lease = LeaseRole::Winner { epoch: token, ttl: *ttl, since: now };
+            }
+            // A primary cannot have won an election, because it has reported in none.
+            LeaseRole::Primary { grant, .. } => {
+                *grant = Some(LockGrant { token, is_active: false })
+            }
+            // The withdrawal of the campaign releases this lease.
+            LeaseRole::Idle | LeaseRole::SteppingDown { .. } | LeaseRole::Resigned => {}
         }
     }
 
     pub(crate) fn on_lease_lost(&mut self, token: Token) {
-        if self.grant.take_if(|grant| grant.token == token).is_some() && self.primary().is_none() {
-            self.lease = LeaseRole::None;
+        match &mut self.lease {
+            LeaseRole::Winner { epoch, ttl, .. } if *epoch == token => {
+                self.lease = LeaseRole::Candidate { ttl: *ttl };
+            }
+            LeaseRole::Primary { grant, .. } => _ = grant.take_if(|grant| grant.token == token),
+            _ => {}
         }
     }
 
@@ -211,7 +216,10 @@ impl ReplicaMachine {
 
     /// Returns whether this node is the primary, but has neither a lease nor enough promises.
     pub(crate) fn is_suspended(&self) -> bool {
-        self.grant.is_none() && self.primary().is_some_and(|primary| !primary.lag.activity.is_open)
+        match &self.lease {
+            LeaseRole::Primary { primary, grant: None, .. } => !primary.lag.activity.is_open,
+            _ => false,
+        }
     }
 
     /// Records the state of the link to the primary. Returns whether that has changed.
@@ -240,15 +248,15 @@ impl ReplicaMachine {
     /// Returns the epoch in which this node is the winner or the primary.
     pub(crate) fn lease_epoch(&self) -> Option<Token> {
         match &self.lease {
-            LeaseRole::None => None,
-            LeaseRole::Winner { epoch, .. } => Some(*epoch),
-            LeaseRole::Primary(primary) => Some(primary.epoch),
+            LeaseRole::Idle | LeaseRole::Candidate { .. } | LeaseRole::Resigned => None,
+            LeaseRole::Winner { epoch, .. } | LeaseRole::SteppingDown { epoch, .. } => Some(*epoch),
+            LeaseRole::Primary { primary, .. } => Some(primary.epoch),
         }
     }
 
     pub(crate) fn primary(&self) -> Option<&PrimaryMachine> {
         match &self.lease {
-            LeaseRole::Primary(primary) => Some(primary),
+            LeaseRole::Primary { primary, .. } => Some(primary),
             _ => None,
         }
     }
@@ -279,7 +287,7 @@ impl ReplicaMachine {
             if let Some((kind, result)) = self.pacer.complete(call, completion, now) {
                 self.on_own_result(call, kind, result, now);
             }
-        } else if let LeaseRole::Primary(primary) = &mut self.lease {
+        } else if let LeaseRole::Primary { primary, .. } = &mut self.lease {
             primary.on_result(call, completion, now);
         }
     }
@@ -314,7 +322,7 @@ impl ReplicaMachine {
                     // records at offsets that its replicas already have.
                     self.fail(epoch, format!("the log has gone back to \"{position}\""));
                 }
-                if let LeaseRole::Primary(primary) = &mut self.lease {
+                if let LeaseRole::Primary { primary, .. } = &mut self.lease {
                     primary.sample = Some(PositionSample { position, call, issued_at });
                 }
             }
@@ -323,9 +331,7 @@ impl ReplicaMachine {
                 self.read.iter_mut().for_each(|read| read.has_failed = true);
             }
             (ReplicaCall::Promoted(epoch), CallResult::Submitted(RouteOutcome::Rejected(_))) => {
-                if self.lease_epoch() == Some(epoch) {
-                    self.step_down.get_or_insert(StepDown::Voided);
-                }
+                self.step_down(epoch, StepDown::Voided);
             }
             (ReplicaCall::DropGroup, result) => self.is_dropped = result.is_success(),
             (ReplicaCall::Promoted(_) | ReplicaCall::Dropped, _) => {}
@@ -338,21 +344,29 @@ impl ReplicaMachine {
             CallResult::Failed(error) if error.status() == Status::NotHolder => {}
             // This node may be unable to persist the epoch. Step down so that another replica can
             // try.
-            CallResult::Failed(error) => self.fail(epoch, error.message().to_owned()),
+            CallResult::Failed(error) => {
+                self.step_down(epoch, StepDown::BadPromotion(error.message().to_owned()));
+            }
             _ => {
-                if let Some(grant) = &mut self.grant {
-                    grant.is_active |= grant.token == token;
-                }
-                if let LeaseRole::Primary(primary) = &mut self.lease {
+                if let LeaseRole::Primary { primary, grant, .. } = &mut self.lease {
                     primary.is_open |= primary.epoch == epoch;
+                    if let Some(grant) = grant {
+                        grant.is_active |= grant.token == token;
+                    }
                 }
             }
         }
     }
 
     fn fail(&mut self, epoch: Token, reason: String) {
-        if self.lease_epoch() == Some(epoch) {
-            self.step_down = Some(StepDown::Failed(reason));
+        self.step_down(epoch, StepDown::Failed(reason));
+    }
+
+    /// Gives up the lease of `epoch`. The first cause counts.
+    fn step_down(&mut self, epoch: Token, cause: StepDown) {
+        let is_first = !matches!(self.lease, LeaseRole::SteppingDown { .. });
+        if is_first && self.lease_epoch() == Some(epoch) {
+            self.lease = LeaseRole::SteppingDown { epoch, cause };
         }
     }
 
@@ -368,17 +382,17 @@ impl ReplicaMachine {
         self.is_dropped = false;
         self.track_round(group, context);
         self.update_lease(group, context);
-        let has_given_up = self.failed_round == Some(group.round)
+        let has_given_up = matches!(self.lease, LeaseRole::Resigned)
             || group.is_served_by(context.name) && self.lease_epoch().is_none();
         if self.primary().is_some() || context.closing.is_none() && !has_given_up {
             self.campaign(group, context);
         } else {
             self.withdraw(context);
         }
-        if let LeaseRole::Primary(primary) = &mut self.lease
+        if let LeaseRole::Primary { primary, grant, .. } = &mut self.lease
             && primary.is_open
         {
-            primary.step(group, self.grant.is_some(), self.read, context);
+            primary.step(group, grant.is_some(), self.read, context);
             if group.settings.mode == ReplicationMode::Sync || group.replicas.len() == 1 {
                 self.secured_writes = None;
             } else if primary.is_secured(group, context) {
@@ -398,12 +412,10 @@ impl ReplicaMachine {
         if !group.is_last_primary(context.name) {
             self.secured_writes = None;
         }
-        match &self.lease {
-            LeaseRole::None => {
-                self.vacancy.step(group, self.promiser.serving_until(group), has_given_up, context)
-            }
-            LeaseRole::Winner { .. } => {}
-            LeaseRole::Primary(primary) => self.open_gate(group, primary.epoch, context),
+        if let LeaseRole::Primary { primary, grant, .. } = &self.lease {
+            self.open_gate(group, primary.epoch, *grant, context);
+        } else if self.lease_epoch().is_none() {
+            self.vacancy.step(group, self.promiser.serving_until(group), has_given_up, context);
         }
         if context.can_call(&self.pacer) {
             self.drive_host(group, context);
@@ -411,7 +423,13 @@ impl ReplicaMachine {
     }
 
     /// Opens the primary's gate under its grant, or asks the ledger for another grant.
-    fn open_gate(&mut self, group: &GroupRow, epoch: Token, context: &mut PollContext<'_>) {
+    fn open_gate(
+        &mut self,
+        group: &GroupRow,
+        epoch: Token,
+        grant: Option<LockGrant>,
+        context: &mut PollContext<'_>,
+    ) {
         debug_assert!(
             group.is_serving_in(epoch) && group.is_last_primary(context.name),
             "the gate opens only once the table shows this node's promotion"
@@ -424,7 +442,7 @@ impl ReplicaMachine {
             return;
         }
         let resumer = group.serving().and_then(|promotion| promotion.resumer);
-        match self.grant {
+        match grant {
             Some(LockGrant { token, is_active: false }) => {
                 let command =
                     |call| DriverCommand::Open { call, group: group.name.clone(), epoch, token };
@@ -473,9 +491,10 @@ impl ReplicaMachine {
         if self.round.replace(group.round) == Some(group.round) {
             return;
         }
-
-        self.won_round = ReplicaMachine::own_election(group, context).map(|_| group.round);
-        if self.won_round.is_some() {
+        if matches!(self.lease, LeaseRole::Resigned) {
+            self.lease = LeaseRole::Idle;
+        }
+        if ReplicaMachine::own_election(group, context).is_some() {
             // Read the position again. This replica won with a position that the ledger or the old
             // primary saw earlier, and the host may have lost records since then.
             self.sampler.invalidate();
@@ -488,12 +507,13 @@ impl ReplicaMachine {
         // The winner's lease may have lapsed while its promotion was being recorded.
         if let Some(promotion) = group.serving()
             && self.host == HostRole::Promoted(promotion.epoch)
-            && self.primary().is_none()
-            && self.campaign == Some(promotion.lease_ttl)
-            && self.ended_epoch != Some(promotion.epoch)
+            && let LeaseRole::Candidate { ttl } | LeaseRole::Winner { ttl, .. } = self.lease
+            && ttl == promotion.lease_ttl
+            && self.ended.as_ref().is_none_or(|ended| ended.epoch != promotion.epoch)
         {
-            self.lease =
-                LeaseRole::Primary(Box::new(PrimaryMachine::new(group, promotion.epoch, context)));
+            let primary = Box::new(PrimaryMachine::new(group, promotion.epoch, context));
+            let grant = self.lease_epoch().map(|token| LockGrant { token, is_active: false });
+            self.lease = LeaseRole::Primary { primary, ttl, grant };
         }
         let Some(epoch) = self.lease_epoch() else { return };
         let is_incumbent = group.incumbent().is_some_and(|promotion| promotion.epoch == epoch);
@@ -511,13 +531,14 @@ impl ReplicaMachine {
                 }
                 if let Some(elect) = ReplicaMachine::own_election(group, context) {
                     self.check_winner(epoch, elect);
-                } else if matches!(&group.phase, GroupPhase::Elected(e) if e.session.is_none())
-                    && self.won_round == Some(group.round)
+                } else if let GroupPhase::Elected(elect) = &group.phase
+                    && elect.node == context.name
+                    && elect.session.is_none()
                 {
-                    self.step_down.get_or_insert(StepDown::Voided);
+                    self.step_down(epoch, StepDown::Voided);
                 }
             }
-            LeaseRole::Primary(primary) if !is_incumbent => {
+            LeaseRole::Primary { primary, ttl, grant } if !is_incumbent => {
                 let has_handed_over = primary.switchover.is_drained()
                     && matches!(
                         &group.phase,
@@ -528,8 +549,8 @@ impl ReplicaMachine {
                     );
                 if has_handed_over {
                     self.secured_writes = None;
-                    if self.grant.take().is_some() {
-                        self.lease = LeaseRole::None;
+                    if grant.is_some() {
+                        self.lease = LeaseRole::Candidate { ttl: *ttl };
                         return context
                             .commands
                             .push(DriverCommand::Release { group: self.name.clone() });
@@ -540,18 +561,17 @@ impl ReplicaMachine {
             _ => {}
         }
         if self.host == HostRole::Promoted(epoch) {
-            self.check_host(epoch, context);
+            self.check_host(epoch);
         }
-        let Some(step_down) = self.step_down.take() else { return };
-        if let StepDown::Failed(reason) = step_down {
+        let LeaseRole::SteppingDown { cause, .. } = &self.lease else { return };
+        if let StepDown::Failed(reason) | StepDown::BadPromotion(reason) = cause {
             tracing::warn!(group = self.name, epoch = epoch.0, reason, "stepping down as primary");
-            self.failed_epoch = Some(epoch);
-            if self.primary().is_some_and(|primary| !primary.is_open) {
-                context.calls.record_error("promote", Some(&self.name), &reason);
-            }
         }
-        self.failed_round = Some(group.round);
+        if let StepDown::BadPromotion(reason) = cause {
+            context.calls.record_error("promote", Some(&self.name), reason);
+        }
         self.withdraw(context);
+        self.lease = LeaseRole::Resigned;
     }
 
     /// Steps down if the host's log is behind the position with which this replica won the
@@ -572,7 +592,7 @@ impl ReplicaMachine {
     }
 
     /// Steps down if the last record of the promoted host's log is not in `epoch`.
-    fn check_host(&mut self, epoch: Token, context: &mut PollContext<'_>) {
+    fn check_host(&mut self, epoch: Token) {
         let in_epoch =
             |position: &ReplicaPosition| position.log().is_some_and(|p| p.epoch == epoch.0);
         if let Some(position) = self.sampler.position().filter(|position| !in_epoch(position)) {
@@ -580,8 +600,7 @@ impl ReplicaMachine {
                 "after promote, the log must end in epoch {epoch}, but the position is \
                  \"{position}\""
             );
-            context.calls.record_error("promote", Some(&self.name), &reason);
-            self.fail(epoch, reason);
+            self.step_down(epoch, StepDown::BadPromotion(reason));
         }
     }
 
@@ -590,22 +609,28 @@ impl ReplicaMachine {
     fn campaign(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
         // A server may have restarted with a shorter session, which no lease can outlast.
         let ttl = group.settings.lease_ttl.min(context.session_ttl);
-        if self.campaign == Some(ttl) || self.lease_epoch().is_some() {
+        let is_waiting = matches!(self.lease, LeaseRole::Candidate { ttl: own } if own == ttl);
+        if is_waiting || self.lease_epoch().is_some() {
             return;
         }
         self.withdraw(context);
-        self.campaign = Some(ttl);
+        self.lease = LeaseRole::Candidate { ttl };
         context.commands.push(DriverCommand::Campaign { group: self.name.clone(), ttl });
     }
 
     /// Stops the campaign, and gives up the lease.
     fn withdraw(&mut self, context: &mut PollContext<'_>) {
-        if self.campaign.take().is_some() {
-            self.ended_epoch = self.lease_epoch().or(self.ended_epoch);
-            self.grant = None;
-            self.lease = LeaseRole::None;
-            context.commands.push(DriverCommand::Withdraw { group: self.name.clone() });
+        let cause = match &self.lease {
+            LeaseRole::Idle | LeaseRole::Resigned => return,
+            LeaseRole::Candidate { .. } | LeaseRole::Winner { .. } => None,
+            LeaseRole::Primary { primary, .. } => primary.fault().cloned().map(StepDown::Fault),
+            LeaseRole::SteppingDown { cause, .. } => Some(cause.clone()),
+        };
+        if let Some(epoch) = self.lease_epoch() {
+            self.ended = Some(EndedEpoch { epoch, cause });
         }
+        self.lease = LeaseRole::Idle;
+        context.commands.push(DriverCommand::Withdraw { group: self.name.clone() });
     }
 
     /// Returns the role that the host needs while this node has no lease; `None` to keep its role.
@@ -648,7 +673,8 @@ impl ReplicaMachine {
         let name = self.name.clone();
         let mut needs_sample = false;
         match &mut self.lease {
-            LeaseRole::None => {
+            LeaseRole::SteppingDown { .. } => return,
+            LeaseRole::Idle | LeaseRole::Candidate { .. } | LeaseRole::Resigned => {
                 if let Some(role) = self.replica_role(group, context).filter(|r| *r != self.host)
                     && context.is_due(self.next_follow)
                 {
@@ -672,7 +698,7 @@ impl ReplicaMachine {
                 }
             }
 
-            LeaseRole::Primary(primary) => needs_sample = primary.needs_sample(),
+            LeaseRole::Primary { primary, .. } => needs_sample = primary.needs_sample(),
         }
         if self.sampler.is_due(group, context) || needs_sample {
             self.read_position(context);
@@ -736,6 +762,12 @@ impl ReplicaMachine {
             }
             _ => None,
         };
+        let ended_in = self.ended.as_ref().map(|ended| ended.epoch);
+        let has_failed = match self.ended.as_ref().and_then(|ended| ended.cause.as_ref()) {
+            Some(StepDown::Failed(_) | StepDown::BadPromotion(_)) => true,
+            Some(StepDown::Fault(fault)) => is_voting && fault.outlasts_role(group, context),
+            Some(StepDown::Voided) | None => false,
+        };
         let written = self.primary().and_then(|primary| primary.lag.written());
         debug_assert!(
             self.host != HostRole::Detached || !context.calls.is_changing_role(&self.name),
@@ -746,8 +778,8 @@ impl ReplicaMachine {
             is_final: is_fixed && is_closing,
             written,
             link_down_in,
-            failed_in: self.failed_epoch,
-            ended_in: self.ended_epoch,
+            failed_in: ended_in.filter(|_| has_failed),
+            ended_in,
             replica_id,
             ..report
         })
@@ -759,7 +791,7 @@ impl ReplicaMachine {
     fn retire(&mut self, is_removed: bool, context: &mut PollContext<'_>) {
         self.withdraw(context);
         // If this is a copy of a machine, the original may still have its gate open.
-        self.ended_epoch = None;
+        self.ended = None;
         if is_removed {
             self.secured_writes = None;
         }

@@ -36,6 +36,19 @@ impl PrimaryFault {
         !matches!(self, PrimaryFault::WriteStuck | PrimaryFault::Unreachable)
     }
 
+    /// Returns whether the fault may persist on a former primary that has since read its position.
+    pub(crate) fn outlasts_role(&self, group: &GroupRow, context: &PollContext<'_>) -> bool {
+        match self {
+            PrimaryFault::WriteStuck => {
+                context.writes.activity(&group.name).oldest_permit >= group.settings.failure_timeout
+            }
+            // Only another term as primary could show that these have ended.
+            PrimaryFault::StorageFailing | PrimaryFault::Unreachable => true,
+            // A host is not eligible while it is unhealthy.
+            PrimaryFault::Unhealthy(_) | PrimaryFault::NoPosition => false,
+        }
+    }
+
     /// Returns false if a switchover can complete only by luck, or if the primary recovers.
     pub(crate) fn allows_switchover(&self) -> bool {
         matches!(self, PrimaryFault::Unhealthy(_) | PrimaryFault::StorageFailing)
