@@ -158,6 +158,13 @@ groups:
         annotations:
           summary: "The failsafe of group {{ $labels.subject }} is not armed"
           runbook_url: *runbook_url
+      - alert: TenureGroupLeaseTooShort
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_lease_too_short"})
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.subject }} may be unable to fail over"
+          runbook_url: *runbook_url
       - alert: TenureGroupPaused
         expr: max by (job, id, node, subject) (tenure_alert_active{id="group_paused"})
         for: 1h

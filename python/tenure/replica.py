@@ -190,6 +190,7 @@ class Problem(TypedDict):
         "decommissioning",
         "registration_rejected",
         "migrating",
+        "lease_too_short",
         "failsafe_unarmed",
         "failsafe_in_use",
         "dropping",

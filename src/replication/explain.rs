@@ -6,6 +6,7 @@ use super::remedy::{frozen_problem, primary_problem, why_no_primary};
 use super::status::{Explanation, Problem, ProblemCode, TableView};
 use crate::base::escape::name_argument;
 use crate::base::suggestions::did_you_mean;
+use crate::base::text::format_duration;
 use crate::base::{Error, LedgerTime, NodeId, Result};
 use crate::ledger::replication::{
     GroupId, GroupProgress, GroupReplica, GroupRow, Migration, MigrationStep, NodeRow, NodeState,
@@ -139,8 +140,9 @@ impl TableView<'_> {
             };
             problems.extend(group.replicas.iter().filter_map(problem));
             problems.extend(failsafe_problem(self.table, group, &primary.node));
+            problems.extend(slow_ledger_problem(group, progress));
         } else {
-            problems.push(why_no_primary(self.table, group, progress));
+            problems.push(why_no_primary(self.table, group, progress, page.clock));
         }
         for replica in group.replicas.iter().filter(|replica| replica.session.is_some()) {
             let node = &replica.node;
@@ -263,6 +265,26 @@ fn failsafe_problem(table: &RouteTable, group: &GroupRow, primary: &str) -> Opti
     Some(ProblemCode::FailsafeUnarmed.with(message))
 }
 
+/// Failsafe keeps a primary serving however slow the ledger is, but cannot promote its successor.
+fn slow_ledger_problem(group: &GroupRow, progress: &GroupProgress) -> Option<Problem> {
+    let running = group.others().filter(|replica| replica.session.is_some());
+    let mut reports = running.filter_map(|replica| progress.replicas.get(&replica.node)).peekable();
+    if reports.peek().is_none() || !reports.all(|report| report.is_ledger_slow) {
+        return None;
+    }
+    let ttl = group.settings.lease_ttl;
+    let message = format!(
+        "a failover may not complete: Tenure needs over a third of the lease TTL ({}) to answer \
+         the replicas",
+        format_duration(ttl)
+    );
+    let name = name_argument(&group.name);
+    let command = format!("tenure group alter {name} --lease-ttl {}", 2.0 * ttl.as_secs_f64());
+    let effect =
+        "gives a new primary more time, and lengthens later failovers and their loss bound";
+    Some(ProblemCode::LeaseTooShort.with(message).suggest(command, effect))
+}
+
 fn lag_problem(
     group: &GroupRow,
     replica: &GroupReplica,
@@ -320,6 +342,7 @@ pub(super) fn describe_positions(
     table: &RouteTable,
     group: &GroupRow,
     progress: &GroupProgress,
+    now: LedgerTime,
 ) -> String {
     let mut positions = Vec::new();
     for replica in &group.replicas {
@@ -337,7 +360,12 @@ pub(super) fn describe_positions(
             _ if !replica.in_sync => " (out of sync)",
             _ => "",
         };
-        positions.push(format!("{node} {position}{state}"));
+        // The ledger's clock stops in an outage, so the true age can be greater.
+        let age = match progress.report_age(group, node, now) {
+            Some(age) => format!(" at least {} s ago", age.as_secs()),
+            None => String::new(),
+        };
+        positions.push(format!("{node} {position}{state}{age}"));
     }
     for node in table.replica_hosts(&group.name).filter(|node| group.replica(node).is_none()) {
         if let Some(host) = table.host(group, node)

@@ -57,3 +57,8 @@ impl LedgerLatency {
         pending.max(ended).unwrap_or_default().max(self.renewal)
     }
 }
+
+/// Returns whether a winner may be unable to keep a lease of `ttl` at this latency.
+pub(super) fn is_too_slow(latency: Duration, ttl: Duration) -> bool {
+    latency >= ttl / 3
+}

@@ -34,11 +34,16 @@ fn describe_loss(loss: ExpectedLoss) -> String {
         ExpectedLoss::Bounded(bound) => {
             format!("loses at most {} s of writes", bound.as_secs_f64())
         }
-        ExpectedLoss::After { kept, reached } if reached > kept => {
-            format!("loses every write after {kept} (the log had reached at least {reached})")
-        }
-        ExpectedLoss::After { kept, .. } => {
-            format!("loses any write after {kept} (the last primary has reported none)")
+        ExpectedLoss::After { kept, reached, had_failsafe } => {
+            let since = if had_failsafe {
+                "served on promises for any length of time"
+            } else {
+                "acknowledged more"
+            };
+            format!(
+                "loses every write after {kept} (the log had reached at least {reached}, and the \
+                 primary may have {since})"
+            )
         }
         ExpectedLoss::Everything => "loses all of the group's data".to_owned(),
         ExpectedLoss::OtherCopies => "loses any data that only other replicas have".to_owned(),
@@ -85,13 +90,17 @@ pub(super) fn primary_problem(
         )),
         _ => None,
     };
-    if has_successor && let Some(delay) = delay {
-        let loss = describe_loss(ExpectedLoss::Bounded(promotion.max_loss));
+    let choice = table.choice_for_failover(group, progress);
+    if has_successor
+        && let Some(delay) = delay
+        && let Some(choice) = &choice
+    {
+        let loss = describe_loss(choice.loss);
         let effect = format!("replaces {primary} now, and {loss}");
         return Some(problem.and(delay).suggest(format!("tenure group failover {name}"), effect));
     }
     let problem = problem.and("it stays until a replica can take over within the loss bound");
-    let Some(choice) = table.choice_for_failover(group, progress) else {
+    let Some(choice) = choice else {
         return Some(
             problem.and(format_args!("no replica is healthy, so repair one, or {primary}")),
         );
@@ -105,8 +114,9 @@ pub(super) fn why_no_primary(
     table: &RouteTable,
     group: &GroupRow,
     progress: &GroupProgress,
+    now: LedgerTime,
 ) -> Problem {
-    let positions = format!("positions: {}", describe_positions(table, group, progress));
+    let positions = format!("positions: {}", describe_positions(table, group, progress, now));
     if let Some(promotion) = group.serving() {
         let node = &promotion.node;
         let problem = ProblemCode::LeaseLost.with(if group.is_armed() {
@@ -136,9 +146,13 @@ pub(super) fn why_no_primary(
         if failed.is_empty() {
             return problem;
         }
-        let problem = problem.and(format_args!("{} could not serve as primary", failed.join(", ")));
+        let mut problem =
+            problem.and(format_args!("{} could not serve as primary", failed.join(", ")));
+        for node in failed.iter().filter(|node| table.is_failing(group, node, "promote")) {
+            problem = problem.and(table.why_not_promoted(group, node));
+        }
         return match table.choice_in_election(group, progress) {
-            Some(choice) => suggest_election(problem.and(positions), group, &choice),
+            Some(choice) => suggest_election(problem.and(positions), group, progress, &choice),
             None => problem,
         };
     };
@@ -147,6 +161,11 @@ pub(super) fn why_no_primary(
         && !group.is_new()
     {
         problem = problem.and(format_args!("a data loss has been accepted in favour of {node}"));
+    }
+    if let Some(node) = group.last_primary()
+        && group.may_still_serve(progress)
+    {
+        problem = problem.and(format_args!("{node} may be serving on promises"));
     }
     if let Some(repair) = repair(&blocker, group) {
         problem = problem.and(format_args!("to keep the data, {repair}"));
@@ -158,8 +177,8 @@ pub(super) fn why_no_primary(
         return problem.suggest(command, describe_choice(&choice));
     }
     match table.choice_in_election(group, progress) {
-        Some(choice) => suggest_election(problem, group, &choice),
-        None => problem.and("no command can elect a primary until one of them has reported"),
+        Some(choice) => suggest_election(problem, group, progress, &choice),
+        None => problem.and("no command can elect a primary until a healthy replica has reported"),
     }
 }
 
@@ -187,14 +206,24 @@ fn repair(blocker: &ElectionBlocker, group: &GroupRow) -> Option<String> {
     })
 }
 
-fn suggest_election(problem: Problem, group: &GroupRow, choice: &Suggestion) -> Problem {
+fn suggest_election(
+    problem: Problem,
+    group: &GroupRow,
+    progress: &GroupProgress,
+    choice: &Suggestion,
+) -> Problem {
     let name = name_argument(&group.name);
     let node = name_argument(&choice.node);
-    let force = if choice.overridden.is_empty() { "" } else { " --force" };
+    let may_still_serve = group.may_still_serve(progress);
+    let force = if may_still_serve || !choice.overridden.is_empty() { " --force" } else { "" };
     let command = if group.is_new() {
         format!("tenure group switchover {name} --to {node}{force}")
     } else {
         format!("tenure group accept-loss {name} {node}{force}")
     };
-    problem.suggest(command, describe_choice(choice))
+    let mut effect = describe_choice(choice);
+    if may_still_serve {
+        effect += ", and opens a second gate unless the last primary has stopped";
+    }
+    problem.suggest(command, effect)
 }

@@ -240,6 +240,8 @@ pub enum ProblemCode {
     FailsafeInUse,
     /// The group is removed once a server confirms that its primary has stopped.
     Dropping,
+    /// The cluster answers so slowly that a new primary may be unable to keep its lease.
+    LeaseTooShort,
 }
 
 /// One reason why a group, a server or a migration is unhealthy or waiting.

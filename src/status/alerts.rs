@@ -100,7 +100,7 @@ const fn rule(
 }
 
 /// All alert rules, most severe first.
-pub const RULES: [AlertRule; 38] = [
+pub const RULES: [AlertRule; 39] = [
     rule("no_quorum", AlertLevel::Critical, no_quorum),
     rule("node_poisoned", AlertLevel::Critical, node_poisoned),
     rule("member_unreachable", AlertLevel::Critical, member_unreachable),
@@ -121,6 +121,7 @@ pub const RULES: [AlertRule; 38] = [
     rule("group_replica_degraded", AlertLevel::Warning, group_alerts::replica_degraded),
     rule("group_failsafe_in_use", AlertLevel::Warning, group_alerts::failsafe_in_use),
     rule("group_failsafe_unarmed", AlertLevel::Warning, group_alerts::failsafe_unarmed),
+    rule("group_lease_too_short", AlertLevel::Warning, group_alerts::lease_too_short),
     rule("group_paused", AlertLevel::Warning, group_alerts::paused),
     rule("group_failover", AlertLevel::Warning, history_alerts::failover),
     rule("group_failsafe_used", AlertLevel::Warning, history_alerts::failsafe_used),
@@ -793,6 +794,13 @@ mod tests {
         (|s| add_problem(s, ProblemCode::ReplicaLagging), &["group_replica_degraded"]),
         (|s| add_problem(s, ProblemCode::FailsafeInUse), &["group_failsafe_in_use"]),
         (|s| add_problem(s, ProblemCode::FailsafeUnarmed), &["group_failsafe_unarmed"]),
+        (
+            |s| {
+                add_problem(s, ProblemCode::LeaseTooShort);
+                group(s).problems[0].command = Some("tenure group alter g --lease-ttl 4".into());
+            },
+            &["group_lease_too_short"],
+        ),
         (|s| s.groups = None, &[]),
         (|s| group(s).replicas[1].state = ReplicaState::OutOfSync, &["group_under_replicated"]),
         (|s| group(s).replicas[1].state = ReplicaState::Unproven, &["group_under_replicated"]),

@@ -211,6 +211,18 @@ pub(super) fn failsafe_unarmed(status: &StatusView) -> Vec<Finding> {
     groups.filter(|group| has_problem(group, ProblemCode::FailsafeUnarmed)).map(finding).collect()
 }
 
+pub(super) fn lease_too_short(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| {
+        let problem = group.problems.iter().find(|p| p.code == ProblemCode::LeaseTooShort)?;
+        let (_program, arguments) = problem.command.as_ref()?.split_once(' ')?;
+        let title = format!("Group {} may be unable to fail over", escaped(&group.name));
+        let effect = "The cluster's disks or network are too slow for the group's lease TTL.";
+        let fix = command(status, arguments);
+        Some(Finding { fix, ..group_finding(status, group, title, effect) })
+    };
+    status.known_groups().filter_map(finding).collect()
+}
+
 pub(super) fn paused(status: &StatusView) -> Vec<Finding> {
     let finding = |group: &GroupStatus| Finding {
         node: None,

@@ -44,8 +44,11 @@ pub struct PositionReport {
     /// The last epoch in which the replica has closed its gate permanently.
     #[n(8)]
     pub ended_in: Option<Token>,
-    /// The host that has the position.
+    /// True if the ledger renews the node's session too slowly for a promotion to succeed.
     #[n(9)]
+    pub is_ledger_slow: bool,
+    /// The host that has the position.
+    #[n(10)]
     pub replica_id: ReplicaId,
 }
 
@@ -62,6 +65,7 @@ impl PositionReport {
             link_down_in: None,
             failed_in: None,
             ended_in: None,
+            is_ledger_slow: false,
             replica_id: ReplicaId::default(),
         }
     }
@@ -647,6 +651,9 @@ pub enum RouteRejection {
     /// The rebalancer or a server lacks the `serve` permission on a group.
     #[n(39)]
     NotPermitted,
+    /// The last primary may be serving on promises, and the command is not forced.
+    #[n(40)]
+    MayBeServing,
 }
 
 /// Result of an operation on the routing table.

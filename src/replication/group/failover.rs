@@ -48,6 +48,7 @@ use crate::replication::calls::{CallCompletion, CallPacer, RETRY_DELAY};
 use crate::replication::command::{CallId, CallResult, DriverCommand, HostCall, Upstream};
 use crate::replication::context::PollContext;
 use crate::replication::exchange::PrimaryStanding;
+use crate::replication::latency::is_too_slow;
 use crate::replication::status::ReplicaRole;
 
 /// A link is reported once it has been down for this long, so that reconnections cost no operation.
@@ -780,6 +781,7 @@ impl ReplicaMachine {
             link_down_in,
             failed_in: ended_in.filter(|_| has_failed),
             ended_in,
+            is_ledger_slow: is_too_slow(context.latency.renewal, group.settings.lease_ttl),
             replica_id,
             ..report
         })

@@ -10,6 +10,7 @@ use crate::base::mutant::mutant;
 use crate::ledger::replication::{GroupPhase, GroupRow, RouteOp};
 use crate::replication::calls::CallPacer;
 use crate::replication::context::PollContext;
+use crate::replication::latency::is_too_slow;
 
 /// How long the replicas wait for the winner of an election to acquire the lease, in addition to
 /// the round trips that this takes.
@@ -75,7 +76,7 @@ impl VacancyWatch {
             let op = RouteOp::OpenElection {
                 group: group.id,
                 round: group.round,
-                is_ledger_slow: latency >= ttl / 3,
+                is_ledger_slow: is_too_slow(latency, ttl),
             };
             context.submit(&mut self.pacer, (), op);
         }

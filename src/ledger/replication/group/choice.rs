@@ -122,6 +122,9 @@ impl RouteChange<'_> {
         let id = group.id;
         let progress = self.progress(id).clone();
         self.check_choice(&group, &progress, node)?;
+        if group.may_still_serve(&progress) && !self.is_forced {
+            return Err(RouteRejection::MayBeServing);
+        }
         let choice = OperatorChoice::Primary { node: node.to_owned(), is_forced: self.is_forced };
         self.put_group(GroupRow { choice: Some(choice), ..group });
         self.evaluate_election(id);

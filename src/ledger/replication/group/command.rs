@@ -166,9 +166,11 @@ impl RouteChange<'_> {
                 .get(&id)
                 .is_some_and(|progress| progress.enough_since.is_some());
         let is_running = group.replicas.iter().any(|replica| replica.session.is_some());
-        let may_be_promised = group.may_be_promised(self.progress(id));
-        if (is_serving && is_running || may_be_promised) && !self.is_forced {
+        if is_serving && is_running && !self.is_forced {
             return Err(RouteRejection::HasPrimary);
+        }
+        if group.may_still_serve(self.progress(id)) && !self.is_forced {
+            return Err(RouteRejection::MayBeServing);
         }
         self.depose(GroupRow { is_dropping: true, ..group })
     }

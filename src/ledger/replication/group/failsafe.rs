@@ -13,7 +13,7 @@ use crate::ledger::component::LockChange;
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    FailsafeEndpoint, GroupProgress, GroupRow, Promotion, RouteTable,
+    FailsafeEndpoint, GroupProgress, GroupReplica, GroupRow, Promotion, RouteTable,
 };
 
 /// Whether promises can keep a primary's gate open.
@@ -78,6 +78,16 @@ impl GroupRow {
         self.promise_use() == PromiseUse::Possible
             && !required
                 .any(|r| progress.replicas.get(&r.node).is_some_and(|report| report.is_detached))
+    }
+
+    /// Like [`GroupRow::may_be_promised`], but does not trust a process that has yet to meet the
+    /// primary: it may be a copy of one that still promises. An operator's command needs this much.
+    pub(crate) fn may_still_serve(&self, progress: &GroupProgress) -> bool {
+        let has_let_go = |replica: &GroupReplica| {
+            replica.is_proven()
+                && progress.replicas.get(&replica.node).is_some_and(|report| report.is_detached)
+        };
+        self.promise_use() == PromiseUse::Possible && !self.replicas.iter().any(has_let_go)
     }
 
     /// Keeps the last primary from resuming, and its replicas from promising.

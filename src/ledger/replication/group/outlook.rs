@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use super::epochs::LogRank;
 use super::tally::{ElectionTally, Reporter};
-use crate::ledger::replication::{GroupProgress, GroupReplica, GroupRow, LogPosition, RouteTable};
+use crate::ledger::replication::{
+    ElectionRule, GroupProgress, GroupReplica, GroupRow, LogPosition, PromiseUse, RouteTable,
+};
 
 /// The writes that the election of a replica would lose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +20,8 @@ pub enum ExpectedLoss {
         kept: LogPosition,
         /// The furthest position that the log is known to have reached.
         reached: LogPosition,
+        /// True if the primary could serve during an outage, of which the ledger knows nothing.
+        had_failsafe: bool,
     },
     /// The replica has no data.
     Everything,
@@ -53,6 +57,7 @@ impl Suggestion {
                 ExpectedLoss::After {
                     kept,
                     reached: known.into_iter().flatten().fold(kept, Ord::max),
+                    had_failsafe: group.promise_use() != PromiseUse::Unused,
                 }
             }
             (None, LogRank::Empty) => ExpectedLoss::Everything,
@@ -72,21 +77,29 @@ impl RouteTable {
     ) -> Option<Suggestion> {
         let tally = ElectionTally::new(self, group, progress);
         let is_untried = |replica: &GroupReplica| {
-            tally.reporter(&replica.node).is_some() && !group.has_failed(&replica.node)
+            tally.reporter(&replica.node).is_some()
+                && !group.has_failed(&replica.node)
+                && self.unhealthy(group, &replica.node).is_none()
         };
-        let best = match tally.count(false) {
-            Err(_) if !group.may_be_promised(progress) => tally.best_copy()?,
-            Ok((winner, _)) if group.has_failed(&winner.replica.node) => {
-                ElectionTally::of_last_reports(self, group, progress, is_untried).best_copy()?
-            }
-            _ => return None,
+        let is_blocked = match tally.count(false) {
+            Ok((winner, _)) => group.has_failed(&winner.replica.node),
+            Err(_) => !group.may_be_promised(progress),
         };
+        if !is_blocked {
+            return None;
+        }
+        let best = ElectionTally::of_last_reports(self, group, progress, is_untried).best_copy()?;
         let copies = tally.copies_at_stake();
         let better = copies.better_copy(&best.replica.node).map(|better| better.replica);
         let silent = copies.silent().filter(|replica| tally.is_at_stake(replica));
         Some(Suggestion {
             overridden: better.into_iter().chain(silent).map(|r| r.node.clone()).collect(),
-            ..Suggestion::new(group, progress, &best, tally.bound_for(&best))
+            ..Suggestion::new(
+                group,
+                progress,
+                &best,
+                tally.result(ElectionRule::Operator, &best).max_loss,
+            )
         })
     }
 
@@ -101,7 +114,7 @@ impl RouteTable {
         Some(Suggestion::new(group, progress, &winner, result.max_loss))
     }
 
-    /// Returns the best healthy replica for a forced failover of a primary that holds its lease.
+    /// Returns the best healthy replica for a failover of a primary that holds its lease.
     pub fn choice_for_failover(
         &self,
         group: &GroupRow,
@@ -113,6 +126,8 @@ impl RouteTable {
                 && self.can_report(group, &replica.node)
                 && self.unhealthy(group, &replica.node).is_none()
         });
-        Some(Suggestion::new(group, progress, &others.best_copy()?, None))
+        let best = others.best_copy()?;
+        let bound = others.result(ElectionRule::Operator, &best).max_loss;
+        Some(Suggestion::new(group, progress, &best, bound))
     }
 }

@@ -47,6 +47,9 @@ pub struct ReplicaProgress {
     /// Ledger time of the report.
     #[n(7)]
     pub(crate) reported_at: LedgerTime,
+    /// See [`PositionReport::is_ledger_slow`].
+    #[n(8)]
+    pub(crate) is_ledger_slow: bool,
 }
 
 /// The reported positions of a group, and the timers of its election.
@@ -124,6 +127,19 @@ impl GroupProgress {
         self.replicas.get(node)?.last_known
     }
 
+    /// Returns the age of [`GroupProgress::last_known`]; `None` if the replica keeps it current.
+    pub(crate) fn report_age(
+        &self,
+        group: &GroupRow,
+        node: &str,
+        now: LedgerTime,
+    ) -> Option<Duration> {
+        let report = self.replicas.get(node).filter(|report| report.last_known.is_some())?;
+        let is_reporting = report.is_detached || group.lease.is_some() && report.position.is_some();
+        let is_current = is_reporting && group.replica(node)?.session.is_some();
+        (!is_current && !group.is_new()).then(|| now - report.reported_at)
+    }
+
     /// Formats a position for an operator, with a remark if the numbers alone would mislead.
     pub fn describe(&self, node: &str, position: ReplicaPosition) -> String {
         match self.epochs.rank(node, position) {
@@ -188,6 +204,7 @@ impl RouteChange<'_> {
             replica.seen_rev = seen_rev;
             replica.position = Some(report.position);
             replica.is_final = report.is_final;
+            replica.is_ledger_slow = report.is_ledger_slow;
             let is_intact = replica.last_known.replace(report.position) == Some(report.position)
                 || mutant!("clean-restart-unchecked");
             let clean_restart_rev = replica.clean_restart_rev.take();

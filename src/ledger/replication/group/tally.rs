@@ -340,18 +340,20 @@ impl<'a> ElectionTally<'a> {
         if self.is_restored() && !mutant!("restore-claims-bound") {
             return Ok((winner, ElectionResult::unbounded(ElectionRule::Restored)));
         }
-        let result = ElectionResult {
-            rule: ElectionRule::Regular,
-            max_loss: self.max_loss(&winner),
-            keeps_confirmed_writes: self.keeps_confirmed_writes(&winner),
-        };
-        Ok((winner, result))
+        Ok((winner, self.result(ElectionRule::Regular, &winner)))
     }
 
-    /// Returns the bound on the loss from electing `reporter`, if its data would let it win.
-    pub(super) fn bound_for(&self, reporter: &Reporter<'_>) -> Option<Duration> {
-        let could_win = self.has_enough() && self.qualifies(reporter) && !self.is_restored();
-        self.max_loss(reporter).filter(|_| could_win)
+    /// Returns what the election of `winner` loses. Events and advice both come from here.
+    pub(super) fn result(&self, rule: ElectionRule, winner: &Reporter<'_>) -> ElectionResult {
+        let is_restored = self.is_restored() && !mutant!("restore-claims-bound");
+        if is_restored || !self.has_enough() || !self.qualifies(winner) {
+            return ElectionResult::unbounded(rule);
+        }
+        ElectionResult {
+            rule,
+            max_loss: self.max_loss(winner),
+            keeps_confirmed_writes: self.keeps_confirmed_writes(winner),
+        }
     }
 
     /// Returns the bound on the lost writes that the reports prove.
@@ -571,7 +573,7 @@ impl<'a> ElectionTally<'a> {
                 return Err(ElectionBlocker::MissingReports(silent));
             }
         }
-        Ok((winner, ElectionResult::unbounded(ElectionRule::Operator)))
+        Ok((winner, self.result(ElectionRule::Operator, &winner)))
     }
 
     /// Elects the first primary of a group that has no data.

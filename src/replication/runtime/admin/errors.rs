@@ -92,9 +92,12 @@ pub(super) fn with_positions(
     page: &ProgressPage,
 ) -> Error {
     let positions = match affected_group(command, table) {
-        Some(group) => {
-            describe_positions(table, group, &page.group(group.id).cloned().unwrap_or_default())
-        }
+        Some(group) => describe_positions(
+            table,
+            group,
+            &page.group(group.id).cloned().unwrap_or_default(),
+            page.clock,
+        ),
         None => {
             let group = match command {
                 RouteCommand::CreateGroup(spec) => Some(spec.name.as_str()),
@@ -377,16 +380,11 @@ pub(crate) fn rejection_error(
             Status::Unsafe,
             "the group is paused; run `tenure group resume` or `tenure group failover`",
         ),
-        RouteRejection::HasPrimary
-            if matches!(command, Some(RouteCommand::DropGroup(name))
-            if table.group(name).is_some_and(|g| g.is_armed() && g.primary().is_none())) =>
-        {
-            Error::new(
-                Status::Unsafe,
-                "the group's servers cannot be reached, but may be serving on promises; make sure \
+        RouteRejection::MayBeServing => Error::new(
+            Status::Unsafe,
+            "the group's servers cannot be reached, but may be serving on promises; make sure \
                  that the primary has stopped, and use --force",
-            )
-        }
+        ),
         RouteRejection::HasPrimary if matches!(command, Some(RouteCommand::DropGroup(_))) => {
             Error::new(
                 Status::Unsafe,
