@@ -60,6 +60,9 @@ pub(crate) struct NodeContext {
     pub(crate) has_shard_host: AtomicBool,
     /// Set when the machine is restored or cloned, until the hosts have registered as new ones.
     pub(crate) has_restored_hosts: AtomicBool,
+    /// Set when a closing host gives up on the ledger. Until it passes, the node's `close` does not
+    /// wait for the ledger a second time.
+    pub(crate) ledger_gone_until: Mutex<Option<super::wake::Deadline>>,
     /// The last version issued in a `RoutingChanged` event.
     pub(crate) routing_version: std::sync::atomic::AtomicU64,
     /// Set from the start of `Node::drain` until `Node::undrain`, and while the node is closing.
@@ -123,6 +126,7 @@ impl NodeContext {
             denials: DenialLog::default(),
             has_shard_host: AtomicBool::new(false),
             has_restored_hosts: AtomicBool::new(false),
+            ledger_gone_until: Mutex::default(),
             routing_version: Default::default(),
             draining: AtomicBool::new(false),
             ops_listen_error: OnceLock::new(),

@@ -241,7 +241,7 @@ impl SwitchoverMachine {
         context: &mut PollContext<'_>,
     ) -> bool {
         if let Some(deadlines) = context.closing {
-            return self.is_drained() && !context.is_due(deadlines.switchover);
+            return self.is_drained() && !group.is_paused && !context.is_due(deadlines.switchover);
         }
         let removed = context.table.replica_migration(group.id).and_then(Migration::departing);
         is_failing
