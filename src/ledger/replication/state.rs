@@ -100,6 +100,8 @@ pub(super) struct RouteChange<'a> {
     /// True if an operator has forced the command.
     pub(super) is_forced: bool,
     changed: bool,
+    /// The groups whose row or reports may have changed.
+    touched: BTreeSet<GroupId>,
     pub(super) effects: RouteEffects,
 }
 
@@ -129,6 +131,7 @@ impl RouteChange<'_> {
 
     /// Returns the reported positions of an existing group.
     pub(super) fn progress(&mut self, group: GroupId) -> &mut GroupProgress {
+        self.touched.insert(group);
         let new = || GroupProgress { group, ..GroupProgress::default() };
         self.routes.progress.entry(group).or_insert_with(new)
     }
@@ -218,13 +221,6 @@ impl RouteChange<'_> {
             table.group(&row.name).is_none_or(|existing| existing.id == row.id),
             "group names must be unique"
         );
-        debug_assert!(!row.replicas.is_empty(), "a group must have a replica");
-        debug_assert!(
-            row.replicas.iter().all(|replica| table.nodes.contains_key(&replica.node)),
-            "replicas must be on registered nodes"
-        );
-        debug_assert!(row.settings.check().is_ok(), "the settings must be consistent");
-
         if matches!(row.phase, GroupPhase::Elected(_)) {
             self.recheck_lock(&row);
         }
@@ -237,6 +233,7 @@ impl RouteChange<'_> {
     pub(super) fn put_group_unversioned(&mut self, row: GroupRow) {
         let id = row.id;
         self.log_change(RouteKey::Group(id));
+        self.touched.insert(id);
         let old = self.table().groups.get(&id).cloned();
         self.routes.table.put(RouteRow::Group(GroupRow { changed_rev: self.rev, ..row.clone() }));
         if let Some(old) = old {
@@ -428,12 +425,19 @@ impl Routes {
             ledger,
             is_forced: false,
             changed: false,
+            touched: BTreeSet::new(),
             effects,
         };
         let result = action(&mut change);
-        let RouteChange { changed, effects, .. } = change;
+        let RouteChange { changed, touched, effects, .. } = change;
         if changed {
             self.table.rev = rev;
+        }
+        // A dry run has no reports.
+        if cfg!(debug_assertions) && ledger.is_some() {
+            for group in touched.iter().filter_map(|id| self.table.groups.get(id)) {
+                group.check(&self.table, &self.progress[&group.id]);
+            }
         }
         (result, effects)
     }

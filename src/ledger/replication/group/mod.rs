@@ -8,6 +8,7 @@ mod epochs;
 pub(super) mod events;
 pub(super) mod failsafe;
 pub(super) mod failure;
+mod invariants;
 pub(super) mod outlook;
 pub(super) mod placement;
 pub(super) mod position;

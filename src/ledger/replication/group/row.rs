@@ -563,5 +563,8 @@ impl GroupRow {
             self.previous_members = Some(self.members());
         }
         self.replicas = replicas;
+        if self.named_primary().is_some_and(|node| self.replica(node).is_none()) {
+            self.discard_choice();
+        }
     }
 }
