@@ -220,6 +220,11 @@ impl TableView<'_> {
             (MigrationStep::Copy, ..) if !self.primaries.contains_key(to) => {
                 return format!("waiting for a primary of group {to}");
             }
+            (MigrationStep::Copy, ..)
+                if self.table.group(to).is_some_and(|target| !target.is_fully_replicated()) =>
+            {
+                return format!("waiting until all replicas of group {to} are running and in sync");
+            }
             (MigrationStep::Copy, ..) => {
                 let attempt = row.attempt + 1;
                 format!("copying to group {to}, {} of {}, attempt {attempt}", row.copied, row.total)

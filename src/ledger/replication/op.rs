@@ -654,6 +654,9 @@ pub enum RouteRejection {
     /// The last primary may be serving on promises, and the command is not forced.
     #[n(40)]
     MayBeServing,
+    /// A replica of a migration's target is down, out of sync or lacks copied data.
+    #[n(41)]
+    DegradedTarget,
 }
 
 /// Result of an operation on the routing table.

@@ -30,6 +30,7 @@
 //!   delayed cutover cannot apply after writes have resumed.
 //! - A cutover carries the epochs of both primaries. The ledger rejects the cutover if either epoch
 //!   has changed.
+//! - The ledger accepts a cutover only if every replica of the target has the data.
 //! - A new source primary sees the fence before it opens its gate. The new primary lifts the fence
 //!   instead of completing its predecessor's attempt.
 //! - The target rejects copied data from a deposed source primary
@@ -47,9 +48,9 @@ use super::cleanup::droppable;
 use crate::base::mutant::mutant;
 use crate::base::{Error, LedgerTime, LocalTime, Status, Token};
 use crate::ledger::replication::{
-    AbortReason, GroupId, GroupReplica, LogPosition, Migration, MigrationKind, MigrationOp,
-    MigrationOutcome, MigrationStep, PositionHistory, PrimaryOp, RouteOutcome, RouteRejection,
-    ShardRange,
+    AbortReason, GroupId, GroupReplica, GroupRow, LogPosition, Migration, MigrationKind,
+    MigrationOp, MigrationOutcome, MigrationStep, PositionHistory, PrimaryOp, RouteOutcome,
+    RouteRejection, ShardRange,
 };
 use crate::replication::calls::{CallCompletion, CallPacer};
 use crate::replication::command::{
@@ -323,6 +324,15 @@ impl MigrationMachine {
                 self.pacer.retry_at = now;
                 self.set_stage(FenceStage::Unfence);
             }
+            (
+                MigrationCall::Propose,
+                CallResult::Submitted(RouteOutcome::Rejected(RouteRejection::DegradedTarget)),
+            ) => {
+                self.note = "a replica of the target is down or behind".to_owned();
+                self.pacer.retry_at = now;
+                self.next_poll = now + LAG_PLATEAU;
+                self.set_stage(FenceStage::Unfence);
+            }
             (MigrationCall::End, _) => self.copy = None,
             (MigrationCall::Drop, _) => self.dropped = true,
             _ => {}
@@ -517,6 +527,9 @@ impl MigrationMachine {
                 row.note.as_deref().unwrap_or("no reason was recorded")
             );
             AbortReason::PauseExceeded
+        } else if idle >= options.abort_after && !is_fully_replicated(to, context) {
+            self.note = format!("no progress for {} s: the target is degraded", idle.as_secs());
+            AbortReason::Stalled
         } else if idle >= options.abort_after {
             let tracker = self.copy.as_ref();
             let state =
@@ -607,7 +620,9 @@ impl MigrationMachine {
                 );
             }
         };
-        if tracker.should_fence(pause_budget(row, options), options, now) {
+        if tracker.should_fence(pause_budget(row, options), options, now)
+            && is_fully_replicated(to, context)
+        {
             return self.advance(MigrationOp::Fence { attempt: row.attempt }, context);
         }
         if now >= self.next_progress && std::mem::take(&mut tracker.has_advanced) {
@@ -743,6 +758,10 @@ impl MigrationMachine {
         }
         context.drop_shards(&mut self.pacer, MigrationCall::Drop, &group.name, ranges);
     }
+}
+
+fn is_fully_replicated(group: GroupId, context: &PollContext<'_>) -> bool {
+    context.table.groups.get(&group).is_some_and(GroupRow::is_fully_replicated)
 }
 
 /// Returns the pause budget of the current cutover attempt.

@@ -218,7 +218,7 @@ impl LoadSpreader {
                 node: round.primary_index(group.row).unwrap_or(0),
                 is_source,
                 is_target: is_source
-                    && group.row.in_sync() >= group.row.settings.min_in_sync as usize
+                    && group.row.is_fully_replicated()
                     && replicas.clone().all(|node| !self.overloaded.contains_key(&node.name)),
             }
         };

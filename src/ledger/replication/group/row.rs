@@ -473,6 +473,12 @@ impl GroupRow {
         self.replicas.iter().map(|replica| replica.node.clone()).collect()
     }
 
+    /// Returns whether all replicas are running, in sync and proven. Only such a group receives
+    /// shards, because their source deletes its own copies.
+    pub fn is_fully_replicated(&self) -> bool {
+        self.replicas.iter().all(|replica| replica.session.is_some() && replica.is_settled())
+    }
+
     /// Returns the number of in-sync replicas.
     pub fn in_sync(&self) -> usize {
         self.replicas.iter().filter(|replica| replica.in_sync).count()

@@ -108,8 +108,8 @@ impl RouteChange<'_> {
         if !has_primary {
             return Err(RouteRejection::NoPrimary);
         }
-        if to.in_sync() < to.settings.min_in_sync as usize {
-            return Err(RouteRejection::TooFewInSync);
+        if !to.is_fully_replicated() {
+            return Err(RouteRejection::DegradedTarget);
         }
         let is_decommissioning = |replica: &GroupReplica| {
             let node = self.table().nodes.get(&replica.node);

@@ -5,8 +5,8 @@ use crate::base::mutant::mutant;
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    GroupRow, Migration, MigrationKind, MigrationOp, MigrationOutcome, MigrationStep,
-    RouteRejection,
+    GroupId, GroupReplica, GroupRow, Migration, MigrationKind, MigrationOp, MigrationOutcome,
+    MigrationStep, ReplicaPosition, ReplicationMode, RouteRejection,
 };
 
 impl RouteChange<'_> {
@@ -142,6 +142,25 @@ impl RouteChange<'_> {
         if row.target_epoch != Some(target_epoch) && !mutant!("cutover-with-stale-target-epoch") {
             return Err(RouteRejection::Stale);
         }
+        if !self.has_imports_on_all_replicas(row.target()) {
+            return Err(RouteRejection::DegradedTarget);
+        }
         Ok(Some(row))
+    }
+
+    /// Each copied batch has waited for the in-sync replicas or, in `async` mode, for the floor. A
+    /// replica that was admitted a moment ago can still be behind the floor.
+    fn has_imports_on_all_replicas(&self, id: GroupId) -> bool {
+        let Some((group, progress)) =
+            self.table().groups.get(&id).zip(self.routes.progress.get(&id))
+        else {
+            return false;
+        };
+        let has_floor = |replica: &GroupReplica| {
+            progress.position(&replica.node).and_then(ReplicaPosition::log) >= progress.floor
+        };
+        group.is_fully_replicated()
+            && (group.settings.mode == ReplicationMode::Sync
+                || group.replicas.iter().all(has_floor))
     }
 }

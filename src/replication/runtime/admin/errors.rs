@@ -413,6 +413,14 @@ pub(crate) fn rejection_error(
              `min_in_sync`); wait until more replicas have caught up, or add a replica"
                 .to_owned(),
         ),
+        RouteRejection::DegradedTarget => {
+            let group = command.and_then(named_group).unwrap_or_default();
+            let message = format!(
+                "cannot migrate: not all replicas of group {group} are running and in sync; wait \
+                 for them, or repair or remove them"
+            );
+            error(Status::Unsafe, message)
+        }
         RouteRejection::TooFewNodes => {
             let details = match command {
                 Some(RouteCommand::Decommission(nodes)) => unplaceable_groups(table, nodes),
