@@ -55,7 +55,6 @@ int main(int argc, char **argv) {
       service.start().value();
       service.define(shards).value();
       tenure::GroupOptions group;
-      group.shards = "0-" + std::to_string(shards - 1);
       wait_until([&] { return bool(node.groups().create("db", {"a"}, group)); });
       wait_until([&] { return bool(service.enter(shards - 1)); });
       const tenure_gate_ref *plain = gate.ref();

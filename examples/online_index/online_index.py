@@ -7,7 +7,7 @@ The data is stored in ``examples/kvgate`` servers. This program is their Tenure 
         --tenure node_id=a --tenure connect=127.0.0.1:7101
     export TENURE_CONNECT=127.0.0.1:7101
     tenure shard define 16384
-    tenure group create g1 --replicas a --shards 0-16383
+    tenure group create g1 --replicas a
     redis-cli -p 7001 INDEX.CREATE by_city ON city
     redis-cli -p 7001 INDEX.GET by_city Oslo
 """

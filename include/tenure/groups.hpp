@@ -17,7 +17,6 @@ namespace tenure {
 /// The optional fields of a #tenure_group_spec.
 struct GroupOptions {
   std::optional<std::string> primary{};  ///< The replica whose data is kept.
-  std::optional<std::string> shards{};   ///< Unassigned shards, such as `0-4095,5000`.
   Settings settings{};                   ///< Group settings.
   bool force = false;                    ///< Accepts a `primary` that lacks the best copy.
 };
@@ -64,7 +63,6 @@ class Groups {
     spec.replicas = nodes.data();
     spec.replica_count = nodes.size();
     if (options.primary) spec.primary = detail::bytes(*options.primary);
-    if (options.shards) spec.shards = detail::bytes(*options.shards);
     spec.settings = pairs.data();
     spec.setting_count = pairs.size();
     return detail::call(tenure_groups_create, node_, &spec);

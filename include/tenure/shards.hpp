@@ -334,8 +334,10 @@ class [[nodiscard]] Shards {
   /// The operations of `tenure shard`. `ranges` are shard ranges, such as `0-4095,5000`.
   /// @{
 
-  /// Sets the number of shards, which cannot be changed later.
-  Result<void> define(uint32_t count) { return detail::call(tenure_shards_define, get(), count); }
+  /// Sets the number of shards and declares their owners, once. See tenure_shards_define().
+  Result<void> define(uint32_t count, std::optional<std::string_view> owners = std::nullopt) {
+    return detail::call(tenure_shards_define, get(), count, owners);
+  }
   /// Starts migrating shards to `group`. `max_pause` limits the write pause of the first cutover
   /// attempt. Returns the ID of the migration for wait(), or std::nullopt if no data has to move.
   Result<std::optional<uint64_t>> migrate(std::string_view ranges, std::string_view group,

@@ -31,7 +31,6 @@ class Groups(NonCopyable):
         replicas: str | Iterable[str],
         *,
         primary: str | None = None,
-        shards: str | None = None,
         force: bool = False,
         **settings: Unpack[GroupOptions],
     ) -> None:
@@ -44,7 +43,6 @@ class Groups(NonCopyable):
             group,
             replicas,
             primary=primary,
-            shards=shards,
             force=force,
             **settings,
         )

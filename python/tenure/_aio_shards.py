@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterable
+from collections.abc import Mapping, Iterable
 from datetime import datetime
 from functools import partial
 from typing import Literal
@@ -224,9 +224,12 @@ class Shards(NonCopyable):
         """
         return await to_thread(self._sync.resign, group, to, timeout=timeout)
 
-    async def define(self, number: int = SLOTS) -> None:
-        """Sets the number of shards, from 1 to 1,048,576. It cannot be changed later."""
-        await to_thread(self._sync.define, number)
+    async def define(self, number: int = SLOTS, owners: Mapping[str, str] | None = None) -> None:
+        """Sets the number of shards, from 1 to 1,048,576, and declares their owners, once.
+
+        See :meth:`tenure.shards.Shards.define`.
+        """
+        await to_thread(self._sync.define, number, owners)
 
     async def migrate(
         self, shards: str, group: str, *, max_pause: Duration | None = None

@@ -122,7 +122,6 @@ class Groups(NonCopyable):
         replicas: str | Iterable[str],
         *,
         primary: str | None = None,
-        shards: str | None = None,
         force: bool = False,
         **settings: Unpack[GroupOptions],
     ) -> None:
@@ -130,16 +129,13 @@ class Groups(NonCopyable):
 
         ``primary`` names the first primary, whose data replaces that of the other servers. If any
         server has data, no primary is elected until one is named, here or with :meth:`switchover`.
-        ``shards`` are unassigned shards that the group is to own, such as ``"0-4095,5000"``.
 
         Raises ``ExistsError`` if the group exists, unless the call repeats the one that created it
         and the group still matches it. Raises ``InvalidArgumentError`` if a server has not
         registered yet, or does not support the mode or the lease TTL. Raises ``UnsafeError`` if
         another server has a better copy than ``primary``, unless ``force`` is set.
         """
-        self._core.create(
-            group, node_names(replicas), primary, shards, force, group_settings(settings)
-        )
+        self._core.create(group, node_names(replicas), primary, force, group_settings(settings))
 
     @with_options(ALTERABLE_GROUP_SETTINGS)
     def alter(self, group: str, **settings: Unpack[AlterableGroupOptions]) -> None:

@@ -29,8 +29,8 @@ mod tests;
 pub use crate::ledger::replication::{
     AbortReason, CallbackError, DEFAULT_PRIORITY, GROUP_SETTINGS, GroupConfig, GroupSetting,
     GroupSettingKind, GroupSettings, GroupSpec, LogPosition, MigrationOutcome, MigrationStep,
-    NodeState, Persistence, ReplicaPosition, ReplicationMode, ShardRange, format_ranges,
-    parse_ranges,
+    NodeState, Persistence, ReplicaPosition, ReplicationMode, ShardOwner, ShardRange,
+    format_ranges, parse_ranges,
 };
 #[doc(hidden)]
 pub use command::{CallId, CallResult, DriverCommand, HostCall, MigrationEvent, MigrationNotice};

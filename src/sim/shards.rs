@@ -88,9 +88,10 @@ fn short_timeouts() -> ShardOptions {
 /// Creates three groups on five machines, and waits until each has a primary.
 fn three_groups(seed: u64, options: ShardOptions, mode: ReplicationMode) -> Cluster {
     let mut c = Cluster::new(seed, 5, options);
-    c.create_group(1, &[1, 2, 3], (0, 2), mode);
-    c.create_group(2, &[3, 4], (3, 5), mode);
-    c.create_group(3, &[5, 1, 4], (6, 7), mode);
+    c.create_group(1, &[1, 2, 3], mode);
+    c.create_group(2, &[3, 4], mode);
+    c.create_group(3, &[5, 1, 4], mode);
+    c.define("g1=0-2 g2=3-5 g3=6-7");
     c.run_until("three primaries", 3_000_000, |c| {
         ["g1", "g2", "g3"].iter().all(|group| c.primary_of(group).is_some())
     });
@@ -101,8 +102,9 @@ fn three_groups(seed: u64, options: ShardOptions, mode: ReplicationMode) -> Clus
 fn two_groups(options: ShardOptions) -> Cluster {
     let mut c = Cluster::new(1, 3, options);
     c.group_config = GroupConfig::new().lag_limit(Duration::from_secs(20));
-    c.create_group(1, &[1, 2], (0, 3), Sync);
-    c.create_group(2, &[3], (4, 7), Sync);
+    c.create_group(1, &[1, 2], Sync);
+    c.create_group(2, &[3], Sync);
+    c.define("g1=0-3 g2=4-7");
     c.run_until("two primaries", 3_000_000, |c| {
         c.primary_of("g1").is_some() && c.primary_of("g2").is_some()
     });
@@ -140,12 +142,12 @@ fn random_groups(seed: u64) -> Cluster {
         c.enable_failsafe();
     }
     c.load_data(5, OWN_DATA, 1);
-    for (number, shards) in (1..).zip([(0, 2), (3, 5), (6, 7)]) {
+    for number in 1..=3 {
         let size = [1, 2, 2, 3, 3, 3, 4, 5][c.rng.below(8) as usize];
         let first = c.rng.below(5) as usize;
         let replicas: Vec<usize> = (first..first + size).map(|index| index % 5 + 1).collect();
         let mode = if c.chance(50) { Sync } else { Async };
-        let mut spec = group_spec(number, &replicas, shards, mode);
+        let mut spec = group_spec(number, &replicas, mode);
         spec.config = c.random_settings(mode);
         if !seed.is_multiple_of(2) {
             spec.config = spec.config.lag_limit(Duration::from_millis(1_500));
@@ -156,6 +158,7 @@ fn random_groups(seed: u64) -> Cluster {
         }
         c.execute(RouteCommand::CreateGroup(spec)).unwrap();
     }
+    c.define("g1=0-2 g2=3-5 g3=6-7");
     c.await_convergence();
     c
 }

@@ -107,13 +107,12 @@ int main(void) {
   tenure_free(history);
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
     const tenure_pair bad_value = {size.name, bad[i]};
-    for (int field = 0; field < 5; field++) {
+    for (int field = 0; field < 4; field++) {
       tenure_group_spec wrong = spec;
       if (field == 0) wrong.name = bad[i];
       if (field == 1) wrong.replicas = &bad[i];
       if (field == 2) wrong.primary = bad[i];
-      if (field == 3) wrong.shards = bad[i];
-      if (field == 4) wrong.settings = &bad_value, wrong.setting_count = 1;
+      if (field == 3) wrong.settings = &bad_value, wrong.setting_count = 1;
       INVALID(tenure_groups_create(node, &wrong, err));
     }
   }

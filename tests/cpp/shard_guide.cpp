@@ -60,7 +60,6 @@ int main() {
   CHECK(db.writes() == 0);
 
   tenure::GroupOptions group;
-  group.shards = "0-15";
   WAIT_UNTIL(bool(node.groups().create("g1", {"s1"}, group)));
   WAIT_UNTIL(serve(shards, db, 3) == Reply::Acknowledged);
   CHECK(db.writes() > 0);

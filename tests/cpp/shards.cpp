@@ -243,7 +243,6 @@ int main() {
   WAIT_UNTIL(!contains(node->servers().list(), "disk full"));
   const tenure::Groups groups = node->groups();
   tenure::GroupOptions group;
-  group.shards = "0-15";
   // A lease cannot outlast its server's session.
   group.settings = {{"lease_ttl_ms", "60001"}};
   CHECK(!groups.create("g1", {"c++"}, group));

@@ -55,8 +55,6 @@ pub struct tenure_group_spec {
     /// a copy of this replica's data. If it is omitted, the group starts only once all replicas
     /// have reported that they have no data.
     pub primary: tenure_bytes,
-    /// Optional: unassigned shards that the group is to own, such as `0-4095,5000`.
-    pub shards: tenure_bytes,
     /// Group settings, as listed in docs/reference/configuration.md. The others have their default.
     pub settings: *const tenure_pair,
     /// Number of settings.
@@ -71,7 +69,7 @@ pub struct tenure_group_spec {
 /// @return #TENURE_ERR_EXISTS if the group exists, unless the call repeats the one that created it
 ///   and the group still matches it; #TENURE_ERR_INVALID_ARGUMENT if a server has not registered
 ///   yet (see tenure_replica_start()), or does not support the mode or the lease TTL;
-///   #TENURE_ERR_UNSAFE if a server is out of service, if the shards have an owner, or if another
+///   #TENURE_ERR_UNSAFE if a server is out of service, if its data would own no shards, or if another
 ///   replica has a better copy than `primary`. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
@@ -510,16 +508,10 @@ unsafe fn config_from_c(settings: *const tenure_pair, count: usize) -> Result<Gr
 unsafe fn spec_from_c(spec: &tenure_group_spec) -> Result<GroupSpec> {
     // SAFETY: guaranteed by the caller.
     unsafe {
-        let shards = if spec.shards.is_omitted() {
-            Vec::new()
-        } else {
-            ranges_from_c(spec.shards, "spec.shards")?
-        };
         Ok(GroupSpec {
             name: string_from_c(spec.name, "spec.name")?,
             replicas: strings_from_c(spec.replicas, spec.replica_count, "spec.replicas")?,
             primary: optional_text(spec.primary, "spec.primary", NAME_MAX)?.map(str::to_owned),
-            shards,
             config: config_from_c(spec.settings, spec.setting_count)?,
         })
     }

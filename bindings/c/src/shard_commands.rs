@@ -26,21 +26,32 @@ pub enum tenure_balance_mode {
     Now = 3,
 }
 
-/// Sets the number of shards, which cannot be changed later.
+const OWNERS_TEXT_MAX: usize = 1 << 20;
+
+/// Sets the number of shards and declares their owners, once. Every later change of owner is a
+/// migration.
 ///
 /// @param shards Shards handle.
 /// @param count Number of shards, 1 to 1048576.
+/// @param owners Optional: the group that has the data of each shard, such as `g1=0-99 g2=100-255`.
+///   By default, the first group of shard hosts owns all shards, even if it is created later.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE if another number is already defined. Otherwise #TENURE_OK or a
+/// @return #TENURE_ERR_MISUSE if the shards are defined differently. Otherwise #TENURE_OK or a
 ///   common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_define(
     shards: tenure_shards,
     count: u32,
+    owners: tenure_bytes,
     err: ErrorOut,
 ) -> i32 {
-    guard_blocking(shards.id, err, |s: ShardsObject| s.0.define(count))
+    guard_blocking(shards.id, err, |s: ShardsObject| {
+        // SAFETY: the caller passes a valid byte string.
+        let text = unsafe { optional_text(owners, "owners", OWNERS_TEXT_MAX) }?.unwrap_or_default();
+        let owners: Vec<_> = text.split_whitespace().map(str::parse).collect::<Result<_>>()?;
+        s.0.define(count, &owners)
+    })
 }
 
 /// Starts migrating shards of one group to another group.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use pyo3::prelude::*;
 use tenure::base::Result;
 use tenure::node::Node;
-use tenure::replication::{self, GROUP_SETTINGS, GroupConfig, GroupSpec, parse_ranges};
+use tenure::replication::{self, GROUP_SETTINGS, GroupConfig, GroupSpec};
 
 use crate::args;
 use crate::fork_safe::NodeBound;
@@ -45,17 +45,12 @@ impl Groups {
         group: String,
         replicas: Vec<String>,
         primary: Option<String>,
-        shards: Option<&str>,
         force: bool,
         settings: BTreeMap<String, String>,
     ) -> PyResult<()> {
         self.0.call(py, |groups| {
-            let shards = match shards {
-                Some(text) => parse_ranges(text)?,
-                None => Vec::new(),
-            };
             let config = config(&settings)?;
-            let spec = GroupSpec { name: group, replicas, primary, shards, config };
+            let spec = GroupSpec { name: group, replicas, primary, config };
             groups.clone().force(force).create(spec)
         })
     }

@@ -10,7 +10,7 @@ use tenure::node;
 use tenure::replication::{
     BalanceMode, ExplainSubject, LogPosition, PlanScenario, ReadDecision, ReadLevel, ReadTicket,
     Redirect, RouteGroup, RouteRange, RouteReplica, ShardHost, ShardLocation, ShardOptions,
-    Shards as Core, parse_ranges,
+    ShardOwner, Shards as Core, parse_ranges,
 };
 
 use crate::args::{self, HostText};
@@ -104,9 +104,20 @@ impl Shards {
         self.inner.call(py, Core::start)
     }
 
-    fn define(&self, py: Python<'_>, number: &Bound<'_, PyAny>) -> PyResult<()> {
+    fn define(
+        &self,
+        py: Python<'_>,
+        number: &Bound<'_, PyAny>,
+        owners: Vec<(String, String)>,
+    ) -> PyResult<()> {
         let number = args::count("number", number)?;
-        self.inner.call(py, |s| s.define(number))
+        self.inner.call(py, |s| {
+            let mut parsed = Vec::new();
+            for (group, shards) in owners {
+                parsed.push(ShardOwner { group, ranges: parse_ranges(&shards)? });
+            }
+            s.define(number, &parsed)
+        })
     }
 
     fn migrate(

@@ -89,15 +89,15 @@ class Testbed:
         self.wait_registered(*self.servers)
         self._wait_empty()
         mode = cast('Literal["sync", "async"]', self.mode)
-        if total := self.adapter.shards:
-            self.retry(functools.partial(self.shards.define, total), "the shards to be defined")
+        total, owners = self.adapter.shards, {}
         for index, (group, names) in enumerate(self.groups.items()):
             first, end = (total * part // len(self.groups) for part in (index, index + 1))
-            shards = f"{first}-{end - 1}" if total else None
-            create = functools.partial(
-                self.client.groups.create, group, names, shards=shards, mode=mode
-            )
+            owners[group] = f"{first}-{end - 1}"
+            create = functools.partial(self.client.groups.create, group, names, mode=mode)
             self.retry(create, f"group {group} to be created")
+        if total:
+            define = functools.partial(self.shards.define, total, owners)
+            self.retry(define, "the shards to be defined")
         for group in self.groups:
             self.wait(functools.partial(self._has_first_primary, group), f"a primary of {group}")
             self.wait_healthy(group)

@@ -191,11 +191,9 @@ fn route_event(command: &RouteCommand, is_forced: bool) -> HistoryEvent {
     };
     let (name, mut text) = match command {
         RouteCommand::CreateGroup(spec) => {
-            let shards = (!spec.shards.is_empty()).then(|| format_ranges(&spec.shards));
             let arguments = [
                 option("replicas", Some(spec.replicas.join(","))),
                 option("primary", spec.primary.as_ref()),
-                option("shards", shards),
                 settings(&spec.config),
             ];
             on_group("create", &spec.name, &arguments.concat())
@@ -227,7 +225,11 @@ fn route_event(command: &RouteCommand, is_forced: bool) -> HistoryEvent {
         RouteCommand::Assign { ranges, to } => {
             (group_lock_key(to), format!("shard assign {} {to}", format_ranges(ranges)))
         }
-        RouteCommand::DefineShards(count) => (None, format!("shard define {count}")),
+        RouteCommand::DefineShards { number, owners } => {
+            let owners =
+                owners.iter().map(|o| format!(" {}={}", o.group, format_ranges(&o.ranges)));
+            (None, format!("shard define {number}{}", String::from_iter(owners)))
+        }
         RouteCommand::Abort(id) => (None, format!("shard abort {id}")),
         RouteCommand::Balance(true) => (None, "shard balance on".to_owned()),
         RouteCommand::Balance(false) => (None, "shard balance off".to_owned()),

@@ -35,7 +35,7 @@ impl RouteChange<'_> {
             return Err(RouteRejection::NotPermitted);
         }
         match command {
-            RouteCommand::DefineShards(shards) => self.define_shards(*shards),
+            RouteCommand::DefineShards { number, owners } => self.define_shards(*number, owners),
             RouteCommand::CreateGroup(group) => self.create_group(group),
             RouteCommand::AlterGroup { group, config } => self.alter_group(group, config),
             RouteCommand::DropGroup(group) => self.drop_group(group),
@@ -106,7 +106,7 @@ impl RouteChange<'_> {
             RouteCommand::Evacuate(name) | RouteCommand::Restore(name) => node(name),
             RouteCommand::Decommission(names) => names.iter().filter_map(|name| node(name)).max(),
             RouteCommand::Abort(id) => table.migrations.get(id).map(|row| row.rev),
-            RouteCommand::DefineShards(_)
+            RouteCommand::DefineShards { .. }
             | RouteCommand::CreateGroup(_)
             | RouteCommand::Balance(_)
             | RouteCommand::Confirm => None,

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::super::bounds::{check_bytes, check_count};
 use super::{
-    BALANCER_KEY, CALLBACK_ERRORS_MAX, COMMAND_NODES_MAX, GROUP_NAME_MAX, GroupSpec, HostSpec,
-    MigrationOp, NODE_LABELS_MAX, NODE_TEXT_MAX, NOTE_MAX, NodeSpec, PrimaryOp, RANGES_MAX,
-    REPLICA_HOSTS_MAX, REPLICAS_MAX, REPORTS_MAX, ReplicaChange, ReplicationMode, RouteCommand,
-    RouteOp, SHARDS_MAX, ShardRange,
+    BALANCER_KEY, CALLBACK_ERRORS_MAX, COMMAND_NODES_MAX, DECLARED_RANGES_MAX, GROUP_NAME_MAX,
+    GroupSpec, HostSpec, MigrationOp, NODE_LABELS_MAX, NODE_TEXT_MAX, NOTE_MAX, NodeSpec,
+    PrimaryOp, RANGES_MAX, REPLICA_HOSTS_MAX, REPLICAS_MAX, REPORTS_MAX, ReplicaChange,
+    ReplicationMode, RouteCommand, RouteOp, SHARDS_MAX, ShardOwner, ShardRange,
 };
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Error, NodeId, Result};
@@ -120,6 +120,34 @@ fn check_transfer(ranges: &[ShardRange], group: &str) -> Result<()> {
     check_ranges(ranges)
 }
 
+fn check_definition(number: u32, owners: &[ShardOwner]) -> Result<()> {
+    if !(1..=SHARDS_MAX).contains(&number) {
+        let cause = format_args!("the number of shards must be between 1 and {SHARDS_MAX}");
+        return Err(Error::invalid("number", cause));
+    }
+    let mut ranges = Vec::from_iter(owners.iter().flat_map(|owner| &owner.ranges));
+    check_count("owners", ranges.len(), DECLARED_RANGES_MAX)?;
+    owners.iter().try_for_each(|owner| check_transfer(&owner.ranges, &owner.group))?;
+    ranges.sort_unstable();
+    let invalid = |shard: u32, fault: &str| {
+        let cause =
+            format!("shard {shard} {fault}; name one owner for each of the {number} shards");
+        Err(Error::invalid("owners", cause))
+    };
+    let mut next = 0;
+    for range in ranges {
+        if range.last >= number {
+            return invalid(range.last, "does not exist");
+        } else if range.first < next {
+            return invalid(range.first, "has two owners");
+        } else if range.first > next {
+            return invalid(next, "has no owner");
+        }
+        next = range.last + 1;
+    }
+    if next < number && !owners.is_empty() { invalid(next, "has no owner") } else { Ok(()) }
+}
+
 fn check_group_spec(spec: &GroupSpec) -> Result<()> {
     check_group_name(&spec.name)?;
     check_names("replicas", &spec.replicas, REPLICAS_MAX)?;
@@ -137,7 +165,6 @@ fn check_group_spec(spec: &GroupSpec) -> Result<()> {
             ));
         }
     }
-    check_ranges(&spec.shards)?;
     spec.config.check()
 }
 
@@ -181,14 +208,8 @@ fn check_command(command: &RouteCommand) -> Result<()> {
         | RouteCommand::Resume(group) => check_group_name(group),
         RouteCommand::Evacuate(node) | RouteCommand::Restore(node) => check_name("node", node),
         RouteCommand::Decommission(nodes) => check_names("nodes", nodes, COMMAND_NODES_MAX),
-        RouteCommand::DefineShards(shards) if !(1..=SHARDS_MAX).contains(shards) => {
-            let cause = format_args!("the number of shards must be between 1 and {SHARDS_MAX}");
-            Err(Error::invalid("number", cause))
-        }
-        RouteCommand::DefineShards(_)
-        | RouteCommand::Abort(_)
-        | RouteCommand::Balance(_)
-        | RouteCommand::Confirm => Ok(()),
+        RouteCommand::DefineShards { number, owners } => check_definition(*number, owners),
+        RouteCommand::Abort(_) | RouteCommand::Balance(_) | RouteCommand::Confirm => Ok(()),
     }
 }
 

@@ -12,8 +12,8 @@
 //! primary is chosen, and `replication::shard::migration` describes how shards move.
 //!
 //! Invariants after every operation:
-//! - A shard has at most one owner. A new migration of a shard can start only after the previous
-//!   one has cut over or been aborted.
+//! - Every shard has one owner, from when a group of shard hosts exists. A new migration of a shard
+//!   can start only after the previous one has cut over or been aborted.
 //! - The group's lock is granted only to the process that an election or a switchover has chosen.
 //!   That process can acquire it again for as long as the group is serving in its epoch.
 //! - A replica joins the in-sync set only when the primary admits it, or when that replica itself
@@ -71,7 +71,7 @@ pub use op::{
 pub use permissions::{ClientKind, GroupSet, ServerPermissions};
 pub use row::{PageCursor, RouteRow, RouteSettings};
 pub use scope::RouteScope;
-pub use shard::range::{ShardRange, format_ranges, parse_ranges};
+pub use shard::range::{ShardOwner, ShardRange, format_ranges, parse_ranges};
 pub use state::{Routes, RoutesImage};
 pub use table::RouteTable;
 
@@ -96,6 +96,8 @@ pub const REPLICAS_MAX: usize = 16;
 pub const REPLICA_HOSTS_MAX: usize = 256;
 /// Maximum number of shard ranges in one migration.
 pub const RANGES_MAX: usize = 64;
+/// Maximum number of shard ranges in the declaration of the owners.
+pub const DECLARED_RANGES_MAX: usize = 1_024;
 /// Maximum number of nodes in one command.
 pub const COMMAND_NODES_MAX: usize = 1_024;
 /// Maximum number of pending deletions per node. A deletion is pending from when the node leaves a

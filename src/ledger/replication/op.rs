@@ -6,7 +6,7 @@ use super::super::issued_leases::RequiredLock;
 use super::{
     AbortReason, GroupConfig, GroupId, GroupProgress, LeaseLapse, LogPosition, NodeSpec,
     PageCursor, ReplicaChange, ReplicaId, ReplicaPosition, ReplicationMode, RouteRow, RouteScope,
-    SettingsConflict, ShardRange,
+    SettingsConflict, ShardOwner, ShardRange,
 };
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{LedgerTime, Token};
@@ -181,16 +181,13 @@ pub struct GroupSpec {
     /// has no data.
     #[n(2)]
     pub primary: Option<String>,
-    /// Unassigned shards to assign to the new group.
-    #[n(3)]
-    pub shards: Vec<ShardRange>,
     /// The settings that differ from their defaults.
-    #[n(4)]
+    #[n(3)]
     pub config: GroupConfig,
 }
 
 impl GroupSpec {
-    /// Defines a group with default settings, no data and no shards.
+    /// Defines a group with default settings and no data.
     pub fn new(name: &str, replicas: impl IntoIterator<Item = impl Into<String>>) -> GroupSpec {
         let replicas = replicas.into_iter().map(Into::into).collect();
         GroupSpec { name: name.to_owned(), replicas, ..GroupSpec::default() }
@@ -200,9 +197,16 @@ impl GroupSpec {
 /// A command that changes groups, shards or nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteCommand {
-    /// Sets the number of shards, which cannot be changed afterwards.
+    /// Declares the shards and their owners, once.
     #[n(0)]
-    DefineShards(#[n(0)] u32),
+    DefineShards {
+        /// Number of shards.
+        #[n(0)]
+        number: u32,
+        /// The owner of every shard. If it is empty, the first group of shard hosts owns them all.
+        #[n(1)]
+        owners: Vec<ShardOwner>,
+    },
     /// Creates a group.
     #[n(1)]
     CreateGroup(#[n(0)] GroupSpec),
@@ -222,7 +226,7 @@ pub enum RouteCommand {
     /// Migrates shards to a group.
     #[n(4)]
     Migrate {
-        /// The shards, in ascending order. All must have the same owner, or all be unassigned.
+        /// The shards, in ascending order. All must have the same owner.
         #[n(0)]
         ranges: Vec<ShardRange>,
         /// Name of the target group.
@@ -539,7 +543,7 @@ pub enum RouteRejection {
     /// The command's shards belong to more than one group.
     #[n(4)]
     SeveralGroups,
-    /// The number of shards is already defined.
+    /// The shards are already defined.
     #[n(5)]
     AlreadyDefined,
     /// No such shard.
@@ -614,8 +618,7 @@ pub enum RouteRejection {
     /// Other nodes are being decommissioned.
     #[n(27)]
     DecommissionInProgress,
-    /// The group to delete has shards or a migration, or the shards for a new group already have an
-    /// owner.
+    /// The group to delete has shards or a migration.
     #[n(28)]
     InUse,
     /// The migration has already cut over.
@@ -657,6 +660,9 @@ pub enum RouteRejection {
     /// A replica of a migration's target is down, out of sync or lacks copied data.
     #[n(41)]
     DegradedTarget,
+    /// A group that has data of its own would own no shards, so a migration could erase that data.
+    #[n(42)]
+    UndeclaredData,
 }
 
 /// Result of an operation on the routing table.

@@ -32,10 +32,6 @@ impl GroupSet {
         GroupSet(BTreeSet::from(["*".to_owned()]))
     }
 
-    pub(crate) fn is_all(&self) -> bool {
-        self.0.contains("*")
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -159,9 +155,8 @@ impl RouteTable {
         is_needed.then(|| lost.iter().map(|replica| replica.node.as_str()).collect())
     }
 
-    /// Returns whether shards of `from` may move to `to` without an operator's command. Unassigned
-    /// shards could be meant for any group.
-    pub(crate) fn may_migrate(&self, from: Option<&GroupRow>, to: &GroupRow) -> bool {
+    /// Returns whether shards of `from` may move to `to` without an operator's command.
+    pub(crate) fn may_migrate(&self, from: &GroupRow, to: &GroupRow) -> bool {
         self.nodes_of(to).all(|node| node.may_serve(|groups| allows_migration(groups, from, to)))
     }
 
@@ -177,7 +172,9 @@ impl RouteTable {
                 let to = self.group(to).ok_or(RouteRejection::NoGroup)?;
                 self.parts(ranges).all(|(_, owner)| {
                     let from = owner.and_then(|id| self.groups.get(&id));
-                    allows_migration(groups, from, to) && self.may_migrate(from, to)
+                    from.is_some_and(|from| {
+                        allows_migration(groups, from, to) && self.may_migrate(from, to)
+                    })
                 })
             }
             RouteCommand::ChangeReplica { group, change } => {
@@ -194,8 +191,8 @@ impl RouteTable {
     }
 }
 
-fn allows_migration(groups: &GroupSet, from: Option<&GroupRow>, to: &GroupRow) -> bool {
-    groups.contains(&to.name) && from.map_or(groups.is_all(), |from| groups.contains(&from.name))
+fn allows_migration(groups: &GroupSet, from: &GroupRow, to: &GroupRow) -> bool {
+    groups.contains(&to.name) && groups.contains(&from.name)
 }
 
 impl RouteChange<'_> {

@@ -179,7 +179,7 @@ impl RouteChange<'_> {
         &mut self.routes.table.settings
     }
 
-    /// Sets the number of shards. All start unassigned.
+    /// Sets the number of shards.
     pub(super) fn define(&mut self, shards: u32) {
         let settings = RouteSettings { shards, ..*self.settings() };
         self.routes.table.put(RouteRow::Settings(settings));

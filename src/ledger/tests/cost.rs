@@ -261,7 +261,7 @@ fn operations() -> Vec<CostRow<Op>> {
         Component(C::Routes(RouteOp::Dropped(_))) => probe::routes(RouteOp::Dropped(text()));
         Component(C::Routes(RouteOp::Leave(_))) => probe::routes(RouteOp::Leave(0));
         Component(C::Routes(RouteOp::Command { .. })) =>
-            probe::route_command(RouteCommand::DefineShards(16));
+            probe::route_command(RouteCommand::DefineShards { number: 16, owners: Vec::new() });
         Component(C::Routes(RouteOp::Primary { .. })) =>
             probe::primary_op(PrimaryOp::CancelSwitchover(text()));
         Component(C::Routes(RouteOp::Rebalance { .. })) => probe::routes(RouteOp::Rebalance {

@@ -150,13 +150,6 @@ impl LoadBins<'_> {
         above(from).min(-above(to))
     }
 
-    /// Adds load to the emptiest bin and returns that bin's index.
-    pub(crate) fn add_to_emptiest(&mut self, load: f64) -> Option<usize> {
-        let to = self.targets().next()?;
-        self.add_load(to, load, 0.0);
-        Some(to)
-    }
-
     fn add_load(&mut self, index: usize, load: f64, variance: f64) {
         let before = self.rank(index);
         let is_source = self.sources.remove(&before);

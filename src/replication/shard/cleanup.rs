@@ -156,7 +156,6 @@ pub(crate) fn droppable(
     group: GroupId,
     ranges: &[ShardRange],
 ) -> Vec<ShardRange> {
-    // Skip unassigned shards: the host may have stored their data before any group was created.
     let foreign =
         table.parts(ranges).filter(|(_, owner)| owner.is_some_and(|owner| owner != group));
     let foreign: Vec<ShardRange> = foreign.map(|(range, _)| range).collect();

@@ -149,9 +149,6 @@ impl LoadSpreader {
     pub(crate) fn spread(&mut self, options: &ShardOptions, round: &mut BalanceRound<'_>) {
         round.plan.notes.extend(self.overloaded.values().cloned());
         let mut groups = self.loaded_groups(round);
-        if self.assign_unowned(round, &groups) {
-            return;
-        }
         self.spread_primaries(options, round, &groups);
         let planned_before = round.plan.commands.len();
         self.spread_shards(options, round, &mut groups);
@@ -247,40 +244,6 @@ impl LoadSpreader {
         round.rows.iter().enumerate().map(bin).collect()
     }
 
-    /// Assigns unassigned shards to the emptiest groups. Returns whether any were assigned.
-    fn assign_unowned(&self, round: &mut BalanceRound<'_>, groups: &[LoadedGroup<'_>]) -> bool {
-        let unowned = round.table.ranges(0).filter(|(_, owner)| owner.is_none());
-        let unowned: Vec<u32> = unowned.flat_map(|(range, _)| range.shards()).collect();
-        // No data is copied, so the per-node migration limit does not apply.
-        let mut limiter = MigrationLimiter::new(round.rows.len(), u32::MAX);
-        let mut bins = self.group_bins(round, groups);
-        let has_target = |bins: &[LoadBin]| bins.iter().any(|bin| bin.is_target);
-        let is_possible = !unowned.is_empty() && has_target(&bins);
-        for (bin, group) in bins.iter_mut().zip(groups) {
-            bin.is_target &= round.permitted.is_all() && round.table.may_migrate(None, group.row);
-        }
-        if is_possible && !has_target(&bins) {
-            let note = "cannot assign shards: the servers lack the `serve` permission on \
-                        tenure/group/*; assign them with `tenure shard migrate`";
-            round.plan.notes.push(note.to_owned());
-        }
-        let mut bins = LoadBins::new(bins, &mut limiter);
-        let mut counts = vec![0; groups.len()];
-        for shard in &unowned {
-            let Some(to) = bins.add_to_emptiest(f64::from(self.loads.get(*shard).mean)) else {
-                return false;
-            };
-            counts[to] += 1;
-        }
-        let mut remaining = unowned.as_slice();
-        for (group, count) in groups.iter().zip(counts) {
-            let (assigned, others) = remaining.split_at(count);
-            plan_migration(&mut round.plan, assigned, group.row);
-            remaining = others;
-        }
-        !unowned.is_empty()
-    }
-
     /// Plans switchovers to other in-sync replicas.
     fn spread_primaries(
         &mut self,
@@ -347,8 +310,7 @@ impl LoadSpreader {
         let mut chosen = Vec::new();
         let table = round.table;
         let choose = |bins: &LoadBins<'_>, from: usize, min_gap: f64| {
-            let is_permitted =
-                |to: &usize| table.may_migrate(Some(groups[from].row), groups[*to].row);
+            let is_permitted = |to: &usize| table.may_migrate(groups[from].row, groups[*to].row);
             let to =
                 bins.targets().find(is_permitted).filter(|to| bins.gap(from, *to) > min_gap)?;
             let max_load = bins.max_transfer(from, to, min_gap);

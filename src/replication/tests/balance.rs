@@ -412,20 +412,6 @@ fn node_with_latency_spike_receives_no_load() {
 }
 
 #[test]
-fn unowned_shards_are_assigned_in_contiguous_ranges() {
-    let mut model = BalanceModel::new(16_384);
-    for number in 1..=3 {
-        model.start(number);
-        model.group(number as u32, &[number], 0..0);
-    }
-    assert_eq!(model.round().commands.len(), 3);
-    for group in 1..=3 {
-        assert_eq!(model.table.ranges_of(GroupId(group)).len(), 1);
-        assert!(model.table.owned(GroupId(group)).abs_diff(5_461) <= 1);
-    }
-}
-
-#[test]
 fn repair_takes_priority_over_balancing() {
     let mut model = BalanceModel::new(64);
     for number in 1..=4 {

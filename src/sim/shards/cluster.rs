@@ -19,7 +19,7 @@ use crate::base::{LedgerTime, LocalTime, Rng, SeededRng, SessionId, Token};
 use crate::ledger::replication::{
     GroupConfig, GroupId, GroupProgress, GroupRow, GroupSpec, PrimaryOp, ProgressPage,
     ReplicationMode, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery, RouteQueryResult,
-    RouteRejection, RouteTable, ShardRange, group_lock_key,
+    RouteRejection, RouteTable, group_lock_key,
 };
 use crate::ledger::{
     ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, HistoryEvent,
@@ -86,17 +86,11 @@ pub struct Cluster {
 
 /// Defines group `g<number>`. `replicas` holds node numbers, such as 1 for `n1`, and `shards` is an
 /// inclusive range.
-pub fn group_spec(
-    number: u32,
-    replicas: &[usize],
-    shards: (u32, u32),
-    mode: ReplicationMode,
-) -> GroupSpec {
+pub fn group_spec(number: u32, replicas: &[usize], mode: ReplicationMode) -> GroupSpec {
     GroupSpec {
         name: format!("g{number}"),
         replicas: replicas.iter().map(|n| format!("n{n}")).collect(),
         config: GroupConfig::new().mode(mode),
-        shards: vec![ShardRange { first: shards.0, last: shards.1 }],
         ..GroupSpec::default()
     }
 }
@@ -135,7 +129,6 @@ impl Cluster {
             notices: Vec::new(),
             trace: std::env::var_os("TENURE_TRACE").map(|path| File::create(path).unwrap()),
         };
-        cluster.execute(RouteCommand::DefineShards(SHARDS)).unwrap();
         for machine in 0..cluster.machines.len() {
             cluster.start(machine);
         }
@@ -144,16 +137,16 @@ impl Cluster {
     }
 
     /// Creates the group that [`group_spec`] defines.
-    pub fn create_group(
-        &mut self,
-        number: u32,
-        replicas: &[usize],
-        shards: (u32, u32),
-        mode: ReplicationMode,
-    ) {
+    pub fn create_group(&mut self, number: u32, replicas: &[usize], mode: ReplicationMode) {
         let config = self.group_config.clone().mode(mode);
-        let spec = GroupSpec { config, ..group_spec(number, replicas, shards, mode) };
+        let spec = GroupSpec { config, ..group_spec(number, replicas, mode) };
         self.execute(RouteCommand::CreateGroup(spec)).unwrap();
+    }
+
+    /// Defines the shards. `owners` is as in `tenure shard define`.
+    pub fn define(&mut self, owners: &str) {
+        let owners = owners.split_whitespace().map(|owner| owner.parse().unwrap()).collect();
+        self.execute(RouteCommand::DefineShards { number: SHARDS, owners }).unwrap();
     }
 
     /// Appends a line to the trace, if tracing is enabled.

@@ -469,6 +469,7 @@ fn witness_beats_a_longer_log_from_another_deployment() {
 #[test]
 fn epochs_of_a_new_group_start_above_every_reported_one() {
     let mut c = Cluster::new(1, 2, ShardOptions::default());
+    c.define("");
     c.forge_log(0, 1, 5);
     c.forge_log(1, 9_000, 5);
     let spec = GroupSpec { primary: Some("n1".into()), ..spec(2, Sync) };

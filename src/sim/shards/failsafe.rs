@@ -10,8 +10,7 @@ use super::scenario::{FOREVER, LOSSLESS, SECOND, UNBOUNDED, one_group, spec};
 use super::{migrate, step_of};
 use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
 use crate::ledger::replication::{
-    GroupConfig, GroupPhase, GroupSpec, MigrationStep, ReplicaChange, ReplicaId, RouteCommand,
-    RouteRejection,
+    GroupConfig, GroupPhase, MigrationStep, ReplicaChange, ReplicaId, RouteCommand, RouteRejection,
 };
 use crate::ledger::{Outcome, Restore};
 use crate::replication::ShardOptions;
@@ -20,6 +19,7 @@ use crate::replication::ShardOptions;
 /// the others are fast, which is the worst case.
 fn armed_group(size: usize, mode: ReplicationMode) -> Cluster {
     let mut c = Cluster::new(1, size + 2, ShardOptions::default());
+    c.define("");
     c.has_failsafe = true;
     for machine in 0..size + 2 {
         c.machines[machine].clock_percent = if machine == 0 { 99 } else { 101 };
@@ -437,10 +437,7 @@ fn copy_of_a_primary_ends_no_promise() {
 }
 
 fn second_group(replicas: &[usize]) -> RouteCommand {
-    RouteCommand::CreateGroup(GroupSpec {
-        shards: Vec::new(),
-        ..group_spec(2, replicas, (0, 0), Sync)
-    })
+    RouteCommand::CreateGroup(group_spec(2, replicas, Sync))
 }
 
 #[test]

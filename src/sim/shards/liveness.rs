@@ -155,6 +155,7 @@ fn simulate(seed: u64) -> &'static str {
     let size = [2, 3, 3, 3, 4, 5][(seed / 4 % 6) as usize];
     let mode = if seed.is_multiple_of(2) { Sync } else { Async };
     let mut c = Cluster::new(seed, size, ShardOptions::default());
+    c.define("");
     if c.chance(60) {
         c.enable_failsafe();
     }

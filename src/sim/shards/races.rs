@@ -13,8 +13,9 @@ use crate::replication::ShardOptions;
 /// Every shard has data.
 fn source_and_target(source: ReplicationMode, target: ReplicationMode) -> Cluster {
     let mut c = Cluster::new(1, 4, ShardOptions::default());
-    c.create_group(1, &[1, 2], (0, 3), source);
-    c.create_group(2, &[3, 4], (4, 7), target);
+    c.create_group(1, &[1, 2], source);
+    c.create_group(2, &[3, 4], target);
+c.define("g1=0-3 g2=4-7");
     c.await_convergence();
     c
 }

@@ -229,6 +229,7 @@ fn async_failover_loses_no_more_than_it_reports() {
 fn replica_that_never_connected_is_not_in_sync() {
     for mode in [Sync, Async] {
         let mut c = Cluster::new(1, 2, ShardOptions::default());
+        c.define("");
         c.load_data(0, "g1", 1);
         c.cut_replication(1);
         let spec = GroupSpec { primary: Some("n1".into()), ..spec(2, mode) };
@@ -419,6 +420,7 @@ fn clone_is_rejected_while_the_original_runs() {
 fn new_group_with_data_waits_for_its_first_primary_to_be_named() {
     for mode in [Sync, Async] {
         let mut c = Cluster::new(1, 3, ShardOptions::default());
+        c.define("");
         c.load_data(1, "g1", 3);
         c.load_data(2, "g1", 9);
         let data = c.disk(1, "g1").head;
@@ -439,9 +441,10 @@ fn new_group_with_data_waits_for_its_first_primary_to_be_named() {
 fn adopted_server_keeps_its_data_of_shards_that_another_group_owns() {
     let mut c = Cluster::new(1, 2, ShardOptions::default());
     c.load_data(0, "g1", 1);
-    c.create_group(2, &[2], (0, 3), Sync);
-    let spec = GroupSpec { primary: Some("n1".into()), ..group_spec(1, &[1], (4, 7), Sync) };
+    c.create_group(2, &[2], Sync);
+    let spec = GroupSpec { primary: Some("n1".into()), ..group_spec(1, &[1], Sync) };
     c.execute(RouteCommand::CreateGroup(spec)).unwrap();
+    c.define("g2=0-3 g1=4-7");
     c.await_promotion();
     c.run_for(SECOND);
     assert_ne!(c.data(0, "g1")[0], 0);

@@ -2,7 +2,7 @@
 //!
 //! Node `n1` runs on machine 0 and is the first primary, `n2` runs on machine 1, and so on.
 
-use super::cluster::{Cluster, SHARDS, group_spec};
+use super::cluster::{Cluster, group_spec};
 use super::host::Disk;
 use crate::base::time::millis;
 use crate::ledger::HistoryKind;
@@ -19,13 +19,14 @@ pub const BOUNDED: HistoryKind = HistoryKind::Failover { max_loss_ms: Some(7_000
 pub const UNBOUNDED: HistoryKind = HistoryKind::Failover { max_loss_ms: None };
 
 pub fn spec(size: usize, mode: ReplicationMode) -> GroupSpec {
-    group_spec(1, &Vec::from_iter(1..=size), (0, SHARDS - 1), mode)
+    group_spec(1, &Vec::from_iter(1..=size), mode)
 }
 
 /// Creates one group with data, and one spare machine. The group's floor is at the end of that
 /// data.
 pub fn one_group(size: usize, mode: ReplicationMode) -> Cluster {
     let mut c = Cluster::new(1, size + 1, ShardOptions::default());
+    c.define("");
     c.execute(RouteCommand::CreateGroup(spec(size, mode))).unwrap();
     c.await_convergence();
     c.run_for(SECOND * 3 / 2);

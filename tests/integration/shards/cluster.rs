@@ -240,15 +240,8 @@ pub fn scaled(ms: u64) -> Duration {
 }
 
 /// Creates a group once its servers have registered. Its lease outlasts a stall of the machine.
-pub fn create(
-    node: &Node,
-    name: &str,
-    replicas: &[&str],
-    shards: Option<&str>,
-    config: GroupConfig,
-) {
+pub fn create(node: &Node, name: &str, replicas: &[&str], config: GroupConfig) {
     let spec = GroupSpec {
-        shards: shards.map(|shards| parse_ranges(shards).unwrap()).unwrap_or_default(),
         config: config.lease_ttl(scaled(30_000)),
         ..GroupSpec::new(name, replicas.iter().copied())
     };
@@ -266,7 +259,6 @@ impl Cluster {
             ("data_dir", &data_dir.path().to_string_lossy()),
         ]);
         let operator = member.shards(None, &ShardOptions::default()).unwrap();
-        operator.define(16).unwrap();
         // A busy machine may stall a server for longer than an ordinary lease.
 
         let network = Arc::<Network>::default();
@@ -311,8 +303,14 @@ impl Cluster {
     }
 
     /// See [`create`].
-    pub fn create(&self, name: &str, replicas: &[&str], shards: Option<&str>, config: GroupConfig) {
-        create(&self.member, name, replicas, shards, config);
+    pub fn create(&self, name: &str, replicas: &[&str], config: GroupConfig) {
+        create(&self.member, name, replicas, config);
+    }
+
+    /// Defines 16 shards. `owners` is as in `tenure shard define`.
+    pub fn define(&self, owners: &str) {
+        let owners = Vec::from_iter(owners.split_whitespace().map(|owner| owner.parse().unwrap()));
+        self.operator.define(16, &owners).unwrap();
     }
 
     /// Starts a migration once the ledger accepts it.

@@ -16,8 +16,9 @@ fn two_groups() -> (Cluster, [Server<Shards>; 2]) {
     let options = ShardOptions { pause, callback_timeout: pause, ..ShardOptions::default() };
     let cluster = Cluster::new(options);
     let servers = ["a", "b"].map(|name| cluster.start(name));
-    cluster.create("g1", &["a"], Some("0-7"), GroupConfig::new());
-    cluster.create("g2", &["b"], Some("8-15"), GroupConfig::new());
+    cluster.create("g1", &["a"], GroupConfig::new());
+    cluster.create("g2", &["b"], GroupConfig::new());
+    cluster.define("g1=0-7 g2=8-15");
     for (server, shard) in servers.iter().zip([0, 8]) {
         wait_until("an open gate", || server.handle.routes().unwrap().enter(shard).is_ok());
         wait_until("the routes", || {
@@ -102,15 +103,16 @@ fn slow_deletions_stall_nothing_else() {
     let a = cluster.start("a");
     let _blocked = a.host.block("drop_shards");
     let create = |shard: u32| {
-        cluster.create(&format!("g{shard}"), &["a"], Some(&shard.to_string()), GroupConfig::new());
+        cluster.create(&format!("g{shard}"), &["a"], GroupConfig::new());
     };
     (0..=8).for_each(create);
+    cluster.define("g0=0 g1=1 g2=2 g3=3 g4=4 g5=5 g6=6 g7=7 g8=8-15");
     for shard in 0..8 {
         cluster.migrate(&shard.to_string(), "g8");
     }
     wait_until("eight deletions", || a.host.count("drop_shards") == 8);
     create(9);
-    let permit = wait_until("an open gate", || a.handle.routes().unwrap().enter(9).ok());
+    let permit = wait_until("an open gate", || a.handle.enter_all("g9").ok());
     let offset = a.host.append("g9", permit.epoch());
     assert_eq!(permit.finish_at(offset, *LIMIT), Verdict::Held);
 }

@@ -33,8 +33,10 @@ fn replicas_of_decommissioned_or_dead_nodes_are_replaced() {
     let options = ShardOptions { balance_interval: Duration::from_millis(300), ..unlimited() };
     let cluster = Cluster::new(options);
     let [one, _two, three] = ["s1", "s2", "s3"].map(|name| cluster.start(name));
-    cluster.create("g1", &["s1", "s2"], Some("0-7"), config.clone());
-    cluster.create("g2", &["s2", "s1"], Some("8-15"), config.clone());
+    cluster.create("g1", &["s1", "s2"], config.clone());
+    cluster.create("g2", &["s2", "s1"], config.clone());
+    cluster.define("g1=0-7 g2=8-15");
+    cluster.define("");
     wait_until("both groups have primaries", || {
         [0, 8].iter().all(|s| cluster.primary_of(*s).is_some())
     });
@@ -76,9 +78,9 @@ fn new_node_gets_shards_before_the_next_balance_round() {
     let cluster = Cluster::new(options);
     let _one = cluster.start("s1");
     for group in 0..4 {
-        let shards = format!("{}-{}", 4 * group, 4 * group + 3);
-        cluster.create(&format!("g{group}"), &["s1"], Some(&shards), GroupConfig::new());
+        cluster.create(&format!("g{group}"), &["s1"], GroupConfig::new());
     }
+    cluster.define("g0=0-3 g1=4-7 g2=8-11 g3=12-15");
     cluster.operator.balance(BalanceMode::On).unwrap();
     let _two = cluster.start("s2");
     wait_until("s2 is the primary of some shards", || {
@@ -96,8 +98,9 @@ fn hot_shard_is_migrated_automatically() {
     };
     let cluster = Cluster::new(options);
     let _servers = ["s1", "s2"].map(|name| cluster.start(name));
-    cluster.create("g1", &["s1"], Some("0-7"), GroupConfig::new());
-    cluster.create("g2", &["s2"], Some("8-15"), GroupConfig::new());
+    cluster.create("g1", &["s1"], GroupConfig::new());
+    cluster.create("g2", &["s2"], GroupConfig::new());
+    cluster.define("g1=0-7 g2=8-15");
     cluster.operator.balance(BalanceMode::On).unwrap();
     wait_until("the hot shards are separated", || {
         let [first, second] = [0, 1].map(|shard| cluster.primary_of(shard));
@@ -109,8 +112,9 @@ fn hot_shard_is_migrated_automatically() {
 fn load_is_balanced_on_demand() {
     let cluster = Cluster::new(unlimited());
     let _one = cluster.start("s1");
-    cluster.create("g1", &["s1"], None, GroupConfig::new());
-    cluster.create("g2", &["s1"], None, GroupConfig::new());
+    cluster.create("g1", &["s1"], GroupConfig::new());
+    cluster.create("g2", &["s1"], GroupConfig::new());
+    cluster.define("");
     wait_until("both groups have primaries", || {
         cluster.groups().iter().all(|group| group.primary.is_some())
     });

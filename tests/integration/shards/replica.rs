@@ -32,7 +32,7 @@ fn pair(mode: ReplicationMode, config: GroupConfig) -> (Cluster, [Server<Replica
     let cluster = Cluster::new(ShardOptions::default());
     let servers = ["a", "b"].map(|name| cluster.open_replica(name));
     servers.iter().for_each(|server| server.handle.start().unwrap());
-    cluster.create("g", &["a", "b"], None, config.mode(mode));
+    cluster.create("g", &["a", "b"], config.mode(mode));
     assert_eq!(servers[0].write(), Verdict::Held);
     wait_until("b has the first write", || servers[1].host.records("g").len() == 2);
     cluster.wait_healthy();
@@ -93,7 +93,7 @@ fn host_is_called_only_between_start_and_join() {
 
     let blocked = a.host.block("promote");
     a.handle.start().unwrap();
-    cluster.create("g", &["a"], None, patient());
+    cluster.create("g", &["a"], patient());
     wait_until("promote", || a.host.count("promote") == 1);
     assert!(a.handle.gate().enter().is_err() && a.handle.primary().is_none());
     std::thread::scope(|scope| {
@@ -116,7 +116,7 @@ fn existing_data_is_adopted_only_from_the_named_primary() {
     let [a, b] = ["a", "b"].map(|name| cluster.open_replica(name));
     b.host.append("g", 0);
     [&a, &b].iter().for_each(|server| server.handle.start().unwrap());
-    cluster.create("g", &["a", "b"], None, patient().mode(Async));
+    cluster.create("g", &["a", "b"], patient().mode(Async));
     wait_until("the explanation", || {
         cluster.group("g").problem_summary().unwrap_or_default().contains("data on b")
     });
@@ -164,7 +164,7 @@ fn furthest_replica_takes_over_after_a_crash() {
         let cluster = Cluster::new(ShardOptions::default());
         let [a, b, c] = ["a", "b", "c"].map(|name| cluster.open_replica(name));
         [&a, &b, &c].iter().for_each(|server| server.handle.start().unwrap());
-        cluster.create("g", &["a", "b", "c"], None, patient().mode(mode));
+        cluster.create("g", &["a", "b", "c"], patient().mode(mode));
         assert_eq!(a.write(), Verdict::Held);
         wait_until("b has the first write", || b.host.records("g").len() == 2);
         b.host.set_paused("g", true);
@@ -294,7 +294,7 @@ fn winner_that_cannot_promote_steps_down_and_shows_its_error() {
     a.host.fail("promote", Status::Io);
     b.host.fail("promote", Status::Again);
     [&a, &b].iter().for_each(|server| server.handle.start().unwrap());
-    cluster.create("g", &["a", "b"], None, patient());
+    cluster.create("g", &["a", "b"], patient());
     wait_until("b repeats promote", || b.host.count("promote") > 3);
     b.host.set_hook(|_, _| Ok(()));
     assert_eq!(b.write(), Verdict::Held);
@@ -308,7 +308,7 @@ fn hung_callback_is_reported_and_never_overlaps_another() {
     let a = cluster.open_replica("a");
     let blocked = a.host.block("follow");
     a.handle.start().unwrap();
-    cluster.create("g", &["a"], None, patient());
+    cluster.create("g", &["a"], patient());
     let error = wait_for_error(&cluster, 0, "follow", true);
     assert!(error.message.contains("did not return within"), "{error:?}");
     assert_eq!((a.host.count("follow"), a.host.count("promote")), (1, 0));

@@ -336,10 +336,10 @@ def configure(db):
     admin.execute("CREATE COLLECTION orders AS 'id int'")
     nightly = '{"cron": "0 3 * * *", "scope": "singleton", "tasks": [{"kind": "compact"}]}'
     admin.execute(f"CREATE SCHEDULE nightly AS '{nightly}'")
-    shards.define()
     wait_registered(node, *db.servers)
-    node.groups.create("g1", ["s1", "s2"], mode="sync", shards=f"0-{HALF}", **PATIENT)
-    node.groups.create("g2", ["s3", "s4"], mode="sync", shards=f"{HALF + 1}-16383", **PATIENT)
+    node.groups.create("g1", ["s1", "s2"], mode="sync", **PATIENT)
+    node.groups.create("g2", ["s3", "s4"], mode="sync", **PATIENT)
+    shards.define(owners={"g1": f"0-{HALF}", "g2": f"{HALF + 1}-16383"})
     wait_until(lambda: both_have_primaries(node), "both groups have a primary")
 
 

@@ -76,7 +76,7 @@ def test_shard_host(tmp_path, mode):
             shards.define(1)
         for server in group.servers.values():
             server.is_sharded = True
-        group.form(mode, shards="0")
+        group.form(mode)
         with undisturbed(group), cluster.unreachable(pids(group)):
             let_pass(LONG_OUTAGE)
 
@@ -114,8 +114,7 @@ def test_kvgate(tmp_path, mode, is_sharded):
         poll(lambda: len(operator.servers.list()) == len(servers), "the servers have registered")
         if is_sharded:
             stack.enter_context(operator.shards()).define()
-        shards = "0-16383" if is_sharded else None
-        operator.groups.create("kv", list(servers), mode=mode, shards=shards)
+        operator.groups.create("kv", list(servers), mode=mode)
 
         def armed():
             status = operator.groups.status("kv")

@@ -60,7 +60,7 @@ async def test_group_operations(api, client, admin, db):
 
 
 async def test_loss_is_accepted_only_in_a_blocked_group(api, client, admin, db):
-    admin.groups.create("g1", ["a", "b"], shards="0-16383")
+    admin.groups.create("g1", ["a", "b"])
     db.put("key", 1)
     with pytest.raises(UnsafeError):
         await api(client.groups.accept_loss("g1", "b"))
@@ -81,7 +81,7 @@ async def test_loss_is_accepted_only_in_a_blocked_group(api, client, admin, db):
 
 async def test_paused_group_is_failed_over_on_request(api, client, admin, db):
     groups = client.groups
-    admin.groups.create("g1", ["a", "b", "c"], shards="0-16383", **PATIENT)
+    admin.groups.create("g1", ["a", "b", "c"], **PATIENT)
     db.put("key", 1)
     successor = max(members(admin) - {wait_healthy(admin)})
     for _ in range(2):
@@ -178,7 +178,7 @@ async def test_server_operations(api, client, admin, db):
 async def test_shard_operations(api, client, admin, db):
     shards = await api(client.shards())
     await api(shards.define(16384))
-    admin.groups.create("g1", ["a"], shards="0-99")
+    admin.groups.create("g1", ["a"])
     admin.groups.create("g2", ["b"])
     wait_healthy(admin, "g1")
     wait_healthy(admin, "g2")
@@ -195,7 +195,7 @@ async def test_shard_operations(api, client, admin, db):
 
     del db["a"].copy_poll
     await api(shards.wait(await api(shards.migrate("0-9", "g2", max_pause=5)), timeout=LIMIT))
-    assert [row["group"] for row in await api(shards.ranges())] == ["g2", "g1", None]
+    assert [row["group"] for row in await api(shards.ranges())] == ["g2", "g1"]
     assert await api(shards.migrate("0-9", "g2")) is None
     await api(shards.wait(None))
     migrations = await api(shards.migrations())
@@ -232,7 +232,7 @@ async def test_host_reads_its_role_and_its_peers(api, client, admin, db):
 def test_invalid_argument_never_selects_another_operation(admin, db):
     """For example, a replacement by a server with an empty name must not become a removal."""
     groups, shards = admin.groups, db["a"].shards
-    groups.create("g1", ["a", "b"], shards="0-9")
+    groups.create("g1", ["a", "b"])
     wait_healthy(admin)
     for call in (
         lambda: groups.add("g1", "", replaces="b"),
@@ -246,7 +246,7 @@ def test_invalid_argument_never_selects_another_operation(admin, db):
         lambda: groups.create("", ["c"]),
         lambda: groups.create("g2", []),
         lambda: groups.create("g2", ["c"], primary=""),
-        lambda: groups.create("g2", ["c"], shards=""),
+        lambda: shards.define(16384, {"g1": "0-9"}),
         lambda: groups.create("g2", ["c"], mode=""),
         lambda: groups.create("g2", ["c"], size=0),
         lambda: groups.alter("g1"),

@@ -118,7 +118,7 @@ def test_altered_lease_ttl_applies_to_the_next_primary(admin, db):
 
 
 def test_altered_lag_limit_applies_to_the_running_primary(admin, db):
-    admin.groups.create("g1", ["a", "b"], shards="0-16383", lag_limit=HOUR)
+    admin.groups.create("g1", ["a", "b"], lag_limit=HOUR)
     db.put("key", 1)
     primary = wait_until(lambda: admin.groups.status("g1")["primary"])
     db.lagging |= {"a", "b"} - {primary}
@@ -130,7 +130,7 @@ def test_altered_lag_limit_applies_to_the_running_primary(admin, db):
 
 
 def test_altered_switchover_timeout_applies_to_the_running_primary(admin, db):
-    admin.groups.create("g1", ["a", "b"], shards="0-16383", mode="async", switchover_timeout=HOUR)
+    admin.groups.create("g1", ["a", "b"], mode="async", switchover_timeout=HOUR)
     primary = wait_healthy(admin)
     # Otherwise the lag limit would end the switchover too.
     admin.groups.alter("g1", switchover_timeout=0.2, lag_limit=HOUR)

@@ -443,9 +443,7 @@ def test_server_with_its_own_data_is_not_taken_as_a_spare(deployment: Deployment
         old.log.unlink()  # The log contains the old process's port.
     deployment.register(*(deployment.server(name, shards="yes") for name in keys))
     deployment.operator.shards().define()
-    deployment.operator.groups.create(
-        GROUP, ["first"], primary="first", shards="0-16383", size=2, **GROUP_SETTINGS
-    )
+    deployment.operator.groups.create(GROUP, ["first"], primary="first", size=2, **GROUP_SETTINGS)
     deployment.wait_in_sync()
     # The group has been looking for a second replica, and takes only an empty one.
     deployment.register(deployment.server("spare", shards="yes"))

@@ -59,10 +59,10 @@ class ElasticCluster:
         # Use a long timeout: the outcome of a command that times out is unknown.
         self.operator = tenure.connect(self.ledger, request_timeout=30.0)
         self.shards = self.operator.shards()
+        self._owners: dict[str, str] = {}
 
     def __enter__(self) -> Self:
         self.operator.wait_ready(timeout=60)
-        self.shards.define(SLOTS)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -89,9 +89,16 @@ class ElasticCluster:
     def add_group(
         self, name: str, replicas: Sequence[str], slots: str | None = None, mode: str = "sync"
     ) -> None:
-        """Starts the servers of a new group and waits until it has a primary."""
+        """Starts the servers of a new group and waits until it has a primary.
+
+        The group that has the last slot completes the declaration of the owners.
+        """
         self.start(*replicas)
-        self.operator.groups.create(name, replicas, shards=slots, mode=mode, **self.group_settings)
+        self.operator.groups.create(name, replicas, mode=mode, **self.group_settings)
+        if slots:
+            self._owners[name] = slots
+            if slots.endswith(f"-{SLOTS - 1}"):
+                self.shards.define(SLOTS, self._owners)
         self.wait_primary(name)
 
     def group(self, name: str) -> GroupStatus:

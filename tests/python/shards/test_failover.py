@@ -225,7 +225,7 @@ def test_server_with_its_own_data_is_not_taken_as_a_spare(admin, servers):
     db = servers({"a": None, "b": None, "c": {"other": disk_with(own)["g1"]}}, Database)
     shards = db["a"].shards
     shards.define()
-    admin.groups.create("g1", ["a", "b"], shards="0-16383", **PATIENT)
+    admin.groups.create("g1", ["a", "b"], **PATIENT)
     values = fill(db, "key")
     assert "has data but no group" in shards.explain("c")[0]["message"]
     with pytest.raises(tenure.errors.UnsafeError, match="g1"):

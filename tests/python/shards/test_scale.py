@@ -31,7 +31,7 @@ def one_group(directory, names, **options):
         shards = db[names[0]].shards
         shards.define()
         wait_registered(admin, *names)
-        admin.groups.create("g1", names, min_in_sync=1, shards="0-16383", **PATIENT)
+        admin.groups.create("g1", names, min_in_sync=1, **PATIENT)
         wait_until(lambda: in_sync(admin, "g1") == set(names), "all are in sync")
         wait_until(lambda: primaries(admin)["g1"], "the group has a primary")
         yield db
@@ -45,16 +45,14 @@ def test_all_groups_of_a_stopped_server_fail_over(tmp_path):
     ):
         admin = db["s2"].node
         shards = db["s2"].shards
-        shards.define()
         wait_registered(admin, *db.servers)
 
         def create_group(shard):
-            admin.groups.create(
-                f"g{shard}", ["s1", "s2"], shards=str(shard), min_in_sync=1, **PATIENT
-            )
+            admin.groups.create(f"g{shard}", ["s1", "s2"], min_in_sync=1, **PATIENT)
 
         with concurrent.futures.ThreadPoolExecutor(16) as pool:
             list(pool.map(create_group, range(GROUPS)))
+        shards.define(GROUPS, {f"g{shard}": str(shard) for shard in range(GROUPS)})
 
         def synced():
             return all(m["in_sync"] for group in admin.groups.list() for m in group["replicas"])

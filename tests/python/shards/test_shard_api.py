@@ -353,10 +353,10 @@ def test_each_target_schedules_target_groups():
         node.shards(EmptyHost(), address="here:1", max_groups=2, callback_timeout=LIMIT) as shards,
         node.orchestrator(ramp_up=0) as orch,
     ):
-        shards.define(16)
         wait_until(node.servers.list, "the node is registered")
-        for group, slots in (("g1", "0-7"), ("g2", "8-15")):
-            node.groups.create(group, ["solo"], shards=slots, **PATIENT)
+        for group in ("g1", "g2"):
+            node.groups.create(group, ["solo"], **PATIENT)
+        shards.define(16, {"g1": "0-7", "g2": "8-15"})
         orch.task("compact")(lambda task: ran.append(task.target))
         orch.schedule("s", "compact", scope={"each_target": {}}, every=1)
         wait_until(lambda: set(ran) == {"g1", "g2"}, "the task runs for both groups")
@@ -403,7 +403,7 @@ async def _served_by_coroutines(host):
         await wait_until_async(node._sync.servers.list, "the registration")
         version = shards.routing_version()
         changed = asyncio.create_task(shards.wait_routing(version))
-        await node.groups.create("g", ["solo"], shards="0-15", **PATIENT)
+        await node.groups.create("g", ["solo"], **PATIENT)
         assert await changed > version
         with await wait_for_permit(shards, 3) as permit:
             assert permit.epoch == (await shards.locate(3)).epoch

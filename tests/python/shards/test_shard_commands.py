@@ -220,9 +220,7 @@ def test_sharding_is_set_up_from_the_cli(tmp_path):
         assert tenure_command("shard", "define", "16384", *options).returncode == 0
         assert "unassigned shards: 0-16383" in tenure_command("shard", "list", *options).stdout
         wait_until(db["s1"].node.servers.list, "the server is registered")
-        created = tenure_command(
-            "group", "create", "g1", "--replicas", "s1", "--shards", "0-16383", *options
-        )
+        created = tenure_command("group", "create", "g1", "--replicas", "s1", *options)
         assert created.returncode == 0, created.stderr
         db.put("key", 1)
 

@@ -440,10 +440,10 @@ def two_groups(root: Path, mode: str = "sync") -> Iterator[Database]:
         Database(cluster.addresses, ["s1", "s2", "s3", "s4"]) as db,
     ):
         node = db["s1"].node
-        db["s1"].shards.define()
         wait_registered(node, *db.servers)
-        node.groups.create("g1", ["s1", "s2"], mode=mode, shards=f"0-{HALF}", **PATIENT)
-        node.groups.create("g2", ["s3", "s4"], mode=mode, shards=f"{HALF + 1}-16383", **PATIENT)
+        node.groups.create("g1", ["s1", "s2"], mode=mode, **PATIENT)
+        node.groups.create("g2", ["s3", "s4"], mode=mode, **PATIENT)
+        db["s1"].shards.define(owners={"g1": f"0-{HALF}", "g2": f"{HALF + 1}-16383"})
         # Each server has its own copy of the routing table.
         for server in db.servers.values():
             wait_until(lambda s=server.shards: both_are_healthy(s), "both groups are healthy")

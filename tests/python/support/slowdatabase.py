@@ -25,7 +25,7 @@ class SlowDatabase(Database):
         shards = self["cache-1"].shards
         shards.define(24)
         wait_registered(admin, *self.servers)
-        admin.groups.create("g1", ["cache-1"], shards="0-23", **PATIENT)
+        admin.groups.create("g1", ["cache-1"], **PATIENT)
         admin.groups.create("g2", ["cache-2"], **PATIENT)
         wait_until(lambda: both_have_primaries(admin), "both groups have a primary")
         shards.migrate("0-7", "g2")

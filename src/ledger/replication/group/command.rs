@@ -54,13 +54,10 @@ impl RouteChange<'_> {
         };
         row.settings.check().map_err(RouteRejection::InvalidSettings)?;
 
-        let has_shards = !spec.shards.is_empty();
         for name in &spec.replicas {
-            row.replicas.push(self.new_replica(name, &row, has_shards)?);
+            row.replicas.push(self.new_replica(name, &row, false)?);
         }
-        if has_shards && self.owner_of(&spec.shards)?.is_some() {
-            return Err(RouteRejection::InUse);
-        }
+        let shards = self.initial_shards(&row)?;
         let mut progress = GroupProgress { group: id, ..GroupProgress::default() };
         for node in table.nodes_of(&row) {
             progress.replicas.entry(node.name.clone()).or_default().last_known =
@@ -72,8 +69,8 @@ impl RouteChange<'_> {
         *self.progress(id) = progress;
         self.settings().groups_created += 1;
         self.set_phase(row, GroupPhase::Electing);
-        for range in &spec.shards {
-            self.set_owner(*range, id);
+        if let Some(range) = shards {
+            self.set_owner(range, id);
         }
         Ok(self.done())
     }
@@ -364,7 +361,6 @@ impl RouteChange<'_> {
 pub(crate) enum SpecDifference {
     Replicas,
     Primary,
-    Shards,
     Settings,
 }
 
@@ -373,7 +369,7 @@ impl GroupRow {
     /// and no later command has overridden it.
     pub(crate) fn difference(&self, spec: &GroupSpec) -> Option<SpecDifference> {
         // No `..`, so that a new field cannot be left out of the comparison.
-        let GroupSpec { name: _, replicas, primary, shards, config } = spec;
+        let GroupSpec { name: _, replicas, primary, config } = spec;
         let original = &self.created_as;
         if *replicas != original.replicas || *replicas != self.members() {
             return Some(SpecDifference::Replicas);
@@ -386,9 +382,6 @@ impl GroupRow {
             && self.named_primary() != Some(primary)
         {
             return Some(SpecDifference::Primary);
-        }
-        if *shards != original.shards {
-            return Some(SpecDifference::Shards);
         }
         if *config != original.config || self.settings.with(config) != self.settings {
             return Some(SpecDifference::Settings);

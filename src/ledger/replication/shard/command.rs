@@ -7,20 +7,54 @@ use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
     AbortReason, GroupId, GroupReplica, GroupRow, Migration, MigrationKind, MigrationOutcome,
-    MigrationStep, NodeState, RouteOutcome, RouteRejection, ShardRange,
+    MigrationStep, NodeState, RouteOutcome, RouteRejection, ShardOwner, ShardRange,
 };
 
 impl RouteChange<'_> {
-    pub(crate) fn define_shards(&mut self, shards: u32) -> RouteOpResult {
-        let existing = self.table().settings.shards;
-        if existing == shards {
-            return Ok(self.done());
+    pub(crate) fn define_shards(&mut self, number: u32, owners: &[ShardOwner]) -> RouteOpResult {
+        let mut declared = Vec::new();
+        for owner in owners {
+            let id = self.find_shard_group(&owner.group)?.id;
+            declared.extend(owner.ranges.iter().map(|range| (*range, id)));
         }
-        if existing != 0 {
-            return Err(RouteRejection::AlreadyDefined);
+        let table = self.table();
+        if table.settings.shards != 0 {
+            let is_retry = table.settings.shards == number
+                && declared.iter().all(|(range, id)| self.owner_of(&[*range]) == Ok(*id));
+            return if is_retry { Ok(self.done()) } else { Err(RouteRejection::AlreadyDefined) };
         }
-        self.define(shards);
+        let mut groups =
+            table.groups.values().filter(|group| table.can_own_shards(group) && !group.is_dropping);
+        if declared.is_empty()
+            && let Some(first) = groups.next()
+        {
+            if groups.any(|group| group.created_as.primary.is_some()) {
+                return Err(RouteRejection::UndeclaredData);
+            }
+            declared.push((ShardRange { first: 0, last: number - 1 }, first.id));
+        }
+        self.define(number);
+        declared.into_iter().for_each(|(range, id)| self.set_owner(range, id));
         Ok(self.done())
+    }
+
+    /// Returns the shards of a new group: all of them, if it is the first group that can own any.
+    pub(crate) fn initial_shards(
+        &self,
+        group: &GroupRow,
+    ) -> Result<Option<ShardRange>, RouteRejection> {
+        let table = self.table();
+        if table.settings.shards == 0 || !table.can_own_shards(group) {
+            return Ok(None);
+        }
+        if table.owner(0).is_none() {
+            return Ok(Some(ShardRange { first: 0, last: table.settings.shards - 1 }));
+        }
+        let primary = group.named_primary().and_then(|node| table.host(group, node));
+        if primary.is_some_and(|host| host.has_data) && !self.is_forced {
+            return Err(RouteRejection::UndeclaredData);
+        }
+        Ok(None)
     }
 
     /// Assigns shards to the group that has their data, after a forced recovery. Aborts the
@@ -52,11 +86,8 @@ impl RouteChange<'_> {
         if self.table().can_own_shards(&group) { Ok(group) } else { Err(RouteRejection::WrongHost) }
     }
 
-    /// Returns the ID of the group that owns all these shards; `None` if they are unassigned.
-    pub(crate) fn owner_of(
-        &self,
-        ranges: &[ShardRange],
-    ) -> Result<Option<GroupId>, RouteRejection> {
+    /// Returns the ID of the group that owns all these shards.
+    fn owner_of(&self, ranges: &[ShardRange]) -> Result<GroupId, RouteRejection> {
         let mut owner = None;
         for (_, group) in self.table().parts(ranges) {
             if *owner.get_or_insert(group) != group && !mutant!("shards-of-several-groups") {
@@ -66,7 +97,7 @@ impl RouteChange<'_> {
         if ranges.iter().any(|range| range.last >= self.table().settings.shards) {
             return Err(RouteRejection::NoShard);
         }
-        owner.ok_or(RouteRejection::NoShard)
+        owner.flatten().ok_or(RouteRejection::NoShard)
     }
 
     pub(crate) fn migrate_shards(
@@ -78,13 +109,7 @@ impl RouteChange<'_> {
         next_id: &dyn Fn() -> u64,
     ) -> RouteOpResult {
         let to = self.find_shard_group(to)?;
-        let Some(from) = self.owner_of(ranges)? else {
-            // Unassigned shards need no migration.
-            for range in ranges {
-                self.set_owner(*range, to.id);
-            }
-            return Ok(self.done());
-        };
+        let from = self.owner_of(ranges)?;
         let kind = MigrationKind::Shards { ranges: ranges.to_vec(), from, to: to.id };
         if let Some(active) = self.table().shard_migration(ranges)
             && !mutant!("shard-migrated-twice")

@@ -71,6 +71,30 @@ pub fn parse_ranges(text: &str) -> Result<Vec<ShardRange>> {
     Ok(merged)
 }
 
+/// A group, and the shards whose data it has when the shards are defined.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ShardOwner {
+    /// Name of the group.
+    #[n(0)]
+    pub group: String,
+    /// The shards, in ascending order.
+    #[n(1)]
+    pub ranges: Vec<ShardRange>,
+}
+
+/// Parses `GROUP=SHARDS`, such as `g1=0-4095,5000`.
+impl std::str::FromStr for ShardOwner {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<ShardOwner> {
+        let Some((group, shards)) = text.split_once('=') else {
+            let cause = format_args!("{text:?} is not GROUP=SHARDS, such as g1=0-8191");
+            return Err(Error::invalid("owners", cause));
+        };
+        Ok(ShardOwner { group: group.to_owned(), ranges: parse_ranges(shards)? })
+    }
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {

@@ -23,8 +23,9 @@ fn migrate(to: &str, first: u32, last: u32) -> RouteCommand {
 /// Creates two groups of two replicas each, with primaries n1 and n3.
 fn two_groups() -> RoutesFixture {
     let mut c = RoutesFixture::new(5);
-    c.group(1, &["n1", "n2"], 0, 7);
-    c.group(2, &["n3", "n4"], 8, 15);
+    c.group(1, &["n1", "n2"]);
+    c.group(2, &["n3", "n4"]);
+    c.define(16, "g1=0-7 g2=8-15").unwrap();
     assert_eq!((c.primary(1), c.primary(2)), ("n1", "n3"));
     c
 }
@@ -131,10 +132,46 @@ fn replica_host_joins_only_its_own_group_and_owns_no_shards() {
     let mut c = RoutesFixture::new(1);
     c.join_with("n1", c.spec_with("n1", |host| host.group = Some("g1".into()))).unwrap();
     assert_eq!(c.create(2, &["n1"], GroupSpec::default()), Err(RouteRejection::WrongHost));
-    let with_shards = GroupSpec { shards: range(0, 3), ..GroupSpec::default() };
-    assert_eq!(c.create(1, &["n1"], with_shards), Err(RouteRejection::WrongHost));
+    c.define(16, "").unwrap();
     c.bootstrap(1, &["n1"], GroupSpec::default());
+    assert_eq!(c.table().owner(0), None);
     assert_eq!(c.execute(migrate("g1", 0, 3)), Err(RouteRejection::WrongHost));
+}
+
+#[test]
+fn first_group_owns_all_shards_and_gives_them_up_only_in_a_migration() {
+    for is_defined_first in [true, false] {
+        let mut c = RoutesFixture::new(2);
+        if is_defined_first {
+            c.define(16, "").unwrap();
+        }
+        c.group(1, &["n1"]);
+        c.group(2, &["n2"]);
+        c.define(16, "").unwrap();
+        assert_eq!(c.define(16, "g1=0-7 g2=8-15"), Err(RouteRejection::AlreadyDefined));
+        c.execute(migrate("g2", 8, 15)).unwrap();
+        assert_eq!((c.table().owned(GroupId(1)), c.table().migrations.len()), (16, 1));
+    }
+}
+
+#[test]
+fn second_group_with_data_must_be_declared_as_an_owner() {
+    let mut c = RoutesFixture::new(3);
+    let mut adopt = |number, node: &str| {
+        c.join_with(node, c.spec_with(node, |host| host.has_data = true)).unwrap();
+        c.create(
+            number,
+            &[node],
+            GroupSpec { primary: Some(node.into()), ..GroupSpec::default() },
+        )?;
+        if number == 2 {
+            assert_eq!(c.define(16, ""), Err(RouteRejection::UndeclaredData));
+            c.define(16, "g1=0-7 g2=8-15")?;
+        }
+        Ok(())
+    };
+    let results = [adopt(1, "n1"), adopt(2, "n2"), adopt(3, "n3")];
+    assert_eq!(results, [Ok(()), Ok(()), Err(RouteRejection::UndeclaredData)]);
 }
 
 #[test]
@@ -436,8 +473,9 @@ fn incremental_copy_matches_the_table() {
 #[test]
 fn recovered_table_is_frozen_until_confirmed() {
     let mut c = RoutesFixture::new(2);
-    c.group(1, &["n1"], 0, 7);
-    c.group(2, &["n2"], 8, 15);
+    c.group(1, &["n1"]);
+    c.group(2, &["n2"]);
+    c.define(16, "g1=0-7 g2=8-15").unwrap();
     assert_eq!(c.execute(RouteCommand::Confirm), Err(RouteRejection::NotFrozen));
     // Set up a migration that has cut over, but whose source has not deleted its copy yet.
     let id = c.execute(migrate("g2", 4, 5)).unwrap();
@@ -491,7 +529,6 @@ fn recovered_table_is_frozen_until_confirmed() {
 fn only_an_identical_creation_is_a_retry() {
     let original = GroupSpec {
         primary: Some("n1".into()),
-        shards: range(0, 3),
         config: GroupConfig::new().mode(ReplicationMode::Sync),
         ..GroupSpec::new("g1", ["n1", "n2"])
     };
@@ -502,8 +539,6 @@ fn only_an_identical_creation_is_a_retry() {
         GroupSpec { replicas: vec!["n2".into(), "n1".into()], ..original.clone() },
         GroupSpec { primary: Some("n2".into()), ..original.clone() },
         GroupSpec { primary: None, ..original.clone() },
-        GroupSpec { shards: range(0, 4), ..original.clone() },
-        GroupSpec { shards: Vec::new(), ..original.clone() },
         GroupSpec { config: GroupConfig::new(), ..original.clone() },
     ];
     for (row, value) in c.row(1).settings.values() {
@@ -541,7 +576,10 @@ fn command_with_a_changed_field_takes_effect_or_is_rejected() {
     };
     let change = ReplicaChange::Replace { old: "n2".into(), new: "n5".into() };
     let cases = [
-        (DefineShards(16), vec![DefineShards(17)]),
+        (
+            DefineShards { number: 16, owners: Vec::new() },
+            vec![DefineShards { number: 17, owners: Vec::new() }],
+        ),
         (resize("g1", 3), vec![resize("g1", 4), resize("g2", 3)]),
         (
             migrate("g2", 0, 1),

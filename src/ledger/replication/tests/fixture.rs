@@ -27,12 +27,8 @@ pub(super) struct RoutesFixture {
 }
 
 impl RoutesFixture {
-    /// Creates a cluster with nodes `n1`, `n2`, ... and 16 shards.
+    /// Creates a cluster with nodes `n1`, `n2`, ...
     pub(super) fn new(nodes: usize) -> RoutesFixture {
-        RoutesFixture::with_shards(nodes, 16)
-    }
-
-    pub(super) fn with_shards(nodes: usize, shards: u32) -> RoutesFixture {
         let mut cluster = RoutesFixture {
             ledger: Ledger::new(Params::default()),
             ticks_ms: 1_000,
@@ -42,7 +38,6 @@ impl RoutesFixture {
         for n in 1..=nodes {
             cluster.start(&format!("n{n}"));
         }
-        cluster.execute(RouteCommand::DefineShards(shards)).unwrap();
         cluster
     }
 
@@ -191,10 +186,15 @@ impl RoutesFixture {
         self.promote(number);
     }
 
-    /// Bootstraps a `sync` group with the shards `first..=last`.
-    pub(super) fn group(&mut self, number: u32, replicas: &[&str], first: u32, last: u32) {
-        let shards = vec![ShardRange { first, last }];
-        self.bootstrap(number, replicas, GroupSpec { shards, ..GroupSpec::default() });
+    /// Bootstraps a `sync` group.
+    pub(super) fn group(&mut self, number: u32, replicas: &[&str]) {
+        self.bootstrap(number, replicas, GroupSpec::default());
+    }
+
+    /// Defines the shards. `owners` is as in `tenure shard define`.
+    pub(super) fn define(&mut self, number: u32, owners: &str) -> Result<u64, RouteRejection> {
+        let owners = owners.split_whitespace().map(|owner| owner.parse().unwrap()).collect();
+        self.execute(RouteCommand::DefineShards { number, owners })
     }
 
     /// Reports a replica's position. During an election, the report also states that the replica

@@ -36,8 +36,9 @@ impl RoutesFixture {
     fn tenants() -> RoutesFixture {
         let mut c = RoutesFixture::clients();
         c.set_acl(ACL);
-        c.group(1, &["n1", "n2"], 0, 3);
-        c.group(2, &["n3", "n4"], 4, 7);
+        c.group(1, &["n1", "n2"]);
+        c.group(2, &["n3", "n4"]);
+        c.define(16, "g1=0-3 g2=4-15").unwrap();
         c
     }
 
@@ -129,8 +130,7 @@ fn rebalancer_needs_a_permission_on_every_group_that_it_touches() {
     }
     let abort = RouteCommand::Abort(c.execute(add("g1", "n5")).unwrap());
     assert!(c.may_rebalance("n1", &abort) && !c.may_rebalance("n3", &abort));
-    // Shard 9 is unassigned.
-    for command in [migrate(0, "g2"), migrate(4, "g1"), migrate(9, "g2")] {
+    for command in [migrate(0, "g2"), migrate(4, "g1")] {
         c.set_acl(ACL);
         assert!(!c.may_rebalance("n3", &command), "{command:?}");
         c.set_acl(&format!("{ACL}n3 tenure/group/* serve"));
@@ -250,8 +250,9 @@ fn default_acl_that_does_not_apply_leaves_the_table_alone() {
 #[ignore = "slow"]
 fn shard_migrations_cannot_block_a_repair() {
     let last = MIGRATIONS_MAX as u32;
-    let mut c = RoutesFixture::with_shards(4, last + 1);
-    c.group(1, &["n1"], 0, last);
+    let mut c = RoutesFixture::new(4);
+    c.group(1, &["n1"]);
+    c.define(last + 1, "").unwrap();
     c.bootstrap(2, &["n2"], GroupSpec::default());
     c.bootstrap(3, &["n3"], GroupSpec::default());
     for shard in 0..last {

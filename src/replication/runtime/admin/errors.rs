@@ -65,6 +65,11 @@ fn named_group(command: &RouteCommand) -> Option<&str> {
     }
 }
 
+fn missing_group<'a>(command: &'a RouteCommand, table: &RouteTable) -> Option<&'a str> {
+    let RouteCommand::DefineShards { owners, .. } = command else { return named_group(command) };
+    owners.iter().map(|owner| owner.group.as_str()).find(|name| table.group(name).is_none())
+}
+
 /// Returns the existing group whose data a command affects.
 pub(super) fn affected_group<'a>(
     command: &RouteCommand,
@@ -183,7 +188,6 @@ fn existing_group_message(command: Option<&RouteCommand>, table: &RouteTable) ->
             "a different first primary; choose another primary with `tenure group switchover GROUP \
              --to NODE`, but note that a promoted primary replaces the data of the others"
         }
-        Some(SpecDifference::Shards) => "different shards; move them with `tenure shard migrate`",
         Some(SpecDifference::Settings) => {
             "different settings, or was created with other options; `tenure group alter --help` \
              lists the settings that can be changed"
@@ -268,7 +272,10 @@ pub(crate) fn rejection_error(
             let shards = table.settings.shards;
             error(
                 Status::Misuse,
-                format!("{shards} shards are already defined, and the number cannot be changed"),
+                format!(
+                    "{shards} shards are already defined; the number cannot be changed, and \
+                     the owners change only by `tenure shard migrate`"
+                ),
             )
         }
         RouteRejection::NoShard => {
@@ -278,10 +285,12 @@ pub(crate) fn rejection_error(
                 format!("shards: out of range; there are {shards} shards, numbered from 0"),
             )
         }
-        RouteRejection::NoGroup => match command.and_then(named_group) {
-            Some(name) => unknown_group_error(name, table),
-            None => invalid("group: does not exist"),
-        },
+        RouteRejection::NoGroup => {
+            match command.and_then(|command| missing_group(command, table)) {
+                Some(name) => unknown_group_error(name, table),
+                None => invalid("group: does not exist"),
+            }
+        }
         RouteRejection::NoNode if matches!(command, Some(RouteCommand::AcceptLoss { .. })) => {
             invalid(&format!("replica: {node} is down; start it, or choose a running replica"))
         }
@@ -435,16 +444,16 @@ pub(crate) fn rejection_error(
              one command"
                 .to_owned(),
         ),
-        RouteRejection::InUse => {
-            let message = match command {
-                Some(RouteCommand::CreateGroup(_)) => {
-                    "the shards belong to another group; create the group without shards, then \
-                     migrate them"
-                }
-                _ => "the group still has shards or a migration; migrate its shards first",
-            };
-            error(Status::Unsafe, message.to_owned())
-        }
+        RouteRejection::InUse => Error::new(
+            Status::Unsafe,
+            "the group still has shards or a migration; migrate its shards first, and pause it so \
+             that the rebalancer does not refill it",
+        ),
+        RouteRejection::UndeclaredData => Error::new(
+            Status::Unsafe,
+            "a group that starts with data would own no shards, and a migration would erase that \
+             data; create all such groups first, and then name the owners in `tenure shard define`",
+        ),
         RouteRejection::PastCutover => error(
             Status::Misuse,
             "the migration has already cut over or completed; start one that reverses it"

@@ -8,7 +8,8 @@ use super::errors::{rejection_error, unplaceable_groups};
 use super::{migration_result, submit};
 use crate::base::{Result, Status};
 use crate::ledger::replication::{
-    ReplicaChange, RouteCommand, RouteOutcome, RouteRejection, ShardRange, format_ranges,
+    ReplicaChange, RouteCommand, RouteOutcome, RouteRejection, ShardOwner, ShardRange,
+    format_ranges,
 };
 use crate::node::delivery::check_may_block;
 use crate::replication::{ExplainSubject, Explanation, Migrations, RangeStatus, Shards};
@@ -110,12 +111,14 @@ impl PlannedChange {
 
 /// Administration. The thread rules and errors are those of [`super::Groups`].
 impl Shards {
-    /// Sets the number of shards, from 1 to 1,048,576.
+    /// Sets the number of shards, from 1 to 1,048,576, and declares which group has the data of
+    /// each. Without `owners`, the first group of shard hosts owns all shards, even if it is
+    /// created later. Every later change of owner is a migration.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if another number is already defined.
-    pub fn define(&self, number: u32) -> Result<()> {
-        self.execute(RouteCommand::DefineShards(number)).map(drop)
+    /// [`Status::Misuse`] if the shards are already defined otherwise.
+    pub fn define(&self, number: u32, owners: &[ShardOwner]) -> Result<()> {
+        self.execute(RouteCommand::DefineShards { number, owners: owners.to_vec() }).map(drop)
     }
 
     /// Starts migrating shards of one group to `group`. `max_pause` limits the write pause of the

@@ -118,8 +118,8 @@ impl SmallCluster {
         let server = nodes["s"].shards(Some(Arc::new(IdleHost::default())), &options).unwrap();
         server.start().unwrap();
         let router = nodes["r"].shards(None, &options).unwrap();
-        wait_until("the shards", || router.define(16).ok());
-        let spec = GroupSpec { shards: vec![ShardRange { first: 0, last: 15 }], ..group("g") };
+        wait_until("the shards", || router.define(16, &[]).ok());
+        let spec = group("g");
         wait_until("the group", || nodes["r"].groups().create(spec.clone()).ok());
         wait_until("the group's primary", || router.locate(0).ok());
         let cluster = SmallCluster { nodes, server, router, address, gossip, _directory: temp_dir };

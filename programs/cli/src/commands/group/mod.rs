@@ -7,7 +7,7 @@ pub(super) mod status;
 use std::time::Duration;
 
 use serde_json::json;
-use tenure::replication::{GroupConfig, GroupSpec, GroupStatus, Groups, Servers, parse_ranges};
+use tenure::replication::{GroupConfig, GroupSpec, GroupStatus, Groups, Servers};
 
 use self::settings::SettingOptions;
 use super::shard::MigrationWait;
@@ -171,9 +171,6 @@ pub struct Create {
     /// Use the first primary even if another node has a better copy
     #[arg(long)]
     force: bool,
-    /// Shards to assign to the group, such as 0-4095,5000; no other group may own them
-    #[arg(long)]
-    shards: Option<String>,
     /// First wait until the nodes have registered, for at most this time [default: 60]
     #[arg(long, value_name = "SECONDS", value_parser = time::duration)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "60")]
@@ -261,7 +258,6 @@ fn create(args: &Create, groups: &Groups, servers: &Servers, out: &Output) -> Re
         replicas: args.replicas.iter().map(String::from).collect(),
         primary: args.primary.as_ref().map(String::from),
         config: args.settings.0.clone(),
-        shards: args.shards.as_deref().map_or(Ok(Vec::new()), parse_ranges)?,
     };
     if let Some(timeout) = args.wait {
         let subject = format!("the servers of {group}");

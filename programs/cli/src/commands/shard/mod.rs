@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::json;
 use tenure::replication::{
     BalanceMode, ExplainSubject, Explanation, Groups, PlanScenario, PlannedChange, ShardOptions,
-    Shards, format_ranges, parse_ranges,
+    ShardOwner, Shards, format_ranges, parse_ranges,
 };
 
 use crate::context::Context;
@@ -38,10 +38,14 @@ pub enum Action {
         #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
         decommission: Vec<Id>,
     },
-    /// Set the number of shards, which cannot be changed later
+    /// Set the number of shards and declare their owners, once
     Define {
         /// 1 to 1048576; use 16384 for Redis Cluster slots
         number: u32,
+        /// The group that has the data of each shard, such as g1=0-8191 g2=8192-16383 [default: the
+        /// first group owns all shards]
+        #[arg(value_name = "GROUP=SHARDS")]
+        owners: Vec<ShardOwner>,
     },
     /// Migrate shards to another group
     ///
@@ -136,8 +140,8 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
             let decommission = decommission.iter().map(String::from).collect();
             return plan(&PlanScenario { balance: *balance, decommission }, shards, out);
         }
-        Action::Define { number } => {
-            shards.define(*number)?;
+        Action::Define { number, owners } => {
+            shards.define(*number, owners)?;
             out.value(&json!({ "shards": number }), format_args!("defined {number} shards"))?;
         }
         Action::Migrate { shards: ranges, group, max_pause, wait } => {
