@@ -140,7 +140,7 @@ impl TableView<'_> {
             };
             problems.extend(group.replicas.iter().filter_map(problem));
             problems.extend(failsafe_problem(self.table, group, &primary.node));
-            problems.extend(slow_ledger_problem(group, progress));
+            problems.extend(slow_ledger_problem(self.table, group, progress));
         } else {
             problems.push(why_no_primary(self.table, group, progress, page.clock));
         }
@@ -271,7 +271,11 @@ fn failsafe_problem(table: &RouteTable, group: &GroupRow, primary: &str) -> Opti
 }
 
 /// Failsafe keeps a primary serving however slow the ledger is, but cannot promote its successor.
-fn slow_ledger_problem(group: &GroupRow, progress: &GroupProgress) -> Option<Problem> {
+fn slow_ledger_problem(
+    table: &RouteTable,
+    group: &GroupRow,
+    progress: &GroupProgress,
+) -> Option<Problem> {
     let running = group.others().filter(|replica| replica.session.is_some());
     let mut reports = running.filter_map(|replica| progress.replicas.get(&replica.node)).peekable();
     if reports.peek().is_none() || !reports.all(|report| report.is_ledger_slow) {
@@ -284,7 +288,13 @@ fn slow_ledger_problem(group: &GroupRow, progress: &GroupProgress) -> Option<Pro
         format_duration(ttl)
     );
     let name = name_argument(&group.name);
-    let command = format!("tenure group alter {name} --lease-ttl {}", 2.0 * ttl.as_secs_f64());
+    let servers = group.replicas.iter().filter_map(|replica| table.nodes.get(&replica.node));
+    let longest = servers.map(|server| server.spec.session_ttl).min()?;
+    if longest <= ttl {
+        let advice = "; raise the servers' session_ttl_ms, and then the group's --lease-ttl";
+        return Some(ProblemCode::LeaseTooShort.with(message + advice));
+    }
+    let command = format!("tenure group alter {name} --lease-ttl {}", longest.as_secs_f64());
     let effect =
         "gives a new primary more time, and lengthens later failovers and their loss bound";
     Some(ProblemCode::LeaseTooShort.with(message).suggest(command, effect))

@@ -214,10 +214,10 @@ pub(super) fn failsafe_unarmed(status: &StatusView) -> Vec<Finding> {
 pub(super) fn lease_too_short(status: &StatusView) -> Vec<Finding> {
     let finding = |group: &GroupStatus| {
         let problem = group.problems.iter().find(|p| p.code == ProblemCode::LeaseTooShort)?;
-        let (_program, arguments) = problem.command.as_ref()?.split_once(' ')?;
+        let arguments = problem.command.as_ref().and_then(|text| text.strip_prefix("tenure "));
         let title = format!("Group {} may be unable to fail over", escaped(&group.name));
         let effect = "The cluster's disks or network are too slow for the group's lease TTL.";
-        let fix = command(status, arguments);
+        let fix = command(status, arguments.unwrap_or("member list"));
         Some(Finding { fix, ..group_finding(status, group, title, effect) })
     };
     status.known_groups().filter_map(finding).collect()

@@ -1,8 +1,7 @@
-//! A replicated database that uses a real [`Replica`], and the checks of its writes.
+//! A replicated database that uses a real [`Replica`].
 //!
-//! The database is one log, and every record is durable. A replica copies its primary's log with
-//! the delays and partitions of the simulated network. `sim::shards` covers disks that lose
-//! records.
+//! The database is one log. A replica copies its primary's log with the delays and partitions of
+//! the simulated network.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,7 +13,7 @@ use super::{Deployment, GROUP};
 use crate::base::simulated_machine::SimulatedMachine;
 use crate::base::sync::lock;
 use crate::base::thread::sleep;
-use crate::base::{Result, Status};
+use crate::base::{Error, Result, Status};
 use crate::gate::Verdict;
 use crate::ledger::replication::{LogPosition, Persistence, ReplicaPosition, ReplicationMode};
 use crate::node::Node;
@@ -22,8 +21,6 @@ use crate::replication::{Replica, ReplicaHost, ReplicaOptions, Upstream};
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLICATION_INTERVAL: Duration = Duration::from_millis(50);
-/// The documented loss bound of an `async` group with default settings.
-const ASYNC_LOSS_MAX: Duration = Duration::from_secs(7);
 
 /// The epoch of each record. Only one process writes in an epoch, so a position identifies a
 /// record.
@@ -38,6 +35,11 @@ impl Log {
     fn append(&mut self, epoch: u64) -> LogPosition {
         self.0.push(epoch);
         self.end().unwrap()
+    }
+
+    /// Loses up to `count` records at the end.
+    pub fn lose(&mut self, count: u64) {
+        self.0.truncate(self.0.len().saturating_sub(count as usize));
     }
 
     pub fn contains(&self, record: LogPosition) -> bool {
@@ -56,6 +58,8 @@ enum Role {
 pub enum WriteFault {
     Hang,
     Fail,
+    /// The record of a promotion fails too.
+    NoSpace,
 }
 
 pub struct Database {
@@ -66,6 +70,26 @@ pub struct Database {
     pub is_promotion_stuck: Mutex<bool>,
     /// If set, the clients' writes fail in this way.
     pub write_fault: Mutex<Option<WriteFault>>,
+    /// Until this time, the host answers no callback, client or replica.
+    pub stalled_until: Mutex<Instant>,
+    pub stream: Mutex<Stream>,
+}
+
+/// The state of a replica's replication.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Stream {
+    Flowing,
+    /// It hangs at random.
+    Flaky,
+    Hung,
+}
+
+impl Database {
+    fn wait_out_stall(&self) {
+        while *lock(&self.stalled_until) > Instant::now() {
+            sleep(REPLICATION_INTERVAL);
+        }
+    }
 }
 
 impl ReplicaHost for Database {
@@ -74,10 +98,12 @@ impl ReplicaHost for Database {
     }
 
     fn position(&self, _: &str) -> Result<ReplicaPosition> {
+        self.wait_out_stall();
         Ok(lock(&self.log).end().map_or(ReplicaPosition::Empty, ReplicaPosition::At))
     }
 
     fn follow(&self, _: &str, primary: Option<&Upstream>, epoch: u64) -> Result<()> {
+        self.wait_out_stall();
         *lock(&self.role) = match primary {
             Some(primary) => Role::Following(primary.clone(), epoch),
             None => Role::Detached,
@@ -92,6 +118,10 @@ impl ReplicaHost for Database {
         }
         while *lock(&self.is_promotion_stuck) {
             sleep(REPLICATION_INTERVAL);
+        }
+        self.wait_out_stall();
+        if *lock(&self.write_fault) == Some(WriteFault::NoSpace) {
+            return Err(Error::new(Status::Io, "no space left on device"));
         }
         *lock(&self.role) = Role::Primary(epoch);
         lock(&self.log).append(epoch);
@@ -113,6 +143,8 @@ impl Server {
             role: Mutex::new(Role::Detached),
             is_promotion_stuck: Mutex::new(false),
             write_fault: Mutex::new(None),
+            stalled_until: Mutex::new(Instant::now()),
+            stream: Mutex::new(Stream::Flowing),
         });
         let options = ReplicaOptions {
             address: format!("{}:6379", process.name),
@@ -140,7 +172,8 @@ impl Server {
         while *lock(&self.database.write_fault) == Some(WriteFault::Hang) {
             sleep(REPLICATION_INTERVAL);
         }
-        if *lock(&self.database.write_fault) == Some(WriteFault::Fail) {
+        self.database.wait_out_stall();
+        if lock(&self.database.write_fault).is_some() {
             return permit.storage_failed();
         }
         let written_at = Instant::now();
@@ -153,7 +186,7 @@ impl Server {
         if permit.finish_at(record.offset, WRITE_TIMEOUT) == Verdict::Held {
             deployment.trace.record(format_args!("{name} wrote {record}"));
             deployment.counts.record("group write");
-            let log = lock(&self.database.log);
+            let log = lock(&self.database.log).clone();
             lock(&deployment.writes).acknowledge(deployment, record, written_at, &log);
         } else {
             deployment.counts.record("uncertain write");
@@ -162,12 +195,25 @@ impl Server {
 
     /// Copies the primary's log and confirms it. Returns `None` if the primary is not reachable.
     fn replicate(&self, deployment: &Deployment, name: &str) -> Option<()> {
+        self.database.wait_out_stall();
+        let stream = || *lock(&self.database.stream);
+        if stream() == Stream::Flaky && deployment.below(30) == 0 {
+            let end = Instant::now() + deployment.up_to(Duration::from_secs(20));
+            while stream() == Stream::Flaky && Instant::now() < end {
+                sleep(REPLICATION_INTERVAL);
+            }
+        }
+        if stream() == Stream::Hung {
+            return None;
+        }
         let role = lock(&self.database.role).clone();
         let Role::Following(upstream, epoch) = &role else { return None };
         // The primary can be killed during each wait, so look it up again afterwards.
         let primary = || {
             let process = deployment.machine(&upstream.node).process()?;
-            let is_serving = *lock(&process.server.get()?.database.role) == Role::Primary(*epoch);
+            let database = &process.server.get()?.database;
+            let is_serving = *lock(&database.role) == Role::Primary(*epoch)
+                && *lock(&database.stalled_until) <= Instant::now();
             (is_serving && process.tasks.is_running()).then_some(process)
         };
         let log = lock(&primary()?.server.get()?.database.log).clone();
@@ -180,42 +226,5 @@ impl Server {
         sleep(deployment.network.delay(name, &upstream.node)?);
         primary()?.server.get()?.replica.confirmed(upstream.replica_id, end);
         Some(())
-    }
-}
-
-/// The acknowledged writes that have survived so far, each with the time at which it was written.
-#[derive(Default)]
-pub struct AcknowledgedWrites(Vec<(LogPosition, Instant)>);
-
-impl AcknowledgedWrites {
-    pub fn latest(&self) -> Option<Instant> {
-        self.0.last().map(|(_, at)| *at)
-    }
-
-    /// I-24: checks each new primary's `log` against the writes of its predecessors.
-    fn acknowledge(
-        &mut self,
-        deployment: &Deployment,
-        record: LogPosition,
-        written_at: Instant,
-        log: &Log,
-    ) {
-        if let Some(&(last, last_at)) = self.0.last()
-            && last.epoch < record.epoch
-        {
-            deployment.counts.record("primary changed");
-            for (lost, at) in self.0.extract_if(.., |(write, _)| !log.contains(*write)) {
-                assert!(
-                    deployment.mode == ReplicationMode::Async && last_at - at <= ASYNC_LOSS_MAX,
-                    "I-24: write {lost} is lost in epoch {}",
-                    record.epoch
-                );
-                deployment.counts.record("async write lost");
-            }
-        }
-        // A process that was paused can return a verdict that it had reached before the pause.
-        if self.0.last().is_none_or(|(last, _)| last.epoch <= record.epoch) {
-            self.0.push((record, written_at));
-        }
     }
 }

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::super::clock::ClockMode;
-use super::database::WriteFault;
-use super::machine::Process;
+use super::database::{Database, Stream, WriteFault};
+use super::machine::{Machine, Process};
 use super::{Deployment, GROUP, OPERATOR};
 use crate::base::sync::lock;
-use crate::ledger::replication::group_lock_key;
+use crate::ledger::replication::{GroupRow, group_lock_key};
 use crate::store::crash_disk::CrashDisk;
 
 /// A kind of fault, and its effect on the machine that it targets.
@@ -209,7 +209,70 @@ const FORCED_RELEASE: Fault = Fault {
     },
 };
 
-pub const ALL: [Fault; 24] = [
+const REMOVAL: Fault = Fault {
+    name: "removal",
+    apply: |deployment, name| {
+        *lock(&deployment.removed) = Some(name);
+        deployment.operate(move |node| node.groups().remove(GROUP, name).map(drop));
+    },
+};
+/// The guarantees assume that another in-sync replica keeps the records.
+const LOST_RECORDS: Fault = Fault {
+    name: "lost records",
+    apply: |deployment, name| {
+        if deployment.group().is_some_and(|g| g.is_fully_replicated() && g.in_sync() == 3)
+            && !deployment.machines.iter().any(Machine::has_just_lost_records)
+        {
+            (RESTART.apply)(deployment, name);
+            lock(&deployment.machine(name).log).lose(deployment.choose(&[1, 10, u64::MAX]));
+            *lock(&deployment.machine(name).lost_records_at) = Some(Instant::now());
+        }
+    },
+};
+/// An outage begins just after one of the group's next changes, before the servers hear of it.
+const LOST_REPLY: Fault = Fault {
+    name: "lost reply",
+    apply: |deployment, _| {
+        let deployment = deployment.clone();
+        let changes = 1 + deployment.below(3);
+        let Some(before) = deployment.group() else { return };
+        drop(tokio::spawn(async move {
+            deployment.cut_off_when(|group| group.rev >= before.rev + changes).await;
+        }));
+    },
+};
+/// Shorter than `failure_timeout`, so it must cost the group nothing.
+pub const STALLED_PRIMARY: Fault = Fault {
+    name: "stalled primary",
+    apply: |deployment, _| deployment.stall_primary(deployment.up_to(Duration::from_secs(9))),
+};
+const FLAKY_REPLICATION: Fault = Fault {
+    name: "flaky replication",
+    apply: |deployment, name| deployment.set_stream(name, Stream::Flaky),
+};
+/// A fault that all servers share.
+pub const NO_SPACE: Fault = Fault {
+    name: "no space on any server",
+    apply: |deployment, _| {
+        deployment.processes().for_each(|p| p.set_write_fault(Some(WriteFault::NoSpace)));
+    },
+};
+
+/// The faults of a group that need many seconds to show their effect.
+pub const LINGERING: [Fault; 8] = [
+    FLAKY_REPLICATION,
+    FLAKY_REPLICATION,
+    LOST_REPLY,
+    LOST_REPLY,
+    STALLED_PRIMARY,
+    REMOVAL,
+    LOST_RECORDS,
+    NO_SPACE,
+];
+pub const ALL: [Fault; 27] = [
+    REMOVAL,
+    LOST_RECORDS,
+    STALLED_PRIMARY,
     NO_MEMBERS,
     HUNG_WRITES,
     FAILING_WRITES,
@@ -296,6 +359,44 @@ impl Deployment {
         }
     }
 
+    fn with_database(&self, name: &str, action: impl FnOnce(&Database)) {
+        if let Some(process) = self.machine(name).process()
+            && let Some(server) = process.server.get()
+        {
+            action(&server.database);
+        }
+    }
+
+    pub fn set_stream(&self, name: &str, stream: Stream) {
+        self.with_database(name, |database| *lock(&database.stream) = stream);
+    }
+
+    pub fn stall_primary(&self, time: Duration) {
+        for name in self.primaries() {
+            self.with_database(name, |database| {
+                let mut until = lock(&database.stalled_until);
+                // Stalls that follow each other closely would add up to a failure.
+                if until.elapsed() > Duration::from_secs(2) {
+                    *until = Instant::now() + time;
+                }
+            });
+        }
+    }
+
+    /// Cuts the primary off from the members as soon as the ledger has a row that `is_due` accepts.
+    /// Gives up when the faults are healed.
+    pub async fn cut_off_when(self: &Arc<Self>, is_due: impl Fn(&GroupRow) -> bool) {
+        let Some(&primary) = self.primaries().first() else { return };
+        let heals = self.counts.result_count("heal");
+        self.network.set_latency(primary, Duration::from_millis(30));
+        while self.counts.result_count("heal") == heals {
+            if self.group().is_some_and(|group| is_due(&group)) {
+                return self.inject(NO_MEMBERS, primary);
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
     /// Chooses a machine, with a bias towards the Raft leader and the primary.
     pub fn victim(&self) -> &'static str {
         let preferred = match self.below(4) {
@@ -310,6 +411,8 @@ impl Deployment {
     /// that are down, but restarts none: a restart would hide a hang.
     pub fn heal(self: &Arc<Self>, names: &[&'static str]) {
         self.trace.record(format_args!("heal {names:?}"));
+        self.counts.record("heal");
+        *lock(&self.removed) = None;
         *lock(&self.acl) = "";
         for name in names {
             names.iter().for_each(|other| self.network.heal(name, other));
@@ -322,6 +425,8 @@ impl Deployment {
                 process.set_promotion_stuck(false);
                 process.set_write_fault(None);
             });
+            self.set_stream(name, Stream::Flowing);
+            self.with_database(name, |database| *lock(&database.stalled_until) = Instant::now());
             self.machine(name).boot(self);
         }
     }

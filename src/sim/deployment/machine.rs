@@ -3,6 +3,8 @@
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::super::EARLIEST_START_MS;
 use super::super::clock::{ClockMode, HostClock};
 use super::super::host::{SEGMENT_SIZE, open_stores};
@@ -34,6 +36,7 @@ pub struct Machine {
     disk_id: u128,
     boots: Mutex<u64>,
     pub log: Arc<Mutex<Log>>,
+    pub lost_records_at: Mutex<Option<Instant>>,
     process: Mutex<Option<Arc<Process>>>,
 }
 
@@ -84,8 +87,14 @@ impl Machine {
             disk_id: rng.next_u128(),
             boots: Mutex::new(0),
             log: Arc::default(),
+            lost_records_at: Mutex::default(),
             process: Mutex::default(),
         }
+    }
+
+    /// Returns whether the ledger may not know yet that the log has lost records.
+    pub fn has_just_lost_records(&self) -> bool {
+        lock(&self.lost_records_at).is_some_and(|at| at.elapsed() < Duration::from_secs(60))
     }
 
     pub fn process(&self) -> Option<Arc<Process>> {

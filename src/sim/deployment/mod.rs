@@ -16,6 +16,7 @@ mod application;
 mod database;
 mod diagnostics;
 mod faults;
+mod loss;
 mod machine;
 mod oracle;
 mod tests;
@@ -28,14 +29,14 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::time::{Instant, sleep};
 
-use self::database::AcknowledgedWrites;
+use self::loss::AcknowledgedWrites;
 use self::machine::{Machine, Process};
 use super::counts::Counts;
 use super::trace::Trace;
 use super::{RunResult, seeding};
 use crate::base::sync::lock;
 use crate::base::{Result, Rng, SeededRng, SessionId, simulated_thread, thread};
-use crate::ledger::replication::{GroupConfig, GroupSpec, ReplicationMode};
+use crate::ledger::replication::{GroupConfig, GroupRow, GroupSpec, ReplicationMode};
 use crate::ledger::{AclOp, Ledger, Request};
 use crate::net::simulated_network::{LinkConditions, SimulatedNetwork};
 use crate::node::Node;
@@ -81,6 +82,8 @@ struct Deployment {
     quiet_until: Mutex<Instant>,
     /// The ACL that the operator wants the cluster to have.
     acl: Mutex<&'static str>,
+    /// The server that the operator wants outside the group.
+    removed: Mutex<Option<&'static str>>,
     /// The machines whose process is shutting down.
     closing: Mutex<BTreeSet<&'static str>>,
 }
@@ -146,6 +149,7 @@ impl Deployment {
             job_ran_at: Arc::default(),
             quiet_until: Mutex::new(Instant::now()),
             acl: Mutex::default(),
+            removed: Mutex::default(),
             closing: Mutex::default(),
         }
     }
@@ -155,7 +159,51 @@ impl Deployment {
         sleep(SECOND).await;
         let deployment = self.clone();
         self.operate(move |node| deployment.administer(node));
+        let deployment = self.clone();
+        self.operate(move |node| deployment.restore_members(node));
         self.assert_live(&mut self.names()).await;
+    }
+
+    /// Adds each removed replica again once its fault is healed.
+    fn restore_members(&self, node: &Node) -> Result<()> {
+        loop {
+            thread::sleep(SECOND);
+            let Some(group) = self.group() else { continue };
+            for name in self.replicas.into_iter().filter(|name| group.replica(name).is_none()) {
+                if *lock(&self.removed) != Some(name) {
+                    drop(node.groups().add(GROUP, name, None));
+                }
+            }
+        }
+    }
+
+    /// Injects a few faults into a healthy group, and gives them time.
+    async fn run_lingering_faults(self: &Arc<Self>) {
+        self.heal(&self.names());
+        self.assert_live(&mut self.names()).await;
+        sleep(3 * SECOND).await;
+        let mut is_sound = self.group().is_some_and(|group| group.in_sync() == 3);
+        for _ in 0..2 + self.below(3) {
+            let fault = self.choose(&faults::LINGERING);
+            is_sound &= fault.name == faults::STALLED_PRIMARY.name;
+            self.inject(fault, self.choose(&self.replicas));
+            if is_sound {
+                self.assert_all_stay_in_sync(12 * SECOND).await;
+            }
+            sleep(self.up_to(5 * SECOND)).await;
+        }
+        sleep(self.up_to(50 * SECOND)).await;
+    }
+
+    async fn assert_all_stay_in_sync(&self, time: Duration) {
+        let end = Instant::now() + time;
+        while Instant::now() < end {
+            assert!(
+                self.group().is_none_or(|g| g.in_sync() == 3),
+                "a healthy replica was excluded"
+            );
+            sleep(SECOND / 200).await;
+        }
     }
 
     /// Creates the group, and then keeps the cluster's ACL up to date.
@@ -189,6 +237,9 @@ impl Deployment {
     async fn run_faults(self: &Arc<Self>) -> Vec<&'static str> {
         // Severe faults end in restarts, which hide hangs. So some rounds have only routine events.
         let is_routine = self.below(3) == 0;
+        if !is_routine && self.below(2) == 0 {
+            self.run_lingering_faults().await;
+        }
         for _ in 0..2 + self.below(8) {
             if is_routine {
                 self.inject(self.choose(&faults::DISRUPTIONS), self.victim());
@@ -302,6 +353,10 @@ impl Deployment {
     /// Reads the Raft leader's ledger directly.
     fn read_ledger<T>(&self, read: impl FnOnce(&Ledger) -> T) -> Option<T> {
         self.leader()?.consensus.get()?.read_local(read).ok()
+    }
+
+    fn group(&self) -> Option<GroupRow> {
+        self.read_ledger(oracle::read_group)?.map(|(group, _)| group)
     }
 
     /// Runs an operator's command in the background.

@@ -113,6 +113,7 @@ impl Deployment {
             missing.extend(self.await_services(of_group).await);
         }
         self.assert_none_missing(&missing);
+        self.check_claimed_losses();
         self.counts.record("liveness checked");
     }
 
@@ -197,6 +198,11 @@ impl Deployment {
             group.replicas.iter().partition(|replica| core.contains(&replica.node.as_str()));
         if outside.is_empty() {
             return None;
+        }
+        // A replica that is missing or still joining counts for nothing, and one change blocks the
+        // next.
+        if group.replicas.len() < self.replicas.len() || inside.iter().any(|r| r.is_joining) {
+            return Some("excused: a membership change");
         }
         let has_floor = |replica: &GroupReplica| {
             progress

@@ -289,3 +289,15 @@ fn primary_that_no_replica_has_ever_reached_is_replaced() {
         assert_eq!(c.await_promotion(), 2);
     }
 }
+
+#[test]
+fn deposed_primary_whose_fault_has_ended_wins_with_its_longer_log() {
+    let mut c = one_group(3, Async);
+    c.apply_fault(0, PermanentFault::NoPosition);
+    c.run_for(4 * SECOND);
+    c.cut_replication(0);
+    c.write_to(0, 5);
+    c.run_until("the deposal", 10 * SECOND, |c| c.group().incumbent().is_none());
+    c.machines[0].callback_faults.clear();
+    assert_eq!((c.await_promotion(), c.checks.lost_count), (0, 0));
+}

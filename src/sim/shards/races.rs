@@ -15,7 +15,7 @@ fn source_and_target(source: ReplicationMode, target: ReplicationMode) -> Cluste
     let mut c = Cluster::new(1, 4, ShardOptions::default());
     c.create_group(1, &[1, 2], source);
     c.create_group(2, &[3, 4], target);
-c.define("g1=0-3 g2=4-7");
+    c.define("g1=0-3 g2=4-7");
     c.await_convergence();
     c
 }
@@ -133,4 +133,22 @@ fn slow_deletions_stall_no_other_group() {
     }
     let since_us = c.now_us;
     c.run_until("writes", 1_000_000, |c| c.checks.last_ack_us.iter().all(|us| *us > since_us));
+}
+
+#[test]
+fn degraded_target_receives_no_shards_and_pauses_no_writes() {
+    for mode in [Sync, Async] {
+        let mut c = source_and_target(mode, mode);
+        c.start_writers(50_000);
+        c.kill(3);
+        let id = c.execute(migrate("g2", 0, 0)).unwrap();
+        c.run_for(20_000_000);
+        assert_eq!(
+            (step_of(&c, id), c.table.migrations[&id].attempt),
+            (Some(MigrationStep::Copy), 0)
+        );
+        assert_eq!(c.execute(migrate("g2", 1, 1)), Err(RouteRejection::DegradedTarget));
+        c.start(3);
+        await_success(&mut c, id);
+    }
 }

@@ -1,24 +1,63 @@
 //! The deployment's random sweep and scripted scenarios. See `sim::runs` for the environment
 //! variables.
 
+mod advice;
 mod fleet;
+mod in_sync;
 mod outages;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::super::counts::Counts;
 use super::super::runs::seeds;
+use super::machine::Process;
 use super::oracle::Service;
-use super::{Deployment, SECOND, VARIANTS, faults, run};
+use super::{Deployment, GROUP, OPERATOR, SECOND, VARIANTS, faults, run};
 use crate::base::sync::lock;
 use crate::base::{Status, thread};
 use crate::ledger::schedules::{OrchestratorState, RunScope, Schedule, Task};
 use crate::node::LockOptions;
 use crate::orchestrator::Handler;
+use crate::replication::{GroupStatus, Groups};
+
+/// Seeds of deployments that have dedicated members and failsafe.
+const SYNC: u64 = 0;
+const ASYNC: u64 = 6;
+
+impl Deployment {
+    /// Runs `call` in a machine's process, and waits for its result.
+    async fn call<T: Send + 'static>(
+        &self,
+        name: &str,
+        call: impl FnOnce(&Process) -> T + Send + 'static,
+    ) -> T {
+        let (sender, receiver) = oneshot::channel();
+        self.machine(name).process().unwrap().spawn(|process| _ = sender.send(call(process)));
+        receiver.await.unwrap()
+    }
+
+    async fn command<T: Send + 'static>(
+        &self,
+        run: impl FnOnce(Groups) -> T + Send + 'static,
+    ) -> T {
+        self.call(OPERATOR, |process| run(process.node.get().unwrap().groups())).await
+    }
+
+    async fn status(&self) -> GroupStatus {
+        self.command(|groups| groups.status(GROUP)).await.unwrap()
+    }
+
+    /// Returns the time until the group acknowledges another write.
+    async fn await_write(&self) -> Duration {
+        let start = Instant::now();
+        self.assert_none_missing(&self.await_services(vec![Service::Write]).await);
+        start.elapsed()
+    }
+}
 
 // I-01, I-02, I-24, I-35, I-36, I-39, I-40.
 #[test]
@@ -42,6 +81,20 @@ fn random_faults_leave_the_core_live() {
         for counter in faults.chain(["primary changed", "quiet period"]) {
             assert!(totals.result_count(counter) > 0, "I-35: no `{counter}`");
         }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn random_lingering_faults_lose_no_more_than_claimed() {
+    for seed in seeds(0..VARIANTS.len() as u64) {
+        run(seed, async |deployment| {
+            for _ in 0..4 {
+                deployment.run_lingering_faults().await;
+            }
+            deployment.heal(&deployment.names());
+            deployment.assert_live(&mut deployment.names()).await;
+        });
     }
 }
 
