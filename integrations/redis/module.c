@@ -51,9 +51,10 @@ static void on_config(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t phas
 
 static void stop(RedisModuleCtx* ctx) {
   is_running = false;
-  gate_stop(ctx);
   health_stop(ctx);
+  // After a long snapshot, the last permit waits until Tenure has read the position.
   host_stop(ctx);
+  gate_stop(ctx);
 }
 
 static void close_replica(void) {

@@ -80,10 +80,9 @@ static bool has_keys(RedisModuleCtx* ctx) {
 
 tenure_position position_read(RedisModuleCtx* ctx) {
   RedisModuleServerInfoData* info = RedisModule_GetServerInfo(ctx, "replication");
+  // A snapshot from before the primary had a replica is at offset 0, which is the start of its
+  // epoch. It may be very old, so it must not count as unknown.
   const uint64_t offset = RedisModule_ServerInfoGetFieldUnsigned(info, "master_repl_offset", NULL);
-  // A primary that has had no replica since it started saves no offset in its snapshots.
-  if (is_reloaded && offset == 0 && !server_is_primary(ctx))
-    log_kind = TENURE_POSITION_KIND_UNKNOWN;
   update_epoch(ctx, info);
   // With `repl-diskless-load swapdb`, a partial resynchronization can follow a failed load.
   if (info_equals(info, "master_link_status", "up")) log_kind = TENURE_POSITION_KIND_AT;
