@@ -11,15 +11,18 @@ Each connection carries one request, a line of JSON such as ``["set", "x", "1"]`
 
 import contextlib
 import json
+import queue
 import socket
 import sqlite3
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from typing import Any
 
 import tenure
-from tenure.replica import EMPTY, NoPosition, Position, Upstream
+from tenure.replica import EMPTY, NoPosition, Position, Replica, Upstream
+from tenure.shards import Shards
 
 
 def call(address: str, *request: object) -> Any:
@@ -43,6 +46,8 @@ class Store:
         self.db = sqlite3.connect(f"{directory}/log.db", check_same_thread=False)
         self.db.execute("PRAGMA journal_mode = WAL")
         self.db.execute("CREATE TABLE IF NOT EXISTS log (n INTEGER PRIMARY KEY, epoch, key, value)")
+        self.db.execute("CREATE TABLE IF NOT EXISTS probe (n INTEGER PRIMARY KEY, data)")
+        self.failures: queue.SimpleQueue[str] = queue.SimpleQueue()
         # Its epoch on the primary, and the primary on a replica. Every process starts detached.
         self.role: int | Upstream | None = None
 
@@ -52,6 +57,29 @@ class Store:
         self.confirmed, self.report_link = self.replica.confirmed, self.replica.report_link
         self.replica.set_persistence("fsync")
         self.replica.start()
+        threading.Thread(target=self.watch_storage, args=(self.replica,), daemon=True).start()
+
+    @contextlib.contextmanager
+    def transaction(self) -> Iterator[None]:
+        """Commits the block's changes. A failure makes the server unhealthy."""
+        try:
+            with self.lock, self.db:
+                yield
+        except sqlite3.Error as error:
+            self.failures.put(f"cannot write the log: {error}")
+            raise
+
+    def watch_storage(self, server: Replica | Shards) -> None:
+        """Reports each failure, and probes the storage until it works again."""
+        while True:
+            server.report_unhealthy(self.failures.get())
+            time.sleep(1)
+            while not self.failures.empty():
+                self.failures.get()
+            with contextlib.suppress(sqlite3.Error):
+                with self.transaction():
+                    self.db.execute("REPLACE INTO probe VALUES (1, randomblob(65536))")
+                server.report_healthy()
 
     def position(self, group: str) -> Position | NoPosition:
         """Returns the epoch and number of the last record."""
@@ -77,7 +105,7 @@ class Store:
 
     def append(self, epoch: int, pairs: list[Any]) -> int:
         """Persists keys and values on the primary. Returns the offset of the end of the log."""
-        with self.lock, self.db:
+        with self.transaction():
             if self.role != epoch:
                 raise OSError(f"not the primary of epoch {epoch}")
             self.db.executemany("INSERT INTO log VALUES (NULL,?,?,?)", [(epoch, *p) for p in pairs])
@@ -90,11 +118,13 @@ class Store:
             end = last if isinstance(last := self.position(""), Position) else (0, 0)
             try:
                 keep, records = call(primary.address, "pull", primary.replica_id, epoch, *end)
-                with self.lock, self.db:
+                with self.transaction():
                     if self.role is primary:
                         self.report_link(True)
                         self.db.execute("DELETE FROM log WHERE n > ?", (keep,))
                         self.db.executemany("INSERT INTO log VALUES (?, ?, ?, ?)", records)
+            except sqlite3.Error:
+                time.sleep(0.1)
             except (OSError, ValueError):
                 # If the primary has just changed, the next pull corrects this report.
                 self.report_link(False)

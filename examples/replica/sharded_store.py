@@ -45,6 +45,7 @@ class ShardedStore(Store):
         self.shards = node.shards(self, address=address)
         self.shards.set_persistence("fsync")
         self.shards.start()
+        threading.Thread(target=self.watch_storage, args=(self.shards,), daemon=True).start()
 
     def follow(self, group: str, primary: Upstream | None, epoch: int) -> None:
         """Replicates ``group`` from ``primary``, or detaches."""

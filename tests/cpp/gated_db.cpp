@@ -284,7 +284,7 @@ static void unknown_column_family_is_rejected_before_it_is_written() {
   CHECK(!replicate(batch).ok());
   GatedDB restarted;
   CHECK(restarted.open(d.db.get(), d.db->DefaultColumnFamily()).ok());
-  CHECK(restarted.position().kind == tenure::PositionKind::Unknown);
+  CHECK(restarted.position().kind == tenure::PositionKind::Resyncing);
   CHECK(d.gated.resync(1, [&] { return d.reopen(new_path()); }).ok() && !d.gated.has_failed());
 }
 

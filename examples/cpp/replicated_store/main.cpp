@@ -36,6 +36,9 @@ class Store : public tenure::ReplicaHost {
     // GatedDB syncs whatever the group asks for.
     replica.set_persistence("fsync").value();
     replica.start().value();
+    std::thread([this] {
+      for (;; std::this_thread::sleep_for(200ms)) check_storage();
+    }).detach();
   }
 
   std::vector<tenure::ReplicationMode> modes() const override {
@@ -104,6 +107,20 @@ class Store : public tenure::ReplicaHost {
     return gated_.open(db, db->DefaultColumnFamily());
   }
 
+  // After a failed write, RocksDB must be reopened. A failure to do so ends the process.
+  void check_storage() {
+    // A damaged copy is resyncing, and is replaced instead.
+    if (!gated_.has_failed() || gated_.position().kind == tenure::PositionKind::Resyncing) return;
+    replica_->report_unhealthy("cannot write to the database").value();
+    do std::this_thread::sleep_for(1s);
+    while (!gated_.probe_storage().ok());
+    const std::lock_guard lock(reopen_mutex_);
+    gated_.close();
+    db_.reset();
+    check(open());
+    replica_->report_healthy().value();
+  }
+
   // Reads the batches after `end`. Returns false unless a log that ends there is a prefix of ours:
   // logs that have a batch with the same epoch and sequence number are equal up to that batch.
   bool read_log(rocksdb::DB& db, tenure::LogPosition end, Message& response) {
@@ -163,8 +180,10 @@ class Store : public tenure::ReplicaHost {
       response = rpc::call(primary.address, {"pull", to_string(epoch),
                                              to_string(primary.replica_id), to_string(end.epoch),
                                              to_string(end.offset)});
-      if (response.at(0) == "checkpoint")
+      if (response.at(0) == "checkpoint") {
+        const std::lock_guard lock(reopen_mutex_);
         return check(gated_.resync(epoch, [&] { return install_checkpoint(response); }));
+      }
       for (size_t i = 1; i < response.size(); i++) {
         rocksdb::WriteBatch batch(response[i]);
         check(gated_.replicate({}, &batch, epoch));
@@ -182,7 +201,7 @@ class Store : public tenure::ReplicaHost {
   tenure::GatedDB gated_;
   const tenure::Replica* replica_ = nullptr;
   std::atomic<uint64_t> role_changes_{0};
-  std::mutex checkpoint_mutex_;
+  std::mutex checkpoint_mutex_, reopen_mutex_;
 };
 
 int main(int argc, char** argv) {

@@ -32,6 +32,9 @@ class Group {
   // Tells Tenure whether this replica can reach its primary.
   virtual tenure::Result<void> report_link(bool is_up) = 0;
 
+  // Tells Tenure why the server is unhealthy, or that it is healthy.
+  virtual tenure::Result<void> report_health(const std::optional<std::string>& problem) = 0;
+
   // Returns whether a read of a slot may be served. Check before and after the read: the result is
   // valid if `stamp` is unchanged. With `from_replica`, a replica may serve it.
   virtual bool may_read(int slot, bool from_replica, uint64_t& stamp) = 0;

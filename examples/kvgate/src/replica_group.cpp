@@ -28,6 +28,10 @@ void ReplicaGroup::confirmed(uint64_t replica_id, LogPosition position) {
   replica_->confirmed(replica_id, position);
 }
 
+tenure::Result<void> ReplicaGroup::report_health(const std::optional<std::string>& problem) {
+  return problem ? replica_->report_unhealthy(*problem) : replica_->report_healthy();
+}
+
 tenure::Result<void> ReplicaGroup::report_link(bool is_up) { return replica_->report_link(is_up); }
 
 bool ReplicaGroup::may_read(int, bool from_replica, uint64_t& stamp) {

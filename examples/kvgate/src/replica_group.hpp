@@ -21,6 +21,7 @@ class ReplicaGroup final : public Group {
   Admission enter_all() override { return Admission(replica_->gate().enter()); }
   void confirmed(uint64_t replica_id, LogPosition position) override;
   tenure::Result<void> report_link(bool is_up) override;
+  tenure::Result<void> report_health(const std::optional<std::string>& problem) override;
   bool may_read(int slot, bool from_replica, uint64_t& stamp) override;
   bool is_primary() override { return replica_->gate().check(); }
   std::optional<std::string> redirect(int slot) override;

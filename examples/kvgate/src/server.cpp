@@ -89,6 +89,7 @@ bool Server::start(std::string& error) {
   }
   if (indexed_ && !indexes_.open(error)) return false;
   if (in_group_ && !join_group(error)) return false;
+  if (in_group_) maintenance_ = std::thread([this] { watch_storage(); });
   control_ = std::make_unique<EventLoop>(*this, Lane::kControl);
   return control_->start(listener_, "kv-control", error);
 }
@@ -162,6 +163,17 @@ void Server::maintenance() {
     lock.unlock();
     storage_.announce_epoch();
     lock.lock();
+  }
+}
+
+// A report fails only if the server is leaving the group.
+void Server::watch_storage() {
+  std::unique_lock<std::mutex> lock(maintenance_mutex_);
+  while (!stopping_) {
+    const std::optional<std::string> failure = storage_.failure();
+    static_cast<void>(group()->report_health(failure));
+    stop_requested_.wait_for(lock, std::chrono::milliseconds(failure ? 1000 : 200));
+    if (failure && storage_.recover()) log_line(LogLevel::kInfo, "the disk works again");
   }
 }
 

@@ -109,6 +109,7 @@ class Server {
   // See Storage::Settings::finish.
   const char* finish_write(Admission& admission, uint64_t sequence);
   void maintenance();
+  void watch_storage();
 
   Config& config_;
   Storage storage_;

@@ -82,6 +82,10 @@ void Sharding::confirmed(uint64_t replica_id, LogPosition position) {
   shards_->confirmed(server_.failover()->group(), replica_id, position);
 }
 
+tenure::Result<void> Sharding::report_health(const std::optional<std::string>& problem) {
+  return problem ? shards_->report_unhealthy(*problem) : shards_->report_healthy();
+}
+
 tenure::Result<void> Sharding::report_link(bool is_up) {
   return shards_->report_link(server_.failover()->group(), is_up);
 }

@@ -24,6 +24,7 @@ class Sharding final : public Group {
   Admission enter_all() override;
   void confirmed(uint64_t replica_id, LogPosition position) override;
   tenure::Result<void> report_link(bool is_up) override;
+  tenure::Result<void> report_health(const std::optional<std::string>& problem) override;
   bool may_read(int slot, bool from_replica, uint64_t& stamp) override;
   bool is_primary() override;
   std::optional<std::string> redirect(int slot) override;

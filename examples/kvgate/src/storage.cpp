@@ -141,6 +141,21 @@ rocksdb::Status Storage::persisted_position(LogPosition& position) {
   return sync_log();
 }
 
+std::optional<std::string> Storage::failure() {
+  std::lock_guard<std::mutex> guard(mutex_);
+  if (!failure_.ok()) return failure_.ToString();
+  if (gated_.has_failed()) return "a write has failed";
+  return std::nullopt;
+}
+
+bool Storage::recover() {
+  if (!gated_.probe_storage().ok()) return false;
+  std::unique_lock<std::shared_mutex> exclusive(use_mutex_);
+  close();
+  reopen_database();
+  return !gated_.has_failed();
+}
+
 // Every database starts with this record, so it does not advance one server beyond the others.
 bool Storage::write_format_marker(std::string& error) {
   std::string found;

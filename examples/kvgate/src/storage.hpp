@@ -144,9 +144,15 @@ class Storage {
   uint64_t sequence() const;
   LogPosition position() const { return {gated_.epoch(), sequence()}; }
   // Returns the end of the log, and ensures that it is on disk if `Settings::sync` is set. Unlike
-  // position(), it never pairs an epoch with a sequence number of another one. Fails once any
-  // write has failed.
+  // position(), it never pairs an epoch with a sequence number of another one. Fails from a
+  // failed write until recover() succeeds.
   rocksdb::Status persisted_position(LogPosition& position);
+
+  // Returns the error of the write that has failed, if one has.
+  std::optional<std::string> failure();
+
+  // Reopens the database after a failure, if the disk works again.
+  bool recover();
   // Returns whether a log that ends at `position` has nothing but the format marker.
   static bool is_empty(const LogPosition& position) { return position.offset <= 1; }
 

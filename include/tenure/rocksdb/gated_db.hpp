@@ -100,14 +100,14 @@ class GatedDB {
   }
 
   /// Implements ReplicaHost::position(): returns the epoch and the latest sequence number, read as
-  /// one pair. In an `fsync` group, it covers only what is synced. The position is *unknown* from
-  /// the time that a replicated batch has been applied in part until the next resync().
+  /// one pair. In an `fsync` group, it covers only what is synced. The position is *resyncing*
+  /// from the time that a replicated batch has been applied in part until the next resync().
   Position position() const {
     for (;; sync_backlog()) {
       const std::shared_lock lock(mutex_);
       if (!is_open_) return Position::resyncing();
       store_marker();
-      if (health_ == Health::Damaged) return Position::unknown();
+      if (health_ == Health::Damaged) return Position::resyncing();
       const uint64_t sequence = db_->GetLatestSequenceNumber();
       if (sequence == 0) return Position::empty();
       if (!has_unsynced_ || !gate_.load().requires_sync()) return Position::at(epoch_, sequence);
@@ -125,6 +125,19 @@ class GatedDB {
   /// open(): RocksDB would reuse the sequence numbers of a batch that may be in the WAL, and
   /// replicas would receive that batch instead of an acknowledged one. Never blocks.
   bool has_failed() const noexcept { return health_ != Health::Sound; }
+
+  /// Tests whether the disk has room again for a reopening, which flushes the memtables. Writes,
+  /// syncs and deletes a file of that size. Call it periodically while has_failed().
+  rocksdb::Status probe_storage() {
+    return read([](rocksdb::DB& db) {
+      uint64_t size = 0;
+      db.GetAggregatedIntProperty(rocksdb::DB::Properties::kSizeAllMemTables, &size);
+      const std::string path = db.GetName() + "/TENURE_PROBE";
+      const std::string data(size + (1 << 20), '\xff');
+      const rocksdb::Status status = rocksdb::WriteStringToFile(db.GetEnv(), data, path, true);
+      return status.ok() ? db.GetEnv()->DeleteFile(path) : status;
+    });
+  }
 
   /// Rejects all further writes, and waits for those in progress and for a resync(). Afterwards,
   /// the position does not change.
