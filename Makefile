@@ -14,7 +14,7 @@ LIBDIR ?= lib
 SUITE ?= gate,lock
 DEMO ?= failover
 PARTS ?= test lint slow slow-rust faults etcd sql browser valgrind asan tsan upgrade sim mutants \
-  fuzz bench redis postgres portable docs dist
+  models fuzz bench redis postgres portable docs dist
 LONG_PARTS := soak elections hostile orchestrator
 # Most real-process tests wait more than they compute, so two workers share each core.
 export JOBS ?= $(shell echo $$((2 * $$(nproc))))
@@ -25,7 +25,7 @@ SETUP := scripts/setup.sh $(VENV) tools
 PYTEST := $(PY) -m pytest -n $(JOBS) --dist worksteal
 WITH_RIGS := PYTHONPATH="$(CURDIR)/tests/python/rigs" $(PY)
 SQL_PROGRAM := $(if $(filter 1,$(SQL)),tenure-sql)
-PYTHON_SOURCES := python tests/python examples integrations bench scripts
+PYTHON_SOURCES := python tests/python tests/models examples integrations bench scripts
 
 .PHONY: help
 help:

@@ -111,6 +111,11 @@ case $1 in
     if [ "${names[*]}" = all ]; then names=(); fi
     "$python" scripts/mutants.py "${names[@]}"
     ;;
+  models)
+    setup
+    "$python" tests/models/failsafe.py
+    "$python" tests/models/failover.py
+    ;;
   fuzz)
     setup native
     read -r -a names <<<"${TARGETS:-}"

@@ -31,6 +31,7 @@ jobs:
           - upgrade
           - sim
           - mutants
+          - models
           - fuzz
           - bench
           - redis
