@@ -6,7 +6,7 @@ use std::time::Instant;
 use tenure::base::{LedgerTime, SessionId, Token};
 use tenure::ledger::replication::{
     GroupConfig, GroupId, GroupReplica, GroupRow, GroupSettings, HostSpec, NodeRow, NodeSpec,
-    ReplicationMode, RouteRow, RouteSettings, RouteTable, ShardRange,
+    ReplicationMode, ReplicationTable, ShardRange, TableRow, TableSettings,
 };
 use tenure::replication::{Balancer, GroupPrimary, LoadReport, ShardLoad, ShardOptions};
 
@@ -18,15 +18,15 @@ const REPLICAS: u32 = 3;
 const ROUNDS: u64 = 101;
 
 pub fn run() {
-    let mut table = RouteTable::default();
-    table.put(RouteRow::Settings(RouteSettings {
+    let mut table = ReplicationTable::default();
+    table.put(TableRow::Settings(TableSettings {
         shards: SHARDS,
         balance: true,
         groups_created: NODES,
-        ..RouteSettings::default()
+        ..TableSettings::default()
     }));
     for node in 0..NODES {
-        table.put(RouteRow::Node(NodeRow {
+        table.put(TableRow::Node(NodeRow {
             name: format!("n{node}"),
             session: Some(SessionId(u64::from(node) + 1)),
             spec: NodeSpec {
@@ -53,7 +53,7 @@ pub fn run() {
                 ..GroupReplica::default()
             }
         };
-        table.put(RouteRow::Group(GroupRow {
+        table.put(TableRow::Group(GroupRow {
             id: GroupId(group + 1),
             name: format!("g{group}"),
             replicas: (0..REPLICAS).map(replica).collect(),

@@ -20,7 +20,7 @@ use super::replication::{
     CALLBACK_ERRORS_MAX, COMMAND_NODES_MAX, CallbackError, FailsafeEndpoint, GROUP_NAME_MAX,
     GroupConfig, GroupId, GroupSpec, HostSpec, MigrationOp, NODE_LABELS_MAX, NODE_TEXT_MAX,
     NOTE_MAX, NodeSpec, PositionReport, PrimaryOp, RANGES_MAX, REPLICA_HOSTS_MAX, REPLICAS_MAX,
-    REPORTS_MAX, ReplicaChange, ReplicaPosition, RouteCommand, RouteOp, ShardRange,
+    REPORTS_MAX, ReplicaChange, ReplicaPosition, ReplicationCommand, ReplicationOp, ShardRange,
 };
 use super::schedules::{
     AttemptOutcome, CHECKPOINT_MAX, Claim, NAME_MAX, OrchOp, PARAMS_MAX, RunScope, Schedule,
@@ -159,7 +159,7 @@ pub(super) fn join(kinds: Vec<String>, labels: BTreeMap<String, String>) -> Op {
     Op::from(OrchOp::Join { kinds, labels, version: 0, capacity: 0, now_ms: 1 })
 }
 
-pub(super) fn routes(op: RouteOp) -> Op {
+pub(super) fn routes(op: ReplicationOp) -> Op {
     Op::Component(ComponentOp::Routes(op))
 }
 
@@ -168,7 +168,7 @@ pub(super) fn join_routes(mut spec: NodeSpec) -> Op {
         spec.hosts.push(HostSpec::default());
     }
     spec.hosts.iter_mut().for_each(|host| host.modes = ReplicationMode::ALL.to_vec());
-    routes(RouteOp::Join { spec: Box::new(spec), exited: None })
+    routes(ReplicationOp::Join { spec: Box::new(spec), exited: None })
 }
 
 fn join_with_host(host: HostSpec) -> Op {
@@ -189,15 +189,15 @@ fn join_with_error(error: CallbackError) -> Op {
 pub(super) fn position_reports(count: usize) -> Op {
     let position = ReplicaPosition::Empty;
     let report = PositionReport::new(GroupId(1), position);
-    routes(RouteOp::Report { process: 0, seq: 1, seen_rev: 0, reports: vec![report; count] })
+    routes(ReplicationOp::Report { process: 0, seq: 1, seen_rev: 0, reports: vec![report; count] })
 }
 
-pub(super) fn route_command(command: RouteCommand) -> Op {
-    routes(RouteOp::Command { command, expected: None, force: false })
+pub(super) fn route_command(command: ReplicationCommand) -> Op {
+    routes(ReplicationOp::Command { command, expected: None, force: false })
 }
 
 pub(super) fn primary_op(step: PrimaryOp) -> Op {
-    routes(RouteOp::Primary { lock: RequiredLock { key: key(0), token: LOCK }, step })
+    routes(ReplicationOp::Primary { lock: RequiredLock { key: key(0), token: LOCK }, step })
 }
 
 pub(super) fn gates(op: GateOp) -> Op {
@@ -369,12 +369,16 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         max: NOTE_MAX,
         op: |n| join_with_error(CallbackError { message: text(n), ..CallbackError::default() }),
     },
-    BoundedField { name: "group", max: GROUP_NAME_MAX, op: |n| routes(RouteOp::Dropped(text(n))) },
+    BoundedField {
+        name: "group",
+        max: GROUP_NAME_MAX,
+        op: |n| routes(ReplicationOp::Dropped(text(n))),
+    },
     BoundedField {
         name: "primary",
         max: NODE_ID_MAX,
         op: |n| {
-            route_command(RouteCommand::CreateGroup(GroupSpec {
+            route_command(ReplicationCommand::CreateGroup(GroupSpec {
                 primary: Some(text(n)),
                 ..GroupSpec::new("g", [text(n.min(NODE_ID_MAX))])
             }))
@@ -384,7 +388,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         name: "group",
         max: GROUP_NAME_MAX,
         op: |n| {
-            route_command(RouteCommand::AlterGroup {
+            route_command(ReplicationCommand::AlterGroup {
                 group: text(n),
                 config: GroupConfig::new().size(1),
             })
@@ -465,14 +469,14 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "group",
         max: GROUP_NAME_MAX,
-        op: |n| route_command(RouteCommand::CreateGroup(GroupSpec::new(&text(n), ["n"]))),
+        op: |n| route_command(ReplicationCommand::CreateGroup(GroupSpec::new(&text(n), ["n"]))),
     },
     BoundedField {
         name: "replicas",
         max: REPLICAS_MAX,
         op: |n| {
             let replicas = names(n).collect();
-            route_command(RouteCommand::CreateGroup(GroupSpec {
+            route_command(ReplicationCommand::CreateGroup(GroupSpec {
                 name: "g".into(),
                 replicas,
                 ..GroupSpec::default()
@@ -484,7 +488,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         max: NODE_ID_MAX,
         op: |n| {
             let replicas = vec![text(n)];
-            route_command(RouteCommand::CreateGroup(GroupSpec {
+            route_command(ReplicationCommand::CreateGroup(GroupSpec {
                 name: "g".into(),
                 replicas,
                 ..GroupSpec::default()
@@ -497,14 +501,14 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         op: |n| {
             let run = |n: usize| ShardRange { first: 2 * n as u32, last: 2 * n as u32 };
             let (ranges, to) = ((0..n).map(run).collect(), "g".into());
-            route_command(RouteCommand::Migrate { ranges, to, max_pause: None })
+            route_command(ReplicationCommand::Migrate { ranges, to, max_pause: None })
         },
     },
     BoundedField {
         name: "group",
         max: GROUP_NAME_MAX,
         op: |n| {
-            route_command(RouteCommand::Migrate {
+            route_command(ReplicationCommand::Migrate {
                 ranges: vec![ShardRange { first: 0, last: 0 }],
                 to: text(n),
                 max_pause: None,
@@ -515,7 +519,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         name: "group",
         max: GROUP_NAME_MAX,
         op: |n| {
-            route_command(RouteCommand::Assign {
+            route_command(ReplicationCommand::Assign {
                 ranges: vec![ShardRange { first: 0, last: 0 }],
                 to: text(n),
             })
@@ -525,7 +529,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         name: "node",
         max: NODE_ID_MAX,
         op: |n| {
-            route_command(RouteCommand::ChangeReplica {
+            route_command(ReplicationCommand::ChangeReplica {
                 group: "g".into(),
                 change: ReplicaChange::Add(text(n)),
             })
@@ -535,7 +539,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         name: "replaces",
         max: NODE_ID_MAX,
         op: |n| {
-            route_command(RouteCommand::ChangeReplica {
+            route_command(ReplicationCommand::ChangeReplica {
                 group: "g".into(),
                 change: ReplicaChange::Replace { old: text(n), new: "n".into() },
             })
@@ -544,17 +548,17 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "node",
         max: NODE_ID_MAX,
-        op: |n| route_command(RouteCommand::Switchover { group: "g".into(), node: text(n) }),
+        op: |n| route_command(ReplicationCommand::Switchover { group: "g".into(), node: text(n) }),
     },
     BoundedField {
         name: "node",
         max: NODE_ID_MAX,
-        op: |n| route_command(RouteCommand::Evacuate(text(n))),
+        op: |n| route_command(ReplicationCommand::Evacuate(text(n))),
     },
     BoundedField {
         name: "nodes",
         max: COMMAND_NODES_MAX,
-        op: |n| route_command(RouteCommand::Decommission(names(n).collect())),
+        op: |n| route_command(ReplicationCommand::Decommission(names(n).collect())),
     },
     BoundedField {
         name: "note",

@@ -9,7 +9,7 @@ use super::command::{Op, Request};
 use super::component::LedgerAccess;
 use super::components::ComponentOp;
 use super::gossip::GossipOp;
-use super::replication::{RouteOp, group_of};
+use super::replication::{ReplicationOp, group_of};
 use super::state::Ledger;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
@@ -53,6 +53,7 @@ impl Ledger {
 fn is_registration(op: &ComponentOp) -> bool {
     matches!(
         op,
-        ComponentOp::Routes(RouteOp::Join { .. }) | ComponentOp::Gossip(GossipOp::Join { .. })
+        ComponentOp::Routes(ReplicationOp::Join { .. })
+            | ComponentOp::Gossip(GossipOp::Join { .. })
     )
 }

@@ -14,7 +14,7 @@ use crate::base::{SessionId, Token, WireError};
 use super::components::ComponentOutcome;
 use super::issued_leases::IssuedLeaseOutcome;
 use super::rejection::Rejection;
-use super::replication::{RouteOutcome, RouteRejection};
+use super::replication::{ReplicationOutcome, ReplicationRejection};
 
 /// The result of an operation, as sent between processes.
 pub type OpResult = std::result::Result<Outcome, WireError>;
@@ -168,11 +168,13 @@ impl Outcome {
                     current: Token(0),
                 }))
             }
-            Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Rejected(
-                RouteRejection::NotPrimary { .. },
+            Outcome::Component(ComponentOutcome::Routes(ReplicationOutcome::Rejected(
+                ReplicationRejection::NotPrimary { .. },
             ))) => {
-                let rejection = RouteRejection::NotPrimary { current: None };
-                Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Rejected(rejection)))
+                let rejection = ReplicationRejection::NotPrimary { current: None };
+                Outcome::Component(ComponentOutcome::Routes(ReplicationOutcome::Rejected(
+                    rejection,
+                )))
             }
             other => other,
         }

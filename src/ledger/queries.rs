@@ -13,7 +13,8 @@ use super::catalog::{
 use super::gates::{CampaignedLease, GateQuery, GateQueryResult, SwitchoverCommand};
 use super::reads::{Query, QueryResult};
 use super::replication::{
-    GroupId, PageCursor, ProgressPage, RoutePage, RouteQuery, RouteQueryResult, RouteScope,
+    GroupId, PageCursor, ProgressPage, ReplicationQuery, ReplicationQueryResult, TablePage,
+    TableScope,
 };
 
 /// A query with a known result type.
@@ -176,40 +177,40 @@ typed_query!(|_: CatalogCheckers| -> Vec<String> {
 /// Returns the page of the routing table that starts after a cursor; `None` for the first page.
 pub struct RoutesAfter(pub Option<PageCursor>);
 
-typed_query!(|query: RoutesAfter| -> RoutePage {
-    RouteQuery::Page(query.0);
-    RouteQueryResult::Rows(page) => page,
+typed_query!(|query: RoutesAfter| -> TablePage {
+    ReplicationQuery::Page(query.0);
+    ReplicationQueryResult::Rows(page) => page,
 });
 
 /// Returns the rows of the routing table that changed after a revision; `None` if the caller must
 /// read the whole table.
 pub struct RouteChanges(pub u64);
 
-typed_query!(|query: RouteChanges| -> Option<RoutePage> {
-    RouteQuery::Changes(query.0);
-    RouteQueryResult::Rows(page) => Some(page),
-    RouteQueryResult::Compacted => None,
+typed_query!(|query: RouteChanges| -> Option<TablePage> {
+    ReplicationQuery::Changes(query.0);
+    ReplicationQueryResult::Rows(page) => Some(page),
+    ReplicationQueryResult::Compacted => None,
 });
 
 // `None` if the caller must read the whole table.
-typed_query!(|scope: RouteScope| -> Option<RoutePage> {
-    RouteQuery::Scope(scope);
-    RouteQueryResult::Rows(page) => Some(page),
-    RouteQueryResult::Compacted => None,
+typed_query!(|scope: TableScope| -> Option<TablePage> {
+    ReplicationQuery::Scope(scope);
+    ReplicationQueryResult::Rows(page) => Some(page),
+    ReplicationQueryResult::Compacted => None,
 });
 
 /// Returns an empty page, which carries the routing table's revision and the ledger time.
 pub struct RoutesRevision;
 
-typed_query!(|_: RoutesRevision| -> RoutePage {
-    RouteQuery::Revision;
-    RouteQueryResult::Rows(page) => page,
+typed_query!(|_: RoutesRevision| -> TablePage {
+    ReplicationQuery::Revision;
+    ReplicationQueryResult::Rows(page) => page,
 });
 
 /// Returns the reported positions of some groups.
 pub struct ProgressOf(pub Vec<GroupId>);
 
 typed_query!(|query: ProgressOf| -> ProgressPage {
-    RouteQuery::Progress(query.0);
-    RouteQueryResult::Progress(page) => page,
+    ReplicationQuery::Progress(query.0);
+    ReplicationQueryResult::Progress(page) => page,
 });

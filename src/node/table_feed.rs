@@ -4,7 +4,7 @@ use crate::base::change_feed::FeedReadyCallback;
 use crate::base::{Error, Result, Status};
 use crate::engine::{Engine, KeyWatch, LedgerReader};
 use crate::ledger::queries::{ProgressOf, RouteChanges, RoutesAfter};
-use crate::ledger::replication::{GroupId, ProgressPage, REPORTS_MAX, RoutePage, RouteRow};
+use crate::ledger::replication::{GroupId, ProgressPage, REPORTS_MAX, TablePage, TableRow};
 use crate::ledger::{HolderChange, KeyPattern};
 
 /// Delay before a failed watch is reopened.
@@ -77,9 +77,9 @@ impl LockFeed {
 /// An update to a copy of the routing table.
 pub(crate) enum TableUpdate<C> {
     /// The rows that have changed.
-    Changes(RoutePage),
+    Changes(TablePage),
     /// A full copy, because there were too many changes. The page has the revision but no rows.
-    Copy(C, RoutePage),
+    Copy(C, TablePage),
 }
 
 /// Reads the changes after revision `rev`. If a full copy is needed, `put` inserts each row.
@@ -89,7 +89,7 @@ pub(crate) enum TableUpdate<C> {
 pub(crate) fn read_table<C: Default>(
     ledger: &impl LedgerReader,
     rev: u64,
-    put: impl Fn(&mut C, RouteRow),
+    put: impl Fn(&mut C, TableRow),
 ) -> Result<TableUpdate<C>> {
     if let Some(page) = ledger.read(RouteChanges(rev))? {
         return Ok(TableUpdate::Changes(page));

@@ -12,7 +12,7 @@ use super::command::{CallId, CallResult, HostCall};
 use crate::base::text::truncated;
 use crate::base::{Error, LocalTime, Rng, SeededRng, Status};
 use crate::ledger::replication::{
-    CALLBACK_ERRORS_MAX, CallbackError, NOTE_MAX, RouteOutcome, RouteRejection,
+    CALLBACK_ERRORS_MAX, CallbackError, NOTE_MAX, ReplicationOutcome, ReplicationRejection,
 };
 
 /// Backoff after a failed call.
@@ -93,10 +93,10 @@ impl<K> CallPacer<K> {
         };
         match result {
             CallResult::Submitted(
-                RouteOutcome::Done { rev }
-                | RouteOutcome::Rejected(RouteRejection::Changed { rev }),
+                ReplicationOutcome::Done { rev }
+                | ReplicationOutcome::Rejected(ReplicationRejection::Changed { rev }),
             ) => self.rev = Some(rev),
-            CallResult::Submitted(RouteOutcome::Rejected(_)) | CallResult::Failed(_) => {
+            CallResult::Submitted(ReplicationOutcome::Rejected(_)) | CallResult::Failed(_) => {
                 self.retry_at = retry_time(now);
             }
             _ => {}
@@ -108,7 +108,10 @@ impl<K> CallPacer<K> {
 impl CallResult {
     /// Returns whether the command succeeded and, for a ledger operation, was applied.
     pub(super) fn is_success(&self) -> bool {
-        !matches!(self, CallResult::Failed(_) | CallResult::Submitted(RouteOutcome::Rejected(_)))
+        !matches!(
+            self,
+            CallResult::Failed(_) | CallResult::Submitted(ReplicationOutcome::Rejected(_))
+        )
     }
 }
 
@@ -442,9 +445,12 @@ mod tests {
     #[test]
     fn pacer_backs_off_after_a_rejection_but_only_waits_for_the_table_after_a_conflict() {
         for (outcome, expected) in [
-            (RouteOutcome::Done { rev: 7 }, (Some(7), START)),
-            (RouteOutcome::Rejected(RouteRejection::Changed { rev: 7 }), (Some(7), START)),
-            (RouteOutcome::Rejected(RouteRejection::Stale), (None, retry_time(LATER))),
+            (ReplicationOutcome::Done { rev: 7 }, (Some(7), START)),
+            (
+                ReplicationOutcome::Rejected(ReplicationRejection::Changed { rev: 7 }),
+                (Some(7), START),
+            ),
+            (ReplicationOutcome::Rejected(ReplicationRejection::Stale), (None, retry_time(LATER))),
         ] {
             let mut pacer = CallPacer { call: Some((1, ())), ..CallPacer::default() };
             let completion = || CallCompletion::Finished(CallResult::Submitted(outcome));

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::base::{Error, Moment, Token};
 use crate::ledger::replication::{
-    AbortReason, FailsafeEndpoint, GroupId, MigrationStep, ProgressPage, ReplicaPosition, RouteOp,
-    RouteOutcome, ShardRange,
+    AbortReason, FailsafeEndpoint, GroupId, MigrationStep, ProgressPage, ReplicaPosition,
+    ReplicationOp, ReplicationOutcome, ShardRange,
 };
 
 /// ID of a command that expects a result.
@@ -281,7 +281,7 @@ pub enum DriverCommand {
     /// Call the host.
     Host(CallId, HostCall),
     /// Submit an operation to the ledger under the node's session.
-    Submit(CallId, RouteOp),
+    Submit(CallId, ReplicationOp),
     /// Read the reported positions of the groups with these IDs, with linearizable reads. If that
     /// takes several queries, the result carries the table revision of the first query.
     ReadProgress(CallId, Vec<GroupId>),
@@ -299,7 +299,7 @@ pub enum CallResult {
     /// Result of [`HostCall::CopyPoll`].
     Copy(CopyProgress),
     /// Result of [`DriverCommand::Submit`].
-    Submitted(RouteOutcome),
+    Submitted(ReplicationOutcome),
     /// Result of [`DriverCommand::ReadProgress`].
     Progress(ProgressPage),
     /// Result of [`DriverCommand::RequestPromises`].

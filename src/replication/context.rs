@@ -16,7 +16,7 @@ use crate::base::{LedgerTime, LocalTime, SessionId, Token};
 use crate::ledger::RequiredLock;
 use crate::ledger::replication::{
     GroupId, GroupProgress, GroupReplica, GroupRow, HostStage, NOTE_MAX, NodeRow, PrimaryOp,
-    PromiseUse, Promotion, ReplicaId, RouteOp, RouteTable, ShardRange, group_lock_key,
+    PromiseUse, Promotion, ReplicaId, ReplicationOp, ReplicationTable, ShardRange, group_lock_key,
 };
 
 /// A group's primary.
@@ -30,7 +30,7 @@ pub struct GroupPrimary {
 
 impl GroupPrimary {
     /// Returns [`GroupRow::primary`] of each group, by name.
-    pub fn all(table: &RouteTable) -> BTreeMap<String, GroupPrimary> {
+    pub fn all(table: &ReplicationTable) -> BTreeMap<String, GroupPrimary> {
         table
             .groups
             .values()
@@ -72,7 +72,7 @@ pub(super) struct PollContext<'a> {
     pub(super) replica_id: Option<ReplicaId>,
     pub(super) session_ttl: Duration,
     pub(super) options: &'a ShardOptions,
-    pub(super) table: &'a RouteTable,
+    pub(super) table: &'a ReplicationTable,
     pub(super) latency: &'a LedgerLatency,
     /// The shortest interval at which a state machine needs to know that the ledger responds.
     pub(super) ping_interval: Option<Duration>,
@@ -228,7 +228,7 @@ impl<'a> PollContext<'a> {
         self.call(pacer, kind, |call| DriverCommand::WaitGracePeriod { call, group, timeout });
     }
 
-    pub(super) fn submit<K>(&mut self, pacer: &mut CallPacer<K>, kind: K, op: RouteOp) {
+    pub(super) fn submit<K>(&mut self, pacer: &mut CallPacer<K>, kind: K, op: ReplicationOp) {
         self.call(pacer, kind, |call| DriverCommand::Submit(call, op));
     }
 
@@ -245,7 +245,7 @@ impl<'a> PollContext<'a> {
             && self.session.is_some()
         {
             let lock = RequiredLock { key, token: epoch };
-            self.submit(pacer, kind, RouteOp::Primary { lock, step });
+            self.submit(pacer, kind, ReplicationOp::Primary { lock, step });
         }
     }
 

@@ -34,8 +34,8 @@ use crate::base::mutant::mutant;
 use crate::base::{Error, LedgerTime, LocalTime, Result, SessionId, Status, Token};
 use crate::ledger::replication::{
     GroupId, GroupProgress, GroupRow, GroupSettings, HostSpec, Migration, MigrationKind, NodeSpec,
-    Persistence, ProcessIdentity, ReplicaId, ReplicaPosition, ReplicationMode, RouteOutcome,
-    RoutePage, RouteRejection, RouteRow, RouteScope, RouteTable,
+    Persistence, ProcessIdentity, ReplicaId, ReplicaPosition, ReplicationMode, ReplicationOutcome,
+    ReplicationRejection, ReplicationTable, TablePage, TableRow, TableScope,
 };
 
 /// The exclusive right to write one batch of a migration, from [`ReplicationDriver::begin_import`].
@@ -52,7 +52,7 @@ pub struct ImportTicket {
 pub struct ReplicationDriver {
     name: String,
     options: ShardOptions,
-    table: RouteTable,
+    table: ReplicationTable,
     /// Both clocks at the last table read; `None` until the first read.
     clock: Option<(LedgerTime, LocalTime)>,
     /// The primaries, by group name.
@@ -200,7 +200,7 @@ impl ReplicationDriver {
     }
 
     /// Returns why the ledger rejected this process's last registration.
-    pub fn registration_rejection(&self) -> Option<RouteRejection> {
+    pub fn registration_rejection(&self) -> Option<ReplicationRejection> {
         self.registration.rejection
     }
 
@@ -246,7 +246,7 @@ impl ReplicationDriver {
     }
 
     /// Returns this node's copy of the table.
-    pub fn table(&self) -> &RouteTable {
+    pub fn table(&self) -> &ReplicationTable {
         &self.table
     }
 
@@ -263,7 +263,7 @@ impl ReplicationDriver {
 
     /// Replaces the local table with one that was read at `now`. Ignores a table that is older than
     /// the current one.
-    pub fn replace(&mut self, table: RouteTable, clock: LedgerTime, now: LocalTime) {
+    pub fn replace(&mut self, table: ReplicationTable, clock: LedgerTime, now: LocalTime) {
         if table.rev >= self.table.rev {
             self.table = table;
             self.clock = Some((clock, now));
@@ -273,12 +273,12 @@ impl ReplicationDriver {
 
     /// Applies a page of incremental changes. The page must start at or before the local table's
     /// revision, so that no change is missed. Ignores a page that is older than the local table.
-    pub fn update(&mut self, page: RoutePage, now: LocalTime) {
+    pub fn update(&mut self, page: TablePage, now: LocalTime) {
         if page.rev < self.table.rev {
             return;
         }
         let is_group =
-            |row: &RouteRow| matches!(row, RouteRow::Group(_) | RouteRow::GroupDeleted(_));
+            |row: &TableRow| matches!(row, TableRow::Group(_) | TableRow::GroupDeleted(_));
         let has_groups = page.rows.iter().any(is_group);
         page.rows.into_iter().for_each(|row| self.table.put(row));
         self.table.rev = page.rev;
@@ -289,7 +289,7 @@ impl ReplicationDriver {
     }
 
     /// Applies the answer to `scope`. Ignores a page that is older than the local table.
-    pub fn update_scope(&mut self, scope: &RouteScope, page: RoutePage, now: LocalTime) {
+    pub fn update_scope(&mut self, scope: &TableScope, page: TablePage, now: LocalTime) {
         if page.rev >= self.table.rev {
             self.table.put_scope(scope, page.rows);
             self.table.rev = page.rev;
@@ -487,7 +487,7 @@ impl ReplicationDriver {
         if self.exchange.awaits(call) {
             return self.exchange.on_result(call, result, now);
         }
-        if let CallResult::Submitted(RouteOutcome::Done { rev }) = result
+        if let CallResult::Submitted(ReplicationOutcome::Done { rev }) = result
             && !self.reports.pacer.awaits(call)
         {
             self.wanted_rev = self.wanted_rev.max(Some(rev));

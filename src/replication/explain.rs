@@ -10,7 +10,7 @@ use crate::base::text::format_duration;
 use crate::base::{Error, LedgerTime, NodeId, Result};
 use crate::ledger::replication::{
     GroupId, GroupProgress, GroupReplica, GroupRow, Migration, MigrationStep, NodeRow, NodeState,
-    Placement, ProgressPage, ReplicaChange, ReplicaPosition, RouteTable,
+    Placement, ProgressPage, ReplicaChange, ReplicaPosition, ReplicationTable,
 };
 
 /// What to explain.
@@ -40,12 +40,12 @@ impl ExplainSubject<'_> {
     }
 
     /// Returns the groups whose positions the explanation needs.
-    pub(super) fn groups(self, table: &RouteTable) -> Vec<GroupId> {
+    pub(super) fn groups(self, table: &ReplicationTable) -> Vec<GroupId> {
         table.groups.values().filter(|g| self.covers_group(&g.name)).map(|g| g.id).collect()
     }
 
     /// Checks that a named group or server exists.
-    pub(super) fn check(self, table: &RouteTable) -> Result<()> {
+    pub(super) fn check(self, table: &ReplicationTable) -> Result<()> {
         let groups = table.groups.values().map(|group| group.name.as_str());
         let servers = table.nodes.keys().map(String::as_str);
         let (name, known): (&str, Vec<&str>) = match self {
@@ -246,7 +246,7 @@ impl TableView<'_> {
     }
 }
 
-fn failsafe_problem(table: &RouteTable, group: &GroupRow, primary: &str) -> Option<Problem> {
+fn failsafe_problem(table: &ReplicationTable, group: &GroupRow, primary: &str) -> Option<Problem> {
     if group.lease.is_none() && group.is_armed() {
         let message =
             format!("{primary} cannot renew its lease, and serves only while all replicas promise");
@@ -272,7 +272,7 @@ fn failsafe_problem(table: &RouteTable, group: &GroupRow, primary: &str) -> Opti
 
 /// Failsafe keeps a primary serving however slow the ledger is, but cannot promote its successor.
 fn slow_ledger_problem(
-    table: &RouteTable,
+    table: &ReplicationTable,
     group: &GroupRow,
     progress: &GroupProgress,
 ) -> Option<Problem> {
@@ -354,7 +354,7 @@ fn replica_problem(
 
 /// Lists the positions of a group's replicas, and of the other servers that were opened for it.
 pub(super) fn describe_positions(
-    table: &RouteTable,
+    table: &ReplicationTable,
     group: &GroupRow,
     progress: &GroupProgress,
     now: LedgerTime,
@@ -394,7 +394,7 @@ pub(super) fn describe_positions(
     positions.join(", ")
 }
 
-fn explain_decommission(table: &RouteTable, group: &GroupRow, node: &str) -> String {
+fn explain_decommission(table: &ReplicationTable, group: &GroupRow, node: &str) -> String {
     match table.replica_migration(group.id) {
         Some(row) => {
             format!("its replica of group {} is being replaced by migration {}", group.name, row.id)

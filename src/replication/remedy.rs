@@ -8,7 +8,8 @@ use super::status::{Problem, ProblemCode};
 use crate::base::LedgerTime;
 use crate::base::escape::name_argument;
 use crate::ledger::replication::{
-    ElectionBlocker, ExpectedLoss, GroupPhase, GroupProgress, GroupRow, RouteTable, Suggestion,
+    ElectionBlocker, ExpectedLoss, GroupPhase, GroupProgress, GroupRow, ReplicationTable,
+    Suggestion,
 };
 
 impl Problem {
@@ -68,7 +69,7 @@ pub(super) fn frozen_problem(message: &str) -> Problem {
 
 /// Says why a primary that cannot serve still has its role.
 pub(super) fn primary_problem(
-    table: &RouteTable,
+    table: &ReplicationTable,
     group: &GroupRow,
     progress: &GroupProgress,
     now: LedgerTime,
@@ -111,7 +112,7 @@ pub(super) fn primary_problem(
 }
 
 pub(super) fn why_no_primary(
-    table: &RouteTable,
+    table: &ReplicationTable,
     group: &GroupRow,
     progress: &GroupProgress,
     now: LedgerTime,

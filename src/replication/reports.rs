@@ -7,7 +7,7 @@ use super::calls::CallPacer;
 use super::context::PollContext;
 use super::group::sampler::SentReport;
 use crate::base::LocalTime;
-use crate::ledger::replication::{REPORTS_MAX, RouteOp};
+use crate::ledger::replication::{REPORTS_MAX, ReplicationOp};
 
 /// Number of routine batches that may be sent ahead of their time.
 const BURST: u32 = 2;
@@ -63,7 +63,7 @@ impl ReportSender {
         context.submit(
             &mut self.pacer,
             pending,
-            RouteOp::Report { process, seq, seen_rev, reports },
+            ReplicationOp::Report { process, seq, seen_rev, reports },
         );
         groups
     }

@@ -14,8 +14,8 @@ use crate::base::json::{millis, optional_micros, optional_millis};
 use crate::ledger::replication::{
     CallbackError, EventSummary, GroupCounts, GroupId, GroupPhase, GroupProgress, GroupReplica,
     GroupRow, GroupSettings, HostStage, LogPosition, Migration, MigrationKind, MigrationOutcome,
-    MigrationStep, NodeRow, NodeState, ProgressPage, ReplicaPosition, ReplicationMode, RouteTable,
-    ShardRange, format_ranges,
+    MigrationStep, NodeRow, NodeState, ProgressPage, ReplicaPosition, ReplicationMode,
+    ReplicationTable, ShardRange, format_ranges,
 };
 
 /// Whether a group has a primary, and if not, why.
@@ -565,7 +565,7 @@ pub struct Migrations {
 /// The routing table and the groups' primaries at one time.
 #[derive(Clone, Copy)]
 pub(crate) struct TableView<'a> {
-    pub(crate) table: &'a RouteTable,
+    pub(crate) table: &'a ReplicationTable,
     /// The primaries, by group name.
     pub(crate) primaries: &'a BTreeMap<String, GroupPrimary>,
 }

@@ -61,8 +61,8 @@ use crate::base::{LocalTime, Rng, Token};
 use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
 use crate::ledger::replication::{
     AbortReason, FinishedMigration, GroupConfig, GroupId, MigrationKind, MigrationOp,
-    MigrationOutcome, MigrationStep, PrimaryOp, ReplicaChange, RouteCommand, RouteOp, RouteOutcome,
-    RoutePage, RouteRow, ShardRange, group_lock_key,
+    MigrationOutcome, MigrationStep, PrimaryOp, ReplicaChange, ReplicationCommand, ReplicationOp,
+    ReplicationOutcome, ShardRange, TablePage, TableRow, group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
 use crate::replication::{MigrationEvent, ShardOptions};
@@ -111,8 +111,8 @@ fn two_groups(options: ShardOptions) -> Cluster {
     c
 }
 
-fn migrate(group: &str, first: u32, last: u32) -> RouteCommand {
-    RouteCommand::Migrate {
+fn migrate(group: &str, first: u32, last: u32) -> ReplicationCommand {
+    ReplicationCommand::Migrate {
         ranges: vec![ShardRange { first, last }],
         to: group.into(),
         max_pause: None,
@@ -156,7 +156,7 @@ fn random_groups(seed: u64) -> Cluster {
             c.load_data(first, "g1", 30);
             spec.primary = Some(spec.replicas[0].clone());
         }
-        c.execute(RouteCommand::CreateGroup(spec)).unwrap();
+        c.execute(ReplicationCommand::CreateGroup(spec)).unwrap();
     }
     c.define("g1=0-2 g2=3-5 g3=6-7");
     c.await_convergence();
@@ -287,10 +287,10 @@ fn cutover_and_unfence_are_mutually_exclusive() {
             step: MigrationOp::Unfence { attempt: 0, note: String::new() },
         };
         let outcome =
-            c.apply_route_op(session, RouteOp::Primary { lock: lease_lock.clone(), step });
+            c.apply_route_op(session, ReplicationOp::Primary { lock: lease_lock.clone(), step });
         let unfenced = matches!(
             outcome,
-            Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Done { .. }))
+            Outcome::Component(ComponentOutcome::Routes(ReplicationOutcome::Done { .. }))
         );
         let is_cut_over = c.table.owner(0) != Some(GroupId(1));
         assert_ne!(unfenced, is_cut_over, "seed {seed}: {outcome:?}");
@@ -312,7 +312,10 @@ fn cutover_and_unfence_are_mutually_exclusive() {
                         pause: Duration::from_micros(1),
                     },
                 };
-                c.apply_route_op(session, RouteOp::Primary { lock: lease_lock.clone(), step });
+                c.apply_route_op(
+                    session,
+                    ReplicationOp::Primary { lock: lease_lock.clone(), step },
+                );
                 assert_eq!(step_of(&c, id), Some(MigrationStep::Fence), "seed {seed}");
             }
         }
@@ -387,7 +390,7 @@ fn abort_leaves_no_new_replica_and_no_data() {
     let (group, node, replaces) = ("g1".into(), "n5".into(), "n2".into());
     let shard_migration = c.execute(migrate("g2", 0, 1)).unwrap();
     let replica_migration = c
-        .execute(RouteCommand::ChangeReplica {
+        .execute(ReplicationCommand::ChangeReplica {
             group,
             change: ReplicaChange::Replace { old: replaces, new: node },
         })
@@ -397,8 +400,8 @@ fn abort_leaves_no_new_replica_and_no_data() {
             && c.machines[4].disks.contains_key("g1")
     };
     c.run_until("data on both targets", 1_000_000, has_data);
-    c.execute(RouteCommand::Abort(shard_migration)).unwrap();
-    c.execute(RouteCommand::Abort(replica_migration)).unwrap();
+    c.execute(ReplicationCommand::Abort(shard_migration)).unwrap();
+    c.execute(ReplicationCommand::Abort(replica_migration)).unwrap();
     assert!(c.table.migrations.is_empty() && c.table.group("g1").unwrap().replica("n5").is_none());
     c.run_until("cleanup", 3_000_000, |c| c.convergence_blocker().is_none());
     c.await_convergence();
@@ -607,7 +610,7 @@ fn invalid_row_blocks_only_its_own_migration() {
         ranges.push(ShardRange { first: 6, last: 6 });
     }
     let (rev, now_us) = (c.table.rev, c.local_us(pid));
-    let page = RoutePage { rev, rows: vec![RouteRow::Migration(row)], ..RoutePage::default() };
+    let page = TablePage { rev, rows: vec![TableRow::Migration(row)], ..TablePage::default() };
     c.process_mut(pid).unwrap().driver.update(page, LocalTime::from_micros(now_us));
     c.table_changed(pid);
     c.run_until("valid migration finished", 5_000_000, |c| {

@@ -14,7 +14,7 @@ use crate::base::{Key, Result};
 use crate::engine::{LedgerReader, LocalLedger};
 use crate::ledger::catalog::CatalogHostRow;
 use crate::ledger::queries::LiveCatalogHosts;
-use crate::ledger::replication::{CallbackError, GroupId, RouteTable};
+use crate::ledger::replication::{CallbackError, GroupId, ReplicationTable};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Schedule, ScheduleInfo};
 use crate::ledger::{BusiestLocks, HistoryRange, PAGE_MAX, Query, QueryResult};
@@ -282,7 +282,7 @@ pub(crate) fn next_ticks(schedule: &Schedule, now_ms: i64) -> Vec<i64> {
 /// Returns the callback errors of all nodes. Callbacks that are still failing come first. Nodes
 /// without a group are included, because such a node may be failing to delete the data of its
 /// former group.
-pub(crate) fn callback_errors(table: &RouteTable) -> Vec<NodeCallbackError> {
+pub(crate) fn callback_errors(table: &ReplicationTable) -> Vec<NodeCallbackError> {
     let mut errors = Vec::new();
     for node in table.nodes.values() {
         let row = |error| NodeCallbackError { node: node.name.clone(), error };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::base::{Config, SeededRng, VirtualClock};
 use crate::http::metrics::metrics;
 use crate::ledger::replication::{
-    GroupSpec, HostSpec, NodeSpec, ReplicationMode, RouteCommand, RouteOp,
+    GroupSpec, HostSpec, NodeSpec, ReplicationCommand, ReplicationMode, ReplicationOp,
 };
 use crate::node::{Env, Node};
 
@@ -19,14 +19,14 @@ fn metrics_and_alerts_cover_a_thousand_unhealthy_groups() {
     let node = Node::open_with(&Config::new(), env).unwrap();
     let session_ttl = Duration::from_secs(60);
     let session = node.open_session("server", session_ttl).unwrap();
-    let execute = |op: RouteOp| node.0.context.engine.execute_op(session.id(), op).unwrap();
+    let execute = |op: ReplicationOp| node.0.context.engine.execute_op(session.id(), op).unwrap();
     // The server never reports a position, so no group elects a primary.
     let host = HostSpec { modes: ReplicationMode::ALL.to_vec(), ..HostSpec::default() };
     let spec = NodeSpec { hosts: vec![host], session_ttl, ..NodeSpec::default() };
-    execute(RouteOp::Join { spec: Box::new(spec), exited: None });
+    execute(ReplicationOp::Join { spec: Box::new(spec), exited: None });
     for n in 0..1_000 {
-        let command = RouteCommand::CreateGroup(GroupSpec::new(&format!("g{n}"), ["server"]));
-        execute(RouteOp::Command { command, expected: None, force: false });
+        let command = ReplicationCommand::CreateGroup(GroupSpec::new(&format!("g{n}"), ["server"]));
+        execute(ReplicationOp::Command { command, expected: None, force: false });
     }
     let text = metrics(&node, false);
     let samples = |prefix| text.lines().filter(|line| line.starts_with(prefix)).count();

@@ -14,8 +14,8 @@ use crate::ledger::Ledger;
 use crate::ledger::component::LedgerAccess;
 use crate::ledger::replication::{
     BALANCER_KEY, FinishedMigration, GROUP_LOCK_PREFIX, GroupId, GroupSet, LOAD_LOCK_PREFIX,
-    NodeRow, ROUTES_WATCH_KEY, RouteOp, RouteQuery, RouteQueryResult, RouteRow, RouteTable,
-    group_of, scope_watch_key,
+    NodeRow, ROUTES_WATCH_KEY, ReplicationOp, ReplicationQuery, ReplicationQueryResult,
+    ReplicationTable, TableRow, group_of, scope_watch_key,
 };
 
 fn acl_name(group: &str) -> Vec<u8> {
@@ -35,7 +35,7 @@ impl RequestSender<'_> {
         self.client.map_or_else(|| self.ledger.common.session_name(self.session), str::to_owned)
     }
 
-    fn with_table<R>(&self, read: impl FnOnce(&RouteTable) -> R) -> R {
+    fn with_table<R>(&self, read: impl FnOnce(&ReplicationTable) -> R) -> R {
         read(lock(&self.ledger.common.components.routes).table())
     }
 }
@@ -58,11 +58,15 @@ impl AclTable {
         Ok(())
     }
 
-    pub(super) fn check_route_op(&self, sender: RequestSender<'_>, op: &RouteOp) -> Result<()> {
+    pub(super) fn check_route_op(
+        &self,
+        sender: RequestSender<'_>,
+        op: &ReplicationOp,
+    ) -> Result<()> {
         let client = sender.client;
         match op {
             _ if self.allows_all() => Ok(()),
-            RouteOp::Join { spec, .. } => {
+            ReplicationOp::Join { spec, .. } => {
                 self.require_server(client, spec.hosted_groups())?;
                 if spec.stores_shards() {
                     // Such a server redirects requests to any group, and balances by load.
@@ -71,16 +75,16 @@ impl AclTable {
                 }
                 Ok(())
             }
-            RouteOp::Leave(_) | RouteOp::Dropped(_) => {
+            ReplicationOp::Leave(_) | ReplicationOp::Dropped(_) => {
                 self.unless_own(sender, || self.require_server(client, []))
             }
-            RouteOp::Report { reports, .. } => sender.with_table(|table| {
+            ReplicationOp::Report { reports, .. } => sender.with_table(|table| {
                 let groups = reports.iter().filter_map(|report| table.groups.get(&report.group));
                 // The error must not reveal the groups' names.
                 self.require_server(client, groups.map(|group| group.name.as_str()))
                     .map_err(|_| missing_serve(client, None))
             }),
-            RouteOp::OpenElection { group, .. } => {
+            ReplicationOp::OpenElection { group, .. } => {
                 match sender.with_table(|table| Some(table.groups.get(group)?.name.clone())) {
                     Some(name) if self.allows(client, Permission::Read, &acl_name(&name)) => {
                         self.require_group(sender, &name)
@@ -92,12 +96,12 @@ impl AclTable {
                     )),
                 }
             }
-            RouteOp::Primary { lock, .. } => {
+            ReplicationOp::Primary { lock, .. } => {
                 self.require_group(sender, group_of(&lock.key).unwrap_or_default())
             }
             // The groups that the command touches depend on the table, so the ledger checks them.
-            RouteOp::Rebalance { lock, .. } => self.require_balancer(client, &lock.key),
-            RouteOp::Command { .. } => self.require(client, Permission::Admin, ALL),
+            ReplicationOp::Rebalance { lock, .. } => self.require_balancer(client, &lock.key),
+            ReplicationOp::Command { .. } => self.require(client, Permission::Admin, ALL),
         }
     }
 
@@ -117,8 +121,9 @@ impl AclTable {
 
     fn require_group(&self, sender: RequestSender<'_>, group: &str) -> Result<()> {
         let (name, node) = (acl_name(group), sender.node_name());
-        let is_replica =
-            |table: &RouteTable| table.group(group).is_some_and(|row| row.replica(&node).is_some());
+        let is_replica = |table: &ReplicationTable| {
+            table.group(group).is_some_and(|row| row.replica(&node).is_some())
+        };
         if self.allows(sender.client, Permission::Lock, &name) && sender.with_table(is_replica) {
             return Ok(());
         }
@@ -154,14 +159,18 @@ impl AclTable {
             && self.client_permissions(client).balancer_key().is_some_and(|own| own == key)
     }
 
-    pub(super) fn check_route_query(&self, client: Option<&str>, query: &RouteQuery) -> Result<()> {
-        if *query == RouteQuery::Revision
+    pub(super) fn check_route_query(
+        &self,
+        client: Option<&str>,
+        query: &ReplicationQuery,
+    ) -> Result<()> {
+        if *query == ReplicationQuery::Revision
             || self.allows(client, Permission::Read, ROUTES_WATCH_KEY)
             || !self.groups(client, Permission::Read).is_empty()
         {
             return Ok(());
         }
-        if let RouteQuery::Scope(scope) = query {
+        if let ReplicationQuery::Scope(scope) = query {
             return Err(missing_serve(client, scope.groups.keys().next().map(String::as_str)));
         }
         self.require(client, Permission::Read, ROUTES_WATCH_KEY)
@@ -178,26 +187,28 @@ impl AclTable {
 
 /// The part of the routing table that a client without `read` on the whole table sees.
 pub(super) struct VisibleRoutes<'a> {
-    pub(super) table: &'a RouteTable,
+    pub(super) table: &'a ReplicationTable,
     pub(super) client: Option<&'a str>,
     /// The groups on which the client has `read`.
     pub(super) readable: GroupSet,
 }
 
 impl VisibleRoutes<'_> {
-    pub(super) fn filter(&self, query: &RouteQuery, result: &mut RouteQueryResult) {
-        let is_deleted_node = |row: &RouteRow| matches!(row, RouteRow::NodeDeleted(_));
+    pub(super) fn filter(&self, query: &ReplicationQuery, result: &mut ReplicationQueryResult) {
+        let is_deleted_node = |row: &TableRow| matches!(row, TableRow::NodeDeleted(_));
         match result {
             // It is no longer known who may see the name of a deleted node.
-            RouteQueryResult::Rows(page)
-                if matches!(query, RouteQuery::Changes(_))
+            ReplicationQueryResult::Rows(page)
+                if matches!(query, ReplicationQuery::Changes(_))
                     && page.rows.iter().any(is_deleted_node) =>
             {
-                *result = RouteQueryResult::Compacted;
+                *result = ReplicationQueryResult::Compacted;
             }
-            RouteQueryResult::Rows(page) => page.rows.retain_mut(|row| self.filter_row(row)),
-            RouteQueryResult::Progress(page) => page.groups.retain(|row| self.has_id(row.group)),
-            RouteQueryResult::Compacted => {}
+            ReplicationQueryResult::Rows(page) => page.rows.retain_mut(|row| self.filter_row(row)),
+            ReplicationQueryResult::Progress(page) => {
+                page.groups.retain(|row| self.has_id(row.group))
+            }
+            ReplicationQueryResult::Compacted => {}
         }
     }
 
@@ -222,10 +233,10 @@ impl VisibleRoutes<'_> {
     }
 
     /// Removes the invisible parts of a row. Returns false if nothing is left.
-    fn filter_row(&self, row: &mut RouteRow) -> bool {
+    fn filter_row(&self, row: &mut TableRow) -> bool {
         match row {
-            RouteRow::Node(node) if self.client == Some(&node.name) => true,
-            RouteRow::Node(node) => {
+            TableRow::Node(node) if self.client == Some(&node.name) => true,
+            TableRow::Node(node) => {
                 // An anonymous client must find its own row as it registered it.
                 if self.client.is_some() {
                     let is_visible = |group: Option<&str>| group.is_none_or(|g| self.has_group(g));
@@ -235,23 +246,23 @@ impl VisibleRoutes<'_> {
                 }
                 self.has_node(node)
             }
-            RouteRow::Group(group) => {
+            TableRow::Group(group) => {
                 if !self.has_group(&group.name) {
                     // The client may have a copy from when it could see the group.
-                    *row = RouteRow::GroupDeleted(group.id);
+                    *row = TableRow::GroupDeleted(group.id);
                 }
                 true
             }
-            RouteRow::Migration(row) | RouteRow::Finished(FinishedMigration { row, .. }) => {
+            TableRow::Migration(row) | TableRow::Finished(FinishedMigration { row, .. }) => {
                 self.has_id(row.group()) || self.has_id(row.target())
             }
             // These rows contain only numbers, or the name that the query gave.
-            RouteRow::Settings(_)
-            | RouteRow::Shards(..)
-            | RouteRow::NodeDeleted(_)
-            | RouteRow::GroupDeleted(_)
-            | RouteRow::MigrationDeleted(_)
-            | RouteRow::Revision(_) => true,
+            TableRow::Settings(_)
+            | TableRow::Shards(..)
+            | TableRow::NodeDeleted(_)
+            | TableRow::GroupDeleted(_)
+            | TableRow::MigrationDeleted(_)
+            | TableRow::Revision(_) => true,
         }
     }
 }

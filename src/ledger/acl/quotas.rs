@@ -12,7 +12,7 @@ use super::super::catalog::CatalogOp;
 use super::super::command::{Op, Request};
 use super::super::components::ComponentOp;
 use super::super::params::Params;
-use super::super::replication::RouteOp;
+use super::super::replication::ReplicationOp;
 use super::super::state::Ledger;
 use super::charges::Resource;
 use super::op::Caller;
@@ -108,7 +108,7 @@ impl AclTable {
     pub(crate) fn caller(&self, client: Option<&str>, op: &Op) -> Option<Caller> {
         let Op::Component(op) = op else { return None };
         // A later ACL must be able to tell an anonymous server from a member.
-        let is_join = matches!(op, ComponentOp::Routes(RouteOp::Join { .. }));
+        let is_join = matches!(op, ComponentOp::Routes(ReplicationOp::Join { .. }));
         if client.is_none() && self.allows_all() && !is_join {
             return None;
         }

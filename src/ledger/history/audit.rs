@@ -11,7 +11,7 @@ use super::super::components::{ComponentOp, ComponentOutcome};
 use super::super::gates::GateOutcome;
 use super::super::gossip::GossipOutcome;
 use super::super::outcome::Outcome;
-use super::super::replication::RouteOutcome;
+use super::super::replication::ReplicationOutcome;
 use super::super::schedules::OrchOutcome;
 use super::command_line::{acl_changes, command_event};
 use super::entry::HistoryEvent;
@@ -124,7 +124,7 @@ pub(in crate::ledger) fn has_succeeded(outcome: Outcome) -> bool {
         ),
         Outcome::Rejected(_)
         | Outcome::Component(
-            ComponentOutcome::Routes(RouteOutcome::Rejected(_))
+            ComponentOutcome::Routes(ReplicationOutcome::Rejected(_))
             | ComponentOutcome::Gates(GateOutcome::Rejected(_))
             | ComponentOutcome::Gossip(GossipOutcome::Rejected(_))
             | ComponentOutcome::Catalog(CatalogOutcome::Rejected { .. }),

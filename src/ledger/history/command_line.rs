@@ -15,7 +15,7 @@ use super::super::components::ComponentOp;
 use super::super::gates::GateOp;
 use super::super::gossip::{GossipKeyOp, GossipOp};
 use super::super::replication::{
-    GroupConfig, ReplicaChange, RouteCommand, RouteOp, format_ranges, group_lock_key,
+    GroupConfig, ReplicaChange, ReplicationCommand, ReplicationOp, format_ranges, group_lock_key,
 };
 use super::super::schedules::OrchOp;
 use super::entry::{HistoryEvent, HistoryKind};
@@ -69,10 +69,10 @@ fn component_event(op: &ComponentOp) -> Option<HistoryEvent> {
         ComponentOp::Acl(AclOp::Set(text)) if text.is_empty() => event(None, "acl remove".into()),
         ComponentOp::Acl(AclOp::Set(_)) => event(None, "acl set".into()),
         ComponentOp::Acl(AclOp::SetDefault(_)) => event(None, "acl set from acl_file".into()),
-        ComponentOp::Routes(RouteOp::Command { command, force, .. }) => {
+        ComponentOp::Routes(ReplicationOp::Command { command, force, .. }) => {
             route_event(command, *force)
         }
-        ComponentOp::Routes(RouteOp::Rebalance { command, .. }) => {
+        ComponentOp::Routes(ReplicationOp::Rebalance { command, .. }) => {
             HistoryEvent { kind: HistoryKind::Rebalance, ..route_event(command, false) }
         }
         ComponentOp::Gates(GateOp::Switchover { lease_key, to, .. }) => {
@@ -90,12 +90,12 @@ fn component_event(op: &ComponentOp) -> Option<HistoryEvent> {
             event(None, format!("catalog commit{}", remark(&steps.join("; "))))
         }
         ComponentOp::Routes(
-            RouteOp::Join { .. }
-            | RouteOp::Leave(_)
-            | RouteOp::Dropped(_)
-            | RouteOp::Report { .. }
-            | RouteOp::OpenElection { .. }
-            | RouteOp::Primary { .. },
+            ReplicationOp::Join { .. }
+            | ReplicationOp::Leave(_)
+            | ReplicationOp::Dropped(_)
+            | ReplicationOp::Report { .. }
+            | ReplicationOp::OpenElection { .. }
+            | ReplicationOp::Primary { .. },
         )
         | ComponentOp::Gates(
             GateOp::Campaign { .. }
@@ -185,12 +185,12 @@ fn settings(config: &GroupConfig) -> String {
     remark(&values.join(", "))
 }
 
-fn route_event(command: &RouteCommand, is_forced: bool) -> HistoryEvent {
+fn route_event(command: &ReplicationCommand, is_forced: bool) -> HistoryEvent {
     let on_group = |verb: &str, group: &str, arguments: &str| {
         (group_lock_key(group), format!("group {verb} {group}{arguments}"))
     };
     let (name, mut text) = match command {
-        RouteCommand::CreateGroup(spec) => {
+        ReplicationCommand::CreateGroup(spec) => {
             let arguments = [
                 option("replicas", Some(spec.replicas.join(","))),
                 option("primary", spec.primary.as_ref()),
@@ -198,45 +198,47 @@ fn route_event(command: &RouteCommand, is_forced: bool) -> HistoryEvent {
             ];
             on_group("create", &spec.name, &arguments.concat())
         }
-        RouteCommand::AlterGroup { group, config } => on_group("alter", group, &settings(config)),
-        RouteCommand::DropGroup(group) => on_group("drop", group, ""),
-        RouteCommand::ChangeReplica { group, change } => match change {
+        ReplicationCommand::AlterGroup { group, config } => {
+            on_group("alter", group, &settings(config))
+        }
+        ReplicationCommand::DropGroup(group) => on_group("drop", group, ""),
+        ReplicationCommand::ChangeReplica { group, change } => match change {
             ReplicaChange::Add(node) => on_group("add", group, &format!(" {node}")),
             ReplicaChange::Remove(node) => on_group("remove", group, &format!(" {node}")),
             ReplicaChange::Replace { old, new } => {
                 on_group("add", group, &format!(" {new} --replaces {old}"))
             }
         },
-        RouteCommand::Switchover { group, node } => {
+        ReplicationCommand::Switchover { group, node } => {
             on_group("switchover", group, &option("to", Some(node)))
         }
-        RouteCommand::Failover { group, to, .. } => {
+        ReplicationCommand::Failover { group, to, .. } => {
             on_group("failover", group, &option("to", to.as_ref()))
         }
-        RouteCommand::AcceptLoss { group, node: None } => on_group("accept-loss", group, ""),
-        RouteCommand::AcceptLoss { group, node: Some(node) } => {
+        ReplicationCommand::AcceptLoss { group, node: None } => on_group("accept-loss", group, ""),
+        ReplicationCommand::AcceptLoss { group, node: Some(node) } => {
             on_group("accept-loss", group, &format!(" {node}"))
         }
-        RouteCommand::Pause(group) => on_group("pause", group, ""),
-        RouteCommand::Resume(group) => on_group("resume", group, ""),
-        RouteCommand::Migrate { ranges, to, .. } => {
+        ReplicationCommand::Pause(group) => on_group("pause", group, ""),
+        ReplicationCommand::Resume(group) => on_group("resume", group, ""),
+        ReplicationCommand::Migrate { ranges, to, .. } => {
             (group_lock_key(to), format!("shard migrate {} {to}", format_ranges(ranges)))
         }
-        RouteCommand::Assign { ranges, to } => {
+        ReplicationCommand::Assign { ranges, to } => {
             (group_lock_key(to), format!("shard assign {} {to}", format_ranges(ranges)))
         }
-        RouteCommand::DefineShards { number, owners } => {
+        ReplicationCommand::DefineShards { number, owners } => {
             let owners =
                 owners.iter().map(|o| format!(" {}={}", o.group, format_ranges(&o.ranges)));
             (None, format!("shard define {number}{}", String::from_iter(owners)))
         }
-        RouteCommand::Abort(id) => (None, format!("shard abort {id}")),
-        RouteCommand::Balance(true) => (None, "shard balance on".to_owned()),
-        RouteCommand::Balance(false) => (None, "shard balance off".to_owned()),
-        RouteCommand::Confirm => (None, "shard confirm".to_owned()),
-        RouteCommand::Evacuate(node) => (None, format!("server evacuate {node}")),
-        RouteCommand::Restore(node) => (None, format!("server restore {node}")),
-        RouteCommand::Decommission(nodes) => {
+        ReplicationCommand::Abort(id) => (None, format!("shard abort {id}")),
+        ReplicationCommand::Balance(true) => (None, "shard balance on".to_owned()),
+        ReplicationCommand::Balance(false) => (None, "shard balance off".to_owned()),
+        ReplicationCommand::Confirm => (None, "shard confirm".to_owned()),
+        ReplicationCommand::Evacuate(node) => (None, format!("server evacuate {node}")),
+        ReplicationCommand::Restore(node) => (None, format!("server restore {node}")),
+        ReplicationCommand::Decommission(nodes) => {
             (None, format!("server decommission {}", nodes.join(" ")))
         }
     };

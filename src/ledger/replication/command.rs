@@ -1,76 +1,80 @@
 //! Dispatches the commands of operators and of the rebalancer, and the proposals of primaries.
 
-use super::op::RouteOpResult;
-use super::state::RouteChange;
+use super::op::ChangeResult;
+use super::state::TableChange;
 use super::{
-    FailureKind, GroupRow, Migration, MigrationStep, NodeState, PrimaryOp, RouteCommand,
-    RouteRejection, group_of,
+    FailureKind, GroupRow, Migration, MigrationStep, NodeState, PrimaryOp, ReplicationCommand,
+    ReplicationRejection, group_of,
 };
 use crate::base::SessionId;
 use crate::base::mutant::mutant;
 use crate::ledger::history::HistoryKind;
 use crate::ledger::issued_leases::RequiredLock;
 
-impl RouteChange<'_> {
+impl TableChange<'_> {
     /// Executes a command. If `expected` is set, the command is rejected if a row that it names has
     /// changed since that revision. For a shard migration, `has_primary` is true if the target
     /// group has a primary. `next_id` allocates a migration ID.
     pub(super) fn execute(
         &mut self,
-        command: &RouteCommand,
+        command: &ReplicationCommand,
         expected: Option<u64>,
         has_primary: bool,
         next_id: &dyn Fn() -> u64,
-    ) -> RouteOpResult {
+    ) -> ChangeResult {
         if let Some(expected) = expected
             && let Some(rev) = self.latest_revision(command).filter(|rev| *rev > expected)
         {
-            return Err(RouteRejection::Changed { rev });
+            return Err(ReplicationRejection::Changed { rev });
         }
-        if let RouteCommand::Switchover { group, node }
-        | RouteCommand::AcceptLoss { group, node: Some(node) }
-        | RouteCommand::Failover { group, to: Some(node), .. } = command
+        if let ReplicationCommand::Switchover { group, node }
+        | ReplicationCommand::AcceptLoss { group, node: Some(node) }
+        | ReplicationCommand::Failover { group, to: Some(node), .. } = command
             && self.table().group(group).is_some_and(|row| self.table().is_forbidden(row, node))
         {
-            return Err(RouteRejection::NotPermitted);
+            return Err(ReplicationRejection::NotPermitted);
         }
         match command {
-            RouteCommand::DefineShards { number, owners } => self.define_shards(*number, owners),
-            RouteCommand::CreateGroup(group) => self.create_group(group),
-            RouteCommand::AlterGroup { group, config } => self.alter_group(group, config),
-            RouteCommand::DropGroup(group) => self.drop_group(group),
-            RouteCommand::Migrate { ranges, to, max_pause } => {
+            ReplicationCommand::DefineShards { number, owners } => {
+                self.define_shards(*number, owners)
+            }
+            ReplicationCommand::CreateGroup(group) => self.create_group(group),
+            ReplicationCommand::AlterGroup { group, config } => self.alter_group(group, config),
+            ReplicationCommand::DropGroup(group) => self.drop_group(group),
+            ReplicationCommand::Migrate { ranges, to, max_pause } => {
                 self.migrate_shards(ranges, to, *max_pause, has_primary, next_id)
             }
-            RouteCommand::ChangeReplica { group, change } => {
+            ReplicationCommand::ChangeReplica { group, change } => {
                 self.change_replica(group, change, next_id)
             }
-            RouteCommand::Switchover { group, node } => {
+            ReplicationCommand::Switchover { group, node } => {
                 self.request_switchover(self.find_group(group)?, node)
             }
-            RouteCommand::Evacuate(node) => self.set_state(node, NodeState::Evacuating),
-            RouteCommand::Restore(node) => self.set_state(node, NodeState::Active),
-            RouteCommand::Decommission(nodes) => self.decommission(nodes),
-            RouteCommand::Abort(id) => self.abort(*id),
-            RouteCommand::AcceptLoss { group, node } => self.accept_loss(group, node.as_deref()),
-            RouteCommand::Failover { group, to, epoch } => {
+            ReplicationCommand::Evacuate(node) => self.set_state(node, NodeState::Evacuating),
+            ReplicationCommand::Restore(node) => self.set_state(node, NodeState::Active),
+            ReplicationCommand::Decommission(nodes) => self.decommission(nodes),
+            ReplicationCommand::Abort(id) => self.abort(*id),
+            ReplicationCommand::AcceptLoss { group, node } => {
+                self.accept_loss(group, node.as_deref())
+            }
+            ReplicationCommand::Failover { group, to, epoch } => {
                 self.fail_over(group, to.as_ref(), *epoch)
             }
-            RouteCommand::Pause(group) => self.set_paused(group, true),
-            RouteCommand::Resume(group) => self.set_paused(group, false),
-            RouteCommand::Balance(on) => {
+            ReplicationCommand::Pause(group) => self.set_paused(group, true),
+            ReplicationCommand::Resume(group) => self.set_paused(group, false),
+            ReplicationCommand::Balance(on) => {
                 if self.table().settings.balance != *on {
                     self.settings().balance = *on;
                 }
                 Ok(self.done())
             }
-            RouteCommand::Assign { .. } | RouteCommand::Confirm
+            ReplicationCommand::Assign { .. } | ReplicationCommand::Confirm
                 if !self.table().settings.frozen =>
             {
-                Err(RouteRejection::NotFrozen)
+                Err(ReplicationRejection::NotFrozen)
             }
-            RouteCommand::Assign { ranges, to } => self.assign(ranges, to),
-            RouteCommand::Confirm => {
+            ReplicationCommand::Assign { ranges, to } => self.assign(ranges, to),
+            ReplicationCommand::Confirm => {
                 self.unfreeze();
                 // The replicas may have reported already. Timers spread the elections over several
                 // entries.
@@ -82,34 +86,38 @@ impl RouteChange<'_> {
     }
 
     /// Returns the highest revision of the rows that a command names; `None` if it names none.
-    fn latest_revision(&self, command: &RouteCommand) -> Option<u64> {
+    fn latest_revision(&self, command: &ReplicationCommand) -> Option<u64> {
         let table = self.table();
         let group = |name: &str| table.group(name).map(|group| group.rev);
         let node = |name: &str| table.nodes.get(name).map(|node| node.rev);
         match command {
-            RouteCommand::Migrate { ranges, to, .. } => {
+            ReplicationCommand::Migrate { ranges, to, .. } => {
                 let owner = ranges.first().and_then(|range| table.owner(range.first));
                 let from = owner.and_then(|owner| table.groups.get(&owner)).map(|group| group.rev);
                 from.max(group(to))
             }
-            RouteCommand::ChangeReplica { group: name, change } => {
+            ReplicationCommand::ChangeReplica { group: name, change } => {
                 group(name).max(change.added().and_then(node)).max(change.removed().and_then(node))
             }
-            RouteCommand::Switchover { group: name, node: new } => group(name).max(node(new)),
-            RouteCommand::AcceptLoss { group: name, node: new }
-            | RouteCommand::Failover { group: name, to: new, .. } => {
+            ReplicationCommand::Switchover { group: name, node: new } => group(name).max(node(new)),
+            ReplicationCommand::AcceptLoss { group: name, node: new }
+            | ReplicationCommand::Failover { group: name, to: new, .. } => {
                 group(name).max(new.as_deref().and_then(node))
             }
-            RouteCommand::Pause(name) | RouteCommand::Resume(name) => group(name),
-            RouteCommand::DropGroup(name) | RouteCommand::Assign { to: name, .. } => group(name),
-            RouteCommand::AlterGroup { group: name, .. } => group(name),
-            RouteCommand::Evacuate(name) | RouteCommand::Restore(name) => node(name),
-            RouteCommand::Decommission(names) => names.iter().filter_map(|name| node(name)).max(),
-            RouteCommand::Abort(id) => table.migrations.get(id).map(|row| row.rev),
-            RouteCommand::DefineShards { .. }
-            | RouteCommand::CreateGroup(_)
-            | RouteCommand::Balance(_)
-            | RouteCommand::Confirm => None,
+            ReplicationCommand::Pause(name) | ReplicationCommand::Resume(name) => group(name),
+            ReplicationCommand::DropGroup(name) | ReplicationCommand::Assign { to: name, .. } => {
+                group(name)
+            }
+            ReplicationCommand::AlterGroup { group: name, .. } => group(name),
+            ReplicationCommand::Evacuate(name) | ReplicationCommand::Restore(name) => node(name),
+            ReplicationCommand::Decommission(names) => {
+                names.iter().filter_map(|name| node(name)).max()
+            }
+            ReplicationCommand::Abort(id) => table.migrations.get(id).map(|row| row.rev),
+            ReplicationCommand::DefineShards { .. }
+            | ReplicationCommand::CreateGroup(_)
+            | ReplicationCommand::Balance(_)
+            | ReplicationCommand::Confirm => None,
         }
     }
 
@@ -117,10 +125,10 @@ impl RouteChange<'_> {
     pub(super) fn apply_primary_op(
         &mut self,
         lock: &RequiredLock,
-        lock_check: Result<(), RouteRejection>,
+        lock_check: Result<(), ReplicationRejection>,
         session: SessionId,
         step: &PrimaryOp,
-    ) -> RouteOpResult {
+    ) -> ChangeResult {
         let mut group = self.find_group(group_of(&lock.key).unwrap_or_default())?;
         // An election ends the epoch before it depends on the row, so the primary needs no lease.
         if !group.is_primary_session(session, lock.token) && !mutant!("stale-primary-accepted") {
@@ -132,7 +140,7 @@ impl RouteChange<'_> {
             }
             // The lock's holder is the primary only from its promotion until its handover or
             // deposal.
-            _ if group.incumbent().is_none() => Err(RouteRejection::Stale),
+            _ if group.incumbent().is_none() => Err(ReplicationRejection::Stale),
             // If the group's row has changed, a replica may have restarted or been excluded after
             // the primary saw it catch up.
             PrimaryOp::Admit { rev, .. }
@@ -141,7 +149,7 @@ impl RouteChange<'_> {
             | PrimaryOp::SetPromisers { rev, .. }
                 if group.rev != *rev && !mutant!("stale-admission-accepted") =>
             {
-                Err(RouteRejection::Changed { rev: group.rev })
+                Err(ReplicationRejection::Changed { rev: group.rev })
             }
             PrimaryOp::Migrate { id, step } => {
                 self.advance_migration(*id, step, &group, lock.token)
@@ -152,7 +160,7 @@ impl RouteChange<'_> {
                     row.step,
                     MigrationStep::Copy | MigrationStep::Fence | MigrationStep::CatchUp
                 ) {
-                    return Err(RouteRejection::PastCutover);
+                    return Err(ReplicationRejection::PastCutover);
                 }
                 self.roll_back(
                     Migration { note: Some(note.clone()), primary_epoch: Some(lock.token), ..row },

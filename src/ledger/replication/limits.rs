@@ -9,7 +9,7 @@ use super::{
     BALANCER_KEY, CALLBACK_ERRORS_MAX, COMMAND_NODES_MAX, DECLARED_RANGES_MAX, GROUP_NAME_MAX,
     GroupSpec, HostSpec, MigrationOp, NODE_LABELS_MAX, NODE_TEXT_MAX, NOTE_MAX, NodeSpec,
     PrimaryOp, RANGES_MAX, REPLICA_HOSTS_MAX, REPLICAS_MAX, REPORTS_MAX, ReplicaChange,
-    ReplicationMode, RouteCommand, RouteOp, SHARDS_MAX, ShardOwner, ShardRange,
+    ReplicationCommand, ReplicationMode, ReplicationOp, SHARDS_MAX, ShardOwner, ShardRange,
 };
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Error, NodeId, Result};
@@ -17,21 +17,21 @@ use crate::base::{Error, NodeId, Result};
 /// Upper limit of a migration's `max_pause`, which later attempts multiply.
 const PAUSE_MAX: Duration = Duration::from_millis(u32::MAX as u64);
 
-pub(super) fn check_op(op: &RouteOp) -> Result<()> {
+pub(super) fn check_op(op: &ReplicationOp) -> Result<()> {
     match op {
-        RouteOp::Join { spec, .. } => spec.check(),
-        RouteOp::Dropped(group) => check_bytes("group", group, GROUP_NAME_MAX),
-        RouteOp::Report { reports, .. } => check_count("reports", reports.len(), REPORTS_MAX),
-        RouteOp::Leave(_) | RouteOp::OpenElection { .. } => Ok(()),
-        RouteOp::Command { command, .. } => check_command(command),
-        RouteOp::Primary { step, .. } => check_primary_op(step),
-        RouteOp::Rebalance { lock, command, .. } => {
+        ReplicationOp::Join { spec, .. } => spec.check(),
+        ReplicationOp::Dropped(group) => check_bytes("group", group, GROUP_NAME_MAX),
+        ReplicationOp::Report { reports, .. } => check_count("reports", reports.len(), REPORTS_MAX),
+        ReplicationOp::Leave(_) | ReplicationOp::OpenElection { .. } => Ok(()),
+        ReplicationOp::Command { command, .. } => check_command(command),
+        ReplicationOp::Primary { step, .. } => check_primary_op(step),
+        ReplicationOp::Rebalance { lock, command, .. } => {
             let is_allowed = matches!(
                 command,
-                RouteCommand::Migrate { .. }
-                    | RouteCommand::ChangeReplica { .. }
-                    | RouteCommand::Switchover { .. }
-                    | RouteCommand::Abort(_)
+                ReplicationCommand::Migrate { .. }
+                    | ReplicationCommand::ChangeReplica { .. }
+                    | ReplicationCommand::Switchover { .. }
+                    | ReplicationCommand::Abort(_)
             );
             if !is_allowed || !lock.key.as_bytes().starts_with(BALANCER_KEY) {
                 return Err(Error::invalid(
@@ -168,14 +168,14 @@ fn check_group_spec(spec: &GroupSpec) -> Result<()> {
     spec.config.check()
 }
 
-fn check_command(command: &RouteCommand) -> Result<()> {
+fn check_command(command: &ReplicationCommand) -> Result<()> {
     match command {
-        RouteCommand::CreateGroup(spec) => check_group_spec(spec),
-        RouteCommand::AlterGroup { group, config } => {
+        ReplicationCommand::CreateGroup(spec) => check_group_spec(spec),
+        ReplicationCommand::AlterGroup { group, config } => {
             check_group_name(group)?;
             config.check_alterable()
         }
-        RouteCommand::Migrate { ranges, to, max_pause } => {
+        ReplicationCommand::Migrate { ranges, to, max_pause } => {
             if max_pause.is_some_and(|pause| pause < Duration::from_millis(1) || pause > PAUSE_MAX)
             {
                 let cause = format!("must be between 1 and {} ms", PAUSE_MAX.as_millis());
@@ -183,8 +183,8 @@ fn check_command(command: &RouteCommand) -> Result<()> {
             }
             check_transfer(ranges, to)
         }
-        RouteCommand::Assign { ranges, to } => check_transfer(ranges, to),
-        RouteCommand::ChangeReplica { group, change } => {
+        ReplicationCommand::Assign { ranges, to } => check_transfer(ranges, to),
+        ReplicationCommand::ChangeReplica { group, change } => {
             check_group_name(group)?;
             match change {
                 ReplicaChange::Add(node) | ReplicaChange::Remove(node) => check_name("node", node),
@@ -194,22 +194,26 @@ fn check_command(command: &RouteCommand) -> Result<()> {
                 }
             }
         }
-        RouteCommand::Switchover { group, node } => {
+        ReplicationCommand::Switchover { group, node } => {
             check_group_name(group)?;
             check_name("node", node)
         }
-        RouteCommand::AcceptLoss { group, node }
-        | RouteCommand::Failover { group, to: node, .. } => {
+        ReplicationCommand::AcceptLoss { group, node }
+        | ReplicationCommand::Failover { group, to: node, .. } => {
             check_group_name(group)?;
             node.iter().try_for_each(|node| check_name("node", node))
         }
-        RouteCommand::DropGroup(group)
-        | RouteCommand::Pause(group)
-        | RouteCommand::Resume(group) => check_group_name(group),
-        RouteCommand::Evacuate(node) | RouteCommand::Restore(node) => check_name("node", node),
-        RouteCommand::Decommission(nodes) => check_names("nodes", nodes, COMMAND_NODES_MAX),
-        RouteCommand::DefineShards { number, owners } => check_definition(*number, owners),
-        RouteCommand::Abort(_) | RouteCommand::Balance(_) | RouteCommand::Confirm => Ok(()),
+        ReplicationCommand::DropGroup(group)
+        | ReplicationCommand::Pause(group)
+        | ReplicationCommand::Resume(group) => check_group_name(group),
+        ReplicationCommand::Evacuate(node) | ReplicationCommand::Restore(node) => {
+            check_name("node", node)
+        }
+        ReplicationCommand::Decommission(nodes) => check_names("nodes", nodes, COMMAND_NODES_MAX),
+        ReplicationCommand::DefineShards { number, owners } => check_definition(*number, owners),
+        ReplicationCommand::Abort(_)
+        | ReplicationCommand::Balance(_)
+        | ReplicationCommand::Confirm => Ok(()),
     }
 }
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::op::RouteOpResult;
-use super::state::RouteChange;
+use super::op::ChangeResult;
+use super::state::TableChange;
 use super::{
-    GroupId, GroupPhase, GroupReplica, GroupRow, MIGRATIONS_MAX, RouteOutcome, RouteRejection,
-    ShardRange,
+    GroupId, GroupPhase, GroupReplica, GroupRow, MIGRATIONS_MAX, ReplicationOutcome,
+    ReplicationRejection, ShardRange,
 };
 use crate::base::tagged::{Decode, Encode};
 use crate::base::{LedgerTime, Token};
@@ -269,18 +269,18 @@ pub struct FinishedMigration {
     pub ended_at: LedgerTime,
 }
 
-impl RouteChange<'_> {
+impl TableChange<'_> {
     pub(super) fn start_migration(
         &mut self,
         kind: MigrationKind,
         step: MigrationStep,
         id: u64,
         max_pause: Option<Duration>,
-    ) -> RouteOpResult {
+    ) -> ChangeResult {
         if matches!(kind, MigrationKind::Shards { .. })
             && self.table().migrations.len() >= MIGRATIONS_MAX
         {
-            return Err(RouteRejection::Full);
+            return Err(ReplicationRejection::Full);
         }
         let now = self.now;
         self.put_migration(Migration {
@@ -300,19 +300,19 @@ impl RouteChange<'_> {
             note: None,
             rev: self.rev,
         });
-        Ok(RouteOutcome::Migrating { id })
+        Ok(ReplicationOutcome::Migrating { id })
     }
 
-    pub(super) fn abort(&mut self, id: u64) -> RouteOpResult {
+    pub(super) fn abort(&mut self, id: u64) -> ChangeResult {
         let Some(row) = self.table().migrations.get(&id).cloned() else {
             return match self.table().finished_migration(id).map(|finished| finished.end) {
                 Some(MigrationOutcome::Aborted(_)) => Ok(self.done()),
-                Some(MigrationOutcome::Done) => Err(RouteRejection::PastCutover),
-                None => Err(RouteRejection::Stale),
+                Some(MigrationOutcome::Done) => Err(ReplicationRejection::PastCutover),
+                None => Err(ReplicationRejection::Stale),
             };
         };
         match row.step {
-            MigrationStep::Cleanup => Err(RouteRejection::PastCutover),
+            MigrationStep::Cleanup => Err(ReplicationRejection::PastCutover),
             MigrationStep::Rollback => Ok(self.done()),
             MigrationStep::Replace => {
                 if matches!(row.replica_change(), Some(ReplicaChange::Remove(_))) {
@@ -326,7 +326,7 @@ impl RouteChange<'_> {
                 Ok(self.done())
             }
             MigrationStep::CatchUp if self.is_new_replica_elected(&row) => {
-                Err(RouteRejection::IsPrimary)
+                Err(ReplicationRejection::IsPrimary)
             }
             MigrationStep::Copy | MigrationStep::Fence | MigrationStep::CatchUp => {
                 if let Some(node) = row.replica_change().and_then(ReplicaChange::added)
@@ -380,8 +380,8 @@ impl RouteChange<'_> {
         &self,
         id: u64,
         group: &GroupRow,
-    ) -> Result<Migration, RouteRejection> {
+    ) -> Result<Migration, ReplicationRejection> {
         let row = self.table().migrations.get(&id).filter(|row| row.group() == group.id);
-        row.cloned().ok_or(RouteRejection::Stale)
+        row.cloned().ok_or(ReplicationRejection::Stale)
     }
 }

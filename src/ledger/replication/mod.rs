@@ -65,15 +65,16 @@ pub use migration::{
     ReplicaChange,
 };
 pub use op::{
-    GroupSpec, MigrationOp, PositionReport, PrimaryOp, ProgressPage, RouteCommand, RouteOp,
-    RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection,
+    GroupSpec, MigrationOp, PositionReport, PrimaryOp, ProgressPage, ReplicationCommand,
+    ReplicationOp, ReplicationOutcome, ReplicationQuery, ReplicationQueryResult,
+    ReplicationRejection, TablePage,
 };
 pub use permissions::{ClientKind, GroupSet, ServerPermissions};
-pub use row::{PageCursor, RouteRow, RouteSettings};
-pub use scope::RouteScope;
+pub use row::{PageCursor, TableRow, TableSettings};
+pub use scope::TableScope;
 pub use shard::range::{ShardOwner, ShardRange, format_ranges, parse_ranges};
 pub use state::{Routes, RoutesImage};
-pub use table::RouteTable;
+pub use table::ReplicationTable;
 
 use crate::base::Key;
 use crate::base::ids::NODE_ID_MAX;
@@ -144,7 +145,7 @@ pub fn group_lock_key(group: &str) -> Option<Key> {
     Key::new(&[GROUP_LOCK_PREFIX, group.as_bytes()].concat()).ok()
 }
 
-/// Returns the watch key that fires when the [`RouteScope`] of a node's replica hosts changes.
+/// Returns the watch key that fires when the [`TableScope`] of a node's replica hosts changes.
 pub fn scope_watch_key(node: &str) -> Vec<u8> {
     [ROUTES_WATCH_KEY, b"/", node.as_bytes()].concat()
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::super::issued_leases::RequiredLock;
 use super::{
     AbortReason, GroupConfig, GroupId, GroupProgress, LeaseLapse, LogPosition, NodeSpec,
-    PageCursor, ReplicaChange, ReplicaId, ReplicaPosition, ReplicationMode, RouteRow, RouteScope,
-    SettingsConflict, ShardOwner, ShardRange,
+    PageCursor, ReplicaChange, ReplicaId, ReplicaPosition, ReplicationMode, SettingsConflict,
+    ShardOwner, ShardRange, TableRow, TableScope,
 };
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{LedgerTime, Token};
@@ -73,7 +73,7 @@ impl PositionReport {
 
 /// An operation on the routing table.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum RouteOp {
+pub enum ReplicationOp {
     /// Registers the calling session's node, or updates its row.
     #[n(0)]
     Join {
@@ -129,7 +129,7 @@ pub enum RouteOp {
     Command {
         /// The command.
         #[n(0)]
-        command: RouteCommand,
+        command: ReplicationCommand,
         /// The table revision on which the command is based; `None` skips the check. The command is
         /// rejected if a row that it names has changed since that revision.
         #[n(1)]
@@ -159,8 +159,8 @@ pub enum RouteOp {
         lock: RequiredLock,
         /// The command.
         #[n(1)]
-        command: RouteCommand,
-        /// Revision on which the command is based, as in [`RouteOp::Command`].
+        command: ReplicationCommand,
+        /// Revision on which the command is based, as in [`ReplicationOp::Command`].
         #[n(2)]
         expected: u64,
     },
@@ -196,7 +196,7 @@ impl GroupSpec {
 
 /// A command that changes groups, shards or nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum RouteCommand {
+pub enum ReplicationCommand {
     /// Declares the shards and their owners, once.
     #[n(0)]
     DefineShards {
@@ -514,7 +514,7 @@ pub enum MigrationOp {
 
 /// Reason for rejecting an operation. A rejected operation changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum RouteRejection {
+pub enum ReplicationRejection {
     /// A row has changed since the revision on which the command is based.
     #[n(0)]
     Changed {
@@ -667,7 +667,7 @@ pub enum RouteRejection {
 
 /// Result of an operation on the routing table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum RouteOutcome {
+pub enum ReplicationOutcome {
     /// The operation is complete.
     #[n(0)]
     Done {
@@ -684,14 +684,14 @@ pub enum RouteOutcome {
     },
     /// The operation was rejected and changed nothing.
     #[n(2)]
-    Rejected(#[n(0)] RouteRejection),
+    Rejected(#[n(0)] ReplicationRejection),
 }
 
-pub(super) type RouteOpResult = Result<RouteOutcome, RouteRejection>;
+pub(super) type ChangeResult = Result<ReplicationOutcome, ReplicationRejection>;
 
 /// A query of the routing table.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum RouteQuery {
+pub enum ReplicationQuery {
     /// One page of rows, in a fixed order, starting after the cursor; `None` for the first page.
     #[n(0)]
     Page(#[cbor(n(0), decode_with = "tagged::optional")] Option<PageCursor>),
@@ -707,7 +707,7 @@ pub enum RouteQuery {
     Progress(#[n(0)] Vec<GroupId>),
     /// The changed rows that a node's replica hosts need.
     #[n(4)]
-    Scope(#[n(0)] RouteScope),
+    Scope(#[n(0)] TableScope),
 }
 
 /// The reported positions of some groups.
@@ -733,7 +733,7 @@ impl ProgressPage {
 
 /// A set of rows read from the routing table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct RoutePage {
+pub struct TablePage {
     /// Table revision at which the rows were read.
     #[n(0)]
     pub rev: u64,
@@ -742,18 +742,18 @@ pub struct RoutePage {
     pub clock: LedgerTime,
     /// The rows.
     #[n(2)]
-    pub rows: Vec<RouteRow>,
+    pub rows: Vec<TableRow>,
     /// Cursor for the next page; `None` on the last page.
     #[cbor(n(3), decode_with = "tagged::optional")]
     pub next: Option<PageCursor>,
 }
 
-/// Result of a [`RouteQuery`].
+/// Result of a [`ReplicationQuery`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum RouteQueryResult {
+pub enum ReplicationQueryResult {
     /// One page, or all requested changes.
     #[n(0)]
-    Rows(#[n(0)] RoutePage),
+    Rows(#[n(0)] TablePage),
     /// The changes are too old or too large to return. The caller must read the whole table.
     #[n(1)]
     Compacted,

@@ -10,10 +10,10 @@
 
 use std::collections::BTreeSet;
 
-use super::state::RouteChange;
+use super::state::TableChange;
 use super::{
-    BALANCER_KEY, GroupId, GroupReplica, GroupRow, NodeRow, RouteCommand, RouteRejection,
-    RouteTable,
+    BALANCER_KEY, GroupId, GroupReplica, GroupRow, NodeRow, ReplicationCommand,
+    ReplicationRejection, ReplicationTable,
 };
 use crate::base::tagged::{Decode, Encode};
 use crate::ledger::AclTable;
@@ -114,7 +114,7 @@ impl NodeRow {
     }
 }
 
-impl RouteTable {
+impl ReplicationTable {
     /// Returns whether a running server could be the rebalancer of `group`.
     pub(crate) fn has_balancer(&self, group: &str) -> bool {
         self.nodes.values().any(|node| node.session.is_some() && node.may_receive(group))
@@ -165,11 +165,11 @@ impl RouteTable {
     pub(super) fn check_rebalance(
         &self,
         groups: &GroupSet,
-        command: &RouteCommand,
-    ) -> Result<(), RouteRejection> {
+        command: &ReplicationCommand,
+    ) -> Result<(), ReplicationRejection> {
         let is_permitted = match command {
-            RouteCommand::Migrate { ranges, to, .. } => {
-                let to = self.group(to).ok_or(RouteRejection::NoGroup)?;
+            ReplicationCommand::Migrate { ranges, to, .. } => {
+                let to = self.group(to).ok_or(ReplicationRejection::NoGroup)?;
                 self.parts(ranges).all(|(_, owner)| {
                     let from = owner.and_then(|id| self.groups.get(&id));
                     from.is_some_and(|from| {
@@ -177,17 +177,17 @@ impl RouteTable {
                     })
                 })
             }
-            RouteCommand::ChangeReplica { group, change } => {
+            ReplicationCommand::ChangeReplica { group, change } => {
                 let added = change.added().and_then(|node| self.nodes.get(node));
                 groups.contains(group) && added.is_none_or(|node| node.may_receive(group))
             }
-            RouteCommand::Switchover { group, .. } => groups.contains(group),
-            RouteCommand::Abort(id) => self.migrations.get(id).is_none_or(|row| {
+            ReplicationCommand::Switchover { group, .. } => groups.contains(group),
+            ReplicationCommand::Abort(id) => self.migrations.get(id).is_none_or(|row| {
                 [row.group(), row.target()].iter().all(|id| groups.contains(self.group_name(*id)))
             }),
             _ => false,
         };
-        if is_permitted { Ok(()) } else { Err(RouteRejection::NotPermitted) }
+        if is_permitted { Ok(()) } else { Err(ReplicationRejection::NotPermitted) }
     }
 }
 
@@ -195,7 +195,7 @@ fn allows_migration(groups: &GroupSet, from: &GroupRow, to: &GroupRow) -> bool {
     groups.contains(&to.name) && groups.contains(&from.name)
 }
 
-impl RouteChange<'_> {
+impl TableChange<'_> {
     /// Records the servers' permissions under a new ACL.
     pub(super) fn update_permissions(&mut self, acl: &AclTable) {
         let mut affected: BTreeSet<GroupId> = BTreeSet::new();

@@ -5,7 +5,7 @@ use crate::base::tagged::{Decode, Encode};
 
 /// Table-wide settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct RouteSettings {
+pub struct TableSettings {
     /// Number of shards; 0 until defined.
     #[n(0)]
     pub shards: u32,
@@ -24,10 +24,10 @@ pub struct RouteSettings {
 /// A row, or a tombstone for a deleted row.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[expect(clippy::large_enum_variant, reason = "rows exist only in pages of a bounded size")]
-pub enum RouteRow {
+pub enum TableRow {
     /// The settings.
     #[n(0)]
-    Settings(#[n(0)] RouteSettings),
+    Settings(#[n(0)] TableSettings),
     /// A node.
     #[n(1)]
     Node(#[n(0)] NodeRow),

@@ -1,16 +1,16 @@
-//! [`RouteScope`]: the part of the routing table that a node's replica hosts need.
+//! [`TableScope`]: the part of the routing table that a node's replica hosts need.
 //!
 //! Such a node reads and watches only its own groups and their servers, so that its cost does not
 //! depend on the size of the fleet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{GroupId, NodeRow, REPLICA_HOSTS_MAX, RouteRow, RouteSettings, RouteTable};
+use super::{GroupId, NodeRow, REPLICA_HOSTS_MAX, ReplicationTable, TableRow, TableSettings};
 use crate::base::tagged::{Decode, Encode};
 
 /// A node's groups, and what it already knows about them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct RouteScope {
+pub struct TableScope {
     /// Name of the node.
     #[n(0)]
     pub node: String,
@@ -22,40 +22,40 @@ pub struct RouteScope {
     pub since: u64,
 }
 
-impl RouteScope {
+impl TableScope {
     /// Returns a row without the hosts that do not concern the reader.
-    fn restrict(&self, node: &NodeRow) -> RouteRow {
+    fn restrict(&self, node: &NodeRow) -> TableRow {
         let mut node = node.clone();
         if node.name != self.node {
             node.spec.hosts.retain(|host| {
                 host.group.as_ref().is_none_or(|group| self.groups.contains_key(group))
             });
         }
-        RouteRow::Node(node)
+        TableRow::Node(node)
     }
 }
 
-impl RouteTable {
+impl ReplicationTable {
     /// Returns the rows in a scope that the reader lacks, and all of the scope's migrations.
-    pub(super) fn rows_in(&self, scope: &RouteScope) -> Vec<RouteRow> {
-        let settings = RouteSettings { frozen: self.settings.frozen, ..RouteSettings::default() };
-        let mut rows = vec![RouteRow::Settings(settings)];
+    pub(super) fn rows_in(&self, scope: &TableScope) -> Vec<TableRow> {
+        let settings = TableSettings { frozen: self.settings.frozen, ..TableSettings::default() };
+        let mut rows = vec![TableRow::Settings(settings)];
         let mut nodes = BTreeMap::new();
         match self.nodes.get(&scope.node) {
             Some(node) if node.changed_rev > scope.since => _ = nodes.insert(&node.name, node),
             Some(_) => {}
-            None => rows.push(RouteRow::NodeDeleted(scope.node.clone())),
+            None => rows.push(TableRow::NodeDeleted(scope.node.clone())),
         }
         let mut ids = BTreeSet::new();
         for (name, known) in scope.groups.iter().take(REPLICA_HOSTS_MAX) {
             rows.extend(
-                known.filter(|id| !self.groups.contains_key(id)).map(RouteRow::GroupDeleted),
+                known.filter(|id| !self.groups.contains_key(id)).map(TableRow::GroupDeleted),
             );
             let Some(group) = self.group(name) else { continue };
             ids.insert(group.id);
             let has_changed = *known != Some(group.id) || group.changed_rev > scope.since;
             if has_changed {
-                rows.push(RouteRow::Group(group.clone()));
+                rows.push(TableRow::Group(group.clone()));
             }
             // A changed group may have a server that the reader does not know.
             for node in self.nodes_of(group) {
@@ -67,22 +67,22 @@ impl RouteTable {
         }
         rows.extend(nodes.into_values().map(|node| scope.restrict(node)));
         let migrations = self.migrations.values().filter(|row| ids.contains(&row.group()));
-        rows.extend(migrations.cloned().map(RouteRow::Migration));
+        rows.extend(migrations.cloned().map(TableRow::Migration));
         rows
     }
 
     /// Applies the answer to a scope, and discards the rows outside it.
-    pub fn put_scope(&mut self, scope: &RouteScope, rows: Vec<RouteRow>) {
+    pub fn put_scope(&mut self, scope: &TableScope, rows: Vec<TableRow>) {
         self.migrations.clear();
         rows.into_iter().for_each(|row| self.put(row));
         let groups = self.groups.values().filter(|group| !scope.groups.contains_key(&group.name));
         for id in Vec::from_iter(groups.map(|group| group.id)) {
-            self.put(RouteRow::GroupDeleted(id));
+            self.put(TableRow::GroupDeleted(id));
         }
         let nodes =
             self.nodes.keys().filter(|node| **node != scope.node && self.replica_count(node) == 0);
         for node in Vec::from_iter(nodes.cloned()) {
-            self.put(RouteRow::NodeDeleted(node));
+            self.put(TableRow::NodeDeleted(node));
         }
     }
 }

@@ -17,8 +17,9 @@ use super::{
     ClientKind, FinishedMigration, GroupId, GroupPhase, GroupProgress, GroupRow, GroupSet,
     Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow, PageCursor,
     ProcessIdentity, ProgressPage, PromiseUse, REPORTS_MAX, ROUTES_WATCH_KEY, ReplicaId,
-    RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection,
-    RouteRow, RouteSettings, RouteTable, ShardRange, group_lock_key, group_of, limits,
+    ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationQuery,
+    ReplicationQueryResult, ReplicationRejection, ReplicationTable, ShardRange, TablePage,
+    TableRow, TableSettings, group_lock_key, group_of, limits,
 };
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
@@ -30,11 +31,11 @@ const CHANGE_LOG_MAX: usize = 4_096;
 /// Target size of a page, in bytes. The last row may take the page past this size, but the page
 /// still fits within a client's message size limit.
 const PAGE_BYTES: usize = 256 << 10;
-/// Maximum size of a response to `RouteQuery::Changes`, in bytes.
+/// Maximum size of a response to `ReplicationQuery::Changes`, in bytes.
 const CHANGES_BYTES: usize = 512 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum RouteKey {
+enum RowKey {
     Settings,
     Node(String),
     Group(GroupId),
@@ -46,13 +47,13 @@ enum RouteKey {
 /// The routing table, a log of its recent changes, and the replicas' positions.
 #[derive(Debug, Default)]
 pub struct Routes {
-    pub(super) table: RouteTable,
+    pub(super) table: ReplicationTable,
     /// Reported positions, by group ID.
     pub(super) progress: BTreeMap<GroupId, GroupProgress>,
     /// Index of [`GroupProgress::timer`], as (ledger time, group ID).
     timers: BTreeSet<(LedgerTime, GroupId)>,
     /// Change log for incremental reads: the revision and key of each changed row, oldest first.
-    changes: VecDeque<(u64, RouteKey)>,
+    changes: VecDeque<(u64, RowKey)>,
     /// `changes` contains every change after this revision.
     compacted_rev: u64,
 }
@@ -62,7 +63,7 @@ pub struct Routes {
 pub enum RoutesImage {
     /// Rows of the table.
     #[n(0)]
-    Rows(#[n(0)] Vec<RouteRow>),
+    Rows(#[n(0)] Vec<TableRow>),
     /// Reported positions.
     #[n(1)]
     Progress(#[n(0)] Vec<GroupProgress>),
@@ -70,17 +71,17 @@ pub enum RoutesImage {
 
 /// The effects of an operation on other parts of the ledger.
 #[derive(Default)]
-pub(super) struct RouteEffects {
+pub(super) struct TableEffects {
     /// Group locks that the ledger may now be able to grant to a waiting replica.
     group_locks: BTreeSet<Key>,
     /// Group locks whose holder must give them up.
     pub(super) revoked_locks: Vec<Key>,
     pub(super) events: Vec<HistoryEvent>,
-    /// The nodes whose [`super::RouteScope`] has changed.
+    /// The nodes whose [`super::TableScope`] has changed.
     changed_scopes: BTreeSet<String>,
 }
 
-impl RouteEffects {
+impl TableEffects {
     fn apply(self, cx: &mut ComponentContext<'_>) {
         cx.lock_effects.extend(self.revoked_locks.into_iter().map(LockEffect::Revoke));
         cx.lock_effects.extend(self.group_locks.into_iter().map(LockEffect::Recheck));
@@ -90,7 +91,7 @@ impl RouteEffects {
 }
 
 /// Context of one operation on the table. Tracks the rows that the operation changes.
-pub(super) struct RouteChange<'a> {
+pub(super) struct TableChange<'a> {
     pub(super) routes: &'a mut Routes,
     pub(super) now: LedgerTime,
     /// The table's new revision if the operation changes anything.
@@ -102,11 +103,11 @@ pub(super) struct RouteChange<'a> {
     changed: bool,
     /// The groups whose row or reports may have changed.
     touched: BTreeSet<GroupId>,
-    pub(super) effects: RouteEffects,
+    pub(super) effects: TableEffects,
 }
 
-impl RouteChange<'_> {
-    pub(super) fn table(&self) -> &RouteTable {
+impl TableChange<'_> {
+    pub(super) fn table(&self) -> &ReplicationTable {
         &self.routes.table
     }
 
@@ -124,9 +125,12 @@ impl RouteChange<'_> {
         self.ledger?.session_renewed_at(session)
     }
 
-    pub(super) fn find_group(&self, name: &str) -> std::result::Result<GroupRow, RouteRejection> {
-        let group = self.table().group(name).ok_or(RouteRejection::NoGroup)?;
-        if group.is_dropping { Err(RouteRejection::Dropping) } else { Ok(group.clone()) }
+    pub(super) fn find_group(
+        &self,
+        name: &str,
+    ) -> std::result::Result<GroupRow, ReplicationRejection> {
+        let group = self.table().group(name).ok_or(ReplicationRejection::NoGroup)?;
+        if group.is_dropping { Err(ReplicationRejection::Dropping) } else { Ok(group.clone()) }
     }
 
     /// Returns the reported positions of an existing group.
@@ -136,7 +140,7 @@ impl RouteChange<'_> {
         self.routes.progress.entry(group).or_insert_with(new)
     }
 
-    /// Sets or clears the time at which [`RouteChange::on_timer`] is called for a group.
+    /// Sets or clears the time at which [`TableChange::on_timer`] is called for a group.
     pub(super) fn set_timer(&mut self, group: GroupId, timer: Option<LedgerTime>) {
         if let Some(old) = std::mem::replace(&mut self.progress(group).timer, timer) {
             self.routes.timers.remove(&(old, group));
@@ -144,7 +148,7 @@ impl RouteChange<'_> {
         self.routes.timers.extend(timer.map(|at| (at, group)));
     }
 
-    fn log_change(&mut self, key: RouteKey) {
+    fn log_change(&mut self, key: RowKey) {
         self.changed = true;
         self.routes.changes.push_back((self.rev, key));
         while self.routes.changes.len() > CHANGE_LOG_MAX {
@@ -174,24 +178,24 @@ impl RouteChange<'_> {
         self.effects.group_locks.extend(group_lock_key(&group.name));
     }
 
-    pub(super) fn settings(&mut self) -> &mut RouteSettings {
-        self.log_change(RouteKey::Settings);
+    pub(super) fn settings(&mut self) -> &mut TableSettings {
+        self.log_change(RowKey::Settings);
         &mut self.routes.table.settings
     }
 
     /// Sets the number of shards.
     pub(super) fn define(&mut self, shards: u32) {
-        let settings = RouteSettings { shards, ..*self.settings() };
-        self.routes.table.put(RouteRow::Settings(settings));
+        let settings = TableSettings { shards, ..*self.settings() };
+        self.routes.table.put(TableRow::Settings(settings));
     }
 
     pub(super) fn put_node(&mut self, row: NodeRow) {
         self.put_node_unversioned(NodeRow { rev: self.rev, ..row });
     }
 
-    /// Like [`RouteChange::put_node`], but keeps the row's own revision.
+    /// Like [`TableChange::put_node`], but keeps the row's own revision.
     pub(super) fn put_node_unversioned(&mut self, row: NodeRow) {
-        self.log_change(RouteKey::Node(row.name.clone()));
+        self.log_change(RowKey::Node(row.name.clone()));
         let table = self.table();
         let old = table.nodes.get(&row.name);
         let groups = table
@@ -201,13 +205,13 @@ impl RouteChange<'_> {
             self.notify_hosts(id);
         }
         self.effects.changed_scopes.insert(row.name.clone());
-        self.routes.table.put(RouteRow::Node(NodeRow { changed_rev: self.rev, ..row }));
+        self.routes.table.put(TableRow::Node(NodeRow { changed_rev: self.rev, ..row }));
     }
 
     pub(super) fn remove_node(&mut self, name: String) {
-        self.routes.table.put(RouteRow::NodeDeleted(name.clone()));
+        self.routes.table.put(TableRow::NodeDeleted(name.clone()));
         self.effects.changed_scopes.insert(name.clone());
-        self.log_change(RouteKey::Node(name));
+        self.log_change(RowKey::Node(name));
     }
 
     pub(super) fn put_group(&mut self, mut row: GroupRow) {
@@ -228,14 +232,14 @@ impl RouteChange<'_> {
         self.put_group_unversioned(GroupRow { rev: self.rev, ..row });
     }
 
-    /// Like [`RouteChange::put_group`], but keeps the row's own revision, so that the operations
+    /// Like [`TableChange::put_group`], but keeps the row's own revision, so that the operations
     /// which expect that revision still apply.
     pub(super) fn put_group_unversioned(&mut self, row: GroupRow) {
         let id = row.id;
-        self.log_change(RouteKey::Group(id));
+        self.log_change(RowKey::Group(id));
         self.touched.insert(id);
         let old = self.table().groups.get(&id).cloned();
-        self.routes.table.put(RouteRow::Group(GroupRow { changed_rev: self.rev, ..row.clone() }));
+        self.routes.table.put(TableRow::Group(GroupRow { changed_rev: self.rev, ..row.clone() }));
         if let Some(old) = old {
             self.record_row_change(&old, &row);
         }
@@ -259,11 +263,11 @@ impl RouteChange<'_> {
 
     pub(super) fn remove_group(&mut self, id: GroupId) {
         debug_assert!(self.table().owned(id) == 0, "a deleted group must own no shards");
-        self.log_change(RouteKey::Group(id));
+        self.log_change(RowKey::Group(id));
         self.notify_hosts(id);
         self.set_timer(id, None);
         self.routes.progress.remove(&id);
-        self.routes.table.put(RouteRow::GroupDeleted(id));
+        self.routes.table.put(TableRow::GroupDeleted(id));
     }
 
     pub(super) fn put_migration(&mut self, row: Migration) {
@@ -284,15 +288,15 @@ impl RouteChange<'_> {
                 "the shards must be fenced before the cutover"
             );
         }
-        self.log_change(RouteKey::Migration(row.id));
+        self.log_change(RowKey::Migration(row.id));
         self.notify_hosts(row.group());
-        self.routes.table.put(RouteRow::Migration(Migration { rev: self.rev, ..row }));
+        self.routes.table.put(TableRow::Migration(Migration { rev: self.rev, ..row }));
     }
 
     pub(super) fn finish_migration(&mut self, row: Migration, end: MigrationOutcome) {
         debug_assert!(self.table().migrations.contains_key(&row.id), "migration finished twice");
-        self.log_change(RouteKey::Migration(row.id));
-        self.log_change(RouteKey::Finished(row.id));
+        self.log_change(RowKey::Migration(row.id));
+        self.log_change(RowKey::Finished(row.id));
         self.notify_hosts(row.group());
         self.record_migration(&row, end);
         self.routes.table.migrations.remove(&row.id);
@@ -303,18 +307,20 @@ impl RouteChange<'_> {
     pub(super) fn set_owner(&mut self, range: ShardRange, group: GroupId) {
         debug_assert!(self.table().groups.contains_key(&group), "a shard's owner must exist");
         debug_assert!(range.last < self.table().settings.shards, "the shards must exist");
-        self.log_change(RouteKey::Shards(range));
+        self.log_change(RowKey::Shards(range));
         self.routes.table.set_owner(range, group);
     }
 
     /// Returns the result of a successful operation.
-    pub(super) fn done(&self) -> RouteOutcome {
-        RouteOutcome::Done { rev: if self.changed { self.rev } else { self.routes.table.rev } }
+    pub(super) fn done(&self) -> ReplicationOutcome {
+        ReplicationOutcome::Done {
+            rev: if self.changed { self.rev } else { self.routes.table.rev },
+        }
     }
 }
 
 impl Routes {
-    pub(in crate::ledger) fn table(&self) -> &RouteTable {
+    pub(in crate::ledger) fn table(&self) -> &ReplicationTable {
         &self.table
     }
 
@@ -323,7 +329,7 @@ impl Routes {
         if self.table.rev == 0 {
             return;
         }
-        let update = |change: &mut RouteChange<'_>| {
+        let update = |change: &mut TableChange<'_>| {
             change.update_permissions(acl);
             change.changed = true;
             change.effects.changed_scopes.extend(change.routes.table.nodes.keys().cloned());
@@ -394,15 +400,15 @@ impl Routes {
     }
 
     /// Returns whether an operation must be rejected because the table is frozen.
-    fn is_frozen_for(&self, op: &RouteOp) -> bool {
+    fn is_frozen_for(&self, op: &ReplicationOp) -> bool {
         // The operator needs the positions of the running servers in order to confirm the table.
         let is_allowed = matches!(
             op,
-            RouteOp::Join { .. }
-                | RouteOp::Leave(_)
-                | RouteOp::Report { .. }
-                | RouteOp::Command {
-                    command: RouteCommand::Confirm | RouteCommand::Assign { .. },
+            ReplicationOp::Join { .. }
+                | ReplicationOp::Leave(_)
+                | ReplicationOp::Report { .. }
+                | ReplicationOp::Command {
+                    command: ReplicationCommand::Confirm | ReplicationCommand::Assign { .. },
                     ..
                 }
         );
@@ -414,11 +420,11 @@ impl Routes {
         &mut self,
         now: LedgerTime,
         ledger: Option<&dyn LedgerAccess>,
-        action: impl FnOnce(&mut RouteChange<'_>) -> R,
-    ) -> (R, RouteEffects) {
+        action: impl FnOnce(&mut TableChange<'_>) -> R,
+    ) -> (R, TableEffects) {
         let rev = self.table.rev + 1;
-        let effects = RouteEffects::default();
-        let mut change = RouteChange {
+        let effects = TableEffects::default();
+        let mut change = TableChange {
             routes: self,
             now,
             rev,
@@ -429,7 +435,7 @@ impl Routes {
             effects,
         };
         let result = action(&mut change);
-        let RouteChange { changed, touched, effects, .. } = change;
+        let TableChange { changed, touched, effects, .. } = change;
         if changed {
             self.table.rev = rev;
         }
@@ -443,56 +449,56 @@ impl Routes {
     }
 
     /// Returns the current state of each row that changed after revision `since`.
-    fn changes_after(&self, since: u64, clock: LedgerTime) -> RouteQueryResult {
+    fn changes_after(&self, since: u64, clock: LedgerTime) -> ReplicationQueryResult {
         if since < self.compacted_rev || since > self.table.rev {
-            return RouteQueryResult::Compacted;
+            return ReplicationQueryResult::Compacted;
         }
         let later = self.changes.iter().rev().take_while(|(rev, _)| *rev > since);
-        let keys: BTreeSet<&RouteKey> = later.map(|(_, key)| key).collect();
+        let keys: BTreeSet<&RowKey> = later.map(|(_, key)| key).collect();
         self.changed_rows(keys.into_iter().flat_map(|key| self.rows_of(key)), clock)
     }
 
     fn changed_rows(
         &self,
-        changed: impl IntoIterator<Item = RouteRow>,
+        changed: impl IntoIterator<Item = TableRow>,
         clock: LedgerTime,
-    ) -> RouteQueryResult {
+    ) -> ReplicationQueryResult {
         let mut rows = Vec::new();
         let mut length = 0;
         for row in changed {
             length += tagged::length(&row);
             if length > CHANGES_BYTES {
-                return RouteQueryResult::Compacted;
+                return ReplicationQueryResult::Compacted;
             }
             rows.push(row);
         }
-        RouteQueryResult::Rows(RoutePage { rev: self.table.rev, clock, rows, next: None })
+        ReplicationQueryResult::Rows(TablePage { rev: self.table.rev, clock, rows, next: None })
     }
 
-    fn rows_of(&self, key: &RouteKey) -> Vec<RouteRow> {
+    fn rows_of(&self, key: &RowKey) -> Vec<TableRow> {
         let table = &self.table;
         vec![match key {
-            RouteKey::Settings => RouteRow::Settings(table.settings),
-            RouteKey::Node(name) => table.nodes.get(name).map_or_else(
-                || RouteRow::NodeDeleted(name.clone()),
-                |row| RouteRow::Node(row.clone()),
+            RowKey::Settings => TableRow::Settings(table.settings),
+            RowKey::Node(name) => table.nodes.get(name).map_or_else(
+                || TableRow::NodeDeleted(name.clone()),
+                |row| TableRow::Node(row.clone()),
             ),
-            RouteKey::Group(id) => table
+            RowKey::Group(id) => table
                 .groups
                 .get(id)
-                .map_or(RouteRow::GroupDeleted(*id), |row| RouteRow::Group(row.clone())),
-            RouteKey::Migration(id) => table
+                .map_or(TableRow::GroupDeleted(*id), |row| TableRow::Group(row.clone())),
+            RowKey::Migration(id) => table
                 .migrations
                 .get(id)
-                .map_or(RouteRow::MigrationDeleted(*id), |row| RouteRow::Migration(row.clone())),
-            RouteKey::Finished(id) => {
+                .map_or(TableRow::MigrationDeleted(*id), |row| TableRow::Migration(row.clone())),
+            RowKey::Finished(id) => {
                 let finished = table.history.iter().filter(|record| record.row.id == *id);
-                return finished.cloned().map(RouteRow::Finished).collect();
+                return finished.cloned().map(TableRow::Finished).collect();
             }
-            RouteKey::Shards(range) => {
+            RowKey::Shards(range) => {
                 let parts = table.parts(std::slice::from_ref(range));
                 return parts
-                    .filter_map(|(part, group)| Some(RouteRow::Shards(part, group?)))
+                    .filter_map(|(part, group)| Some(TableRow::Shards(part, group?)))
                     .collect();
             }
         }]
@@ -502,7 +508,7 @@ impl Routes {
     fn rows_after(
         &self,
         after: Option<&PageCursor>,
-    ) -> impl Iterator<Item = (RouteRow, PageCursor)> {
+    ) -> impl Iterator<Item = (TableRow, PageCursor)> {
         let table = &self.table;
         let section = |cursor: &PageCursor| match cursor {
             PageCursor::Settings | PageCursor::Node(_) => 1,
@@ -513,14 +519,14 @@ impl Routes {
         };
         let at = after.map_or(0, section);
         let settings =
-            (at == 0).then_some((RouteRow::Settings(table.settings), PageCursor::Settings));
+            (at == 0).then_some((TableRow::Settings(table.settings), PageCursor::Settings));
         let node = match after {
             Some(PageCursor::Node(name)) => Excluded(name.as_str()),
             _ => Unbounded,
         };
         let nodes = (at <= 1).then(|| {
             let rows = table.nodes.range::<str, _>((node, Unbounded));
-            rows.map(|(name, row)| (RouteRow::Node(row.clone()), PageCursor::Node(name.clone())))
+            rows.map(|(name, row)| (TableRow::Node(row.clone()), PageCursor::Node(name.clone())))
         });
         let group = match after {
             Some(PageCursor::Group(id)) => Excluded(*id),
@@ -528,7 +534,7 @@ impl Routes {
         };
         let groups = (at <= 2).then(|| {
             let rows = table.groups.range((group, Unbounded));
-            rows.map(|(id, row)| (RouteRow::Group(row.clone()), PageCursor::Group(*id)))
+            rows.map(|(id, row)| (TableRow::Group(row.clone()), PageCursor::Group(*id)))
         });
         let first_migration = match after {
             Some(PageCursor::Migration(id)) => Excluded(*id),
@@ -536,7 +542,7 @@ impl Routes {
         };
         let migrations = (at <= 3).then(|| {
             let rows = table.migrations.range((first_migration, Unbounded));
-            rows.map(|(id, row)| (RouteRow::Migration(row.clone()), PageCursor::Migration(*id)))
+            rows.map(|(id, row)| (TableRow::Migration(row.clone()), PageCursor::Migration(*id)))
         });
         // The history is ordered by finish time, not by ID.
         let finished = match after {
@@ -547,7 +553,7 @@ impl Routes {
         };
         let history = (at <= 4).then(|| {
             let rows = table.history.iter().skip(finished);
-            rows.map(|row| (RouteRow::Finished(row.clone()), PageCursor::Finished(row.row.id)))
+            rows.map(|row| (TableRow::Finished(row.clone()), PageCursor::Finished(row.row.id)))
         });
         let shard = match after {
             Some(PageCursor::Shard(shard)) => shard.saturating_add(1),
@@ -555,7 +561,7 @@ impl Routes {
         };
         let shards = table.ranges(shard).filter_map(|(range, group)| Some((range, group?)));
         let shards = shards
-            .map(|(range, group)| (RouteRow::Shards(range, group), PageCursor::Shard(range.last)));
+            .map(|(range, group)| (TableRow::Shards(range, group), PageCursor::Shard(range.last)));
         settings
             .into_iter()
             .chain(nodes.into_iter().flatten())
@@ -565,8 +571,8 @@ impl Routes {
             .chain(shards)
     }
 
-    fn page(&self, after: Option<&PageCursor>, clock: LedgerTime) -> RoutePage {
-        let mut page = RoutePage { rev: self.table.rev, clock, ..RoutePage::default() };
+    fn page(&self, after: Option<&PageCursor>, clock: LedgerTime) -> TablePage {
+        let mut page = TablePage { rev: self.table.rev, clock, ..TablePage::default() };
         let mut length = 0;
         for (row, cursor) in self.rows_after(after) {
             length += tagged::length(&row);
@@ -581,76 +587,80 @@ impl Routes {
 }
 
 impl Component for Routes {
-    type Op = RouteOp;
-    type Outcome = RouteOutcome;
-    type Query = RouteQuery;
-    type QueryResult = RouteQueryResult;
+    type Op = ReplicationOp;
+    type Outcome = ReplicationOutcome;
+    type Query = ReplicationQuery;
+    type QueryResult = ReplicationQueryResult;
     type Image = RoutesImage;
 
-    fn check(op: &RouteOp) -> Result<()> {
+    fn check(op: &ReplicationOp) -> Result<()> {
         limits::check_op(op)
     }
 
-    fn is_idempotent(op: &RouteOp) -> bool {
+    fn is_idempotent(op: &ReplicationOp) -> bool {
         // A retry would restart a migration that has finished in the meantime.
         !matches!(
             op,
-            RouteOp::Command {
-                command: RouteCommand::Migrate { .. } | RouteCommand::ChangeReplica { .. },
+            ReplicationOp::Command {
+                command: ReplicationCommand::Migrate { .. }
+                    | ReplicationCommand::ChangeReplica { .. },
                 ..
-            } | RouteOp::Rebalance { .. }
+            } | ReplicationOp::Rebalance { .. }
         )
     }
 
-    fn grows_state(op: &RouteOp) -> bool {
+    fn grows_state(op: &ReplicationOp) -> bool {
         // Failover and work in progress must be able to finish even when disk space is low.
         match op {
-            RouteOp::Command { command, .. } => !matches!(
+            ReplicationOp::Command { command, .. } => !matches!(
                 command,
-                RouteCommand::AlterGroup { .. }
-                    | RouteCommand::DropGroup(_)
-                    | RouteCommand::Switchover { .. }
-                    | RouteCommand::Evacuate(_)
-                    | RouteCommand::Restore(_)
-                    | RouteCommand::Abort(_)
-                    | RouteCommand::AcceptLoss { .. }
-                    | RouteCommand::Failover { .. }
-                    | RouteCommand::Pause(_)
-                    | RouteCommand::Resume(_)
-                    | RouteCommand::Confirm
+                ReplicationCommand::AlterGroup { .. }
+                    | ReplicationCommand::DropGroup(_)
+                    | ReplicationCommand::Switchover { .. }
+                    | ReplicationCommand::Evacuate(_)
+                    | ReplicationCommand::Restore(_)
+                    | ReplicationCommand::Abort(_)
+                    | ReplicationCommand::AcceptLoss { .. }
+                    | ReplicationCommand::Failover { .. }
+                    | ReplicationCommand::Pause(_)
+                    | ReplicationCommand::Resume(_)
+                    | ReplicationCommand::Confirm
             ),
-            RouteOp::Join { .. } | RouteOp::Rebalance { .. } => true,
+            ReplicationOp::Join { .. } | ReplicationOp::Rebalance { .. } => true,
             _ => false,
         }
     }
 
-    fn feature_level(op: &RouteOp) -> FeatureLevel {
+    fn feature_level(op: &ReplicationOp) -> FeatureLevel {
         match op {
-            RouteOp::Command { command: RouteCommand::CreateGroup(spec), .. } => {
+            ReplicationOp::Command { command: ReplicationCommand::CreateGroup(spec), .. } => {
                 spec.config.feature_level()
             }
-            RouteOp::Command { command: RouteCommand::AlterGroup { config, .. }, .. } => {
-                config.feature_level()
-            }
+            ReplicationOp::Command {
+                command: ReplicationCommand::AlterGroup { config, .. },
+                ..
+            } => config.feature_level(),
             _ => FeatureLevel::FIRST,
         }
     }
 
-    fn required_lock(op: &RouteOp) -> Option<&RequiredLock> {
+    fn required_lock(op: &ReplicationOp) -> Option<&RequiredLock> {
         match op {
-            RouteOp::Primary { lock, .. } | RouteOp::Rebalance { lock, .. } => Some(lock),
+            ReplicationOp::Primary { lock, .. } | ReplicationOp::Rebalance { lock, .. } => {
+                Some(lock)
+            }
             _ => None,
         }
     }
 
-    fn locks_read(&self, op: &RouteOp) -> Vec<Key> {
+    fn locks_read(&self, op: &ReplicationOp) -> Vec<Key> {
         let group = match op {
-            RouteOp::Command { command: RouteCommand::Migrate { to, .. }, .. }
-            | RouteOp::Rebalance { command: RouteCommand::Migrate { to, .. }, .. } => {
-                Some(to.as_str())
-            }
+            ReplicationOp::Command { command: ReplicationCommand::Migrate { to, .. }, .. }
+            | ReplicationOp::Rebalance {
+                command: ReplicationCommand::Migrate { to, .. }, ..
+            } => Some(to.as_str()),
 
-            RouteOp::OpenElection { group, .. } => Some(self.table.group_name(*group)),
+            ReplicationOp::OpenElection { group, .. } => Some(self.table.group_name(*group)),
             _ => None,
         };
         group.and_then(group_lock_key).into_iter().collect()
@@ -658,11 +668,11 @@ impl Component for Routes {
 
     fn apply(
         &mut self,
-        op: &RouteOp,
+        op: &ReplicationOp,
         cx: &mut ComponentContext<'_>,
-    ) -> std::result::Result<RouteOutcome, Rejection> {
+    ) -> std::result::Result<ReplicationOutcome, Rejection> {
         if self.is_frozen_for(op) {
-            return Ok(RouteOutcome::Rejected(RouteRejection::Frozen));
+            return Ok(ReplicationOutcome::Rejected(ReplicationRejection::Frozen));
         }
         let now = cx.now;
         let rev = self.table.rev;
@@ -671,7 +681,7 @@ impl Component for Routes {
         // The holder of the lock in `locks_read`.
         let holder = cx.lock_holders.first().copied().flatten();
         let is_alive = |session: SessionId| cx.ledger.is_session_alive(session, now);
-        let lock_check = cx.lock_check.map_err(|token| RouteRejection::NotPrimary {
+        let lock_check = cx.lock_check.map_err(|token| ReplicationRejection::NotPrimary {
             // The lock table reports a free lock as the default token.
             current: (token != Token::default()).then_some(token),
         });
@@ -681,32 +691,34 @@ impl Component for Routes {
         let (result, effects) =
             self.change(LedgerTime::from_millis(now), Some(cx.ledger), |change| {
                 Ok(match op {
-                    RouteOp::Join { spec, exited } => {
+                    ReplicationOp::Join { spec, exited } => {
                         let kind = client.map(|name| {
                             name.map_or(ClientKind::Anonymous, |_| ClientKind::Certified)
                         });
                         change.join(requester?, (kind, &acl()), spec, *exited, &is_alive)
                     }
-                    RouteOp::Leave(process) => change.leave(requester?.1, *process),
-                    RouteOp::Dropped(group) => change.record_drop(requester?.1, group),
-                    RouteOp::Report { process, seq, seen_rev, reports } => {
+                    ReplicationOp::Leave(process) => change.leave(requester?.1, *process),
+                    ReplicationOp::Dropped(group) => change.record_drop(requester?.1, group),
+                    ReplicationOp::Report { process, seq, seen_rev, reports } => {
                         change.report(requester?, *process, *seq, *seen_rev, reports)
                     }
-                    RouteOp::OpenElection { group, round, is_ledger_slow } => {
+                    ReplicationOp::OpenElection { group, round, is_ledger_slow } => {
                         change.open_election(*group, *round, holder.is_some(), *is_ledger_slow)
                     }
-                    RouteOp::Command { command, expected, force } => {
+                    ReplicationOp::Command { command, expected, force } => {
                         change.is_forced = *force;
                         change.execute(command, *expected, holder.is_some(), &next_id)
                     }
-                    RouteOp::Rebalance { command, expected, .. } => lock_check.and_then(|()| {
-                        let groups = client.map_or_else(GroupSet::all, |name| {
-                            acl().groups(name, Permission::Serve)
-                        });
-                        change.table().check_rebalance(&groups, command)?;
-                        change.execute(command, Some(*expected), holder.is_some(), &next_id)
-                    }),
-                    RouteOp::Primary { lock, step } => {
+                    ReplicationOp::Rebalance { command, expected, .. } => {
+                        lock_check.and_then(|()| {
+                            let groups = client.map_or_else(GroupSet::all, |name| {
+                                acl().groups(name, Permission::Serve)
+                            });
+                            change.table().check_rebalance(&groups, command)?;
+                            change.execute(command, Some(*expected), holder.is_some(), &next_id)
+                        })
+                    }
+                    ReplicationOp::Primary { lock, step } => {
                         change.apply_primary_op(lock, lock_check, requester?.0, step)
                     }
                 })
@@ -716,21 +728,23 @@ impl Component for Routes {
             "a rejected operation must change nothing"
         );
         effects.apply(cx);
-        result.map(|outcome| outcome.unwrap_or_else(RouteOutcome::Rejected))
+        result.map(|outcome| outcome.unwrap_or_else(ReplicationOutcome::Rejected))
     }
 
-    fn query(&self, query: &RouteQuery, cx: &QueryContext<'_>) -> RouteQueryResult {
+    fn query(&self, query: &ReplicationQuery, cx: &QueryContext<'_>) -> ReplicationQueryResult {
         let clock = LedgerTime::from_millis(cx.now);
         match query {
-            RouteQuery::Page(after) => RouteQueryResult::Rows(self.page(after.as_ref(), clock)),
-            RouteQuery::Changes(since) => self.changes_after(*since, clock),
-            RouteQuery::Revision => self.changes_after(self.table.rev, clock),
-            RouteQuery::Scope(scope) => self.changed_rows(self.table.rows_in(scope), clock),
-            RouteQuery::Progress(groups) => {
+            ReplicationQuery::Page(after) => {
+                ReplicationQueryResult::Rows(self.page(after.as_ref(), clock))
+            }
+            ReplicationQuery::Changes(since) => self.changes_after(*since, clock),
+            ReplicationQuery::Revision => self.changes_after(self.table.rev, clock),
+            ReplicationQuery::Scope(scope) => self.changed_rows(self.table.rows_in(scope), clock),
+            ReplicationQuery::Progress(groups) => {
                 let groups = groups.iter().take(REPORTS_MAX).filter_map(|g| self.progress.get(g));
                 let rev = self.table.rev;
                 let groups = groups.cloned().collect();
-                RouteQueryResult::Progress(ProgressPage { rev, clock, groups })
+                ReplicationQueryResult::Progress(ProgressPage { rev, clock, groups })
             }
         }
     }
@@ -758,7 +772,7 @@ impl Component for Routes {
             out(RoutesImage::Rows(page.rows))?;
             match page.next {
                 Some(cursor) => after = Some(cursor),
-                None => return out(RoutesImage::Rows(vec![RouteRow::Revision(self.table.rev)])),
+                None => return out(RoutesImage::Rows(vec![TableRow::Revision(self.table.rev)])),
             }
         }
     }
@@ -828,12 +842,12 @@ impl Component for Routes {
     }
 
     fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
-        let remove = |change: &mut RouteChange<'_>| change.remove_dead_sessions(&|s| s != session);
+        let remove = |change: &mut TableChange<'_>| change.remove_dead_sessions(&|s| s != session);
         self.change(LedgerTime::from_millis(cx.now), Some(cx.ledger), remove).1.apply(cx);
     }
 }
 
-impl RouteTable {
+impl ReplicationTable {
     /// Dry run: returns the table that would result from a command at time `now`, by the ledger's
     /// own rules. The target group of a shard migration is assumed to have a primary.
     ///
@@ -841,9 +855,9 @@ impl RouteTable {
     /// The reason for which the ledger would reject the command.
     pub fn dry_run(
         &self,
-        command: &RouteCommand,
+        command: &ReplicationCommand,
         now: LedgerTime,
-    ) -> std::result::Result<RouteTable, RouteRejection> {
+    ) -> std::result::Result<ReplicationTable, ReplicationRejection> {
         let mut routes = Routes { table: self.clone(), ..Routes::default() };
         let next_id = || self.last_migration_id().map_or(1, |last| last + 1);
         let (outcome, _) =

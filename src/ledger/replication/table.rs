@@ -1,22 +1,22 @@
-//! [`RouteTable`]: the routing rows and their indexes. The ledger owns the authoritative table.
-//! Each node keeps a copy and updates that copy by applying changed rows.
+//! [`ReplicationTable`]: the rows of servers, groups and shards, and their indexes. The ledger owns
+//! the authoritative table. Each node keeps a copy and updates that copy by applying changed rows.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::permissions::NOT_PERMITTED;
 use super::{
     FinishedMigration, GroupId, GroupReplica, GroupRow, HISTORY_MAX, HostSpec, HostStage,
-    Migration, MigrationKind, NodeRow, NodeState, Persistence, RANGES_MAX, RouteRow, RouteSettings,
-    SHARDS_MAX, ShardRange,
+    Migration, MigrationKind, NodeRow, NodeState, Persistence, RANGES_MAX, SHARDS_MAX, ShardRange,
+    TableRow, TableSettings,
 };
 
 /// The routing table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RouteTable {
+pub struct ReplicationTable {
     /// Revision, incremented by every change.
     pub rev: u64,
     /// Table-wide settings.
-    pub settings: RouteSettings,
+    pub settings: TableSettings,
     /// The nodes, by name.
     pub nodes: BTreeMap<String, NodeRow>,
     /// The groups, by ID.
@@ -46,7 +46,7 @@ fn unindex<T: Ord>(index: &mut BTreeMap<String, BTreeSet<T>>, key: &str, value: 
     }
 }
 
-impl RouteTable {
+impl ReplicationTable {
     /// Returns the ID of the group that owns a shard; `None` if the shard is unassigned or does not
     /// exist.
     pub fn owner(&self, shard: u32) -> Option<GroupId> {
@@ -286,13 +286,13 @@ impl RouteTable {
     }
 
     /// Applies a row or a tombstone.
-    pub fn put(&mut self, row: RouteRow) {
+    pub fn put(&mut self, row: TableRow) {
         match row {
-            RouteRow::Settings(settings) => {
+            TableRow::Settings(settings) => {
                 self.settings = settings;
                 self.owners.resize(settings.shards.min(SHARDS_MAX) as usize, None);
             }
-            RouteRow::Node(node) => {
+            TableRow::Node(node) => {
                 self.remove_node(&node.name);
                 for group in node.spec.hosted_groups() {
                     self.replica_hosts
@@ -302,7 +302,7 @@ impl RouteTable {
                 }
                 self.nodes.insert(node.name.clone(), node);
             }
-            RouteRow::Group(group) => {
+            TableRow::Group(group) => {
                 self.remove_group(group.id);
                 for replica in &group.replicas {
                     self.memberships.entry(replica.node.clone()).or_default().insert(group.id);
@@ -310,13 +310,13 @@ impl RouteTable {
                 self.names.insert(group.name.clone(), group.id);
                 self.groups.insert(group.id, group);
             }
-            RouteRow::Migration(row) => drop(self.migrations.insert(row.id, row)),
-            RouteRow::Finished(record) => self.add_to_history(record),
-            RouteRow::Shards(range, group) => self.set_owner(range, group),
-            RouteRow::NodeDeleted(name) => self.remove_node(&name),
-            RouteRow::GroupDeleted(id) => self.remove_group(id),
-            RouteRow::MigrationDeleted(id) => drop(self.migrations.remove(&id)),
-            RouteRow::Revision(rev) => self.rev = rev,
+            TableRow::Migration(row) => drop(self.migrations.insert(row.id, row)),
+            TableRow::Finished(record) => self.add_to_history(record),
+            TableRow::Shards(range, group) => self.set_owner(range, group),
+            TableRow::NodeDeleted(name) => self.remove_node(&name),
+            TableRow::GroupDeleted(id) => self.remove_group(id),
+            TableRow::MigrationDeleted(id) => drop(self.migrations.remove(&id)),
+            TableRow::Revision(rev) => self.rev = rev,
         }
     }
 

@@ -18,7 +18,8 @@ use crate::ledger::catalog::{CatalogOp, CatalogQuery};
 use crate::ledger::gossip::GossipQuery;
 use crate::ledger::gossip::{GossipKeyOp, GossipOp, GossipSecret};
 use crate::ledger::replication::{
-    GroupId, GroupSpec, NodeSpec, PrimaryOp, RouteCommand, RouteOp, RouteOutcome, RouteQuery,
+    GroupId, GroupSpec, NodeSpec, PrimaryOp, ReplicationCommand, ReplicationOp, ReplicationOutcome,
+    ReplicationQuery,
 };
 use crate::ledger::schedules::{AttemptOutcome, OrchOp, OrchQuery, WindowStatus};
 use crate::ledger::*;
@@ -252,21 +253,23 @@ fn operations() -> Vec<CostRow<Op>> {
         Component(C::Acl(AclOp::SetDefault(_))) => AclOp::SetDefault("ops * admin".into()).into();
         Component(C::Claims(ClaimOp::Claim { .. })) => ScaledLedger::claim("job");
 
-        Component(C::Routes(RouteOp::Join { .. })) => probe::join_routes(NodeSpec::default());
-        Component(C::Routes(RouteOp::Report { .. })) => probe::position_reports(1);
-        Component(C::Routes(RouteOp::OpenElection { .. })) =>
-            probe::routes(RouteOp::OpenElection {
+        Component(C::Routes(ReplicationOp::Join { .. })) => probe::join_routes(NodeSpec::default());
+        Component(C::Routes(ReplicationOp::Report { .. })) => probe::position_reports(1);
+        Component(C::Routes(ReplicationOp::OpenElection { .. })) =>
+            probe::routes(ReplicationOp::OpenElection {
                 group: GroupId(1), round: 1, is_ledger_slow: false,
             });
-        Component(C::Routes(RouteOp::Dropped(_))) => probe::routes(RouteOp::Dropped(text()));
-        Component(C::Routes(RouteOp::Leave(_))) => probe::routes(RouteOp::Leave(0));
-        Component(C::Routes(RouteOp::Command { .. })) =>
-            probe::route_command(RouteCommand::DefineShards { number: 16, owners: Vec::new() });
-        Component(C::Routes(RouteOp::Primary { .. })) =>
+        Component(C::Routes(ReplicationOp::Dropped(_))) =>
+            probe::routes(ReplicationOp::Dropped(text()));
+        Component(C::Routes(ReplicationOp::Leave(_))) => probe::routes(ReplicationOp::Leave(0));
+        Component(C::Routes(ReplicationOp::Command { .. })) =>
+            probe::route_command(ReplicationCommand::DefineShards { number: 16, owners: vec![] });
+        Component(C::Routes(ReplicationOp::Primary { .. })) =>
             probe::primary_op(PrimaryOp::CancelSwitchover(text()));
-        Component(C::Routes(RouteOp::Rebalance { .. })) => probe::routes(RouteOp::Rebalance {
-            lock: f.granter.clone(), command: RouteCommand::Confirm, expected: 0,
-        });
+        Component(C::Routes(ReplicationOp::Rebalance { .. })) =>
+            probe::routes(ReplicationOp::Rebalance {
+                lock: f.granter.clone(), command: ReplicationCommand::Confirm, expected: 0,
+            });
 
         Component(C::Gossip(GossipOp::Join { .. })) =>
             GossipOp::Join { address: "h:2".into(), secret: GossipSecret::default() }.into();
@@ -301,7 +304,8 @@ fn operations() -> Vec<CostRow<Op>> {
         Component(C::History(_)) => Op::from(HistoryOp {
             source: CommandSource::local("a"), command: text(), error: None,
         });
-        Op::Audited(_) => probe::session_request(probe::route_command(RouteCommand::Balance(true)))
+        Op::Audited(_) =>
+            probe::session_request(probe::route_command(ReplicationCommand::Balance(true)))
             .audited(|| CommandSource::local("a")).unwrap().op;
     }
 }
@@ -351,14 +355,16 @@ fn queries() -> Vec<CostRow<Query>> {
             Component(C::Schedules(OrchQuery::Runs { limit: 10 }));
         Component(C::Schedules(OrchQuery::Status)) => Component(C::Schedules(OrchQuery::Status));
 
-        Component(C::Routes(RouteQuery::Page(_))) => Component(C::Routes(RouteQuery::Page(None)));
-        Component(C::Routes(RouteQuery::Changes(_))) =>
-            Component(C::Routes(RouteQuery::Changes(0)));
-        Component(C::Routes(RouteQuery::Revision)) => Component(C::Routes(RouteQuery::Revision));
-        Component(C::Routes(RouteQuery::Scope(_))) =>
-            Component(C::Routes(RouteQuery::Scope(Default::default())));
-        Component(C::Routes(RouteQuery::Progress(_))) =>
-            Component(C::Routes(RouteQuery::Progress(vec![GroupId(1)])));
+        Component(C::Routes(ReplicationQuery::Page(_))) =>
+            Component(C::Routes(ReplicationQuery::Page(None)));
+        Component(C::Routes(ReplicationQuery::Changes(_))) =>
+            Component(C::Routes(ReplicationQuery::Changes(0)));
+        Component(C::Routes(ReplicationQuery::Revision)) =>
+            Component(C::Routes(ReplicationQuery::Revision));
+        Component(C::Routes(ReplicationQuery::Scope(_))) =>
+            Component(C::Routes(ReplicationQuery::Scope(Default::default())));
+        Component(C::Routes(ReplicationQuery::Progress(_))) =>
+            Component(C::Routes(ReplicationQuery::Progress(vec![GroupId(1)])));
         Component(C::Gossip(_)) => Component(C::Gossip(GossipQuery { after: 0 }));
 
         Component(C::Gates(GateQuery::Leases { .. })) =>
@@ -456,10 +462,13 @@ fn create_group(fixture: &mut ScaledLedger, name: &str) -> u64 {
         fixture.apply(session, probe::join_routes(spec));
         servers.push(format!("client-{}", fixture.last_secret));
     }
-    let op = probe::route_command(RouteCommand::CreateGroup(GroupSpec::new(name, servers)));
+    let op = probe::route_command(ReplicationCommand::CreateGroup(GroupSpec::new(name, servers)));
     let (outcome, steps) = work::measure(|| fixture.apply(SESSION, op));
     assert!(
-        matches!(outcome, Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Done { .. }))),
+        matches!(
+            outcome,
+            Outcome::Component(ComponentOutcome::Routes(ReplicationOutcome::Done { .. }))
+        ),
         "{outcome:?}"
     );
     steps

@@ -7,7 +7,7 @@
 use super::host::TargetList;
 use crate::engine::{Engine, LedgerReader};
 use crate::ledger::queries::RoutesAfter;
-use crate::ledger::replication::RouteRow;
+use crate::ledger::replication::TableRow;
 
 /// Returns each group that has in-sync replicas, with the node names of those replicas.
 ///
@@ -21,7 +21,7 @@ pub(super) fn group_targets(engine: &Engine) -> Result<TargetList, String> {
             format!("no topology callback is set, and the routing table is unreadable: {error}")
         })?;
         for row in page.rows {
-            let RouteRow::Group(group) = row else { continue };
+            let TableRow::Group(group) = row else { continue };
             let replicas = group.replicas.into_iter().filter(|replica| replica.in_sync);
             groups.push((group.name, replicas.map(|replica| replica.node).collect()));
         }

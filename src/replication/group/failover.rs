@@ -42,7 +42,7 @@ use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Status, Token};
 use crate::ledger::replication::{
     GroupPhase, GroupRow, PositionReport, PrimaryElect, PrimaryOp, PromotionCause, ReplicaPosition,
-    ReplicationMode, RouteOp, RouteOutcome,
+    ReplicationMode, ReplicationOp, ReplicationOutcome,
 };
 use crate::replication::calls::{CallCompletion, CallPacer, RETRY_DELAY};
 use crate::replication::command::{CallId, CallResult, DriverCommand, HostCall, Upstream};
@@ -331,7 +331,10 @@ impl ReplicaMachine {
                 self.sampler.on_read(None, issued_at);
                 self.read.iter_mut().for_each(|read| read.has_failed = true);
             }
-            (ReplicaCall::Promoted(epoch), CallResult::Submitted(RouteOutcome::Rejected(_))) => {
+            (
+                ReplicaCall::Promoted(epoch),
+                CallResult::Submitted(ReplicationOutcome::Rejected(_)),
+            ) => {
                 self.step_down(epoch, StepDown::Voided);
             }
             (ReplicaCall::DropGroup, result) => self.is_dropped = result.is_success(),
@@ -814,7 +817,7 @@ impl ReplicaMachine {
             self.is_done = is_removed
                 && !context.calls.running().any(|c| c.name_and_group().1 == Some(&group));
         } else if self.is_dropped {
-            context.submit(&mut self.pacer, ReplicaCall::Dropped, RouteOp::Dropped(group));
+            context.submit(&mut self.pacer, ReplicaCall::Dropped, ReplicationOp::Dropped(group));
         } else if !context.calls.running().any(|call| call.name_and_group().1 == Some(&group)) {
             self.sampler = PositionSampler::default();
             context.call_host(

@@ -36,7 +36,7 @@ use super::sampler::{PendingRead, PositionMark, PositionSample};
 use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
-    AbortReason, GroupReplica, GroupRow, PrimaryOp, ReplicaId, ReplicationMode, RouteTable,
+    AbortReason, GroupReplica, GroupRow, PrimaryOp, ReplicaId, ReplicationMode, ReplicationTable,
 };
 use crate::replication::calls::CallPacer;
 use crate::replication::context::PollContext;
@@ -119,7 +119,11 @@ impl InSyncSet {
 
     /// Returns the replicas that must confirm a write in `sync` mode; `None` if no write can be
     /// acknowledged, because too few replicas are in sync.
-    pub(crate) fn ack_set(&self, group: &GroupRow, table: &RouteTable) -> Option<Vec<ReplicaId>> {
+    pub(crate) fn ack_set(
+        &self,
+        group: &GroupRow,
+        table: &ReplicationTable,
+    ) -> Option<Vec<ReplicaId>> {
         if group.in_sync() < group.settings.min_in_sync as usize {
             return None;
         }

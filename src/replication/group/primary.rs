@@ -14,7 +14,9 @@ use super::sampler::{PendingRead, PositionSample};
 use super::switchover::SwitchoverMachine;
 use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Token};
-use crate::ledger::replication::{GroupRow, LogPosition, Migration, MigrationStep, RouteTable};
+use crate::ledger::replication::{
+    GroupRow, LogPosition, Migration, MigrationStep, ReplicationTable,
+};
 use crate::replication::calls::CallCompletion;
 use crate::replication::command::CallId;
 use crate::replication::context::PollContext;
@@ -66,7 +68,7 @@ impl PrimaryMachine {
     pub(crate) fn ack_rule(
         &self,
         group: &GroupRow,
-        table: &RouteTable,
+        table: &ReplicationTable,
         floor: Option<LogPosition>,
     ) -> AckRule {
         AckRule {

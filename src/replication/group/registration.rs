@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::base::{LocalTime, SessionId};
 use crate::ledger::replication::{
-    HostSpec, HostStage, NodeRow, NodeSpec, ReplicaId, ReplicaPosition, RouteOp, RouteOutcome,
-    RouteRejection, RouteTable,
+    HostSpec, HostStage, NodeRow, NodeSpec, ReplicaId, ReplicaPosition, ReplicationOp,
+    ReplicationOutcome, ReplicationRejection, ReplicationTable,
 };
 use crate::replication::calls::{CallCompletion, CallLane, CallPacer};
 use crate::replication::command::{CallId, CallResult, HostCall};
@@ -128,7 +128,7 @@ pub(crate) struct NodeRegistration {
     /// ID of an earlier process that is known to have exited.
     pub(crate) exited: Option<u64>,
     /// Why the ledger rejected the last registration.
-    pub(crate) rejection: Option<RouteRejection>,
+    pub(crate) rejection: Option<ReplicationRejection>,
     circumstances: JoinCircumstances,
     /// The call in flight, with the hosts that it unregisters.
     pacer: CallPacer<Vec<ReplicaId>>,
@@ -163,12 +163,20 @@ impl NodeRegistration {
     }
 
     /// Returns the node's row, if this process is the last to have registered.
-    pub(crate) fn own_row<'a>(&self, name: &str, table: &'a RouteTable) -> Option<&'a NodeRow> {
+    pub(crate) fn own_row<'a>(
+        &self,
+        name: &str,
+        table: &'a ReplicationTable,
+    ) -> Option<&'a NodeRow> {
         table.nodes.get(name).filter(|row| row.spec.process.id == self.spec.process.id)
     }
 
     /// Returns the session under which this process is registered.
-    pub(crate) fn registered_session(&self, name: &str, table: &RouteTable) -> Option<SessionId> {
+    pub(crate) fn registered_session(
+        &self,
+        name: &str,
+        table: &ReplicationTable,
+    ) -> Option<SessionId> {
         self.own_row(name, table).filter(|row| row.session == self.session)?.session
     }
 
@@ -178,7 +186,7 @@ impl NodeRegistration {
             host.has_left |= leaving.contains(&host.spec.id);
         }
         match result {
-            CallResult::Submitted(RouteOutcome::Rejected(reason)) => {
+            CallResult::Submitted(ReplicationOutcome::Rejected(reason)) => {
                 self.rejection = Some(reason);
                 self.pacer.retry_at = now + REJECTED_RETRY_DELAY;
             }
@@ -226,7 +234,11 @@ impl NodeRegistration {
         let leaving: Vec<ReplicaId> = leaving.map(|host| host.spec.id).collect();
         if running().next().is_none() {
             if is_registered {
-                context.submit(&mut self.pacer, leaving, RouteOp::Leave(self.spec.process.id));
+                context.submit(
+                    &mut self.pacer,
+                    leaving,
+                    ReplicationOp::Leave(self.spec.process.id),
+                );
             }
             return;
         }
@@ -247,6 +259,6 @@ impl NodeRegistration {
         }
         let spec =
             Box::new(NodeSpec { hosts: running().cloned().collect(), errors, ..self.spec.clone() });
-        context.submit(&mut self.pacer, leaving, RouteOp::Join { spec, exited: self.exited });
+        context.submit(&mut self.pacer, leaving, ReplicationOp::Join { spec, exited: self.exited });
     }
 }

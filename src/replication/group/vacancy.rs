@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::base::LocalTime;
 use crate::base::mutant::mutant;
-use crate::ledger::replication::{GroupPhase, GroupRow, RouteOp};
+use crate::ledger::replication::{GroupPhase, GroupRow, ReplicationOp};
 use crate::replication::calls::CallPacer;
 use crate::replication::context::PollContext;
 use crate::replication::latency::is_too_slow;
@@ -73,7 +73,7 @@ impl VacancyWatch {
             }
         };
         if context.session.is_some() && context.is_due(open_at) && context.can_call(&self.pacer) {
-            let op = RouteOp::OpenElection {
+            let op = ReplicationOp::OpenElection {
                 group: group.id,
                 round: group.round,
                 is_ledger_slow: is_too_slow(latency, ttl),

@@ -22,8 +22,8 @@ use crate::base::sync::lock;
 use crate::base::{Key, LedgerTime, LocalTime, Result, Token};
 use crate::engine::LedgerReader;
 use crate::ledger::replication::{
-    FinishedMigration, GroupSet, MigrationKind, RouteOp, RouteOutcome, RouteSettings, RouteTable,
-    ShardRange,
+    FinishedMigration, GroupSet, MigrationKind, ReplicationOp, ReplicationOutcome,
+    ReplicationTable, ShardRange, TableSettings,
 };
 use crate::ledger::{Outcome, RequiredLock, replication};
 use crate::node::options::LockOptions;
@@ -42,7 +42,7 @@ const REPORT_PAGE_SIZE: usize = 1_000;
 
 /// Snapshot of the routing state, as input for a plan.
 pub(super) struct BalanceInput {
-    pub(super) table: RouteTable,
+    pub(super) table: ReplicationTable,
     pub(super) primaries: BTreeMap<String, GroupPrimary>,
     /// Local estimate of the ledger clock.
     pub(super) clock: LedgerTime,
@@ -74,7 +74,7 @@ struct BalanceSchedule {
 /// State of the table when the last plan was made.
 #[derive(Default)]
 struct PlannedState {
-    settings: RouteSettings,
+    settings: TableSettings,
     rev: u64,
     /// True if replicas needed replacing.
     has_repairs: bool,
@@ -84,7 +84,7 @@ impl PlannedState {
     /// Returns whether a new plan is needed before the regular interval. That is the case if the
     /// settings or a node changed, a group was created, or a replica migration finished while other
     /// replicas needed replacing.
-    fn is_outdated(&self, table: &RouteTable) -> bool {
+    fn is_outdated(&self, table: &ReplicationTable) -> bool {
         let is_finished_since = |finished: &FinishedMigration| {
             finished.row.rev > self.rev
                 && matches!(finished.row.kind, MigrationKind::Replica { .. })
@@ -147,7 +147,7 @@ impl BalanceRunner {
     /// Returns a task if one is due, and the monotonic time at which to call again.
     pub(super) fn next_task(
         core: &Arc<ReplicationCore>,
-        table: &RouteTable,
+        table: &ReplicationTable,
         now: LocalTime,
     ) -> (Option<BalanceTask>, Option<LocalTime>) {
         let mut schedule = lock(&core.balance.schedule);
@@ -272,7 +272,7 @@ impl BalanceRunner {
 }
 
 /// Returns the rebalancer lock for which a server may campaign, and the groups that it covers.
-fn assignment(table: &RouteTable, node: &str) -> Option<(Vec<u8>, GroupSet)> {
+fn assignment(table: &ReplicationTable, node: &str) -> Option<(Vec<u8>, GroupSet)> {
     match &table.nodes.get(node)?.permissions {
         Some(permissions) => Some((permissions.balancer_key()?, permissions.serve.clone())),
         None => Some((replication::BALANCER_KEY.to_vec(), GroupSet::all())),
@@ -331,24 +331,24 @@ impl ElectedBalancer {
         drop(schedule);
         Ok(Some(BalanceInput {
             primaries: GroupPrimary::all(&table),
-            table: RouteTable::clone(&table),
+            table: ReplicationTable::clone(&table),
             clock,
         }))
     }
 }
 
-impl Proposal for RouteOp {
-    type Response = RouteOutcome;
+impl Proposal for ReplicationOp {
+    type Response = ReplicationOutcome;
     const NEEDS_SESSION: bool = true;
 
-    fn parse_response(outcome: Outcome) -> Result<RouteOutcome> {
+    fn parse_response(outcome: Outcome) -> Result<ReplicationOutcome> {
         super::core::outcome(Ok(outcome))
     }
 }
 
 impl ElectedPlanner for ElectedBalancer {
     const KEY: &'static [u8] = replication::BALANCER_KEY;
-    type Op = RouteOp;
+    type Op = ReplicationOp;
     type Owner = ReplicationCore;
 
     fn new(_: u64, token: Token) -> ElectedBalancer {
@@ -360,7 +360,7 @@ impl ElectedPlanner for ElectedBalancer {
         }
     }
 
-    fn plan(&mut self, core: &ReplicationCore) -> Result<(Vec<RouteOp>, Option<u64>)> {
+    fn plan(&mut self, core: &ReplicationCore) -> Result<(Vec<ReplicationOp>, Option<u64>)> {
         let now = core.now();
         if lock(&core.balance.schedule).next_plan > now {
             return Ok((Vec::new(), None));
@@ -382,21 +382,24 @@ impl ElectedPlanner for ElectedBalancer {
         if !core.is_scoped {
             schedule.next_plan = self.next_regular_plan;
         }
-        let RouteTable { settings, rev, .. } = state.table;
+        let ReplicationTable { settings, rev, .. } = state.table;
         schedule.planned = PlannedState { settings, rev, has_repairs: plan.has_repairs };
         let rebalancer_lock = RequiredLock { key: Key::new(&key)?, token: self.token };
-        let propose =
-            |command| RouteOp::Rebalance { lock: rebalancer_lock.clone(), command, expected: rev };
+        let propose = |command| ReplicationOp::Rebalance {
+            lock: rebalancer_lock.clone(),
+            command,
+            expected: rev,
+        };
         Ok((plan.commands.into_iter().map(propose).collect(), None))
     }
 
     fn handle_responses(
         &mut self,
         _core: &ReplicationCore,
-        ops: &[RouteOp],
-        responses: Vec<Result<RouteOutcome>>,
+        ops: &[ReplicationOp],
+        responses: Vec<Result<ReplicationOutcome>>,
         _latency: u64,
-    ) -> Vec<RouteOp> {
+    ) -> Vec<ReplicationOp> {
         ops.iter().zip(responses).for_each(|(op, response)| log_rejection(op, &response));
         Vec::new()
     }
@@ -404,10 +407,10 @@ impl ElectedPlanner for ElectedBalancer {
 
 /// Logs a command that failed or was rejected. The command is not retried here, because the next
 /// plan proposes it again if it is still needed.
-fn log_rejection(op: &impl std::fmt::Debug, response: &Result<RouteOutcome>) {
+fn log_rejection(op: &impl std::fmt::Debug, response: &Result<ReplicationOutcome>) {
     match response {
-        Ok(RouteOutcome::Done { .. } | RouteOutcome::Migrating { .. }) => {}
-        Ok(RouteOutcome::Rejected(reason)) => {
+        Ok(ReplicationOutcome::Done { .. } | ReplicationOutcome::Migrating { .. }) => {}
+        Ok(ReplicationOutcome::Rejected(reason)) => {
             tracing::info!(?op, ?reason, "a rebalancer command failed")
         }
         Err(error) => tracing::info!(?op, %error, "a rebalancer command failed"),

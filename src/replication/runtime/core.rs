@@ -30,8 +30,8 @@ use crate::base::{
 use crate::engine::{Engine, LedgerReader};
 use crate::ledger::queries::RoutesRevision;
 use crate::ledger::replication::{
-    ClientKind, FailsafeEndpoint, GroupId, NodeRow, NodeSpec, ProcessIdentity, RouteOp,
-    RouteOutcome, RouteRejection, RouteTable,
+    ClientKind, FailsafeEndpoint, GroupId, NodeRow, NodeSpec, ProcessIdentity, ReplicationOp,
+    ReplicationOutcome, ReplicationRejection, ReplicationTable,
 };
 use crate::ledger::{ComponentOutcome, KeyPattern, Outcome, missing_serve, replication};
 use crate::node::Node;
@@ -78,7 +78,7 @@ pub(super) struct ReplicationState {
     /// Time of the last full read of the table.
     pub(super) last_full_read: LocalTime,
     /// The last logged reason why the ledger rejected this node's registration.
-    logged_rejection: Option<RouteRejection>,
+    logged_rejection: Option<ReplicationRejection>,
 }
 
 impl ReplicationState {
@@ -419,7 +419,11 @@ impl ReplicationCore {
     ///
     /// # Errors
     /// Any engine error.
-    pub(super) fn execute(&self, session: SessionId, op: RouteOp) -> Result<RouteOutcome> {
+    pub(super) fn execute(
+        &self,
+        session: SessionId,
+        op: ReplicationOp,
+    ) -> Result<ReplicationOutcome> {
         outcome(self.engine().execute_op(session, op))
     }
 
@@ -566,7 +570,7 @@ impl ReplicationCore {
 
     /// Logs the first group on which this server lacks `serve`. No request fails if the server is
     /// merely passed over as a spare.
-    fn log_missing_permissions(&self, row: &NodeRow, table: &RouteTable) {
+    fn log_missing_permissions(&self, row: &NodeRow, table: &ReplicationTable) {
         let Some(permissions) = &row.permissions else { return };
         let client = (row.client == Some(ClientKind::Certified)).then_some(row.name.as_str());
         let joined = table.groups_of(&row.name).map(|group| group.name.as_str());
@@ -653,7 +657,7 @@ impl ReplicationCore {
             // An election would wait for a host whose node keeps renewing its session.
             self.engine().submit_op(
                 self.session.id(),
-                RouteOp::Leave(self.process.id),
+                ReplicationOp::Leave(self.process.id),
                 Box::new(drop),
             );
         }
@@ -684,7 +688,7 @@ fn check_secured(unsecured: &[String]) -> Result<()> {
 }
 
 /// Extracts the routing table's result from a ledger response.
-pub(super) fn outcome(result: Result<Outcome>) -> Result<RouteOutcome> {
+pub(super) fn outcome(result: Result<Outcome>) -> Result<ReplicationOutcome> {
     match result? {
         Outcome::Component(ComponentOutcome::Routes(outcome)) => Ok(outcome),
         other => Err(unexpected(other)),

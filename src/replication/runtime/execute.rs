@@ -14,7 +14,7 @@ use crate::base::sync::lock;
 use crate::base::{Error, LocalTime, Result, Status, Token};
 use crate::engine::LedgerReader;
 use crate::ledger::queries::RoutesRevision;
-use crate::ledger::replication::{FailsafeEndpoint, RouteOp};
+use crate::ledger::replication::{FailsafeEndpoint, ReplicationOp};
 use crate::ledger::{ComponentOp, Op, Request, replication};
 use crate::node::event::Event;
 use crate::node::gate::{Gate, GateRegistry, group_of_gate};
@@ -311,7 +311,7 @@ impl ReplicationCore {
     }
 
     /// Submits a table operation under this node's session, and queues the result for the driver.
-    fn submit(self: &Arc<Self>, call: CallId, op: RouteOp) {
+    fn submit(self: &Arc<Self>, call: CallId, op: ReplicationOp) {
         let core = Arc::downgrade(self);
         let session = self.session.id();
         let request = Request { session, seq: 0, op: Op::Component(ComponentOp::Routes(op)) };

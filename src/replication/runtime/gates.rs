@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::base::{LocalTime, Result, Token};
 use crate::gate::{RoutePublisher, RouteRef, RouteState};
-use crate::ledger::replication::{GroupId, GroupRow, MigrationStep, RouteTable, SHARDS_MAX};
+use crate::ledger::replication::{GroupId, GroupRow, MigrationStep, ReplicationTable, SHARDS_MAX};
 use crate::node::gate::Gate;
 
 struct GroupGateEntry {
@@ -103,7 +103,7 @@ impl GroupGates {
     /// Publishes every shard's routing entry. Then shuts down the gates of groups that no longer
     /// have a replica on the node `name`. A gate that still holds a lease is kept. Does
     /// nothing for replica hosts, whose gates last until they are closed.
-    pub(super) fn publish(&mut self, table: &RouteTable, name: &str) {
+    pub(super) fn publish(&mut self, table: &ReplicationTable, name: &str) {
         if self.publisher.is_none() || self.published_rev.replace(table.rev) == Some(table.rev) {
             return;
         }

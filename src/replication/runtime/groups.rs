@@ -14,7 +14,8 @@ use crate::base::sync::lock;
 use crate::base::{Error, NodeId, Result, Status};
 use crate::ledger::RequiredLock;
 use crate::ledger::replication::{
-    GroupRow, PrimaryOp, ProgressPage, RouteCommand, RouteOp, RouteOutcome, group_lock_key,
+    GroupRow, PrimaryOp, ProgressPage, ReplicationCommand, ReplicationOp, ReplicationOutcome,
+    group_lock_key,
 };
 use crate::node::delivery::check_may_block;
 use crate::node::table_feed::read_progress;
@@ -222,18 +223,18 @@ impl ReplicationCore {
             None => choose_successor(self.engine(), &self.snapshot()?.table, group)?,
         };
         let step = PrimaryOp::RequestSwitchover(node.clone());
-        let op = RouteOp::Primary { lock: RequiredLock { key, token }, step };
+        let op = ReplicationOp::Primary { lock: RequiredLock { key, token }, step };
         match self.execute(self.session.id(), op)? {
-            RouteOutcome::Rejected(reason) => {
-                let command = RouteCommand::Switchover { group: group.to_owned(), node };
+            ReplicationOutcome::Rejected(reason) => {
+                let command = ReplicationCommand::Switchover { group: group.to_owned(), node };
                 Err(self.with_state(|s| rejection_error(reason, Some(&command), s.view().table))?)
             }
-            RouteOutcome::Done { rev } => {
+            ReplicationOutcome::Done { rev } => {
                 self.wait_for_result(ExplainSubject::Group(group), timeout, |view| {
                     if view.table.rev < rev { None } else { switchover_result(view, group, &node) }
                 })
             }
-            RouteOutcome::Migrating { .. } => Err(Status::Internal.into()),
+            ReplicationOutcome::Migrating { .. } => Err(Status::Internal.into()),
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::{LocalTime, Token};
-use crate::ledger::replication::{NodeRow, Promotion, RouteTable};
+use crate::ledger::replication::{NodeRow, Promotion, ReplicationTable};
 use crate::node::peers::NodePeers;
 use crate::replication::GroupPrimary;
 
@@ -53,7 +53,7 @@ fn is_unreachable(peers: &NodePeers, node: &NodeRow) -> bool {
 /// Returns the servers that gossip reports as unreachable, for the status.
 pub(super) fn unreachable_servers(
     peers: Option<&Arc<NodePeers>>,
-    table: &RouteTable,
+    table: &ReplicationTable,
 ) -> BTreeSet<String> {
     let Some(peers) = peers else { return BTreeSet::new() };
     let unreachable = table.nodes.values().filter(|node| is_unreachable(peers, node));
@@ -74,7 +74,7 @@ impl PrimaryHints {
     /// Records the current primaries. The keys of `primaries` are group names.
     pub(super) fn update(
         &mut self,
-        table: &RouteTable,
+        table: &ReplicationTable,
         primaries: &BTreeMap<String, GroupPrimary>,
     ) {
         let Some(peers) = &self.peers else { return };
@@ -99,7 +99,7 @@ impl PrimaryHints {
     }
 
     /// Returns whether a node is masked as unreachable.
-    pub(super) fn masks(&self, table: &RouteTable, node: &str) -> bool {
+    pub(super) fn masks(&self, table: &ReplicationTable, node: &str) -> bool {
         let outage = self.peers.as_ref().and_then(|peers| GossipOutage::of(peers, node));
         outage
             .zip(table.nodes.get(node))
@@ -117,7 +117,7 @@ impl PrimaryHints {
     }
 
     /// See [`unreachable_servers`].
-    pub(super) fn unreachable(&self, table: &RouteTable) -> BTreeSet<String> {
+    pub(super) fn unreachable(&self, table: &ReplicationTable) -> BTreeSet<String> {
         unreachable_servers(self.peers.as_ref(), table)
     }
 

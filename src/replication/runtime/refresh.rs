@@ -11,7 +11,7 @@ use super::core::{ReplicationCore, ReplicationState};
 use crate::base::sync::lock;
 use crate::base::{Error, LocalTime, Result};
 use crate::engine::{Engine, LedgerReader};
-use crate::ledger::replication::{RoutePage, RouteRow, RouteScope, RouteTable};
+use crate::ledger::replication::{ReplicationTable, TablePage, TableRow, TableScope};
 use crate::node::table_feed::{TableUpdate, read_table};
 use crate::replication::calls::retry_time;
 
@@ -21,8 +21,8 @@ const TABLE_POLL_INTERVAL: Duration = Duration::from_secs(30);
 const UNSTARTED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 enum TableRead {
-    Whole(Box<TableUpdate<RouteTable>>),
-    Scope(RoutePage),
+    Whole(Box<TableUpdate<ReplicationTable>>),
+    Scope(TablePage),
 }
 
 /// The state of the table's reads.
@@ -40,11 +40,11 @@ pub(super) struct TableRefresh {
     pub(super) wanted_rev: u64,
     is_reading: bool,
     /// A completed read, which the next round applies.
-    completed: Option<(Option<RouteScope>, Result<TableRead>)>,
+    completed: Option<(Option<TableScope>, Result<TableRead>)>,
     last_read: LocalTime,
 }
 
-fn read(engine: &Engine, rev: u64, scope: Option<RouteScope>) -> Result<TableRead> {
+fn read(engine: &Engine, rev: u64, scope: Option<TableScope>) -> Result<TableRead> {
     let since = match scope {
         None => rev,
         Some(scope) => match engine.read(scope)? {
@@ -53,18 +53,18 @@ fn read(engine: &Engine, rev: u64, scope: Option<RouteScope>) -> Result<TableRea
             None => u64::MAX,
         },
     };
-    Ok(TableRead::Whole(Box::new(read_table(engine, since, RouteTable::put)?)))
+    Ok(TableRead::Whole(Box::new(read_table(engine, since, ReplicationTable::put)?)))
 }
 
 impl ReplicationState {
-    fn apply_read(&mut self, scope: Option<RouteScope>, read: TableRead, now: LocalTime) {
+    fn apply_read(&mut self, scope: Option<TableScope>, read: TableRead, now: LocalTime) {
         let scope = scope.unwrap_or_default();
         match read {
             TableRead::Scope(page) => self.driver.update_scope(&scope, page, now),
             TableRead::Whole(update) => match *update {
                 TableUpdate::Changes(page) => {
                     for row in &page.rows {
-                        if let RouteRow::Shards(_, group) = row {
+                        if let TableRow::Shards(_, group) = row {
                             self.gained_at.insert(*group, now);
                         }
                     }
@@ -135,17 +135,17 @@ impl ReplicationCore {
         None
     }
 
-    fn scope(&self, state: &ReplicationState) -> RouteScope {
+    fn scope(&self, state: &ReplicationState) -> TableScope {
         let table = state.driver.table();
         let known = |name: &String| (name.clone(), table.group(name).map(|group| group.id));
-        RouteScope {
+        TableScope {
             node: self.session.name().to_owned(),
             groups: state.replica_hosts.keys().map(known).collect(),
             since: table.rev,
         }
     }
 
-    fn complete_read(&self, scope: Option<RouteScope>, result: Result<TableRead>) {
+    fn complete_read(&self, scope: Option<TableScope>, result: Result<TableRead>) {
         let result = result.inspect_err(|error| self.session.context.log_denial(error));
         lock(&self.state).refresh.completed = Some((scope, result));
         self.wake.raise();

@@ -7,17 +7,17 @@ use super::hints::unreachable_servers;
 use crate::base::sync::lock;
 use crate::base::{LedgerTime, Result};
 use crate::engine::LedgerReader;
-use crate::ledger::replication::{GroupRow, RouteTable};
+use crate::ledger::replication::{GroupRow, ReplicationTable};
 use crate::node::Node;
 use crate::node::table_feed::{TableUpdate, read_progress, read_table};
 use crate::replication::{GroupPrimary, GroupStatus, TableView};
 
 /// The table that a node read last. The next read fetches only the changes.
 #[derive(Default)]
-pub(super) struct LastTable(Mutex<Arc<RouteTable>>);
+pub(super) struct LastTable(Mutex<Arc<ReplicationTable>>);
 
 pub(crate) struct RoutingSnapshot {
-    pub(crate) table: Arc<RouteTable>,
+    pub(crate) table: Arc<ReplicationTable>,
     pub(crate) clock: LedgerTime,
     primaries: BTreeMap<String, GroupPrimary>,
     unreachable: BTreeSet<String>,
@@ -57,7 +57,7 @@ impl RoutingSnapshot {
 pub(super) fn refresh_table(
     node: &Node,
     ledger: &impl LedgerReader,
-) -> Result<(Arc<RouteTable>, LedgerTime)> {
+) -> Result<(Arc<ReplicationTable>, LedgerTime)> {
     node.attached::<LastTable>().refresh(ledger)
 }
 
@@ -65,10 +65,10 @@ impl LastTable {
     pub(super) fn refresh(
         &self,
         ledger: &impl LedgerReader,
-    ) -> Result<(Arc<RouteTable>, LedgerTime)> {
+    ) -> Result<(Arc<ReplicationTable>, LedgerTime)> {
         // The mutex is not held during the read, which may wait for a quorum.
         let cached = lock(&self.0).clone();
-        let (mut table, page) = match read_table(ledger, cached.rev, RouteTable::put)? {
+        let (mut table, page) = match read_table(ledger, cached.rev, ReplicationTable::put)? {
             TableUpdate::Changes(page) => (cached, page),
             TableUpdate::Copy(table, page) => (Arc::new(table), page),
         };

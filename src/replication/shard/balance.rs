@@ -24,7 +24,7 @@ use super::spread::LoadSpreader;
 use crate::base::LedgerTime;
 use crate::ledger::replication::{
     GroupId, GroupReplica, GroupRow, GroupSet, Migration, MigrationKind, MigrationStep, NodeRow,
-    NodeState, Placement, Replacement, ReplicaChange, RouteCommand, RouteTable,
+    NodeState, Placement, Replacement, ReplicaChange, ReplicationCommand, ReplicationTable,
 };
 use crate::replication::context::GroupPrimary;
 use crate::replication::options::ShardOptions;
@@ -36,7 +36,7 @@ const MAX_COMMANDS: usize = 512;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BalancePlan {
     /// The commands, most urgent first.
-    pub commands: Vec<RouteCommand>,
+    pub commands: Vec<ReplicationCommand>,
     /// Explanations for operators.
     pub notes: Vec<String>,
     /// True if replica repairs are pending or in progress.
@@ -57,7 +57,7 @@ pub struct Balancer {
 
 /// The input and the partial plan of one round.
 pub(crate) struct BalanceRound<'a> {
-    pub(crate) table: &'a RouteTable,
+    pub(crate) table: &'a ReplicationTable,
     /// The groups that the plan may touch.
     pub(crate) permitted: &'a GroupSet,
     primaries: &'a BTreeMap<String, GroupPrimary>,
@@ -78,7 +78,7 @@ pub(crate) struct BalanceRound<'a> {
 impl<'a> BalanceRound<'a> {
     fn new(
         permitted: &'a GroupSet,
-        table: &'a RouteTable,
+        table: &'a ReplicationTable,
         primaries: &'a BTreeMap<String, GroupPrimary>,
         now: LedgerTime,
         max_migrations: u32,
@@ -171,7 +171,7 @@ impl<'a> BalanceRound<'a> {
         self.copies.add(None, to);
         self.busy.insert(group.id);
         let Replacement { group, change } = replacement;
-        self.plan.commands.push(RouteCommand::ChangeReplica { group, change });
+        self.plan.commands.push(ReplicationCommand::ChangeReplica { group, change });
     }
 }
 
@@ -185,7 +185,7 @@ impl Balancer {
     /// name.
     pub fn plan(
         &mut self,
-        table: &RouteTable,
+        table: &ReplicationTable,
         primaries: &BTreeMap<String, GroupPrimary>,
         loads: &BTreeMap<String, LoadReport>,
         now: LedgerTime,
@@ -199,7 +199,7 @@ impl Balancer {
     pub(crate) fn plan_for(
         &mut self,
         permitted: &GroupSet,
-        table: &RouteTable,
+        table: &ReplicationTable,
         primaries: &BTreeMap<String, GroupPrimary>,
         loads: &BTreeMap<String, LoadReport>,
         now: LedgerTime,
@@ -224,7 +224,7 @@ impl Balancer {
         round.plan
     }
 
-    fn update_down_since(&mut self, table: &RouteTable, now: LedgerTime) {
+    fn update_down_since(&mut self, table: &ReplicationTable, now: LedgerTime) {
         let mut closed_since = BTreeMap::new();
         let mut promising = BTreeSet::new();
         for group in table.groups.values() {
@@ -278,7 +278,7 @@ impl Balancer {
                 _ => false,
             };
             if is_futile && !group.is_paused {
-                round.plan.commands.push(RouteCommand::Abort(row.id));
+                round.plan.commands.push(ReplicationCommand::Abort(row.id));
             }
             if is_futile || change.removed().is_none_or(is_departing) {
                 round.busy.insert(*id);

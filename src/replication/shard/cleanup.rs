@@ -18,7 +18,7 @@ use std::time::Duration;
 use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
-    GroupId, GroupRow, MigrationOp, MigrationStep, PrimaryOp, RouteTable, ShardRange,
+    GroupId, GroupRow, MigrationOp, MigrationStep, PrimaryOp, ReplicationTable, ShardRange,
 };
 use crate::replication::calls::{CallCompletion, CallLane, CallPacer};
 use crate::replication::command::CallId;
@@ -152,7 +152,7 @@ impl ShardCleanup {
 /// another group owns and that are not being imported. An import replaces the data of its shards
 /// anyway, and if the import is aborted, those shards become leftovers again.
 pub(crate) fn droppable(
-    table: &RouteTable,
+    table: &ReplicationTable,
     group: GroupId,
     ranges: &[ShardRange],
 ) -> Vec<ShardRange> {

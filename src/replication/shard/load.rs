@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::base::codec::{self, EnvelopeKind};
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{Error, Result, Status};
-use crate::ledger::replication::{GroupId, RouteTable, ShardRange};
+use crate::ledger::replication::{GroupId, ReplicationTable, ShardRange};
 use crate::replication::context::GroupPrimary;
 
 /// Maximum size of an encoded [`LoadReport`], which is the size limit of lock metadata.
@@ -228,7 +228,7 @@ impl ShardLoads {
     /// Updates the estimates from the nodes' reports. Each shard's sample comes from its primary.
     pub(crate) fn observe(
         &mut self,
-        table: &RouteTable,
+        table: &ReplicationTable,
         primaries: &BTreeMap<String, GroupPrimary>,
         reports: &BTreeMap<String, LoadReport>,
         weights: &LoadWeights,

@@ -49,8 +49,8 @@ use crate::base::mutant::mutant;
 use crate::base::{Error, LedgerTime, LocalTime, Status, Token};
 use crate::ledger::replication::{
     AbortReason, GroupId, GroupReplica, GroupRow, LogPosition, Migration, MigrationKind,
-    MigrationOp, MigrationOutcome, MigrationStep, PositionHistory, PrimaryOp, RouteOutcome,
-    RouteRejection, ShardRange,
+    MigrationOp, MigrationOutcome, MigrationStep, PositionHistory, PrimaryOp, ReplicationOutcome,
+    ReplicationRejection, ShardRange,
 };
 use crate::replication::calls::{CallCompletion, CallPacer};
 use crate::replication::command::{
@@ -316,9 +316,9 @@ impl MigrationMachine {
             }
             (
                 MigrationCall::Propose,
-                CallResult::Submitted(RouteOutcome::Rejected(RouteRejection::NotPrimary {
-                    ..
-                })),
+                CallResult::Submitted(ReplicationOutcome::Rejected(
+                    ReplicationRejection::NotPrimary { .. },
+                )),
             ) if self.is_cutting_over() => {
                 self.note = "the target's primary changed".to_owned();
                 self.pacer.retry_at = now;
@@ -326,7 +326,9 @@ impl MigrationMachine {
             }
             (
                 MigrationCall::Propose,
-                CallResult::Submitted(RouteOutcome::Rejected(RouteRejection::DegradedTarget)),
+                CallResult::Submitted(ReplicationOutcome::Rejected(
+                    ReplicationRejection::DegradedTarget,
+                )),
             ) => {
                 self.note = "a replica of the target is down or behind".to_owned();
                 self.pacer.retry_at = now;

@@ -19,7 +19,7 @@ use super::load::{LoadEstimate, LoadReport, ShardLoads};
 use crate::base::LedgerTime;
 use crate::ledger::replication::{
     GroupId, GroupRow, MigrationKind, NodeRow, NodeState, Placement, RANGES_MAX, ReplicaChange,
-    RouteCommand, ShardRange,
+    ReplicationCommand, ShardRange,
 };
 use crate::replication::context::GroupPrimary;
 use crate::replication::options::ShardOptions;
@@ -292,7 +292,7 @@ impl LoadSpreader {
             let group = groups[index].row;
             let name = group.name.clone();
             let node = round.rows[to].name.clone();
-            round.plan.commands.push(RouteCommand::Switchover { group: name, node });
+            round.plan.commands.push(ReplicationCommand::Switchover { group: name, node });
             round.busy.insert(group.id);
             self.switchover_cooldowns.insert(group.id, round.now + options.cooldown());
         }
@@ -405,7 +405,7 @@ impl LoadSpreader {
             let node = rows[to].name.clone();
             let replaces = rows[from].name.clone();
             let change = ReplicaChange::Replace { old: replaces, new: node };
-            round.plan.commands.push(RouteCommand::ChangeReplica { group, change });
+            round.plan.commands.push(ReplicationCommand::ChangeReplica { group, change });
         }
     }
 }
@@ -422,7 +422,7 @@ fn plan_migration(plan: &mut BalancePlan, shards: &[u32], to: &GroupRow) {
     for ranges in ranges.chunks(RANGES_MAX) {
         let ranges = ranges.to_vec();
         let to = to.name.clone();
-        plan.commands.push(RouteCommand::Migrate { ranges, to, max_pause: None });
+        plan.commands.push(ReplicationCommand::Migrate { ranges, to, max_pause: None });
     }
 }
 

@@ -9,8 +9,8 @@ use crate::ledger::replication::{FailureKind, ReplicationMode};
 use crate::ledger::replication::{
     FinishedMigration, GroupId, GroupPhase, GroupReplica, GroupRow, GroupSet, GroupSettings,
     HostSpec, Migration, MigrationKind, MigrationOutcome, NodeRow, NodeSpec, NodeState, Placement,
-    Promotion, ReplicaChange, RouteCommand, RouteRow, RouteSettings, RouteTable, ServerPermissions,
-    ShardRange,
+    Promotion, ReplicaChange, ReplicationCommand, ReplicationTable, ServerPermissions, ShardRange,
+    TableRow, TableSettings,
 };
 use crate::replication::{
     BalancePlan, Balancer, GroupPrimary, LoadReport, LoadWeights, NodeLoad, ShardLoad, ShardOptions,
@@ -21,7 +21,7 @@ const ROUND: u64 = 30_000;
 
 /// A model of a cluster in which every planned command completes instantly.
 struct BalanceModel {
-    table: RouteTable,
+    table: ReplicationTable,
     primaries: BTreeMap<String, GroupPrimary>,
     loads: BTreeMap<String, LoadReport>,
     balancer: Balancer,
@@ -42,11 +42,11 @@ fn promotion(node: &str) -> Promotion {
 
 impl BalanceModel {
     fn new(shards: u32) -> BalanceModel {
-        let mut table = RouteTable::default();
-        table.put(RouteRow::Settings(RouteSettings {
+        let mut table = ReplicationTable::default();
+        table.put(TableRow::Settings(TableSettings {
             shards,
             balance: true,
-            ..RouteSettings::default()
+            ..TableSettings::default()
         }));
         BalanceModel {
             table,
@@ -72,7 +72,7 @@ impl BalanceModel {
             ..NodeSpec::default()
         };
         let row = NodeRow { name: name.clone(), session: Some(SessionId(number)), spec, ..known };
-        self.table.put(RouteRow::Node(row));
+        self.table.put(TableRow::Node(row));
         name
     }
 
@@ -99,7 +99,7 @@ impl BalanceModel {
             ..GroupReplica::default()
         };
         self.table.settings.groups_created = self.table.settings.groups_created.max(number);
-        self.table.put(RouteRow::Group(GroupRow {
+        self.table.put(TableRow::Group(GroupRow {
             id: GroupId(number),
             name: format!("g{number}"),
             replicas: replicas.iter().map(replica).collect(),
@@ -141,12 +141,12 @@ impl BalanceModel {
     fn round(&mut self) -> BalancePlan {
         let plan = self.balancer.plan(&self.table, &self.primaries, &self.loads, self.now);
         for command in &plan.commands {
-            if let RouteCommand::Migrate { to, .. } = command {
+            if let ReplicationCommand::Migrate { to, .. } = command {
                 assert!(self.primaries.contains_key(to), "{command:?}");
             }
             let after = self.table.dry_run(command, self.now);
             self.table = after.unwrap_or_else(|reason| panic!("{command:?}: {reason:?}"));
-            if let RouteCommand::Switchover { group, node } = command {
+            if let ReplicationCommand::Switchover { group, node } = command {
                 let primary = GroupPrimary { node: node.clone(), epoch: Token(2) };
                 self.primaries.insert(group.clone(), primary);
             }
@@ -181,7 +181,7 @@ impl BalanceModel {
                     (replica.session, replica.in_sync) =
                         (self.table.nodes[&replica.node].session, true);
                 }
-                self.table.put(RouteRow::Group(group));
+                self.table.put(TableRow::Group(group));
                 if let Some(replaces) = change.removed()
                     && self.table.groups_of(replaces).next().is_none()
                     && self.node(replaces).state == NodeState::Decommissioning
@@ -230,7 +230,7 @@ impl SteadyLoad {
     }
 
     /// Returns the lowest and the highest group load, relative to the mean.
-    fn extremes(&self, table: &RouteTable) -> (f64, f64) {
+    fn extremes(&self, table: &ReplicationTable) -> (f64, f64) {
         let mut sums: BTreeMap<GroupId, f64> =
             table.groups.keys().map(|group| (*group, 0.0)).collect();
         for (shard, load) in (0..).zip(&self.loads) {
@@ -334,7 +334,7 @@ fn plans_stay_within_each_tenant() {
         let BalanceModel { table, primaries, loads, now, .. } = model;
         let plan = model.balancer.clone().plan_for(permitted, table, primaries, loads, *now);
         BTreeSet::from_iter(plan.commands.into_iter().map(|command| match command {
-            RouteCommand::Migrate { to, .. } => to,
+            ReplicationCommand::Migrate { to, .. } => to,
             other => panic!("{other:?}"),
         }))
     };
@@ -385,7 +385,10 @@ fn overloaded_node_sheds_load_and_receives_none() {
     let plan = model.round();
     assert!(!plan.commands.is_empty());
     for command in &plan.commands {
-        assert!(matches!(command, RouteCommand::Migrate { to, .. } if to == "g2"), "{command:?}");
+        assert!(
+            matches!(command, ReplicationCommand::Migrate { to, .. } if to == "g2"),
+            "{command:?}"
+        );
     }
     assert!(model.table.owned(GroupId(1)) < 40 && model.table.owned(GroupId(3)) == 0);
     assert!(plan.notes.iter().any(|note| note.contains("n3") && note.contains("0.93")));
@@ -425,13 +428,13 @@ fn repair_takes_priority_over_balancing() {
     let migration_count = |plan: &BalancePlan| {
         plan.commands
             .iter()
-            .filter(|command| matches!(command, RouteCommand::Migrate { .. }))
+            .filter(|command| matches!(command, ReplicationCommand::Migrate { .. }))
             .count()
     };
     assert!(migration_count(&plan) > 0 && !plan.has_repairs);
     model.now = model.now + Duration::from_millis(300_000);
     let plan = model.balancer.plan(&model.table, &model.primaries, &model.loads, model.now);
-    let repair = RouteCommand::ChangeReplica {
+    let repair = ReplicationCommand::ChangeReplica {
         group: "g1".into(),
         change: ReplicaChange::Replace { old: "n2".into(), new: "n4".into() },
     };
@@ -535,7 +538,9 @@ fn migrations_respect_the_range_limit_of_both_groups() {
         }
         model.node(limited).spec.max_ranges = Some(1);
         for command in (0..30).flat_map(|_| model.round().commands) {
-            assert!(matches!(&command, RouteCommand::Migrate { ranges, .. } if ranges.len() == 1));
+            assert!(
+                matches!(&command, ReplicationCommand::Migrate { ranges, .. } if ranges.len() == 1)
+            );
         }
         assert!(model.table.owned(GroupId(2)) >= 28, "{}", model.table.owned(GroupId(2)));
     }
@@ -593,7 +598,7 @@ fn replicas_on_lost_and_decommissioned_nodes_are_replaced() {
             match pick(8) {
                 0 if model.table.nodes.contains_key(&name) => model.stop(&name),
                 1 => {
-                    let decommission = RouteCommand::Decommission(vec![name]);
+                    let decommission = ReplicationCommand::Decommission(vec![name]);
                     if let Ok(table) = model.table.dry_run(&decommission, model.now) {
                         model.table = table;
                     }
@@ -661,7 +666,7 @@ fn each_group_replaces_a_replica_after_its_own_timeout() {
     let change = ReplicaChange::Replace { old: "n2".into(), new: "n3".into() };
     assert_eq!(
         model.round().commands,
-        [RouteCommand::ChangeReplica { group: "g2".into(), change }]
+        [ReplicationCommand::ChangeReplica { group: "g2".into(), change }]
     );
 }
 
@@ -681,5 +686,5 @@ fn rebalancer_leaves_only_load_to_one_with_more_permissions() {
     };
     assert_eq!(plan(&model), []);
     model.table.groups.get_mut(&GroupId(2)).unwrap().settings.size = 2;
-    assert!(matches!(plan(&model)[..], [RouteCommand::ChangeReplica { .. }]));
+    assert!(matches!(plan(&model)[..], [ReplicationCommand::ChangeReplica { .. }]));
 }

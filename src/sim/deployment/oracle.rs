@@ -16,7 +16,7 @@ use super::{APPLICATION, Deployment, GROUP};
 use crate::base::LedgerTime;
 use crate::base::sync::lock;
 use crate::ledger::replication::{
-    GroupProgress, GroupReplica, GroupRow, RouteQuery, RouteQueryResult, RouteRow,
+    GroupProgress, GroupReplica, GroupRow, ReplicationQuery, ReplicationQueryResult, TableRow,
 };
 use crate::ledger::{ComponentQuery, ComponentResult, Ledger, Query, QueryResult};
 use crate::net::MemberHealth;
@@ -58,7 +58,7 @@ impl Service {
     }
 }
 
-fn query_routes(ledger: &Ledger, query: RouteQuery) -> RouteQueryResult {
+fn query_routes(ledger: &Ledger, query: ReplicationQuery) -> ReplicationQueryResult {
     match ledger.query(&Query::Component(ComponentQuery::Routes(query))) {
         QueryResult::Component(ComponentResult::Routes(result)) => result,
         other => panic!("{other:?}"),
@@ -66,15 +66,16 @@ fn query_routes(ledger: &Ledger, query: RouteQuery) -> RouteQueryResult {
 }
 
 pub fn read_group(ledger: &Ledger) -> Option<(GroupRow, GroupProgress)> {
-    let RouteQueryResult::Rows(page) = query_routes(ledger, RouteQuery::Page(None)) else {
+    let ReplicationQueryResult::Rows(page) = query_routes(ledger, ReplicationQuery::Page(None))
+    else {
         return None;
     };
     let group = page.rows.into_iter().find_map(|row| match row {
-        RouteRow::Group(group) if group.name == GROUP => Some(group),
+        TableRow::Group(group) if group.name == GROUP => Some(group),
         _ => None,
     })?;
-    match query_routes(ledger, RouteQuery::Progress(vec![group.id])) {
-        RouteQueryResult::Progress(mut page) => Some((group, page.groups.pop()?)),
+    match query_routes(ledger, ReplicationQuery::Progress(vec![group.id])) {
+        ReplicationQueryResult::Progress(mut page) => Some((group, page.groups.pop()?)),
         other => panic!("{other:?}"),
     }
 }

@@ -21,7 +21,7 @@ use super::tree::{EntryId, Tree};
 use crate::base::{SessionId, Token};
 use crate::ledger::replication::{
     GroupId, GroupPhase, GroupReplica, GroupRow, MigrationKind, MigrationOutcome, MigrationStep,
-    Persistence, PromiseUse, ReplicationMode, RouteTable, ShardRange,
+    Persistence, PromiseUse, ReplicationMode, ReplicationTable, ShardRange,
 };
 use crate::ledger::{HistoryEvent, HistoryKind};
 
@@ -139,7 +139,7 @@ impl Checks {
     }
 
     /// Checks that a write is not admitted to a fenced shard.
-    pub fn check_admission(&self, table: &RouteTable, shard: u32) {
+    pub fn check_admission(&self, table: &ReplicationTable, shard: u32) {
         let range = ShardRange { first: shard, last: shard };
         let row = table.shard_migration(&[range]).filter(|row| row.step == MigrationStep::Fence);
         let is_fenced = row.is_some_and(|row| self.applied_fences.contains(&(row.id, row.attempt)));
@@ -162,7 +162,7 @@ impl Checks {
 
     /// Checks that, at each cutover, the destination group is still served by the primary
     /// that received the copied shards.
-    pub fn check_cutovers(&mut self, before: &RouteTable, now: &RouteTable) {
+    pub fn check_cutovers(&mut self, before: &ReplicationTable, now: &ReplicationTable) {
         for row in now.migrations.values().filter(|row| row.step == MigrationStep::Cleanup) {
             let MigrationKind::Shards { to, .. } = row.kind else { continue };
             let primary = now.groups[&to].primary().map(|primary| primary.epoch);
@@ -179,7 +179,7 @@ impl Checks {
     }
 
     /// Checks the routing table after a change.
-    pub fn check_table(&mut self, table: &RouteTable) {
+    pub fn check_table(&mut self, table: &ReplicationTable) {
         for group in table.groups.values() {
             let names = group.replicas.iter().map(|replica| replica.node.clone());
             self.initial_replicas.entry(group.id).or_insert_with(|| names.collect());
@@ -209,7 +209,7 @@ impl Checks {
     }
 
     /// Returns a group's expected replicas, by replaying its completed migrations.
-    fn expected_replicas(&self, group: GroupId, table: &RouteTable) -> BTreeSet<String> {
+    fn expected_replicas(&self, group: GroupId, table: &ReplicationTable) -> BTreeSet<String> {
         let mut replicas = self.initial_replicas[&group].clone();
         for finished in
             table.history.iter().filter(|finished| finished.end == MigrationOutcome::Done)
@@ -292,7 +292,7 @@ impl Cluster {
     }
 
     /// Checks a change of the table against the hosts' data.
-    pub fn check_change(&mut self, before: &RouteTable) {
+    pub fn check_change(&mut self, before: &ReplicationTable) {
         for (name, old) in &before.nodes {
             if !old.drops.is_empty() && !self.table.nodes.contains_key(name) {
                 self.checks.forgotten_nodes.insert(name.clone());

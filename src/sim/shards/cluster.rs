@@ -18,8 +18,8 @@ use super::tree::Tree;
 use crate::base::{LedgerTime, LocalTime, Rng, SeededRng, SessionId, Token};
 use crate::ledger::replication::{
     GroupConfig, GroupId, GroupProgress, GroupRow, GroupSpec, PrimaryOp, ProgressPage,
-    ReplicationMode, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery, RouteQueryResult,
-    RouteRejection, RouteTable, group_lock_key,
+    ReplicationCommand, ReplicationMode, ReplicationOp, ReplicationOutcome, ReplicationQuery,
+    ReplicationQueryResult, ReplicationRejection, ReplicationTable, TablePage, group_lock_key,
 };
 use crate::ledger::{
     ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, HistoryEvent,
@@ -48,7 +48,7 @@ pub struct Cluster {
     /// Time of the next `Op::Tick`, the operation that advances the ledger clock.
     tick_us: u64,
     /// The ledger's current routing table.
-    pub table: RouteTable,
+    pub table: ReplicationTable,
     pub primaries: Primaries,
     /// Incremented whenever `table` or `primaries` changes.
     version: u64,
@@ -107,7 +107,7 @@ impl Cluster {
             rng,
             ledger: Ledger::new(Params::default()),
             tick_us: u64::MAX,
-            table: RouteTable::default(),
+            table: ReplicationTable::default(),
             primaries: Primaries::new(),
             version: 1,
             watchers: Vec::new(),
@@ -140,13 +140,13 @@ impl Cluster {
     pub fn create_group(&mut self, number: u32, replicas: &[usize], mode: ReplicationMode) {
         let config = self.group_config.clone().mode(mode);
         let spec = GroupSpec { config, ..group_spec(number, replicas, mode) };
-        self.execute(RouteCommand::CreateGroup(spec)).unwrap();
+        self.execute(ReplicationCommand::CreateGroup(spec)).unwrap();
     }
 
     /// Defines the shards. `owners` is as in `tenure shard define`.
     pub fn define(&mut self, owners: &str) {
         let owners = owners.split_whitespace().map(|owner| owner.parse().unwrap()).collect();
-        self.execute(RouteCommand::DefineShards { number: SHARDS, owners }).unwrap();
+        self.execute(ReplicationCommand::DefineShards { number: SHARDS, owners }).unwrap();
     }
 
     /// Appends a line to the trace, if tracing is enabled.
@@ -294,39 +294,40 @@ impl Cluster {
         }
     }
 
-    pub fn apply_route_op(&mut self, session: SessionId, op: RouteOp) -> Outcome {
+    pub fn apply_route_op(&mut self, session: SessionId, op: ReplicationOp) -> Outcome {
         self.route_ops += 1;
         self.has_fault_report |=
-            matches!(op, RouteOp::Primary { step: PrimaryOp::SetFault { .. }, .. });
+            matches!(op, ReplicationOp::Primary { step: PrimaryOp::SetFault { .. }, .. });
         self.apply(session, Op::Component(ComponentOp::Routes(op)))
     }
 
     /// Executes an operator command. Returns the migration ID, or 0 if it starts no migration.
-    pub fn execute(&mut self, command: RouteCommand) -> Result<u64, RouteRejection> {
+    pub fn execute(&mut self, command: ReplicationCommand) -> Result<u64, ReplicationRejection> {
         self.execute_with(command, false)
     }
 
     pub fn execute_with(
         &mut self,
-        command: RouteCommand,
+        command: ReplicationCommand,
         force: bool,
-    ) -> Result<u64, RouteRejection> {
-        match self.apply_route_op(SessionId(0), RouteOp::Command { command, expected: None, force })
+    ) -> Result<u64, ReplicationRejection> {
+        match self
+            .apply_route_op(SessionId(0), ReplicationOp::Command { command, expected: None, force })
         {
             Outcome::Component(ComponentOutcome::Routes(outcome)) => match outcome {
-                RouteOutcome::Done { .. } => Ok(0),
-                RouteOutcome::Migrating { id } => Ok(id),
-                RouteOutcome::Rejected(reason) => Err(reason),
+                ReplicationOutcome::Done { .. } => Ok(0),
+                ReplicationOutcome::Migrating { id } => Ok(id),
+                ReplicationOutcome::Rejected(reason) => Err(reason),
             },
             other => panic!("{other:?}"),
         }
     }
 
     /// Returns the table's changes after revision `since`, or `None` if there are too many changes.
-    pub fn changes(&self, since: u64) -> Option<RoutePage> {
-        let query = Query::Component(ComponentQuery::Routes(RouteQuery::Changes(since)));
+    pub fn changes(&self, since: u64) -> Option<TablePage> {
+        let query = Query::Component(ComponentQuery::Routes(ReplicationQuery::Changes(since)));
         match self.ledger.query(&query) {
-            QueryResult::Component(ComponentResult::Routes(RouteQueryResult::Rows(page))) => {
+            QueryResult::Component(ComponentResult::Routes(ReplicationQueryResult::Rows(page))) => {
                 Some(page)
             }
             _ => None,
@@ -335,11 +336,11 @@ impl Cluster {
 
     /// Returns the reported positions of the groups with these IDs.
     pub fn query_progress(&self, groups: Vec<GroupId>) -> ProgressPage {
-        let query = Query::Component(ComponentQuery::Routes(RouteQuery::Progress(groups)));
+        let query = Query::Component(ComponentQuery::Routes(ReplicationQuery::Progress(groups)));
         match self.ledger.query(&query) {
-            QueryResult::Component(ComponentResult::Routes(RouteQueryResult::Progress(page))) => {
-                page
-            }
+            QueryResult::Component(ComponentResult::Routes(ReplicationQueryResult::Progress(
+                page,
+            ))) => page,
             other => panic!("{other:?}"),
         }
     }
@@ -357,13 +358,13 @@ impl Cluster {
 
     /// Reads the whole table again, after the ledger has been replaced.
     pub fn reload_table(&mut self) {
-        let query = Query::Component(ComponentQuery::Routes(RouteQuery::Page(None)));
-        let QueryResult::Component(ComponentResult::Routes(RouteQueryResult::Rows(page))) =
+        let query = Query::Component(ComponentQuery::Routes(ReplicationQuery::Page(None)));
+        let QueryResult::Component(ComponentResult::Routes(ReplicationQueryResult::Rows(page))) =
             self.ledger.query(&query)
         else {
             panic!("no page")
         };
-        self.table = RouteTable::default();
+        self.table = ReplicationTable::default();
         page.rows.into_iter().for_each(|row| self.table.put(row));
         self.table.rev = page.rev;
     }
@@ -424,7 +425,7 @@ impl Cluster {
     fn complete_watch(&mut self, pid: Pid, rev: u64) {
         // A new process reads the whole table.
         let page = self.changes(rev).filter(|_| rev != 0);
-        let table = if page.is_none() { self.table.clone() } else { RouteTable::default() };
+        let table = if page.is_none() { self.table.clone() } else { ReplicationTable::default() };
         let version = self.version;
         let clock_ms = self.ledger.clock_ms();
         // A fault can make this process's copy of the table lag far behind.

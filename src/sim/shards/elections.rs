@@ -8,7 +8,8 @@ use super::scenario::{BOUNDED, FOREVER, LOSSLESS, SECOND, UNBOUNDED, one_group, 
 use crate::ledger::HistoryKind;
 use crate::ledger::replication::ReplicationMode::{Async, Sync};
 use crate::ledger::replication::{
-    ElectionBlocker, GroupConfig, GroupPhase, GroupSpec, Persistence, RouteCommand, RouteRejection,
+    ElectionBlocker, GroupConfig, GroupPhase, GroupSpec, Persistence, ReplicationCommand,
+    ReplicationRejection,
 };
 use crate::replication::ShardOptions;
 
@@ -131,8 +132,8 @@ fn only_candidate_is_retried_with_a_backoff_until_an_operator_chooses_another() 
     let before = c.records.entries();
     c.run_for(60 * SECOND);
     assert!((5..12).contains(&(c.records.entries() - before)));
-    let accept = RouteCommand::AcceptLoss { group: "g1".into(), node: Some("n3".into()) };
-    assert_eq!(c.execute(accept.clone()), Err(RouteRejection::BetterCopy));
+    let accept = ReplicationCommand::AcceptLoss { group: "g1".into(), node: Some("n3".into()) };
+    assert_eq!(c.execute(accept.clone()), Err(ReplicationRejection::BetterCopy));
     c.execute_with(accept, true).unwrap();
     assert_eq!(c.await_promotion(), 2);
 }
@@ -413,8 +414,8 @@ fn accepted_loss_defaults_to_the_best_copy() {
     c.restart(2);
     c.replace_disk(1, "g1", Disk::default());
     c.assert_blocked();
-    let accept = |node| RouteCommand::AcceptLoss { group: "g1".into(), node };
-    assert_eq!(c.execute(accept(Some("n2".into()))), Err(RouteRejection::BetterCopy));
+    let accept = |node| ReplicationCommand::AcceptLoss { group: "g1".into(), node };
+    assert_eq!(c.execute(accept(Some("n2".into()))), Err(ReplicationRejection::BetterCopy));
     c.execute(accept(None)).unwrap();
     assert_eq!(c.await_promotion(), 2);
 }
@@ -473,7 +474,7 @@ fn epochs_of_a_new_group_start_above_every_reported_one() {
     c.forge_log(0, 1, 5);
     c.forge_log(1, 9_000, 5);
     let spec = GroupSpec { primary: Some("n1".into()), ..spec(2, Sync) };
-    c.execute_with(RouteCommand::CreateGroup(spec), true).unwrap();
+    c.execute_with(ReplicationCommand::CreateGroup(spec), true).unwrap();
     assert_eq!(c.await_promotion(), 0);
     assert!(c.group().epoch().unwrap().0 > 9_000);
 }

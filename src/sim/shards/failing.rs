@@ -6,7 +6,8 @@ use super::liveness::PermanentFault;
 use super::scenario::{BOUNDED, FOREVER, SECOND, UNBOUNDED, one_group};
 use crate::ledger::replication::ReplicationMode::{Async, Sync};
 use crate::ledger::replication::{
-    ElectionBlocker, PrimaryOp, RouteCommand, RouteOp, RouteOutcome, RouteRejection, group_lock_key,
+    ElectionBlocker, PrimaryOp, ReplicationCommand, ReplicationOp, ReplicationOutcome,
+    ReplicationRejection, group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
 
@@ -173,13 +174,13 @@ fn primary_without_a_successor_is_kept_until_an_operator_accepts_the_loss() {
         RequiredLock { key: group_lock_key("g1").unwrap(), token: c.group().epoch().unwrap() };
     let session = c.group().replicas[0].session.unwrap();
     assert_eq!(
-        c.apply_route_op(session, RouteOp::Primary { lock, step: PrimaryOp::StepDown }),
-        Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Rejected(
-            RouteRejection::NoSuccessor
+        c.apply_route_op(session, ReplicationOp::Primary { lock, step: PrimaryOp::StepDown }),
+        Outcome::Component(ComponentOutcome::Routes(ReplicationOutcome::Rejected(
+            ReplicationRejection::NoSuccessor
         )))
     );
-    assert_eq!(c.fail_over(None, false), Err(RouteRejection::NoSuccessor));
-    assert_eq!(c.fail_over(Some("n3"), false), Err(RouteRejection::NotEligible));
+    assert_eq!(c.fail_over(None, false), Err(ReplicationRejection::NoSuccessor));
+    assert_eq!(c.fail_over(Some("n3"), false), Err(ReplicationRejection::NotEligible));
     c.fail_over(Some("n2"), true).unwrap();
     assert_eq!(c.await_promotion(), 1);
     assert_eq!(c.checks.events, [UNBOUNDED]);
@@ -221,10 +222,10 @@ fn failover_waits_for_the_gate_of_a_primary_that_does_not_cooperate() {
         let mut c = one_group(3, mode);
         let epoch = c.group().epoch().unwrap();
         c.machines[0].ledger_partition_until_us = FOREVER;
-        assert_eq!(c.fail_over(Some("n1"), false), Err(RouteRejection::IsPrimary));
+        assert_eq!(c.fail_over(Some("n1"), false), Err(ReplicationRejection::IsPrimary));
         c.fail_over(Some("n3"), false).unwrap();
         assert_eq!(c.await_promotion(), 2);
-        c.execute(RouteCommand::Failover { group: "g1".into(), to: None, epoch }).unwrap();
+        c.execute(ReplicationCommand::Failover { group: "g1".into(), to: None, epoch }).unwrap();
         c.assert_stable(3 * SECOND);
         c.fail_over(None, false).unwrap();
         assert_eq!(c.await_promotion(), 1);
@@ -234,7 +235,7 @@ fn failover_waits_for_the_gate_of_a_primary_that_does_not_cooperate() {
 #[test]
 fn paused_group_changes_its_primary_only_by_a_command() {
     let mut c = one_group(3, Async);
-    c.execute(RouteCommand::Pause("g1".into())).unwrap();
+    c.execute(ReplicationCommand::Pause("g1".into())).unwrap();
     c.machines[0].is_unhealthy = true;
     c.assert_stable(15 * SECOND);
     c.machines[0].is_unhealthy = false;
@@ -253,7 +254,7 @@ fn paused_group_changes_its_primary_only_by_a_command() {
 
     c.kill(1);
     c.assert_blocked();
-    c.execute(RouteCommand::Resume("g1".into())).unwrap();
+    c.execute(ReplicationCommand::Resume("g1".into())).unwrap();
     assert_eq!(c.await_promotion(), 2);
 }
 
@@ -261,7 +262,7 @@ fn paused_group_changes_its_primary_only_by_a_command() {
 fn evacuation_does_not_keep_handing_over_to_a_replica_that_cannot_be_promoted() {
     let mut c = one_group(2, Async);
     c.apply_fault(1, PermanentFault::NoPromotion);
-    c.execute(RouteCommand::Evacuate("n1".into())).unwrap();
+    c.execute(ReplicationCommand::Evacuate("n1".into())).unwrap();
     c.run_for(2 * SECOND);
     c.machines[1].callback_faults.clear();
     c.assert_stable(50 * SECOND);

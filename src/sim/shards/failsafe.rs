@@ -10,7 +10,8 @@ use super::scenario::{FOREVER, LOSSLESS, SECOND, UNBOUNDED, one_group, spec};
 use super::{migrate, step_of};
 use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
 use crate::ledger::replication::{
-    GroupConfig, GroupPhase, MigrationStep, ReplicaChange, ReplicaId, RouteCommand, RouteRejection,
+    GroupConfig, GroupPhase, MigrationStep, ReplicaChange, ReplicaId, ReplicationCommand,
+    ReplicationRejection,
 };
 use crate::ledger::{Outcome, Restore};
 use crate::replication::ShardOptions;
@@ -26,7 +27,7 @@ fn armed_group(size: usize, mode: ReplicationMode) -> Cluster {
         c.restart(machine);
     }
     c.run_for(SECOND / 10);
-    c.execute(RouteCommand::CreateGroup(spec(size, mode))).unwrap();
+    c.execute(ReplicationCommand::CreateGroup(spec(size, mode))).unwrap();
     c.await_convergence();
     c.run_for(3 * SECOND);
     c
@@ -81,12 +82,13 @@ impl Cluster {
     }
 
     fn accept_loss(&mut self, node: &str) {
-        let command = RouteCommand::AcceptLoss { group: "g1".into(), node: Some(node.into()) };
+        let command =
+            ReplicationCommand::AcceptLoss { group: "g1".into(), node: Some(node.into()) };
         self.execute_with(command, true).unwrap();
     }
 
     fn change_replica(&mut self, change: ReplicaChange) {
-        self.execute(RouteCommand::ChangeReplica { group: "g1".into(), change }).unwrap();
+        self.execute(ReplicationCommand::ChangeReplica { group: "g1".into(), change }).unwrap();
     }
 }
 
@@ -422,7 +424,7 @@ fn restored_table_waits_out_the_promises_of_a_lost_epoch() {
     c.ledger.recover(last_token, 1, 0);
     c.reload_table();
     c.run_until("the registration", 2 * SECOND, |c| c.group().replicas[1].session.is_some());
-    c.execute(RouteCommand::Confirm).unwrap();
+    c.execute(ReplicationCommand::Confirm).unwrap();
     c.accept_loss("n2");
     assert_eq!(c.await_promotion(), 1);
 }
@@ -436,8 +438,8 @@ fn copy_of_a_primary_ends_no_promise() {
     c.await_promotion();
 }
 
-fn second_group(replicas: &[usize]) -> RouteCommand {
-    RouteCommand::CreateGroup(group_spec(2, replicas, Sync))
+fn second_group(replicas: &[usize]) -> ReplicationCommand {
+    ReplicationCommand::CreateGroup(group_spec(2, replicas, Sync))
 }
 
 #[test]
@@ -446,8 +448,8 @@ fn dropped_group_stops_before_its_name_is_reused() {
     c.execute(second_group(&[1, 2])).unwrap();
     c.await_convergence();
     c.isolate_primary();
-    c.execute_with(RouteCommand::DropGroup("g2".into()), true).unwrap();
-    assert_eq!(c.execute(second_group(&[3, 4])), Err(RouteRejection::Dropping));
+    c.execute_with(ReplicationCommand::DropGroup("g2".into()), true).unwrap();
+    assert_eq!(c.execute(second_group(&[3, 4])), Err(ReplicationRejection::Dropping));
     c.run_until("the removal", 3 * SECOND, |c| c.table.group("g2").is_none());
     c.execute(second_group(&[3, 4])).unwrap();
     c.run_until("the new primary", SECOND, |c| c.primary_of("g2") == Some(2));
@@ -461,8 +463,8 @@ fn unreachable_group_is_dropped_only_by_force() {
     c.kill(2);
     c.kill(3);
     c.run_for(10 * SECOND);
-    let drop = RouteCommand::DropGroup("g2".into());
-    assert_eq!(c.execute(drop.clone()), Err(RouteRejection::HasPrimary));
+    let drop = ReplicationCommand::DropGroup("g2".into());
+    assert_eq!(c.execute(drop.clone()), Err(ReplicationRejection::HasPrimary));
     c.execute_with(drop, true).unwrap();
     assert!(c.table.group("g2").is_none());
 }

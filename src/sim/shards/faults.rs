@@ -14,8 +14,8 @@ use super::process::Machine;
 use crate::base::{Rng, SessionId, Token};
 use crate::ledger::replication::{
     GroupConfig, GroupPhase, GroupRow, Migration, MigrationKind, MigrationStep, NodeState,
-    Persistence, Placement, Replacement, ReplicaChange, ReplicationMode, RouteCommand, RouteTable,
-    ShardRange, group_lock_key,
+    Persistence, Placement, Replacement, ReplicaChange, ReplicationCommand, ReplicationMode,
+    ReplicationTable, ShardRange, group_lock_key,
 };
 use crate::ledger::{Op, Outcome};
 
@@ -68,7 +68,7 @@ impl Cluster {
     pub fn heal(&mut self) {
         let paused = self.table.groups.values().filter(|group| group.is_paused);
         for group in paused.map(|group| group.name.clone()).collect::<Vec<_>>() {
-            self.execute(RouteCommand::Resume(group)).unwrap();
+            self.execute(ReplicationCommand::Resume(group)).unwrap();
         }
         for machine in 0..self.machines.len() {
             let host = &mut self.machines[machine];
@@ -90,7 +90,7 @@ impl Cluster {
             }
             self.set_draining(machine, false);
             self.start(machine);
-            _ = self.execute(RouteCommand::Restore(name));
+            _ = self.execute(ReplicationCommand::Restore(name));
         }
     }
 
@@ -156,7 +156,7 @@ impl Cluster {
                 group.name,
                 self.describe()
             );
-            _ = self.execute(RouteCommand::AcceptLoss { group: group.name, node: None });
+            _ = self.execute(ReplicationCommand::AcceptLoss { group: group.name, node: None });
         }
     }
 
@@ -334,7 +334,7 @@ impl Cluster {
 
     /// Schedules faults for groups and migrations that have just changed phase or step. Purely
     /// random faults would rarely hit a short phase or step.
-    pub fn schedule_step_faults(&mut self, before: &RouteTable) {
+    pub fn schedule_step_faults(&mut self, before: &ReplicationTable) {
         if !self.is_injecting_faults {
             return;
         }
@@ -365,7 +365,7 @@ impl Cluster {
         for (id, step) in ids {
             if step == MigrationStep::Replace && self.chance(30) {
                 let wait_us = self.random_between(0, 2_000);
-                self.schedule(wait_us, move |c| _ = c.execute(RouteCommand::Abort(id)));
+                self.schedule(wait_us, move |c| _ = c.execute(ReplicationCommand::Abort(id)));
             }
             let percent = if step == MigrationStep::Copy { 20 } else { 45 };
             if !self.chance(percent) {
@@ -421,7 +421,7 @@ impl Cluster {
         self.apply(SessionId(0), Op::ForceRelease { key, token: None, delay_ms: None })
     }
 
-    fn random_command(&mut self) -> RouteCommand {
+    fn random_command(&mut self) -> ReplicationCommand {
         let groups: Vec<GroupRow> = self.table.groups.values().cloned().collect();
         let group = groups[self.rng.below(groups.len() as u64) as usize].clone();
         let replica = group.replicas[self.rng.below(group.replicas.len() as u64) as usize].clone();
@@ -432,19 +432,19 @@ impl Cluster {
         match self.rng.below(108) {
             100..104 => {
                 let to = self.chance(50).then_some(replica.node);
-                RouteCommand::Failover {
+                ReplicationCommand::Failover {
                     epoch: group.epoch().unwrap_or_default(),
                     group: group.name,
                     to,
                 }
             }
-            104 => RouteCommand::Pause(group.name),
-            105.. => RouteCommand::Resume(group.name),
+            104 => ReplicationCommand::Pause(group.name),
+            105.. => ReplicationCommand::Resume(group.name),
             0..40 => {
                 let first = self.rng.below(u64::from(SHARDS)) as u32;
                 let last = (first + self.rng.below(3) as u32).min(SHARDS - 1);
                 let pause_ms = [None, Some(20), Some(100), Some(500)][self.rng.below(4) as usize];
-                RouteCommand::Migrate {
+                ReplicationCommand::Migrate {
                     ranges: vec![ShardRange { first, last }],
                     to: group.name,
                     max_pause: pause_ms.map(Duration::from_millis),
@@ -459,12 +459,12 @@ impl Cluster {
                     (Some(new), false, _) => ReplicaChange::Add(new),
                     _ => ReplicaChange::Remove(replica.node),
                 };
-                RouteCommand::ChangeReplica { group: group.name, change }
+                ReplicationCommand::ChangeReplica { group: group.name, change }
             }
-            60..70 => RouteCommand::Switchover { group: group.name, node: replica.node },
-            70..75 if inactive == 0 => RouteCommand::Evacuate(node),
-            75..78 if inactive == 0 => RouteCommand::Decommission(vec![node]),
-            78..80 => RouteCommand::DropGroup(group.name),
+            60..70 => ReplicationCommand::Switchover { group: group.name, node: replica.node },
+            70..75 if inactive == 0 => ReplicationCommand::Evacuate(node),
+            75..78 if inactive == 0 => ReplicationCommand::Decommission(vec![node]),
+            78..80 => ReplicationCommand::DropGroup(group.name),
             80..82 => {
                 let mut config = GroupConfig::new().unclean_election(self.chance(50));
                 if self.chance(50) {
@@ -473,17 +473,17 @@ impl Cluster {
                 if self.chance(50) {
                     config = config.lag_limit(Duration::from_millis(1_000 + self.rng.below(5_000)));
                 }
-                RouteCommand::AlterGroup { group: group.name, config }
+                ReplicationCommand::AlterGroup { group: group.name, config }
             }
             82..90 => {
                 let inactive =
                     self.table.nodes.values().find(|node| node.state != NodeState::Active);
-                RouteCommand::Restore(inactive.map_or(node, |inactive| inactive.name.clone()))
+                ReplicationCommand::Restore(inactive.map_or(node, |inactive| inactive.name.clone()))
             }
             _ => {
                 let ids: Vec<u64> = self.table.migrations.keys().copied().collect();
                 let index = self.rng.below(ids.len() as u64) as usize;
-                RouteCommand::Abort(ids.get(index).copied().unwrap_or(0))
+                ReplicationCommand::Abort(ids.get(index).copied().unwrap_or(0))
             }
         }
     }
@@ -504,7 +504,7 @@ impl Cluster {
                     "{node} has unrelated data, so it must not be assigned to {group}"
                 );
             }
-            _ = self.execute(RouteCommand::ChangeReplica { group, change });
+            _ = self.execute(ReplicationCommand::ChangeReplica { group, change });
         }
     }
 }

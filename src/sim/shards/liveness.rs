@@ -10,7 +10,7 @@ use super::host::{CallbackFault, StorageFault};
 use super::scenario::{FOREVER, SECOND, spec};
 use crate::base::Rng;
 use crate::ledger::replication::ReplicationMode::{Async, Sync};
-use crate::ledger::replication::{GroupReplica, GroupSpec, RouteCommand};
+use crate::ledger::replication::{GroupReplica, GroupSpec, ReplicationCommand};
 use crate::replication::ShardOptions;
 use crate::sim::runs::seeds;
 
@@ -162,7 +162,7 @@ fn simulate(seed: u64) -> &'static str {
     c.host_params.reports_link = true;
     c.host_params.writes_keep_alives = c.chance(50);
     let config = c.random_settings(mode).require_majority(false);
-    c.execute(RouteCommand::CreateGroup(GroupSpec { config, ..spec(size, mode) })).unwrap();
+    c.execute(ReplicationCommand::CreateGroup(GroupSpec { config, ..spec(size, mode) })).unwrap();
     c.await_convergence();
     if size > 2 {
         let priority = [0, 100, 200][c.rng.below(3) as usize];

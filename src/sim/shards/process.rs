@@ -13,7 +13,7 @@ use crate::base::time::micros;
 use crate::base::{Error, Key, LocalTime, Rng, SeededRng, SessionId, Status, Token};
 use crate::ledger::replication::{
     DEFAULT_PRIORITY, FailsafeEndpoint, LogPosition, MigrationStep, Persistence, ProcessIdentity,
-    ReplicaId, ReplicationMode, RouteOp, group_lock_key,
+    ReplicaId, ReplicationMode, ReplicationOp, group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, Op, Outcome, RenewalMode, Spec};
 use crate::replication::{
@@ -760,9 +760,9 @@ impl Cluster {
 
     /// Sends an operation. The response may be lost, and the operation may arrive after its sender
     /// has timed out or died.
-    fn submit(&mut self, pid: Pid, call: CallId, op: RouteOp) {
+    fn submit(&mut self, pid: Pid, call: CallId, op: ReplicationOp) {
         let Some(process) = self.process(pid) else { return };
-        if let RouteOp::Report { reports, .. } = &op {
+        if let ReplicationOp::Report { reports, .. } = &op {
             for report in reports.iter().filter(|report| report.detached_in.is_some()) {
                 let role = self.role(pid, process.driver.table().group_name(report.group));
                 assert_eq!(role, HostRole::Detached, "{} sends {report:?}", process.name);
@@ -772,7 +772,7 @@ impl Cluster {
         let extra_delay_us =
             if injects_faults && self.chance(4) { self.random_between(1, 4_000_000) } else { 0 };
         let drops_response = self.drops_responses || injects_faults && self.chance(3);
-        if extra_delay_us > 0 && matches!(op, RouteOp::Primary { .. }) && self.chance(40) {
+        if extra_delay_us > 0 && matches!(op, ReplicationOp::Primary { .. }) && self.chance(40) {
             self.schedule_on(pid, 0, move |c| c.crash(pid.machine));
         }
         let delay_us = self.ledger_delay_us(pid) + extra_delay_us;

@@ -6,7 +6,9 @@ use super::host::CallbackFault;
 use super::{finished_migration, migrate, step_of, three_groups};
 use crate::base::Status;
 use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
-use crate::ledger::replication::{MigrationOutcome, MigrationStep, RouteCommand, RouteRejection};
+use crate::ledger::replication::{
+    MigrationOutcome, MigrationStep, ReplicationCommand, ReplicationRejection,
+};
 use crate::replication::ShardOptions;
 
 /// Creates a source group `g1` on machines 0 and 1, and a target group `g2` on machines 2 and 3.
@@ -83,7 +85,7 @@ fn deletion_of_leftovers_never_removes_a_later_import() {
         c.machines[2].callback_faults.insert("drop_shards", fault);
         let aborted = c.execute(migrate("g2", 0, 0)).unwrap();
         c.run_for(100_000);
-        c.execute(RouteCommand::Abort(aborted)).unwrap();
+        c.execute(ReplicationCommand::Abort(aborted)).unwrap();
         c.run_for(100_000);
         let id = c.execute(migrate("g2", 0, 0)).unwrap();
         c.run_for(100_000);
@@ -110,9 +112,12 @@ fn target_rejects_a_deposed_source() {
 fn conflicting_commands_are_rejected() {
     let mut c = three_groups(1, ShardOptions::default(), Sync);
     let id = c.execute(migrate("g2", 0, 1)).unwrap();
-    assert_eq!(c.execute(migrate("g3", 1, 2)), Err(RouteRejection::Busy { id }));
-    assert_eq!(c.execute(migrate("g3", 2, 3)), Err(RouteRejection::SeveralGroups));
-    assert_eq!(c.execute(RouteCommand::DropGroup("g3".into())), Err(RouteRejection::InUse));
+    assert_eq!(c.execute(migrate("g3", 1, 2)), Err(ReplicationRejection::Busy { id }));
+    assert_eq!(c.execute(migrate("g3", 2, 3)), Err(ReplicationRejection::SeveralGroups));
+    assert_eq!(
+        c.execute(ReplicationCommand::DropGroup("g3".into())),
+        Err(ReplicationRejection::InUse)
+    );
 }
 
 #[test]
@@ -128,7 +133,8 @@ fn slow_deletions_stall_no_other_group() {
     });
     // While n1 is deleting shards, it can still become primary of g3 and hand over g1.
     for (group, node) in [("g3", "n1"), ("g1", "n2")] {
-        c.execute(RouteCommand::Switchover { group: group.into(), node: node.into() }).unwrap();
+        c.execute(ReplicationCommand::Switchover { group: group.into(), node: node.into() })
+            .unwrap();
         c.run_until("the switchover", 200_000, |c| c.primary_of(group) == Some(c.machine_of(node)));
     }
     let since_us = c.now_us;
@@ -147,7 +153,7 @@ fn degraded_target_receives_no_shards_and_pauses_no_writes() {
             (step_of(&c, id), c.table.migrations[&id].attempt),
             (Some(MigrationStep::Copy), 0)
         );
-        assert_eq!(c.execute(migrate("g2", 1, 1)), Err(RouteRejection::DegradedTarget));
+        assert_eq!(c.execute(migrate("g2", 1, 1)), Err(ReplicationRejection::DegradedTarget));
         c.start(3);
         await_success(&mut c, id);
     }

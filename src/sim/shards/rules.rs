@@ -10,8 +10,8 @@ use super::scenario::{SECOND, UNBOUNDED, one_group, spec};
 use crate::base::time::micros;
 use crate::ledger::replication::ReplicationMode::{Async, Sync};
 use crate::ledger::replication::{
-    ElectionBlocker, GroupConfig, GroupSpec, Persistence, PrimaryOp, ReplicaChange, RouteCommand,
-    RouteOp, RouteOutcome, RouteRejection, group_lock_key,
+    ElectionBlocker, GroupConfig, GroupSpec, Persistence, PrimaryOp, ReplicaChange,
+    ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationRejection, group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
 use crate::replication::ShardOptions;
@@ -182,8 +182,11 @@ fn floor_blocks_old_disks_until_the_loss_is_accepted() {
         if is_unclean {
             c.alter(GroupConfig::new().unclean_election(true));
         } else {
-            c.execute(RouteCommand::AcceptLoss { group: "g1".into(), node: Some("n2".into()) })
-                .unwrap();
+            c.execute(ReplicationCommand::AcceptLoss {
+                group: "g1".into(),
+                node: Some("n2".into()),
+            })
+            .unwrap();
         }
         c.await_convergence();
         assert_eq!((c.checks.lost_count, &c.checks.events[..]), (5, &[UNBOUNDED][..]));
@@ -196,7 +199,8 @@ fn accepted_loss_lapses_when_the_named_replica_restarts() {
     c.kill(0);
     c.restart(1);
     c.assert_blocked();
-    c.execute(RouteCommand::AcceptLoss { group: "g1".into(), node: Some("n2".into()) }).unwrap();
+    c.execute(ReplicationCommand::AcceptLoss { group: "g1".into(), node: Some("n2".into()) })
+        .unwrap();
     c.restart(1);
     c.replace_disk(1, "g1", Disk::default());
     c.assert_blocked();
@@ -233,7 +237,7 @@ fn replica_that_never_connected_is_not_in_sync() {
         c.load_data(0, "g1", 1);
         c.cut_replication(1);
         let spec = GroupSpec { primary: Some("n1".into()), ..spec(2, mode) };
-        c.execute(RouteCommand::CreateGroup(spec)).unwrap();
+        c.execute(ReplicationCommand::CreateGroup(spec)).unwrap();
         c.run_until("a primary", SECOND, |c| c.primary_of("g1").is_some());
         for _ in 0..300 {
             c.run_for(10_000);
@@ -284,20 +288,20 @@ fn ledger_rejects_stale_changes_to_the_in_sync_set() {
         (
             old_epoch,
             PrimaryOp::Exclude { node: "n3".into() },
-            RouteRejection::NotPrimary { current: Some(epoch) },
+            ReplicationRejection::NotPrimary { current: Some(epoch) },
         ),
         (
             epoch,
             PrimaryOp::Admit { node: "n3".into(), rev: old_rev },
-            RouteRejection::Changed { rev },
+            ReplicationRejection::Changed { rev },
         ),
     ] {
         let lock = RequiredLock { key: group_lock_key("g1").unwrap(), token };
         let session = c.group().replicas[usize::from(token == epoch)].session.unwrap_or_default();
-        let outcome = c.apply_route_op(session, RouteOp::Primary { lock, step });
+        let outcome = c.apply_route_op(session, ReplicationOp::Primary { lock, step });
         assert_eq!(
             outcome,
-            Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Rejected(rejection)))
+            Outcome::Component(ComponentOutcome::Routes(ReplicationOutcome::Rejected(rejection)))
         );
     }
 }
@@ -358,7 +362,7 @@ fn evacuation_with_a_stuck_successor_pauses_no_write() {
     let mut c = one_group(2, Async);
     c.cut_replication(1);
     c.write_to(0, 1);
-    c.execute(RouteCommand::Evacuate("n1".into())).unwrap();
+    c.execute(ReplicationCommand::Evacuate("n1".into())).unwrap();
     let end_us = c.now_us + 6 * SECOND;
     c.run_until("the end", 7 * SECOND, |c| {
         assert_eq!(c.primary_of("g1"), Some(0));
@@ -402,7 +406,7 @@ fn clone_is_rejected_while_the_original_runs() {
         c.start_writers(50_000);
         c.run_for(2 * SECOND);
         let process = c.machines[clone].process.as_ref().unwrap();
-        assert_eq!(process.driver.registration_rejection(), Some(RouteRejection::NameInUse));
+        assert_eq!(process.driver.registration_rejection(), Some(ReplicationRejection::NameInUse));
         assert_eq!((c.role(process.pid, "g1"), c.group()), (HostRole::Detached, &row));
         // The clone takes over once the original's session has ended, and then has to catch up.
         c.kill(original);
@@ -424,11 +428,12 @@ fn new_group_with_data_waits_for_its_first_primary_to_be_named() {
         c.load_data(1, "g1", 3);
         c.load_data(2, "g1", 9);
         let data = c.disk(1, "g1").head;
-        c.execute(RouteCommand::CreateGroup(spec(3, mode))).unwrap();
+        c.execute(ReplicationCommand::CreateGroup(spec(3, mode))).unwrap();
         c.assert_blocked();
-        let name = |node: &str| RouteCommand::Switchover { group: "g1".into(), node: node.into() };
+        let name =
+            |node: &str| ReplicationCommand::Switchover { group: "g1".into(), node: node.into() };
         for node in ["n1", "n2"] {
-            assert_eq!(c.execute(name(node)), Err(RouteRejection::BetterCopy));
+            assert_eq!(c.execute(name(node)), Err(ReplicationRejection::BetterCopy));
         }
         c.execute_with(name("n2"), true).unwrap();
         assert_eq!((c.await_promotion(), c.group().in_sync()), (1, 1));
@@ -443,7 +448,7 @@ fn adopted_server_keeps_its_data_of_shards_that_another_group_owns() {
     c.load_data(0, "g1", 1);
     c.create_group(2, &[2], Sync);
     let spec = GroupSpec { primary: Some("n1".into()), ..group_spec(1, &[1], Sync) };
-    c.execute(RouteCommand::CreateGroup(spec)).unwrap();
+    c.execute(ReplicationCommand::CreateGroup(spec)).unwrap();
     c.define("g2=0-3 g1=4-7");
     c.await_promotion();
     c.run_for(SECOND);
@@ -454,8 +459,8 @@ fn adopted_server_keeps_its_data_of_shards_that_another_group_owns() {
 fn server_with_data_is_no_spare() {
     let mut c = one_group(2, Sync);
     c.load_data(2, OWN_DATA, 1);
-    let decommission = || RouteCommand::Decommission(vec!["n2".into()]);
-    assert!(matches!(c.execute(decommission()), Err(RouteRejection::TooFewNodes)));
+    let decommission = || ReplicationCommand::Decommission(vec!["n2".into()]);
+    assert!(matches!(c.execute(decommission()), Err(ReplicationRejection::TooFewNodes)));
     c.machines[2].disks.clear();
     c.run_for(3 * SECOND);
     c.execute(decommission()).unwrap();
@@ -494,12 +499,12 @@ fn election_during_a_membership_change_needs_the_old_members_too() {
     // Only n1 and n2 have these writes. They are a majority of the replicas before the change.
     c.cut_replication(2);
     c.write_to(0, 5);
-    let change = |change| RouteCommand::ChangeReplica { group: "g1".into(), change };
+    let change = |change| ReplicationCommand::ChangeReplica { group: "g1".into(), change };
     c.execute(change(ReplicaChange::Remove("n2".into()))).unwrap();
     c.run_until("the removal", SECOND, |c| c.group().replicas.len() == 2);
     assert_eq!(
         c.execute(change(ReplicaChange::Add("n4".into()))),
-        Err(RouteRejection::MembershipChanging)
+        Err(ReplicationRejection::MembershipChanging)
     );
     c.kill(0);
     c.assert_blocked();

@@ -7,8 +7,8 @@ use super::host::Disk;
 use crate::base::time::millis;
 use crate::ledger::HistoryKind;
 use crate::ledger::replication::{
-    ElectionBlocker, GroupConfig, GroupPhase, GroupRow, GroupSpec, ReplicationMode, RouteCommand,
-    RouteRejection, UNSAFE_WAIT,
+    ElectionBlocker, GroupConfig, GroupPhase, GroupRow, GroupSpec, ReplicationCommand,
+    ReplicationMode, ReplicationRejection, UNSAFE_WAIT,
 };
 use crate::replication::ShardOptions;
 
@@ -27,7 +27,7 @@ pub fn spec(size: usize, mode: ReplicationMode) -> GroupSpec {
 pub fn one_group(size: usize, mode: ReplicationMode) -> Cluster {
     let mut c = Cluster::new(1, size + 1, ShardOptions::default());
     c.define("");
-    c.execute(RouteCommand::CreateGroup(spec(size, mode))).unwrap();
+    c.execute(ReplicationCommand::CreateGroup(spec(size, mode))).unwrap();
     c.await_convergence();
     c.run_for(SECOND * 3 / 2);
     c
@@ -78,10 +78,14 @@ impl Cluster {
         self.set_disk(machine, "g1", Disk { is_unknown: true, ..self.disk(machine, "g1") });
     }
 
-    pub fn fail_over(&mut self, to: Option<&str>, force: bool) -> Result<u64, RouteRejection> {
+    pub fn fail_over(
+        &mut self,
+        to: Option<&str>,
+        force: bool,
+    ) -> Result<u64, ReplicationRejection> {
         let epoch = self.group().epoch().unwrap();
         self.execute_with(
-            RouteCommand::Failover { group: "g1".into(), to: to.map(Into::into), epoch },
+            ReplicationCommand::Failover { group: "g1".into(), to: to.map(Into::into), epoch },
             force,
         )
     }
@@ -116,11 +120,11 @@ impl Cluster {
 
     pub fn switch_to(&mut self, machine: usize) {
         let node = self.machines[machine].name.clone();
-        self.execute(RouteCommand::Switchover { group: "g1".into(), node }).unwrap();
+        self.execute(ReplicationCommand::Switchover { group: "g1".into(), node }).unwrap();
     }
 
     pub fn alter(&mut self, config: GroupConfig) {
-        self.execute(RouteCommand::AlterGroup { group: "g1".into(), config }).unwrap();
+        self.execute(ReplicationCommand::AlterGroup { group: "g1".into(), config }).unwrap();
     }
 
     /// Heals all faults, and asserts that no acknowledged write was ever lost.

@@ -7,7 +7,7 @@ use super::*;
 use crate::base::{Key, LedgerTime, tagged};
 use crate::ledger::bounds_probe::{session_request, setup_requests};
 use crate::ledger::component::Component;
-use crate::ledger::replication::{RouteCommand, RouteOp, group_lock_key};
+use crate::ledger::replication::{ReplicationCommand, ReplicationOp, group_lock_key};
 use crate::ledger::{AclOp, Ledger, LogEntry, LogId, Op, Params, Request, TerminationReason};
 
 const UNBOUNDED: HistoryKind = HistoryKind::Failover { max_loss_ms: None };
@@ -147,8 +147,9 @@ fn command_precedes_its_effects() {
 #[test]
 fn retried_and_rejected_commands_add_no_events() {
     let set = Request { seq: 1, ..session_request(AclOp::Set("alice * admin".into()).into()) };
-    let command = RouteCommand::Pause("missing".into());
-    let pause = session_request(RouteOp::Command { command, expected: None, force: false }.into());
+    let command = ReplicationCommand::Pause("missing".into());
+    let pause =
+        session_request(ReplicationOp::Command { command, expected: None, force: false }.into());
     let notes: Vec<_> =
         audit(&[set.clone(), set, pause]).into_iter().map(|e| e.event.note).collect();
     assert_eq!(notes, [Some("acl set (+ alice * admin)".to_owned())]);

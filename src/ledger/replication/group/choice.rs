@@ -3,23 +3,24 @@
 
 use super::epochs::LogRank;
 use super::tally::{ElectionBlocker, ElectionTally};
-use crate::ledger::replication::op::RouteOpResult;
-use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::op::ChangeResult;
+use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
-    GroupId, GroupPhase, GroupProgress, GroupRow, OperatorChoice, ReplicaPosition, RouteRejection,
+    GroupId, GroupPhase, GroupProgress, GroupRow, OperatorChoice, ReplicaPosition,
+    ReplicationRejection,
 };
 
-impl RouteChange<'_> {
+impl TableChange<'_> {
     /// Checks that the election of `node` would overwrite no better copy.
     pub(crate) fn check_choice(
         &self,
         group: &GroupRow,
         progress: &GroupProgress,
         node: &str,
-    ) -> Result<(), RouteRejection> {
+    ) -> Result<(), ReplicationRejection> {
         let copies = ElectionTally::new(self.table(), group, progress).copies_at_stake();
         if copies.better_copy(node).is_some() && !self.is_forced {
-            return Err(RouteRejection::BetterCopy);
+            return Err(ReplicationRejection::BetterCopy);
         }
         Ok(())
     }
@@ -29,7 +30,7 @@ impl RouteChange<'_> {
         &self,
         group: &GroupRow,
         node: &str,
-    ) -> Result<(), RouteRejection> {
+    ) -> Result<(), ReplicationRejection> {
         let position = self.table().host(group, node).and_then(|host| host.position);
         if let Some(progress) = self.routes.progress.get(&group.id)
             && let Some(position @ ReplicaPosition::At(log)) = position
@@ -43,14 +44,18 @@ impl RouteChange<'_> {
                 _ => false,
             };
             if is_better {
-                return Err(RouteRejection::BetterCopy);
+                return Err(ReplicationRejection::BetterCopy);
             }
         }
         Ok(())
     }
 
     /// Checks that a group without a primary does not remove its best running copy.
-    pub(crate) fn check_removal(&self, group: &GroupRow, node: &str) -> Result<(), RouteRejection> {
+    pub(crate) fn check_removal(
+        &self,
+        group: &GroupRow,
+        node: &str,
+    ) -> Result<(), ReplicationRejection> {
         let Some(progress) = self.routes.progress.get(&group.id) else { return Ok(()) };
         let copies = ElectionTally::new(self.table(), group, progress).copies_at_stake();
         let has_data = copies.reporter(node).is_some_and(|reporter| reporter.rank.has_data());
@@ -61,19 +66,19 @@ impl RouteChange<'_> {
             && has_data
             && !group.members().iter().any(is_as_good)
         {
-            return Err(RouteRejection::BetterCopy);
+            return Err(ReplicationRejection::BetterCopy);
         }
         Ok(())
     }
 
     /// Makes the election choose `node`, or the best running copy, although it may lack writes. If
     /// a regular election becomes possible first, the regular result applies instead.
-    pub(crate) fn accept_loss(&mut self, name: &str, node: Option<&str>) -> RouteOpResult {
+    pub(crate) fn accept_loss(&mut self, name: &str, node: Option<&str>) -> ChangeResult {
         let group = self.find_group(name)?;
         let progress = self.progress(group.id).clone();
         if let Some(node) = node {
-            let replica = group.replica(node).ok_or(RouteRejection::NoReplica)?;
-            replica.session.ok_or(RouteRejection::NoNode)?;
+            let replica = group.replica(node).ok_or(ReplicationRejection::NoReplica)?;
+            replica.session.ok_or(ReplicationRejection::NoNode)?;
         }
         let tally = ElectionTally::new(self.table(), &group, &progress);
         let is_blocked = match &group.phase {
@@ -84,18 +89,18 @@ impl RouteChange<'_> {
             GroupPhase::Elected(elect) => group.has_failed(&elect.node),
             GroupPhase::Electing => match tally.count(false) {
                 Ok((winner, _)) => group.has_failed(&winner.replica.node),
-                Err(ElectionBlocker::Paused) => return Err(RouteRejection::Paused),
+                Err(ElectionBlocker::Paused) => return Err(ReplicationRejection::Paused),
                 Err(_) => true,
             },
         };
         if !is_blocked && group.named_primary().is_none() {
-            return Err(RouteRejection::HasPrimary);
+            return Err(ReplicationRejection::HasPrimary);
         }
         let node = match node {
             Some(node) => node.to_owned(),
             None => {
                 let best = tally.copies_at_stake().best_copy();
-                best.ok_or(RouteRejection::NoSuccessor)?.replica.node.clone()
+                best.ok_or(ReplicationRejection::NoSuccessor)?.replica.node.clone()
             }
         };
         self.name_primary(group, &node)
@@ -115,15 +120,15 @@ impl RouteChange<'_> {
         }
     }
 
-    pub(super) fn name_primary(&mut self, group: GroupRow, node: &str) -> RouteOpResult {
+    pub(super) fn name_primary(&mut self, group: GroupRow, node: &str) -> ChangeResult {
         if self.table().is_forbidden(&group, node) {
-            return Err(RouteRejection::NotPermitted);
+            return Err(ReplicationRejection::NotPermitted);
         }
         let id = group.id;
         let progress = self.progress(id).clone();
         self.check_choice(&group, &progress, node)?;
         if group.may_still_serve(&progress) && !self.is_forced {
-            return Err(RouteRejection::MayBeServing);
+            return Err(ReplicationRejection::MayBeServing);
         }
         let choice = OperatorChoice::Primary { node: node.to_owned(), is_forced: self.is_forced };
         self.put_group(GroupRow { choice: Some(choice), ..group });

@@ -4,21 +4,21 @@ use std::collections::BTreeSet;
 
 use crate::base::mutant::mutant;
 use crate::ledger::history::HistoryKind;
-use crate::ledger::replication::op::RouteOpResult;
-use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::op::ChangeResult;
+use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     GROUPS_MAX, GroupConfig, GroupId, GroupPhase, GroupProgress, GroupReplica, GroupRow,
     GroupSettings, GroupSpec, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow,
     NodeState, OperatorChoice, Placement, PromiseUse, REPLICAS_MAX, ReplicaChange, ReplicationMode,
-    RouteOutcome, RouteRejection,
+    ReplicationOutcome, ReplicationRejection,
 };
 
-impl RouteChange<'_> {
-    pub(crate) fn create_group(&mut self, spec: &GroupSpec) -> RouteOpResult {
+impl TableChange<'_> {
+    pub(crate) fn create_group(&mut self, spec: &GroupSpec) -> ChangeResult {
         let table = self.table();
         if let Some(existing) = table.group(&spec.name) {
             return match existing.difference(spec) {
-                _ if existing.is_dropping => Err(RouteRejection::Dropping),
+                _ if existing.is_dropping => Err(ReplicationRejection::Dropping),
                 None => match &spec.primary {
                     // The retry overrides a better copy that has blocked the election.
                     Some(primary) if self.is_forced && existing.last_promotion.is_none() => {
@@ -26,11 +26,11 @@ impl RouteChange<'_> {
                     }
                     _ => Ok(self.done()),
                 },
-                Some(_) => Err(RouteRejection::Exists),
+                Some(_) => Err(ReplicationRejection::Exists),
             };
         }
         if table.groups.len() >= GROUPS_MAX || table.settings.groups_created == u32::MAX {
-            return Err(RouteRejection::Full);
+            return Err(ReplicationRejection::Full);
         }
         let mut hosts =
             spec.replicas.iter().filter_map(|name| table.nodes.get(name)?.spec.host(&spec.name));
@@ -52,7 +52,7 @@ impl RouteChange<'_> {
                 .map(|node| OperatorChoice::Primary { node, is_forced: self.is_forced }),
             ..GroupRow::default()
         };
-        row.settings.check().map_err(RouteRejection::InvalidSettings)?;
+        row.settings.check().map_err(ReplicationRejection::InvalidSettings)?;
 
         for name in &spec.replicas {
             row.replicas.push(self.new_replica(name, &row, false)?);
@@ -82,26 +82,26 @@ impl RouteChange<'_> {
         name: &str,
         group: &GroupRow,
         has_shards: bool,
-    ) -> Result<GroupReplica, RouteRejection> {
+    ) -> Result<GroupReplica, ReplicationRejection> {
         let node = self.table().nodes.get(name).filter(|node| node.session.is_some());
-        let node = node.ok_or(RouteRejection::NoNode)?;
+        let node = node.ok_or(ReplicationRejection::NoNode)?;
         if node.state != NodeState::Active {
-            return Err(RouteRejection::NotActive);
+            return Err(ReplicationRejection::NotActive);
         }
         if !node.may_replicate(&group.name) {
-            return Err(RouteRejection::NotPermitted);
+            return Err(ReplicationRejection::NotPermitted);
         }
         if has_shards && !node.spec.stores_shards() {
-            return Err(RouteRejection::WrongHost);
+            return Err(ReplicationRejection::WrongHost);
         }
         node.spec.check_supports(&group.name, &group.settings)?;
         let load = self.table().replica_count(name) + node.drops.len();
         let has_capacity = node.spec.max_groups.is_none_or(|max| load < max as usize);
         if node.is_dropping(&group.name) || !has_capacity && !node.drops.is_empty() {
-            return Err(RouteRejection::StillDropping);
+            return Err(ReplicationRejection::StillDropping);
         }
         if !has_capacity {
-            return Err(RouteRejection::NodeFull);
+            return Err(ReplicationRejection::NodeFull);
         }
         Ok(GroupReplica {
             node: name.to_owned(),
@@ -112,7 +112,7 @@ impl RouteChange<'_> {
         })
     }
 
-    pub(crate) fn alter_group(&mut self, name: &str, config: &GroupConfig) -> RouteOpResult {
+    pub(crate) fn alter_group(&mut self, name: &str, config: &GroupConfig) -> ChangeResult {
         let mut row = self.find_group(name)?;
         let old = row.settings;
         let new = old.with(config);
@@ -120,11 +120,11 @@ impl RouteChange<'_> {
         if new == old && chosen_persistence == row.chosen_persistence {
             return Ok(self.done());
         }
-        new.check().map_err(RouteRejection::InvalidSettings)?;
+        new.check().map_err(ReplicationRejection::InvalidSettings)?;
         if new.min_in_sync > old.min_in_sync && row.in_sync() < new.min_in_sync as usize {
             // The group would have fewer in-sync replicas than `min_in_sync`, which would stop all
             // writes.
-            return Err(RouteRejection::TooFewInSync);
+            return Err(ReplicationRejection::TooFewInSync);
         }
         if new.lease_ttl > old.lease_ttl {
             self.table()
@@ -146,14 +146,14 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    pub(crate) fn drop_group(&mut self, name: &str) -> RouteOpResult {
+    pub(crate) fn drop_group(&mut self, name: &str) -> ChangeResult {
         let Some(group) = self.table().group(name).cloned() else { return Ok(self.done()) };
         let id = group.id;
         let uses_group = |row: &Migration| row.group() == id || row.target() == id;
         let in_use =
             self.table().owned(id) != 0 || self.table().migrations.values().any(uses_group);
         if in_use && !mutant!("group-in-use-dropped") {
-            return Err(RouteRejection::InUse);
+            return Err(ReplicationRejection::InUse);
         }
         // A group that is about to complete a failover counts as serving.
         let is_serving = group.phase != GroupPhase::Electing
@@ -164,10 +164,10 @@ impl RouteChange<'_> {
                 .is_some_and(|progress| progress.enough_since.is_some());
         let is_running = group.replicas.iter().any(|replica| replica.session.is_some());
         if is_serving && is_running && !self.is_forced {
-            return Err(RouteRejection::HasPrimary);
+            return Err(ReplicationRejection::HasPrimary);
         }
         if group.may_still_serve(self.progress(id)) && !self.is_forced {
-            return Err(RouteRejection::MayBeServing);
+            return Err(ReplicationRejection::MayBeServing);
         }
         self.depose(GroupRow { is_dropping: true, ..group })
     }
@@ -193,7 +193,7 @@ impl RouteChange<'_> {
         group: &str,
         change: &ReplicaChange,
         next_id: &dyn Fn() -> u64,
-    ) -> RouteOpResult {
+    ) -> ChangeResult {
         let mut row = self.find_group(group)?;
         if let Some(active) = self.table().replica_migration(row.id) {
             let same = active.replica_change() == Some(change);
@@ -207,22 +207,22 @@ impl RouteChange<'_> {
                         ..active.clone()
                     });
                 }
-                Ok(RouteOutcome::Migrating { id })
+                Ok(ReplicationOutcome::Migrating { id })
             } else {
-                Err(RouteRejection::Busy { id })
+                Err(ReplicationRejection::Busy { id })
             };
         }
         if change.removed().is_some_and(|old| row.replica(old).is_none()) {
             if self.is_completed(&row, change) {
                 return Ok(self.done());
             }
-            return Err(RouteRejection::NoReplica);
+            return Err(ReplicationRejection::NoReplica);
         }
         let kind = MigrationKind::Replica { group: row.id, change: change.clone() };
         let node = match change {
             ReplicaChange::Remove(old) => {
                 if row.in_sync_without(old) < row.settings.min_in_sync as usize {
-                    return Err(RouteRejection::TooFewInSync);
+                    return Err(ReplicationRejection::TooFewInSync);
                 }
                 return self.start_migration(kind, MigrationStep::Replace, next_id(), None);
             }
@@ -230,22 +230,22 @@ impl RouteChange<'_> {
             ReplicaChange::Add(new) | ReplicaChange::Replace { new, .. } => new,
         };
         if row.replica(node).is_some() {
-            return Err(RouteRejection::Exists);
+            return Err(ReplicationRejection::Exists);
         }
         let table = self.table();
         let id = row.id;
         let has_shards = table.owned(id) != 0 || table.imports(id).next().is_some();
         let replica = self.new_replica(node, &row, has_shards)?;
         if row.replicas.len() >= REPLICAS_MAX {
-            return Err(RouteRejection::Full);
+            return Err(ReplicationRejection::Full);
         }
         if row.previous_members.is_some() {
-            return Err(RouteRejection::MembershipChanging);
+            return Err(ReplicationRejection::MembershipChanging);
         }
         if row.last_promotion.is_none() {
             // The group has never had a primary. The new replica would have no primary to catch up
             // with, and could win the first election.
-            return Err(RouteRejection::NoPrimary);
+            return Err(ReplicationRejection::NoPrimary);
         }
         self.check_overwrite(&row, node)?;
         let outcome = self.start_migration(kind, MigrationStep::CatchUp, next_id(), None)?;
@@ -262,19 +262,19 @@ impl RouteChange<'_> {
         done.find_map(|finished| finished.row.replica_change()) == Some(change)
     }
 
-    pub(crate) fn request_switchover(&mut self, mut row: GroupRow, node: &str) -> RouteOpResult {
-        let replica = row.replica(node).ok_or(RouteRejection::NoReplica)?;
+    pub(crate) fn request_switchover(&mut self, mut row: GroupRow, node: &str) -> ChangeResult {
+        let replica = row.replica(node).ok_or(ReplicationRejection::NoReplica)?;
         match &row.phase {
             GroupPhase::Serving if row.incumbent().is_none() => {
-                return Err(RouteRejection::NoPrimary);
+                return Err(ReplicationRejection::NoPrimary);
             }
             GroupPhase::Serving if row.is_last_primary(node) && row.successor.is_none() => {}
-            GroupPhase::Serving if !replica.in_sync => return Err(RouteRejection::NotInSync),
+            GroupPhase::Serving if !replica.in_sync => return Err(ReplicationRejection::NotInSync),
             GroupPhase::Serving if !self.table().is_eligible(&row, node) => {
-                return Err(RouteRejection::NotEligible);
+                return Err(ReplicationRejection::NotEligible);
             }
             GroupPhase::Serving if !self.table().is_primary_candidate(&row, replica) => {
-                return Err(RouteRejection::NotActive);
+                return Err(ReplicationRejection::NotActive);
             }
             GroupPhase::Serving if row.successor.as_deref() == Some(node) => {}
             GroupPhase::Serving => {
@@ -288,18 +288,18 @@ impl RouteChange<'_> {
             GroupPhase::Electing if row.is_new() => {
                 return self.name_primary(row, node);
             }
-            _ => return Err(RouteRejection::NoPrimary),
+            _ => return Err(ReplicationRejection::NoPrimary),
         }
         Ok(self.done())
     }
 
-    pub(crate) fn set_state(&mut self, name: &str, state: NodeState) -> RouteOpResult {
-        let node = self.table().nodes.get(name).cloned().ok_or(RouteRejection::NoNode)?;
+    pub(crate) fn set_state(&mut self, name: &str, state: NodeState) -> ChangeResult {
+        let node = self.table().nodes.get(name).cloned().ok_or(ReplicationRejection::NoNode)?;
         if state == NodeState::Evacuating && node.state != NodeState::Active {
             // The node is already being evacuated, or is being or has been decommissioned.
             // Decommissioning includes evacuation.
             return if node.state == NodeState::Decommissioned {
-                Err(RouteRejection::Decommissioned)
+                Err(ReplicationRejection::Decommissioned)
             } else {
                 Ok(self.done())
             };
@@ -320,11 +320,11 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    pub(crate) fn decommission(&mut self, names: &[String]) -> RouteOpResult {
+    pub(crate) fn decommission(&mut self, names: &[String]) -> ChangeResult {
         let removed: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         let mut nodes = Vec::new();
         for name in &removed {
-            nodes.push(self.table().nodes.get(*name).cloned().ok_or(RouteRejection::NoNode)?);
+            nodes.push(self.table().nodes.get(*name).cloned().ok_or(ReplicationRejection::NoNode)?);
         }
         let is_decommissioning = |node: &NodeRow| node.state == NodeState::Decommissioning;
         if self
@@ -333,17 +333,17 @@ impl RouteChange<'_> {
             .values()
             .any(|n| is_decommissioning(n) && !removed.contains(n.name.as_str()))
         {
-            return Err(RouteRejection::DecommissionInProgress);
+            return Err(ReplicationRejection::DecommissionInProgress);
         }
         let (replacements, unplaceable) =
             Placement::new(self.table(), removed.iter().copied()).plan_replacements();
         if !unplaceable.is_empty() {
-            return Err(RouteRejection::TooFewNodes);
+            return Err(ReplicationRejection::TooFewNodes);
         }
         if !replacements.iter().all(|planned| self.table().has_balancer(&planned.group))
             && nodes.iter().any(|node| node.permissions.is_some())
         {
-            return Err(RouteRejection::NotPermitted);
+            return Err(ReplicationRejection::NotPermitted);
         }
         for node in nodes {
             let empty = self.table().groups_of(&node.name).next().is_none();

@@ -11,24 +11,24 @@ use std::time::Duration;
 use super::tally::ElectionTally;
 use crate::base::Token;
 use crate::base::mutant::mutant;
-use crate::ledger::replication::op::RouteOpResult;
+use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::permissions::NOT_PERMITTED;
-use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     FailoverBackoff, FailureKind, GroupId, GroupPhase, GroupProgress, GroupRow, OperatorChoice,
-    RouteRejection, group_lock_key,
+    ReplicationRejection, group_lock_key,
 };
 
 /// Longest backoff between two replacements of a primary that cannot serve.
 const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 
-impl RouteChange<'_> {
+impl TableChange<'_> {
     pub(crate) fn set_fault(
         &mut self,
         mut group: GroupRow,
         fault: Option<&String>,
         has_served: bool,
-    ) -> RouteOpResult {
+    ) -> ChangeResult {
         group.primary_fault = fault.cloned();
         if has_served {
             group.backoff = None;
@@ -68,15 +68,15 @@ impl RouteChange<'_> {
     }
 
     /// Deposes a primary that cannot serve, if that loses no more than the group's mode allows.
-    pub(crate) fn step_down(&mut self, mut group: GroupRow) -> RouteOpResult {
+    pub(crate) fn step_down(&mut self, mut group: GroupRow) -> ChangeResult {
         if !group.may_replace_primary(self.now) {
-            return Err(RouteRejection::Stale);
+            return Err(ReplicationRejection::Stale);
         }
         let progress = self.progress(group.id).clone();
         if self.survivors(&group, &progress).count_regular().is_err()
             && !mutant!("step-down-without-successor")
         {
-            return Err(RouteRejection::NoSuccessor);
+            return Err(ReplicationRejection::NoSuccessor);
         }
         self.back_off(&mut group);
         self.depose(group)
@@ -104,19 +104,19 @@ impl RouteChange<'_> {
         name: &str,
         to: Option<&String>,
         epoch: Token,
-    ) -> RouteOpResult {
+    ) -> ChangeResult {
         let mut group = self.find_group(name)?;
-        if group.epoch().ok_or(RouteRejection::NoPrimary)? != epoch {
+        if group.epoch().ok_or(ReplicationRejection::NoPrimary)? != epoch {
             // A retry must not depose the successor.
             return Ok(self.done());
         }
         if let Some(node) = to {
-            group.replica(node).ok_or(RouteRejection::NoReplica)?;
+            group.replica(node).ok_or(ReplicationRejection::NoReplica)?;
             if group.is_last_primary(node) {
-                return Err(RouteRejection::IsPrimary);
+                return Err(ReplicationRejection::IsPrimary);
             }
             if !self.table().is_eligible(&group, node) && !self.is_forced {
-                return Err(RouteRejection::NotEligible);
+                return Err(ReplicationRejection::NotEligible);
             }
         }
         let mut choice = OperatorChoice::Failover { to: to.cloned(), is_forced: self.is_forced };
@@ -124,7 +124,7 @@ impl RouteChange<'_> {
             return Ok(self.done());
         }
         if matches!(group.phase, GroupPhase::Elected(_)) {
-            return Err(RouteRejection::NoPrimary);
+            return Err(ReplicationRejection::NoPrimary);
         }
         group.record_primary_failure(FailureKind::Deposed, self.now);
         // Count as if the command were forced, to see whether `to` can win at all.
@@ -135,7 +135,7 @@ impl RouteChange<'_> {
         let can_win = winner.is_some_and(|winner| to.is_none_or(|node| node == winner));
         if !self.is_forced {
             if !can_win {
-                return Err(RouteRejection::NoSuccessor);
+                return Err(ReplicationRejection::NoSuccessor);
             }
             // Reports are not simultaneous, so a small difference between them means nothing.
             let tolerance = 2 * group.settings.report_interval();
@@ -144,11 +144,11 @@ impl RouteChange<'_> {
                     && progress.lag(&group, node, self.now) > Some(tolerance)
             };
             if to.is_some_and(is_behind) {
-                return Err(RouteRejection::BetterCopy);
+                return Err(ReplicationRejection::BetterCopy);
             }
         } else if !can_win {
             let chosen = to.map_or_else(|| survivors.best_copy(), |node| survivors.reporter(node));
-            let chosen = chosen.ok_or(RouteRejection::NoSuccessor)?;
+            let chosen = chosen.ok_or(ReplicationRejection::NoSuccessor)?;
             if to.is_none() {
                 choice =
                     OperatorChoice::Primary { node: chosen.replica.node.clone(), is_forced: true };
@@ -158,7 +158,7 @@ impl RouteChange<'_> {
         self.depose(group)
     }
 
-    pub(super) fn depose(&mut self, mut group: GroupRow) -> RouteOpResult {
+    pub(super) fn depose(&mut self, mut group: GroupRow) -> ChangeResult {
         let id = group.id;
         group.revoke();
         self.effects.revoked_locks.extend(group_lock_key(&group.name));
@@ -167,7 +167,7 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    pub(crate) fn set_paused(&mut self, name: &str, is_paused: bool) -> RouteOpResult {
+    pub(crate) fn set_paused(&mut self, name: &str, is_paused: bool) -> ChangeResult {
         let group = self.find_group(name)?;
         if group.is_paused != is_paused {
             let id = group.id;

@@ -28,12 +28,12 @@ use super::tally::{ElectionTally, Reporter};
 use crate::base::mutant::mutant;
 use crate::base::{LedgerTime, SessionId, Token};
 use crate::ledger::history::HistoryKind;
-use crate::ledger::replication::op::RouteOpResult;
-use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::op::ChangeResult;
+use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     ElectionResult, ElectionRule, FailureKind, GroupId, GroupPhase, GroupProgress, GroupReplica,
     GroupRow, NodeRow, PositionHistory, PrimaryElect, PromiseUse, Promotion, PromotionCause,
-    ReplicationMode, RouteRejection, UnboundedLoss, group_lock_key,
+    ReplicationMode, ReplicationRejection, UnboundedLoss, group_lock_key,
 };
 
 /// How long an election that has enough reports waits for the remaining ones.
@@ -69,7 +69,7 @@ fn retry_time(group: &GroupRow, winner: &str) -> Option<LedgerTime> {
     Some(latest + delay.min(MAX_RETRY_DELAY))
 }
 
-impl RouteChange<'_> {
+impl TableChange<'_> {
     /// Starts an election. `round` identifies the phase that the caller saw: it is the table
     /// revision at which that phase started. Does nothing if the phase has changed or an election
     /// is in progress. Fails if the group's lease is held.
@@ -79,13 +79,14 @@ impl RouteChange<'_> {
         round: u64,
         is_held: bool,
         is_ledger_slow: bool,
-    ) -> RouteOpResult {
-        let mut group = self.table().groups.get(&id).cloned().ok_or(RouteRejection::NoGroup)?;
+    ) -> ChangeResult {
+        let mut group =
+            self.table().groups.get(&id).cloned().ok_or(ReplicationRejection::NoGroup)?;
         if group.round != round || group.phase == GroupPhase::Electing {
             return Ok(self.done());
         }
         if is_held {
-            return Err(RouteRejection::HasPrimary);
+            return Err(ReplicationRejection::HasPrimary);
         }
         if let Some(successor) = group.successor.take() {
             let reason = "the group lost its primary".to_owned();
@@ -286,7 +287,7 @@ impl RouteChange<'_> {
         at
     }
 
-    /// Like [`RouteChange::in_contact_until`], if `replica` is a healthy primary that has only lost
+    /// Like [`TableChange::in_contact_until`], if `replica` is a healthy primary that has only lost
     /// its lease, and the ledger has heard from it since. A primary that has crashed delays
     /// nothing.
     fn incumbent_awaited_until(
@@ -335,11 +336,11 @@ impl RouteChange<'_> {
         session: SessionId,
         epoch: Token,
         lease_ttl: Duration,
-    ) -> RouteOpResult {
+    ) -> ChangeResult {
         let elect = match &group.phase {
             GroupPhase::Serving if group.is_serving_in(epoch) => return Ok(self.done()),
             GroupPhase::Elected(elect) if elect.session == Some(session) => elect.clone(),
-            _ => return Err(RouteRejection::Stale),
+            _ => return Err(ReplicationRejection::Stale),
         };
         debug_assert!(Some(epoch) > group.epoch(), "each promotion has a higher epoch");
         let election = match elect.cause {

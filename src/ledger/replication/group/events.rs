@@ -12,12 +12,12 @@ use crate::base::text::format_duration;
 use crate::base::time::{micros, millis};
 use crate::base::{LedgerTime, Token};
 use crate::ledger::history::{HistoryEvent, HistoryKind};
-use crate::ledger::replication::op::RouteOpResult;
-use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::op::ChangeResult;
+use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     AbortReason, ElectionBlocker, FailureKind, GroupPhase, GroupReplica, GroupRow, HostStage,
     Migration, MigrationOutcome, NodeRow, NodeState, PrimaryElect, Promotion, PromotionCause,
-    ReplicaPosition, RouteTable, Routes, format_ranges, group_lock_key,
+    ReplicaPosition, ReplicationTable, Routes, format_ranges, group_lock_key,
 };
 
 /// Number of failovers whose times a group remembers.
@@ -129,7 +129,7 @@ impl GroupRow {
     }
 }
 
-impl RouteTable {
+impl ReplicationTable {
     /// Says why a winner has not become the primary, with the error of its host.
     pub(crate) fn why_not_promoted(&self, group: &GroupRow, node: &str) -> String {
         let mut errors = self.nodes.get(node).into_iter().flat_map(|row| &row.spec.errors);
@@ -142,7 +142,7 @@ impl RouteTable {
     }
 }
 
-impl RouteChange<'_> {
+impl TableChange<'_> {
     /// Appends an event about a group to the history.
     pub(crate) fn record(&mut self, group: &GroupRow, mut event: HistoryEvent) {
         let now = self.now;
@@ -352,7 +352,7 @@ impl RouteChange<'_> {
         }
     }
 
-    pub(crate) fn record_lapse(&mut self, group: &GroupRow, lapse: LeaseLapse) -> RouteOpResult {
+    pub(crate) fn record_lapse(&mut self, group: &GroupRow, lapse: LeaseLapse) -> ChangeResult {
         let LeaseLapse { number, duration, downtime } = lapse;
         let recorded = &mut self.progress(group.id).events.lapse;
         if *recorded < Some(number) {

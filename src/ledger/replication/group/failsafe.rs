@@ -10,10 +10,10 @@ use crate::base::mutant::mutant;
 use crate::base::tagged::{Decode, Encode};
 use crate::base::{SessionId, Token};
 use crate::ledger::component::LockChange;
-use crate::ledger::replication::op::RouteOpResult;
-use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::op::ChangeResult;
+use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
-    FailsafeEndpoint, GroupProgress, GroupReplica, GroupRow, Promotion, RouteTable,
+    FailsafeEndpoint, GroupProgress, GroupReplica, GroupRow, Promotion, ReplicationTable,
 };
 
 /// Whether promises can keep a primary's gate open.
@@ -123,7 +123,7 @@ impl GroupRow {
     }
 }
 
-impl RouteTable {
+impl ReplicationTable {
     /// Returns where a node answers requests for promises.
     pub fn endpoint(&self, node: &str) -> Option<&FailsafeEndpoint> {
         self.nodes.get(node)?.spec.failsafe.as_ref()
@@ -136,7 +136,7 @@ impl RouteTable {
     }
 }
 
-impl RouteChange<'_> {
+impl TableChange<'_> {
     /// Mirrors a change of a group's lock in its row.
     pub(crate) fn on_lock_change(&mut self, name: &str, change: LockChange) {
         let Some(mut group) = self.table().group(name).cloned() else { return };
@@ -156,7 +156,7 @@ impl RouteChange<'_> {
         }
     }
 
-    pub(crate) fn resume(&mut self, mut group: GroupRow, session: SessionId) -> RouteOpResult {
+    pub(crate) fn resume(&mut self, mut group: GroupRow, session: SessionId) -> ChangeResult {
         if group.lease.is_none() {
             group.set_resumer(Some(session));
             self.recheck_lock(&group);
@@ -169,7 +169,7 @@ impl RouteChange<'_> {
         &mut self,
         mut group: GroupRow,
         promisers: &[String],
-    ) -> RouteOpResult {
+    ) -> ChangeResult {
         for replica in &mut group.replicas {
             replica.is_promising = promisers.contains(&replica.node);
             replica.is_joining = false;

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use crate::ledger::replication::{
-    GroupPhase, GroupProgress, GroupRow, PromiseUse, ReplicationMode, RouteTable,
+    GroupPhase, GroupProgress, GroupRow, PromiseUse, ReplicationMode, ReplicationTable,
 };
 
 impl GroupRow {
     /// Panics if the row contradicts itself, its reports or its servers' rows.
-    pub(crate) fn check(&self, table: &RouteTable, progress: &GroupProgress) {
+    pub(crate) fn check(&self, table: &ReplicationTable, progress: &GroupProgress) {
         let require = |holds: bool, invariant: &str| {
             assert!(holds, "violated: {invariant}\n{self:?}\n{progress:?}");
         };

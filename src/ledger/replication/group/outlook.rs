@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::epochs::LogRank;
 use super::tally::{ElectionTally, Reporter};
 use crate::ledger::replication::{
-    ElectionRule, GroupProgress, GroupReplica, GroupRow, LogPosition, PromiseUse, RouteTable,
+    ElectionRule, GroupProgress, GroupReplica, GroupRow, LogPosition, PromiseUse, ReplicationTable,
 };
 
 /// The writes that the election of a replica would lose.
@@ -67,7 +67,7 @@ impl Suggestion {
     }
 }
 
-impl RouteTable {
+impl ReplicationTable {
     /// Returns the replica to name in an election that is blocked, or whose winner has failed
     /// before. Returns `None` in any other election, or if no replica can be named yet.
     pub fn choice_in_election(

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::mutant::mutant;
 use crate::base::work;
 use crate::ledger::replication::{
-    GroupRow, HostStage, NodeRow, NodeState, ReplicaChange, RouteTable,
+    GroupRow, HostStage, NodeRow, NodeState, ReplicaChange, ReplicationTable,
 };
 
 /// Replacement of one replica of a group.
@@ -20,7 +20,7 @@ pub struct Replacement {
 /// Replica placement policy. Chooses active nodes that are below their group limit. Places a
 /// group's replicas in distinct zones if there are enough zones.
 pub struct Placement<'a> {
-    table: &'a RouteTable,
+    table: &'a ReplicationTable,
     /// Nodes whose replicas must be replaced.
     removed: BTreeSet<&'a str>,
     /// Zones of all nodes that have not been decommissioned.
@@ -31,7 +31,10 @@ pub struct Placement<'a> {
 
 impl<'a> Placement<'a> {
     /// Creates a placement that puts no replica on the nodes in `removed`.
-    pub fn new(table: &'a RouteTable, removed: impl IntoIterator<Item = &'a str>) -> Placement<'a> {
+    pub fn new(
+        table: &'a ReplicationTable,
+        removed: impl IntoIterator<Item = &'a str>,
+    ) -> Placement<'a> {
         let present = table.nodes.values().filter(|node| node.state != NodeState::Decommissioned);
         let zones = present.filter_map(NodeRow::zone).collect();
         let mut load = BTreeMap::new();

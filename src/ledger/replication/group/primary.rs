@@ -4,23 +4,23 @@
 use std::time::Duration;
 
 use crate::base::mutant::mutant;
-use crate::ledger::replication::op::RouteOpResult;
-use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::op::ChangeResult;
+use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     AbortReason, FailureKind, GroupId, GroupPhase, GroupRow, LogPosition, Migration,
     MigrationOutcome, MigrationStep, PrimaryElect, PromotionCause, ReplicaPosition,
-    ReplicationMode, RouteRejection,
+    ReplicationMode, ReplicationRejection,
 };
 
-impl RouteChange<'_> {
+impl TableChange<'_> {
     pub(crate) fn hand_over(
         &mut self,
         mut group: GroupRow,
         position: LogPosition,
         pause: Duration,
-    ) -> RouteOpResult {
+    ) -> ChangeResult {
         let successor = group.successor.as_ref().and_then(|node| group.replica(node));
-        let successor = successor.ok_or(RouteRejection::NoReplica)?;
+        let successor = successor.ok_or(ReplicationRejection::NoReplica)?;
         let elect = PrimaryElect {
             node: successor.node.clone(),
             session: successor.session,
@@ -51,7 +51,7 @@ impl RouteChange<'_> {
         position: LogPosition,
         is_final: bool,
         has_writes: bool,
-    ) -> RouteOpResult {
+    ) -> ChangeResult {
         let progress = self.progress(group.id);
         if is_final {
             // Later records hold no client data. When a group shuts down one server at a time, the
@@ -71,7 +71,7 @@ impl RouteChange<'_> {
         &mut self,
         mut group: GroupRow,
         holders: &[String],
-    ) -> RouteOpResult {
+    ) -> ChangeResult {
         let behind: Vec<String> =
             group.members().into_iter().filter(|node| !holders.contains(node)).collect();
         if 2 * behind.len() >= group.replicas.len() {
@@ -88,9 +88,9 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    pub(crate) fn admit(&mut self, mut group: GroupRow, node: &str) -> RouteOpResult {
+    pub(crate) fn admit(&mut self, mut group: GroupRow, node: &str) -> ChangeResult {
         let replica = group.replicas.iter_mut().find(|replica| replica.node == node);
-        let replica = replica.ok_or(RouteRejection::NoReplica)?;
+        let replica = replica.ok_or(ReplicationRejection::NoReplica)?;
         replica.admit();
         let id = group.id;
         self.put_group(group);
@@ -112,9 +112,9 @@ impl RouteChange<'_> {
         }
     }
 
-    pub(crate) fn exclude(&mut self, mut group: GroupRow, node: &str) -> RouteOpResult {
+    pub(crate) fn exclude(&mut self, mut group: GroupRow, node: &str) -> ChangeResult {
         if group.is_last_primary(node) {
-            return Err(RouteRejection::IsPrimary);
+            return Err(ReplicationRejection::IsPrimary);
         }
         let enough = group.in_sync_without(node) >= group.settings.min_in_sync as usize;
         let Some(replica) = group.replicas.iter_mut().find(|replica| replica.node == node) else {
@@ -124,7 +124,7 @@ impl RouteChange<'_> {
             return Ok(self.done());
         }
         if !enough && !mutant!("too-few-in-sync") {
-            return Err(RouteRejection::TooFewInSync);
+            return Err(ReplicationRejection::TooFewInSync);
         }
         replica.in_sync = false;
         self.raise_floor(&group);
@@ -132,21 +132,21 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    pub(crate) fn remove_replica(&mut self, id: u64, mut group: GroupRow) -> RouteOpResult {
+    pub(crate) fn remove_replica(&mut self, id: u64, mut group: GroupRow) -> ChangeResult {
         let Ok(row) = self.owned_migration(id, &group) else { return Ok(self.done()) };
-        let removed = row.departing().ok_or(RouteRejection::Stale)?.to_owned();
+        let removed = row.departing().ok_or(ReplicationRejection::Stale)?.to_owned();
         let outcome = match row.step {
             MigrationStep::Rollback => MigrationOutcome::Aborted(AbortReason::Requested),
             _ => MigrationOutcome::Done,
         };
         if group.is_last_primary(&removed) {
-            return Err(RouteRejection::IsPrimary);
+            return Err(ReplicationRejection::IsPrimary);
         }
         if group.in_sync_without(&removed) < group.settings.min_in_sync as usize {
-            return Err(RouteRejection::TooFewInSync);
+            return Err(ReplicationRejection::TooFewInSync);
         }
         if group.previous_members.is_some() {
-            return Err(RouteRejection::MembershipChanging);
+            return Err(ReplicationRejection::MembershipChanging);
         }
         group.set_replicas(group.replicas.iter().filter(|r| r.node != removed).cloned().collect());
         self.put_group(group.clone());

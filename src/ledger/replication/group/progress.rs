@@ -3,7 +3,7 @@
 //! Positions change several times a second under load. They are therefore stored outside the
 //! routing table, and a report changes neither the table's revision nor any node's copy of the
 //! table. Primaries and operators read the positions with
-//! [`crate::ledger::replication::RouteQuery::Progress`].
+//! [`crate::ledger::replication::ReplicationQuery::Progress`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use super::epochs::{EpochHistory, LogRank};
 use crate::base::mutant::mutant;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{LedgerTime, SessionId};
-use crate::ledger::replication::op::RouteOpResult;
-use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::op::ChangeResult;
+use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     EventSummary, FailureKind, GroupId, GroupPhase, GroupRow, LogPosition, PositionHistory,
-    PositionReport, ReplicaPosition, RouteRejection,
+    PositionReport, ReplicaPosition, ReplicationRejection,
 };
 
 /// The latest report of one replica.
@@ -164,7 +164,7 @@ impl GroupProgress {
     }
 }
 
-impl RouteChange<'_> {
+impl TableChange<'_> {
     /// Records the position reports of the node `name`.
     pub(crate) fn report(
         &mut self,
@@ -173,12 +173,12 @@ impl RouteChange<'_> {
         seq: u64,
         seen_rev: u64,
         reports: &[PositionReport],
-    ) -> RouteOpResult {
+    ) -> ChangeResult {
         let node = self.table().nodes.get(name);
         if !node
             .is_some_and(|node| node.session == Some(session) && node.spec.process.id == process)
         {
-            return Err(RouteRejection::NoNode);
+            return Err(ReplicationRejection::NoNode);
         }
         for report in reports {
             self.depose_forbidden_primary(report.group);

@@ -7,14 +7,14 @@
 use crate::base::SessionId;
 use crate::base::mutant::mutant;
 use crate::ledger::AclTable;
-use crate::ledger::replication::op::RouteOpResult;
-use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::op::ChangeResult;
+use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     ClientKind, GroupRow, HostSpec, HostStage, NODES_MAX, NodeRow, NodeSpec, NodeState,
-    RouteRejection,
+    ReplicationRejection,
 };
 
-impl RouteChange<'_> {
+impl TableChange<'_> {
     /// Registers the node `name` under `session`, or updates its row. `exited` is the ID of an
     /// earlier process whose exit the caller has verified.
     pub(crate) fn join(
@@ -24,27 +24,27 @@ impl RouteChange<'_> {
         spec: &NodeSpec,
         exited: Option<u64>,
         is_alive: &dyn Fn(SessionId) -> bool,
-    ) -> RouteOpResult {
+    ) -> ChangeResult {
         let existing = self.table().nodes.get(name).cloned();
         if existing.is_none() && self.table().nodes.len() >= NODES_MAX {
-            return Err(RouteRejection::Full);
+            return Err(ReplicationRejection::Full);
         }
         let old = existing.unwrap_or_default();
         if old.state == NodeState::Decommissioned {
-            return Err(RouteRejection::Decommissioned);
+            return Err(ReplicationRejection::Decommissioned);
         }
         let is_restart = old.spec.process.id != spec.process.id;
         let is_running = old.session.is_some_and(|other| other != session && is_alive(other));
         let has_exited = exited == Some(old.spec.process.id);
         if is_restart && is_running && !has_exited && !mutant!("second-process-accepted") {
-            return Err(RouteRejection::NameInUse);
+            return Err(ReplicationRejection::NameInUse);
         }
         let mut hosts = spec.hosts.clone();
         for group in self.table().groups_of(name) {
             let mode = group.settings.mode;
             match (spec.host(&group.name), old.spec.host(&group.name)) {
                 (Some(host), _) if !host.modes.contains(&mode) => {
-                    return Err(RouteRejection::UnsupportedMode(mode));
+                    return Err(ReplicationRejection::UnsupportedMode(mode));
                 }
                 (None, Some(host)) => hosts.push(HostSpec {
                     group: Some(group.name.clone()),
@@ -121,7 +121,7 @@ impl RouteChange<'_> {
 
     /// Clears the registration of a process that is closing, so that the next process with this
     /// node name need not wait for the session to expire.
-    pub(crate) fn leave(&mut self, name: &str, process: u64) -> RouteOpResult {
+    pub(crate) fn leave(&mut self, name: &str, process: u64) -> ChangeResult {
         let node = self.table().nodes.get(name);
         let node = node.filter(|node| node.spec.process.id == process && node.session.is_some());
         if let Some(mut node) = node.cloned() {
@@ -132,8 +132,8 @@ impl RouteChange<'_> {
     }
 
     /// Records that a node has deleted its data for a group that the node has left.
-    pub(crate) fn record_drop(&mut self, name: &str, group: &str) -> RouteOpResult {
-        let mut node = self.table().nodes.get(name).cloned().ok_or(RouteRejection::NoNode)?;
+    pub(crate) fn record_drop(&mut self, name: &str, group: &str) -> ChangeResult {
+        let mut node = self.table().nodes.get(name).cloned().ok_or(ReplicationRejection::NoNode)?;
         if node.is_dropping(group) {
             node.drops.retain(|other| other != group);
             self.put_node(node);

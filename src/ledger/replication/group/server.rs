@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::base::SessionId;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::ledger::replication::{
-    ClientKind, GroupSettings, Persistence, ReplicaPosition, ReplicationMode, RouteRejection,
+    ClientKind, GroupSettings, Persistence, ReplicaPosition, ReplicationMode, ReplicationRejection,
     ServerPermissions,
 };
 
@@ -215,12 +215,13 @@ impl NodeSpec {
         &self,
         group: &str,
         settings: &GroupSettings,
-    ) -> Result<(), RouteRejection> {
-        if !self.host(group).ok_or(RouteRejection::WrongHost)?.modes.contains(&settings.mode) {
-            return Err(RouteRejection::UnsupportedMode(settings.mode));
+    ) -> Result<(), ReplicationRejection> {
+        if !self.host(group).ok_or(ReplicationRejection::WrongHost)?.modes.contains(&settings.mode)
+        {
+            return Err(ReplicationRejection::UnsupportedMode(settings.mode));
         }
         if settings.lease_ttl > self.session_ttl {
-            return Err(RouteRejection::LeaseOutlastsSession(settings.lease_ttl));
+            return Err(ReplicationRejection::LeaseOutlastsSession(settings.lease_ttl));
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::base::LedgerTime;
 use crate::ledger::replication::{
-    GroupReplica, GroupRow, LogPosition, Migration, MigrationStep, RouteTable,
+    GroupReplica, GroupRow, LogPosition, Migration, MigrationStep, ReplicationTable,
 };
 
 /// How far a replica is, as well as the caller knows it.
@@ -31,8 +31,8 @@ pub enum Drawback {
     Unlikely,
 }
 
-impl RouteTable {
-    /// Returns the greatest drawback of a [primary candidate](RouteTable::is_primary_candidate).
+impl ReplicationTable {
+    /// Returns the greatest drawback of a [primary candidate](Self::is_primary_candidate).
     pub fn drawback(
         &self,
         group: &GroupRow,

@@ -39,7 +39,7 @@ use super::epochs::LogRank;
 use crate::base::mutant::mutant;
 use crate::ledger::replication::{
     ElectionResult, ElectionRule, GroupProgress, GroupReplica, GroupRow, LogPosition,
-    OperatorChoice, Persistence, PromiseUse, ReplicaPosition, ReplicationMode, RouteTable,
+    OperatorChoice, Persistence, PromiseUse, ReplicaPosition, ReplicationMode, ReplicationTable,
 };
 
 /// The reason why an election cannot choose a primary.
@@ -128,7 +128,7 @@ pub(super) type TallyOutcome<'a> = Result<(Reporter<'a>, ElectionResult), Electi
 
 /// A set of reports.
 pub(super) struct ElectionTally<'a> {
-    table: &'a RouteTable,
+    table: &'a ReplicationTable,
     group: &'a GroupRow,
     progress: &'a GroupProgress,
     reporters: Vec<Reporter<'a>>,
@@ -137,7 +137,7 @@ pub(super) struct ElectionTally<'a> {
 impl<'a> ElectionTally<'a> {
     /// Collects the reports of the replicas that have detached in the current election.
     pub(super) fn new(
-        table: &'a RouteTable,
+        table: &'a ReplicationTable,
         group: &'a GroupRow,
         progress: &'a GroupProgress,
     ) -> ElectionTally<'a> {
@@ -151,7 +151,7 @@ impl<'a> ElectionTally<'a> {
 
     /// Collects the last known positions of some replicas, even if they have not detached.
     pub(super) fn of_last_reports(
-        table: &'a RouteTable,
+        table: &'a ReplicationTable,
         group: &'a GroupRow,
         progress: &'a GroupProgress,
         includes: impl Fn(&GroupReplica) -> bool,
@@ -595,7 +595,7 @@ impl<'a> ElectionTally<'a> {
     }
 }
 
-impl RouteTable {
+impl ReplicationTable {
     /// Returns why a group in the phase `Electing` cannot elect a primary without an unsafe option;
     /// `None` if it can.
     pub fn election_blocker(

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use crate::base::mutant::mutant;
-use crate::ledger::replication::op::RouteOpResult;
-use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::op::ChangeResult;
+use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     AbortReason, GroupId, GroupReplica, GroupRow, Migration, MigrationKind, MigrationOutcome,
-    MigrationStep, NodeState, RouteOutcome, RouteRejection, ShardOwner, ShardRange,
+    MigrationStep, NodeState, ReplicationOutcome, ReplicationRejection, ShardOwner, ShardRange,
 };
 
-impl RouteChange<'_> {
-    pub(crate) fn define_shards(&mut self, number: u32, owners: &[ShardOwner]) -> RouteOpResult {
+impl TableChange<'_> {
+    pub(crate) fn define_shards(&mut self, number: u32, owners: &[ShardOwner]) -> ChangeResult {
         let mut declared = Vec::new();
         for owner in owners {
             let id = self.find_shard_group(&owner.group)?.id;
@@ -21,7 +21,11 @@ impl RouteChange<'_> {
         if table.settings.shards != 0 {
             let is_retry = table.settings.shards == number
                 && declared.iter().all(|(range, id)| self.owner_of(&[*range]) == Ok(*id));
-            return if is_retry { Ok(self.done()) } else { Err(RouteRejection::AlreadyDefined) };
+            return if is_retry {
+                Ok(self.done())
+            } else {
+                Err(ReplicationRejection::AlreadyDefined)
+            };
         }
         let mut groups =
             table.groups.values().filter(|group| table.can_own_shards(group) && !group.is_dropping);
@@ -29,7 +33,7 @@ impl RouteChange<'_> {
             && let Some(first) = groups.next()
         {
             if groups.any(|group| group.created_as.primary.is_some()) {
-                return Err(RouteRejection::UndeclaredData);
+                return Err(ReplicationRejection::UndeclaredData);
             }
             declared.push((ShardRange { first: 0, last: number - 1 }, first.id));
         }
@@ -42,7 +46,7 @@ impl RouteChange<'_> {
     pub(crate) fn initial_shards(
         &self,
         group: &GroupRow,
-    ) -> Result<Option<ShardRange>, RouteRejection> {
+    ) -> Result<Option<ShardRange>, ReplicationRejection> {
         let table = self.table();
         if table.settings.shards == 0 || !table.can_own_shards(group) {
             return Ok(None);
@@ -52,7 +56,7 @@ impl RouteChange<'_> {
         }
         let primary = group.named_primary().and_then(|node| table.host(group, node));
         if primary.is_some_and(|host| host.has_data) && !self.is_forced {
-            return Err(RouteRejection::UndeclaredData);
+            return Err(ReplicationRejection::UndeclaredData);
         }
         Ok(None)
     }
@@ -60,10 +64,10 @@ impl RouteChange<'_> {
     /// Assigns shards to the group that has their data, after a forced recovery. Aborts the
     /// migrations of these shards, because the recovered table may not show how far the migrations
     /// had progressed.
-    pub(crate) fn assign(&mut self, ranges: &[ShardRange], to: &str) -> RouteOpResult {
+    pub(crate) fn assign(&mut self, ranges: &[ShardRange], to: &str) -> ChangeResult {
         let group = self.find_shard_group(to)?.id;
         if ranges.iter().any(|range| range.last >= self.table().settings.shards) {
-            return Err(RouteRejection::NoShard);
+            return Err(ReplicationRejection::NoShard);
         }
         // Also abort migrations that are past cutover. The cleanup step of such a migration would
         // delete the data at the source group, which may be the group that now receives the shards.
@@ -81,23 +85,27 @@ impl RouteChange<'_> {
     }
 
     /// Returns a group that can own shards.
-    fn find_shard_group(&self, name: &str) -> Result<GroupRow, RouteRejection> {
+    fn find_shard_group(&self, name: &str) -> Result<GroupRow, ReplicationRejection> {
         let group = self.find_group(name)?;
-        if self.table().can_own_shards(&group) { Ok(group) } else { Err(RouteRejection::WrongHost) }
+        if self.table().can_own_shards(&group) {
+            Ok(group)
+        } else {
+            Err(ReplicationRejection::WrongHost)
+        }
     }
 
     /// Returns the ID of the group that owns all these shards.
-    fn owner_of(&self, ranges: &[ShardRange]) -> Result<GroupId, RouteRejection> {
+    fn owner_of(&self, ranges: &[ShardRange]) -> Result<GroupId, ReplicationRejection> {
         let mut owner = None;
         for (_, group) in self.table().parts(ranges) {
             if *owner.get_or_insert(group) != group && !mutant!("shards-of-several-groups") {
-                return Err(RouteRejection::SeveralGroups);
+                return Err(ReplicationRejection::SeveralGroups);
             }
         }
         if ranges.iter().any(|range| range.last >= self.table().settings.shards) {
-            return Err(RouteRejection::NoShard);
+            return Err(ReplicationRejection::NoShard);
         }
-        owner.flatten().ok_or(RouteRejection::NoShard)
+        owner.flatten().ok_or(ReplicationRejection::NoShard)
     }
 
     pub(crate) fn migrate_shards(
@@ -107,7 +115,7 @@ impl RouteChange<'_> {
         max_pause: Option<Duration>,
         has_primary: bool,
         next_id: &dyn Fn() -> u64,
-    ) -> RouteOpResult {
+    ) -> ChangeResult {
         let to = self.find_shard_group(to)?;
         let from = self.owner_of(ranges)?;
         let kind = MigrationKind::Shards { ranges: ranges.to_vec(), from, to: to.id };
@@ -117,9 +125,9 @@ impl RouteChange<'_> {
             let same = active.kind == kind && active.max_pause == max_pause;
             let id = active.id;
             return if same {
-                Ok(RouteOutcome::Migrating { id })
+                Ok(ReplicationOutcome::Migrating { id })
             } else {
-                Err(RouteRejection::Busy { id })
+                Err(ReplicationRejection::Busy { id })
             };
         }
         if from == to.id {
@@ -128,13 +136,13 @@ impl RouteChange<'_> {
         let source = self.table().groups.get(&from).unwrap_or(&to);
         let max = self.table().max_ranges(source).min(self.table().max_ranges(&to));
         if ranges.len() > max {
-            return Err(RouteRejection::TooManyRanges { max: max as u32 });
+            return Err(ReplicationRejection::TooManyRanges { max: max as u32 });
         }
         if !has_primary {
-            return Err(RouteRejection::NoPrimary);
+            return Err(ReplicationRejection::NoPrimary);
         }
         if !to.is_fully_replicated() {
-            return Err(RouteRejection::DegradedTarget);
+            return Err(ReplicationRejection::DegradedTarget);
         }
         let is_decommissioning = |replica: &GroupReplica| {
             let node = self.table().nodes.get(&replica.node);
@@ -143,7 +151,7 @@ impl RouteChange<'_> {
             })
         };
         if to.replicas.iter().all(is_decommissioning) {
-            return Err(RouteRejection::NotActive);
+            return Err(ReplicationRejection::NotActive);
         }
         let outcome = self.start_migration(kind, MigrationStep::Copy, next_id(), max_pause)?;
         self.record_migrated(to.id, ranges);

@@ -2,14 +2,14 @@
 
 use crate::base::Token;
 use crate::base::mutant::mutant;
-use crate::ledger::replication::op::RouteOpResult;
-use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::op::ChangeResult;
+use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     GroupId, GroupReplica, GroupRow, Migration, MigrationKind, MigrationOp, MigrationOutcome,
-    MigrationStep, ReplicaPosition, ReplicationMode, RouteRejection,
+    MigrationStep, ReplicaPosition, ReplicationMode, ReplicationRejection,
 };
 
-impl RouteChange<'_> {
+impl TableChange<'_> {
     /// Applies a step that the primary of `group` proposes.
     pub(crate) fn advance_migration(
         &mut self,
@@ -17,7 +17,7 @@ impl RouteChange<'_> {
         step: &MigrationOp,
         group: &GroupRow,
         epoch: Token,
-    ) -> RouteOpResult {
+    ) -> ChangeResult {
         let primary_epoch = Some(epoch);
         match step {
             MigrationOp::AcknowledgeFence { attempt } => {
@@ -26,7 +26,7 @@ impl RouteChange<'_> {
                         == (group.id, MigrationStep::Fence, *attempt)
                 };
                 let row = self.table().migrations.get(&id).filter(is_fenced).cloned();
-                let row = row.ok_or(RouteRejection::Stale)?;
+                let row = row.ok_or(ReplicationRejection::Stale)?;
                 self.put_migration(Migration { target_epoch: primary_epoch, ..row });
                 Ok(self.done())
             }
@@ -42,7 +42,7 @@ impl RouteChange<'_> {
                         Ok(self.done())
                     }
                     MigrationStep::Fence if row.attempt == *attempt => Ok(self.done()),
-                    _ => Err(RouteRejection::Stale),
+                    _ => Err(ReplicationRejection::Stale),
                 }
             }
             MigrationOp::Unfence { attempt, note } => {
@@ -64,14 +64,14 @@ impl RouteChange<'_> {
                     MigrationStep::Copy if row.attempt.checked_sub(1) == Some(*attempt) => {
                         Ok(self.done())
                     }
-                    _ => Err(RouteRejection::Stale),
+                    _ => Err(ReplicationRejection::Stale),
                 }
             }
             MigrationOp::Cutover { attempt, target_epoch, position, pause } => {
                 let row = self.check_cutover(id, *attempt, *target_epoch, group)?;
                 let Some(mut row) = row else { return Ok(self.done()) };
                 let MigrationKind::Shards { ranges, to, .. } = &row.kind else {
-                    return Err(RouteRejection::Stale);
+                    return Err(ReplicationRejection::Stale);
                 };
                 for range in ranges {
                     self.set_owner(*range, *to);
@@ -97,7 +97,7 @@ impl RouteChange<'_> {
             MigrationOp::CleanupDone => {
                 let Ok(row) = self.owned_migration(id, group) else { return Ok(self.done()) };
                 if row.step != MigrationStep::Cleanup {
-                    return Err(RouteRejection::Stale);
+                    return Err(ReplicationRejection::Stale);
                 }
                 self.finish_migration(row, MigrationOutcome::Done);
                 Ok(self.done())
@@ -112,24 +112,24 @@ impl RouteChange<'_> {
         attempt: u32,
         target_epoch: Token,
         group: &GroupRow,
-    ) -> Result<Option<Migration>, RouteRejection> {
+    ) -> Result<Option<Migration>, ReplicationRejection> {
         let Ok(row) = self.owned_migration(id, group) else {
             let finished = self.table().finished_migration(id);
             return match finished.map(|finished| finished.end) {
                 Some(MigrationOutcome::Done) => Ok(None),
-                _ => Err(RouteRejection::Stale),
+                _ => Err(ReplicationRejection::Stale),
             };
         };
         if row.attempt != attempt && !mutant!("stale-attempt-cuts-over") {
-            return Err(RouteRejection::Stale);
+            return Err(ReplicationRejection::Stale);
         }
         match row.step {
             MigrationStep::Cleanup => return Ok(None),
             MigrationStep::Fence => {}
-            _ => return Err(RouteRejection::Stale),
+            _ => return Err(ReplicationRejection::Stale),
         }
         if self.table().inconsistency(&row).is_some() {
-            return Err(RouteRejection::SeveralGroups);
+            return Err(ReplicationRejection::SeveralGroups);
         }
         // The copy was confirmed by the target group's primary at `target_epoch`. If that group has
         // failed over since, its new primary has not confirmed the copy.
@@ -137,13 +137,13 @@ impl RouteChange<'_> {
         let current =
             target.filter(|promotion| !promotion.is_revoked).map(|promotion| promotion.epoch);
         if current != Some(target_epoch) && !mutant!("cutover-with-stale-target-epoch") {
-            return Err(RouteRejection::NotPrimary { current });
+            return Err(ReplicationRejection::NotPrimary { current });
         }
         if row.target_epoch != Some(target_epoch) && !mutant!("cutover-with-stale-target-epoch") {
-            return Err(RouteRejection::Stale);
+            return Err(ReplicationRejection::Stale);
         }
         if !self.has_imports_on_all_replicas(row.target()) {
-            return Err(RouteRejection::DegradedTarget);
+            return Err(ReplicationRejection::DegradedTarget);
         }
         Ok(Some(row))
     }

@@ -12,8 +12,8 @@ fn range(first: u32, last: u32) -> Vec<ShardRange> {
     vec![ShardRange { first, last }]
 }
 
-fn migrate(to: &str, first: u32, last: u32) -> RouteCommand {
-    RouteCommand::Migrate {
+fn migrate(to: &str, first: u32, last: u32) -> ReplicationCommand {
+    ReplicationCommand::Migrate {
         ranges: range(first, last),
         to: to.into(),
         max_pause: Some(Duration::from_millis(200)),
@@ -30,13 +30,13 @@ fn two_groups() -> RoutesFixture {
     c
 }
 
-fn change_replica(node: &str, replaces: &str) -> RouteCommand {
+fn change_replica(node: &str, replaces: &str) -> ReplicationCommand {
     let change = match (node, replaces) {
         (new, "") => ReplicaChange::Add(new.into()),
         ("", old) => ReplicaChange::Remove(old.into()),
         (new, old) => ReplicaChange::Replace { old: old.into(), new: new.into() },
     };
-    RouteCommand::ChangeReplica { group: "g1".into(), change }
+    ReplicationCommand::ChangeReplica { group: "g1".into(), change }
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn admission_is_rejected_if_the_group_has_changed() {
     c.execute(change_replica("n5", "")).unwrap();
     let late = PrimaryOp::Admit { node: "n5".into(), rev: c.row(1).rev };
     c.restart("n5");
-    assert_eq!(c.propose(1, late), Err(RouteRejection::Changed { rev: c.row(1).rev }));
+    assert_eq!(c.propose(1, late), Err(ReplicationRejection::Changed { rev: c.row(1).rev }));
     assert_eq!(c.row(1).in_sync(), 2);
     c.admit(1, "n5").unwrap();
     assert_eq!(c.row(1).in_sync(), 3);
@@ -58,10 +58,11 @@ fn second_process_registers_only_after_the_first_has_ended() {
         let (first_session, first) = (c.sessions["n2"], c.spec("n2").process.id);
         c.open("n2");
         let spec = c.spec("n2");
-        assert_eq!(c.join_with("n2", spec.clone()), Err(RouteRejection::NameInUse));
-        c.submit("n2", RouteOp::Leave(spec.process.id)).unwrap();
-        let report = |process| RouteOp::Report { process, seq: 1, seen_rev: 0, reports: vec![] };
-        assert_eq!(c.submit("n2", report(first)), Err(RouteRejection::NoNode));
+        assert_eq!(c.join_with("n2", spec.clone()), Err(ReplicationRejection::NameInUse));
+        c.submit("n2", ReplicationOp::Leave(spec.process.id)).unwrap();
+        let report =
+            |process| ReplicationOp::Report { process, seq: 1, seen_rev: 0, reports: vec![] };
+        assert_eq!(c.submit("n2", report(first)), Err(ReplicationRejection::NoNode));
         assert_eq!(
             c.row(1).replicas[1].session,
             Some(first_session),
@@ -69,11 +70,11 @@ fn second_process_registers_only_after_the_first_has_ended() {
         );
         match end {
             "session" => _ = c.apply(first_session, Op::CloseSession),
-            "leave" => c.submit("n2", RouteOp::Leave(first)).unwrap(),
+            "leave" => c.submit("n2", ReplicationOp::Leave(first)).unwrap(),
             _ => {}
         }
         let exited = if end == "exit" { first } else { 0 };
-        c.submit("n2", RouteOp::Join { spec: Box::new(spec), exited: Some(exited) }).unwrap();
+        c.submit("n2", ReplicationOp::Join { spec: Box::new(spec), exited: Some(exited) }).unwrap();
         let replica = &c.row(1).replicas[1];
         assert!(
             replica.session == Some(c.sessions["n2"]) && !replica.is_proven(),
@@ -99,8 +100,8 @@ fn callback_errors_do_not_invalidate_conditional_commands() {
     let (expected, errors) = (Some(c.table().rev), vec![CallbackError::default()]);
     c.join_with("n5", NodeSpec { errors: errors.clone(), ..c.spec("n5") }).unwrap();
     assert_eq!(c.table().nodes["n5"].spec.errors, errors);
-    let command = RouteCommand::Evacuate("n5".into());
-    c.submit("", RouteOp::Command { command, expected, force: false }).unwrap();
+    let command = ReplicationCommand::Evacuate("n5".into());
+    c.submit("", ReplicationOp::Command { command, expected, force: false }).unwrap();
 }
 
 #[test]
@@ -110,9 +111,12 @@ fn removed_replica_occupies_its_node_until_the_data_is_dropped() {
     c.propose(1, PrimaryOp::RemoveReplica(id)).unwrap();
     c.restart("n2");
     assert_eq!(c.table().nodes["n2"].drops, ["g1"], "a pending drop survives a restart");
-    assert_eq!(c.execute(change_replica("n2", "")), Err(RouteRejection::StillDropping));
-    assert_eq!(c.create(3, &["n2"], GroupSpec::default()), Err(RouteRejection::StillDropping));
-    c.submit("n2", RouteOp::Dropped("g1".into())).unwrap();
+    assert_eq!(c.execute(change_replica("n2", "")), Err(ReplicationRejection::StillDropping));
+    assert_eq!(
+        c.create(3, &["n2"], GroupSpec::default()),
+        Err(ReplicationRejection::StillDropping)
+    );
+    c.submit("n2", ReplicationOp::Dropped("g1".into())).unwrap();
     c.execute(change_replica("n2", "")).unwrap();
 }
 
@@ -122,7 +126,7 @@ fn dropping_a_group_that_never_had_a_primary_deletes_no_data() {
     c.create(1, &["n1"], GroupSpec::default()).unwrap();
     c.bootstrap(2, &["n2"], GroupSpec::default());
     for group in ["g1", "g2"] {
-        c.force(RouteCommand::DropGroup(group.into())).unwrap();
+        c.force(ReplicationCommand::DropGroup(group.into())).unwrap();
     }
     assert_eq!(["n1", "n2"].map(|node| c.table().nodes[node].drops.len()), [0, 1]);
 }
@@ -131,11 +135,11 @@ fn dropping_a_group_that_never_had_a_primary_deletes_no_data() {
 fn replica_host_joins_only_its_own_group_and_owns_no_shards() {
     let mut c = RoutesFixture::new(1);
     c.join_with("n1", c.spec_with("n1", |host| host.group = Some("g1".into()))).unwrap();
-    assert_eq!(c.create(2, &["n1"], GroupSpec::default()), Err(RouteRejection::WrongHost));
+    assert_eq!(c.create(2, &["n1"], GroupSpec::default()), Err(ReplicationRejection::WrongHost));
     c.define(16, "").unwrap();
     c.bootstrap(1, &["n1"], GroupSpec::default());
     assert_eq!(c.table().owner(0), None);
-    assert_eq!(c.execute(migrate("g1", 0, 3)), Err(RouteRejection::WrongHost));
+    assert_eq!(c.execute(migrate("g1", 0, 3)), Err(ReplicationRejection::WrongHost));
 }
 
 #[test]
@@ -148,7 +152,7 @@ fn first_group_owns_all_shards_and_gives_them_up_only_in_a_migration() {
         c.group(1, &["n1"]);
         c.group(2, &["n2"]);
         c.define(16, "").unwrap();
-        assert_eq!(c.define(16, "g1=0-7 g2=8-15"), Err(RouteRejection::AlreadyDefined));
+        assert_eq!(c.define(16, "g1=0-7 g2=8-15"), Err(ReplicationRejection::AlreadyDefined));
         c.execute(migrate("g2", 8, 15)).unwrap();
         assert_eq!((c.table().owned(GroupId(1)), c.table().migrations.len()), (16, 1));
     }
@@ -165,13 +169,13 @@ fn second_group_with_data_must_be_declared_as_an_owner() {
             GroupSpec { primary: Some(node.into()), ..GroupSpec::default() },
         )?;
         if number == 2 {
-            assert_eq!(c.define(16, ""), Err(RouteRejection::UndeclaredData));
+            assert_eq!(c.define(16, ""), Err(ReplicationRejection::UndeclaredData));
             c.define(16, "g1=0-7 g2=8-15")?;
         }
         Ok(())
     };
     let results = [adopt(1, "n1"), adopt(2, "n2"), adopt(3, "n3")];
-    assert_eq!(results, [Ok(()), Ok(()), Err(RouteRejection::UndeclaredData)]);
+    assert_eq!(results, [Ok(()), Ok(()), Err(ReplicationRejection::UndeclaredData)]);
 }
 
 #[test]
@@ -180,8 +184,8 @@ fn migration_is_limited_to_the_ranges_that_every_node_supports() {
         let mut c = two_groups();
         c.join_with(node, NodeSpec { max_ranges: Some(1), ..c.spec(node) }).unwrap();
         let ranges = [range(0, 1), range(4, 5)].concat();
-        let command = RouteCommand::Migrate { ranges, to: "g2".into(), max_pause: None };
-        assert_eq!(c.execute(command), Err(RouteRejection::TooManyRanges { max: 1 }));
+        let command = ReplicationCommand::Migrate { ranges, to: "g2".into(), max_pause: None };
+        assert_eq!(c.execute(command), Err(ReplicationRejection::TooManyRanges { max: 1 }));
         c.execute(migrate("g2", 0, 5)).unwrap();
     }
 }
@@ -190,16 +194,19 @@ fn migration_is_limited_to_the_ranges_that_every_node_supports() {
 fn altered_settings_are_consistent_and_keep_the_group_writable() {
     let mut c = two_groups();
     let mut alter = |config| {
-        c.execute(RouteCommand::AlterGroup { group: "g1".into(), config })?;
+        c.execute(ReplicationCommand::AlterGroup { group: "g1".into(), config })?;
         Ok((c.row(1).settings.size, c.row(1).settings.min_in_sync))
     };
-    let above_size = RouteRejection::InvalidSettings(SettingsConflict::MinInSyncAboveSize);
+    let above_size = ReplicationRejection::InvalidSettings(SettingsConflict::MinInSyncAboveSize);
     assert_eq!(alter(GroupConfig::new().min_in_sync(3)), Err(above_size));
-    assert_eq!(alter(GroupConfig::new().size(3).min_in_sync(3)), Err(RouteRejection::TooFewInSync));
+    assert_eq!(
+        alter(GroupConfig::new().size(3).min_in_sync(3)),
+        Err(ReplicationRejection::TooFewInSync)
+    );
     assert_eq!(alter(GroupConfig::new().size(3)), Ok((3, 1)));
     assert_eq!(alter(GroupConfig::new().min_in_sync(2)), Ok((3, 2)));
     let exclude = PrimaryOp::Exclude { node: "n2".into() };
-    assert_eq!(c.propose(1, exclude), Err(RouteRejection::TooFewInSync));
+    assert_eq!(c.propose(1, exclude), Err(ReplicationRejection::TooFewInSync));
 }
 
 #[test]
@@ -207,8 +214,8 @@ fn cutover_requires_both_current_primaries() {
     let mut c = two_groups();
     let id = c.execute(migrate("g2", 0, 3)).unwrap();
     assert_eq!(c.execute(migrate("g2", 0, 3)), Ok(id), "a retry must return the same migration");
-    assert_eq!(c.execute(migrate("g2", 3, 4)), Err(RouteRejection::Busy { id }));
-    assert_eq!(c.execute(migrate("g2", 7, 8)), Err(RouteRejection::SeveralGroups));
+    assert_eq!(c.execute(migrate("g2", 3, 4)), Err(ReplicationRejection::Busy { id }));
+    assert_eq!(c.execute(migrate("g2", 7, 8)), Err(ReplicationRejection::SeveralGroups));
     let epoch = c.primaries["g2"].1;
     let cutover = |attempt, target_epoch| PrimaryOp::Migrate {
         id,
@@ -219,14 +226,14 @@ fn cutover_requires_both_current_primaries() {
             pause: Duration::from_micros(5),
         },
     };
-    assert_eq!(c.propose(1, cutover(0, epoch)), Err(RouteRejection::Stale), "not fenced");
+    assert_eq!(c.propose(1, cutover(0, epoch)), Err(ReplicationRejection::Stale), "not fenced");
     c.propose(1, PrimaryOp::Migrate { id, step: MigrationOp::Fence { attempt: 0 } }).unwrap();
     c.propose(
         1,
         PrimaryOp::Migrate { id, step: MigrationOp::Unfence { attempt: 0, note: String::new() } },
     )
     .unwrap();
-    assert_eq!(c.propose(1, cutover(0, epoch)), Err(RouteRejection::Stale), "reopened");
+    assert_eq!(c.propose(1, cutover(0, epoch)), Err(ReplicationRejection::Stale), "reopened");
     c.propose(1, PrimaryOp::Migrate { id, step: MigrationOp::Fence { attempt: 1 } }).unwrap();
     let old_epoch = c.primaries["g1"].1;
     c.propose(2, PrimaryOp::Migrate { id, step: MigrationOp::AcknowledgeFence { attempt: 1 } })
@@ -236,7 +243,7 @@ fn cutover_requires_both_current_primaries() {
     assert_eq!(c.primary(1), "n2");
     assert_eq!(
         c.propose_as("n2", 1, old_epoch, cutover(1, epoch)),
-        Err(RouteRejection::NotPrimary { current: Some(c.primaries["g1"].1) }),
+        Err(ReplicationRejection::NotPrimary { current: Some(c.primaries["g1"].1) }),
         "a cutover with the epoch of a former primary must be rejected"
     );
     assert_eq!(
@@ -248,11 +255,15 @@ fn cutover_requires_both_current_primaries() {
     c.fail_over(2);
     assert_eq!(
         c.propose(1, cutover(1, epoch)),
-        Err(RouteRejection::NotPrimary { current: Some(c.primaries["g2"].1) }),
+        Err(ReplicationRejection::NotPrimary { current: Some(c.primaries["g2"].1) }),
         "a copy that only the former target primary confirmed must be rejected"
     );
     let epoch = c.primaries["g2"].1;
-    assert_eq!(c.propose(1, cutover(1, epoch)), Err(RouteRejection::Stale), "not acknowledged");
+    assert_eq!(
+        c.propose(1, cutover(1, epoch)),
+        Err(ReplicationRejection::Stale),
+        "not acknowledged"
+    );
     c.propose(2, PrimaryOp::Migrate { id, step: MigrationOp::AcknowledgeFence { attempt: 1 } })
         .unwrap();
     c.propose(1, cutover(1, epoch)).unwrap();
@@ -261,12 +272,12 @@ fn cutover_requires_both_current_primaries() {
         c.table().ranges_of(GroupId(2)),
         [ShardRange { first: 0, last: 3 }, ShardRange { first: 8, last: 15 }]
     );
-    assert_eq!(c.execute(RouteCommand::Abort(id)), Err(RouteRejection::PastCutover));
+    assert_eq!(c.execute(ReplicationCommand::Abort(id)), Err(ReplicationRejection::PastCutover));
     // The shards can migrate back before the source has deleted its copy.
     let back = c.execute(migrate("g1", 0, 3)).unwrap();
     c.propose(1, PrimaryOp::Migrate { id, step: MigrationOp::CleanupDone }).unwrap();
     c.propose(1, cutover(1, epoch)).unwrap();
-    c.execute(RouteCommand::Abort(back)).unwrap();
+    c.execute(ReplicationCommand::Abort(back)).unwrap();
     let table = c.table();
     assert!(table.migrations.is_empty());
     assert_eq!(table.history.iter().map(|ended| ended.row.id).collect::<Vec<_>>(), [id, back]);
@@ -281,17 +292,18 @@ fn rebalance_requires_the_balancer_lock() {
     let Outcome::Granted { token, .. } = c.apply(session, acquire) else { panic!("held") };
     let rebalance = |command| {
         let lock = RequiredLock { key: key.clone(), token };
-        RouteOp::Rebalance { lock, command, expected: u64::MAX }
+        ReplicationOp::Rebalance { lock, command, expected: u64::MAX }
     };
-    let rejected = RouteOutcome::Rejected(RouteRejection::NotPrimary { current: Some(token) });
+    let rejected =
+        ReplicationOutcome::Rejected(ReplicationRejection::NotPrimary { current: Some(token) });
     assert_eq!(c.routes("n2", rebalance(migrate("g2", 0, 3))), rejected);
     assert!(matches!(
         c.routes("n1", rebalance(migrate("g2", 0, 3))),
-        RouteOutcome::Migrating { .. }
+        ReplicationOutcome::Migrating { .. }
     ));
     let check = <Routes as crate::ledger::component::Component>::check;
     assert!(check(&rebalance(migrate("g2", 0, 3))).is_ok());
-    assert!(check(&rebalance(RouteCommand::Decommission(vec!["n1".into()]))).is_err());
+    assert!(check(&rebalance(ReplicationCommand::Decommission(vec!["n1".into()]))).is_err());
 }
 
 #[test]
@@ -301,19 +313,19 @@ fn aborted_replica_change_is_rolled_back() {
     let replace = || change_replica("n5", "n1");
     let id = c.execute(replace()).unwrap();
     assert_eq!(c.table().groups[&GroupId(1)].replicas.len(), 3);
-    c.execute(RouteCommand::Abort(id)).unwrap();
+    c.execute(ReplicationCommand::Abort(id)).unwrap();
     assert_eq!(c.table().groups[&GroupId(1)].replicas, before.replicas);
     // Once the new replica is in sync, an abort completes only when the primary removes that
     // replica.
-    c.submit("n5", RouteOp::Dropped("g1".into())).unwrap();
+    c.submit("n5", ReplicationOp::Dropped("g1".into())).unwrap();
     let id = c.execute(replace()).unwrap();
     c.admit(1, "n5").unwrap();
     assert_eq!(
         c.propose(1, PrimaryOp::RemoveReplica(id)),
-        Err(RouteRejection::IsPrimary),
+        Err(ReplicationRejection::IsPrimary),
         "n1 is primary"
     );
-    c.execute(RouteCommand::Abort(id)).unwrap();
+    c.execute(ReplicationCommand::Abort(id)).unwrap();
     c.propose(1, PrimaryOp::RemoveReplica(id)).unwrap();
     assert_eq!(c.table().groups[&GroupId(1)].replicas, before.replicas);
     assert!(c.table().migrations.is_empty());
@@ -324,22 +336,22 @@ fn aborted_replica_change_is_rolled_back() {
 fn decommission_is_rejected_if_too_few_nodes_remain() {
     let mut c = two_groups();
     let decommission = |names: &[&str]| {
-        RouteCommand::Decommission(names.iter().map(|n| (*n).to_owned()).collect())
+        ReplicationCommand::Decommission(names.iter().map(|n| (*n).to_owned()).collect())
     };
     assert_eq!(
         c.execute(decommission(&["n2", "n4"])),
-        Err(RouteRejection::TooFewNodes),
+        Err(ReplicationRejection::TooFewNodes),
         "n5 can take only one group"
     );
     assert_eq!(c.table().nodes["n2"].state, NodeState::Active, "a rejection must change nothing");
     c.execute(decommission(&["n2"])).unwrap();
-    assert_eq!(c.execute(decommission(&["n4"])), Err(RouteRejection::DecommissionInProgress));
+    assert_eq!(c.execute(decommission(&["n4"])), Err(ReplicationRejection::DecommissionInProgress));
     let id = c.execute(change_replica("n5", "n2")).unwrap();
     c.admit(1, "n5").unwrap();
     c.propose(1, PrimaryOp::RemoveReplica(id)).unwrap();
     assert_eq!(c.table().nodes["n2"].state, NodeState::Decommissioned);
-    assert_eq!(c.join_with("n2", c.spec("n2")), Err(RouteRejection::Decommissioned));
-    c.execute(RouteCommand::Restore("n2".into())).unwrap();
+    assert_eq!(c.join_with("n2", c.spec("n2")), Err(ReplicationRejection::Decommissioned));
+    c.execute(ReplicationCommand::Restore("n2".into())).unwrap();
 }
 
 #[test]
@@ -359,10 +371,11 @@ fn largest_page_cursor_does_not_overflow() {
         PageCursor::Migration(u64::MAX),
         PageCursor::Shard(u32::MAX),
     ] {
-        let RouteQueryResult::Rows(page) = c.query(RouteQuery::Page(Some(cursor))) else {
+        let ReplicationQueryResult::Rows(page) = c.query(ReplicationQuery::Page(Some(cursor)))
+        else {
             panic!()
         };
-        assert!(!page.rows.iter().any(|row| matches!(row, RouteRow::Group(_))));
+        assert!(!page.rows.iter().any(|row| matches!(row, TableRow::Group(_))));
     }
 }
 
@@ -383,19 +396,19 @@ fn incremental_copy_matches_the_table() {
         match pick(12) {
             0 => _ = c.execute(migrate(&group, first, last)),
             1 => {
-                _ = c.execute(RouteCommand::ChangeReplica {
+                _ = c.execute(ReplicationCommand::ChangeReplica {
                     group,
                     change: ReplicaChange::Replace { old: format!("n{}", pick(5)), new: node },
                 })
             }
-            2 => _ = c.execute(RouteCommand::Abort(id)),
-            3 => _ = c.execute(RouteCommand::Evacuate(node)),
-            4 => _ = c.execute(RouteCommand::Restore(node)),
-            5 => _ = c.execute(RouteCommand::Switchover { group, node }),
+            2 => _ = c.execute(ReplicationCommand::Abort(id)),
+            3 => _ = c.execute(ReplicationCommand::Evacuate(node)),
+            4 => _ = c.execute(ReplicationCommand::Restore(node)),
+            5 => _ = c.execute(ReplicationCommand::Switchover { group, node }),
             6 => {
                 c.restart(&node);
                 for group in c.table().nodes[&node].drops.clone() {
-                    c.submit(&node, RouteOp::Dropped(group)).unwrap();
+                    c.submit(&node, ReplicationOp::Dropped(group)).unwrap();
                 }
             }
             _ if c.primary(number).is_empty() => c.fail_over(number),
@@ -447,8 +460,8 @@ fn incremental_copy_matches_the_table() {
             _ => _ = c.propose(number, PrimaryOp::CancelSwitchover(String::new())),
         }
         let table = c.table();
-        match c.query(RouteQuery::Changes(copy.rev)) {
-            RouteQueryResult::Rows(page) => {
+        match c.query(ReplicationQuery::Changes(copy.rev)) {
+            ReplicationQueryResult::Rows(page) => {
                 page.rows.into_iter().for_each(|row| copy.put(row));
                 copy.rev = page.rev;
             }
@@ -476,7 +489,7 @@ fn recovered_table_is_frozen_until_confirmed() {
     c.group(1, &["n1"]);
     c.group(2, &["n2"]);
     c.define(16, "g1=0-7 g2=8-15").unwrap();
-    assert_eq!(c.execute(RouteCommand::Confirm), Err(RouteRejection::NotFrozen));
+    assert_eq!(c.execute(ReplicationCommand::Confirm), Err(ReplicationRejection::NotFrozen));
     // Set up a migration that has cut over, but whose source has not deleted its copy yet.
     let id = c.execute(migrate("g2", 4, 5)).unwrap();
     let (target_epoch, attempt) = (c.primaries["g2"].1, 0);
@@ -500,29 +513,29 @@ fn recovered_table_is_frozen_until_confirmed() {
     let before = c.table();
     c.ledger.recover(0, 1, 0);
     assert!(c.table().rev > before.rev + (1 << 31), "the revision must jump past cached copies");
-    assert_eq!(c.query(RouteQuery::Changes(before.rev)), RouteQueryResult::Compacted);
+    assert_eq!(c.query(ReplicationQuery::Changes(before.rev)), ReplicationQueryResult::Compacted);
 
     c.start("n1");
     let ranges = vec![ShardRange { first: 0, last: 3 }];
     let command =
-        RouteCommand::Migrate { ranges: ranges.clone(), to: "g2".into(), max_pause: None };
-    assert_eq!(c.execute(command), Err(RouteRejection::Frozen));
+        ReplicationCommand::Migrate { ranges: ranges.clone(), to: "g2".into(), max_pause: None };
+    assert_eq!(c.execute(command), Err(ReplicationRejection::Frozen));
     assert!(matches!(c.campaign(1, "n1"), Outcome::Queued { .. }), "no primary is elected");
 
     // Correct the table, as an operator would if the lost log entries had migrated these shards.
-    c.execute(RouteCommand::Assign { ranges, to: "g2".into() }).unwrap();
+    c.execute(ReplicationCommand::Assign { ranges, to: "g2".into() }).unwrap();
     let ranges = vec![ShardRange { first: 4, last: 5 }];
-    c.execute(RouteCommand::Assign { ranges, to: "g1".into() }).unwrap();
+    c.execute(ReplicationCommand::Assign { ranges, to: "g1".into() }).unwrap();
     assert!(c.table().migrations.is_empty(), "cleanup must be cancelled: it deletes the only copy");
-    c.execute(RouteCommand::Confirm).unwrap();
+    c.execute(ReplicationCommand::Confirm).unwrap();
     assert_eq!(
         [0, 3, 4, 8].map(|shard| c.table().owner(shard)),
         [2, 2, 1, 2].map(|id| Some(GroupId(id)))
     );
     c.fail_over(1);
     assert_eq!(c.primary(1), "n1");
-    let assign = RouteCommand::Assign { ranges: Vec::new(), to: "g2".into() };
-    assert_eq!(c.execute(assign), Err(RouteRejection::NotFrozen));
+    let assign = ReplicationCommand::Assign { ranges: Vec::new(), to: "g2".into() };
+    assert_eq!(c.execute(assign), Err(ReplicationRejection::NotFrozen));
 }
 
 #[test]
@@ -533,7 +546,7 @@ fn only_an_identical_creation_is_a_retry() {
         ..GroupSpec::new("g1", ["n1", "n2"])
     };
     let mut c = RoutesFixture::new(3);
-    let create = |spec: &GroupSpec| RouteCommand::CreateGroup(spec.clone());
+    let create = |spec: &GroupSpec| ReplicationCommand::CreateGroup(spec.clone());
     c.execute(create(&original)).unwrap();
     let mut variants = vec![
         GroupSpec { replicas: vec!["n2".into(), "n1".into()], ..original.clone() },
@@ -554,18 +567,22 @@ fn only_an_identical_creation_is_a_retry() {
     }
     let before = c.table();
     for variant in variants {
-        assert_eq!(c.execute(create(&variant)), Err(RouteRejection::Exists), "{variant:?}");
+        assert_eq!(c.execute(create(&variant)), Err(ReplicationRejection::Exists), "{variant:?}");
     }
     c.execute(create(&original)).unwrap();
     assert_eq!(c.table(), before);
 
-    c.execute(RouteCommand::Switchover { group: "g1".into(), node: "n2".into() }).unwrap();
-    assert_eq!(c.execute(create(&original)), Err(RouteRejection::Exists), "n1 is no longer first");
+    c.execute(ReplicationCommand::Switchover { group: "g1".into(), node: "n2".into() }).unwrap();
+    assert_eq!(
+        c.execute(create(&original)),
+        Err(ReplicationRejection::Exists),
+        "n1 is no longer first"
+    );
 }
 
 #[test]
 fn command_with_a_changed_field_takes_effect_or_is_rejected() {
-    use RouteCommand::*;
+    use ReplicationCommand::*;
     let switchover =
         |group: &str, node: &str| Switchover { group: group.into(), node: node.into() };
     let accept =
@@ -627,9 +644,9 @@ fn finished_replacement_can_be_repeated_but_not_varied_or_aborted() {
     c.propose(1, PrimaryOp::RemoveReplica(id)).unwrap();
     c.execute(change_replica("n5", "n2")).unwrap();
     for variant in [change_replica("n5", "n9"), change_replica("n1", "n2")] {
-        assert_eq!(c.execute(variant), Err(RouteRejection::NoReplica));
+        assert_eq!(c.execute(variant), Err(ReplicationRejection::NoReplica));
     }
-    assert_eq!(c.execute(RouteCommand::Abort(id)), Err(RouteRejection::PastCutover));
+    assert_eq!(c.execute(ReplicationCommand::Abort(id)), Err(ReplicationRejection::PastCutover));
 }
 
 #[test]
@@ -637,7 +654,7 @@ fn host_never_joins_a_group_that_it_cannot_serve() {
     use ReplicationMode::{Async, Sync};
     let mut c = two_groups();
     let only_async = |c: &RoutesFixture, node| c.spec_with(node, |host| host.modes = vec![Async]);
-    let mismatch = RouteRejection::UnsupportedMode(Sync);
+    let mismatch = ReplicationRejection::UnsupportedMode(Sync);
     assert_eq!(c.join_with("n2", only_async(&c, "n2")), Err(mismatch));
     c.join_with("n5", only_async(&c, "n5")).unwrap();
     assert_eq!(c.execute(change_replica("n5", "")), Err(mismatch));
@@ -647,9 +664,9 @@ fn host_never_joins_a_group_that_it_cannot_serve() {
     assert_eq!(c.create(3, &["n5"], spec(GroupConfig::new().mode(Sync))), Err(mismatch));
     let ttl = Duration::from_millis(u64::from(TTL_MS) + 1);
     let config = GroupConfig::new().lease_ttl(ttl);
-    let too_long = Err(RouteRejection::LeaseOutlastsSession(ttl));
+    let too_long = Err(ReplicationRejection::LeaseOutlastsSession(ttl));
     assert_eq!(c.create(3, &["n5"], spec(config.clone())), too_long);
-    assert_eq!(c.execute(RouteCommand::AlterGroup { group: "g1".into(), config }), too_long);
+    assert_eq!(c.execute(ReplicationCommand::AlterGroup { group: "g1".into(), config }), too_long);
     c.create(3, &["n5"], GroupSpec::default()).unwrap();
     assert_eq!((c.row(1).settings.mode, c.row(3).settings.mode), (Sync, Async));
 }

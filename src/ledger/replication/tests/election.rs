@@ -51,8 +51,8 @@ impl RoutesFixture {
         self.table().election_blocker(&self.row(1), &self.progress(1)).unwrap()
     }
 
-    fn alter(&mut self, config: GroupConfig) -> Result<u64, RouteRejection> {
-        self.execute(RouteCommand::AlterGroup { group: "g1".into(), config })
+    fn alter(&mut self, config: GroupConfig) -> Result<u64, ReplicationRejection> {
+        self.execute(ReplicationCommand::AlterGroup { group: "g1".into(), config })
     }
 
     /// Promotes the election's winner, which records a failover event. Returns that event's upper
@@ -90,7 +90,7 @@ fn only_the_winner_acquires_the_lease() {
     assert_eq!(c.primary(1), "n1");
     c.promote(1);
     assert_eq!(c.row(1).in_sync(), 2);
-    assert_eq!(c.open_election(1), Err(RouteRejection::HasPrimary));
+    assert_eq!(c.open_election(1), Err(ReplicationRejection::HasPrimary));
     c.stop("n1");
     assert_eq!(c.primary(1), "", "nobody may acquire a free lease before an election");
 }
@@ -103,10 +103,11 @@ fn new_group_with_data_needs_a_first_primary_that_has_it() {
     c.report(1, "n2", At(LogPosition::default()));
     assert_eq!(c.blocker(), ElectionBlocker::NeedsFirstPrimary(vec!["n2".into()]));
     let (group, node) = (String::from("g1"), String::from("n3"));
-    let add = RouteCommand::ChangeReplica { group, change: ReplicaChange::Add(node) };
-    assert_eq!(c.execute(add), Err(RouteRejection::NoPrimary));
-    let name = |node: &str| RouteCommand::Switchover { group: "g1".into(), node: node.into() };
-    assert_eq!(c.execute(name("n1")), Err(RouteRejection::BetterCopy));
+    let add = ReplicationCommand::ChangeReplica { group, change: ReplicaChange::Add(node) };
+    assert_eq!(c.execute(add), Err(ReplicationRejection::NoPrimary));
+    let name =
+        |node: &str| ReplicationCommand::Switchover { group: "g1".into(), node: node.into() };
+    assert_eq!(c.execute(name("n1")), Err(ReplicationRejection::BetterCopy));
     c.execute(name("n2")).unwrap();
     c.promote(1);
     assert_eq!((c.primary(1), c.row(1).in_sync()), ("n2", 1));
@@ -201,14 +202,14 @@ fn floor_follows_the_slowest_in_sync_replica_in_the_current_epoch() {
 #[test]
 fn replicas_behind_the_floor_are_elected_only_if_the_loss_is_accepted() {
     let mut c = serving(Sync, 2);
-    let accept = RouteCommand::AcceptLoss { group: "g1".into(), node: Some("n2".into()) };
-    assert_eq!(c.execute(accept.clone()), Err(RouteRejection::HasPrimary));
+    let accept = ReplicationCommand::AcceptLoss { group: "g1".into(), node: Some("n2".into()) };
+    assert_eq!(c.execute(accept.clone()), Err(ReplicationRejection::HasPrimary));
     c.report_offsets(&[("n1", 9), ("n2", 9)]);
     ["n1", "n2"].iter().for_each(|node| c.restart(node));
     c.open_election(1).unwrap();
     c.report_offsets(&[("n1", 8), ("n2", 3)]);
     assert_eq!(c.blocker(), ElectionBlocker::BehindFloor(c.at(9)));
-    assert_eq!(c.execute(accept.clone()), Err(RouteRejection::BetterCopy));
+    assert_eq!(c.execute(accept.clone()), Err(ReplicationRejection::BetterCopy));
     let start = c.at(3);
     c.force(accept).unwrap();
     assert_eq!(c.reported_loss_ms(), None);
@@ -220,7 +221,8 @@ fn accepted_loss_is_cancelled_once_a_regular_election_is_possible() {
     let mut c = serving(Async, 3);
     c.report_offsets(&[("n1", 9), ("n2", 3), ("n3", 3)]);
     c.lose_primary();
-    c.execute(RouteCommand::AcceptLoss { group: "g1".into(), node: Some("n2".into()) }).unwrap();
+    c.execute(ReplicationCommand::AcceptLoss { group: "g1".into(), node: Some("n2".into()) })
+        .unwrap();
     assert_eq!(c.blocker(), missing(&["n2"]));
     c.start("n1");
     c.report_offsets(&[("n1", 9), ("n3", 3), ("n2", 3)]);
@@ -259,7 +261,7 @@ fn require_majority_needs_half_of_the_replicas() {
     let config = || GroupConfig::new().require_majority(true);
     assert_eq!(
         serving(Sync, 2).alter(config()),
-        Err(RouteRejection::InvalidSettings(SettingsConflict::MajorityInSyncMode))
+        Err(ReplicationRejection::InvalidSettings(SettingsConflict::MajorityInSyncMode))
     );
     let mut c = serving(Async, 4);
     c.alter(config()).unwrap();
@@ -278,7 +280,7 @@ fn async_election_needs_the_old_members_until_a_change_is_confirmed() {
     for (is_confirmed, winner) in [(false, ""), (true, "n2")] {
         let mut c = serving(Async, 3);
         let (group, replaces) = (String::from("g1"), String::from("n3"));
-        let id = c.execute(RouteCommand::ChangeReplica {
+        let id = c.execute(ReplicationCommand::ChangeReplica {
             group,
             change: ReplicaChange::Remove(replaces),
         });
@@ -307,10 +309,10 @@ fn handover_is_rejected_after_the_switchover_was_cancelled() {
     c.propose(1, PrimaryOp::CancelSwitchover("too slow".into())).unwrap();
     assert_eq!(c.row(1).switchover_error.unwrap(), "too slow");
     c.propose(1, request()).unwrap();
-    assert_eq!(c.propose(1, late), Err(RouteRejection::Changed { rev: c.row(1).rev }));
+    assert_eq!(c.propose(1, late), Err(ReplicationRejection::Changed { rev: c.row(1).rev }));
     c.propose(1, hand_over(&c)).unwrap();
     assert_eq!(c.elected(1), "n2");
-    assert_eq!(c.propose(1, request()), Err(RouteRejection::Stale), "n1 has handed over");
+    assert_eq!(c.propose(1, request()), Err(ReplicationRejection::Stale), "n1 has handed over");
 }
 
 #[test]
@@ -350,7 +352,7 @@ fn election_after_a_forced_recovery_needs_every_replica_and_keeps_the_floor() {
     c.propose(1, PrimaryOp::Exclude { node: "n3".into() }).unwrap();
     c.report_offsets(&[("n1", 5), ("n2", 5)]);
     c.ledger.recover(0, 1, 0);
-    c.execute(RouteCommand::Confirm).unwrap();
+    c.execute(ReplicationCommand::Confirm).unwrap();
     ["n1", "n2"].iter().for_each(|node| c.start(node));
     c.report_offsets(&[("n1", 5), ("n2", 5)]);
     assert_eq!(c.blocker(), missing(&["n3"]), "n3 may have been primary in the lost entries");
@@ -373,7 +375,7 @@ fn winner_that_is_not_promoted_in_time_loses_the_lease() {
     c.report_offsets(&[("n3", 5)]);
     let mut c = c.restored();
     c.advance(PROMOTION_TIMEOUT_MS - 1);
-    assert_eq!(c.open_election(1), Err(RouteRejection::HasPrimary));
+    assert_eq!(c.open_election(1), Err(ReplicationRejection::HasPrimary));
     c.advance(1);
     assert_eq!(c.primary(1), "");
     let (_, token) = c.primaries["g1"];
@@ -435,7 +437,7 @@ fn frozen_table_collects_reports_but_elects_only_once_confirmed() {
     c.report_offsets(&[("n1", 5), ("n2", 6)]);
     c.advance(1_000);
     assert_eq!((c.elected(1).as_str(), c.progress(1).position("n2")), ("", Some(At(c.at(6)))));
-    c.execute(RouteCommand::Confirm).unwrap();
+    c.execute(ReplicationCommand::Confirm).unwrap();
     c.advance(1);
     assert_eq!(c.elected(1), "n2");
 }
@@ -454,12 +456,12 @@ impl RoutesFixture {
 #[test]
 fn command_that_would_discard_a_better_copy_needs_force() {
     const FURTHER: ReplicaPosition = At(LogPosition { epoch: 900, offset: 9 });
-    fn create_with_first_primary(position: ReplicaPosition) -> (RoutesFixture, RouteCommand) {
+    fn create_with_first_primary(position: ReplicaPosition) -> (RoutesFixture, ReplicationCommand) {
         let mut c = RoutesFixture::new(2);
         c.offer("n1", position);
         c.offer("n2", FURTHER);
         let spec = GroupSpec { primary: Some("n1".into()), ..GroupSpec::new("g1", ["n1", "n2"]) };
-        (c, RouteCommand::CreateGroup(spec))
+        (c, ReplicationCommand::CreateGroup(spec))
     }
     let mut cases = Vec::from(
         [Empty, Resyncing, Unknown, At(LogPosition::default())].map(create_with_first_primary),
@@ -477,7 +479,7 @@ fn command_that_would_discard_a_better_copy_needs_force() {
         c.promote(1);
         c.offer("n2", FURTHER);
         let change = ReplicaChange::Add("n2".into());
-        cases.push((c, RouteCommand::ChangeReplica { group: "g1".into(), change }));
+        cases.push((c, ReplicationCommand::ChangeReplica { group: "g1".into(), change }));
     }
 
     let mut c = serving(Async, 3);
@@ -489,23 +491,33 @@ fn command_that_would_discard_a_better_copy_needs_force() {
     // The next routine report of n2 is overdue.
     c.advance(1_500);
     let epoch = c.row(1).epoch().unwrap();
-    cases.push((c, RouteCommand::Failover { group: "g1".into(), to: Some("n2".into()), epoch }));
+    cases.push((
+        c,
+        ReplicationCommand::Failover { group: "g1".into(), to: Some("n2".into()), epoch },
+    ));
 
     for (mut c, command) in cases {
-        assert_eq!(c.execute(command.clone()), Err(RouteRejection::BetterCopy), "{command:?}");
+        assert_eq!(
+            c.execute(command.clone()),
+            Err(ReplicationRejection::BetterCopy),
+            "{command:?}"
+        );
         c.force(command).unwrap();
     }
 
     let mut c = serving(Sync, 2);
-    assert_eq!(c.execute(RouteCommand::DropGroup("g1".into())), Err(RouteRejection::HasPrimary));
-    c.force(RouteCommand::DropGroup("g1".into())).unwrap();
+    assert_eq!(
+        c.execute(ReplicationCommand::DropGroup("g1".into())),
+        Err(ReplicationRejection::HasPrimary)
+    );
+    c.force(ReplicationCommand::DropGroup("g1".into())).unwrap();
 }
 
 #[test]
 fn election_checks_the_first_primary_again() {
     let mut c = RoutesFixture::new(2);
     let spec = GroupSpec { primary: Some("n1".into()), ..GroupSpec::new("g1", ["n1", "n2"]) };
-    c.execute(RouteCommand::CreateGroup(spec.clone())).unwrap();
+    c.execute(ReplicationCommand::CreateGroup(spec.clone())).unwrap();
     c.report_offsets(&[("n1", 5)]);
     assert_eq!(c.blocker(), missing(&["n2"]));
     c.report_offsets(&[("n2", 6)]);
@@ -513,7 +525,7 @@ fn election_checks_the_first_primary_again() {
         c.blocker(),
         ElectionBlocker::BetterCopy { chosen: "n1".into(), better: "n2".into() }
     );
-    c.force(RouteCommand::CreateGroup(spec)).unwrap();
+    c.force(ReplicationCommand::CreateGroup(spec)).unwrap();
     assert_eq!(c.elected(1), "n1");
 }
 
@@ -521,22 +533,22 @@ fn election_checks_the_first_primary_again() {
 fn abort_does_not_remove_the_best_copy_of_a_blocked_group() {
     let mut c = serving(Sync, 1);
     let change = ReplicaChange::Add("n2".into());
-    let id = c.execute(RouteCommand::ChangeReplica { group: "g1".into(), change }).unwrap();
+    let id = c.execute(ReplicationCommand::ChangeReplica { group: "g1".into(), change }).unwrap();
     c.lose_primary();
     c.report_offsets(&[("n2", 5)]);
-    assert_eq!(c.execute(RouteCommand::Abort(id)), Err(RouteRejection::BetterCopy));
+    assert_eq!(c.execute(ReplicationCommand::Abort(id)), Err(ReplicationRejection::BetterCopy));
     c.report(1, "n2", Resyncing);
-    c.execute(RouteCommand::Abort(id)).unwrap();
+    c.execute(ReplicationCommand::Abort(id)).unwrap();
 }
 
 #[test]
 fn accepted_loss_waits_for_a_running_replica_that_has_never_reported() {
     let mut c = serving(Sync, 2);
     c.ledger.recover(0, 1, 0);
-    c.execute(RouteCommand::Confirm).unwrap();
+    c.execute(ReplicationCommand::Confirm).unwrap();
     ["n1", "n2"].iter().for_each(|node| c.start(node));
     c.report(1, "n2", Empty);
-    c.execute(RouteCommand::AcceptLoss { group: "g1".into(), node: None }).unwrap();
+    c.execute(ReplicationCommand::AcceptLoss { group: "g1".into(), node: None }).unwrap();
     assert_eq!(c.blocker(), missing(&["n1"]));
     c.stop("n1");
     assert_eq!(c.elected(1), "n2");

@@ -101,8 +101,12 @@ impl RoutesFixture {
         self.join_with(name, self.spec(name)).unwrap();
     }
 
-    pub(super) fn join_with(&mut self, name: &str, spec: NodeSpec) -> Result<(), RouteRejection> {
-        self.submit(name, RouteOp::Join { spec: Box::new(spec), exited: None })
+    pub(super) fn join_with(
+        &mut self,
+        name: &str,
+        spec: NodeSpec,
+    ) -> Result<(), ReplicationRejection> {
+        self.submit(name, ReplicationOp::Join { spec: Box::new(spec), exited: None })
     }
 
     pub(super) fn restart(&mut self, name: &str) {
@@ -132,9 +136,13 @@ impl RoutesFixture {
         }
     }
 
-    pub(super) fn submit(&mut self, by: &str, op: RouteOp) -> Result<(), RouteRejection> {
+    pub(super) fn submit(
+        &mut self,
+        by: &str,
+        op: ReplicationOp,
+    ) -> Result<(), ReplicationRejection> {
         match self.routes(by, op) {
-            RouteOutcome::Rejected(reason) => Err(reason),
+            ReplicationOutcome::Rejected(reason) => Err(reason),
             _ => Ok(()),
         }
     }
@@ -144,7 +152,7 @@ impl RoutesFixture {
         assert_eq!(self.apply(session, Op::CloseSession), Outcome::Closed);
     }
 
-    pub(super) fn routes(&mut self, by: &str, op: RouteOp) -> RouteOutcome {
+    pub(super) fn routes(&mut self, by: &str, op: ReplicationOp) -> ReplicationOutcome {
         let session = self.sessions.get(by).copied().unwrap_or_default();
         match self.apply(session, Op::Component(ComponentOp::Routes(op))) {
             Outcome::Component(ComponentOutcome::Routes(outcome)) => outcome,
@@ -152,16 +160,22 @@ impl RoutesFixture {
         }
     }
 
-    pub(super) fn execute(&mut self, command: RouteCommand) -> Result<u64, RouteRejection> {
-        match self.routes("", RouteOp::Command { command, expected: None, force: false }) {
-            RouteOutcome::Done { .. } => Ok(0),
-            RouteOutcome::Migrating { id } => Ok(id),
-            RouteOutcome::Rejected(reason) => Err(reason),
+    pub(super) fn execute(
+        &mut self,
+        command: ReplicationCommand,
+    ) -> Result<u64, ReplicationRejection> {
+        match self.routes("", ReplicationOp::Command { command, expected: None, force: false }) {
+            ReplicationOutcome::Done { .. } => Ok(0),
+            ReplicationOutcome::Migrating { id } => Ok(id),
+            ReplicationOutcome::Rejected(reason) => Err(reason),
         }
     }
 
-    pub(super) fn force(&mut self, command: RouteCommand) -> Result<(), RouteRejection> {
-        self.submit("", RouteOp::Command { command, expected: None, force: true })
+    pub(super) fn force(
+        &mut self,
+        command: ReplicationCommand,
+    ) -> Result<(), ReplicationRejection> {
+        self.submit("", ReplicationOp::Command { command, expected: None, force: true })
     }
 
     /// Creates the group `g{number}`, which has no primary yet.
@@ -170,9 +184,9 @@ impl RoutesFixture {
         number: u32,
         replicas: &[&str],
         spec: GroupSpec,
-    ) -> Result<u64, RouteRejection> {
+    ) -> Result<u64, ReplicationRejection> {
         let replicas = replicas.iter().map(|node| (*node).to_owned()).collect();
-        self.execute(RouteCommand::CreateGroup(GroupSpec {
+        self.execute(ReplicationCommand::CreateGroup(GroupSpec {
             name: format!("g{number}"),
             replicas,
             ..spec
@@ -192,9 +206,13 @@ impl RoutesFixture {
     }
 
     /// Defines the shards. `owners` is as in `tenure shard define`.
-    pub(super) fn define(&mut self, number: u32, owners: &str) -> Result<u64, RouteRejection> {
+    pub(super) fn define(
+        &mut self,
+        number: u32,
+        owners: &str,
+    ) -> Result<u64, ReplicationRejection> {
         let owners = owners.split_whitespace().map(|owner| owner.parse().unwrap()).collect();
-        self.execute(RouteCommand::DefineShards { number, owners })
+        self.execute(ReplicationCommand::DefineShards { number, owners })
     }
 
     /// Reports a replica's position. During an election, the report also states that the replica
@@ -212,14 +230,14 @@ impl RoutesFixture {
         let (process, seq) =
             (self.table().nodes[node].spec.process.id, self.ledger.applied().index);
         let report = PositionReport { replica_id: ReplicaId(process), ..report };
-        let op = RouteOp::Report { process, seq, seen_rev: 0, reports: vec![report] };
+        let op = ReplicationOp::Report { process, seq, seen_rev: 0, reports: vec![report] };
         self.submit(node, op).unwrap();
     }
 
-    pub(super) fn open_election(&mut self, group: u32) -> Result<(), RouteRejection> {
+    pub(super) fn open_election(&mut self, group: u32) -> Result<(), ReplicationRejection> {
         self.submit(
             "",
-            RouteOp::OpenElection {
+            ReplicationOp::OpenElection {
                 group: GroupId(group),
                 round: self.row(group).round,
                 is_ledger_slow: false,
@@ -267,8 +285,8 @@ impl RoutesFixture {
     }
 
     pub(super) fn progress(&self, group: u32) -> GroupProgress {
-        match self.query(RouteQuery::Progress(vec![GroupId(group)])) {
-            RouteQueryResult::Progress(mut page) => page.groups.remove(0),
+        match self.query(ReplicationQuery::Progress(vec![GroupId(group)])) {
+            ReplicationQueryResult::Progress(mut page) => page.groups.remove(0),
             other => panic!("{other:?}"),
         }
     }
@@ -294,14 +312,18 @@ impl RoutesFixture {
     }
 
     /// Proposes `step` as the group's current primary.
-    pub(super) fn propose(&mut self, group: u32, step: PrimaryOp) -> Result<(), RouteRejection> {
+    pub(super) fn propose(
+        &mut self,
+        group: u32,
+        step: PrimaryOp,
+    ) -> Result<(), ReplicationRejection> {
         let (primary, token) =
             (self.primary(group).to_owned(), self.primaries[&format!("g{group}")].1);
         self.propose_as(&primary, group, token, step)
     }
 
     /// Admits the replica on `node` to the group's in-sync set.
-    pub(super) fn admit(&mut self, group: u32, node: &str) -> Result<(), RouteRejection> {
+    pub(super) fn admit(&mut self, group: u32, node: &str) -> Result<(), ReplicationRejection> {
         self.propose(group, PrimaryOp::Admit { node: node.into(), rev: self.row(group).rev })
     }
 
@@ -311,12 +333,12 @@ impl RoutesFixture {
         group: u32,
         token: Token,
         step: PrimaryOp,
-    ) -> Result<(), RouteRejection> {
+    ) -> Result<(), ReplicationRejection> {
         let lock = RequiredLock { key: group_lock_key(&format!("g{group}")).unwrap(), token };
-        self.submit(node, RouteOp::Primary { lock, step })
+        self.submit(node, ReplicationOp::Primary { lock, step })
     }
 
-    pub(super) fn query(&self, query: RouteQuery) -> RouteQueryResult {
+    pub(super) fn query(&self, query: ReplicationQuery) -> ReplicationQueryResult {
         let query = Query::Component(ComponentQuery::Routes(query));
         match self.ledger.query(&query) {
             QueryResult::Component(ComponentResult::Routes(result)) => result,
@@ -325,10 +347,11 @@ impl RoutesFixture {
     }
 
     /// Reads the whole table page by page.
-    pub(super) fn table(&self) -> RouteTable {
-        let (mut table, mut after) = (RouteTable::default(), None);
+    pub(super) fn table(&self) -> ReplicationTable {
+        let (mut table, mut after) = (ReplicationTable::default(), None);
         loop {
-            let RouteQueryResult::Rows(page) = self.query(RouteQuery::Page(after)) else {
+            let ReplicationQueryResult::Rows(page) = self.query(ReplicationQuery::Page(after))
+            else {
                 panic!("no page")
             };
             page.rows.into_iter().for_each(|row| table.put(row));

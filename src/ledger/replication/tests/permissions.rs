@@ -27,7 +27,7 @@ impl RoutesFixture {
     fn clients() -> RoutesFixture {
         let mut c = RoutesFixture::new(6);
         for name in Vec::from_iter(c.sessions.keys().cloned()) {
-            let join = RouteOp::Join { spec: Box::new(c.spec(&name)), exited: None };
+            let join = ReplicationOp::Join { spec: Box::new(c.spec(&name)), exited: None };
             c.as_client(&name, join.into()).unwrap();
         }
         c
@@ -64,19 +64,19 @@ impl RoutesFixture {
     }
 
     /// Returns whether a server, as the holder of its rebalancer lock, may execute a command.
-    fn may_rebalance(&self, name: &str, command: &RouteCommand) -> bool {
+    fn may_rebalance(&self, name: &str, command: &ReplicationCommand) -> bool {
         let (mut c, key) = (self.restored(), self.balancer_key(name));
         let Ok(Outcome::Granted { token, .. }) = c.as_client(name, acquire(&key)) else {
             panic!("{name} cannot acquire {key}")
         };
         let (lock, command) = (RequiredLock { key, token }, command.clone());
-        let outcome =
-            c.as_client(name, RouteOp::Rebalance { lock, command, expected: u64::MAX }.into());
+        let outcome = c
+            .as_client(name, ReplicationOp::Rebalance { lock, command, expected: u64::MAX }.into());
         let Ok(Outcome::Component(ComponentOutcome::Routes(outcome))) = outcome else {
             panic!("{outcome:?}")
         };
-        let RouteOutcome::Rejected(reason) = outcome else { return true };
-        assert_eq!(reason, RouteRejection::NotPermitted);
+        let ReplicationOutcome::Rejected(reason) = outcome else { return true };
+        assert_eq!(reason, ReplicationRejection::NotPermitted);
         false
     }
 }
@@ -85,13 +85,16 @@ fn acquire(key: &Key) -> Op {
     Op::Acquire { key: key.clone(), spec: Spec::default(), wait_ms: Some(1_000), req: 9 }
 }
 
-fn add(group: &str, node: &str) -> RouteCommand {
-    RouteCommand::ChangeReplica { group: group.into(), change: ReplicaChange::Add(node.into()) }
+fn add(group: &str, node: &str) -> ReplicationCommand {
+    ReplicationCommand::ChangeReplica {
+        group: group.into(),
+        change: ReplicaChange::Add(node.into()),
+    }
 }
 
-fn migrate(shard: u32, to: &str) -> RouteCommand {
+fn migrate(shard: u32, to: &str) -> ReplicationCommand {
     let ranges = vec![ShardRange { first: shard, last: shard }];
-    RouteCommand::Migrate { ranges, to: to.into(), max_pause: None }
+    ReplicationCommand::Migrate { ranges, to: to.into(), max_pause: None }
 }
 
 #[test]
@@ -107,8 +110,8 @@ fn operations_on_another_group_do_not_reach_the_log() {
         Op::HandOver { key: key.clone(), token: Token(1), to: "n3".into() },
         GateOp::Campaign { lease_key: key.clone(), gate: "g/g1".into() }.into(),
         ClaimOp::Claim { job: key, tick_ms: 1, nonce: 1 }.into(),
-        RouteOp::OpenElection { group: GroupId(1), round: 0, is_ledger_slow: false }.into(),
-        RouteOp::Primary { lock, step: PrimaryOp::StepDown }.into(),
+        ReplicationOp::OpenElection { group: GroupId(1), round: 0, is_ledger_slow: false }.into(),
+        ReplicationOp::Primary { lock, step: PrimaryOp::StepDown }.into(),
     ] {
         for attacker in ["n3", "n4"] {
             assert_eq!(c.as_client(attacker, op.clone()), Err(Status::Forbidden), "{op:?}");
@@ -123,12 +126,12 @@ fn rebalancer_needs_a_permission_on_every_group_that_it_touches() {
     let remove = ReplicaChange::Remove("n2".into());
     for command in [
         add("g1", "n5"),
-        RouteCommand::ChangeReplica { group: "g1".into(), change: remove },
-        RouteCommand::Switchover { group: "g1".into(), node: "n2".into() },
+        ReplicationCommand::ChangeReplica { group: "g1".into(), change: remove },
+        ReplicationCommand::Switchover { group: "g1".into(), node: "n2".into() },
     ] {
         assert!(c.may_rebalance("n1", &command) && !c.may_rebalance("n3", &command), "{command:?}");
     }
-    let abort = RouteCommand::Abort(c.execute(add("g1", "n5")).unwrap());
+    let abort = ReplicationCommand::Abort(c.execute(add("g1", "n5")).unwrap());
     assert!(c.may_rebalance("n1", &abort) && !c.may_rebalance("n3", &abort));
     for command in [migrate(0, "g2"), migrate(4, "g1")] {
         c.set_acl(ACL);
@@ -144,7 +147,7 @@ fn rebalancer_needs_a_permission_on_every_group_that_it_touches() {
 fn only_an_operator_adds_a_server_that_has_lock_but_not_serve() {
     let mut c = RoutesFixture::tenants();
     assert!(!c.may_rebalance("n1", &add("g1", "n6")));
-    assert_eq!(c.execute(add("g2", "n5")), Err(RouteRejection::NotPermitted));
+    assert_eq!(c.execute(add("g2", "n5")), Err(ReplicationRejection::NotPermitted));
     c.execute(add("g1", "n6")).unwrap();
     c.as_client("n6", acquire(&group_lock_key("g1").unwrap())).unwrap();
 }
@@ -190,12 +193,12 @@ fn server_reads_only_its_own_groups() {
     c.set_acl(&ACL.replace("*   tenure/ read", ""));
     let since = c.table().rev;
     c.execute(add("g1", "n5")).unwrap();
-    let scope = RouteScope { node: "n5".into(), groups: [("g1".into(), None)].into(), since: 0 };
+    let scope = TableScope { node: "n5".into(), groups: [("g1".into(), None)].into(), since: 0 };
     for query in [
-        RouteQuery::Page(None),
-        RouteQuery::Changes(since),
-        RouteQuery::Scope(scope),
-        RouteQuery::Progress(vec![GroupId(1)]),
+        ReplicationQuery::Page(None),
+        ReplicationQuery::Changes(since),
+        ReplicationQuery::Scope(scope),
+        ReplicationQuery::Progress(vec![GroupId(1)]),
     ] {
         let query = Query::Component(ComponentQuery::Routes(query));
         let sees_g1 = |client| {
@@ -258,6 +261,6 @@ fn shard_migrations_cannot_block_a_repair() {
     for shard in 0..last {
         c.execute(migrate(shard, "g2")).unwrap();
     }
-    assert_eq!(c.execute(migrate(last, "g2")), Err(RouteRejection::Full));
+    assert_eq!(c.execute(migrate(last, "g2")), Err(ReplicationRejection::Full));
     c.execute(add("g3", "n4")).unwrap();
 }

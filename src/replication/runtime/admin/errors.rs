@@ -4,8 +4,8 @@ use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Status};
 use crate::ledger::missing_serve;
 use crate::ledger::replication::{
-    AbortReason, GroupRow, NodeRow, NodeSpec, Placement, ProgressPage, ReplicaChange, RouteCommand,
-    RouteRejection, RouteTable, SettingsConflict, SpecDifference,
+    AbortReason, GroupRow, NodeRow, NodeSpec, Placement, ProgressPage, ReplicaChange,
+    ReplicationCommand, ReplicationRejection, ReplicationTable, SettingsConflict, SpecDifference,
 };
 use crate::replication::explain::describe_positions;
 
@@ -15,31 +15,33 @@ pub(crate) fn abort_reason_name(reason: AbortReason) -> String {
 }
 
 /// Returns the error for a group that does not exist.
-pub(crate) fn unknown_group_error(name: &str, table: &RouteTable) -> Error {
+pub(crate) fn unknown_group_error(name: &str, table: &ReplicationTable) -> Error {
     let hint = did_you_mean(name, table.groups.values().map(|group| group.name.as_str()));
     Error::invalid("group", format_args!("{name:?} does not exist{hint}"))
 }
 
 /// Returns the nodes that a command refers to.
-fn named_nodes(command: &RouteCommand) -> Vec<&str> {
+fn named_nodes(command: &ReplicationCommand) -> Vec<&str> {
     match command {
-        RouteCommand::CreateGroup(group) => group.replicas.iter().map(String::as_str).collect(),
-        RouteCommand::Decommission(nodes) => nodes.iter().map(String::as_str).collect(),
-        RouteCommand::ChangeReplica { change, .. } => {
+        ReplicationCommand::CreateGroup(group) => {
+            group.replicas.iter().map(String::as_str).collect()
+        }
+        ReplicationCommand::Decommission(nodes) => nodes.iter().map(String::as_str).collect(),
+        ReplicationCommand::ChangeReplica { change, .. } => {
             Vec::from_iter(change.added().or(change.removed()))
         }
-        RouteCommand::Switchover { node, .. }
-        | RouteCommand::AcceptLoss { node: Some(node), .. }
-        | RouteCommand::Failover { to: Some(node), .. }
-        | RouteCommand::Evacuate(node)
-        | RouteCommand::Restore(node) => vec![node],
+        ReplicationCommand::Switchover { node, .. }
+        | ReplicationCommand::AcceptLoss { node: Some(node), .. }
+        | ReplicationCommand::Failover { to: Some(node), .. }
+        | ReplicationCommand::Evacuate(node)
+        | ReplicationCommand::Restore(node) => vec![node],
         _ => Vec::new(),
     }
 }
 
 /// Lists the command's nodes that are missing from the routing table. If no node is missing, lists
 /// all the nodes that the command names.
-fn missing_nodes(command: &RouteCommand, table: &RouteTable) -> String {
+fn missing_nodes(command: &ReplicationCommand, table: &ReplicationTable) -> String {
     let named = named_nodes(command);
     let mut missing = named.clone();
     missing.retain(|name| !table.nodes.contains_key(*name));
@@ -49,51 +51,55 @@ fn missing_nodes(command: &RouteCommand, table: &RouteTable) -> String {
 }
 
 /// Returns the name of the existing group that a command refers to.
-fn named_group(command: &RouteCommand) -> Option<&str> {
+fn named_group(command: &ReplicationCommand) -> Option<&str> {
     match command {
-        RouteCommand::DropGroup(group)
-        | RouteCommand::Migrate { to: group, .. }
-        | RouteCommand::ChangeReplica { group, .. }
-        | RouteCommand::Switchover { group, .. }
-        | RouteCommand::AcceptLoss { group, .. }
-        | RouteCommand::Failover { group, .. }
-        | RouteCommand::Pause(group)
-        | RouteCommand::Resume(group)
-        | RouteCommand::Assign { to: group, .. } => Some(group),
-        RouteCommand::AlterGroup { group, .. } => Some(group),
+        ReplicationCommand::DropGroup(group)
+        | ReplicationCommand::Migrate { to: group, .. }
+        | ReplicationCommand::ChangeReplica { group, .. }
+        | ReplicationCommand::Switchover { group, .. }
+        | ReplicationCommand::AcceptLoss { group, .. }
+        | ReplicationCommand::Failover { group, .. }
+        | ReplicationCommand::Pause(group)
+        | ReplicationCommand::Resume(group)
+        | ReplicationCommand::Assign { to: group, .. } => Some(group),
+        ReplicationCommand::AlterGroup { group, .. } => Some(group),
         _ => None,
     }
 }
 
-fn missing_group<'a>(command: &'a RouteCommand, table: &RouteTable) -> Option<&'a str> {
-    let RouteCommand::DefineShards { owners, .. } = command else { return named_group(command) };
+fn missing_group<'a>(command: &'a ReplicationCommand, table: &ReplicationTable) -> Option<&'a str> {
+    let ReplicationCommand::DefineShards { owners, .. } = command else {
+        return named_group(command);
+    };
     owners.iter().map(|owner| owner.group.as_str()).find(|name| table.group(name).is_none())
 }
 
 /// Returns the existing group whose data a command affects.
 pub(super) fn affected_group<'a>(
-    command: &RouteCommand,
-    table: &'a RouteTable,
+    command: &ReplicationCommand,
+    table: &'a ReplicationTable,
 ) -> Option<&'a GroupRow> {
     match command {
-        RouteCommand::Abort(id) => table.groups.get(&table.migrations.get(id)?.group()),
+        ReplicationCommand::Abort(id) => table.groups.get(&table.migrations.get(id)?.group()),
         _ => table.group(named_group(command)?),
     }
 }
 
 /// Returns whether an operator needs the servers' positions to understand a rejection.
-pub(super) fn depends_on_positions(reason: RouteRejection) -> bool {
+pub(super) fn depends_on_positions(reason: ReplicationRejection) -> bool {
     matches!(
         reason,
-        RouteRejection::BetterCopy | RouteRejection::NoSuccessor | RouteRejection::HasPrimary
+        ReplicationRejection::BetterCopy
+            | ReplicationRejection::NoSuccessor
+            | ReplicationRejection::HasPrimary
     )
 }
 
 /// Adds to an error the positions of the servers whose data a command affects.
 pub(super) fn with_positions(
     error: &Error,
-    command: &RouteCommand,
-    table: &RouteTable,
+    command: &ReplicationCommand,
+    table: &ReplicationTable,
     page: &ProgressPage,
 ) -> Error {
     let positions = match affected_group(command, table) {
@@ -105,7 +111,7 @@ pub(super) fn with_positions(
         ),
         None => {
             let group = match command {
-                RouteCommand::CreateGroup(spec) => Some(spec.name.as_str()),
+                ReplicationCommand::CreateGroup(spec) => Some(spec.name.as_str()),
                 _ => named_group(command),
             };
             let describe = |name: &str| {
@@ -118,20 +124,20 @@ pub(super) fn with_positions(
 }
 
 /// Says what a command would discard, and what to do instead.
-fn better_copy_message(command: Option<&RouteCommand>, node: &str) -> String {
+fn better_copy_message(command: Option<&ReplicationCommand>, node: &str) -> String {
     let chosen = match command {
-        Some(RouteCommand::ChangeReplica { .. }) => {
+        Some(ReplicationCommand::ChangeReplica { .. }) => {
             return format!(
                 "adding {node} would erase its log, which the group does not have; empty the \
                  server, or use --force"
             );
         }
-        Some(RouteCommand::Abort(_)) => {
+        Some(ReplicationCommand::Abort(_)) => {
             return "aborting would remove the best running copy of a group without a primary; \
                     resolve its election first"
                 .to_owned();
         }
-        Some(RouteCommand::CreateGroup(spec)) => spec.primary.as_deref().unwrap_or(node),
+        Some(ReplicationCommand::CreateGroup(spec)) => spec.primary.as_deref().unwrap_or(node),
         _ => node,
     };
     format!(
@@ -140,13 +146,13 @@ fn better_copy_message(command: Option<&RouteCommand>, node: &str) -> String {
     )
 }
 
-fn no_successor_message(command: Option<&RouteCommand>, node: &str) -> String {
+fn no_successor_message(command: Option<&ReplicationCommand>, node: &str) -> String {
     match command {
-        Some(RouteCommand::Failover { to: Some(_), .. }) => format!(
+        Some(ReplicationCommand::Failover { to: Some(_), .. }) => format!(
             "cannot fail over: {node} is not running, or may lack more writes than the mode \
              allows; choose another replica, or use --force to accept that loss"
         ),
-        Some(RouteCommand::Failover { .. }) => String::from(
+        Some(ReplicationCommand::Failover { .. }) => String::from(
             "cannot fail over: no running, eligible replica has the writes that the mode promises; \
              start or repair one, or use --force to elect the furthest running replica",
         ),
@@ -156,8 +162,8 @@ fn no_successor_message(command: Option<&RouteCommand>, node: &str) -> String {
 
 /// Names the first node that a command involves and that `is_at_fault` matches.
 fn culprit(
-    command: Option<&RouteCommand>,
-    table: &RouteTable,
+    command: Option<&ReplicationCommand>,
+    table: &ReplicationTable,
     is_at_fault: impl Fn(&NodeSpec) -> bool,
 ) -> String {
     let mut names = command.map(named_nodes).unwrap_or_default();
@@ -172,9 +178,12 @@ fn culprit(
 }
 
 /// Says how a group differs from the one that a command would create, and how to change it.
-fn existing_group_message(command: Option<&RouteCommand>, table: &RouteTable) -> String {
+fn existing_group_message(
+    command: Option<&ReplicationCommand>,
+    table: &ReplicationTable,
+) -> String {
     let difference = match command {
-        Some(RouteCommand::CreateGroup(spec)) => {
+        Some(ReplicationCommand::CreateGroup(spec)) => {
             table.group(&spec.name).and_then(|group| group.difference(spec))
         }
         _ => None,
@@ -198,7 +207,7 @@ fn existing_group_message(command: Option<&RouteCommand>, table: &RouteTable) ->
 }
 
 /// Describes each group for which too few nodes would remain if `nodes` were decommissioned.
-pub(crate) fn unplaceable_groups(table: &RouteTable, nodes: &[String]) -> Vec<String> {
+pub(crate) fn unplaceable_groups(table: &ReplicationTable, nodes: &[String]) -> Vec<String> {
     let (_, groups) = Placement::new(table, nodes.iter().map(String::as_str)).plan_replacements();
     let describe = |group: &GroupRow| {
         let GroupRow { name, settings, .. } = group;
@@ -215,11 +224,11 @@ pub(crate) fn unplaceable_groups(table: &RouteTable, nodes: &[String]) -> Vec<St
 }
 
 /// Names the server and the group for which a permission is missing.
-fn not_permitted_error(command: Option<&RouteCommand>, table: &RouteTable) -> Error {
+fn not_permitted_error(command: Option<&ReplicationCommand>, table: &ReplicationTable) -> Error {
     let nodes = command.map(named_nodes).unwrap_or_default();
     let group = match command {
-        Some(RouteCommand::CreateGroup(spec)) => Some(spec.name.as_str()),
-        Some(RouteCommand::Decommission(_)) => {
+        Some(ReplicationCommand::CreateGroup(spec)) => Some(spec.name.as_str()),
+        Some(ReplicationCommand::Decommission(_)) => {
             let groups = nodes.iter().flat_map(|node| table.groups_of(node));
             groups.map(|group| group.name.as_str()).find(|group| !table.has_balancer(group))
         }
@@ -233,9 +242,9 @@ fn not_permitted_error(command: Option<&RouteCommand>, table: &RouteTable) -> Er
 
 /// Converts a rejection into an error. `command` is the rejected command, if any.
 pub(crate) fn rejection_error(
-    reason: RouteRejection,
-    command: Option<&RouteCommand>,
-    table: &RouteTable,
+    reason: ReplicationRejection,
+    command: Option<&ReplicationCommand>,
+    table: &ReplicationTable,
 ) -> Error {
     let error = |status: Status, message: String| Error::new(status, message);
     let invalid = |message: &str| Error::new(Status::InvalidArgument, message.to_owned());
@@ -245,30 +254,30 @@ pub(crate) fn rejection_error(
         names => format!("one of the nodes {}", names.join(", ")),
     };
     match reason {
-        RouteRejection::Changed { rev } => {
+        ReplicationRejection::Changed { rev } => {
             let message = format!("the routing table changed at revision {rev}; read it again");
             error(Status::Conflict, message).with_token(rev)
         }
-        RouteRejection::Stale => {
+        ReplicationRejection::Stale => {
             let message =
                 "the migration does not exist, has finished, or has moved to another step"
                     .to_owned();
             error(Status::Conflict, message)
         }
-        RouteRejection::NotPrimary { current } => {
+        ReplicationRejection::NotPrimary { current } => {
             let message = "another node is now the group's primary".to_owned();
             error(Status::Fenced, message).with_token(current.unwrap_or_default().0)
         }
-        RouteRejection::Busy { id } => {
+        ReplicationRejection::Busy { id } => {
             let message = format!(
                 "migration {id} involves the same shards or group; wait for it, or abort it"
             );
             error(Status::Busy, message).with_token(id)
         }
-        RouteRejection::SeveralGroups => {
+        ReplicationRejection::SeveralGroups => {
             invalid("shards: the shards belong to several groups; use one command per group")
         }
-        RouteRejection::AlreadyDefined => {
+        ReplicationRejection::AlreadyDefined => {
             let shards = table.settings.shards;
             error(
                 Status::Misuse,
@@ -278,93 +287,95 @@ pub(crate) fn rejection_error(
                 ),
             )
         }
-        RouteRejection::NoShard => {
+        ReplicationRejection::NoShard => {
             let shards = table.settings.shards;
             error(
                 Status::InvalidArgument,
                 format!("shards: out of range; there are {shards} shards, numbered from 0"),
             )
         }
-        RouteRejection::NoGroup => {
+        ReplicationRejection::NoGroup => {
             match command.and_then(|command| missing_group(command, table)) {
                 Some(name) => unknown_group_error(name, table),
                 None => invalid("group: does not exist"),
             }
         }
-        RouteRejection::NoNode if matches!(command, Some(RouteCommand::AcceptLoss { .. })) => {
+        ReplicationRejection::NoNode
+            if matches!(command, Some(ReplicationCommand::AcceptLoss { .. })) =>
+        {
             invalid(&format!("replica: {node} is down; start it, or choose a running replica"))
         }
-        RouteRejection::NoNode => invalid(&format!(
+        ReplicationRejection::NoNode => invalid(&format!(
             "node: {} is not registered; a node registers shortly after it starts, if it has the \
              `serve` permission",
             command.map_or_else(String::new, |command| missing_nodes(command, table))
         )),
-        RouteRejection::NotActive => error(
+        ReplicationRejection::NotActive => error(
             Status::Unsafe,
             format!(
                 "{node} is down, draining, evacuated or being decommissioned; restore it to \
                  service, or choose another node"
             ),
         ),
-        RouteRejection::NodeFull => error(
+        ReplicationRejection::NodeFull => error(
             Status::Limit,
             format!(
                 "{node} has reached its `max_groups` limit (1 by default); raise it, or choose \
                  another node"
             ),
         ),
-        RouteRejection::Decommissioned => error(
+        ReplicationRejection::Decommissioned => error(
             Status::Refused,
             format!("{node} has been decommissioned; restore it to let it rejoin"),
         ),
-        RouteRejection::NoReplica => match command {
-            Some(RouteCommand::ChangeReplica {
+        ReplicationRejection::NoReplica => match command {
+            Some(ReplicationCommand::ChangeReplica {
                 change: ReplicaChange::Replace { old, .. },
                 ..
             }) => invalid(&format!("replaces: node {old} is not in the group")),
             _ => invalid(&format!("replica: {node} is not in the group")),
         },
-        RouteRejection::NotInSync => error(
+        ReplicationRejection::NotInSync => error(
             Status::Unsafe,
             format!("cannot switch over: {node} is not in sync; wait until it has caught up"),
         ),
-        RouteRejection::NameInUse => error(
+        ReplicationRejection::NameInUse => error(
             Status::Refused,
             "another process is registered under this node ID; stop it, or give each server its \
              own node_id (after a crash, registration succeeds once the old session has expired)"
                 .to_owned(),
         ),
-        RouteRejection::StillDropping => error(
+        ReplicationRejection::StillDropping => error(
             Status::Busy,
             format!(
                 "cannot add the replica: {node} is still deleting a former group's data; retry"
             ),
         ),
-        RouteRejection::Dropping => {
+        ReplicationRejection::Dropping => {
             error(Status::Busy, "the group is being dropped; wait until it has gone".to_owned())
         }
-        RouteRejection::NotPermitted => not_permitted_error(command, table),
-        RouteRejection::WrongHost => invalid(&format!(
+        ReplicationRejection::NotPermitted => not_permitted_error(command, table),
+        ReplicationRejection::WrongHost => invalid(&format!(
             "replica: {node} was started for another group, or its host cannot store shards"
         )),
-        RouteRejection::TooManyRanges { max } => error(
+        ReplicationRejection::TooManyRanges { max } => error(
             Status::Limit,
             format!(
                 "cannot migrate: the hosts accept at most {max} shard ranges; split the command"
             ),
         ),
-        RouteRejection::MembershipChanging => error(
+        ReplicationRejection::MembershipChanging => error(
             Status::Busy,
             "cannot add the replica: the group's last membership change has not been replicated \
              yet; retry"
                 .to_owned(),
         ),
-        RouteRejection::InvalidSettings(conflict) => invalid(match conflict {
+        ReplicationRejection::InvalidSettings(conflict) => invalid(match conflict {
             SettingsConflict::MinInSyncAboveSize => "min_in_sync: must not exceed size",
             SettingsConflict::MinInSyncInAsyncMode => "min_in_sync: must be 1 in async mode",
             SettingsConflict::MajorityInSyncMode => "require_majority: applies only to async mode",
         }),
-        RouteRejection::UnsupportedMode(mode) => invalid(&format!(
+        ReplicationRejection::UnsupportedMode(mode) => invalid(&format!(
             "mode: the host of {} does not support {} mode; every host of a group must declare the \
              group's mode",
             culprit(command, table, |spec| command
@@ -373,56 +384,68 @@ pub(crate) fn rejection_error(
                 .is_some_and(|host| !host.modes.contains(&mode))),
             mode.as_str()
         )),
-        RouteRejection::LeaseOutlastsSession(ttl) => invalid(&format!(
+        ReplicationRejection::LeaseOutlastsSession(ttl) => invalid(&format!(
             "lease_ttl_ms: {} ms exceeds the session TTL of {}; raise its session_ttl_ms, or \
              choose a shorter lease",
             ttl.as_millis(),
             culprit(command, table, |spec| spec.session_ttl < ttl)
         )),
-        RouteRejection::BetterCopy => error(Status::Unsafe, better_copy_message(command, &node)),
-        RouteRejection::NoSuccessor => error(Status::Unsafe, no_successor_message(command, &node)),
-        RouteRejection::NotEligible => error(
+        ReplicationRejection::BetterCopy => {
+            error(Status::Unsafe, better_copy_message(command, &node))
+        }
+        ReplicationRejection::NoSuccessor => {
+            error(Status::Unsafe, no_successor_message(command, &node))
+        }
+        ReplicationRejection::NotEligible => error(
             Status::Unsafe,
             format!("{node} is unhealthy or has priority 0; choose another replica"),
         ),
-        RouteRejection::Paused => Error::new(
+        ReplicationRejection::Paused => Error::new(
             Status::Unsafe,
             "the group is paused; run `tenure group resume` or `tenure group failover`",
         ),
-        RouteRejection::MayBeServing => Error::new(
+        ReplicationRejection::MayBeServing => Error::new(
             Status::Unsafe,
             "the group's servers cannot be reached, but may be serving on promises; make sure \
                  that the primary has stopped, and use --force",
         ),
-        RouteRejection::HasPrimary if matches!(command, Some(RouteCommand::DropGroup(_))) => {
+        ReplicationRejection::HasPrimary
+            if matches!(command, Some(ReplicationCommand::DropGroup(_))) =>
+        {
             Error::new(
                 Status::Unsafe,
                 "the group has a primary, and dropping it would stop its writes and forget which \
                  replicas have them; use --force",
             )
         }
-        RouteRejection::IsPrimary if matches!(command, Some(RouteCommand::Failover { .. })) => {
+        ReplicationRejection::IsPrimary
+            if matches!(command, Some(ReplicationCommand::Failover { .. })) =>
+        {
             invalid(&format!("to: {node} is the primary that would be deposed"))
         }
-        RouteRejection::HasPrimary => error(
+        ReplicationRejection::HasPrimary => error(
             Status::Unsafe,
             "cannot accept data loss: the group has a primary, or can elect one safely".to_owned(),
         ),
-        RouteRejection::Exists if matches!(command, Some(RouteCommand::ChangeReplica { .. })) => {
+        ReplicationRejection::Exists
+            if matches!(command, Some(ReplicationCommand::ChangeReplica { .. })) =>
+        {
             invalid(&format!("replica: {node} already has a replica of the group"))
         }
-        RouteRejection::Exists => error(Status::Exists, existing_group_message(command, table)),
-        RouteRejection::NoPrimary => {
+        ReplicationRejection::Exists => {
+            error(Status::Exists, existing_group_message(command, table))
+        }
+        ReplicationRejection::NoPrimary => {
             let group = command.and_then(named_group).unwrap_or_default();
             error(Status::Unsafe, format!("group {group} has no primary; retry once it has one"))
         }
-        RouteRejection::TooFewInSync => error(
+        ReplicationRejection::TooFewInSync => error(
             Status::Unsafe,
             "cannot change the group: too few replicas would be in sync (fewer than \
              `min_in_sync`); wait until more replicas have caught up, or add a replica"
                 .to_owned(),
         ),
-        RouteRejection::DegradedTarget => {
+        ReplicationRejection::DegradedTarget => {
             let group = command.and_then(named_group).unwrap_or_default();
             let message = format!(
                 "cannot migrate: not all replicas of group {group} are running and in sync; wait \
@@ -430,49 +453,49 @@ pub(crate) fn rejection_error(
             );
             error(Status::Unsafe, message)
         }
-        RouteRejection::TooFewNodes => {
+        ReplicationRejection::TooFewNodes => {
             let details = match command {
-                Some(RouteCommand::Decommission(nodes)) => unplaceable_groups(table, nodes),
+                Some(ReplicationCommand::Decommission(nodes)) => unplaceable_groups(table, nodes),
                 _ => Vec::new(),
             };
             let remedy = "start more servers, or lower the groups' size".to_owned();
             error(Status::Unsafe, [details, vec![remedy]].concat().join("; "))
         }
-        RouteRejection::DecommissionInProgress => error(
+        ReplicationRejection::DecommissionInProgress => error(
             Status::Unsafe,
             "other nodes are being decommissioned; wait for them, or decommission all nodes in \
              one command"
                 .to_owned(),
         ),
-        RouteRejection::InUse => Error::new(
+        ReplicationRejection::InUse => Error::new(
             Status::Unsafe,
             "the group still has shards or a migration; migrate its shards first, and pause it so \
              that the rebalancer does not refill it",
         ),
-        RouteRejection::UndeclaredData => Error::new(
+        ReplicationRejection::UndeclaredData => Error::new(
             Status::Unsafe,
             "a group that starts with data would own no shards, and a migration would erase that \
              data; create all such groups first, and then name the owners in `tenure shard define`",
         ),
-        RouteRejection::PastCutover => error(
+        ReplicationRejection::PastCutover => error(
             Status::Misuse,
             "the migration has already cut over or completed; start one that reverses it"
                 .to_owned(),
         ),
-        RouteRejection::IsPrimary => {
+        ReplicationRejection::IsPrimary => {
             error(Status::Unsafe, format!("{node} is the group's primary; switch over first"))
         }
-        RouteRejection::Full => error(
+        ReplicationRejection::Full => error(
             Status::Limit,
             "the routing table has reached its limit of groups, nodes or migrations".to_owned(),
         ),
-        RouteRejection::Frozen => error(
+        ReplicationRejection::Frozen => error(
             Status::Unsafe,
             "the routing table is frozen after a cluster recovery; compare it with the data on \
              the servers, then run `tenure shard confirm`"
                 .to_owned(),
         ),
-        RouteRejection::NotFrozen => {
+        ReplicationRejection::NotFrozen => {
             error(Status::Misuse, "the routing table is not frozen".to_owned())
         }
     }

@@ -9,7 +9,7 @@ use crate::engine::Engine;
 use crate::ledger::HistoryRange;
 use crate::ledger::replication::{
     CatchUp, GroupConfig, GroupPhase, GroupReplica, GroupSpec, ReplicaChange, ReplicaPosition,
-    RouteCommand, RouteTable,
+    ReplicationCommand, ReplicationTable,
 };
 use crate::node::Node;
 use crate::node::ledger_events::{LedgerEvent, read_events};
@@ -44,7 +44,7 @@ impl Groups {
         Groups { force, ..self }
     }
 
-    fn execute(&self, command: RouteCommand) -> Result<Option<u64>> {
+    fn execute(&self, command: ReplicationCommand) -> Result<Option<u64>> {
         self.admin.execute_with(command, self.force)
     }
 
@@ -55,7 +55,7 @@ impl Groups {
     /// the group's replicas and settings still match it; [`Status::InvalidArgument`] if a server
     /// has not registered yet, or does not support the mode or the lease TTL.
     pub fn create(&self, spec: GroupSpec) -> Result<()> {
-        self.execute(RouteCommand::CreateGroup(spec)).map(drop)
+        self.execute(ReplicationCommand::CreateGroup(spec)).map(drop)
     }
 
     /// Changes a group's settings.
@@ -63,7 +63,7 @@ impl Groups {
     /// # Errors
     /// [`Status::Unsafe`] if fewer replicas are in sync than a new `min_in_sync` requires.
     pub fn alter(&self, group: &str, config: GroupConfig) -> Result<()> {
-        self.execute(RouteCommand::AlterGroup { group: group.to_owned(), config }).map(drop)
+        self.execute(ReplicationCommand::AlterGroup { group: group.to_owned(), config }).map(drop)
     }
 
     /// Deletes a group. Shard hosts delete its data; replica hosts keep theirs.
@@ -75,7 +75,7 @@ impl Groups {
         // The ledger accepts a request to drop an unknown group, so that retries succeed. Check the
         // name first, or a typo would go unnoticed.
         let status = self.status(group)?;
-        self.execute(RouteCommand::DropGroup(group.to_owned()))?;
+        self.execute(ReplicationCommand::DropGroup(group.to_owned()))?;
         // The lease and the promises may have to expire, and a crashed server's session too.
         let table = self.admin.read()?.table;
         let servers = status.replicas.iter().filter_map(|replica| table.nodes.get(&replica.node));
@@ -96,7 +96,7 @@ impl Groups {
             Some(old) => ReplicaChange::Replace { old: old.to_owned(), new: node.to_owned() },
             None => ReplicaChange::Add(node.to_owned()),
         };
-        self.execute(RouteCommand::ChangeReplica { group: group.to_owned(), change })
+        self.execute(ReplicationCommand::ChangeReplica { group: group.to_owned(), change })
     }
 
     /// Removes the replica on `node`. The result is that of [`Groups::add`].
@@ -105,7 +105,7 @@ impl Groups {
     /// [`Status::Unsafe`] if fewer than `min_in_sync` in-sync replicas would remain.
     pub fn remove(&self, group: &str, node: &str) -> Result<Option<u64>> {
         let change = ReplicaChange::Remove(node.to_owned());
-        self.execute(RouteCommand::ChangeReplica { group: group.to_owned(), change })
+        self.execute(ReplicationCommand::ChangeReplica { group: group.to_owned(), change })
     }
 
     /// Waits until a migration has finished.
@@ -135,7 +135,10 @@ impl Groups {
                 choose_successor(self.admin.engine()?, &snapshot.table, group)?
             }
         };
-        self.execute(RouteCommand::Switchover { group: group.to_owned(), node: node.clone() })?;
+        self.execute(ReplicationCommand::Switchover {
+            group: group.to_owned(),
+            node: node.clone(),
+        })?;
         let subject = ExplainSubject::Group(group);
         self.admin.wait(subject, timeout, |view| switchover_result(view, group, &node))
     }
@@ -157,7 +160,7 @@ impl Groups {
         let table = self.admin.read()?.table;
         let row = table.group(group).ok_or_else(|| unknown_group_error(group, &table))?;
         let epoch = row.epoch().unwrap_or_default();
-        self.execute(RouteCommand::Failover {
+        self.execute(ReplicationCommand::Failover {
             group: group.to_owned(),
             to: to.map(str::to_owned),
             epoch,
@@ -183,7 +186,7 @@ impl Groups {
     /// # Errors
     /// See [`Groups`].
     pub fn pause(&self, group: &str) -> Result<()> {
-        self.execute(RouteCommand::Pause(group.to_owned())).map(drop)
+        self.execute(ReplicationCommand::Pause(group.to_owned())).map(drop)
     }
 
     /// Ends a [`Groups::pause`]. Idempotent.
@@ -191,7 +194,7 @@ impl Groups {
     /// # Errors
     /// See [`Groups`].
     pub fn resume(&self, group: &str) -> Result<()> {
-        self.execute(RouteCommand::Resume(group.to_owned())).map(drop)
+        self.execute(ReplicationCommand::Resume(group.to_owned())).map(drop)
     }
 
     /// Elects `node`, or the furthest running replica, in a group whose election is blocked, and
@@ -207,7 +210,7 @@ impl Groups {
         node: Option<&str>,
         timeout: Duration,
     ) -> Result<String> {
-        self.execute(RouteCommand::AcceptLoss {
+        self.execute(ReplicationCommand::AcceptLoss {
             group: group.to_owned(),
             node: node.map(str::to_owned),
         })?;
@@ -257,7 +260,11 @@ impl Groups {
 }
 
 /// Returns a replica that can take over from the group's primary.
-pub(crate) fn choose_successor(engine: &Engine, table: &RouteTable, group: &str) -> Result<String> {
+pub(crate) fn choose_successor(
+    engine: &Engine,
+    table: &ReplicationTable,
+    group: &str,
+) -> Result<String> {
     let row = table.group(group).ok_or_else(|| unknown_group_error(group, table))?;
     let page = read_progress(engine, &[row.id])?;
     let progress = page.group(row.id).ok_or_else(|| unknown_group_error(group, table))?;

@@ -17,7 +17,7 @@ use super::snapshot::{RoutingSnapshot, refresh_table};
 use crate::base::{Error, Result, SessionId, Status, interrupt, thread};
 use crate::engine::Engine;
 use crate::ledger::replication::{
-    MigrationOutcome, RouteCommand, RouteOp, RouteOutcome, RouteTable,
+    MigrationOutcome, ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationTable,
 };
 use crate::node::Node;
 use crate::node::delivery::check_may_block;
@@ -47,17 +47,17 @@ impl Administrator {
     }
 
     /// Executes a command. Returns the ID of the migration that it has started.
-    fn execute(&self, command: RouteCommand) -> Result<Option<u64>> {
+    fn execute(&self, command: ReplicationCommand) -> Result<Option<u64>> {
         self.execute_with(command, false)
     }
 
-    /// Like [`Administrator::execute`]. See [`RouteOp::Command`] for `force`.
-    fn execute_with(&self, command: RouteCommand, force: bool) -> Result<Option<u64>> {
-        let op = RouteOp::Command { command: command.clone(), expected: None, force };
+    /// Like [`Administrator::execute`]. See [`ReplicationOp::Command`] for `force`.
+    fn execute_with(&self, command: ReplicationCommand, force: bool) -> Result<Option<u64>> {
+        let op = ReplicationOp::Command { command: command.clone(), expected: None, force };
         match outcome(self.engine()?.execute_op(SessionId::default(), op))? {
-            RouteOutcome::Done { .. } => Ok(None),
-            RouteOutcome::Migrating { id } => Ok(Some(id)),
-            RouteOutcome::Rejected(reason) => {
+            ReplicationOutcome::Done { .. } => Ok(None),
+            ReplicationOutcome::Migrating { id } => Ok(Some(id)),
+            ReplicationOutcome::Rejected(reason) => {
                 // The table only adds detail. A failed read must not hide that nothing has changed.
                 let (table, _) = refresh_table(&self.0, self.engine()?).unwrap_or_default();
                 let error = errors::rejection_error(reason, Some(&command), &table);
@@ -110,14 +110,14 @@ impl Administrator {
     }
 }
 
-/// Submits a command. See [`RouteOp::Command`] for `expected`.
+/// Submits a command. See [`ReplicationOp::Command`] for `expected`.
 pub(super) fn submit(
     engine: &Engine,
-    command: &RouteCommand,
+    command: &ReplicationCommand,
     expected: Option<u64>,
-) -> Result<RouteOutcome> {
+) -> Result<ReplicationOutcome> {
     // A command belongs to no session.
-    let op = RouteOp::Command { command: command.clone(), expected, force: false };
+    let op = ReplicationOp::Command { command: command.clone(), expected, force: false };
     outcome(engine.execute_op(SessionId::default(), op))
 }
 
@@ -127,7 +127,7 @@ pub(super) fn timeout_error(subject: ExplainSubject<'_>, reasons: Vec<Explanatio
 }
 
 /// Returns the result of a migration; `None` while it is in progress.
-fn migration_result(table: &RouteTable, id: u64) -> Option<Result<()>> {
+fn migration_result(table: &ReplicationTable, id: u64) -> Option<Result<()>> {
     if table.migrations.contains_key(&id) {
         return None;
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Administrator;
 use crate::base::Result;
-use crate::ledger::replication::{GroupPhase, NodeState, RouteCommand};
+use crate::ledger::replication::{GroupPhase, NodeState, ReplicationCommand};
 use crate::node::Node;
 use crate::replication::{ExplainSubject, ServerStatus, TableView};
 
@@ -26,7 +26,7 @@ impl Servers {
     /// # Errors
     /// [`crate::Status::Refused`] if the server has been decommissioned.
     pub fn evacuate(&self, node: &str) -> Result<()> {
-        self.0.execute(RouteCommand::Evacuate(node.to_owned())).map(drop)
+        self.0.execute(ReplicationCommand::Evacuate(node.to_owned())).map(drop)
     }
 
     /// Returns an evacuated or decommissioned server to service.
@@ -34,7 +34,7 @@ impl Servers {
     /// # Errors
     /// See [`super::Groups`].
     pub fn restore(&self, node: &str) -> Result<()> {
-        self.0.execute(RouteCommand::Restore(node.to_owned())).map(drop)
+        self.0.execute(ReplicationCommand::Restore(node.to_owned())).map(drop)
     }
 
     /// Starts moving all replicas off servers, so that they can be shut down permanently.
@@ -44,7 +44,7 @@ impl Servers {
     /// decommissioned.
     pub fn decommission(&self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Result<()> {
         let nodes = nodes.into_iter().map(Into::into).collect();
-        self.0.execute(RouteCommand::Decommission(nodes)).map(drop)
+        self.0.execute(ReplicationCommand::Decommission(nodes)).map(drop)
     }
 
     /// Waits until a server's evacuation or decommission is complete.

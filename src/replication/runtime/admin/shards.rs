@@ -8,8 +8,8 @@ use super::errors::{rejection_error, unplaceable_groups};
 use super::{migration_result, submit};
 use crate::base::{Result, Status};
 use crate::ledger::replication::{
-    ReplicaChange, RouteCommand, RouteOutcome, RouteRejection, ShardOwner, ShardRange,
-    format_ranges,
+    ReplicaChange, ReplicationCommand, ReplicationOutcome, ReplicationRejection, ShardOwner,
+    ShardRange, format_ranges,
 };
 use crate::node::delivery::check_may_block;
 use crate::replication::{ExplainSubject, Explanation, Migrations, RangeStatus, Shards};
@@ -88,22 +88,22 @@ pub enum PlannedChange {
 
 impl PlannedChange {
     /// Returns `None` for a command that the rebalancer may not issue.
-    fn new(command: RouteCommand) -> Option<PlannedChange> {
+    fn new(command: ReplicationCommand) -> Option<PlannedChange> {
         Some(match command {
-            RouteCommand::Migrate { ranges, to, .. } => {
+            ReplicationCommand::Migrate { ranges, to, .. } => {
                 PlannedChange::Migrate { shards: format_ranges(&ranges), group: to }
             }
-            RouteCommand::ChangeReplica { group, change } => match change {
+            ReplicationCommand::ChangeReplica { group, change } => match change {
                 ReplicaChange::Add(node) => PlannedChange::Add { group, node, replaces: None },
                 ReplicaChange::Replace { old, new } => {
                     PlannedChange::Add { group, node: new, replaces: Some(old) }
                 }
                 ReplicaChange::Remove(node) => PlannedChange::Remove { group, node },
             },
-            RouteCommand::Switchover { group, node } => {
+            ReplicationCommand::Switchover { group, node } => {
                 PlannedChange::Switchover { group, to: node }
             }
-            RouteCommand::Abort(migration) => PlannedChange::Abort { migration },
+            ReplicationCommand::Abort(migration) => PlannedChange::Abort { migration },
             _ => return None,
         })
     }
@@ -118,7 +118,7 @@ impl Shards {
     /// # Errors
     /// [`Status::Misuse`] if the shards are already defined otherwise.
     pub fn define(&self, number: u32, owners: &[ShardOwner]) -> Result<()> {
-        self.execute(RouteCommand::DefineShards { number, owners: owners.to_vec() }).map(drop)
+        self.execute(ReplicationCommand::DefineShards { number, owners: owners.to_vec() }).map(drop)
     }
 
     /// Starts migrating shards of one group to `group`. `max_pause` limits the write pause of the
@@ -133,7 +133,7 @@ impl Shards {
         group: &str,
         max_pause: Option<Duration>,
     ) -> Result<Option<u64>> {
-        self.execute(RouteCommand::Migrate {
+        self.execute(ReplicationCommand::Migrate {
             ranges: shards.to_vec(),
             to: group.to_owned(),
             max_pause,
@@ -145,7 +145,7 @@ impl Shards {
     /// # Errors
     /// [`Status::Misuse`] if the migration has cut over or completed.
     pub fn abort(&self, migration: u64) -> Result<()> {
-        self.execute(RouteCommand::Abort(migration)).map(drop)
+        self.execute(ReplicationCommand::Abort(migration)).map(drop)
     }
 
     /// Turns automatic load balancing on or off, or balances once.
@@ -154,8 +154,8 @@ impl Shards {
     /// See [`super::Groups`].
     pub fn balance(&self, mode: BalanceMode) -> Result<()> {
         match mode {
-            BalanceMode::On => self.execute(RouteCommand::Balance(true)).map(drop),
-            BalanceMode::Off => self.execute(RouteCommand::Balance(false)).map(drop),
+            BalanceMode::On => self.execute(ReplicationCommand::Balance(true)).map(drop),
+            BalanceMode::Off => self.execute(ReplicationCommand::Balance(false)).map(drop),
             BalanceMode::Now => {
                 self.0.core.catch_up()?;
                 self.0.core.balance_now()
@@ -168,7 +168,7 @@ impl Shards {
     /// # Errors
     /// [`Status::Misuse`] if the routing table is not frozen.
     pub fn assign(&self, shards: &[ShardRange], group: &str) -> Result<()> {
-        self.execute(RouteCommand::Assign { ranges: shards.to_vec(), to: group.to_owned() })
+        self.execute(ReplicationCommand::Assign { ranges: shards.to_vec(), to: group.to_owned() })
             .map(drop)
     }
 
@@ -177,7 +177,7 @@ impl Shards {
     /// # Errors
     /// [`Status::Misuse`] if the routing table is not frozen.
     pub fn confirm(&self) -> Result<()> {
-        self.execute(RouteCommand::Confirm).map(drop)
+        self.execute(ReplicationCommand::Confirm).map(drop)
     }
 
     /// Like [`super::Groups::wait`]. Afterwards, this handle's routing includes the result.
@@ -205,10 +205,10 @@ impl Shards {
         state.table.settings.balance |= scenario.balance;
         if !scenario.decommission.is_empty() {
             let nodes = &scenario.decommission;
-            let command = RouteCommand::Decommission(nodes.clone());
+            let command = ReplicationCommand::Decommission(nodes.clone());
             match state.table.dry_run(&command, state.clock) {
                 Ok(table) => state.table = table,
-                Err(RouteRejection::TooFewNodes) => {
+                Err(ReplicationRejection::TooFewNodes) => {
                     let rejections = unplaceable_groups(&state.table, nodes);
                     return Ok(ShardPlan { rejections, ..ShardPlan::default() });
                 }
@@ -261,14 +261,14 @@ impl Shards {
     }
 
     /// Executes a command. Returns the ID of the migration that it has started.
-    fn execute(&self, command: RouteCommand) -> Result<Option<u64>> {
+    fn execute(&self, command: ReplicationCommand) -> Result<Option<u64>> {
         check_may_block()?;
         let core = &self.0.core;
         core.session.context.check()?;
         match submit(core.engine(), &command, None)? {
-            RouteOutcome::Migrating { id } => Ok(Some(id)),
-            RouteOutcome::Done { rev } => core.wait_for_revision(rev).map(|()| None),
-            RouteOutcome::Rejected(reason) => Err(core
+            ReplicationOutcome::Migrating { id } => Ok(Some(id)),
+            ReplicationOutcome::Done { rev } => core.wait_for_revision(rev).map(|()| None),
+            ReplicationOutcome::Rejected(reason) => Err(core
                 .with_state(|state| rejection_error(reason, Some(&command), state.view().table))?),
         }
     }

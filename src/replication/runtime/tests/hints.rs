@@ -14,7 +14,7 @@ use crate::base::{Config, Result, SessionId, Status, Token};
 use crate::engine::LedgerReader;
 use crate::gossip::{PeerState, sample_update};
 use crate::ledger::queries::RoutesAfter;
-use crate::ledger::replication::{NodeState, RouteRow};
+use crate::ledger::replication::{NodeState, TableRow};
 use crate::net::DatagramSealer;
 use crate::node::peers::HostList;
 use crate::node::{LockOptions, Node};
@@ -163,7 +163,7 @@ fn open(name: &str, specific: &[(&str, &str)], gossip: &[(&str, &str)]) -> Node 
     node
 }
 
-fn rows(node: &Node) -> Vec<RouteRow> {
+fn rows(node: &Node) -> Vec<TableRow> {
     node.0.context.engine.read(RoutesAfter(None)).unwrap().rows
 }
 
@@ -291,7 +291,7 @@ fn table_changes_arrive_despite_lost_notifications() {
     wait_until("the peers' revision", || peers.routes_rev() >= rev);
     wait_until("the rows", || local_rev() >= rev);
     let states = rows(&cluster.nodes["m"]).into_iter().filter_map(|row| match row {
-        RouteRow::Node(row) if row.name == "s" => Some(row.state),
+        TableRow::Node(row) if row.name == "s" => Some(row.state),
         _ => None,
     });
     assert_eq!(states.collect::<Vec<_>>(), [NodeState::Evacuating]);
