@@ -55,10 +55,6 @@ typedef struct tenure_group_spec {
    */
   tenure_bytes primary;
   /**
-   * Optional: unassigned shards that the group is to own, such as `0-4095,5000`.
-   */
-  tenure_bytes shards;
-  /**
    * Group settings, as listed in docs/reference/configuration.md. The others have their default.
    */
   const tenure_pair *settings;
@@ -81,8 +77,8 @@ extern "C" {
  * @return #TENURE_ERR_EXISTS if the group exists, unless the call repeats the one that created it
  *   and the group still matches it; #TENURE_ERR_INVALID_ARGUMENT if a server has not registered
  *   yet (see tenure_replica_start()), or does not support the mode or the lease TTL;
- *   #TENURE_ERR_UNSAFE if a server is out of service, if the shards have an owner, or if another
- *   replica has a better copy than `primary`. Otherwise #TENURE_OK or a common error.
+ *   #TENURE_ERR_UNSAFE if a server is out of service, if its data would own no shards, or if
+ *   another replica has a better copy than `primary`. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_groups_create(tenure_node node,
@@ -414,7 +410,7 @@ int32_t tenure_servers_list(tenure_node node, char **out_text, size_t *out_len, 
 
 /** The defaults of #tenure_group_spec. */
 #define TENURE_GROUP_SPEC_INIT \
-  {sizeof(tenure_group_spec), 0, {NULL, 0}, NULL, 0, {NULL, 0}, {NULL, 0}, \
-   NULL, 0}
+  {sizeof(tenure_group_spec), 0, {NULL, 0}, NULL, 0, {NULL, 0}, NULL, \
+   0}
 
 #endif /* TENURE_GROUPS_H */

@@ -714,16 +714,22 @@ int32_t tenure_shards_resign(struct tenure_shards shards,
                              tenure_error *err);
 
 /**
- * Sets the number of shards, which cannot be changed later.
+ * Sets the number of shards and declares their owners, once. Every later change of owner is a
+ * migration.
  *
  * @param shards Shards handle.
  * @param count Number of shards, 1 to 1048576.
+ * @param owners Optional: the group that has the data of each shard, such as `g1=0-99 g2=100-255`.
+ *   By default, the first group of shard hosts owns all shards, even if it is created later.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if another number is already defined. Otherwise #TENURE_OK or a
+ * @return #TENURE_ERR_MISUSE if the shards are defined differently. Otherwise #TENURE_OK or a
  *   common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
-int32_t tenure_shards_define(struct tenure_shards shards, uint32_t count, tenure_error *err);
+int32_t tenure_shards_define(struct tenure_shards shards,
+                             uint32_t count,
+                             tenure_bytes owners,
+                             tenure_error *err);
 
 /**
  * Starts migrating shards of one group to another group.

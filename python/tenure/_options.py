@@ -418,7 +418,8 @@ class AlterableGroupOptions(TypedDict, total=False):
     lag_limit: Duration | None
     """How long a replica may lack a client's write before it leaves the in-sync set. In `sync`
     mode, a lagging replica can delay writes for this long. Defaults to 1 s in `sync` mode,
-    and to 5 s in `async` mode.
+    and to 5 s in `async` mode, where a lower value applies from the next switchover or
+    failover.
     """
     lag_limit_ms: int | None
     switchover_timeout: Duration | None
@@ -483,7 +484,8 @@ class GroupSettings(TypedDict):
     lag_limit_ms: int
     """How long a replica may lack a client's write before it leaves the in-sync set. In `sync`
     mode, a lagging replica can delay writes for this long. Defaults to 1 s in `sync` mode,
-    and to 5 s in `async` mode.
+    and to 5 s in `async` mode, where a lower value applies from the next switchover or
+    failover.
     """
     switchover_timeout_ms: int
     """A switchover is cancelled if the successor has not caught up within this time."""

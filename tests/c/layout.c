@@ -219,7 +219,7 @@ IS(sizeof(tenure_orchestrator_opts), 48);
 IS(sizeof(tenure_run_opts), 64);
 IS(sizeof(tenure_schedule), 304);
 IS(sizeof(tenure_replica_opts), 56);
-IS(sizeof(tenure_group_spec), 88);
+IS(sizeof(tenure_group_spec), 72);
 IS(sizeof(tenure_shards_opts), 152);
 ENDS_WITH(tenure_orchestrator_opts, reserved);
 ENDS_WITH(tenure_schedule, reserved);

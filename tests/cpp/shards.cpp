@@ -248,7 +248,6 @@ int main() {
   CHECK(!groups.create("g1", {"c++"}, group));
   group.settings = {{"lease_ttl_ms", "60000"}};
   groups.create("g1", {"c++"}, group).value();
-  group.shards.reset();
   groups.create("g2", {"c++"}, group).value();
 
   // Write as soon as the group has a primary.

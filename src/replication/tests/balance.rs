@@ -178,8 +178,9 @@ impl BalanceModel {
                 }
                 group.replicas.retain(|replica| change.removed() != Some(&replica.node));
                 for replica in &mut group.replicas {
-                    (replica.session, replica.in_sync) =
-                        (self.table.nodes[&replica.node].session, true);
+                    replica.session = self.table.nodes[&replica.node].session;
+                    replica.in_sync = true;
+                    replica.unproven_rev = None;
                 }
                 self.table.put(TableRow::Group(group));
                 if let Some(replaces) = change.removed()
@@ -464,6 +465,20 @@ fn load_does_not_override_a_pause_a_priority_or_a_recent_failure() {
 }
 
 #[test]
+fn paused_group_stays_empty() {
+    let mut model = BalanceModel::new(64);
+    model.start(1);
+    model.start(2);
+    model.group(1, &[1], 0..64);
+    model.group(2, &[2], 0..0);
+    for is_paused in [true, false] {
+        model.table.groups.get_mut(&GroupId(2)).unwrap().is_paused = is_paused;
+        (0..30).for_each(|_| drop(model.round()));
+        assert_eq!(model.table.owned(GroupId(2)) == 0, is_paused);
+    }
+}
+
+#[test]
 fn paused_group_is_not_repaired() {
     let mut model = BalanceModel::new(8);
     model.start(1);
@@ -553,7 +568,7 @@ fn replica_hosts_receive_no_shards_and_join_only_their_own_group() {
         let name = model.start(number);
         model.node(&name).spec.hosts[0].group = only_group.map(str::to_owned);
     }
-    model.group(1, &[1], 0..32);
+    model.group(1, &[1], 0..64);
     model.group(2, &[2], 0..0);
     model.table.groups.values_mut().for_each(|group| group.settings.size = 2);
     (0..30).for_each(|_| drop(model.round()));

@@ -464,7 +464,7 @@ fn unreachable_group_is_dropped_only_by_force() {
     c.kill(3);
     c.run_for(10 * SECOND);
     let drop = ReplicationCommand::DropGroup("g2".into());
-    assert_eq!(c.execute(drop.clone()), Err(ReplicationRejection::HasPrimary));
+    assert_eq!(c.execute(drop.clone()), Err(ReplicationRejection::MayBeServing));
     c.execute_with(drop, true).unwrap();
     assert!(c.table.group("g2").is_none());
 }

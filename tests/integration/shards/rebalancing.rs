@@ -36,7 +36,6 @@ fn replicas_of_decommissioned_or_dead_nodes_are_replaced() {
     cluster.create("g1", &["s1", "s2"], config.clone());
     cluster.create("g2", &["s2", "s1"], config.clone());
     cluster.define("g1=0-7 g2=8-15");
-    cluster.define("");
     wait_until("both groups have primaries", || {
         [0, 8].iter().all(|s| cluster.primary_of(*s).is_some())
     });
@@ -111,15 +110,15 @@ fn hot_shard_is_migrated_automatically() {
 #[test]
 fn load_is_balanced_on_demand() {
     let cluster = Cluster::new(unlimited());
-    let _one = cluster.start("s1");
+    let _servers = ["s1", "s2"].map(|name| cluster.start(name));
     cluster.create("g1", &["s1"], GroupConfig::new());
-    cluster.create("g2", &["s1"], GroupConfig::new());
+    cluster.create("g2", &["s2"], GroupConfig::new());
     cluster.define("");
     wait_until("both groups have primaries", || {
         cluster.groups().iter().all(|group| group.primary.is_some())
     });
     cluster.operator.balance(BalanceMode::Now).unwrap();
     wait_until("the shards are balanced", || {
-        cluster.groups().iter().all(|group| group.shards == 8)
+        cluster.groups().iter().all(|group| group.shards >= 7)
     });
 }

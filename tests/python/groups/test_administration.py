@@ -52,11 +52,15 @@ async def test_group_operations(api, client, admin, db):
     assert members(admin) == {"a"}
     assert_matches(db["a"].shards.migrations(), Migrations)
 
+    with pytest.raises(UnsafeError, match="still has shards"):
+        await api(groups.drop("g1", force=True))
+    await api(groups.create("g2", ["a"]))
+    wait_healthy(admin, "g2")
     with pytest.raises(UnsafeError, match="force"):
-        await api(groups.drop("g1"))
-    await api(groups.drop("g1", force=True))
+        await api(groups.drop("g2"))
+    await api(groups.drop("g2", force=True))
     with pytest.raises(tenure.InvalidArgumentError, match="does not exist"):
-        await api(groups.status("g1"))
+        await api(groups.status("g2"))
 
 
 async def test_loss_is_accepted_only_in_a_blocked_group(api, client, admin, db):

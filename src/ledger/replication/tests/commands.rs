@@ -253,6 +253,10 @@ fn cutover_requires_both_current_primaries() {
     );
     c.stop("n3");
     c.fail_over(2);
+    for (group, node) in [(1, "n1"), (2, "n3")] {
+        c.start(node);
+        c.admit(group, node).unwrap();
+    }
     assert_eq!(
         c.propose(1, cutover(1, epoch)),
         Err(ReplicationRejection::NotPrimary { current: Some(c.primaries["g2"].1) }),
@@ -386,7 +390,7 @@ fn incremental_copy_matches_the_table() {
     let mut rng = SeededRng::new(5);
     let mut c = two_groups();
     let mut copy = c.table();
-    for _ in 0..2_000 {
+    for _ in 0..3_000 {
         let mut pick = |n: u64| rng.next_u64() % n;
         let (node, group) = (format!("n{}", pick(5) + 1), format!("g{}", pick(2) + 1));
         let (first, id) = (pick(16) as u32, pick(c.ledger.last_token().0 + 1));
@@ -412,7 +416,7 @@ fn incremental_copy_matches_the_table() {
                 }
             }
             _ if c.primary(number).is_empty() => c.fail_over(number),
-            7 => _ = c.admit(number, &node),
+            7 => c.row(number).members().iter().for_each(|node| _ = c.admit(number, node)),
             8 => _ = c.propose(number, PrimaryOp::Exclude { node }),
             9 | 10 => {
                 let migrations: Vec<Migration> = c.table().migrations.into_values().collect();

@@ -133,6 +133,7 @@ fn rebalancer_needs_a_permission_on_every_group_that_it_touches() {
     }
     let abort = ReplicationCommand::Abort(c.execute(add("g1", "n5")).unwrap());
     assert!(c.may_rebalance("n1", &abort) && !c.may_rebalance("n3", &abort));
+    let mut c = RoutesFixture::tenants();
     for command in [migrate(0, "g2"), migrate(4, "g1")] {
         c.set_acl(ACL);
         assert!(!c.may_rebalance("n3", &command), "{command:?}");
