@@ -29,6 +29,7 @@
 //! next write. A primary that has stalled gives its replicas time to catch up.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use super::lag::{LagMeter, reached, reported};
@@ -79,8 +80,8 @@ pub(crate) struct InSyncSet {
     pub(crate) exposure: LossExposure,
     /// True while writes cannot complete until the ledger has changed the in-sync set.
     pub(crate) needs_ledger: bool,
-    /// No replica is excluded for lag before this time.
-    tolerant_until: LocalTime,
+    /// The latest period in which this process or its host has stalled.
+    stall: Option<Range<LocalTime>>,
     admissions: BTreeMap<String, ReplicaAdmission>,
     /// Earliest time of each replica's next admission.
     next_admission: BTreeMap<String, LocalTime>,
@@ -101,7 +102,7 @@ impl InSyncSet {
             read_at: now,
             exposure: LossExposure::WithinLimit,
             needs_ledger: false,
-            tolerant_until: LocalTime::default(),
+            stall: None,
             admissions: BTreeMap::new(),
             next_admission: BTreeMap::new(),
             membership_change: None,
@@ -186,12 +187,13 @@ impl InSyncSet {
     ) {
         let interval = group.settings.report_interval();
         let polled_at = std::mem::replace(&mut self.polled_at, context.now);
-        let is_host_stalled = lag.is_idle(group, context.now)
-            && read.is_some_and(|read| context.now - read.since > 2 * interval)
-            && !mutant!("stalled-primary-expels");
-        if is_host_stalled || context.now - polled_at > 2 * interval {
-            // A stalled primary neither sends records nor learns which ones its replicas have.
-            self.tolerant_until = context.now + INTERVALS_AFTER_STALL * interval;
+        // An `async` primary that acknowledges writes owes its loss bound, however slow it is.
+        let may_wait =
+            group.settings.mode == ReplicationMode::Sync || lag.is_idle(group, context.now);
+        let unanswered = read.filter(|_| may_wait && !mutant!("stalled-primary-expels"));
+        let silent_since = unanswered.map_or(polled_at, |read| read.since.min(polled_at));
+        if context.now - silent_since > 2 * interval {
+            self.stall = Some(silent_since..context.now);
         }
         if context.now - self.read_at > 2 * interval {
             // The `position` callback is slow.
@@ -252,6 +254,18 @@ impl InSyncSet {
         Some(laggard.node.clone())
     }
 
+    /// Returns when to exclude a replica that exceeds the lag limit at `due_at`. A stalled primary
+    /// neither sends records nor learns which ones its replicas have. Only a stall that began
+    /// before `due_at` counts, so that repeated stalls cannot keep a replica in the set.
+    fn exclusion_time(&self, group: &GroupRow, due_at: LocalTime) -> LocalTime {
+        match &self.stall {
+            Some(stall) if stall.start < due_at => {
+                due_at.max(stall.end + INTERVALS_AFTER_STALL * group.settings.report_interval())
+            }
+            _ => due_at,
+        }
+    }
+
     fn sync_laggard<'a>(
         &self,
         group: &'a GroupRow,
@@ -271,7 +285,7 @@ impl InSyncSet {
         let helps = in_sync().filter(is_confirming).count() + 1
             >= group.settings.min_in_sync as usize
             || mutant!("isolated-primary-expels");
-        (helps && context.is_due((since + group.lag_limit()).max(self.tolerant_until)))
+        (helps && context.is_due(self.exclusion_time(group, since + group.lag_limit())))
             .then_some(laggard)
     }
 
@@ -305,7 +319,7 @@ impl InSyncSet {
         let is_late = context.is_due(due_at + group.serving()?.lease_ttl / 4 * 3)
             && !mutant!("write-acknowledged-beyond-bound");
         self.exposure = if is_late { LossExposure::AtBound } else { LossExposure::OverLimit };
-        if !context.is_due(self.tolerant_until) {
+        if !context.is_due(self.exclusion_time(group, due_at)) {
             return None;
         }
         // If the position is unreadable, writes wait while the primary recovers or is replaced. A

@@ -557,7 +557,7 @@ fn altered_lease_ttl_applies_from_the_next_promotion() {
 }
 
 #[test]
-fn lowering_the_lag_limit_excludes_only_replicas_that_lag() {
+fn lower_lag_limit_applies_from_the_next_promotion() {
     let mut c = one_group(3, Async);
     c.alter(GroupConfig::new().lag_limit(Duration::from_secs(60)));
     c.start_writers(50_000);
@@ -565,8 +565,11 @@ fn lowering_the_lag_limit_excludes_only_replicas_that_lag() {
     c.run_for(20 * SECOND);
     assert_eq!(c.group().in_sync(), 3);
     c.alter(GroupConfig::new().lag_limit(Duration::from_secs(1)));
-    c.run_until("the exclusion", 2 * SECOND, |c| {
-        assert!(c.group().replicas[1].in_sync);
+    c.run_for(3 * SECOND);
+    assert_eq!(c.group().in_sync(), 3);
+    c.switch_to(1);
+    c.run_until("the exclusion", 3 * SECOND, |c| {
+        assert!(c.group().replicas[0].in_sync);
         !c.group().replicas[2].in_sync
     });
     let rev = c.group().rev;
