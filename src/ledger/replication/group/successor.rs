@@ -79,6 +79,7 @@ impl ReplicationTable {
                 let roles = self.groups_of(node).filter(|other| other.is_served_by(node)).count();
                 (
                     *drawback,
+                    replica.recent_failure(now).is_some(),
                     Some(node) != replacement,
                     Reverse(self.priority(group, node)),
                     roles,
