@@ -414,7 +414,14 @@ class IgnoredStorageFailure(Store):
         return self.position("").offset
 
 
-class UnreportedStorageFailure(Store):
+class NeverUnhealthy(Store):
+    """Leaves it to the permits to show that the storage has failed."""
+
+    def watch_storage(self, server):
+        pass
+
+
+class UnreportedStorageFailure(NeverUnhealthy):
     def on_set(self, key, value):
         with self.replica.write() as permit:
             try:
@@ -424,7 +431,7 @@ class UnreportedStorageFailure(Store):
                 raise
 
 
-class FinishesEmptyWrite(Store):
+class FinishesEmptyWrite(NeverUnhealthy):
     """Counts the deletion of a missing key as a successful write."""
 
     def on_set(self, key, value):

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
+import resource
 import runpy
 import subprocess
 import sys
@@ -14,6 +16,8 @@ import pytest
 import tenure
 from paths import ROOT
 from tenure.host_conformance import Check, HostFailure, Inconclusive, Mistake, checks, run
+from tenure.host_conformance import _testbed as testbed
+from tenure.host_conformance._history import History
 from tenure.shards import SLOTS
 from waiting import LIMIT
 
@@ -128,6 +132,35 @@ def mistake_of(adapter, check, directory):
 )
 def test_correct_host_passes(adapter, check, tmp_path):
     run(adapter, check, tmp_path, timeout=LIMIT)
+
+
+@pytest.mark.suite("slow")
+@pytest.mark.parametrize("mode", ["sync", "async"])
+@pytest.mark.parametrize("host", ["store", "kvgate"])
+def test_writes_resume_after_all_disks_were_full(host, mode, tmp_path):
+    with contextlib.ExitStack() as stack:
+        groups = {"g1": ["a", "b", "c"]}
+        bed = testbed.Testbed(stack, ADAPTERS[host], mode, groups, tmp_path, LIMIT)
+        bed.create_groups()
+        history = History(bed)
+        history.write()
+        primary = history.protect("g1", Mistake.WRONG_POSITION)
+
+        def limit_file_size(size):
+            for process in bed._processes.values():
+                resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
+
+        def reports_the_error():
+            history.try_write(primary, history.new_key())
+            return any(replica["unhealthy"] for replica in bed.status("g1")["replicas"])
+
+        limit_file_size(0)
+        bed.wait(reports_the_error, "a host's error in the status")
+        assert "accept-loss" not in str(bed.status("g1"))
+        limit_file_size(resource.RLIM_INFINITY)
+        history.write()
+        bed.wait_healthy("g1")
+        history.verify(Mistake.IGNORED_STORAGE_FAILURE)
 
 
 @pytest.mark.suite("slow")
