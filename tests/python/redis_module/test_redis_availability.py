@@ -109,6 +109,28 @@ def test_group_with_default_snapshots_restarts_after_a_power_failure(start_group
     assert measure(group, redis_faults.power_cycle).two_primaries_s == 0
 
 
+def test_cold_start_prefers_a_snapshot_to_servers_that_never_saved(start_group):
+    group = start_group(*SNAPSHOTS)
+    primary = group.write("SET", "k", "saved")
+    group.call(primary, "SAVE")
+    group.write("SET", "later", "v")
+    group.kill(*NAMES)
+    for name in NAMES:
+        group.start(name)
+    assert group.read("k") == "saved"
+
+
+def test_stall_of_the_primary_excludes_no_replica(start_group):
+    group = start_group("--enable-debug-command", "yes")
+    primary = group.write("SET", "n", 0)
+    commands = [("INCR", "n"), ("DEBUG", "SLEEP", SLOW_COMMAND_S), ("WAIT", 2, 0)]
+    with connect(group.address(primary), LIMIT) as client:
+        client.send_packed_command(client.pack_commands(commands))
+        assert [client.read_response() for _ in commands] == [1, "OK", 2]
+    group.stop(primary)
+    assert group.read("n") == "1"
+
+
 def test_replica_is_not_eligible_until_its_append_only_file_has_its_data(start_group):
     group = start_group(*APPEND_ONLY)
     replica = group.others(group.write("SET", "k", "v"))[0]
