@@ -19,9 +19,12 @@
 struct epoch_record {
   uint64_t epoch;  // 0 if the data predates the group.
   char replication_id[41];
+  uint64_t offset;  // The replication offset at which the record was written.
 };
 
 static uint64_t log_epoch;
+// The offset of the record in the data that was last loaded.
+static uint64_t loaded_offset;
 static int32_t log_kind = TENURE_POSITION_KIND_AT;
 // Whether the data has been replaced since `log_epoch` was read.
 static bool is_reloaded = true;
@@ -34,7 +37,10 @@ static struct epoch_record read_record(RedisModuleCtx* ctx) {
   const char* encoded = RedisModule_CallReplyProto(libraries, &length);
   char* text = strndup(encoded, length);
   const char* code = strstr(text, RECORD_START);
-  if (code) sscanf(code, RECORD_START "%" SCNu64 "_%40s", &record.epoch, record.replication_id);
+  if (code) {
+    sscanf(code, RECORD_START "%" SCNu64 "_%40s_%" SCNu64, &record.epoch, record.replication_id,
+           &record.offset);
+  }
   free(text);
   RedisModule_FreeCallReply(libraries);
   return record;
@@ -43,13 +49,15 @@ static struct epoch_record read_record(RedisModuleCtx* ctx) {
 bool position_write_epoch(RedisModuleCtx* ctx, uint64_t epoch) {
   RedisModuleServerInfoData* info = RedisModule_GetServerInfo(ctx, "replication");
   char code[200];
-  snprintf(code, sizeof code, RECORD_START "%" PRIu64 "_%s" RECORD_END, epoch,
-           RedisModule_ServerInfoGetFieldC(info, "master_replid"));
+  snprintf(code, sizeof code, RECORD_START "%" PRIu64 "_%s_%s" RECORD_END, epoch,
+           RedisModule_ServerInfoGetFieldC(info, "master_replid"),
+           RedisModule_ServerInfoGetFieldC(info, "master_repl_offset"));
   RedisModule_FreeServerInfo(ctx, info);
   RedisModuleCallReply* reply = RedisModule_Call(ctx, "FUNCTION", "!Eccc", "LOAD", "REPLACE", code);
   const bool is_written = RedisModule_CallReplyType(reply) != REDISMODULE_REPLY_ERROR;
   if (is_written) {
     log_epoch = epoch;
+    loaded_offset = 0;
     log_kind = TENURE_POSITION_KIND_AT;
   } else {
     char* cause = reply_text(reply);
@@ -68,6 +76,7 @@ static void update_epoch(RedisModuleCtx* ctx, RedisModuleServerInfoData* info) {
     const bool is_own = info_equals(info, "master_replid", record.replication_id) ||
                         info_equals(info, "master_replid2", record.replication_id);
     if (is_reloaded || (is_own && record.epoch > log_epoch)) log_epoch = record.epoch;
+    if (is_reloaded) loaded_offset = record.offset;
   }
   is_reloaded = false;
 }
@@ -80,10 +89,11 @@ static bool has_keys(RedisModuleCtx* ctx) {
 
 tenure_position position_read(RedisModuleCtx* ctx) {
   RedisModuleServerInfoData* info = RedisModule_GetServerInfo(ctx, "replication");
-  // A snapshot from before the primary had a replica is at offset 0, which is the start of its
-  // epoch. It may be very old, so it must not count as unknown.
-  const uint64_t offset = RedisModule_ServerInfoGetFieldUnsigned(info, "master_repl_offset", NULL);
+  uint64_t offset = RedisModule_ServerInfoGetFieldUnsigned(info, "master_repl_offset", NULL);
   update_epoch(ctx, info);
+  // A primary that has had no replica neither advances its offset nor saves it. Such a snapshot may
+  // be very old, so it must not count as unknown.
+  if (offset == 0) offset = loaded_offset;
   // With `repl-diskless-load swapdb`, a partial resynchronization can follow a failed load.
   if (info_equals(info, "master_link_status", "up")) log_kind = TENURE_POSITION_KIND_AT;
   RedisModule_FreeServerInfo(ctx, info);
