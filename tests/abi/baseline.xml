@@ -760,7 +760,7 @@
         <var-decl name='id' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_group_spec' size-in-bits='704' is-struct='yes' visibility='default' id='ed9854ac'>
+    <class-decl name='tenure_group_spec' size-in-bits='576' is-struct='yes' visibility='default' id='ed9854ac'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
       </data-member>
@@ -780,12 +780,9 @@
         <var-decl name='primary' type-id='f5c976c3' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='448'>
-        <var-decl name='shards' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='576'>
         <var-decl name='settings' type-id='9241b8a2' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='640'>
+      <data-member access='public' layout-offset-in-bits='512'>
         <var-decl name='setting_count' type-id='b59d7dce' visibility='default'/>
       </data-member>
     </class-decl>
@@ -2250,10 +2247,10 @@
     <pointer-type-def type-id='c0773eec' size-in-bits='64' id='cb20b056'/>
     <pointer-type-def type-id='ce88d8a5' size-in-bits='64' id='3c3a48f9'/>
     <pointer-type-def type-id='73291e0e' size-in-bits='64' id='3dedf350'/>
-    <pointer-type-def type-id='7e93d956' size-in-bits='64' id='944f80c8'/>
     <pointer-type-def type-id='f22d49d7' size-in-bits='64' id='a45d72a3'/>
+    <pointer-type-def type-id='eda037e5' size-in-bits='64' id='bbfdb201'/>
     <pointer-type-def type-id='885008f0' size-in-bits='64' id='c587e802'/>
-    <pointer-type-def type-id='7e93d957' size-in-bits='64' id='944f80c9'/>
+    <pointer-type-def type-id='7e93d956' size-in-bits='64' id='944f80c8'/>
     <pointer-type-def type-id='71b9e808' size-in-bits='64' id='76d65242'/>
     <pointer-type-def type-id='c3f87231' size-in-bits='64' id='b7973a4d'/>
     <pointer-type-def type-id='cf751df7' size-in-bits='64' id='26500a9b'/>
@@ -2623,15 +2620,15 @@
     <var-decl name='abi_tenure_shards_report_unhealthy' type-id='ed8466d3' mangled-name='abi_tenure_shards_report_unhealthy' visibility='default' elf-symbol-id='abi_tenure_shards_report_unhealthy'/>
     <var-decl name='abi_tenure_shards_report_healthy' type-id='b8fc5a6a' mangled-name='abi_tenure_shards_report_healthy' visibility='default' elf-symbol-id='abi_tenure_shards_report_healthy'/>
     <var-decl name='abi_tenure_shards_report_link' type-id='526cbc27' mangled-name='abi_tenure_shards_report_link' visibility='default' elf-symbol-id='abi_tenure_shards_report_link'/>
-    <var-decl name='abi_tenure_shards_close' type-id='944f80c9' mangled-name='abi_tenure_shards_close' visibility='default' elf-symbol-id='abi_tenure_shards_close'/>
+    <var-decl name='abi_tenure_shards_close' type-id='944f80c8' mangled-name='abi_tenure_shards_close' visibility='default' elf-symbol-id='abi_tenure_shards_close'/>
     <var-decl name='abi_tenure_shards_free' type-id='4e297fdb' mangled-name='abi_tenure_shards_free' visibility='default' elf-symbol-id='abi_tenure_shards_free'/>
     <var-decl name='abi_tenure_shards_routes' type-id='039754b3' mangled-name='abi_tenure_shards_routes' visibility='default' elf-symbol-id='abi_tenure_shards_routes'/>
     <var-decl name='abi_tenure_shards_gate' type-id='222579f1' mangled-name='abi_tenure_shards_gate' visibility='default' elf-symbol-id='abi_tenure_shards_gate'/>
     <var-decl name='abi_tenure_shards_set_persistence' type-id='ed8466d3' mangled-name='abi_tenure_shards_set_persistence' visibility='default' elf-symbol-id='abi_tenure_shards_set_persistence'/>
     <var-decl name='abi_tenure_shards_resign' type-id='cb20b056' mangled-name='abi_tenure_shards_resign' visibility='default' elf-symbol-id='abi_tenure_shards_resign'/>
-    <var-decl name='abi_tenure_shards_define' type-id='944f80c8' mangled-name='abi_tenure_shards_define' visibility='default' elf-symbol-id='abi_tenure_shards_define'/>
+    <var-decl name='abi_tenure_shards_define' type-id='bbfdb201' mangled-name='abi_tenure_shards_define' visibility='default' elf-symbol-id='abi_tenure_shards_define'/>
     <var-decl name='abi_tenure_shards_migrate' type-id='76a93f67' mangled-name='abi_tenure_shards_migrate' visibility='default' elf-symbol-id='abi_tenure_shards_migrate'/>
-    <var-decl name='abi_tenure_shards_abort' type-id='944f80c9' mangled-name='abi_tenure_shards_abort' visibility='default' elf-symbol-id='abi_tenure_shards_abort'/>
+    <var-decl name='abi_tenure_shards_abort' type-id='944f80c8' mangled-name='abi_tenure_shards_abort' visibility='default' elf-symbol-id='abi_tenure_shards_abort'/>
     <var-decl name='abi_tenure_shards_wait' type-id='76d65242' mangled-name='abi_tenure_shards_wait' visibility='default' elf-symbol-id='abi_tenure_shards_wait'/>
     <var-decl name='abi_tenure_shards_balance' type-id='9b5f80ff' mangled-name='abi_tenure_shards_balance' visibility='default' elf-symbol-id='abi_tenure_shards_balance'/>
     <var-decl name='abi_tenure_shards_assign' type-id='6eb2cfc6' mangled-name='abi_tenure_shards_assign' visibility='default' elf-symbol-id='abi_tenure_shards_assign'/>
@@ -3893,13 +3890,14 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='7e93d956'>
+    <function-type size-in-bits='64' id='eda037e5'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='8f92235e'/>
+      <parameter type-id='f5c976c3'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='7e93d957'>
+    <function-type size-in-bits='64' id='7e93d956'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='45eeb267'/>
