@@ -29,8 +29,24 @@ WriteOutcome failed(const rocksdb::Status& status) {
   return outcome;
 }
 
+// RocksDB's own log file is on the database's disk. Version 7 fails an assertion if that is full.
+class WarningLogger final : public rocksdb::Logger {
+ public:
+  using Logger::Logv;
+
+  void Logv(const char*, va_list) override {}
+
+  void Logv(rocksdb::InfoLogLevel level, const char* format, va_list arguments) override {
+    if (level < rocksdb::WARN_LEVEL || level == rocksdb::HEADER_LEVEL) return;
+    char text[512];
+    vsnprintf(text, sizeof text, format, arguments);
+    log_line(LogLevel::kWarning, std::string("rocksdb: ") + text);
+  }
+};
+
 rocksdb::Options database_options() {
   rocksdb::Options options;
+  options.info_log = std::make_shared<WarningLogger>();
   options.create_if_missing = true;
   options.WAL_ttl_seconds = 3600;  // replicas and DEBUG WAL-EPOCHS read older parts of the log
   options.max_background_jobs = 2;
