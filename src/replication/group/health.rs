@@ -185,6 +185,12 @@ impl PrimaryHealth {
         if reading_since.is_some_and(has_lasted) && !mutant!("failing-primary-keeps-lease") {
             return Some(PrimaryFault::NoPosition);
         }
+        // Without news of the replicas, as after its deposal, the primary keeps its last verdict.
+        let is_uninformed = lag.unleased_at == Some(context.now)
+            && !group.others().all(|replica| context.relies_on_promises(group, replica));
+        if is_uninformed && self.fault == Some(PrimaryFault::Unreachable) {
+            return self.fault.clone();
+        }
         if is_unreachable(group, lag, context) && !mutant!("unreachable-primary-stays") {
             return Some(PrimaryFault::Unreachable);
         }
