@@ -46,7 +46,10 @@ def failover(group: ReplicaGroup, checks: Checks) -> None:
     echo(f"    {old.name} acknowledges {len(keys):,} writes, and is killed (SIGKILL).")
     new = group.primary()
     pause = time.monotonic() - killed
-    echo(f"    {new.name} takes writes {pause:.1f} s later. The lease TTL is {LEASE_TTL_S} s.")
+    echo(f"    {new.name} takes writes {pause:.1f} s later. The lease TTL is {LEASE_TTL_S} s, but")
+    echo(
+        f"    a Tenure member on the same machine has proven that {old.name}'s process has exited."
+    )
     with new.client() as client:
         survived = sum(client.exists(key) for key in keys)
     checks.expect(survived == len(keys) > 0, f"{new.name} has {survived:,} of those writes")

@@ -519,8 +519,9 @@ int32_t tenure_replica_resign(struct tenure_replica replica,
 
 /**
  * Reports that this server cannot serve, for example because its disk is full. It is not elected
- * until tenure_replica_report_healthy(). If it is the primary, it is replaced after the group's
- * `failure_timeout_ms`. May be called before tenure_replica_start().
+ * until tenure_replica_report_healthy(). A primary starts a switchover at once, and is deposed if
+ * that has not succeeded after the group's `failure_timeout_ms`. May be called before
+ * tenure_replica_start().
  *
  * @param replica Replica handle.
  * @param reason Nonempty UTF-8 text for the status. It is copied, and truncated if it is long.
@@ -546,6 +547,9 @@ int32_t tenure_replica_report_healthy(struct tenure_replica replica, tenure_erro
  * Reports the state of the replication link to the primary of the latest `follow`. A primary that
  * its replicas cannot reach is replaced after the group's `failure_timeout_ms`. Each `follow` and
  * `promote` resets the report. Repeating a report is cheap.
+ *
+ * Report a broken link as soon as all that was received has been applied, and not before. After a
+ * proven exit of the primary, an `async` election waits for that report.
  *
  * @param replica Replica handle.
  * @param is_up Whether the link works. A full resynchronization in progress counts as up.

@@ -97,6 +97,12 @@ class NodeOptions(TypedDict, total=False):
     """Prefix of the lock keys in etcd."""
     etcd_user: str | None
     """User for etcd's password authentication. Requires `etcd_password_file`."""
+    exit_dir: Path | None
+    """Local directory in which a server of a replica group locks a file until its process exits,
+    or `off`. A member with the same directory, or the server's next process, then proves the
+    exit, and the group fails over without waiting for the lease. In a container, use a volume
+    that survives restarts.
+    """
     failsafe_listen: str | None
     """TCP address on which the other servers of this node's replica groups reach it. If all
     servers of a group have one, the primary keeps serving without a quorum for as long as it

@@ -58,6 +58,8 @@ class ServerStatus(TypedDict):
     """Address at which the application's clients reach the server."""
     failsafe_address: str | None
     """Address at which other servers request promises; ``None`` without ``failsafe_listen``."""
+    exit_detection: Literal["immediate", "on_restart", "off"]
+    """Who would notice the exit of the process: a member, its next process, or nobody."""
     state: Literal["active", "evacuating", "decommissioning", "decommissioned"]
     alive: bool
     """Whether the node has a session."""

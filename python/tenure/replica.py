@@ -270,6 +270,8 @@ class GroupStatus(GroupSettings):
     a promise is missing or there is no primary, and ``in_use`` while the primary serves on promises
     alone.
     """
+    exit_detection: Literal["immediate", "on_restart", "off"] | None
+    """Who would notice the exit of the primary's process: a member, its next process, or nobody."""
     floor: PositionStatus | None
     """No replica behind this position is elected automatically."""
     max_loss_ms: int | None
@@ -280,7 +282,7 @@ class GroupStatus(GroupSettings):
     last_loss: LossStatus | None
     """The last failover that claimed no bound on its loss."""
     primary_fault: str | None
-    """Why the primary has been unable to serve for ``failure_timeout``; ``None`` if it can."""
+    """Why the primary cannot serve; ``None`` if it can."""
     paused: bool
     """Whether automatic failover and repair are suspended."""
     successor: str | None
@@ -434,8 +436,9 @@ class Replica(NonCopyable):
     def report_unhealthy(self, reason: str) -> None:
         """Reports that this server cannot serve, for example because its disk is full.
 
-        Until :meth:`report_healthy`, the server is not elected. If it is a primary, it is replaced
-        after the group's ``failure_timeout``. The status shows ``reason``, truncated if it is long.
+        Until :meth:`report_healthy`, the server is not elected. A primary starts a switchover at
+        once, and is deposed if that has not succeeded after the group's ``failure_timeout``. The
+        status shows ``reason``, truncated if it is long.
 
         The call never blocks, and is allowed in callbacks and before :meth:`start`. Raises
         ``InvalidArgumentError`` if ``reason`` is empty.
@@ -452,6 +455,9 @@ class Replica(NonCopyable):
         The report concerns the primary of the latest ``follow``; each ``follow`` and ``promote``
         resets it. The link counts as up during a full resynchronization. A primary that its
         replicas cannot reach for the group's ``failure_timeout`` is replaced.
+
+        Report a broken link as soon as all that was received has been applied, and not before.
+        After a proven exit of the primary, an ``async`` election waits for that report.
 
         The call never blocks, is cheap to repeat, and is allowed in callbacks.
         """

@@ -191,6 +191,15 @@ pub const SETTINGS: &[Setting] = &[
         description: "User for etcd's password authentication. Requires `etcd_password_file`.",
     },
     Setting {
+        name: "exit_dir",
+        value_type: SettingType::Text("path"),
+        default: "/dev/shm",
+        description: "Local directory in which a server of a replica group locks a file until its \
+                      process exits, or `off`. A member with the same directory, or the server's \
+                      next process, then proves the exit, and the group fails over without waiting \
+                      for the lease. In a container, use a volume that survives restarts.",
+    },
+    Setting {
         name: "failsafe_listen",
         value_type: SettingType::Text("host:port"),
         default: "",

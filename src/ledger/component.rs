@@ -207,6 +207,8 @@ pub enum LockEffect {
     Recheck(Key),
     /// Forcibly revoke the lock's grants.
     Revoke(Key),
+    /// End this session's grant at once, because its process has exited.
+    Release(Key, SessionId),
 }
 
 /// What has happened to a lock.

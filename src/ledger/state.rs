@@ -23,6 +23,7 @@ use super::locks::watch_registry::WatchRegistry;
 use super::outcome::Outcome;
 use super::params::Params;
 use super::reads::{Query, QueryResult};
+use super::replication::ReplicationTable;
 use super::view::{
     BusiestLocks, GrantId, GrantStatus, KeyPattern, LedgerCounts, LockView, OldestHolder,
     SessionAuth, SessionGrant, SessionInfo, WatchStart,
@@ -407,6 +408,11 @@ impl Ledger {
     /// Calls `read` with the orchestrator state.
     pub fn with_orchestrator<R>(&self, read: impl FnOnce(&schedules::OrchestratorState) -> R) -> R {
         read(&lock(&self.common.components.schedules))
+    }
+
+    /// Calls `read` with the replication table.
+    pub(crate) fn with_table<R>(&self, read: impl FnOnce(&ReplicationTable) -> R) -> R {
+        read(lock(&self.common.components.routes).table())
     }
 
     /// Executes a typed query.

@@ -147,7 +147,7 @@ struct MachineIdentity {
     read_ns: u64,
 }
 
-fn read_identity_file(path: &str) -> Option<Vec<u8>> {
+pub(super) fn read_identity_file(path: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path).ok()?.take(IDENTITY_BYTES_MAX).read_to_end(&mut bytes).ok()?;
     (!bytes.is_empty()).then_some(bytes)

@@ -45,6 +45,9 @@ pub(crate) struct NodeContext {
     /// Stores the default session's secret, with which the next process can take the session over
     /// (see `stores`). `None` unless the `take_over` setting is enabled.
     secrets: Option<SessionSecretStore>,
+    /// `None` if the setting `exit_dir` is `off`.
+    #[cfg(feature = "cluster")]
+    pub(crate) exit_directory: Option<super::ExitDirectory>,
     /// Thread for writes to the data directory. `None` in a node that starts no threads
     /// (`Env::manual`), where each job runs on the thread that submits it.
     disk_jobs: Option<Arc<WorkerPool>>,
@@ -90,6 +93,8 @@ pub(super) struct ContextParts {
     pub(super) engine: Engine,
     pub(super) epochs: Arc<dyn EpochStore>,
     pub(super) secrets: Option<SessionSecretStore>,
+    #[cfg(feature = "cluster")]
+    pub(super) exit_directory: Option<super::ExitDirectory>,
     pub(super) wake: Arc<WakeSignal>,
     /// The node starts no threads; see [`super::Env`].
     pub(super) manual: bool,
@@ -119,6 +124,8 @@ impl NodeContext {
             epochs: parts.epochs,
             subsystems: SubsystemRegistry::default(),
             secrets: parts.secrets,
+            #[cfg(feature = "cluster")]
+            exit_directory: parts.exit_directory,
             disk_jobs: (!parts.manual).then(|| WorkerPool::new("tenure-persist", 1)),
             workers: WorkerPool::unbounded("tenure-worker"),
             releases_in_flight: AtomicUsize::new(0),

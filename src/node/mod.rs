@@ -23,6 +23,10 @@ mod denials;
 mod drain;
 pub(crate) mod event;
 mod eventfd;
+#[cfg(feature = "cluster")]
+pub(crate) mod exit_lock;
+#[cfg(feature = "cluster")]
+mod exit_watch;
 pub(crate) mod gate;
 mod granter;
 mod history;
@@ -129,6 +133,10 @@ use self::context::{ContextParts, NodeContext};
 use self::core::{NodeCore, NodeEventSink};
 use self::delivery::{DeliveryMode, HostDelivery, check_may_block};
 #[cfg(feature = "cluster")]
+use self::exit_lock::ExitDirectory;
+#[cfg(feature = "cluster")]
+use self::exit_watch::ExitWatch;
+#[cfg(feature = "cluster")]
 use self::peers::{GossipSettings, NodePeers};
 #[cfg(feature = "cluster")]
 use self::report::OperationsState;
@@ -192,6 +200,8 @@ pub(crate) struct OpenNode {
     pub(crate) operations: OperationsState,
     #[cfg(feature = "cluster")]
     server_links: Option<Arc<ServerLinks>>,
+    #[cfg(feature = "cluster")]
+    exit_watch: Option<ExitWatch>,
 }
 
 /// A handle that does not keep the node open.
@@ -242,6 +252,10 @@ impl OpenNode {
         #[cfg(feature = "cluster")]
         if let Some(links) = &self.server_links {
             links.close();
+        }
+        #[cfg(feature = "cluster")]
+        if let Some(watch) = &self.exit_watch {
+            watch.stop();
         }
         let first = context.begin_close();
         core.end_waits();
@@ -381,6 +395,8 @@ impl Node {
         process::watch_forks();
         #[cfg(feature = "cluster")]
         let gossip = GossipSettings::read(config)?;
+        #[cfg(feature = "cluster")]
+        let exit_directory = ExitDirectory::new(config)?;
         let mode =
             if config.get("delivery")? == "fd" { DeliveryMode::Fd } else { DeliveryMode::Thread };
         let delivery = HostDelivery::new(mode)?;
@@ -411,6 +427,8 @@ impl Node {
             engine,
             epochs,
             secrets,
+            #[cfg(feature = "cluster")]
+            exit_directory,
             wake,
             manual: env.manual,
         });
@@ -426,6 +444,8 @@ impl Node {
             Some(process::spawn("tenure-keep", move || keeper::run(&weak, &wake))?)
         };
         let context = core.context.clone();
+        #[cfg(feature = "cluster")]
+        let exit_watch = if env.manual { None } else { ExitWatch::start(&session)? };
         let node = OpenNode {
             context,
             core,
@@ -438,6 +458,8 @@ impl Node {
             operations: OperationsState::default(),
             #[cfg(feature = "cluster")]
             server_links,
+            #[cfg(feature = "cluster")]
+            exit_watch,
         };
         #[cfg(feature = "cluster")]
         if let Some(settings) = gossip {

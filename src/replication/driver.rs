@@ -33,9 +33,9 @@ use super::status::ReplicaRole;
 use crate::base::mutant::mutant;
 use crate::base::{Error, LedgerTime, LocalTime, Result, SessionId, Status, Token};
 use crate::ledger::replication::{
-    GroupId, GroupProgress, GroupRow, GroupSettings, HostSpec, Migration, MigrationKind, NodeSpec,
-    Persistence, ProcessIdentity, ReplicaId, ReplicaPosition, ReplicationMode, ReplicationOutcome,
-    ReplicationRejection, ReplicationTable, TablePage, TableRow, TableScope,
+    ExitLock, GroupId, GroupProgress, GroupRow, GroupSettings, HostSpec, Migration, MigrationKind,
+    NodeSpec, Persistence, ProcessIdentity, ReplicaId, ReplicaPosition, ReplicationMode,
+    ReplicationOutcome, ReplicationRejection, ReplicationTable, TablePage, TableRow, TableScope,
 };
 
 /// The exclusive right to write one batch of a migration, from [`ReplicationDriver::begin_import`].
@@ -188,10 +188,15 @@ impl ReplicationDriver {
         self.groups.get_mut(group).is_some_and(|machine| machine.set_link(is_up, now))
     }
 
-    /// Declares that this node's earlier process with the ID `process` has exited. The current
-    /// process can then replace the old registration without waiting for the old session to expire.
-    pub fn set_exited(&mut self, process: u64) {
-        self.registration.exited = Some(process);
+    /// Declares that this node's earlier process, which held `lock`, has provably exited. The
+    /// registration presents that proof.
+    pub fn set_exited(&mut self, lock: ExitLock) {
+        self.registration.exited = Some(lock);
+    }
+
+    /// Sets the exit lock that this process registers.
+    pub fn set_exit_lock(&mut self, lock: Option<ExitLock>) {
+        self.registration.spec.process.exit_lock = lock;
     }
 
     /// Returns whether this process is registered under its current session.

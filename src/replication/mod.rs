@@ -27,10 +27,10 @@ mod status;
 mod tests;
 
 pub use crate::ledger::replication::{
-    AbortReason, CallbackError, DEFAULT_PRIORITY, GROUP_SETTINGS, GroupConfig, GroupSetting,
-    GroupSettingKind, GroupSettings, GroupSpec, LogPosition, MigrationOutcome, MigrationStep,
-    NodeState, Persistence, ReplicaPosition, ReplicationMode, ShardOwner, ShardRange,
-    format_ranges, parse_ranges,
+    AbortReason, CallbackError, DEFAULT_PRIORITY, ExitDetection, GROUP_SETTINGS, GroupConfig,
+    GroupSetting, GroupSettingKind, GroupSettings, GroupSpec, LogPosition, MigrationOutcome,
+    MigrationStep, NodeState, Persistence, ReplicaPosition, ReplicationMode, ShardOwner,
+    ShardRange, format_ranges, parse_ranges,
 };
 #[doc(hidden)]
 pub use command::{CallId, CallResult, DriverCommand, HostCall, MigrationEvent, MigrationNotice};

@@ -12,10 +12,10 @@ use super::context::GroupPrimary;
 use crate::base::LedgerTime;
 use crate::base::json::{millis, optional_micros, optional_millis};
 use crate::ledger::replication::{
-    CallbackError, EventSummary, GroupCounts, GroupId, GroupPhase, GroupProgress, GroupReplica,
-    GroupRow, GroupSettings, HostStage, LogPosition, Migration, MigrationKind, MigrationOutcome,
-    MigrationStep, NodeRow, NodeState, ProgressPage, ReplicaPosition, ReplicationMode,
-    ReplicationTable, ShardRange, format_ranges,
+    CallbackError, EventSummary, ExitDetection, GroupCounts, GroupId, GroupPhase, GroupProgress,
+    GroupReplica, GroupRow, GroupSettings, HostStage, LogPosition, Migration, MigrationKind,
+    MigrationOutcome, MigrationStep, NodeRow, NodeState, ProgressPage, ReplicaPosition,
+    ReplicationMode, ReplicationTable, ShardRange, format_ranges,
 };
 
 /// Whether a group has a primary, and if not, why.
@@ -202,7 +202,7 @@ pub enum ProblemCode {
     NoEligibleReplica,
     /// Automatic failover and repair are suspended.
     Paused,
-    /// The primary has been unable to serve for `failure_timeout`.
+    /// The primary cannot serve.
     PrimaryFailing,
     /// A host reports itself unhealthy.
     ReplicaUnhealthy,
@@ -356,6 +356,8 @@ pub struct GroupStatus {
     pub primary_lease_ttl: Option<Duration>,
     /// Whether the group keeps serving while the ledger is unavailable.
     pub failsafe: FailsafeState,
+    /// Who would notice the exit of the primary's process; `None` without a primary.
+    pub exit_detection: Option<ExitDetection>,
     /// No replica behind this position is elected automatically.
     pub floor: Option<LogPosition>,
     /// If the primary fails, at most the writes of this long are lost. `None` before the first
@@ -366,7 +368,7 @@ pub struct GroupStatus {
     pub successor: Option<String>,
     /// True while automatic failover and repair are suspended.
     pub paused: bool,
-    /// Why the primary has been unable to serve for `failure_timeout`.
+    /// Why the primary cannot serve.
     pub primary_fault: Option<String>,
     /// The last failover that had no bound on the lost writes.
     pub last_loss: Option<LossStatus>,
@@ -436,6 +438,8 @@ pub struct ServerStatus {
     pub address: String,
     /// Address at which the node answers requests for promises.
     pub failsafe_address: Option<String>,
+    /// Who would notice the exit of the node's process.
+    pub exit_detection: ExitDetection,
     /// Whether the node is in service, evacuated or decommissioned.
     pub state: NodeState,
     /// True if the node has a session.
@@ -593,6 +597,9 @@ impl TableView<'_> {
             epoch: primary.map(|primary| primary.epoch.0),
             primary_lease_ttl: promotion.map(|promotion| promotion.lease_ttl),
             failsafe: self.failsafe_state(group),
+            exit_detection: primary
+                .and_then(|primary| self.table.nodes.get(&primary.node))
+                .map(NodeRow::exit_detection),
             floor: progress.and_then(|progress| progress.floor),
             max_loss: group.last_promotion.as_ref().map(|promotion| promotion.max_loss),
             successor: group.successor.clone(),
@@ -721,6 +728,7 @@ impl TableView<'_> {
             rev: node.rev,
             address: host.address,
             failsafe_address: spec.failsafe.as_ref().map(|endpoint| endpoint.address.clone()),
+            exit_detection: node.exit_detection(),
             state: node.state,
             alive: node.session.is_some(),
             modes: host.modes,

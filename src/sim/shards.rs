@@ -35,6 +35,7 @@ mod checks;
 mod cluster;
 mod copies;
 mod elections;
+mod exits;
 mod failing;
 mod failsafe;
 mod faults;

@@ -194,3 +194,35 @@ pub(crate) fn set_tcp_user_timeout(
 ) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(timeout))
 }
+
+/// Returns whether `file` is on a file system whose locks and inodes only this kernel manages.
+#[cfg(feature = "cluster")]
+pub(crate) fn is_on_local_file_system(file: &File) -> bool {
+    const TMPFS: u32 = 0x0102_1994;
+    const EXT4: u32 = 0xef53;
+    const XFS: u32 = 0x5846_5342;
+    const BTRFS: u32 = 0x9123_683e;
+    const ZFS: u32 = 0x2fc1_2fc1;
+    const F2FS: u32 = 0xf2f5_2010;
+    let mut status = MaybeUninit::<libc::statfs>::uninit();
+    // SAFETY: the descriptor is open. `status` is writable, and is read only after a success.
+    unsafe {
+        libc::fstatfs(file.as_raw_fd(), status.as_mut_ptr()) == 0
+            && [TMPFS, EXT4, XFS, BTRFS, ZFS, F2FS].contains(&(status.assume_init().f_type as u32))
+    }
+}
+
+/// Keeps `file` open, with its flock(2), until this process exits or replaces its program. That
+/// needs no descriptor, and forked children do not inherit it.
+#[cfg(feature = "cluster")]
+pub(crate) fn keep_open_until_exit(file: &File) -> io::Result<()> {
+    // SAFETY: the kernel chooses the address of the mapping, which is never accessed.
+    unsafe {
+        let fd = file.as_raw_fd();
+        let start = libc::mmap(std::ptr::null_mut(), 1, libc::PROT_NONE, libc::MAP_SHARED, fd, 0);
+        if start == libc::MAP_FAILED || libc::madvise(start, 1, libc::MADV_DONTFORK) != 0 {
+            return Err(io::Error::last_os_error());
+        }
+    }
+    Ok(())
+}

@@ -122,3 +122,13 @@ mod tests {
         assert!((before..=SystemClock.boottime_ns()).contains(&read));
     }
 }
+
+#[cfg(feature = "cluster")]
+pub(crate) fn is_on_local_file_system(_: &File) -> bool {
+    false
+}
+
+#[cfg(feature = "cluster")]
+pub(crate) fn keep_open_until_exit(_: &File) -> io::Result<()> {
+    Err(Unsupported.into())
+}

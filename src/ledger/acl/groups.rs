@@ -34,10 +34,6 @@ impl RequestSender<'_> {
     fn node_name(&self) -> String {
         self.client.map_or_else(|| self.ledger.common.session_name(self.session), str::to_owned)
     }
-
-    fn with_table<R>(&self, read: impl FnOnce(&ReplicationTable) -> R) -> R {
-        read(lock(&self.ledger.common.components.routes).table())
-    }
 }
 
 impl AclTable {
@@ -65,6 +61,10 @@ impl AclTable {
     ) -> Result<()> {
         let client = sender.client;
         match op {
+            // A false proof would open a second gate, so no permission allows this.
+            ReplicationOp::Observe(_) => {
+                Err(Error::invalid("operation", "only a member can report a server's exit"))
+            }
             _ if self.allows_all() => Ok(()),
             ReplicationOp::Join { spec, .. } => {
                 self.require_server(client, spec.hosted_groups())?;
@@ -78,14 +78,15 @@ impl AclTable {
             ReplicationOp::Leave(_) | ReplicationOp::Dropped(_) => {
                 self.unless_own(sender, || self.require_server(client, []))
             }
-            ReplicationOp::Report { reports, .. } => sender.with_table(|table| {
+            ReplicationOp::Report { reports, .. } => sender.ledger.with_table(|table| {
                 let groups = reports.iter().filter_map(|report| table.groups.get(&report.group));
                 // The error must not reveal the groups' names.
                 self.require_server(client, groups.map(|group| group.name.as_str()))
                     .map_err(|_| missing_serve(client, None))
             }),
             ReplicationOp::OpenElection { group, .. } => {
-                match sender.with_table(|table| Some(table.groups.get(group)?.name.clone())) {
+                match sender.ledger.with_table(|table| Some(table.groups.get(group)?.name.clone()))
+                {
                     Some(name) if self.allows(client, Permission::Read, &acl_name(&name)) => {
                         self.require_group(sender, &name)
                     }
@@ -124,7 +125,9 @@ impl AclTable {
         let is_replica = |table: &ReplicationTable| {
             table.group(group).is_some_and(|row| row.replica(&node).is_some())
         };
-        if self.allows(sender.client, Permission::Lock, &name) && sender.with_table(is_replica) {
+        if self.allows(sender.client, Permission::Lock, &name)
+            && sender.ledger.with_table(is_replica)
+        {
             return Ok(());
         }
         self.require(sender.client, Permission::Serve, &name)

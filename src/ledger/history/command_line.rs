@@ -92,6 +92,7 @@ fn component_event(op: &ComponentOp) -> Option<HistoryEvent> {
         ComponentOp::Routes(
             ReplicationOp::Join { .. }
             | ReplicationOp::Leave(_)
+            | ReplicationOp::Observe(_)
             | ReplicationOp::Dropped(_)
             | ReplicationOp::Report { .. }
             | ReplicationOp::OpenElection { .. }

@@ -164,14 +164,28 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
 
     fn apply_lock_effects(&mut self) {
         for effect in std::mem::take(&mut self.cx.lock_effects) {
-            let (LockEffect::Recheck(key) | LockEffect::Revoke(key)) = &effect;
+            let (LockEffect::Recheck(key) | LockEffect::Revoke(key) | LockEffect::Release(key, _)) =
+                &effect;
             let (stripe_index, hashed) = self.locate(key);
             let stripe = self.stripes.stripe(stripe_index);
             if let Some(entry) = stripe.find(&hashed) {
                 stripe.expire_holders(&mut self.cx, entry, true);
-                if let LockEffect::Revoke(_) = effect {
-                    for record in stripe.select_holders(entry, None) {
-                        stripe.force_revoke(&mut self.cx, record, TerminationReason::Revoked, None);
+                for record in stripe.select_holders(entry, None) {
+                    match effect {
+                        LockEffect::Revoke(_) => {
+                            stripe.force_revoke(
+                                &mut self.cx,
+                                record,
+                                TerminationReason::Revoked,
+                                None,
+                            );
+                        }
+                        LockEffect::Release(_, session)
+                            if stripe.session_of(&self.cx, record) == session =>
+                        {
+                            stripe.remove_holder(&mut self.cx, record);
+                        }
+                        LockEffect::Release(..) | LockEffect::Recheck(_) => {}
                     }
                 }
                 stripe.grant_waiters(&mut self.cx, entry);

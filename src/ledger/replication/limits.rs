@@ -22,6 +22,10 @@ pub(super) fn check_op(op: &ReplicationOp) -> Result<()> {
         ReplicationOp::Join { spec, .. } => spec.check(),
         ReplicationOp::Dropped(group) => check_bytes("group", group, GROUP_NAME_MAX),
         ReplicationOp::Report { reports, .. } => check_count("reports", reports.len(), REPORTS_MAX),
+        ReplicationOp::Observe(observations) => {
+            check_count("observations", observations.len(), REPORTS_MAX)?;
+            observations.iter().try_for_each(|seen| check_bytes("node", &seen.node, NODE_ID_MAX))
+        }
         ReplicationOp::Leave(_) | ReplicationOp::OpenElection { .. } => Ok(()),
         ReplicationOp::Command { command, .. } => check_command(command),
         ReplicationOp::Primary { step, .. } => check_primary_op(step),

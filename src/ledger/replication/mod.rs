@@ -40,6 +40,7 @@ mod tests;
 pub(crate) use group::command::SpecDifference;
 pub use group::election::{REPORT_WAIT, UNSAFE_WAIT};
 pub use group::events::{EventSummary, GroupCounts, LeaseLapse};
+pub use group::exit::{ExitDetection, ExitLock, ProcessObservation, ProcessState};
 pub use group::failsafe::PromiseUse;
 pub use group::failure::{FailureKind, ReplicaFailure};
 pub use group::outlook::{ExpectedLoss, Suggestion};

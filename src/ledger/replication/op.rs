@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::super::issued_leases::RequiredLock;
 use super::{
-    AbortReason, GroupConfig, GroupId, GroupProgress, LeaseLapse, LogPosition, NodeSpec,
-    PageCursor, ReplicaChange, ReplicaId, ReplicaPosition, ReplicationMode, SettingsConflict,
-    ShardOwner, ShardRange, TableRow, TableScope,
+    AbortReason, ExitLock, GroupConfig, GroupId, GroupProgress, LeaseLapse, LogPosition, NodeSpec,
+    PageCursor, ProcessObservation, ReplicaChange, ReplicaId, ReplicaPosition, ReplicationMode,
+    SettingsConflict, ShardOwner, ShardRange, TableRow, TableScope,
 };
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{LedgerTime, Token};
@@ -80,10 +80,9 @@ pub enum ReplicationOp {
         /// What the node declares. It is boxed so that it does not enlarge every lock request.
         #[n(0)]
         spec: Box<NodeSpec>,
-        /// ID of the previously registered process, if the caller has verified that the previous
-        /// process has exited.
-        #[n(1)]
-        exited: Option<u64>,
+        /// The lock of the previously registered process, if the caller has proven its exit.
+        #[cbor(n(1), decode_with = "tagged::optional")]
+        exited: Option<ExitLock>,
     },
     /// Clears the registration of the process with this ID.
     #[n(1)]
@@ -164,6 +163,9 @@ pub enum ReplicationOp {
         #[n(2)]
         expected: u64,
     },
+    /// Records what a member has found out about the servers on its machine. No client may send it.
+    #[n(8)]
+    Observe(#[n(0)] Vec<ProcessObservation>),
 }
 
 /// Definition of a new group.

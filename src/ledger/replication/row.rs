@@ -23,7 +23,6 @@ pub struct TableSettings {
 
 /// A row, or a tombstone for a deleted row.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[expect(clippy::large_enum_variant, reason = "rows exist only in pages of a bounded size")]
 pub enum TableRow {
     /// The settings.
     #[n(0)]

@@ -76,6 +76,8 @@ pub(super) struct TableEffects {
     group_locks: BTreeSet<Key>,
     /// Group locks whose holder must give them up.
     pub(super) revoked_locks: Vec<Key>,
+    /// Group locks, each with a session whose process has exited.
+    pub(super) released_locks: Vec<(Key, SessionId)>,
     pub(super) events: Vec<HistoryEvent>,
     /// The nodes whose [`super::TableScope`] has changed.
     changed_scopes: BTreeSet<String>,
@@ -83,6 +85,8 @@ pub(super) struct TableEffects {
 
 impl TableEffects {
     fn apply(self, cx: &mut ComponentContext<'_>) {
+        let released = self.released_locks.into_iter();
+        cx.lock_effects.extend(released.map(|(key, session)| LockEffect::Release(key, session)));
         cx.lock_effects.extend(self.revoked_locks.into_iter().map(LockEffect::Revoke));
         cx.lock_effects.extend(self.group_locks.into_iter().map(LockEffect::Recheck));
         cx.history_events.extend(self.events);
@@ -350,6 +354,7 @@ impl Routes {
             // In the lost changes, the node may have deleted data or rejoined a former group. Its
             // pending deletions may thus be wrong, so discard them.
             node.spec.process = ProcessIdentity::default();
+            node.watcher = None;
             node.drops = Vec::new();
             node.changed_rev = rev;
             for host in &mut node.spec.hosts {
@@ -406,6 +411,7 @@ impl Routes {
             op,
             ReplicationOp::Join { .. }
                 | ReplicationOp::Leave(_)
+                | ReplicationOp::Observe(_)
                 | ReplicationOp::Report { .. }
                 | ReplicationOp::Command {
                     command: ReplicationCommand::Confirm | ReplicationCommand::Assign { .. },
@@ -697,6 +703,9 @@ impl Component for Routes {
                         });
                         change.join(requester?, (kind, &acl()), spec, *exited, &is_alive)
                     }
+                    ReplicationOp::Observe(observations) => {
+                        change.observe(requester.ok().map(|(session, _)| session), observations)
+                    }
                     ReplicationOp::Leave(process) => change.leave(requester?.1, *process),
                     ReplicationOp::Dropped(group) => change.record_drop(requester?.1, group),
                     ReplicationOp::Report { process, seq, seen_rev, reports } => {
@@ -820,7 +829,8 @@ impl Component for Routes {
     }
 
     fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
-        self.table.nodes.values().any(|node| node.session.is_some_and(|id| !is_alive(id)))
+        let sessions = self.table.nodes.values().flat_map(|node| [node.session, node.watcher]);
+        sessions.flatten().any(|id| !is_alive(id))
     }
 
     fn deadline(&self) -> Option<u64> {

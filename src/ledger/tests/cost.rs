@@ -18,8 +18,8 @@ use crate::ledger::catalog::{CatalogOp, CatalogQuery};
 use crate::ledger::gossip::GossipQuery;
 use crate::ledger::gossip::{GossipKeyOp, GossipOp, GossipSecret};
 use crate::ledger::replication::{
-    GroupId, GroupSpec, NodeSpec, PrimaryOp, ReplicationCommand, ReplicationOp, ReplicationOutcome,
-    ReplicationQuery,
+    ExitLock, GroupId, GroupSpec, NodeSpec, PrimaryOp, ProcessObservation, ProcessState,
+    ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationQuery,
 };
 use crate::ledger::schedules::{AttemptOutcome, OrchOp, OrchQuery, WindowStatus};
 use crate::ledger::*;
@@ -261,6 +261,10 @@ fn operations() -> Vec<CostRow<Op>> {
             });
         Component(C::Routes(ReplicationOp::Dropped(_))) =>
             probe::routes(ReplicationOp::Dropped(text()));
+        Component(C::Routes(ReplicationOp::Observe(_))) =>
+            probe::routes(ReplicationOp::Observe(vec![ProcessObservation {
+                node: text(), lock: ExitLock::default(), state: ProcessState::Exited,
+            }]));
         Component(C::Routes(ReplicationOp::Leave(_))) => probe::routes(ReplicationOp::Leave(0));
         Component(C::Routes(ReplicationOp::Command { .. })) =>
             probe::route_command(ReplicationCommand::DefineShards { number: 16, owners: vec![] });

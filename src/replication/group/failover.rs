@@ -7,7 +7,8 @@
 //!   election (see `vacancy`). A primary whose lease lapses is *suspended*, unless promises keep
 //!   its gate open. Either way it keeps its role, and *resumes* by acquiring the lock again.
 //! - `Electing`: the replica waits out its promise, *detaches* (stops accepting and serving log
-//!   records), then reads its position, then reports it.
+//!   records), then reads its position, then reports it. After a proven exit of the primary, an
+//!   `async` replica first applies what it has received.
 //! - `Elected`: the winner acquires the lease, checks its position, promotes the host, checks that
 //!   the log ends in the new epoch, records the promotion and opens the gate.
 //!
@@ -643,6 +644,16 @@ impl ReplicaMachine {
         if group.phase == GroupPhase::Electing
             && matches!(self.host, HostRole::Following(..))
             && self.promiser.is_bound(group, context)
+        {
+            return None;
+        }
+        // A primary that has exited may have sent records that the host has yet to apply.
+        if group.phase == GroupPhase::Electing
+            && matches!(self.host, HostRole::Following(..))
+            && self.link_down_since.is_none()
+            && let Some(until) = group.applying_until()
+            && !context.is_due(context.now + (until - context.clock))
+            && !mutant!("detach-before-link-is-down")
         {
             return None;
         }

@@ -2,8 +2,9 @@
 //!
 //! The lease is renewed by a library thread, which keeps running when the host's disk hangs or its
 //! port is unreachable. So the primary is judged by its write path. A *fault* is a condition that
-//! has lasted for the group's `failure_timeout`. The primary records the fault in the ledger, which
-//! raises an alert, and the `switchover` module then gives up the role if it can.
+//! has lasted for the group's `failure_timeout`, or the host's own verdict. The primary records the
+//! fault in the ledger, which raises an alert, and the `switchover` module then gives up the role
+//! if it can.
 
 use std::fmt;
 use std::time::Duration;
@@ -22,7 +23,11 @@ const STORAGE_FAILURE_MEMORY: Duration = Duration::from_secs(30);
 /// Why a primary cannot serve.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PrimaryFault {
-    Unhealthy(String),
+    Unhealthy {
+        reason: String,
+        /// True after `failure_timeout`.
+        has_lasted: bool,
+    },
     StorageFailing,
     WriteStuck,
     NoPosition,
@@ -45,20 +50,25 @@ impl PrimaryFault {
             // Only another term as primary could show that these have ended.
             PrimaryFault::StorageFailing | PrimaryFault::Unreachable => true,
             // A host is not eligible while it is unhealthy.
-            PrimaryFault::Unhealthy(_) | PrimaryFault::NoPosition => false,
+            PrimaryFault::Unhealthy { .. } | PrimaryFault::NoPosition => false,
         }
+    }
+
+    /// Returns false while the fault justifies only a switchover, which loses no write.
+    pub(crate) fn allows_deposal(&self) -> bool {
+        !matches!(self, PrimaryFault::Unhealthy { has_lasted: false, .. })
     }
 
     /// Returns false if a switchover can complete only by luck, or if the primary recovers.
     pub(crate) fn allows_switchover(&self) -> bool {
-        matches!(self, PrimaryFault::Unhealthy(_) | PrimaryFault::StorageFailing)
+        matches!(self, PrimaryFault::Unhealthy { .. } | PrimaryFault::StorageFailing)
     }
 }
 
 impl fmt::Display for PrimaryFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            PrimaryFault::Unhealthy(reason) => write!(f, "its host is unhealthy: {reason}"),
+            PrimaryFault::Unhealthy { reason, .. } => write!(f, "its host is unhealthy: {reason}"),
             PrimaryFault::StorageFailing => f.write_str("its writes fail in storage"),
             PrimaryFault::WriteStuck => f.write_str("its writes do not finish"),
             PrimaryFault::NoPosition => f.write_str("its position callback fails or hangs"),
@@ -158,11 +168,13 @@ impl PrimaryHealth {
     ) -> Option<PrimaryFault> {
         let timeout = group.settings.failure_timeout;
         let has_lasted = |since: LocalTime| context.now - since >= timeout;
-        if let Some(reason) = &context.unhealthy
-            && self.unhealthy_since.is_some_and(has_lasted)
-            && !mutant!("unhealthy-primary-stays")
-        {
-            return Some(PrimaryFault::Unhealthy(reason.to_owned()));
+        let reason = context.unhealthy.clone().filter(|_| !mutant!("unhealthy-primary-stays"));
+        let unhealthy = reason.map(|reason| PrimaryFault::Unhealthy {
+            reason,
+            has_lasted: self.unhealthy_since.is_some_and(has_lasted),
+        });
+        if unhealthy.as_ref().is_some_and(PrimaryFault::allows_deposal) {
+            return unhealthy;
         }
         let memory = STORAGE_FAILURE_MEMORY.saturating_add(group.settings.switchover_timeout);
         // One failed write on an idle server is not evidence that the next one would fail.
@@ -194,7 +206,7 @@ impl PrimaryHealth {
         if is_unreachable(group, lag, context) && !mutant!("unreachable-primary-stays") {
             return Some(PrimaryFault::Unreachable);
         }
-        None
+        unhealthy
     }
 }
 

@@ -156,7 +156,7 @@ impl PrimaryMachine {
         self.needs_ledger_since =
             needs_ledger.then_some(self.needs_ledger_since.unwrap_or(context.now));
         // A successor could do no better if the ledger is merely slow.
-        let is_stuck = self.health.fault.is_some()
+        let is_stuck = self.fault().is_some_and(PrimaryFault::allows_deposal)
             || self
                 .needs_ledger_since
                 .is_some_and(|since| context.now - since >= group.settings.failure_timeout);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::base::{LocalTime, SessionId};
 use crate::ledger::replication::{
-    HostSpec, HostStage, NodeRow, NodeSpec, ReplicaId, ReplicaPosition, ReplicationOp,
+    ExitLock, HostSpec, HostStage, NodeRow, NodeSpec, ReplicaId, ReplicaPosition, ReplicationOp,
     ReplicationOutcome, ReplicationRejection, ReplicationTable,
 };
 use crate::replication::calls::{CallCompletion, CallLane, CallPacer};
@@ -24,7 +24,7 @@ const REJECTED_RETRY_DELAY: Duration = Duration::from_secs(10);
 struct JoinCircumstances {
     /// Revision of the node's row.
     rev: Option<u64>,
-    exited: Option<u64>,
+    exited: Option<ExitLock>,
     session: Option<SessionId>,
     hosts: usize,
 }
@@ -125,8 +125,8 @@ pub(crate) struct NodeRegistration {
     /// The node's session; `None` while none is open.
     pub(crate) session: Option<SessionId>,
     pub(crate) is_draining: bool,
-    /// ID of an earlier process that is known to have exited.
-    pub(crate) exited: Option<u64>,
+    /// The lock of an earlier process that has provably exited.
+    pub(crate) exited: Option<ExitLock>,
     /// Why the ledger rejected the last registration.
     pub(crate) rejection: Option<ReplicationRejection>,
     circumstances: JoinCircumstances,
@@ -250,6 +250,7 @@ impl NodeRegistration {
         if is_registered
             && leaving.is_empty()
             && let Some(row) = row
+            && row.spec.process == self.spec.process
             && row.spec.open_hosts().eq(running())
         {
             if row.spec.errors == errors || !context.is_due(self.next_errors) {

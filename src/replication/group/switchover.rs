@@ -191,7 +191,8 @@ impl SwitchoverMachine {
         if let Some(successor) = &group.successor {
             // A handover whose outcome is unknown would keep the gate closed for the whole outage.
             let is_cut_off = lag.unleased_at == Some(context.now) || context.session.is_none();
-            if is_cut_off && fault.is_none() && context.closing.is_none() {
+            let is_leaving = fault.is_some_and(PrimaryFault::allows_deposal);
+            if is_cut_off && !is_leaving && context.closing.is_none() {
                 return self.cancel(
                     group,
                     "the primary cannot renew its lease".to_owned(),
@@ -212,7 +213,8 @@ impl SwitchoverMachine {
         let successor = if must_leave { choose_successor(group, lag, context) } else { None };
         let has_tried = successor.is_none() || has_cancelled;
         if context.closing.is_none() {
-            if is_replaceable && has_tried && context.is_due(self.next_step_down) {
+            let may_depose = is_replaceable && fault.is_some_and(PrimaryFault::allows_deposal);
+            if may_depose && has_tried && context.is_due(self.next_step_down) {
                 self.next_step_down = context.now + STEP_DOWN_INTERVAL;
                 return self.propose(group, PrimaryOp::StepDown, context);
             }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use super::balance::{BalanceInput, BalanceRunner};
 use super::execute::PositionQueue;
+use super::exits::ExitTracker;
 use super::gates::GroupGates;
 use super::hints::PrimaryHints;
 use super::open_host::{OpenHost, new_replica_id};
@@ -23,10 +24,7 @@ use super::writes::PendingWrites;
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::sync::{Condvar, lock};
 use crate::base::worker_pool::WorkerPool;
-use crate::base::{
-    Error, Key, LedgerTime, LocalTime, Result, SessionId, Status, Token, interrupt, platform,
-    process,
-};
+use crate::base::{Error, Key, LedgerTime, LocalTime, Result, SessionId, Status, Token, interrupt};
 use crate::engine::{Engine, LedgerReader};
 use crate::ledger::queries::RoutesRevision;
 use crate::ledger::replication::{
@@ -77,6 +75,7 @@ pub(super) struct ReplicationState {
     pub(super) gained_at: BTreeMap<GroupId, LocalTime>,
     /// Time of the last full read of the table.
     pub(super) last_full_read: LocalTime,
+    exits: ExitTracker,
     /// The last logged reason why the ledger rejected this node's registration.
     logged_rejection: Option<ReplicationRejection>,
 }
@@ -145,7 +144,8 @@ pub(super) struct ReplicationCore {
     pub(super) inputs: Mutex<Vec<DriverInput>>,
     pub(super) positions: Mutex<PositionQueue>,
     pub(super) recent_progress: RecentProgress,
-    process: ProcessIdentity,
+    /// See [`ProcessIdentity::id`].
+    process: u64,
     /// Watch on the routing table.
     pub(super) table_feed: Mutex<LockFeed>,
     /// The pool has no thread limit, so that slow callbacks delay nothing else. The driver limits
@@ -164,17 +164,6 @@ pub(super) enum ServiceHosts<'a> {
     Shards(&'a Arc<OpenHost>),
     /// The node's replica hosts, of which this is the first.
     Replicas(&'a OpenHost),
-}
-
-/// Returns the identity under which this process registers.
-fn identify(session: &Session) -> ProcessIdentity {
-    let boot = session.context.clock.origin_id();
-    let namespace = platform::pid_namespace();
-    ProcessIdentity {
-        id: session.context.with_rng(|rng| rng.next_u64()).max(1),
-        namespace: if boot == 0 || namespace == 0 { None } else { Some(boot ^ namespace) },
-        pid: process::id(),
-    }
 }
 
 impl ReplicationCore {
@@ -198,7 +187,9 @@ impl ReplicationCore {
         } else {
             Key::new(replication::ROUTES_WATCH_KEY)?
         };
-        let process = identify(session);
+        let exits = ExitTracker::new(session, host.is_some());
+        let id = session.context.with_rng(|rng| rng.next_u64()).max(1);
+        let process = ProcessIdentity { id, exit_lock: None };
         let links = host.and_then(|_| node.server_links());
         let mut spec = options.node_spec(process, session.state.ttl());
         if let Some(links) = &links {
@@ -234,6 +225,7 @@ impl ReplicationCore {
                 driven_hosts: BTreeMap::new(),
                 gained_at: BTreeMap::new(),
                 last_full_read: LocalTime::default(),
+                exits,
                 logged_rejection: None,
             })),
             shard_host,
@@ -244,7 +236,7 @@ impl ReplicationCore {
             inputs: Mutex::default(),
             positions: Mutex::default(),
             recent_progress: RecentProgress::default(),
-            process,
+            process: id,
             pool: WorkerPool::unbounded("tenure-replica"),
             wake,
             started: AtomicBool::new(false),
@@ -536,6 +528,7 @@ impl ReplicationCore {
         driver.set_renewal_latency(self.session.state.latency());
         if context.has_restored_hosts.swap(false, SeqCst) {
             driver.restart_hosts(|| new_replica_id(&self.session));
+            state.exits.disown();
         }
         for host in state.driven_hosts.values().chain(&self.shard_host) {
             driver.set_unhealthy(host.group(), lock(&host.unhealthy).as_deref());
@@ -549,15 +542,9 @@ impl ReplicationCore {
         if let Some(row) = row {
             self.log_missing_permissions(row, driver.table());
         }
-        let is_neighbor = |other: &ProcessIdentity| {
-            other.id != self.process.id
-                && other.namespace == self.process.namespace
-                && other.namespace.is_some()
-        };
-        let predecessor = row.map(|row| row.spec.process).filter(is_neighbor);
-        if let Some(exited) = predecessor.filter(|other| process::has_exited(other.pid)) {
-            driver.set_exited(exited.id);
-        }
+        let registered = row.map(|row| row.spec.process);
+        let predecessor = registered.filter(|other| other.id != self.process);
+        state.exits.update(driver, predecessor, self.now());
         let rejection = driver.registration_rejection();
         if state.logged_rejection != rejection
             && let Some(reason) = rejection
@@ -657,7 +644,7 @@ impl ReplicationCore {
             // An election would wait for a host whose node keeps renewing its session.
             self.engine().submit_op(
                 self.session.id(),
-                ReplicationOp::Leave(self.process.id),
+                ReplicationOp::Leave(self.process),
                 Box::new(drop),
             );
         }

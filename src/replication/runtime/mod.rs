@@ -4,6 +4,7 @@ mod admin;
 mod balance;
 mod core;
 mod execute;
+mod exits;
 mod gates;
 mod groups;
 mod hints;

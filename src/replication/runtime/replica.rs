@@ -195,9 +195,11 @@ impl Replica {
     }
 
     /// Reports that the host cannot serve writes, for example because its disk is full. The server
-    /// cannot become primary until [`Replica::report_healthy`] is called. If it is the primary, it
-    /// is replaced after the group's `failure_timeout`. The status shows the first 256 bytes of
-    /// the first `reason`. Never blocks, and may be called from a host callback.
+    /// cannot become primary until [`Replica::report_healthy`] is called. A primary starts a
+    /// switchover at once, and is deposed if that has not succeeded after the group's
+    /// `failure_timeout`. The status shows the first 256 bytes of the first `reason`.
+    ///
+    /// Never blocks, and may be called from a host callback.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if `reason` is empty; the common errors (see [`Node`]).
@@ -217,6 +219,9 @@ impl Replica {
     /// no replica can reach for `failure_timeout` is replaced. Each `follow` call resets the link
     /// to up, and a full resynchronization counts as up. Never blocks, and may be called from a
     /// host callback.
+    ///
+    /// Report a broken link as soon as all that was received has been applied, and not before.
+    /// After a proven exit of the primary, an `async` election waits for that report.
     ///
     /// # Errors
     /// The common errors; see [`Node`].

@@ -36,6 +36,7 @@ fn promotion(node: &str) -> Promotion {
         max_loss: Duration::ZERO,
         is_revoked: false,
         resumer: None,
+        exit_deadline: None,
         promises: Default::default(),
     }
 }

@@ -208,6 +208,9 @@ impl Server {
         }
         let role = lock(&self.database.role).clone();
         let Role::Following(upstream, epoch) = &role else { return None };
+        if deployment.machine(&upstream.node).process().is_none() {
+            drop(self.replica.report_link(false));
+        }
         // The primary can be killed during each wait, so look it up again afterwards.
         let primary = || {
             let process = deployment.machine(&upstream.node).process()?;

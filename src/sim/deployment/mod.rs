@@ -69,6 +69,8 @@ struct Deployment {
     mode: ReplicationMode,
     /// True if the servers have `failsafe_listen`.
     has_failsafe: bool,
+    /// True if each member can prove the exit of one server.
+    shares_kernels: bool,
     members: [&'static str; 3],
     replicas: [&'static str; 3],
     machines: Vec<Machine>,
@@ -138,6 +140,7 @@ impl Deployment {
         Deployment {
             mode,
             has_failsafe,
+            shares_kernels: matches!(seed % 5, 2 | 4),
             members,
             replicas,
             machines: names.into_iter().map(|name| Machine::new(name, &mut rng)).collect(),
@@ -152,6 +155,11 @@ impl Deployment {
             removed: Mutex::default(),
             closing: Mutex::default(),
         }
+    }
+
+    fn kernel_of(&self, name: &'static str) -> &'static str {
+        let member = self.members.iter().position(|member| *member == name);
+        member.filter(|_| self.shares_kernels).map_or(name, |index| self.replicas[index])
     }
 
     async fn start(self: &Arc<Self>) {
@@ -182,7 +190,10 @@ impl Deployment {
         self.heal(&self.names());
         self.assert_live(&mut self.names()).await;
         sleep(3 * SECOND).await;
-        let mut is_sound = self.group().is_some_and(|group| group.in_sync() == 3);
+        // A removal from the previous round may still be under way.
+        let is_settled = self.read_ledger(|ledger| ledger.with_table(|t| t.migrations.is_empty()));
+        let mut is_sound =
+            is_settled == Some(true) && self.group().is_some_and(|group| group.in_sync() == 3);
         for _ in 0..2 + self.below(3) {
             let fault = self.choose(&faults::LINGERING);
             is_sound &= fault.name == faults::STALLED_PRIMARY.name;

@@ -15,13 +15,9 @@ use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
 fn primary_that_cannot_serve_is_replaced_after_the_failure_timeout() {
     use PermanentFault::*;
     for mode in [Sync, Async] {
-        for (fault, switches_over) in [
-            (HungDisk, false),
-            (FullDisk, true),
-            (Unhealthy, true),
-            (Unreachable, false),
-            (NoPosition, false),
-        ] {
+        for (fault, switches_over) in
+            [(HungDisk, false), (FullDisk, true), (Unreachable, false), (NoPosition, false)]
+        {
             let mut c = one_group(3, mode);
             c.host_params.writes_keep_alives = true;
             c.start_writers(100_000);

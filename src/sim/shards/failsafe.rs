@@ -10,15 +10,15 @@ use super::scenario::{FOREVER, LOSSLESS, SECOND, UNBOUNDED, one_group, spec};
 use super::{migrate, step_of};
 use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
 use crate::ledger::replication::{
-    GroupConfig, GroupPhase, MigrationStep, ReplicaChange, ReplicaId, ReplicationCommand,
-    ReplicationRejection,
+    GroupConfig, GroupPhase, MigrationStep, PromiseUse, ReplicaChange, ReplicaId,
+    ReplicationCommand, ReplicationRejection,
 };
 use crate::ledger::{Outcome, Restore};
 use crate::replication::ShardOptions;
 
 /// Like [`one_group`], with failsafe armed and two spare machines. The primary's clock is slow and
 /// the others are fast, which is the worst case.
-fn armed_group(size: usize, mode: ReplicationMode) -> Cluster {
+pub fn armed_group(size: usize, mode: ReplicationMode) -> Cluster {
     let mut c = Cluster::new(1, size + 2, ShardOptions::default());
     c.define("");
     c.has_failsafe = true;
@@ -435,6 +435,31 @@ fn copy_of_a_primary_ends_no_promise() {
     c.machines[0].process.as_mut().unwrap().driver.restart_hosts(|| ReplicaId(7));
     c.await_election();
     c.assert_stable(SECOND);
+    c.await_promotion();
+}
+
+#[test]
+fn exit_of_a_replica_ends_no_promise() {
+    let mut c = armed_group(2, Sync);
+    c.isolate_primary();
+    c.kill_with_proof(1);
+    c.start(1);
+    c.run_for(SECOND / 10);
+    c.force_release("g1");
+    c.await_election();
+    c.accept_loss("n2");
+    assert_eq!(c.await_promotion(), 1);
+}
+
+#[test]
+fn exit_of_a_copy_of_the_primary_ends_no_promise() {
+    let mut c = armed_group(3, Sync);
+    c.isolate_primary();
+    c.assert_serves(5 * SECOND);
+    let clone = c.start_clone(0);
+    c.run_until("the registration", SECOND, |c| c.group().replicas[0].session.is_some());
+    c.kill_with_proof(clone);
+    assert_eq!(c.group().promise_use(), PromiseUse::Possible);
     c.await_promotion();
 }
 

@@ -16,6 +16,7 @@ use crate::replication::{CallId, CallResult, HostCall, Upstream};
 
 /// Name under which a server stores data that belongs to no group.
 pub const OWN_DATA: &str = "own";
+const MESSAGE_DELAY_MAX_US: u64 = 600;
 
 /// The last client write to each shard; 0 if the shard has no data.
 pub type ShardData = [EntryId; SHARDS as usize];
@@ -69,6 +70,8 @@ pub struct HostGroup {
     resynced_us: u64,
     /// If set, the next `position` call finds that the running host has lost records.
     pub rolls_back: bool,
+    /// True once a replica has read the end of its stream, or was refused one.
+    is_link_closed: bool,
 }
 
 /// How a callback misbehaves.
@@ -184,7 +187,7 @@ impl Cluster {
         extra_delay_us: u64,
         action: impl FnOnce(&mut Cluster) + 'static,
     ) {
-        let delay_us = self.random_between(50, 600) + extra_delay_us;
+        let delay_us = self.random_between(50, MESSAGE_DELAY_MAX_US) + extra_delay_us;
         let is_cut = |pid: Pid| self.machines[pid.machine].host_partition_until_us > self.now_us;
         if !is_cut(from) && !is_cut(to) {
             self.schedule_on(to, delay_us, action);
@@ -323,12 +326,38 @@ impl Cluster {
                 let is_reachable = |machine: &usize| {
                     self.machines[*machine].host_partition_until_us <= self.now_us
                 };
-                let is_up = [pid.machine, connection.machine].iter().all(is_reachable);
+                let is_up = [pid.machine, connection.machine].iter().all(is_reachable)
+                    && !self.host(pid, group).is_link_closed;
                 let now = LocalTime::from_micros(self.local_us(pid));
                 self.process_mut(pid).unwrap().driver.set_link(group, is_up, now);
             }
             _ => {}
         }
+    }
+
+    /// Ends the streams of a process that has exited, after the records that it has sent.
+    pub fn close_links(&mut self, exited: Pid) {
+        let mut links = Vec::new();
+        for process in self.machines.iter().filter_map(|machine| machine.process.as_ref()) {
+            for (group, host) in &process.hosts {
+                if matches!(host.role, HostRole::Replica(link) if link.machine == exited.machine) {
+                    links.push((process.pid, group.clone()));
+                }
+            }
+        }
+        links.into_iter().for_each(|(pid, group)| self.close_link(pid, group));
+    }
+
+    fn close_link(&mut self, pid: Pid, group: String) {
+        let role = self.role(pid, &group);
+        let delay_us = self.machines[pid.machine].replication_lag_us + MESSAGE_DELAY_MAX_US + 1;
+        self.schedule_on(pid, delay_us, move |c| {
+            if c.role(pid, &group) == role && c.host_params.reports_link {
+                c.host(pid, &group).is_link_closed = true;
+                c.check_link(pid, &group);
+                c.poll(pid);
+            }
+        });
     }
 
     /// Makes a running host lose records, if that fault is pending. The shard driver can detect a
@@ -373,8 +402,11 @@ impl Cluster {
         let (machine, replica_id) = (primary.address.parse().unwrap(), primary.replica_id);
         let connection = Connection { machine, epoch, replica_id: ReplicaId(replica_id) };
         self.set_role(pid, &group, HostRole::Replica(connection));
-        if let Some(primary) = self.pid(machine) {
-            self.send((pid, primary), 0, move |c| c.replicate(primary, &group));
+        match self.pid(machine) {
+            Some(primary) if self.role(primary, &group) == HostRole::Primary(epoch) => {
+                self.send((pid, primary), 0, move |c| c.replicate(primary, &group));
+            }
+            _ => self.close_link(pid, group),
         }
     }
 

@@ -12,8 +12,9 @@ use super::writers::PendingWrite;
 use crate::base::time::micros;
 use crate::base::{Error, Key, LocalTime, Rng, SeededRng, SessionId, Status, Token};
 use crate::ledger::replication::{
-    DEFAULT_PRIORITY, FailsafeEndpoint, LogPosition, MigrationStep, Persistence, ProcessIdentity,
-    ReplicaId, ReplicationMode, ReplicationOp, group_lock_key,
+    DEFAULT_PRIORITY, ExitLock, FailsafeEndpoint, LogPosition, MigrationStep, Persistence,
+    ProcessIdentity, ProcessObservation, ProcessState, ReplicaId, ReplicationMode, ReplicationOp,
+    group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, Op, Outcome, RenewalMode, Spec};
 use crate::replication::{
@@ -40,6 +41,12 @@ const SYNC_INTERVAL_US: u64 = 200_000;
 pub struct Pid {
     pub machine: usize,
     pub start: u32,
+}
+
+impl Pid {
+    pub fn exit_lock(self) -> ExitLock {
+        ExitLock { id: self.start.into(), machine: self.machine as u64, ..ExitLock::default() }
+    }
 }
 
 /// A machine and its disks. Each `_until_us` field holds the time at which that fault stops.
@@ -297,8 +304,8 @@ impl Cluster {
         }
         host.start_count += 1;
         let pid = Pid { machine, start: host.start_count };
-        let (id, namespace) = (u64::from(pid.start) << 8 | machine as u64, machine as u64 + 1);
-        let identity = ProcessIdentity { id, namespace: Some(namespace), pid: pid.start };
+        let id = u64::from(pid.start) << 8 | machine as u64;
+        let identity = ProcessIdentity { id, exit_lock: Some(pid.exit_lock()) };
         let session_ttl = Duration::from_micros(SESSION_TTL_US);
         let mut spec = options.node_spec(identity, session_ttl);
         if self.has_failsafe {
@@ -336,7 +343,10 @@ impl Cluster {
     /// Kills a process. Groups without `fsync` lose their latest records, or all.
     pub fn kill(&mut self, machine: usize) {
         self.record(format_args!("machine {machine} is killed"));
-        (self.machines[machine].process, self.needs_check) = (None, true);
+        if let Some(process) = self.machines[machine].process.take() {
+            self.on_exit(process.pid);
+        }
+        self.needs_check = true;
         let groups = self.table.groups.values().map(|g| (g.name.clone(), g.settings.persistence));
         for (group, persistence) in groups.collect::<Vec<_>>() {
             if persistence != Persistence::Fsync
@@ -375,10 +385,31 @@ impl Cluster {
                 GateView { gates: &process.gates, leases: &process.leases, now_us: c.now_us };
             c.machines[pid.machine].has_close_failed =
                 !process.driver.unsecured_groups(&gates).is_empty();
+            c.on_exit(pid);
             if c.is_injecting_faults {
                 c.restart_later(pid.machine);
             }
         });
+    }
+
+    /// Closes the connections of a process. Under random faults, members may prove the exit, and a
+    /// proof may arrive late or twice.
+    fn on_exit(&mut self, pid: Pid) {
+        self.close_links(pid);
+        for max_delay_us in [20_000, 20_000_000] {
+            if self.is_injecting_faults && self.chance(50) {
+                let delay_us = self.random_between(0, max_delay_us);
+                self.schedule(delay_us, move |c| c.prove_exit(pid));
+            }
+        }
+    }
+
+    /// Presents the proof that a member on the machine would have.
+    pub fn prove_exit(&mut self, pid: Pid) {
+        assert!(self.process(pid).is_none());
+        let node = self.machines[pid.machine].name.clone();
+        let seen = ProcessObservation { node, lock: pid.exit_lock(), state: ProcessState::Exited };
+        self.apply_route_op(SessionId(0), ReplicationOp::Observe(vec![seen]));
     }
 
     /// Starts or ends the drain of a node. A draining node hands its primary roles to other nodes.
@@ -558,11 +589,11 @@ impl Cluster {
                 && driver.primary_epoch(table.group_name(row.group())).is_some()
         });
         let fences: Vec<_> = fences.map(|row| (row.id, row.attempt)).collect();
-        let registered = table.nodes.get(&process.name).map(|node| node.spec.process);
+        let registered = table.nodes.get(&process.name).and_then(|row| row.spec.process.exit_lock);
         let predecessor = registered
-            .filter(|p| p.namespace == Some(pid.machine as u64 + 1) && p.pid != pid.start);
+            .filter(|lock| lock.machine == pid.exit_lock().machine && *lock != pid.exit_lock());
         if let Some(predecessor) = predecessor.filter(|_| process.sees_predecessor) {
-            process.driver.set_exited(predecessor.id);
+            process.driver.set_exited(predecessor);
         }
         self.checks.applied_fences.extend(fences);
         self.needs_check = true;

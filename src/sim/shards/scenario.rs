@@ -57,6 +57,13 @@ impl Cluster {
         self.start(machine);
     }
 
+    /// Kills a process whose exit a member then proves.
+    pub fn kill_with_proof(&mut self, machine: usize) {
+        let pid = self.pid(machine).unwrap();
+        self.kill(machine);
+        self.prove_exit(pid);
+    }
+
     /// Closes a process gracefully, and waits until it has exited.
     pub fn stop(&mut self, machine: usize) {
         self.close(machine);

@@ -82,7 +82,7 @@ def test_every_exception_is_a_subcommand():
 def test_all_interfaces_agree_on_a_primary_that_gossip_cannot_reach(tmp_path):
     address = free_address()
     # The lease must outlive the killed server.
-    common = {"gossip_listen": "127.0.0.1:0", "session_ttl": 3600}
+    common = {"gossip_listen": "127.0.0.1:0", "session_ttl": 3600, "exit_dir": "off"}
     own = {"data_dir": tmp_path / "n", "listen": address, "peers": {"n": address}}
     with tenure.Node(node_id="n", request_timeout=LIMIT, **own, **common) as node:
         server = Member({"node_id": "a", "connect": address, **common}, tmp_path / "a.log")

@@ -139,7 +139,7 @@ def test_blocked_election_is_explained_and_its_record_never_changes(tmp_path):
         lost, blocked, command, failover = story = [last(events, kind) for kind in kinds]
         times = [before_ms, *(event["at_ms"] for event in story), time.time() * 1000]
         assert times == sorted(times)
-        assert lost["reason"] == f"{primary} stopped renewing its lease"
+        assert lost["reason"] == f"the process of {primary} exited"
         assert blocked["positions"].keys() == set("abc")
         assert command["positions"]["c"] != command["positions"][primary]
         assert (failover["successor"], failover["max_loss_ms"]) == ("c", None)
@@ -150,7 +150,7 @@ def test_blocked_election_is_explained_and_its_record_never_changes(tmp_path):
         end_ms = failover["at_ms"]
         gap = poll(lambda: [s for s in timeline(group) if s["to_ms"] == end_ms], "the gap")[0]
         assert gap["primary"] is None
-        assert gap["from_ms"] < lost["at_ms"]
+        assert gap["from_ms"] <= lost["at_ms"]
         assert blocked["reason"] in gap["reason"]
 
         group.command("snapshot", "save", tmp_path / "backup")

@@ -61,6 +61,8 @@ def routed_hosts(
 ) -> Iterator[tuple[ElasticCluster, list[RoutedHost]]]:
     """Starts a three-server group and ``count`` hosts that have discovered it by gossip."""
     node_settings = {**GOSSIP, "session_ttl_ms": lease_ms, "gate.refresh_window_ms": 10_000}
+    # A kill stands for the loss of a machine.
+    node_settings["exit_dir"] = "off"
     with contextlib.ExitStack() as stack:
         ledger = stack.enter_context(Ledger(directory / "ledger", **GOSSIP))
         cluster = stack.enter_context(

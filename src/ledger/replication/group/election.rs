@@ -252,6 +252,12 @@ impl TableChange<'_> {
         for replica in tally.silent() {
             if replica.session.is_some() {
                 at = at.max(since + REPORT_WAIT);
+                if let Some(until) = group.applying_until()
+                    && replica.in_sync
+                    && !mutant!("applying-replica-not-awaited")
+                {
+                    at = at.max(until + REPORT_WAIT);
+                }
             }
             if let Some(end) = self.incumbent_awaited_until(group, progress, replica)
                 && !mutant!("incumbent-not-awaited")
@@ -410,6 +416,7 @@ impl TableChange<'_> {
             is_revoked: false,
             resumer: None,
             promises: PromiseUse::Unused,
+            exit_deadline: None,
         });
         group.choice = None;
         group.successor = None;

@@ -198,6 +198,13 @@ impl TableChange<'_> {
             (Some(_), None) => self.record(new, new.event(HistoryKind::PrimaryRecovered, None)),
             _ => {}
         }
+        if let Some(promotion) = &new.last_promotion
+            && promotion.exit_deadline.is_some()
+            && old.last_promotion.as_ref().is_some_and(|old| old.exit_deadline.is_none())
+            && new.lease.is_none()
+        {
+            self.progress(new.id).events.departure = Some(self.why_lease_ended(new, promotion));
+        }
         if let Some(promotion) = new.serving() {
             if old.lease.is_some() && new.lease.is_none() {
                 let reason = self.why_lease_ended(new, promotion);
@@ -254,6 +261,8 @@ impl TableChange<'_> {
             "the group is being dropped".to_owned()
         } else if group.choice.is_some() {
             "an operator requested the failover".to_owned()
+        } else if promotion.exit_deadline.is_some() {
+            format!("the process of {node} exited")
         } else if let Some(fault) = &group.primary_fault {
             format!("{node} could not serve: {fault}")
         } else if self.is_stopping(group, node) {

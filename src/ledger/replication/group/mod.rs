@@ -6,6 +6,7 @@ mod deposal;
 pub(super) mod election;
 mod epochs;
 pub(super) mod events;
+pub(super) mod exit;
 pub(super) mod failsafe;
 pub(super) mod failure;
 mod invariants;

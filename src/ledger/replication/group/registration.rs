@@ -10,49 +10,52 @@ use crate::ledger::AclTable;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
-    ClientKind, GroupRow, HostSpec, HostStage, NODES_MAX, NodeRow, NodeSpec, NodeState,
+    ClientKind, ExitLock, GroupRow, HostSpec, HostStage, NODES_MAX, NodeRow, NodeSpec, NodeState,
     ReplicationRejection,
 };
 
 impl TableChange<'_> {
-    /// Registers the node `name` under `session`, or updates its row. `exited` is the ID of an
-    /// earlier process whose exit the caller has verified.
+    /// Registers the node `name` under `session`, or updates its row. `exited` is the lock of an
+    /// earlier process whose exit the caller has proven.
     pub(crate) fn join(
         &mut self,
         (session, name): (SessionId, &str),
         (client, acl): (Option<ClientKind>, &AclTable),
         spec: &NodeSpec,
-        exited: Option<u64>,
+        exited: Option<ExitLock>,
         is_alive: &dyn Fn(SessionId) -> bool,
     ) -> ChangeResult {
         let existing = self.table().nodes.get(name).cloned();
         if existing.is_none() && self.table().nodes.len() >= NODES_MAX {
             return Err(ReplicationRejection::Full);
         }
-        let old = existing.unwrap_or_default();
+        let mut old = existing.unwrap_or_default();
         if old.state == NodeState::Decommissioned {
             return Err(ReplicationRejection::Decommissioned);
         }
         let is_restart = old.spec.process.id != spec.process.id;
         let is_running = old.session.is_some_and(|other| other != session && is_alive(other));
-        let has_exited = exited == Some(old.spec.process.id);
-        if is_restart && is_running && !has_exited && !mutant!("second-process-accepted") {
+        let exited = exited.filter(|_| is_restart).and_then(|lock| self.holder_of(name, lock));
+        if is_restart && is_running && exited.is_none() && !mutant!("second-process-accepted") {
             return Err(ReplicationRejection::NameInUse);
         }
-        let mut hosts = spec.hosts.clone();
         for group in self.table().groups_of(name) {
             let mode = group.settings.mode;
-            match (spec.host(&group.name), old.spec.host(&group.name)) {
-                (Some(host), _) if !host.modes.contains(&mode) => {
-                    return Err(ReplicationRejection::UnsupportedMode(mode));
-                }
-                (None, Some(host)) => hosts.push(HostSpec {
-                    group: Some(group.name.clone()),
-                    stage: HostStage::Closed,
-                    ..host.clone()
-                }),
-                _ => {}
+            if spec.host(&group.name).is_some_and(|host| !host.modes.contains(&mode)) {
+                return Err(ReplicationRejection::UnsupportedMode(mode));
             }
+        }
+        if let Some(row) = exited {
+            self.record_exit(row);
+            old = self.table().nodes.get(name).cloned().unwrap_or_default();
+        }
+        let mut hosts = spec.hosts.clone();
+        for group in self.table().groups_of(name).filter(|group| spec.host(&group.name).is_none()) {
+            hosts.extend(old.spec.host(&group.name).map(|host| HostSpec {
+                group: Some(group.name.clone()),
+                stage: HostStage::Closed,
+                ..host.clone()
+            }));
         }
         hosts.sort_by(|a, b| a.group.cmp(&b.group));
         let session = Some(session);
@@ -60,8 +63,9 @@ impl TableChange<'_> {
         let only_errors = NodeSpec { errors: spec.errors.clone(), ..old.spec.clone() } == spec;
         let is_same_session = old.session == session;
         let permissions = acl.server_permissions(name, client);
-        let node =
-            NodeRow { name: name.to_owned(), session, spec, client, permissions, ..old.clone() };
+        let watcher = old.watcher.filter(|_| old.spec.process == spec.process);
+        let name = name.to_owned();
+        let node = NodeRow { name, session, spec, client, permissions, watcher, ..old.clone() };
         if !is_same_session || !only_errors {
             self.replace_node(&old, node);
         } else if node != old {
@@ -102,8 +106,12 @@ impl TableChange<'_> {
         }
     }
 
-    /// Clears the registrations whose session has ended.
+    /// Clears the registrations and the watchers whose session has ended.
     pub(crate) fn remove_dead_sessions(&mut self, is_alive: &dyn Fn(SessionId) -> bool) {
+        let is_unwatched = |node: &&NodeRow| node.watcher.is_some_and(|id| !is_alive(id));
+        for node in Vec::from_iter(self.table().nodes.values().filter(is_unwatched).cloned()) {
+            self.put_node_unversioned(NodeRow { watcher: None, ..node });
+        }
         let is_dead = |node: &&NodeRow| node.session.is_some_and(|id| !is_alive(id));
         let dead = self.table().nodes.values().filter(is_dead).map(|node| node.name.clone());
         for name in Vec::from_iter(dead) {
@@ -114,7 +122,7 @@ impl TableChange<'_> {
         }
     }
 
-    fn unregister(&mut self, node: NodeRow) {
+    pub(super) fn unregister(&mut self, node: NodeRow) {
         self.replace_node(&node, NodeRow { session: None, ..node.clone() });
         self.remove_node_if_unused(&node.name);
     }

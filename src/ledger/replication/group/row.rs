@@ -291,6 +291,9 @@ pub struct Promotion {
     /// Whether promises can keep the primary's gate open.
     #[n(6)]
     pub promises: PromiseUse,
+    /// Set once the primary's process has provably exited: when its lease would have expired.
+    #[cbor(n(7), decode_with = "tagged::optional")]
+    pub exit_deadline: Option<LedgerTime>,
 }
 
 /// The phase of a group's failover cycle.
@@ -399,7 +402,7 @@ pub struct GroupRow {
     /// True while automatic failover and repair are suspended.
     #[n(14)]
     pub is_paused: bool,
-    /// Why the last primary has been unable to serve for `failure_timeout`.
+    /// Why the last primary cannot serve.
     #[n(15)]
     pub primary_fault: Option<String>,
     /// Set from the replacement of a primary that could not serve until a successor has served.

@@ -8,8 +8,8 @@ use serde::Serialize;
 use crate::base::SessionId;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::ledger::replication::{
-    ClientKind, GroupSettings, Persistence, ReplicaPosition, ReplicationMode, ReplicationRejection,
-    ServerPermissions,
+    ClientKind, ExitLock, GroupSettings, Persistence, ReplicaPosition, ReplicationMode,
+    ReplicationRejection, ServerPermissions,
 };
 
 /// The priority of a server that sets none.
@@ -56,13 +56,9 @@ pub struct ProcessIdentity {
     /// session.
     #[n(0)]
     pub id: u64,
-    /// Identifies the current boot of the machine and the PID namespace; `None` if unknown.
-    #[n(1)]
-    pub namespace: Option<u64>,
-    /// Operating system process ID (PID) within that namespace. A later process on the same machine
-    /// uses the PID to verify that the registered process has exited.
-    #[n(2)]
-    pub pid: u32,
+    /// `None` if nothing could prove the process's exit, or once that has been proven.
+    #[cbor(n(1), decode_with = "tagged::optional")]
+    pub exit_lock: Option<ExitLock>,
 }
 
 /// The last error of one of a host's callbacks.
@@ -258,6 +254,9 @@ pub struct NodeRow {
     /// `None` if the cluster has no ACL.
     #[cbor(n(8), decode_with = "tagged::optional")]
     pub permissions: Option<ServerPermissions>,
+    /// The session of a member that polls the process's exit lock.
+    #[n(9)]
+    pub watcher: Option<SessionId>,
 }
 
 impl NodeRow {
@@ -272,6 +271,7 @@ impl NodeRow {
             |error: &&CallbackError| error.group.as_ref().is_none_or(|name| name == group);
         self.state != new.state
             || self.session != new.session
+            || self.watcher != new.watcher
             || self.permissions != new.permissions
             || self.spec.process != new.spec.process
             || self.spec.host(group) != new.spec.host(group)

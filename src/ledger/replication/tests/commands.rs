@@ -73,7 +73,7 @@ fn second_process_registers_only_after_the_first_has_ended() {
             "leave" => c.submit("n2", ReplicationOp::Leave(first)).unwrap(),
             _ => {}
         }
-        let exited = if end == "exit" { first } else { 0 };
+        let exited = super::fixture::exit_lock(if end == "exit" { first } else { 0 });
         c.submit("n2", ReplicationOp::Join { spec: Box::new(spec), exited: Some(exited) }).unwrap();
         let replica = &c.row(1).replicas[1];
         assert!(

@@ -17,6 +17,10 @@ pub(super) const TTL_MS: u32 = 60_000;
 pub(super) const MAX_LOSS_MS: u64 = 7_000;
 pub(super) const PROMOTION_TIMEOUT_MS: u64 = 14_000;
 
+pub(super) fn exit_lock(process: u64) -> ExitLock {
+    ExitLock { id: process, ..ExitLock::default() }
+}
+
 /// A ledger with a session for each node.
 pub(super) struct RoutesFixture {
     pub(super) ledger: Ledger,
@@ -85,7 +89,10 @@ impl RoutesFixture {
             max_groups: Some(1),
             callback_timeout: Duration::from_secs(10),
             session_ttl: Duration::from_millis(TTL_MS.into()),
-            process: ProcessIdentity { id: self.sessions[name].0, ..ProcessIdentity::default() },
+            process: ProcessIdentity {
+                id: self.sessions[name].0,
+                exit_lock: Some(exit_lock(self.sessions[name].0)),
+            },
             ..NodeSpec::default()
         }
     }

@@ -145,6 +145,18 @@ fn rebalancer_needs_a_permission_on_every_group_that_it_touches() {
 }
 
 #[test]
+fn no_client_reports_an_exit() {
+    let mut c = RoutesFixture::tenants();
+    let lock = c.table().nodes["n1"].spec.process.exit_lock.unwrap();
+    let seen = ProcessObservation { node: "n1".into(), lock, state: ProcessState::Exited };
+    for acl in [ACL, "* * admin", ""] {
+        c.set_acl(acl);
+        let op = ReplicationOp::Observe(vec![seen.clone()]).into();
+        assert_eq!(c.as_client("n1", op), Err(Status::InvalidArgument), "{acl}");
+    }
+}
+
+#[test]
 fn only_an_operator_adds_a_server_that_has_lock_but_not_serve() {
     let mut c = RoutesFixture::tenants();
     assert!(!c.may_rebalance("n1", &add("g1", "n6")));

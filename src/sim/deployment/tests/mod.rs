@@ -22,7 +22,7 @@ use crate::base::{Status, thread};
 use crate::ledger::schedules::{OrchestratorState, RunScope, Schedule, Task};
 use crate::node::LockOptions;
 use crate::orchestrator::Handler;
-use crate::replication::{GroupStatus, Groups};
+use crate::replication::{ExitDetection, GroupStatus, Groups};
 
 /// Seeds of deployments that have dedicated members and failsafe.
 const SYNC: u64 = 0;
@@ -115,6 +115,23 @@ fn deployment_is_live_after_a_quiet_hour() {
             deployment.assert_live(&mut core).await;
             deployment.heal(&deployment.names());
             deployment.run_faults().await;
+        });
+    }
+}
+
+#[test]
+fn member_on_the_primarys_machine_proves_its_exit() {
+    for seed in [2, 4] {
+        run(seed, async |deployment| {
+            sleep(3 * SECOND).await;
+            assert_eq!(deployment.status().await.exit_detection, Some(ExitDetection::Immediate));
+            let primary = deployment.primaries()[0];
+            deployment.inject(faults::KILL, primary);
+            sleep(SECOND / 5).await;
+            assert_eq!(deployment.primaries().len(), 1);
+            deployment.inject(faults::KILL, deployment.members[1]);
+            deployment.heal(&[primary]);
+            deployment.assert_live(&mut deployment.others(deployment.members[1])).await;
         });
     }
 }

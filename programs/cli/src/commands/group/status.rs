@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 use tenure::replication::{
-    DEFAULT_PRIORITY, FailsafeState, GroupStatus, ReplicaData, ReplicaStatus, ReplicationMode,
+    DEFAULT_PRIORITY, ExitDetection, FailsafeState, GroupStatus, ReplicaData, ReplicaStatus,
+    ReplicationMode,
 };
 use tenure::status::format_duration;
 
@@ -37,6 +38,13 @@ fn print_replicas(group: &GroupStatus, out: &Output) -> Result<()> {
     out.table(&rows, COLUMNS, "no replicas")?;
     problem_lines(group).iter().try_for_each(|line| out.text(line))?;
     pending_lease_ttl(group).map_or(Ok(()), |note| out.text(note))?;
+    if let Some(detection) = group.exit_detection {
+        out.text(match detection {
+            ExitDetection::Immediate => "an exit of the primary would be noticed at once",
+            ExitDetection::OnRestart => "an exit of the primary would be noticed when it restarts",
+            ExitDetection::Off => "an exit of the primary would not be noticed; see its exit_dir",
+        })?;
+    }
     if !group.recent.failovers.is_empty() {
         let ages = Vec::from_iter(group.recent.failovers.iter().copied().map(format_duration));
         out.text(format_args!(
