@@ -10,6 +10,7 @@
 
 static tenure_replica replica;
 static RedisModuleTimerID timer;
+static uint64_t last_timer_us;
 static const char* problem;
 // After a full resynchronization, the append-only file has the old data until it is rewritten. A
 // primary in that state would win the election after a power failure, and erase the newer copies.
@@ -61,15 +62,30 @@ static bool is_link_up(RedisModuleCtx* ctx) {
   return silence < LINK_TIMEOUT_S;
 }
 
+// Redis closes a broken link only after it has executed the commands that it has read from it.
+static void on_link_change(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t phase,
+                           void* data) {
+  tenure_replica_report_link(replica, phase == REDISMODULE_SUBEVENT_MASTER_LINK_UP, NULL);
+}
+
 static void on_timer(RedisModuleCtx* ctx, void* unused) {
+  // After a stall of this server, the link is silent only because nobody has read from it.
+  const uint64_t now_us = RedisModule_MonotonicMicroseconds();
+  const bool has_stalled = now_us - last_timer_us > 2 * KEEP_ALIVE_INTERVAL_MS * 1000;
+  last_timer_us = now_us;
   if (gate_may_replicate()) CALL(ctx, "PUBLISH", "!Acc", KEEP_ALIVE_CHANNEL, "");
-  if (!server_is_primary(ctx)) tenure_replica_report_link(replica, is_link_up(ctx), NULL);
+  if (!server_is_primary(ctx) && !has_stalled)
+    tenure_replica_report_link(replica, is_link_up(ctx), NULL);
   timer = RedisModule_CreateTimer(ctx, KEEP_ALIVE_INTERVAL_MS, on_timer, NULL);
 }
 
 void health_start(RedisModuleCtx* ctx, tenure_replica own_replica) {
   replica = own_replica;
+  RedisModule_SubscribeToServerEvent(ctx, RedisModuleEvent_MasterLinkChange, on_link_change);
   timer = RedisModule_CreateTimer(ctx, KEEP_ALIVE_INTERVAL_MS, on_timer, NULL);
 }
 
-void health_stop(RedisModuleCtx* ctx) { RedisModule_StopTimer(ctx, timer, NULL); }
+void health_stop(RedisModuleCtx* ctx) {
+  RedisModule_SubscribeToServerEvent(ctx, RedisModuleEvent_MasterLinkChange, NULL);
+  RedisModule_StopTimer(ctx, timer, NULL);
+}

@@ -187,7 +187,7 @@ void Replica::tail(Link& link, uint64_t target) {
     // Batches that arrive together share one sync and one acknowledgement. A replica that synced
     // each batch could never keep up with a primary that uses group commit.
     const bool is_due = !link.more() || Clock::now() - acked_at_ > kMaxAckDelay;
-    if (ack_pending_ && is_due && !send_ack(link)) return;
+    if (ack_pending_ && is_due && !send_ack(link)) return report_link(false);
   }
 }
 
