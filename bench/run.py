@@ -126,6 +126,7 @@ SUITES = {
     "availability": {
         "outages": groups("availability.py", "outages", servers=("faults",)),
         "crashes": groups("availability.py", "crashes", rounds(5)),
+        "exits": groups("availability.py", "exits", rounds(7)),
     },
     "fleet": {
         "costs": groups("fleet.py", "costs", servers=("faults",)),

@@ -1,6 +1,6 @@
 """Measures what faults in the Tenure cluster, and crashes of primaries, cost a database.
 
-Usage: availability.py outages | crashes ROUNDS
+Usage: availability.py outages | crashes ROUNDS | exits ROUNDS
 
 Groups of both modes, with and without failsafe, run side by side and see the same faults.
 """
@@ -13,6 +13,7 @@ import sys
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 
 from deployment import (
@@ -22,6 +23,8 @@ from deployment import (
     DedicatedCluster,
     Deployment,
     Group,
+    Machine,
+    Proof,
     deployed,
 )
 from outages import OutageCluster
@@ -125,8 +128,48 @@ def measure_crashes(rounds: int) -> None:
             report(f"{name}, {label}", "ms", summary(ours), REFERENCE, summary(reference), n=rounds)
 
 
+@dataclass(frozen=True)
+class Exit:
+    """A kill of a group's primary, or of all of its servers."""
+
+    machine: Machine
+    ttl_ms: int = DEFAULT_TTL_MS
+    restarts: bool = False
+    kills_all: bool = False
+
+
+EXITS = {
+    "primary killed beside a member": Exit(Machine(Proof.MEMBER)),
+    "the same with a 10 s lease": Exit(Machine(Proof.MEMBER), ttl_ms=10_000),
+    "the same with 2 GB of memory": Exit(Machine(Proof.MEMBER, ballast_mb=2048)),
+    "primary restarts without a member": Exit(Machine(Proof.NEXT_PROCESS), restarts=True),
+    "all servers restart": Exit(Machine(Proof.NEXT_PROCESS), restarts=True, kills_all=True),
+    "all containers restart": Exit(
+        Machine(Proof.NEXT_PROCESS, is_container=True), restarts=True, kills_all=True
+    ),
+}
+
+
+def measure_exit(name: str, case: Exit, mode: str, rounds: int) -> None:
+    group, samples = Group(0, mode, ttl_ms=case.ttl_ms, machine=case.machine), []
+    with deployed(DedicatedCluster, [group], TICK_MS) as deployment:
+        for _ in range(rounds):
+            # A member looks for new servers twice a second.
+            time.sleep(1)
+            servers = group.servers if case.kills_all else [deployment.primary(group)]
+            samples.append(deployment.downtime_after_killing(group, servers, case.restarts))
+            if not case.restarts:
+                deployment.start(servers)
+            deployment.wait_healthy()
+    for label, summary in (("p50", statistics.median), ("max", max)):
+        report(f"availability: {name}, {mode}, {label}", "ms", summary(samples), n=rounds)
+
+
 if __name__ == "__main__":
     if sys.argv[1] == "outages":
         measure_outages()
+    elif sys.argv[1] == "exits":
+        for (name, case), mode in itertools.product(EXITS.items(), MODES):
+            measure_exit(name, case, mode, int(sys.argv[2]))
     else:
         measure_crashes(int(sys.argv[2]))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import enum
 import logging
 import mmap
 import os
@@ -38,7 +39,26 @@ class Counters(ctypes.Structure):
         ("disturbed_ns", ctypes.c_uint64),
         # The first acknowledgement of a write that began after that.
         ("resumed_ns", ctypes.c_uint64),
+        # Stands for the end of the replication streams.
+        ("has_primary_exited", ctypes.c_uint64),
     )
+
+
+class Proof(enum.Enum):
+    """Who proves a server's exit."""
+
+    NOBODY = enum.auto()
+    NEXT_PROCESS = enum.auto()
+    MEMBER = enum.auto()
+
+
+@dataclass(frozen=True)
+class Machine:
+    """How a server runs. By default, a kill stands for the loss of its machine."""
+
+    proof: Proof = Proof.NOBODY
+    is_container: bool = False
+    ballast_mb: int | None = None
 
 
 @dataclass(frozen=True)
@@ -48,6 +68,7 @@ class Server:
     zone: int
     number: int
     failsafe: bool
+    machine: Machine
 
     @property
     def name(self) -> str:
@@ -65,6 +86,7 @@ class Group:
     lag_ms: int = 0
     # The server's number in each zone. By default the group has servers of its own.
     placement: tuple[int, ...] | None = None
+    machine: Machine = Machine()
 
     @property
     def name(self) -> str:
@@ -72,9 +94,8 @@ class Group:
 
     @property
     def servers(self) -> list[Server]:
-        if self.placement is None:
-            return [Server(zone, self.number, self.failsafe) for zone in ZONES]
-        return [Server(zone, self.placement[zone], self.failsafe) for zone in ZONES]
+        numbers = self.placement or [self.number] * len(ZONES)
+        return [Server(zone, numbers[zone], self.failsafe, self.machine) for zone in ZONES]
 
 
 class Deployment:
@@ -119,7 +140,15 @@ class Deployment:
             settings = [f"node_id={server.name}", f"connect={','.join(self.cluster.addresses)}"]
             if server.failsafe:
                 settings.append("failsafe_listen=127.0.0.1:0")
-            command = [os.environ["TENURE_BENCH_GROUP_HOST"], str(self.file), str(server.zone)]
+            machine, command = server.machine, []
+            if machine.proof is not Proof.MEMBER:
+                exit_dir = "off" if machine.proof is Proof.NOBODY else self.cluster.root
+                settings.append(f"exit_dir={exit_dir}")
+            if machine.is_container:
+                command += ["unshare", "--map-root-user", "--pid", "--kill-child"]
+            if machine.ballast_mb:
+                command += ["env", f"BALLAST_MB={machine.ballast_mb}"]
+            command += [os.environ["TENURE_BENCH_GROUP_HOST"], str(self.file), str(server.zone)]
             command += [str(self.tick_ms), "\n".join(settings)]
             command += [
                 f"{g.number}:{g.mode}:{g.lag_ms}" for g in self.groups if server in g.servers
@@ -134,6 +163,9 @@ class Deployment:
             self.processes[server].kill()
         for server in servers:
             self.processes.pop(server).communicate()
+        for group, counters in self.counters.items():
+            if self.primary(group) in servers:
+                counters.has_primary_exited = True
 
     def primary(self, group: Group) -> Server:
         return group.servers[self.counters[group].primary_zone]
@@ -146,6 +178,18 @@ class Deployment:
             counters.disturbed_ns = time.monotonic_ns()
         self._wait(self._is_writing, "writes", time.monotonic() + RECOVERY_TIMEOUT_S)
         return {group: (c.resumed_ns - killed_ns) / 1e6 for group, c in self.counters.items()}
+
+    def downtime_after_killing(
+        self, group: Group, servers: Collection[Server], restart: bool
+    ) -> float:
+        """Like `downtimes_after_killing`, for one group whose servers may restart at once."""
+        counters, killed_ns = self.counters[group], time.monotonic_ns()
+        self.kill(servers)
+        counters.disturbed_ns = time.monotonic_ns()
+        if restart:
+            self.start(servers)
+        self._wait(self._is_writing, "writes", time.monotonic() + RECOVERY_TIMEOUT_S)
+        return (counters.resumed_ns - killed_ns) / 1e6
 
     def wait_healthy(self) -> None:
         """Waits until all groups write, with all replicas in sync and failsafe armed if on."""

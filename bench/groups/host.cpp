@@ -4,7 +4,8 @@
 //
 // The node has the replica of each listed group in ZONE (0, 1 or 2), and runs until its standard
 // input is closed. A log is only a position, and replicates through the shared FILE, so that two
-// cores can carry thousands of replicas. Each primary attempts one write per tick.
+// cores can carry thousands of replicas. Each primary attempts one write per tick. The process
+// occupies another BALLAST_MB of memory if that environment variable is set.
 #include <fcntl.h>
 #include <poll.h>
 #include <sys/mman.h>
@@ -41,7 +42,7 @@ struct Log {
 // The state of a group in FILE. `Counters` in deployment.py mirrors the fields before `logs`.
 struct alignas(256) Group {
   std::atomic<uint64_t> primary_zone, promotions, rejected, lost;
-  std::atomic<uint64_t> disturbed_ns, resumed_ns;
+  std::atomic<uint64_t> disturbed_ns, resumed_ns, has_primary_exited;
   Log logs[3];
   std::atomic<uint32_t> acknowledged_offset;
 };
@@ -89,6 +90,7 @@ class Host : public tenure::ReplicaHost {
     append(epoch);
     log_.serving_epoch = epoch;
     group_.primary_zone = zone_;
+    group_.has_primary_exited = false;
     group_.promotions++;
     return {};
   }
@@ -96,6 +98,9 @@ class Host : public tenure::ReplicaHost {
   void tick(const tenure::Replica& replica) {
     const std::lock_guard lock(mutex_);
     if (log_.following_epoch != 0) replicate();
+    if (log_.following_epoch != 0 && group_.has_primary_exited && in_flight_.empty()) {
+      static_cast<void>(replica.report_link(false));
+    }
     if (log_.serving_epoch != 0 && mode_ == ReplicationMode::Sync) confirm(replica);
     // Like a client, keep trying the latest primary even while it is detached.
     if (group_.primary_zone == zone_) write(replica);
@@ -181,6 +186,15 @@ Group* map_groups(const char* path) {
   return static_cast<Group*>(memory);
 }
 
+void occupy(size_t bytes) {
+  void* const memory =
+      mmap(nullptr, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+  if (memory == MAP_FAILED) std::abort();
+  // Databases such as Redis turn huge pages off, which makes their exit slower.
+  madvise(memory, bytes, MADV_NOHUGEPAGE);
+  std::fill_n(static_cast<char*>(memory), bytes, 1);
+}
+
 void print_log(tenure::LogLevel, std::string_view, std::string_view message) {
   std::fprintf(stderr, "%.3f %s\n", now_ns() / 1e9, std::string(message).c_str());
 }
@@ -192,6 +206,7 @@ int main(int argc, char** argv) {
   Group* const groups = map_groups(argv[1]);
   const unsigned zone = std::stoul(argv[2]);
   const int tick_ms = std::stoi(argv[3]);
+  if (const char* const megabytes = std::getenv("BALLAST_MB")) occupy(std::stoul(megabytes) << 20);
   tenure::set_log(tenure::LogLevel::Info, &print_log).value();
   const tenure::Node node = tenure::Node::open({}, argv[4]).value();
 

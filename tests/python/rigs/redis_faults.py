@@ -279,11 +279,13 @@ class Scenario:
     fault: Fault
     options: Sequence[str] = ()
     failsafe: bool = True
+    proves_exits: bool = True
     down_after_ms: int = FAILURE_TIMEOUT_MS
 
     def run(self, manager: Manager, seconds: float) -> Outcome:
         with tempfile.TemporaryDirectory(prefix="tenure-redis-") as directory:
             settings = {"failsafe": self.failsafe, "down_after_ms": self.down_after_ms}
+            settings["proves_exits"] = self.proves_exits
             with RedisGroup(Path(directory), manager, *self.options, **settings) as group:
                 return measure(group, self.fault, seconds)
 
@@ -298,6 +300,7 @@ FAILOVERS = {
 }
 SCENARIOS = FAILOVERS | {
     "primary dies": Scenario(crash),
+    "primary's machine is lost": Scenario(crash, proves_exits=False),
     "primary dies, a replica has priority 0": Scenario(never_promote),
     "all managers down": Scenario(manager_outage),
     "all managers and a replica down": Scenario(manager_outage_and_replica_crash),
@@ -305,6 +308,7 @@ SCENARIOS = FAILOVERS | {
     "primary's port unreachable": Scenario(port_unreachable),
     "clean restart of everything, AOF": Scenario(clean_restart, APPEND_ONLY),
     "crash of everything, AOF": Scenario(power_cycle, APPEND_ONLY),
+    "power failure of everything, AOF": Scenario(power_cycle, APPEND_ONLY, proves_exits=False),
     "crash of everything, default snapshots": Scenario(power_cycle, SNAPSHOTS),
     "primary restarts while a replica is down, AOF": Scenario(
         restart_while_replica_down, APPEND_ONLY

@@ -120,7 +120,7 @@ class RedisGroup:
 
     ``options`` are additional options of every server. Promises bypass the proxies, so only a group
     without ``failsafe`` can be partitioned completely. ``down_after_ms`` is Sentinel's
-    ``down-after-milliseconds``.
+    ``down-after-milliseconds``. Without ``proves_exits``, a kill is like the loss of a machine.
     """
 
     def __init__(
@@ -131,11 +131,12 @@ class RedisGroup:
         program: str = SERVER,
         layout: Layout = Layout.BESIDE_EACH_SERVER,
         failsafe: bool = True,
+        proves_exits: bool = True,
         down_after_ms: int = FAILURE_TIMEOUT_MS,
     ) -> None:
         self.program, self._layout, self._down_after_ms = program, layout, down_after_ms
         self.directory, self.manager, self.options = directory, manager, options
-        self._has_failsafe = failsafe
+        self._has_failsafe, self._proves_exits = failsafe, proves_exits
         self.unreachable: set[str] = set()
         """The servers that clients must not use."""
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -224,6 +225,8 @@ class RedisGroup:
         settings |= {"node_id": name, "ops_listen": self.address(f"{name}-ops")}
         if not self._has_failsafe:
             settings["failsafe_listen"] = "off"
+        if not self._proves_exits:
+            settings["exit_dir"] = "off"
         return module_options(self.network.public[name], **settings)
 
     def _member_settings(self, name: str) -> dict[str, object]:
