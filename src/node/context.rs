@@ -165,6 +165,11 @@ impl NodeContext {
         }
     }
 
+    /// Returns whether a closing host has just given up on the ledger.
+    pub(crate) fn is_ledger_gone(&self) -> bool {
+        lock(&self.ledger_gone_until).as_ref().is_some_and(|until| !until.remaining().is_zero())
+    }
+
     /// Delivers an event to the host and records it in the event history.
     pub(crate) fn emit(&self, event: Event) {
         self.history.record(&event, self.clock.realtime_ns() / NS_PER_MS);

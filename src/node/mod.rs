@@ -244,8 +244,7 @@ impl OpenNode {
         if let Some(peers) = core.peers.get() {
             peers.close();
         }
-        let gone_until = lock(&context.ledger_gone_until).take();
-        let is_ledger_gone = gone_until.is_some_and(|until| !until.remaining().is_zero());
+        let is_ledger_gone = context.is_ledger_gone();
         let patience = if is_ledger_gone { Duration::ZERO } else { deadline.remaining() };
         let recorded = finished
             && (context.check().is_err() || close_sessions(core, patience) || is_ledger_gone);

@@ -66,8 +66,8 @@ impl OpenReplica {
             self.service.wait_for_threads(&deadline);
         } else {
             drop(shared);
-            self.host.wait_for_callbacks(deadline.remaining());
         }
+        self.host.wait_for_callbacks(deadline.remaining());
         secured
     }
 

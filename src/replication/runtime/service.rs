@@ -169,6 +169,11 @@ impl ReplicationService {
     }
 
     pub(super) fn wait_for_threads(&self, deadline: &Deadline) {
+        if self.core.session.context.is_ledger_gone() {
+            // The other jobs would wait for their requests to time out.
+            self.core.hosts().iter().for_each(|host| host.wait_for_callbacks(deadline.remaining()));
+            return;
+        }
         let thread = lock(&self.thread).take();
         // A thread that is still waiting for the ledger at the deadline exits on its own later.
         deadline.wait_for_thread(thread);
