@@ -137,7 +137,9 @@ bool Replica::send_ack(Link& link) {
   }
   acked_at_ = Clock::now();
   ack_pending_ = false;
-  return link.send({"ACK", std::to_string(position.offset), std::to_string(position.epoch)});
+  // A broken link shows when it is read, after the batches that have arrived.
+  link.send({"ACK", std::to_string(position.offset), std::to_string(position.epoch)});
+  return true;
 }
 
 bool Replica::request_sync(Link& link) {
@@ -187,7 +189,7 @@ void Replica::tail(Link& link, uint64_t target) {
     // Batches that arrive together share one sync and one acknowledgement. A replica that synced
     // each batch could never keep up with a primary that uses group commit.
     const bool is_due = !link.more() || Clock::now() - acked_at_ > kMaxAckDelay;
-    if (ack_pending_ && is_due && !send_ack(link)) return report_link(false);
+    if (ack_pending_ && is_due && !send_ack(link)) return;
   }
 }
 
