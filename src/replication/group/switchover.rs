@@ -204,16 +204,17 @@ impl SwitchoverMachine {
         self.attempt = None;
         let is_replaceable = fault.is_some()
             && group.others().any(|replica| context.table.can_take_over(group, replica));
-        // A primary that cannot serve tries one switchover, not one for each replica.
+        // A primary that could be deposed tries one switchover, not one for each replica.
+        let may_depose = is_replaceable && fault.is_some_and(PrimaryFault::allows_deposal);
         let has_cancelled = group
             .others()
             .filter_map(|replica| replica.recent_failure(context.clock))
             .any(|failure| failure.kind == FailureKind::SlowCatchUp);
-        let must_leave = self.must_leave(group, is_replaceable && !has_cancelled, context);
+        let may_try = is_replaceable && !(may_depose && has_cancelled);
+        let must_leave = self.must_leave(group, may_try, context);
         let successor = if must_leave { choose_successor(group, lag, context) } else { None };
         let has_tried = successor.is_none() || has_cancelled;
         if context.closing.is_none() {
-            let may_depose = is_replaceable && fault.is_some_and(PrimaryFault::allows_deposal);
             if may_depose && has_tried && context.is_due(self.next_step_down) {
                 self.next_step_down = context.now + STEP_DOWN_INTERVAL;
                 return self.propose(group, PrimaryOp::StepDown, context);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::failsafe::armed_group;
-use super::scenario::{SECOND, one_group};
+use super::scenario::{FOREVER, SECOND, one_group};
 use crate::ledger::replication::GroupConfig;
 use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
 
@@ -113,6 +113,30 @@ fn unhealthy_primary_switches_over_at_once() {
         assert!(c.time_promotion() < SECOND);
         c.assert_recovers_without_loss();
     }
+}
+
+#[test]
+fn unhealthy_primary_tries_another_successor() {
+    let mut c = one_group(3, Async);
+    c.machines[1..].iter_mut().for_each(|machine| machine.replication_lag_us = SECOND);
+    c.write_to(0, 1);
+    c.machines[0].is_unhealthy = true;
+    c.run_until("a switchover", SECOND, |c| c.group().successor.is_some());
+    c.kill_with_proof(c.machine_of(c.group().successor.as_ref().unwrap()));
+    assert!(c.time_promotion() < 5 * SECOND);
+    c.assert_recovers_without_loss();
+}
+
+#[test]
+fn records_that_a_deposed_primary_has_sent_survive_its_exit() {
+    let mut c = patient_group(3, Async);
+    c.machines[1..].iter_mut().for_each(|machine| machine.replication_lag_us = SECOND);
+    c.write_to(0, 3);
+    c.machines[0].paused_until_us = FOREVER;
+    c.fail_over(None, false).unwrap();
+    c.kill_with_proof(0);
+    c.await_promotion();
+    c.assert_recovers_without_loss();
 }
 
 #[test]

@@ -142,6 +142,7 @@ impl TableChange<'_> {
         for mut group in Vec::from_iter(self.table().groups_of(&node.name).cloned()) {
             self.effects.released_locks.extend(group_lock_key(&group.name).zip(node.session));
             let deadline = self.lease_end(&group, node.session);
+            let is_leased = group.lease.is_some() && group.serving().is_some();
             let Some(promotion) = &mut group.last_promotion else { continue };
             // A later process that does not host the group has not revoked the promotion.
             let is_host = node.spec.host(&group.name).is_some_and(|h| h.stage != HostStage::Closed);
@@ -151,6 +152,10 @@ impl TableChange<'_> {
                 promotion.exit_deadline = Some(deadline);
                 group.revoke();
                 group.end_promises();
+                self.put_group(group);
+            } else if is_primary && is_leased {
+                // A deposed primary had yet to give up its lease.
+                promotion.exit_deadline = Some(deadline);
                 self.put_group(group);
             }
         }
