@@ -6,6 +6,7 @@ mod charges;
 use super::super::bounds_probe::{FIELDS, session_request, setup_requests};
 use super::super::catalog::{CatalogOp, CatalogStep, ObjectEdit, ObjectName};
 use super::super::gossip::{GossipKeyOp, GossipOp, GossipSecret};
+use super::super::replication::ReplicationOp;
 use super::super::schedules::{OrchOp, OrchQuery};
 use super::super::{
     ClaimOp, ClaimQuery, ComponentOp, ComponentQuery, ComponentResult, GateOp, HISTORY_WATCH_KEY,
@@ -213,6 +214,7 @@ fn no_operation_is_admitted_without_a_permission() {
             Op::Client(_)
                 | Op::Audited(_)
                 | Op::Component(ComponentOp::History(_) | ComponentOp::Acl(AclOp::SetDefault(_)))
+                | Op::Component(ComponentOp::Routes(ReplicationOp::Observe(_)))
         );
         for session in [SessionId(0), SessionId(1)] {
             let expected = match op {
