@@ -45,8 +45,8 @@ use crate::ledger::replication::{
 /// The reason why an election cannot choose a primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ElectionBlocker {
-    /// Too few replicas have reported a position. Lists the replicas whose position is missing or
-    /// unknown.
+    /// Too few replicas have reported a position. Lists the replicas that have not reported or, if
+    /// all have, those whose position is unknown.
     MissingReports(Vec<String>),
     /// The furthest replica is behind the group's floor, which is the given position.
     BehindFloor(LogPosition),
@@ -185,7 +185,12 @@ impl<'a> ElectionTally<'a> {
     }
 
     fn missing_reports(&self) -> ElectionBlocker {
-        ElectionBlocker::MissingReports(self.unaccounted().map(|r| r.node.clone()).collect())
+        // A replica with an unknown position has nothing more to report.
+        let mut missing: Vec<_> = self.silent().collect();
+        if missing.is_empty() {
+            missing = self.unaccounted().collect();
+        }
+        ElectionBlocker::MissingReports(missing.iter().map(|r| r.node.clone()).collect())
     }
 
     fn is_async(&self) -> bool {
@@ -333,6 +338,7 @@ impl<'a> ElectionTally<'a> {
         if qualified.is_empty() {
             return Err(match self.progress.floor {
                 Some(floor) => ElectionBlocker::BehindFloor(floor),
+                None if self.unaccounted().next().is_some() => self.missing_reports(),
                 None => ElectionBlocker::MissingReports(self.group.members()),
             });
         }
