@@ -31,7 +31,7 @@ def certs(tmp_path):
 
 
 def test_certificates_are_created_and_renewed(certs, tmp_path):
-    assert certs("init", "a", "b")[0] == 0
+    assert certs("init", "a", "b", "--clients", "db")[0] == 0
     key = tmp_path / "certs/a.key"
     for name in ("a", "ca"):
         paths = [tmp_path / "certs" / f"{name}.{suffix}" for suffix in ("key", "pem")]
@@ -45,8 +45,9 @@ def test_certificates_are_created_and_renewed(certs, tmp_path):
     assert status == 1, "a certificate expires in nine days"
     assert days == {
         "tenure://tenure/a": 8,
-        "tenure://tenure/b": 89,
-        "tenure://tenure/client/admin": 89,
+        "tenure://tenure/b": 1824,
+        "tenure://tenure/client/db": 1824,
+        "tenure://tenure/client/admin": 1824,
         None: 3649,
     }
     assert certs("check", "--within", "5")[0] == 0
@@ -54,6 +55,7 @@ def test_certificates_are_created_and_renewed(certs, tmp_path):
 
 def test_existing_ca_is_not_overwritten(certs, tmp_path):
     assert certs("issue", "a")[0] == 64
+    assert certs("init", "a", "--clients", "a")[0] == 64
     assert certs("init")[0] == 0
     status, _, error = certs("init", "a")
     assert (status, "exists" in error) == (64, True)

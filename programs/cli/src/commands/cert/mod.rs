@@ -28,6 +28,9 @@ pub enum Action {
         /// Node IDs of the members
         #[arg(value_name = "NAME")]
         names: Vec<Name>,
+        /// Also issue certificates to these clients, such as database servers
+        #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+        clients: Vec<Name>,
         #[command(flatten)]
         options: IssueOptions,
     },
@@ -64,20 +67,21 @@ pub struct IssueOptions {
     #[arg(long, value_name = "NAME")]
     cluster_id: Option<String>,
     /// Validity period
-    #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, default_value_t = 1825, value_parser = clap::value_parser!(u16).range(1..))]
     days: u16,
 }
 
 pub fn run(action: Action, context: &Context) -> Result<Exit> {
     let out = &context.out;
     match action {
-        Action::Init { names, options } => {
-            let request = Request::new(&names, false, options, context)?;
+        Action::Init { names, clients, options } => {
+            let request = Request::new(&names, &clients, options, context)?;
             create_ca(&request, out)?;
             issue(&request, out)?;
         }
         Action::Issue { names, client, options } => {
-            issue(&Request::new(&names, client, options, context)?, out)?;
+            let (members, clients) = if client { (vec![], names) } else { (names, vec![]) };
+            issue(&Request::new(&members, &clients, options, context)?, out)?;
         }
         Action::Check { dir, within } => return check(&dir, within, out),
     }
@@ -100,7 +104,12 @@ struct Subject {
 }
 
 impl Request {
-    fn new(names: &[Name], client: bool, options: IssueOptions, context: &Context) -> Result<Self> {
+    fn new(
+        members: &[Name],
+        clients: &[Name],
+        options: IssueOptions,
+        context: &Context,
+    ) -> Result<Self> {
         let IssueOptions { dir, cluster_id, days } = options;
         let cluster = match cluster_id {
             Some(cluster) => cluster,
@@ -112,8 +121,14 @@ impl Request {
                  printable ASCII characters other than space and /"
             )));
         }
-        let prefix = format!("tenure://{cluster}/{}", if client { "client/" } else { "" });
-        let subjects = names.iter().map(|name| Subject::new(name, &prefix, &dir));
+        if let Some(name) = members.iter().find(|name| clients.contains(name)) {
+            return Err(Error::usage(format!(
+                "cannot issue a certificate for \"{name}\": members and clients need distinct names"
+            )));
+        }
+        let subject = |name, kind| Subject::new(name, &format!("tenure://{cluster}/{kind}"), &dir);
+        let members = members.iter().map(|name| subject(name, ""));
+        let subjects = members.chain(clients.iter().map(|name| subject(name, "client/")));
         Ok(Request { subjects: subjects.collect::<Result<_>>()?, dir, cluster, days })
     }
 }
