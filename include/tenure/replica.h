@@ -495,6 +495,21 @@ int32_t tenure_replica_status(struct tenure_replica replica,
                               tenure_error *err);
 
 /**
+ * Waits until the ledger has registered this replica, after tenure_replica_start(). The group can
+ * then be created. The host's `position` callback runs during the call.
+ *
+ * @param replica Replica handle.
+ * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_TIMEOUT with the cause, such as another process that has this node ID. The
+ *   node keeps trying. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_replica_wait_registered(struct tenure_replica replica,
+                                       uint64_t timeout_ms,
+                                       tenure_error *err);
+
+/**
  * Switches over from this primary to a replica, and waits for the result. No acknowledged write is
  * lost.
  *

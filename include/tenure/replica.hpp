@@ -198,6 +198,10 @@ class [[nodiscard]] Replica {
 
   /// Registers the node and starts calling the host.
   Result<void> start() { return detail::call(tenure_replica_start, get()); }
+  /// Waits until the ledger has registered this replica. See tenure_replica_wait_registered().
+  Result<void> wait_registered(milliseconds timeout) const {
+    return detail::call(tenure_replica_wait_registered, get(), timeout);
+  }
   /// Returns the group's gate, which admits writes only while this node is the primary.
   GateRef gate() const noexcept { return GateRef(gate_); }
 

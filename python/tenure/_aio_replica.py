@@ -144,6 +144,13 @@ class Replica(NonCopyable):
         """Registers the node and starts calling the host. No callback runs before this."""
         self._sync.start()
 
+    async def wait_registered(self, *, timeout: Duration = 30.0) -> None:
+        """Waits until the ledger has registered this replica.
+
+        See :meth:`tenure.replica.Replica.wait_registered`.
+        """
+        await to_thread(self._sync.wait_registered, timeout=timeout)
+
     def write(self, *, empty: bool = False) -> GroupPermit:
         """Admits a client's write: ``with replica.write() as permit:``.
 

@@ -403,6 +403,14 @@ class Replica(NonCopyable):
         """Registers the node and starts calling the host. No callback runs before this call."""
         self._core.start()
 
+    def wait_registered(self, *, timeout: Duration = 30.0) -> None:
+        """Waits until the ledger has registered this replica. The group can then be created.
+
+        Raises ``OperationTimeout`` with the cause, such as another process that has this node ID.
+        The node keeps trying.
+        """
+        self._core.wait_registered(timeout)
+
     def write(self, *, empty: bool = False) -> GroupPermit:
         """Admits a client's write: ``with replica.write() as permit:``. It never blocks.
 

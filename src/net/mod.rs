@@ -545,6 +545,12 @@ impl Net {
         Ok(bound)
     }
 
+    /// Returns whether `address` is on loopback, although this endpoint may use other addresses.
+    pub async fn is_needlessly_local(&self, address: &str) -> bool {
+        !matches!(self.0.security, TransportSecurity::Loopback)
+            && self.0.transport.is_local(address).await
+    }
+
     /// Returns the identity that this process presents in handshakes.
     pub fn party(&self) -> Party {
         lock(&self.0.hello).party.clone()

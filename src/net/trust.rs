@@ -238,7 +238,7 @@ impl ChainExpiry {
                     Ok(seconds @ 1..) => format!("expires within {} h", seconds.div_ceil(3600)),
                     _ => "has expired".to_owned(),
                 };
-                tracing::warn!("the {} in --tls-cert {when}; renew it", entry.link.noun());
+                tracing::warn!("the {} of the listener {when}; renew it", entry.link.noun());
             }
             thread::sleep(Duration::from_secs(3600));
         }

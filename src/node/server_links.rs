@@ -1,5 +1,5 @@
-//! Direct requests between database servers, on their `failsafe_listen` addresses. The requests are
-//! opaque bytes, and involve no member of the cluster.
+//! Direct requests to database servers, on their `failsafe_listen` addresses. The requests are
+//! opaque bytes, and need no quorum.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -23,16 +24,36 @@ use crate::net::{
 };
 
 const SETTING: &str = "failsafe_listen";
-const REQUEST: Method = Method(1);
 const MESSAGE_MAX: usize = ConnectionClass::Server.payload_cap();
 /// A server that is not called during one whole interval is disconnected.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which a call checks whether its server has been reconnected.
 const RECONNECT_POLL: Duration = Duration::from_millis(25);
 
+/// What a server is asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequestKind {
+    /// A primary asks for promises.
+    Promises,
+    /// A member asks in which epoch the server is the primary of a group.
+    Epoch,
+}
+
+impl RequestKind {
+    const ALL: [RequestKind; 2] = [RequestKind::Promises, RequestKind::Epoch];
+
+    fn method(self) -> Method {
+        match self {
+            RequestKind::Promises => Method(1),
+            RequestKind::Epoch => Method(2),
+        }
+    }
+}
+
 /// Answers a request, given the caller's authenticated identity. Any process of the cluster can
 /// call. Runs on the network thread, and must not block.
-pub(crate) type RequestHandler = Arc<dyn Fn(&str, &[u8]) -> Result<Vec<u8>> + Send + Sync>;
+pub(crate) type RequestHandler =
+    Arc<dyn Fn(RequestKind, &str, &[u8]) -> Result<Vec<u8>> + Send + Sync>;
 
 /// Receives the result of a call. Must not block.
 pub(crate) type ResponseCallback = Box<dyn FnOnce(Result<Vec<u8>>) + Send>;
@@ -50,13 +71,18 @@ struct Responder(Mutex<Option<RequestHandler>>);
 
 impl Responder {
     fn respond(&self, caller: &Party, request: &IncomingRequest) -> Result<Bytes> {
-        if request.method != REQUEST {
+        let Some(kind) = RequestKind::ALL.into_iter().find(|kind| kind.method() == request.method)
+        else {
             return Err(Error::new(Status::InvalidArgument, "unknown server RPC method"));
+        };
+        // The server does not know which groups the ACL lets a client read.
+        if kind == RequestKind::Epoch && matches!(caller, Party::Client(_)) {
+            return Err(Error::new(Status::Forbidden, "only a member may ask for an epoch"));
         }
         let Some(handler) = lock(&self.0).clone() else {
             return Err(Error::new(Status::Unavailable, "the server has no open replica"));
         };
-        let response = handler(&identity_of(caller), &request.body)?;
+        let response = handler(kind, &identity_of(caller), &request.body)?;
         check_size(&response)?;
         Ok(response.into())
     }
@@ -95,10 +121,11 @@ impl Drop for PendingCall {
     }
 }
 
+/// A server, and the identity that it must prove.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Target {
-    address: String,
-    identity: String,
+pub(crate) struct Target {
+    pub(crate) address: String,
+    pub(crate) identity: String,
 }
 
 struct ServerLink {
@@ -112,6 +139,8 @@ pub(crate) struct ServerLinks {
     net: Net,
     runtime: Handle,
     bound: String,
+    /// The host name that a wildcard address stands in for.
+    own_name: Option<String>,
     responder: Arc<Responder>,
     links: Mutex<BTreeMap<Target, ServerLink>>,
     closing: Notify,
@@ -142,7 +171,12 @@ impl ServerLinks {
     pub(crate) async fn listen(cluster: &Net, address: &str) -> Result<Arc<ServerLinks>> {
         let responder = Arc::new(Responder::default());
         let net = cluster.for_servers(responder.clone())?;
-        let bound = net.listen(address, AllowedParties::All).await.map_err(|error| {
+        let (host, port) = split_address(SETTING, address)?;
+        // Debian maps a machine's own name to 127.0.1.1, which other machines cannot reach.
+        let is_name = host != "localhost" && host.parse::<IpAddr>().is_err();
+        let own_name = (is_name && net.is_needlessly_local(address).await).then(|| host.to_owned());
+        let address = if own_name.is_some() { format!("0.0.0.0:{port}") } else { address.into() };
+        let bound = net.listen(&address, AllowedParties::All).await.map_err(|error| {
             let cause = error.message().trim_start_matches("listen: ");
             Error::new(error.status(), format!("{SETTING}: {cause}")).with_errno(error.os_errno())
         })?;
@@ -150,6 +184,7 @@ impl ServerLinks {
             net,
             runtime: Handle::current(),
             bound,
+            own_name,
             responder,
             links: Mutex::default(),
             closing: Notify::new(),
@@ -178,6 +213,9 @@ impl ServerLinks {
             Ok(bound) if bound.ip().is_unspecified() => bound.port(),
             _ => return Ok(self.bound.clone()),
         };
+        if let Some(name) = &self.own_name {
+            return Ok(format!("{name}:{port}"));
+        }
         with_port(host_address, port).ok_or_else(|| {
             let cause = format_args!(
                 "{} is a wildcard address, and the server's address {host_address:?} is not a \
@@ -201,7 +239,7 @@ impl ServerLinks {
         drop(previous);
     }
 
-    /// Sends `request` at most once, and only if the server at `address` is `identity`. Never
+    /// Requests promises at most once, and only if the server at `address` is `identity`. Never
     /// blocks. `limit` includes the time to connect.
     ///
     /// `done` is called exactly once: on the network thread, or within this call if the node has
@@ -219,7 +257,8 @@ impl ServerLinks {
         let peer = self.peer(&target);
         let mut pending = PendingCall(Some(done));
         task::spawn_on(&self.runtime, async move {
-            let result = timeout(limit, exchange(&peer, &target, &request, limit)).await;
+            let exchange = exchange(&peer, &target, RequestKind::Promises, &request, limit);
+            let result = timeout(limit, exchange).await;
             pending.complete(result.unwrap_or_else(|_| {
                 let text = format!("no response from {} within {limit:?}", target.address);
                 Err(peer.failure().unwrap_or_else(|| Error::new(Status::Unavailable, text)))
@@ -258,6 +297,7 @@ fn with_port(address: &str, port: u16) -> Option<String> {
 async fn exchange(
     peer: &Peer,
     target: &Target,
+    kind: RequestKind,
     request: &[u8],
     limit: Duration,
 ) -> Result<Vec<u8>> {
@@ -278,10 +318,46 @@ async fn exchange(
         connection.close(error.clone());
         return Err(error);
     }
-    Ok(connection.call(CallOptions::new(REQUEST, limit), request).await?.into())
+    Ok(connection.call(CallOptions::new(kind.method(), limit), request).await?.into())
+}
+
+async fn ask_all(
+    cluster: &Net,
+    kind: RequestKind,
+    requests: &[(Target, Vec<u8>)],
+    limit: Duration,
+) -> Result<Vec<Option<Vec<u8>>>> {
+    let net = cluster.for_servers(Arc::new(Responder::default()))?;
+    let mut peers = BTreeMap::new();
+    let calls = requests.iter().map(|(target, request)| {
+        let connect = || net.peer(None, vec![target.address.clone()]);
+        let peer = peers.entry(target.clone()).or_insert_with(connect).clone();
+        async move { timeout(limit, exchange(&peer, target, kind, request, limit)).await.ok()?.ok() }
+    });
+    let responses = join_all(calls).await;
+    net.close().await;
+    Ok(responses)
 }
 
 impl Node {
+    /// Sends requests to servers concurrently, and waits at most `limit` for the responses. A
+    /// request that fails has none. This node needs no `failsafe_listen`.
+    pub(crate) fn ask_servers(
+        &self,
+        kind: RequestKind,
+        requests: Vec<(Target, Vec<u8>)>,
+        limit: Duration,
+    ) -> Result<Vec<Option<Vec<u8>>>> {
+        let not_in_cluster = || Error::new(Status::Misuse, "this node is not in a cluster");
+        let cluster = self.0.context.engine.as_cluster().ok_or_else(not_in_cluster)?;
+        let endpoint = cluster.endpoint().ok_or_else(not_in_cluster)?;
+        let (sender, receiver) = mpsc::channel();
+        task::spawn_on(cluster.runtime(), async move {
+            drop(sender.send(ask_all(&endpoint, kind, &requests, limit).await));
+        });
+        receive(&receiver)?
+    }
+
     /// Returns `None` without `failsafe_listen`, and in a forked child.
     pub(crate) fn server_links(&self) -> Option<Arc<ServerLinks>> {
         if self.0.context.is_forked() {

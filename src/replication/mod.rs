@@ -35,7 +35,6 @@ pub use crate::ledger::replication::{
 #[doc(hidden)]
 pub use command::{CallId, CallResult, DriverCommand, HostCall, MigrationEvent, MigrationNotice};
 pub use command::{CopyOutcome, CopyProgress, ShardCopy, Upstream};
-#[doc(hidden)]
 pub use context::GroupPrimary;
 #[doc(hidden)]
 pub use driver::{ImportTicket, ReplicationDriver};

@@ -29,7 +29,7 @@ fn client(network: &SimulatedNetwork, name: &str) -> NetProcessBuilder {
 /// Starts a server that answers with the identity of its caller.
 async fn start(builder: NetProcessBuilder, address: &str) -> Arc<ServerLinks> {
     let links = ServerLinks::listen(&builder.build().net, address).await.unwrap();
-    links.serve(Some(Arc::new(|caller, _| Ok(caller.into()))));
+    links.serve(Some(Arc::new(|_, caller, _| Ok(caller.into()))));
     links
 }
 
@@ -70,7 +70,7 @@ async fn clients_and_members_call_each_other_whatever_their_incarnation() {
 #[tokio::test(start_paused = true)]
 async fn messages_are_limited_to_one_mebibyte() {
     let (a, b) = two_clients(&network()).await;
-    b.serve(Some(Arc::new(|_, request| Ok(request.to_vec()))));
+    b.serve(Some(Arc::new(|_, _, request| Ok(request.to_vec()))));
     let mut body = vec![7; 1 << 20];
     assert!(send(&a, "b:1", "client b", &body).await.unwrap() == body);
     body.push(7);

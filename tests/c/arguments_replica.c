@@ -78,6 +78,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_gate(g, &o.gate, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_primary(g, &o.primary, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_status(g, &o.text, &o.length, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_wait_registered(g, 0, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_resign(g, NO_BYTES, 0, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_report_unhealthy(g, text("full"), err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_report_healthy(g, err));

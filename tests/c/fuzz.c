@@ -75,7 +75,7 @@ static int32_t call_replica(source *s, tenure_node n, tenure_bytes name, tenure_
   tenure_permit permit = {0};
   tenure_location *primary = NULL;
   int32_t status = TENURE_OK;
-  switch (next(s) % 13) {
+  switch (next(s) % 14) {
     case 0:
       status = tenure_replica_open(n, name, &host, NULL, &r, e);
       if (status == TENURE_OK) keep(s, r.id);
@@ -92,6 +92,7 @@ static int32_t call_replica(source *s, tenure_node n, tenure_bytes name, tenure_
     case 10: status = tenure_replica_report_link(r, next(s) % 2 == 0, e); break;
     case 11: status = tenure_replica_set_priority(r, next(s), e); break;
     case 12: status = tenure_replica_set_persistence(r, name, e); break;
+    case 13: status = tenure_replica_wait_registered(r, next(s) % 3, e); break;
   }
   tenure_free(primary);
   return status;

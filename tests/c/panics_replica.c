@@ -29,6 +29,7 @@ int main(void) {
   POISONS(tenure_replica_gate(r, &gate, err));
   POISONS(tenure_replica_primary(r, &primary, err));
   POISONS(tenure_replica_status(r, &json, NULL, err));
+  POISONS(tenure_replica_wait_registered(r, 0, err));
   POISONS(tenure_replica_resign(r, NO_BYTES, 0, NULL, NULL, err));
   POISONS(tenure_replica_report_unhealthy(r, text("full"), err));
   POISONS(tenure_replica_report_healthy(r, err));

@@ -308,6 +308,26 @@ pub unsafe extern "C" fn tenure_replica_status(
     })
 }
 
+/// Waits until the ledger has registered this replica, after tenure_replica_start(). The group can
+/// then be created. The host's `position` callback runs during the call.
+///
+/// @param replica Replica handle.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_TIMEOUT with the cause, such as another process that has this node ID. The
+///   node keeps trying. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub extern "C" fn tenure_replica_wait_registered(
+    replica: tenure_replica,
+    timeout_ms: u64,
+    err: ErrorOut,
+) -> i32 {
+    guard_blocking(replica.id, err, |r: ReplicaObject| {
+        r.replica.wait_registered(Duration::from_millis(timeout_ms))
+    })
+}
+
 /// Switches over from this primary to a replica, and waits for the result. No acknowledged write is
 /// lost.
 ///

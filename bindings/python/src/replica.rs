@@ -137,6 +137,10 @@ impl Replica {
         self.inner.wait(py, timeout, |replica, timeout| replica.resign(to, timeout))
     }
 
+    fn wait_registered(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.inner.wait(py, timeout, |replica, timeout| replica.wait_registered(timeout))
+    }
+
     fn close(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;
         self.inner.call(py, |replica| replica.close(timeout))

@@ -20,6 +20,7 @@ use super::hints::PrimaryHints;
 use super::open_host::{OpenHost, new_replica_id};
 use super::probe::RecentProgress;
 use super::refresh::TableRefresh;
+use super::survey;
 use super::writes::PendingWrites;
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::sync::{Condvar, lock};
@@ -37,6 +38,7 @@ use crate::node::convert::unexpected;
 use crate::node::delivery::check_may_block;
 use crate::node::event::Event;
 use crate::node::gate::{Gate, GateRegistry};
+use crate::node::server_links::RequestKind;
 use crate::node::server_links::ServerLinks;
 use crate::node::session::Session;
 use crate::node::table_feed::LockFeed;
@@ -382,14 +384,20 @@ impl ReplicationCore {
         self.shard_host.clone().or_else(|| lock(&self.state).driven_hosts.get(group?).cloned())
     }
 
-    /// Answers other servers' requests for promises until the shutdown.
-    pub(super) fn serve_promises(self: &Arc<Self>) {
+    /// Answers the requests on `failsafe_listen` until the shutdown.
+    pub(super) fn serve_requests(self: &Arc<Self>) {
         let Some(links) = &self.links else { return };
         let state = Arc::downgrade(&self.state);
         let clock = self.session.context.clock.clone();
-        links.serve(Some(Arc::new(move |caller, request| {
+        links.serve(Some(Arc::new(move |kind, caller, request| {
             let state = state.upgrade().ok_or(Status::Closed)?;
-            lock(&state).driver.answer(caller, request, LocalTime::now(&*clock))
+            let mut state = lock(&state);
+            match kind {
+                RequestKind::Promises => {
+                    state.driver.answer(caller, request, LocalTime::now(&*clock))
+                }
+                RequestKind::Epoch => survey::answer(&state, request),
+            }
         })));
     }
 

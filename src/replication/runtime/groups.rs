@@ -12,11 +12,11 @@ use super::open_host::OpenHost;
 use super::routing::RouteReplica;
 use crate::base::sync::lock;
 use crate::base::{Error, NodeId, Result, Status};
-use crate::ledger::RequiredLock;
 use crate::ledger::replication::{
     GroupRow, PrimaryOp, ProgressPage, ReplicationCommand, ReplicationOp, ReplicationOutcome,
     group_lock_key,
 };
+use crate::ledger::{RequiredLock, missing_serve};
 use crate::node::delivery::check_may_block;
 use crate::node::table_feed::read_progress;
 use crate::replication::exchange::PrimaryStanding;
@@ -144,6 +144,35 @@ impl ReplicationCore {
             }
             explanations
         })
+    }
+
+    pub(super) fn wait_registered(&self, group: &str, timeout: Duration) -> Result<()> {
+        check_may_block()?;
+        let name = self.session.name();
+        let obstacle = |state: &ReplicationState| {
+            let (driver, table) = (&state.driver, state.driver.table());
+            let row = table.nodes.get(name).filter(|_| driver.is_registered());
+            match (
+                row.filter(|row| row.session_in(group).is_some()),
+                driver.registration_rejection(),
+            ) {
+                (Some(row), _) if row.may_replicate(group) => None,
+                (Some(_), _) => Some(missing_serve(Some(name), Some(group))),
+                (None, Some(reason)) => Some(rejection_error(reason, None, table)),
+                (None, None) => Some(Error::new(
+                    Status::Unavailable,
+                    "the cluster has not accepted it; check the setting `connect`, and the log",
+                )),
+            }
+        };
+        self.wait_until(timeout, |state| obstacle(state).is_none().then_some(()))?;
+        match obstacle(&lock(&self.state)) {
+            None => Ok(()),
+            Some(cause) => {
+                let message = format!("cannot register node {name}: {}", cause.message());
+                Err(Error::new(Status::Timeout, message))
+            }
+        }
     }
 
     /// Waits until `result` returns `Some`. The timeout error explains what `subject` waits for.

@@ -18,6 +18,7 @@ mod routing;
 mod service;
 mod shards;
 mod snapshot;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod writes;
@@ -29,4 +30,5 @@ pub use self::replica::Replica;
 pub use self::routing::{Redirect, RouteGroup, RouteRange, RouteReplica, Routing, ShardLocation};
 pub use self::shards::Shards;
 pub(crate) use self::snapshot::RoutingSnapshot;
+pub use self::survey::SurveyedGroup;
 pub use self::writes::CopyPermit;

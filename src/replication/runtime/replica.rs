@@ -178,6 +178,16 @@ impl Replica {
         self.open.service.start(&self.open.host)
     }
 
+    /// Waits until the ledger has registered this replica, after [`Replica::start`]. The group can
+    /// then be created. The host's `position` callback runs during the call.
+    ///
+    /// # Errors
+    /// [`Status::Timeout`] with the cause, such as another process that has this node ID. The node
+    /// keeps trying. The common errors; see [`Node`].
+    pub fn wait_registered(&self, timeout: Duration) -> Result<()> {
+        self.core()?.wait_registered(&self.group, timeout)
+    }
+
     /// Returns the name of the group.
     pub fn group(&self) -> &str {
         &self.group

@@ -104,7 +104,7 @@ impl ReplicationService {
             context.has_shard_host.store(false, SeqCst);
         }
         let opened = opened?;
-        opened.core.serve_promises();
+        opened.core.serve_requests();
         if has_host {
             *lock(&node.attached::<HostingCore>().0) = Arc::downgrade(&opened.core);
         }

@@ -71,6 +71,7 @@ unsupported!(tenure_replica_primary(Handle, Address));
 unsupported!(tenure_replica_role_of(Handle, Address));
 unsupported!(tenure_replica_peers(Handle, Address, Address));
 unsupported!(tenure_replica_status(Handle, Address, Address));
+unsupported!(tenure_replica_wait_registered(Handle, u64));
 unsupported!(tenure_replica_resign(Handle, Bytes, u64, Address, Address));
 unsupported!(tenure_replica_report_unhealthy(Handle, Bytes));
 unsupported!(tenure_replica_report_healthy(Handle));

@@ -341,8 +341,8 @@ pub(crate) fn rejection_error(
         ),
         ReplicationRejection::NameInUse => error(
             Status::Refused,
-            "another process is registered under this node ID; stop it, or give each server its \
-             own node_id (after a crash, registration succeeds once the old session has expired)"
+            "another process is registered under this node ID; stop it, or give each server of the \
+             cluster its own node_id, even in different groups (after a crash, registration succeeds once the old session has expired)"
                 .to_owned(),
         ),
         ReplicationRejection::StillDropping => error(

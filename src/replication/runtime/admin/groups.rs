@@ -14,6 +14,7 @@ use crate::ledger::replication::{
 use crate::node::Node;
 use crate::node::ledger_events::{LedgerEvent, read_events};
 use crate::node::table_feed::read_progress;
+use crate::replication::runtime::survey::{self, SurveyedGroup};
 use crate::replication::{ExplainSubject, GroupStatus, TableView};
 
 /// Administers the cluster's replica groups. May be used from any thread.
@@ -46,6 +47,17 @@ impl Groups {
 
     fn execute(&self, command: ReplicationCommand) -> Result<Option<u64>> {
         self.admin.execute_with(command, self.force)
+    }
+
+    /// Lists the groups without a quorum. Reads this member's copy of the ledger, and asks each
+    /// server on its `failsafe_listen` address whether it accepts writes. Waits at most a second.
+    /// The servers answer only a member.
+    ///
+    /// # Errors
+    /// [`Status::Misuse`] if this node is not in a cluster.
+    pub fn survey(&self) -> Result<Vec<SurveyedGroup>> {
+        self.admin.engine()?;
+        survey::run(&self.admin.0)
     }
 
     /// Creates a group from servers that are running. Does not wait for its first primary.
