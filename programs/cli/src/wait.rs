@@ -25,7 +25,7 @@ impl Deadline {
         Deadline(timeout.into().map(|timeout| Instant::now() + timeout))
     }
 
-    fn remaining(self) -> Duration {
+    pub fn remaining(self) -> Duration {
         self.0.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()))
     }
 }

@@ -7,6 +7,7 @@ pub(super) mod status;
 use std::time::Duration;
 
 use serde_json::json;
+use tenure::base::Status;
 use tenure::replication::{GroupConfig, GroupSpec, GroupStatus, Groups, Servers};
 
 use self::settings::SettingOptions;
@@ -15,8 +16,14 @@ use crate::context::Context;
 use crate::error::{Exit, Result};
 use crate::name::{Id, Name, escaped_json};
 use crate::output::Output;
+use crate::signals;
 use crate::time;
 use crate::wait;
+
+/// A server without a group reports its position every 2 s. Until then, a replica that has just
+/// caught up still seems to be behind.
+const POSITION_AGE: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(clap::Subcommand)]
 pub enum Action {
@@ -268,7 +275,14 @@ fn create(args: &Create, groups: &Groups, servers: &Servers, out: &Output) -> Re
             Ok(missing.map(|node| format!("{node} is not registered")).collect())
         })?;
     }
-    groups.create(spec)?;
+    let deadline =
+        wait::Deadline::after(if args.wait.is_some() { POSITION_AGE } else { Duration::ZERO });
+    while let Err(error) = groups.create(spec.clone()) {
+        if error.status() != Status::Unsafe || deadline.remaining().is_zero() {
+            return Err(error.into());
+        }
+        signals::sleep(RETRY_INTERVAL)?;
+    }
     let status = groups.status(group.as_str())?;
     let mode = status.settings.mode.as_str();
     let word = Name::new(group.as_str()).shell_word();

@@ -11,13 +11,15 @@ use tenure::replication::GroupStatus;
 use super::group::why_no_primary;
 use crate::context::Context;
 use crate::error::{Exit, Result};
-use crate::name::{Id, Name};
+use crate::name::{Id, Name, escaped_json};
 use crate::output::Output;
 use crate::time;
 use crate::wait::{self, Deadline};
 
 #[derive(clap::Subcommand)]
 pub enum Action {
+    /// List the registered servers and their groups
+    List,
     /// Move all primaries off a node, for example before a restart
     ///
     /// The node remains a replica of its groups and keeps its data. It does not become a primary
@@ -66,6 +68,11 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
     let (client, out) = (context.connect()?, &context.out);
     let client = &client;
     match &action {
+        Action::List => {
+            let servers = escaped_json(&client.servers().list()?)?;
+            let columns = ["name", "address", "state", "alive", "groups", "primary_of"];
+            out.table(servers.as_array().map_or(&[][..], Vec::as_slice), &columns, "no servers")?;
+        }
         Action::Evacuate { node, timeout } => evacuate(node, *timeout, client, out)?,
         Action::Restore { node } => {
             client.servers().restore(node.as_str())?;
