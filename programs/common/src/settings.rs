@@ -36,6 +36,15 @@ const MEMBER_DETAILS: [&str; 11] = [
     "take_over",
 ];
 
+/// Settings that `tenure node` applies itself. The library does not know them.
+const NODE_COMMAND: [&str; 5] = [
+    "sentinel_listen",
+    "sentinel_password_file",
+    "sentinel_peers",
+    "sentinel_tls_cert",
+    "sentinel_tls_key",
+];
+
 /// The options that select settings.
 #[derive(clap::Args)]
 pub struct Sources {
@@ -87,10 +96,10 @@ impl Sources {
     /// Returns the settings from the file and the environment.
     fn ambient(&self) -> Result<Settings> {
         let mut settings = self.file_settings()?.clone();
-        for setting in SETTINGS {
-            let name = variable_name(setting.name);
+        for setting in setting_names() {
+            let name = variable_name(setting);
             if let Some(value) = variable(&name)? {
-                settings.set(setting.name, &value).map_err(|error| located(&name, &error))?;
+                settings.set(setting, &value).map_err(|error| located(&name, &error))?;
             }
         }
         // The address belongs to a database server that shares these settings.
@@ -130,7 +139,9 @@ impl Settings {
         if value == STANDARD_STREAM && is_path(name) {
             return Err(Error::usage(format!("{name}: {NOT_A_STREAM}")));
         }
-        Config::new().set(name, value)?;
+        if !NODE_COMMAND.contains(&name) {
+            Config::new().set(name, value)?;
+        }
         self.0.insert(name.to_owned(), value.to_owned());
         Ok(())
     }
@@ -150,7 +161,9 @@ impl Settings {
     pub fn to_config(&self) -> Result<Config> {
         let mut config = Config::new();
         for (name, value) in &self.0 {
-            config.set(name, value)?;
+            if !NODE_COMMAND.contains(&name.as_str()) {
+                config.set(name, value)?;
+            }
         }
         Ok(config)
     }
@@ -192,19 +205,23 @@ fn variable_name(setting: &str) -> String {
     format!("TENURE_{}", setting.replace('.', "_").to_ascii_uppercase())
 }
 
+fn setting_names<'a>() -> impl Iterator<Item = &'a str> {
+    SETTINGS.iter().map(|setting| setting.name).chain(NODE_COMMAND)
+}
+
 fn is_setting(name: &str) -> bool {
-    SETTINGS.iter().any(|setting| setting.name == name)
+    setting_names().any(|setting| setting == name)
 }
 
 fn is_path(setting: &str) -> bool {
-    setting.starts_with("tls_") || setting.ends_with("_file") || setting.ends_with("_dir")
+    setting.contains("tls_") || setting.ends_with("_file") || setting.ends_with("_dir")
 }
 
 fn unknown(name: &str) -> Error {
     let hint = if is_setting(&format!("{name}_ms")) {
         format!("; did you mean {name}_ms (in milliseconds)?")
     } else {
-        did_you_mean(name, SETTINGS.iter().map(|setting| setting.name))
+        did_you_mean(name, setting_names())
     };
     Error::usage(format!("unknown setting {name}{hint}"))
 }
@@ -228,7 +245,7 @@ mod tests {
     fn no_variable_has_two_meanings() {
         let others = "CONFIG LOG_LEVEL LOG_FORMAT LOCK_KEY LOCK_TOKEN JOB TICK TOKEN";
         let mut names: BTreeSet<_> = others.split(' ').map(variable_name).collect();
-        for name in SETTINGS.iter().map(|setting| variable_name(setting.name)) {
+        for name in setting_names().map(variable_name) {
             // Kubernetes derives variables with these suffixes from the name of every service in
             // the namespace. A service named `tenure` must not change a setting by accident.
             assert!(!name.ends_with("_PORT") && !name.ends_with("_SERVICE_HOST"), "{name}");

@@ -17,8 +17,6 @@ use tokio::sync::Notify;
 const MAX_LOGGED_IN: u64 = 10_000;
 /// Maximum number of connections that have not.
 const MAX_NEW: u64 = 2_500;
-/// File descriptors that are kept for the cluster's connections and for files.
-const RESERVED_DESCRIPTORS: u64 = 64;
 
 /// A connection's class. Subscribers are idle by nature, so a host loses them last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -99,17 +97,17 @@ impl Pools {
 pub struct Clients(Arc<Mutex<Pools>>);
 
 impl Clients {
-    /// Raises the process's file descriptor limit if necessary, and fits the connections into it.
+    /// Raises the process's file descriptor limit if necessary, and fits the connections into half
+    /// of it. The other half is left to the member.
     pub fn within_descriptor_limit() -> Clients {
         let wanted = MAX_LOGGED_IN + MAX_NEW;
-        let available = raise_descriptor_limit(wanted + RESERVED_DESCRIPTORS)
-            .saturating_sub(RESERVED_DESCRIPTORS);
+        let available = raise_descriptor_limit(2 * wanted) / 2;
         let pool = |most: u64| Pool { free: (most * available / wanted).max(1), ..Pool::default() };
         let pools = Pools { new: pool(MAX_NEW), logged_in: pool(MAX_LOGGED_IN), sequence: 0 };
         if available < wanted {
             let count = pools.logged_in.free;
             tracing::warn!(
-                "the limit on open files allows only {count} clients; raise `ulimit -n`"
+                "the limit on open files allows only {count} Sentinel clients; raise `ulimit -n`"
             );
         }
         Clients(Arc::new(Mutex::new(pools)))

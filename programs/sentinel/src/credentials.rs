@@ -43,7 +43,7 @@ pub fn read_certificate(certificate: &Path, key: &Path) -> Result<ListenerCertif
         let expiry = check_external_chain(&chain, CertificateUsage::Server)?;
         let config =
             ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                .with_protocol_versions(&[&rustls::version::TLS13])?
+                .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
                 .with_no_client_auth()
                 .with_single_cert(chain, PrivateKeyDer::from_pem_slice(&secret)?)?;
         Ok(ListenerCertificate { acceptor: Arc::new(config).into(), expiry })

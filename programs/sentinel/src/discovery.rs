@@ -1,19 +1,22 @@
 //! `SENTINEL`, `INFO` and `ROLE`. Field names are Sentinel's, and all values are strings.
 
 use crate::address::Address;
-use crate::resp::{Reply, arity_error, array, keyword, map, quoted, string};
+use crate::resp::{Reply, arity_error, array, keyword, map, quoted, status, string};
 use crate::topology::{Group, Instance, Topology, View};
 
 /// The Redis version whose protocol is served. Clients select features by this number.
 pub const REDIS_VERSION: &str = "7.2.0";
-const SUBCOMMANDS: [&str; 6] =
-    ["MASTERS", "MASTER", "GET-MASTER-ADDR-BY-NAME", "REPLICAS", "SLAVES", "SENTINELS"];
+const SUBCOMMANDS: [&str; 7] =
+    ["MASTERS", "MASTER", "GET-MASTER-ADDR-BY-NAME", "REPLICAS", "SLAVES", "SENTINELS", "CKQUORUM"];
+/// After `LOADING`, redis-py asks its next Sentinel. After `ERR`, it would give up.
+const UNCONFIRMED: &str =
+    "LOADING this member reaches neither a quorum nor the primary; ask another Sentinel";
 
 /// The source of the replies.
 #[derive(Clone, Copy)]
 pub struct Discovery<'a> {
     pub view: &'a View,
-    /// The other processes that serve the same cluster.
+    /// The other members that serve discovery.
     pub sentinels: &'a [Address],
 }
 
@@ -36,6 +39,9 @@ impl Discovery<'_> {
             }),
             ("GET-MASTER-ADDR-BY-NAME", [name]) => {
                 let primary = self.find(name)?.and_then(|group| group.primary.as_ref());
+                if self.view.outage.is_some() && primary.is_none_or(|primary| primary.is_down) {
+                    return Err(UNCONFIRMED.to_owned());
+                }
                 Ok(primary.map_or(Reply::Null, |Instance { address, .. }| {
                     array([string(&address.host), string(address.port.to_string())])
                 }))
@@ -51,6 +57,12 @@ impl Discovery<'_> {
                     map(common_fields(name.as_bytes(), address, &name, "sentinel"))
                 })))
             }
+            ("CKQUORUM", [name]) => match &self.view.outage {
+                Some(cause) => Err(format!("NOQUORUM no failover is possible: {cause}")),
+                None => self
+                    .group(name)
+                    .map(|_| status("OK Quorum and failover authorization can be reached")),
+            },
             (known, _) if SUBCOMMANDS.contains(&known) => {
                 Err(arity_error(&format!("sentinel|{known}")))
             }
@@ -64,6 +76,14 @@ impl Discovery<'_> {
                 SUBCOMMANDS.join(", ")
             )),
         }
+    }
+
+    /// Fails if this member can name no primary, although another member may.
+    pub fn check_usable(&self) -> Result<(), String> {
+        if self.view.outage.is_some() && self.primaries().all(|(.., primary)| primary.is_down) {
+            return Err(UNCONFIRMED.to_owned());
+        }
+        Ok(())
     }
 
     pub fn role(&self) -> Reply {
@@ -109,11 +129,7 @@ impl Discovery<'_> {
     }
 
     fn topology(&self) -> Result<&Topology, String> {
-        // After `LOADING`, redis-py asks its next Sentinel. After `ERR`, it would give up.
-        self.view.topology.as_ref().ok_or_else(|| {
-            let cause = self.view.outage.as_deref().unwrap_or_default();
-            format!("LOADING cannot read the groups: {cause}; ask another Sentinel")
-        })
+        self.view.topology.as_ref().ok_or_else(|| UNCONFIRMED.to_owned())
     }
 
     fn find(&self, name: &[u8]) -> Result<Option<&Group>, String> {

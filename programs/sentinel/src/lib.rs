@@ -1,9 +1,10 @@
-//! The server behind `tenure sentinel serve`, which tells Redis Sentinel clients where the servers
-//! of each replica group are. `docs/reference/sentinel.md` describes its behavior.
+//! The part of `tenure node` that tells Redis Sentinel clients where the servers of each replica
+//! group are. `docs/reference/sentinel.md` describes its behavior.
 //!
 //! One thread follows the cluster, and another serves all connections from the last topology that
-//! was read. No reply therefore waits for the cluster or for a disk. A stale reply is safe for
-//! writes, because the gate of a deposed primary rejects them.
+//! was read. No reply therefore waits for the cluster or for a disk, and no client causes work on
+//! the member's own threads. A stale reply is safe for writes, because the gate of a deposed
+//! primary rejects them.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -16,7 +17,6 @@
 //! | `subscriptions` | the Pub/Sub commands |
 //! | `topology`, `address` | what is known about the groups, and the events of a change |
 //! | `tracker` | reads the topology from the cluster |
-//! | `state_file` | keeps the topology across a restart |
 
 mod address;
 mod clients;
@@ -27,10 +27,9 @@ pub mod fuzz;
 mod resp;
 mod server;
 mod session;
-mod state_file;
 mod subscriptions;
 mod topology;
 mod tracker;
 
 pub use address::Address;
-pub use server::{ServerOptions, serve};
+pub use server::{Access, Server, ServerOptions};

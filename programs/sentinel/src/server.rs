@@ -1,7 +1,7 @@
 //! Starts the server's threads, and moves requests, replies and events over each connection.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,12 +20,9 @@ use crate::credentials::{ListenerCertificate, read_certificate, read_password};
 use crate::discovery::Discovery;
 use crate::resp::{self, Protocol, Reply};
 use crate::session::Session;
-use crate::state_file::StateFile;
 use crate::topology::{Event, View};
 use crate::tracker::Tracker;
 
-/// How long the start waits for the cluster, so that the first replies are normally current.
-const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time allowed for the TLS handshake and authentication.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time allowed for a client to accept a reply.
@@ -39,27 +36,45 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// After a failover, all clients connect at once.
 const LISTEN_BACKLOG: i32 = 4096;
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
-const SAVE_INTERVAL: Duration = Duration::from_millis(100);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// A subscriber that falls behind by more changes than this is disconnected.
 const MAX_PENDING_CHANGES: usize = 256;
 
-/// The options of [`serve`].
-#[derive(Debug, Default)]
+/// Who may query the server.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Access {
+    /// Anyone, provided that neither the address nor the cluster calls for authentication.
+    Unspecified,
+    /// Anyone.
+    Public,
+    /// Clients that present the password in this file.
+    Password(PathBuf),
+}
+
+/// The options of a [`Server`].
+#[derive(Debug)]
 pub struct ServerOptions {
-    /// The file with the password that clients must present.
-    pub password_file: Option<PathBuf>,
-    /// Allows a server without a password on any address, and for any cluster.
-    pub no_password: bool,
+    /// The listen address.
+    pub listen: Address,
+    /// Who may query the server.
+    pub access: Access,
     /// The certificate and private key files. If set, all connections must use TLS.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// The processes that serve the same cluster. The list may include this one.
+    /// The members that serve discovery. The list may include this one.
     pub sentinels: Vec<Address>,
-    /// The file that keeps the last known topology across a restart.
-    pub state_file: Option<PathBuf>,
+}
+
+/// A discovery server that has not started yet.
+pub struct Server {
+    address: SocketAddr,
+    access: Access,
+    clients: Clients,
+    view: watch::Sender<Arc<View>>,
+    shared: Shared,
 }
 
 /// State that all connections share.
-struct Server {
+struct Shared {
     view: watch::Receiver<Arc<View>>,
     events: broadcast::Sender<Arc<[Event]>>,
     sentinels: Vec<Address>,
@@ -67,113 +82,118 @@ struct Server {
     tls: Option<watch::Receiver<ListenerCertificate>>,
 }
 
-/// Serves the groups of `node`'s cluster in the background, until the process exits. Returns the
-/// bound address. The cluster need not be available.
-///
-/// # Errors
-/// Fails if the address cannot be bound, or a file is invalid. Without a password or `no_password`,
-/// also fails if the address is not on loopback or the cluster requires authentication.
-pub fn serve(node: &Node, address: &str, options: ServerOptions) -> Result<SocketAddr, String> {
-    let listen_error = |error: io::Error| format!("cannot listen on {address}: {error}");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(listen_error)?;
-    let listener = runtime.block_on(TcpListener::bind(address)).map_err(listen_error)?;
-    SockRef::from(&listener).listen(LISTEN_BACKLOG).map_err(listen_error)?;
-    let address = listener.local_addr().map_err(listen_error)?;
-    check_exposure(node, address, &options)?;
+impl Server {
+    /// Checks the options, and loads the files. Raises the process's limit on open files.
+    ///
+    /// # Errors
+    /// Fails if the address does not resolve, or a file is invalid.
+    pub fn new(options: ServerOptions) -> Result<Server, String> {
+        let ServerOptions { listen, access, certificate, mut sentinels } = options;
+        let resolved = (&*listen.host, listen.port).to_socket_addrs();
+        let address = resolved.ok().and_then(|mut addresses| addresses.next());
+        let address = address.ok_or_else(|| format!("sentinel_listen: cannot resolve {listen}"))?;
+        let password = match &access {
+            Access::Password(path) => {
+                let path = path.clone();
+                Some(reloading(move || read_password(&path))?)
+            }
+            Access::Unspecified | Access::Public => None,
+        };
+        let tls = certificate
+            .map(|(chain, key)| reloading(move || read_certificate(&chain, &key)))
+            .transpose()?;
+        sentinels.sort();
+        sentinels.dedup();
+        sentinels.retain(|sentinel| !sentinel.leads_to(address));
 
-    let ServerOptions { password_file, certificate, mut sentinels, state_file, .. } = options;
-    let password = password_file.map(|path| reloading(move || read_password(&path))).transpose()?;
-    let tls = certificate
-        .map(|(chain, key)| reloading(move || read_certificate(&chain, &key)))
-        .transpose()?;
-    if let Some(tls) = tls.clone() {
-        spawn("sentinel-expiry", move || ChainExpiry::monitor(|| tls.borrow().expiry))?;
+        let outage = Some("the cluster has not responded yet".to_owned());
+        let (view, receiver) = watch::channel(Arc::new(View { topology: None, outage }));
+        let events = broadcast::Sender::new(MAX_PENDING_CHANGES);
+        let shared = Shared { view: receiver, events, sentinels, password, tls };
+        Ok(Server { address, access, clients: Clients::within_descriptor_limit(), view, shared })
     }
-    sentinels.sort();
-    sentinels.dedup();
-    sentinels.retain(|sentinel| !sentinel.leads_to(address));
 
-    let events = broadcast::Sender::new(MAX_PENDING_CHANGES);
-    let mut view = track(node, state_file, events.clone())?;
-    let _ = runtime.block_on(async { timeout(FIRST_READ_TIMEOUT, view.changed()).await });
-    let server = Arc::new(Server { view, events, sentinels, password, tls });
-    spawn("sentinel-io", move || runtime.block_on(server.accept(listener)))?;
-    Ok(address)
-}
+    /// Serves the groups of `node`'s cluster in the background, until the process exits. The
+    /// cluster need not be available. If the address is in use, the server waits until it is free.
+    ///
+    /// # Errors
+    /// With [`Access::Unspecified`], fails if the address is not on loopback or the cluster
+    /// requires authentication.
+    pub fn start(self, node: &Node) -> Result<(), String> {
+        self.check_exposure(node)?;
+        let Server { address, clients, view, shared, .. } = self;
+        if let Some(tls) = shared.tls.clone() {
+            spawn("sentinel-expiry", move || ChainExpiry::monitor(|| tls.borrow().expiry))?;
+        }
+        let shards = node.shards(None, &ShardOptions::default());
+        let shards = shards.map_err(|error| error.message().to_owned())?;
+        let tracker =
+            Tracker { groups: node.groups(), shards, view, events: shared.events.clone() };
+        spawn("sentinel-track", move || tracker.run())?;
 
-fn check_exposure(node: &Node, address: SocketAddr, options: &ServerOptions) -> Result<(), String> {
-    let is_remote = !address.ip().is_loopback();
-    if options.password_file.is_none() && (is_remote || node.restricts_access()) {
-        if !options.no_password {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| format!("cannot start discovery: {error}"))?;
+        let serve = async move { Arc::new(shared).accept(bind(address).await, clients).await };
+        spawn("sentinel-io", move || runtime.block_on(serve))
+    }
+
+    fn check_exposure(&self, node: &Node) -> Result<(), String> {
+        let is_remote = !self.address.ip().is_loopback();
+        if self.access == Access::Unspecified && (is_remote || node.restricts_access()) {
             let subject = if is_remote { "remote access" } else { "the cluster" };
             return Err(format!(
-                "cannot listen on {address}: {subject} requires authentication; pass \
-                 --password-file FILE, or --no-password to show the groups' addresses to anyone"
+                "sentinel_listen: {subject} requires authentication; set sentinel_password_file to \
+                 a file, or to `off` to show the groups' addresses to anyone"
             ));
         }
-        tracing::warn!("anyone can list the groups and their addresses; pass --password-file");
+        if is_remote && self.shared.password.is_some() && self.shared.tls.is_none() {
+            tracing::warn!(
+                "Sentinel clients send their password unencrypted; set sentinel_tls_cert"
+            );
+        }
+        Ok(())
     }
-    if options.certificate.is_none() && is_remote {
-        tracing::warn!("remote connections are unencrypted; pass --tls-cert and --tls-key");
-    }
-    Ok(())
 }
 
-/// Starts the threads that read and save the topology.
-fn track(
-    node: &Node,
-    state_file: Option<PathBuf>,
-    events: broadcast::Sender<Arc<[Event]>>,
-) -> Result<watch::Receiver<Arc<View>>, String> {
-    let state_file = state_file.map(StateFile::open).transpose()?;
-    let (view, receiver) = watch::channel(Arc::new(View {
-        topology: state_file.as_ref().and_then(StateFile::topology),
-        outage: Some("the cluster has not responded yet".to_owned()),
-    }));
-    if let Some(mut file) = state_file {
-        let view = receiver.clone();
-        repeat("sentinel-save", SAVE_INTERVAL, move || {
-            let view = Arc::clone(&view.borrow());
-            file.save(view.topology.as_ref())
-        })?;
+/// Waits for the address, so that a member can start beside the Sentinel that it will replace.
+async fn bind(address: SocketAddr) -> TcpListener {
+    let mut has_failed = false;
+    loop {
+        let bound = TcpListener::bind(address).await.and_then(|listener| {
+            SockRef::from(&listener).listen(LISTEN_BACKLOG).map(|()| listener)
+        });
+        match bound {
+            Ok(listener) => {
+                tracing::info!("serving Sentinel clients on {address}");
+                return listener;
+            }
+            Err(error) if !has_failed => {
+                tracing::warn!("sentinel_listen: cannot listen on {address}: {error}; retrying");
+                has_failed = true;
+            }
+            Err(_) => {}
+        }
+        sleep(BIND_RETRY_INTERVAL).await;
     }
-    let shards = node.shards(None, &ShardOptions::default());
-    let shards = shards.map_err(|error| error.message().to_owned())?;
-    let tracker = Tracker { groups: node.groups(), shards, view, events };
-    spawn("sentinel-track", move || tracker.run())?;
-    Ok(receiver)
 }
 
-/// Loads a value, and keeps it current.
+/// Loads a value, and keeps it current. Logs only the first of consecutive failures.
 fn reloading<T: Send + Sync + 'static>(
     load: impl Fn() -> Result<T, String> + Send + 'static,
 ) -> Result<watch::Receiver<T>, String> {
     let (sender, receiver) = watch::channel(load()?);
-    repeat("sentinel-reload", RELOAD_INTERVAL, move || {
-        sender.send_replace(load()?);
-        Ok(())
-    })?;
-    Ok(receiver)
-}
-
-/// Repeats a file operation in its own thread. Logs only the first of consecutive failures.
-fn repeat(
-    name: &str,
-    interval: Duration,
-    mut operation: impl FnMut() -> Result<(), String> + Send + 'static,
-) -> Result<(), String> {
-    spawn(name, move || {
+    spawn("sentinel-reload", move || {
         let mut is_failing = false;
         loop {
-            std::thread::sleep(interval);
-            let result = operation();
+            std::thread::sleep(RELOAD_INTERVAL);
+            let result = load().map(|value| sender.send_replace(value));
             if !is_failing && let Err(error) = &result {
                 tracing::warn!("{error}; keeping the previous version");
             }
             is_failing = result.is_err();
         }
-    })
+    })?;
+    Ok(receiver)
 }
 
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), String> {
@@ -181,9 +201,8 @@ fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), String> 
     thread.map(drop).map_err(|error| format!("cannot start thread {name}: {error}"))
 }
 
-impl Server {
-    async fn accept(self: Arc<Self>, listener: TcpListener) {
-        let clients = Clients::within_descriptor_limit();
+impl Shared {
+    async fn accept(self: Arc<Self>, listener: TcpListener, clients: Clients) {
         for id in 1.. {
             let (socket, peer) = match listener.accept().await {
                 Ok(accepted) => accepted,

@@ -59,6 +59,10 @@ impl Session {
                 SUBSCRIBER_COMMANDS.join(", ")
             ));
         }
+        // Lettuce tries its next Sentinel only if the handshake fails.
+        if matches!(command, "AUTH" | "HELLO" | "PING") {
+            discovery.check_usable()?;
+        }
         let reply = match (command, arguments) {
             ("SUBSCRIBE", [_, ..]) => return self.subscriptions.add(Kind::Channel, arguments),
             ("PSUBSCRIBE", [_, ..]) => return self.subscriptions.add(Kind::Pattern, arguments),
@@ -74,7 +78,7 @@ impl Session {
             ("PING" | "ECHO", [text]) => string(text),
             ("AUTH", [_]) if self.password.is_none() => error(
                 "ERR AUTH <password> called without any password configured for the default user; \
-                 start this Sentinel with --password-file",
+                 set sentinel_password_file",
             ),
             ("AUTH", [password] | [_, password]) => {
                 self.authenticate(password)?;

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-use tenure::replication::{GroupStatus, ReplicaState, ReplicaStatus};
+use tenure::replication::{GroupPrimary, GroupStatus, ReplicaState, ReplicaStatus};
 
 use crate::address::Address;
 
@@ -20,13 +19,13 @@ pub type Topology = BTreeMap<String, Group>;
 /// What this process knows about the cluster.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// `None` until the cluster or the state file has been read.
+    /// `None` until the groups have been read.
     pub topology: Option<Topology>,
-    /// Why the topology may be out of date.
+    /// Why the cluster cannot be read. A primary is then down unless it confirms its role.
     pub outage: Option<String>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Group {
     /// The last known primary. It is down while the group has no primary.
     pub primary: Option<Instance>,
@@ -37,7 +36,7 @@ pub struct Group {
 }
 
 /// A database server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Instance {
     pub node: String,
     pub address: Address,
@@ -50,6 +49,15 @@ pub struct Instance {
 pub struct Event {
     pub channel: &'static str,
     pub message: String,
+}
+
+impl View {
+    /// Returns a group, or an empty one if it is unknown.
+    pub fn group(&self, name: &str) -> &Group {
+        static UNKNOWN: Group =
+            Group { primary: None, epoch: 0, replicas: Vec::new(), unlisted: Vec::new() };
+        self.topology.as_ref().and_then(|groups| groups.get(name)).unwrap_or(&UNKNOWN)
+    }
 }
 
 impl Instance {
@@ -92,12 +100,29 @@ impl Group {
         group
     }
 
+    /// Replaces the last known primary with the server that has confirmed that it serves.
+    pub fn confirmed(mut self, serving: Option<&GroupPrimary>) -> Group {
+        if let Some(last) = &mut self.primary {
+            last.is_down = serving.is_none_or(|serving| serving.node != last.node);
+        }
+        let Some(serving) = serving else { return self };
+        self.epoch = serving.epoch.0;
+        if let Some(index) = self.replicas.iter().position(|replica| replica.node == serving.node) {
+            let primary = Instance { is_down: false, ..self.replicas.remove(index) };
+            self.replicas.extend(self.primary.replace(primary));
+        }
+        self
+    }
+
     /// Returns the events that announce the change from `old`, in Sentinel's formats.
     ///
     /// No event says that the primary is down. node-redis would react by polling once a second,
     /// which delays it after every switchover.
     pub fn events_since(&self, old: &Group, name: &str) -> Vec<Event> {
         let Some(primary) = &self.primary else { return Vec::new() };
+        if primary.is_down && old.primary.as_ref().is_some_and(|old| old.node != primary.node) {
+            return Vec::new();
+        }
         let words = |server: &Instance| format!("{} {}", server.address.host, server.address.port);
         let mut events = Vec::new();
         let replaced = old.primary.as_ref().filter(|old| old.address != primary.address);
@@ -120,5 +145,29 @@ impl Group {
             }
         }
         events
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn group(primary: &str, replica: &str) -> Group {
+        let instance = |node: &str| Instance {
+            node: node.to_owned(),
+            address: format!("{node}:6379").parse().unwrap(),
+            is_down: false,
+            is_link_down: false,
+        };
+        let replicas = vec![instance(replica)];
+        Group { primary: Some(instance(primary)), replicas, ..Group::default() }
+    }
+
+    #[test]
+    fn only_a_confirmed_primary_is_announced() {
+        let (old, new) = (group("a", "b"), group("b", "a"));
+        assert_eq!(new.events_since(&old, "g")[0].channel, SWITCH_MASTER);
+        assert!(new.confirmed(None).events_since(&old, "g").is_empty());
     }
 }

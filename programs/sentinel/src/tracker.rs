@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tenure::base::Status;
-use tenure::replication::{GroupStatus, Groups, Shards};
+use tenure::replication::{GroupStatus, Groups, Shards, SurveyedGroup};
 use tokio::sync::{broadcast, watch};
 
 use crate::topology::{Event, Group, Topology, View};
@@ -35,15 +35,27 @@ impl Tracker {
                     if std::mem::take(&mut is_failing) {
                         tracing::info!("the cluster is available again");
                     }
-                    self.publish(&old, &groups);
+                    let update = |status: &GroupStatus| {
+                        (status.name.clone(), old.group(&status.name).updated(status))
+                    };
+                    self.publish(&old, groups.iter().map(update).collect(), None);
                 }
                 Err(error) if error.status() == Status::Closed => return,
                 Err(error) => {
                     if !std::mem::replace(&mut is_failing, true) {
                         tracing::warn!("cannot read the groups: {}; retrying", error.message());
                     }
+                    let groups = self.groups.survey().unwrap_or_default();
+                    let update = |SurveyedGroup { last_known, serving }: SurveyedGroup| {
+                        // An earlier survey may have learned more than the ledger's copy has.
+                        let known = old.group(&last_known.name);
+                        let is_newer = known.epoch > last_known.epoch.unwrap_or(0);
+                        let group =
+                            if is_newer { known.clone() } else { known.updated(&last_known) };
+                        (last_known.name, group.confirmed(serving.as_ref()))
+                    };
                     let outage = Some(error.message().to_owned());
-                    self.view.send_replace(Arc::new(View { outage, ..View::clone(&old) }));
+                    self.publish(&old, groups.into_iter().map(update).collect(), outage);
                 }
             }
             // If the wait fails, so does the next read, which reports the error.
@@ -52,18 +64,14 @@ impl Tracker {
         }
     }
 
-    fn publish(&self, old: &View, groups: &[GroupStatus]) {
-        let (mut topology, mut events, unknown) = (Topology::new(), Vec::new(), Group::default());
-        for status in groups {
-            let name = &status.name;
-            let old = old.topology.as_ref().and_then(|old| old.get(name)).unwrap_or(&unknown);
-            let group = old.updated(status);
-            log_change(name, old, &group);
-            events.extend(group.events_since(old, name));
-            topology.insert(name.clone(), group);
+    fn publish(&self, old: &View, topology: Topology, outage: Option<String>) {
+        let mut events = Vec::new();
+        for (name, group) in &topology {
+            log_change(name, old.group(name), group);
+            events.extend(group.events_since(old.group(name), name));
         }
         // A client reacts to an event with a query, so the view must change first.
-        self.view.send_replace(Arc::new(View { topology: Some(topology), outage: None }));
+        self.view.send_replace(Arc::new(View { topology: Some(topology), outage }));
         if !events.is_empty() {
             // This fails only if there is no subscriber.
             let _ = self.events.send(events.into());

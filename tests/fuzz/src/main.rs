@@ -28,7 +28,7 @@ const CALLS: FuzzTarget = FuzzTarget {
 const SQL: FuzzTarget =
     FuzzTarget { name: "sql", run: tenure_sql::fuzz::run, seeds: tenure_sql::fuzz::seeds };
 
-/// The request decoder and the commands of `tenure sentinel serve`.
+/// The request decoder and the commands of Sentinel discovery.
 const RESP: FuzzTarget = FuzzTarget {
     name: "resp",
     run: tenure_sentinel::fuzz::run,

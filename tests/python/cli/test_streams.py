@@ -90,9 +90,8 @@ def test_stream_is_rejected_where_it_cannot_work(bash):
         "tenure-sql serve --users -",
         "tenure-sql serve --users <(echo)",
         "tenure-sql serve --tls-cert - --tls-key key",
-        "tenure sentinel serve --state-file -",
-        "tenure sentinel serve --password-file -",
-        "tenure sentinel serve --tls-cert pem --tls-key -",
+        "tenure node --dev --set sentinel_password_file=-",
+        "tenure node --dev --set sentinel_tls_key=-",
     ]:
         result = bash(line)
         assert (result.returncode, "standard stream" in result.stderr) == (64, True), result

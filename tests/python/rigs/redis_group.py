@@ -145,7 +145,8 @@ class RedisGroup:
     def __enter__(self) -> Self:
         """Starts the servers, and waits until they replicate."""
         with self._cleanup as cleanup:
-            self.network = Network([*NAMES, *MANAGERS, *(f"{name}-ops" for name in NAMES)])
+            listeners = [f"{name}-{kind}" for name in NAMES for kind in ("ops", "discovery")]
+            self.network = Network([*NAMES, *MANAGERS, *listeners])
             self._member_names = MANAGERS[:1] if self._layout is Layout.ONE_MEMBER else MANAGERS
             self.members = ",".join(self.network.public[name] for name in self._member_names)
             cleanup.callback(self.network.close)
@@ -188,6 +189,13 @@ class RedisGroup:
     @property
     def managers(self) -> Sequence[str]:
         return self._member_names if self.manager is Manager.TENURE else MANAGERS
+
+    @property
+    def sentinels(self) -> list[str]:
+        """The addresses at which clients ask for the primary."""
+        if self.manager is not Manager.TENURE:
+            return self.members.split(",")
+        return [self.address(f"{name}-discovery") for name in NAMES[: len(self.managers)]]
 
     # Processes
 
@@ -240,10 +248,14 @@ class RedisGroup:
 
     def start_managers(self) -> None:
         for server, name in zip(NAMES, self.managers, strict=False):
+            if name in self.processes:
+                continue
             if self.manager is not Manager.TENURE:
                 self._spawn(name, [self.program, f"{self.directory / name}.conf", "--sentinel"])
             elif not self._is_embedded:
                 settings = {"node_id": name, "ops_listen": "off", **self._member_settings(server)}
+                settings["sentinel_listen"] = self.address(f"{server}-discovery")
+                settings["sentinel_peers"] = ",".join(self.sentinels)
                 options = [f"--set={key}={value}" for key, value in settings.items()]
                 self._spawn(name, [sys.executable, "-m", "tenure", "node", *options])
 

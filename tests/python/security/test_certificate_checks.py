@@ -27,13 +27,14 @@ import tenure
 from certs import CertificateAuthority, TlsCluster
 from cluster import Cluster, free_address
 from programs import Program
+from sentinelserver import SentinelServer
 from shell import COMMAND, SQL_COMMAND, STATUS_TIMEOUT, run_until, start, tenure_command
 from sqlserver import user
 from waiting import LIMIT, scaled, wait_for_refusal, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
-SERVERS = {"node": [*COMMAND, "node"], "sql": SQL_COMMAND, "sentinel": [*COMMAND, "sentinel"]}
+SERVERS = {"node": [*COMMAND, "node"], "sql": SQL_COMMAND}
 
 
 def flags(settings):
@@ -186,6 +187,14 @@ def test_client_needs_server_usage_only_if_it_listens(member):
         tenure.connect(member.address, node_id="db", failsafe_listen=free_address(), **files)
 
 
+def listener_command(server, files):
+    certificate, key = files["tls_cert"], files["tls_key"]
+    if server == "sentinel":
+        return SentinelServer(sentinel_tls_cert=certificate, sentinel_tls_key=key).command
+    options = [f"--tls-cert={certificate}", f"--tls-key={key}", f"--connect={free_address()}"]
+    return [*SQL_COMMAND, "serve", *options, f"--listen={free_address()}"]
+
+
 @pytest.mark.parametrize("server", ["sql", "sentinel"])
 def test_other_listeners_verify_their_certificates(tmp_path, server):
     ca = CertificateAuthority(tmp_path)
@@ -198,21 +207,16 @@ def test_other_listeners_verify_their_certificates(tmp_path, server):
 
     faults = [FAULTS[name] for name in ("expired", "expired-intermediate", "future", "client-only")]
     for make, cause in [*faults, (wrong_issuer, "not signed by")]:
-        files = make(ca)
-        options = [f"--tls-cert={files['tls_cert']}", f"--tls-key={files['tls_key']}"]
-        options += [f"--connect={free_address()}", f"--listen={free_address()}"]
-        result = tenure_command("serve", *options, program=SERVERS[server])
+        result = tenure_command(program=listener_command(server, make(ca)))
         assert (result.returncode, cause in result.stderr) == (1, True), result
 
 
 @pytest.mark.parametrize("server", ["sql", "sentinel"])
 def test_other_listeners_warn_before_their_certificates_expire(tmp_path, server):
     files = intermediate(CertificateAuthority(tmp_path), days=13).member("a")
-    options = [f"--tls-cert={files['tls_cert']}", f"--tls-key={files['tls_key']}"]
-    options += [f"--connect={free_address()}", f"--listen={free_address()}"]
-    with start("serve", *options, program=SERVERS[server]) as process:
+    with start(program=listener_command(server, files)) as process:
         try:
-            warning = "the intermediate certificate in --tls-cert expires within 312 h"
+            warning = "the intermediate certificate of the listener expires within 312 h"
             assert any(warning in line for line in process.stderr)
         finally:
             process.terminate()
@@ -311,7 +315,7 @@ def test_member_warns_of_its_ca(member):
     member.wait_for_status("The CA certificate of a expires in 5 days")
 
 
-@pytest.mark.parametrize("server", ["node", "sql", "sentinel"])
+@pytest.mark.parametrize("server", SERVERS)
 def test_sighup_reloads_a_server(tmp_path, server):
     ca, users = CertificateAuthority(tmp_path), tmp_path / "users"
     users.touch(0o600)
@@ -320,7 +324,6 @@ def test_sighup_reloads_a_server(tmp_path, server):
     options = {
         "node": ["--dev", "--set=ops_listen=off", *flags(ca.member("a"))],
         "sql": [*client, f"--users={users}"],
-        "sentinel": [*client, "--no-password"],
     }
     arguments = [*options[server], "--set=node_id=a", "--listen", free_address()]
     with start(*arguments, program=SERVERS[server]) as process:

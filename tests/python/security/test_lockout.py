@@ -157,10 +157,11 @@ def sql(stack, root):
 
 
 def sentinel(stack, root):
-    password = f"--password-file={private(root / 'password', SECRET)}"
-    server = stack.enter_context(
-        SentinelServer(start_member(stack, root), password, prefix=FEW_DESCRIPTORS)
-    )
+    settings = {
+        "sentinel_password_file": private(root / "password", SECRET),
+        "data_dir": root / "a",
+    }
+    server = stack.enter_context(SentinelServer(FEW_DESCRIPTORS, **settings))
     return server.address, b"PING\r\n", lambda: server.client(password=SECRET).ping()
 
 

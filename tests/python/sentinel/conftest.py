@@ -1,4 +1,4 @@
-"""Fixtures for ``tenure sentinel serve``."""
+"""Fixtures for Sentinel discovery."""
 
 from __future__ import annotations
 
@@ -10,7 +10,12 @@ from sentinelserver import SentinelServer
 
 
 @pytest.fixture
-def serve():
-    """``serve(members, *options)`` starts a server, which is killed when the test ends."""
+def serve(tmp_path):
+    """``serve(**settings)`` starts a member, which is killed when the test ends."""
     with contextlib.ExitStack() as stack:
-        yield lambda *args, **kwargs: stack.enter_context(SentinelServer(*args, **kwargs))
+
+        def start(**settings):
+            settings.setdefault("data_dir", tmp_path / settings.get("node_id", "dev"))
+            return stack.enter_context(SentinelServer(**settings))
+
+        yield start

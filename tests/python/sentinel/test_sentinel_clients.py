@@ -14,10 +14,9 @@ from pathlib import Path
 
 import pytest
 from kvgate import TARGET
-from redis_group import GROUP, MANAGERS, MODULE, NAMES, Manager, RedisGroup, wait_for
+from redis_group import GROUP, MANAGERS, MODULE, NAMES, Manager, RedisGroup, call, wait_for
 
 import native
-from cluster import free_address
 
 pytestmark = pytest.mark.suite("redis")
 
@@ -41,17 +40,9 @@ def group(manager, tmp_path):
         yield group
 
 
-@pytest.fixture
-def servers(group, serve):
-    """Three processes of ``tenure sentinel serve``, unless the group has stock Sentinels."""
-    addresses = [free_address() for _ in MANAGERS if group.manager is Manager.TENURE]
-    options = group.members, f"--sentinels={','.join(addresses)}"
-    return [serve(*options, f"--state-file={group.directory / a}", listen=a) for a in addresses]
-
-
 @contextlib.contextmanager
-def running_clients(group, servers):
-    sentinels = ",".join(server.address for server in servers) or group.members
+def running_clients(group):
+    sentinels = ",".join(group.sentinels)
     env = {**os.environ, "GROUP": GROUP, "SENTINELS": sentinels}
     env["NODE_PATH"] = str(NODE / "clients/node_modules")
     directory = Path(__file__).with_name("clients")
@@ -83,8 +74,8 @@ def wait_for_writes(group, candidates, clients=CLIENTS):
 
 @pytest.mark.parametrize("manager", [Manager.TENURE, Manager.SENTINEL])
 @pytest.mark.parametrize("fault", ["switchover", "crash", "freeze"])
-def test_clients_follow_the_primary(group, servers, fault, request):
-    with running_clients(group, servers):
+def test_clients_follow_the_primary(group, fault, request):
+    with running_clients(group):
         wait_for_writes(group, NAMES)
         primary = group.wait_converged()
         others, clients, start = group.others(primary), CLIENTS, time.monotonic()
@@ -102,27 +93,19 @@ def test_clients_follow_the_primary(group, servers, fault, request):
 
 
 @pytest.mark.parametrize("manager", [Manager.TENURE])
-def test_clients_connect_and_write_without_a_quorum(group, servers):
-    states = [group.directory / server.address for server in servers]
-    wait_for(lambda: all(GROUP in state.read_text() for state in states), "the state files")
-    with group.managers_down():
-        client = servers[0].client()
-        wait_for(lambda: client.info()["tenure_stale"], "the outage to show")
-        with running_clients(group, servers):
-            wait_for_writes(group, NAMES)
-        # Clients must pass over the first server, which knows nothing after its restart.
-        states[0].unlink()
-        for server in servers:
-            server.restart()
-        with running_clients(group, servers):
-            wait_for_writes(group, NAMES)
+def test_clients_connect_and_write_without_a_quorum(group):
+    wait_for(lambda: group.status()["failsafe"] == "armed", "failsafe")
+    group.kill(*MANAGERS[:2])
+    survivor = group.sentinels[2]
+    wait_for(lambda: "tenure_stale:1" in call(survivor, "INFO"), "the outage to show")
+    with running_clients(group):
+        wait_for_writes(group, NAMES)
 
 
 @pytest.mark.parametrize("manager", [Manager.TENURE])
-def test_clients_survive_the_loss_of_their_sentinel_with_the_primary(group, servers):
-    with running_clients(group, servers):
+def test_clients_survive_the_loss_of_their_sentinel_with_the_primary(group):
+    with running_clients(group):
         wait_for_writes(group, NAMES)
         primary = group.wait_converged()
-        servers[0].program.kill()
         group.kill(primary, f"{primary}-manager")
         wait_for_writes(group, group.others(primary))

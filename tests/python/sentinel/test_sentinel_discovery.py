@@ -1,53 +1,80 @@
-"""What ``tenure sentinel serve`` says about a group whose host is not Redis."""
+"""What Sentinel discovery says about a group whose host is not Redis."""
 
 from __future__ import annotations
 
 import contextlib
+import json
 
 import pytest
 import redis
 
 import tenure
-from certs import TlsCluster
 from cluster import free_address
-from dictdb import wait_healthy, wait_registered
+from dictdb import wait_healthy
 from idlehost import IdleHost
+from programs import Program, python
 from shell import tenure_command
 from waiting import LIMIT, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
 ADDRESSES = {"x": "10.0.0.1:6379", "y": "[fd00::2]:6380", "z": "db-3.example:6381"}
+PATIENT_ELECTIONS = {"election_min_ms": 1000, "election_max_ms": 2000}
 X, Y, Z = ("10.0.0.1", 6379), ("fd00::2", 6380), ("db-3.example", 6381)
 
 
 @pytest.fixture
-def admin(service):
-    with tenure.connect(service.address, request_timeout=LIMIT) as node:
-        yield node
+def server(serve):
+    own = free_address()
+    return serve(sentinel_listen=own, sentinel_peers=f"{own},db-2:26379,[::1]:26379")
 
 
 @pytest.fixture
-def replicas(service, admin):
-    """The replicas of the group ``g``, by name. The primary is x."""
+def admin(server):
+    with tenure.connect(server.member, request_timeout=LIMIT) as node:
+        yield node
+
+
+@contextlib.contextmanager
+def running_group(members, admin, lease_ttl=30):
+    """Yields the replicas of the group ``g``, by name. The primary is x."""
     with contextlib.ExitStack() as stack:
         replicas = {}
         for name, address in ADDRESSES.items():
-            node = tenure.connect(service.address, node_id=name, session_ttl=30)
-            stack.enter_context(node)
+            node = tenure.connect(
+                members, node_id=name, session_ttl=30, failsafe_listen=free_address()
+            )
+            stack.callback(close_quickly, node)
             replicas[name] = node.replica("g", IdleHost(), address=address)
             replicas[name].start()
-        wait_registered(admin, *ADDRESSES)
-        admin.groups.create("g", list(ADDRESSES), primary="x", lease_ttl=30)
+            replicas[name].wait_registered(timeout=LIMIT)
+        admin.groups.create("g", list(ADDRESSES), primary="x", lease_ttl=lease_ttl)
         assert wait_healthy(admin, "g") == "x"
         yield replicas
 
 
-def current(server, **options):
-    """Returns a client, once the server has read the cluster."""
-    client = server.client(**options)
-    wait_until(lambda: not client.info()["tenure_stale"])
-    return client
+def close_quickly(node):
+    # The cluster may have lost its quorum.
+    with contextlib.suppress(tenure.Error):
+        node.close(timeout=0.1)
+
+
+@pytest.fixture
+def replicas(server, admin):
+    with running_group(server.member, admin) as replicas:
+        client = server.wait_usable()
+        wait_until(lambda: primary_address(client) == X)
+        yield replicas
+
+
+@pytest.fixture
+def members(serve):
+    """Three members."""
+    addresses = {name: free_address() for name in "abc"}
+    peers = ",".join(map("=".join, addresses.items()))
+    return [
+        serve(node_id=n, listen=a, peers=peers, **PATIENT_ELECTIONS) for n, a in addresses.items()
+    ]
 
 
 def discoverer(*servers, **options):
@@ -67,15 +94,14 @@ def primary_address(client, group="g"):
 
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.usefixtures("replicas")
-def test_queries_and_events_follow_a_switchover(serve, service, admin, protocol):
-    own = free_address()
-    server = serve(service.address, f"--sentinels={own},db-2:26379,[::1]:26379", listen=own)
-    client, sentinel = current(server, protocol=protocol), discoverer(server, min_other_sentinels=2)
+def test_queries_and_events_follow_a_switchover(server, admin, protocol):
+    client, sentinel = server.client(protocol=protocol), discoverer(server, min_other_sentinels=2)
     assert primary_address(client) == sentinel.discover_master("g") == X
     wait_until(lambda: sentinel.discover_slaves("g") == [Y, Z])
     assert len(client.execute_command("sentinel", "replicas", "g")) == 2
     others = client.execute_command("SENTINEL SENTINELS", "g")
     assert [other["ip"] for other in others] == ["::1", "db-2"]
+    assert client.execute_command("SENTINEL", "CKQUORUM", "g").startswith("OK ")
     assert client.role() == ["sentinel", ["g"]]
 
     with client.pubsub() as by_name, client.pubsub() as by_pattern:
@@ -93,9 +119,8 @@ def test_queries_and_events_follow_a_switchover(serve, service, admin, protocol)
     wait_until(lambda: sentinel.discover_slaves("g") == [X, Z])
 
 
-def test_servers_go_down_and_the_group_is_dropped(serve, service, admin, replicas):
-    server = serve(service.address)
-    client, sentinel = current(server), discoverer(server)
+def test_servers_go_down_and_the_group_is_dropped(server, admin, replicas):
+    client, sentinel = server.client(), discoverer(server)
     with client.pubsub() as subscriber:
         subscriber.psubscribe("[-+]sdown")
         next_event(subscriber)
@@ -118,49 +143,85 @@ def test_servers_go_down_and_the_group_is_dropped(serve, service, admin, replica
         client.sentinel_slaves("g")
 
 
-@pytest.mark.usefixtures("replicas")
-def test_last_known_primary_outlasts_an_outage_and_a_restart(serve, service, admin, tmp_path):
-    state = tmp_path / "state"
-    server = serve(service.address, f"--state-file={state}", "--set=request_timeout_ms=1000")
-    wait_until(lambda: X[0] in state.read_text())
-    service.cluster.kill(0)
-    client = server.client()
-    wait_until(lambda: client.info()["tenure_stale"])
-    assert discoverer(server).discover_master("g") == X
+@pytest.mark.suite("slow")
+def test_member_without_a_quorum_names_only_a_primary_that_confirms(members):
+    addresses = ",".join(member.member for member in members)
+    with (
+        tenure.connect(addresses, request_timeout=LIMIT) as admin,
+        running_group(addresses, admin, lease_ttl=5) as replicas,
+    ):
+        wait_until(lambda: admin.groups.status("g")["failsafe"] == "armed")
+        # A member persists its commit position only every 64 entries.
+        for _ in range(64):
+            admin.try_acquire("k").release()
+        close_quickly(admin)
+        for member in members[1:]:
+            member.program.kill()
+        survivor = members[0]
+        client = survivor.client(protocol=2)
+        wait_until(lambda: client.info()["tenure_stale"])
+        assert discoverer(survivor).discover_master("g") == X
+        with pytest.raises(redis.ResponseError, match="NOQUORUM"):
+            client.execute_command("SENTINEL", "CKQUORUM", "g")
 
-    server.restart()
-    stateless = serve(service.address)
-    with pytest.raises(redis.BusyLoadingError):
-        primary_address(stateless.client())
-    assert discoverer(stateless, server).discover_master("g") == X
+        survivor.restart()
+        assert primary_address(survivor.wait_usable()) == X
 
-    service.cluster.restart(0)
-    wait_healthy(admin, "g")
-    admin.groups.switchover("g", to="z", timeout=LIMIT)
-    clients = [current(server), current(stateless)]
-    wait_until(lambda: all(primary_address(client) == Z for client in clients))
-
-
-def test_server_without_a_usable_address_is_not_listed(serve, member):
-    node, address = member
-    with node.replica("g", IdleHost(), address="/run/db.socket"):
-        wait_registered(node, "a")
-        node.groups.create("g", ["a"])
-        wait_healthy(node, "g")
-        client = current(server := serve(address))
-        assert client.sentinel_masters() == {}
-        with pytest.raises(redis.ResponseError, match="HOST:PORT"):
-            client.sentinel_master("g")
-        server.program.process.terminate()
-        assert "cannot list server a of group g" in server.program.wait().err
+        # Without this replica's promise, the primary must stop.
+        with contextlib.suppress(tenure.Error):
+            replicas["z"].close(timeout=0)
+        wait_until(lambda: survivor.exchange(b"PING\nQUIT\n").startswith(b"-LOADING"))
+        reply = survivor.exchange(b"SENTINEL GET-MASTER-ADDR-BY-NAME g\nQUIT\n")
+        assert reply.startswith(b"-LOADING")
 
 
-def test_secured_cluster_needs_only_read_permission(serve, tmp_path):
-    with TlsCluster(tmp_path, 1) as cluster:
-        cluster[0].admin.set_acl("admin * admin\nsentinel tenure/ read\n")
-        options = [f"--set={key}={value}" for key, value in cluster.ca.client("sentinel").items()]
-        options.append("--set=node_id=sentinel")
-        addresses = f"--connect={cluster.addresses[0]}", f"--listen={free_address()}"
-        assert "--no-password" in tenure_command("sentinel", "serve", *addresses, *options).stderr
-        server = serve(cluster.addresses[0], "--no-password", *options)
-        assert current(server).sentinel_masters() == {}
+FLOOD = """
+import contextlib, os, socket, sys
+host, port = sys.argv[1].split(":")
+requests = [b"", os.urandom(5000), b"*1\\r\\n" * 5000, b"SENTINEL MASTERS\\r\\n" * 5000]
+kept = []
+for count in range(3000):
+    with contextlib.suppress(OSError):
+        kept = [*kept[-700:], socket.create_connection((host, int(port)))]
+        kept[-1].setblocking(False)
+        kept[-1].send(requests[count % len(requests)])
+print("flooded", flush=True)
+input()
+"""
+
+
+@pytest.mark.suite("slow")
+def test_flood_causes_no_election_and_costs_no_lease(serve):
+    addresses = {name: free_address() for name in "abc"}
+    peers, connect = ",".join(map("=".join, addresses.items())), ",".join(addresses.values())
+    settings = {"peers": peers, "prefix": ["prlimit", "--nofile=512"], **PATIENT_ELECTIONS}
+    members = {n: serve(node_id=n, listen=a, **settings) for n, a in addresses.items()}
+    with tenure.connect(connect, request_timeout=LIMIT) as admin, running_group(connect, admin, 5):
+
+        def state():
+            # A new client also shows that the members have descriptors left.
+            status = tenure_command("status", "--json", f"--connect={connect}")
+            return json.loads(status.stdout)["term"], admin.groups.status("g")["epoch"]
+
+        before = state()
+        floods = [Program(python(FLOOD, member.address)) for member in members.values()]
+        try:
+            assert all(flood.line(2 * LIMIT) == "flooded" for flood in floods)
+            assert state() == before
+            assert all(primary_address(member.client()) == X for member in members.values())
+        finally:
+            for flood in floods:
+                flood.kill()
+
+
+def test_server_without_a_usable_address_is_not_listed(server, admin):
+    with admin.replica("g", IdleHost(), address="/run/db.socket") as replica:
+        replica.wait_registered(timeout=LIMIT)
+        admin.groups.create("g", [admin.node_id])
+        wait_healthy(admin, "g")
+        request = b"SENTINEL MASTER g\nQUIT\n"
+        wait_until(lambda: b"HOST:PORT" in server.exchange(request))
+        assert server.client().sentinel_masters() == {}
+    admin.close()
+    server.program.process.terminate()
+    assert f"cannot list server {admin.node_id} of group g" in server.program.wait().err

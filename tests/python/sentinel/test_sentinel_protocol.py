@@ -1,4 +1,4 @@
-"""The connection commands, the access control and the limits of ``tenure sentinel serve``."""
+"""The connection commands, the access control and the limits of Sentinel discovery."""
 
 from __future__ import annotations
 
@@ -11,16 +11,17 @@ from pathlib import Path
 import pytest
 import redis
 
+import tenure
 from certs import CertificateAuthority
 from cluster import free_address
+from programs import Program
 from sentinelserver import SentinelServer
-from shell import tenure_command
-from waiting import wait_until
+from waiting import LIMIT, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
 # Leaves room for 40 connections that have logged in, and 10 that have not.
-FEW_DESCRIPTORS = ("sh", "-c", 'ulimit -n 114 && exec "$@"', "sh")
+FEW_DESCRIPTORS = ("sh", "-c", 'ulimit -n 100 && exec "$@"', "sh")
 MALFORMED = [
     b"*1\r\n" * 10_000,
     b"*-5\r\n",
@@ -42,9 +43,9 @@ MALFORMED = [
 
 
 @pytest.fixture(scope="module")
-def server():
-    """A server whose cluster does not exist. The connection commands do not need one."""
-    with SentinelServer(free_address()) as server:
+def server(tmp_path_factory):
+    with SentinelServer(data_dir=tmp_path_factory.mktemp("member")) as server:
+        server.wait_usable()
         yield server
 
 
@@ -98,10 +99,10 @@ def test_errors_name_the_remedy_and_keep_the_connection(server):
         b"SENTINEL FAILOVER cache": b"tenure group switchover",
         b"SENTINEL RESET *": b"supports MASTERS",
         b"SENTINEL MASTER": b"wrong number of arguments",
-        b"SENTINEL MASTERS": b"-LOADING cannot read the groups",
+        b"SENTINEL CKQUORUM cache": b"No such master",
         b"HELLO 4": b"-NOPROTO",
         b"HELLO 3 AUTH": b"Syntax error",
-        b"AUTH secret": b"--password-file",
+        b"AUTH secret": b"sentinel_password_file",
         b"CLIENT SETNAME " + b"x" * 2000: b"exceeds",
         b"PSUBSCRIBE " + b"*" * 200: b"limited",
         b"SUBSCRIBE " + b" ".join(b"%d" % n for n in range(65)): b"limited",
@@ -137,8 +138,9 @@ def test_client_that_never_reads_is_not_buffered(server):
     assert server.client().ping()
 
 
-def test_password(serve, member, password_file):
-    server = serve(member[1], f"--password-file={password_file}")
+def test_password(serve, password_file):
+    server = serve(sentinel_password_file=password_file)
+    server.wait_usable(password="secret")
     connection = server.open()
     for request in b"AUTH secre", b"AUTH default secrets", b"HELLO 3 AUTH default ''":
         assert ask(connection, request).startswith(b"-WRONGPASS")
@@ -157,20 +159,25 @@ def test_password(serve, member, password_file):
     assert server.program.wait().code == 0
 
 
-def test_tls(serve, member, tmp_path):
+def test_tls(serve, tmp_path):
     authority = CertificateAuthority(tmp_path)
     files = authority.issue("sentinel")
-    server = serve(member[1], f"--tls-cert={files['tls_cert']}", f"--tls-key={files['tls_key']}")
+    server = serve(sentinel_tls_cert=files["tls_cert"], sentinel_tls_key=files["tls_key"])
     server.open()  # This connection never starts its handshake.
-    assert server.client(ssl=True, ssl_ca_certs=files["tls_ca"], ssl_check_hostname=False).ping()
+    server.wait_usable(ssl=True, ssl_ca_certs=files["tls_ca"], ssl_check_hostname=False)
+    older = ssl.create_default_context(cafile=files["tls_ca"])
+    older.check_hostname, older.maximum_version = False, ssl.TLSVersion.TLSv1_2
+    with older.wrap_socket(server.open()) as connection:
+        assert ask(connection, b"PING") == b"+PONG\r\n"
     with pytest.raises(redis.RedisError):
         server.client().ping()
     renewed = Path(authority.issue("sentinel")["tls_cert"]).read_text()
     wait_until(lambda: ssl.get_server_certificate((server.host, server.port)) == renewed)
 
 
-def test_unauthenticated_connections_evict_only_each_other(serve, member, password_file):
-    server = serve(member[1], f"--password-file={password_file}", prefix=FEW_DESCRIPTORS)
+def test_unauthenticated_connections_evict_only_each_other(serve, password_file):
+    server = serve(sentinel_password_file=password_file, prefix=FEW_DESCRIPTORS)
+    server.wait_usable(password="secret").close()
     established, elsewhere = server.open(), server.open("127.0.0.2")
     assert ask(established, b"AUTH secret") == b"+OK\r\n"
     flood = [server.open() for _ in range(200)]
@@ -180,8 +187,9 @@ def test_unauthenticated_connections_evict_only_each_other(serve, member, passwo
     assert ask(elsewhere, b"AUTH secret") == b"+OK\r\n"
 
 
-def test_idle_connections_make_room(serve, member):
-    server = serve(member[1], prefix=FEW_DESCRIPTORS)
+def test_idle_connections_make_room(serve):
+    server = serve(prefix=FEW_DESCRIPTORS)
+    server.wait_usable().close()
     subscriber, elsewhere, idle = server.open(), server.open("127.0.0.2"), server.open()
     assert ask(subscriber, b"SUBSCRIBE +switch-master")
     assert ask(elsewhere, b"PING")
@@ -193,22 +201,33 @@ def test_idle_connections_make_room(serve, member):
     assert ask(elsewhere, b"PING")
 
 
-def test_invalid_options_are_rejected_at_startup(server, tmp_path, password_file):
+def test_member_waits_for_an_address_that_is_in_use(serve):
+    address = free_address()
+    host, port = address.split(":")
+    with socket.create_server((host, int(port))):
+        server = serve(sentinel_listen=address)
+        with tenure.connect(server.member, request_timeout=LIMIT) as client:
+            client.try_acquire("k").release()
+    wait_until(server.is_listening)
+    server.wait_usable()
+
+
+def test_invalid_settings_are_rejected_at_startup(tmp_path):
     (empty := tmp_path / "empty").touch(0o600)
     (public := tmp_path / "public").write_text("secret")
     public.chmod(0o644)
-    for option, value, expected in [
-        ("--listen", "0.0.0.0:0", "--password-file"),
-        ("--listen", server.address, "cannot listen"),
-        ("--password-file", empty, "one line"),
-        ("--password-file", public, "chmod 600"),
-        ("--state-file", password_file, "not a state file"),
-        ("--state-file", tmp_path, "not a regular file"),
-        ("--state-file", tmp_path / "missing/state", "cannot write"),
-        ("--sentinels", "db-1", "HOST:PORT"),
+    (secret := tmp_path / "secret").touch(0o600)
+    secret.write_text("sixteen bytes or more")
+    for settings, expected in [
+        ({"sentinel_listen": "0.0.0.0:26379"}, "sentinel_password_file"),
+        ({"secret_file": secret}, "the cluster requires authentication"),
+        ({"sentinel_password_file": empty}, "one line"),
+        ({"sentinel_password_file": public}, "chmod 600"),
+        ({"sentinel_peers": "db-1"}, "HOST:PORT"),
+        ({"sentinel_tls_cert": public}, "sentinel_tls_key"),
+        ({"sentinel_listen": "a:0"}, "sentinel_listen: expected"),
+        ({"sentinel_lsiten": "a:1"}, "did you mean"),
     ]:
-        options = {"--connect": free_address(), "--listen": free_address(), option: value}
-        result = tenure_command("sentinel", "serve", *(f"{k}={v}" for k, v in options.items()))
-        assert result.returncode != 0
-        assert expected in result.stderr
-    assert password_file.read_text() == "secret\n"
+        result = Program(SentinelServer(**settings).command).wait()
+        assert result.code != 0
+        assert expected in result.err

@@ -1,8 +1,9 @@
-"""Runs ``tenure sentinel serve``, and connects to it."""
+"""Runs a member that serves Sentinel discovery, and connects to it."""
 
 from __future__ import annotations
 
 import contextlib
+import json
 import socket
 from collections.abc import Sequence
 from typing import Any
@@ -13,35 +14,45 @@ from typing_extensions import Self
 from cluster import free_address
 from programs import Program
 from shell import COMMAND
-from waiting import LIMIT
+from waiting import LIMIT, wait_until
 
 
 class SentinelServer:
-    """A ``tenure sentinel serve``. The end of the block kills it, and closes its connections.
+    """A ``tenure node``. The end of the block kills it, and closes its connections.
 
-    ``prefix`` is a command that runs the server.
+    Without the setting ``peers``, it is the only member. ``prefix`` is a command that runs it.
     """
 
-    def __init__(
-        self, members: str, *options: str, listen: str | None = None, prefix: Sequence[str] = ()
-    ) -> None:
-        self.address = listen or free_address()
+    def __init__(self, prefix: Sequence[str] = (), **settings: object) -> None:
+        defaults = {
+            "listen": free_address(),
+            "sentinel_listen": free_address(),
+            "ops_listen": "off",
+        }
+        settings = defaults | settings
+        self.member, self.address = str(settings["listen"]), str(settings["sentinel_listen"])
         host, port = self.address.split(":")
         self.host, self.port = host, int(port)
-        self._command = [*prefix, *COMMAND, "sentinel", "serve", *options]
-        self._command += [f"--connect={members}", f"--listen={self.address}"]
+        self.command = [*prefix, *COMMAND, "node", "--json"]
+        self.command += [] if "peers" in settings else ["--dev"]
+        self.command += [f"--set={name}={value}" for name, value in settings.items()]
         self._cleanup = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
         with contextlib.ExitStack() as cleanup:
-            self.program = Program(self._command)
+            self.program = Program(self.command)
             cleanup.callback(self.program.kill)
-            assert self.program.line().startswith(f"listening on {self.address}")
+            assert json.loads(self.program.line())["event"] == "started"
+            wait_until(self.is_listening)
             self._cleanup = cleanup.pop_all()
         return self
 
     def __exit__(self, *_: object) -> None:
         self._cleanup.close()
+
+    def is_listening(self) -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex((self.host, self.port)) == 0
 
     def restart(self) -> None:
         self.__exit__()
@@ -52,6 +63,18 @@ class SentinelServer:
         options = {"retry": None, "socket_timeout": LIMIT, "decode_responses": True, **options}
         client = redis.Redis(self.host, self.port, socket_connect_timeout=LIMIT, **options)
         return self._cleanup.enter_context(client)
+
+    def wait_usable(self, **options: Any) -> redis.Redis:
+        """Returns a client, once the member answers PING."""
+        client = self.client(**options)
+
+        def ping() -> bool:
+            with contextlib.suppress(redis.BusyLoadingError):
+                return bool(client.ping())
+            return False
+
+        wait_until(ping)
+        return client
 
     def open(self, source: str = "127.0.0.1") -> socket.socket:
         """Opens a TCP connection from the IP address ``source``."""

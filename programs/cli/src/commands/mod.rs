@@ -15,7 +15,6 @@ mod node;
 mod once;
 mod recover;
 mod schedule;
-mod sentinel;
 mod server;
 mod shard;
 mod snapshot;
@@ -100,7 +99,7 @@ pub enum Command {
     /// Show and change shard placement
     #[command(subcommand)]
     Shard(shard::Action),
-    /// Take database servers out of service, and restart them
+    /// List database servers, take them out of service, and restart them
     #[command(subcommand)]
     Server(server::Action),
     /// Inspect, pause and run schedules
@@ -110,9 +109,6 @@ pub enum Command {
     // Tools.
     /// Execute statements such as SHOW LOCKS
     Exec(exec::Args),
-    /// Serve the replica groups to Redis Sentinel clients
-    #[command(subcommand)]
-    Sentinel(sentinel::Action),
     /// Check that Tenure works on this machine
     Doctor(doctor::Args),
     /// Print version information
@@ -175,7 +171,6 @@ Exit statuses:
 
             // Tools.
             Command::Exec(args) => exec::run(args, context),
-            Command::Sentinel(action) => sentinel::run(action, context),
             Command::Doctor(args) => doctor::run(args, context),
             Command::Version => version::run::<Self>(context),
             Command::Completions { shell } => manual::completions::<Self>(shell, context),
@@ -184,7 +179,7 @@ Exit statuses:
     }
 
     fn is_server(&self) -> bool {
-        matches!(self, Command::Node(_) | Command::Sentinel(_))
+        matches!(self, Command::Node(_))
     }
 
     fn handles_signals(&self) -> bool {

@@ -1,5 +1,6 @@
 //! `tenure node`: runs a cluster member as a standalone process.
 
+mod sentinel;
 mod systemd;
 
 use std::fmt::Display;
@@ -8,6 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tenure::node::{ClusterRole, ClusterStatus, Node};
+use tenure_sentinel::Server;
 
 use self::systemd::ServiceManager;
 use crate::context::{Context, open_node};
@@ -32,7 +34,8 @@ them, or with the same --seeds. Later members join through --seeds.
 
 SIGTERM and SIGINT shut the member down gracefully: a leader first transfers its leadership. \
 SIGHUP reloads the TLS files. Health probes are served at http://127.0.0.1:7080/health/ready \
-(change with --set ops_listen=...).";
+(change with --set ops_listen=...). With --set sentinel_listen=HOST:PORT, the member also tells \
+Redis Sentinel clients where each group's primary is.";
 
 #[derive(clap::Args)]
 #[command(after_help = DETAILS)]
@@ -72,11 +75,14 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     let mut settings = member_settings(args, context)?;
     let _temporary = if args.dev { apply_dev_defaults(&mut settings)? } else { None };
     check_required(&settings)?;
+    let discovery = sentinel::options(&settings)?.map(Server::new).transpose();
+    let discovery = discovery.map_err(|message| Error::failed("sentinel", message))?;
     let node = open_node(&settings)?;
     let reporter = Reporter { out: &context.out, node: node.id().as_str() };
     let mut manager = ServiceManager::new();
-    let served = reporter
-        .started(&settings, args.dev)
+    let served = discovery
+        .map_or(Ok(()), |server| server.start(&node).map_err(Error::usage))
+        .and_then(|()| reporter.started(&settings, args.dev))
         .and_then(|()| serve(&node, &signals, &reporter, &mut manager));
     manager.stopping();
     shut_down(&node, args.close_timeout);
