@@ -6,13 +6,13 @@
 // writes, including expiry and eviction. If the old permit's verdict is uncertain, the module shuts
 // down the clients' sockets, which is the only way to withhold a buffered reply.
 
-#include <sys/socket.h>
-
 #include "module.h"
 
 #define PAUSE_MS "86400000"
 // A write waits only while Tenure removes a lagging replica from the in-sync set.
 #define FINISH_TIMEOUT_MS 5000
+// A primary that is cut off is never told to follow, so its waiting clients are sent away.
+#define PAUSE_PATIENCE_US 5000000
 
 static const tenure_gate_ref* gate;
 static tenure_permit permit;
@@ -21,27 +21,15 @@ static bool has_permit, is_primary, is_paused, is_disconnected;
 // its replicas do not, so the server's own writes, such as expiry, must not count.
 static bool has_written;
 static long long changes_since_save;
+static uint64_t waiting_since_us;
 
-// CLIENT KILL is not usable here: it would free the client whose command is running.
 void gate_disconnect_clients(RedisModuleCtx* ctx) {
-  if (is_disconnected) return;
+  if (!is_disconnected) clients_close_all(ctx);
   is_disconnected = true;
-  RedisModuleCallReply* reply = checked(RedisModule_Call(ctx, "CLIENT", "c", "LIST"));
-  char* list = reply_text(reply);
-  for (char* at = list; (at = strstr(at, " fd=")); at += strlen(" fd=")) {
-    // Replicas get no replies, and may need the log to catch up.
-    const char* flags = strstr(at, " flags=") + strlen(" flags=");
-    if (flags[0] != 'S') shutdown(atoi(at + strlen(" fd=")), SHUT_RDWR);
-  }
-  free(list);
-  RedisModule_FreeCallReply(reply);
 }
 
 void gate_look_for_writes(RedisModuleCtx* ctx) {
-  RedisModuleServerInfoData* info = RedisModule_GetServerInfo(ctx, "persistence");
-  const long long changes =
-      RedisModule_ServerInfoGetFieldSigned(info, "rdb_changes_since_last_save", NULL);
-  RedisModule_FreeServerInfo(ctx, info);
+  const long long changes = server_info_number(ctx, "persistence", "rdb_changes_since_last_save");
   // A snapshot lowers the count to the number of changes that it lacks.
   if (changes != changes_since_save && changes > 0) has_written = true;
   changes_since_save = changes;
@@ -62,12 +50,27 @@ static void release_permit(RedisModuleCtx* ctx) {
   if (!is_held) gate_disconnect_clients(ctx);
 }
 
+// A snapshot may have reset the count of changes, so assume the worst.
+void gate_release_permit(RedisModuleCtx* ctx) {
+  has_written = true;
+  release_permit(ctx);
+}
+
+static void end_long_waits(RedisModuleCtx* ctx) {
+  const uint64_t now_us = RedisModule_MonotonicMicroseconds();
+  if (!is_paused) waiting_since_us = now_us;
+  if (now_us - waiting_since_us < PAUSE_PATIENCE_US) return;
+  waiting_since_us = now_us;
+  clients_close_blocked(ctx);
+}
+
 void gate_renew_permit(RedisModuleCtx* ctx) {
   release_permit(ctx);
-  has_permit = is_primary && tenure_gate_enter(gate, &permit) == TENURE_REASON_NONE;
+  has_permit = is_primary && gate && tenure_gate_enter(gate, &permit) == TENURE_REASON_NONE;
   const bool must_pause = is_primary && !has_permit;
   // The pause is repeated, because any client can cancel it.
   if (must_pause) CALL(ctx, "CLIENT", "ccc", "PAUSE", PAUSE_MS, "WRITE");
+  if (must_pause) end_long_waits(ctx);
   if (is_paused && !must_pause) CALL(ctx, "CLIENT", "c", "UNPAUSE");
   is_paused = must_pause;
 }
@@ -104,8 +107,9 @@ static void on_role_change(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t
   is_primary = role == REDISMODULE_EVENT_REPLROLECHANGED_NOW_MASTER;
 }
 
-void gate_start(RedisModuleCtx* ctx, const tenure_gate_ref* group_gate) {
-  gate = group_gate;
+void gate_attach(const tenure_gate_ref* group_gate) { gate = group_gate; }
+
+void gate_start(RedisModuleCtx* ctx) {
   const int own_writes = REDISMODULE_NOTIFY_EXPIRED | REDISMODULE_NOTIFY_EVICTED;
   RedisModule_SubscribeToKeyspaceEvents(ctx, REDISMODULE_NOTIFY_ALL & ~own_writes, on_key_change);
   RedisModule_SubscribeToServerEvent(ctx, RedisModuleEvent_FlushDB, on_flush);
@@ -115,8 +119,7 @@ void gate_start(RedisModuleCtx* ctx, const tenure_gate_ref* group_gate) {
 
 void gate_stop(RedisModuleCtx* ctx) {
   RedisModule_SubscribeToServerEvent(ctx, RedisModuleEvent_ReplicationRoleChanged, NULL);
-  // The snapshot of a shutdown has reset the count of changes, so assume the worst.
-  has_written = true;
+  gate_release_permit(ctx);
   is_primary = false;
   gate_renew_permit(ctx);
 }

@@ -8,7 +8,7 @@
 #define KEEP_ALIVE_INTERVAL_MS 1000
 #define LINK_TIMEOUT_S 3
 
-static tenure_replica replica;
+static const tenure_replica* replica;
 static RedisModuleTimerID timer;
 static uint64_t last_timer_us;
 static const char* problem;
@@ -36,9 +36,9 @@ void health_report(RedisModuleCtx* ctx, bool has_assigned_role) {
   problem = has_assigned_role ? diagnose(ctx, info) : "its role was changed by hand; restart it";
   RedisModule_FreeServerInfo(ctx, info);
   if (problem)
-    tenure_replica_report_unhealthy(replica, bytes(problem), NULL);
+    tenure_replica_report_unhealthy(*replica, bytes(problem), NULL);
   else
-    tenure_replica_report_healthy(replica, NULL);
+    tenure_replica_report_healthy(*replica, NULL);
 }
 
 const char* health_problem(void) { return problem; }
@@ -47,7 +47,7 @@ void health_on_loading(uint64_t phase) {
   if (phase != REDISMODULE_SUBEVENT_LOADING_REPL_START) return;
   has_stale_file = true;
   // No timer runs during the load.
-  tenure_replica_report_link(replica, true, NULL);
+  tenure_replica_report_link(*replica, true, NULL);
 }
 
 static bool is_link_up(RedisModuleCtx* ctx) {
@@ -55,17 +55,13 @@ static bool is_link_up(RedisModuleCtx* ctx) {
   if (state & REDISMODULE_CTX_FLAGS_REPLICA_IS_CONNECTING) return false;
   // The replica is receiving a snapshot, or is waiting for the primary to make one.
   if (!(state & REDISMODULE_CTX_FLAGS_REPLICA_IS_ONLINE)) return true;
-  RedisModuleServerInfoData* info = RedisModule_GetServerInfo(ctx, "replication");
-  const long long silence =
-      RedisModule_ServerInfoGetFieldSigned(info, "master_last_io_seconds_ago", NULL);
-  RedisModule_FreeServerInfo(ctx, info);
-  return silence < LINK_TIMEOUT_S;
+  return server_info_number(ctx, "replication", "master_last_io_seconds_ago") < LINK_TIMEOUT_S;
 }
 
 // Redis closes a broken link only after it has executed the commands that it has read from it.
 static void on_link_change(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t phase,
                            void* data) {
-  tenure_replica_report_link(replica, phase == REDISMODULE_SUBEVENT_MASTER_LINK_UP, NULL);
+  tenure_replica_report_link(*replica, phase == REDISMODULE_SUBEVENT_MASTER_LINK_UP, NULL);
 }
 
 static void on_timer(RedisModuleCtx* ctx, void* unused) {
@@ -75,11 +71,11 @@ static void on_timer(RedisModuleCtx* ctx, void* unused) {
   last_timer_us = now_us;
   if (gate_may_replicate()) CALL(ctx, "PUBLISH", "!Acc", KEEP_ALIVE_CHANNEL, "");
   if (!server_is_primary(ctx) && !has_stalled)
-    tenure_replica_report_link(replica, is_link_up(ctx), NULL);
+    tenure_replica_report_link(*replica, is_link_up(ctx), NULL);
   timer = RedisModule_CreateTimer(ctx, KEEP_ALIVE_INTERVAL_MS, on_timer, NULL);
 }
 
-void health_start(RedisModuleCtx* ctx, tenure_replica own_replica) {
+void health_start(RedisModuleCtx* ctx, const tenure_replica* own_replica) {
   replica = own_replica;
   RedisModule_SubscribeToServerEvent(ctx, RedisModuleEvent_MasterLinkChange, on_link_change);
   timer = RedisModule_CreateTimer(ctx, KEEP_ALIVE_INTERVAL_MS, on_timer, NULL);

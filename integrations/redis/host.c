@@ -24,16 +24,18 @@ static enum {
 } assigned_role;
 
 static RedisModuleCommandFilter* filter;
+// What has run in this iteration of the event loop.
+static enum { RAN_NOTHING, RAN_COMMAND, RAN_SAVE } last_command;
 
 // Requests from the callbacks to the main thread, and its responses.
 static struct {
   pthread_mutex_t mutex;
   pthread_cond_t changed;
   atomic_bool is_pending;  // The main thread polls this without the mutex.
-  char* follow_address;    // NULL unless `follow` is waiting.
+  char* follow_address;    // NULL once the server follows it.
   uint64_t promote_epoch;  // 0 unless `promote` is waiting.
   tenure_position position;
-  bool is_promoted, is_loading, is_stopping;
+  bool is_promoted, is_loading, is_frozen;
 } shared = {.mutex = PTHREAD_MUTEX_INITIALIZER, .changed = PTHREAD_COND_INITIALIZER};
 
 // Role changes, on the main thread
@@ -71,6 +73,7 @@ static void serve_requests(RedisModuleCtx* ctx) {
   // in the next iteration.
   shared.is_pending = shared.promote_epoch != 0;
   if (!shared.is_pending) observe(ctx);
+  free(shared.follow_address);
   shared.follow_address = NULL;
   shared.promote_epoch = 0;
   pthread_cond_broadcast(&shared.changed);
@@ -79,9 +82,11 @@ static void serve_requests(RedisModuleCtx* ctx) {
 
 static void on_event_loop(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t phase, void* data) {
   gate_renew_permit(ctx);
+  if (phase != REDISMODULE_SUBEVENT_EVENTLOOP_BEFORE_SLEEP) return;
+  if (last_command != RAN_NOTHING && assigned_role != ROLE_PRIMARY) clients_close_writers(ctx);
+  last_command = RAN_NOTHING;
   // After a promotion, the next call pauses writes before any client is read from.
-  if (phase == REDISMODULE_SUBEVENT_EVENTLOOP_BEFORE_SLEEP && shared.is_pending)
-    serve_requests(ctx);
+  if (shared.is_pending) serve_requests(ctx);
 }
 
 static void on_loading(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t phase, void* data) {
@@ -106,6 +111,8 @@ static int reject_command(RedisModuleCtx* ctx, RedisModuleString** argv, int arg
 static void filter_command(RedisModuleCommandFilterCtx* command) {
   size_t length;
   const char* name = RedisModule_StringPtrLen(RedisModule_CommandFilterArgGet(command, 0), &length);
+  const bool may_save = strcasecmp(name, "SAVE") == 0 || strcasecmp(name, "DEBUG") == 0;
+  last_command = may_save ? RAN_SAVE : RAN_COMMAND;
   if (length < strlen("SLAVEOF") || length > strlen("REPLICAOF")) return;
   if (strcasecmp(name, "FUNCTION") == 0) shared.is_pending = true;  // Check the epoch record.
   if (strcasecmp(name, "REPLICAOF") == 0 || strcasecmp(name, "SLAVEOF") == 0 ||
@@ -123,7 +130,7 @@ static void wake(void* unused) {}
 // The caller holds the mutex. A role change must wait for a load to finish; a position need not.
 static void wait_for_main_thread(bool changes_role) {
   shared.is_pending = true;
-  while (shared.is_pending && !shared.is_stopping && (changes_role || !shared.is_loading)) {
+  while (shared.is_pending && !shared.is_frozen && (changes_role || !shared.is_loading)) {
     RedisModule_EventLoopAddOneShot(wake, NULL);
     pthread_cond_wait(&shared.changed, &shared.mutex);
   }
@@ -137,15 +144,15 @@ static int32_t position(void* user, tenure_bytes group, tenure_position* out, te
   return TENURE_OK;
 }
 
-// A server that is stopping processes no more records, so it already counts as detached.
+// A frozen server processes no records, so it already counts as detached.
 static int32_t follow(void* user, tenure_bytes group, const tenure_upstream* primary,
                       uint64_t epoch, tenure_error* err) {
   char* address = primary ? strndup(primary->address.ptr, primary->address.len) : strdup(DETACHED);
   pthread_mutex_lock(&shared.mutex);
+  free(shared.follow_address);
   shared.follow_address = address;
   wait_for_main_thread(true);
   pthread_mutex_unlock(&shared.mutex);
-  free(address);
   return TENURE_OK;
 }
 
@@ -154,7 +161,9 @@ static int32_t promote(void* user, tenure_bytes group, uint64_t epoch, tenure_er
   shared.promote_epoch = epoch;
   wait_for_main_thread(true);
   int32_t status = TENURE_OK;
-  if (shared.is_stopping) {
+  if (shared.is_frozen) {
+    shared.promote_epoch = 0;
+    strcpy(err->message, "the server is starting or stopping");
     status = TENURE_ERR_CLOSED;
   } else if (!shared.is_promoted) {
     strcpy(err->message, "cannot write the epoch record; the server's log gives the cause");
@@ -182,13 +191,28 @@ void host_start(RedisModuleCtx* ctx) {
   shared.is_pending = true;
 }
 
+void host_freeze(RedisModuleCtx* ctx) {
+  pthread_mutex_lock(&shared.mutex);
+  if (!shared.is_loading) shared.position = position_read(ctx);
+  shared.is_frozen = true;
+  pthread_cond_broadcast(&shared.changed);
+  pthread_mutex_unlock(&shared.mutex);
+}
+
+void host_thaw(void) {
+  pthread_mutex_lock(&shared.mutex);
+  shared.is_frozen = false;
+  pthread_mutex_unlock(&shared.mutex);
+}
+
+// Redis also saves in the foreground for SAVE, for DEBUG RELOAD, and after FLUSHALL.
+bool host_is_saving_to_exit(RedisModuleCtx* ctx) {
+  return last_command != RAN_SAVE && server_has_keys(ctx);
+}
+
 void host_stop(RedisModuleCtx* ctx) {
   RedisModule_UnregisterCommandFilter(ctx, filter);
   RedisModule_SubscribeToServerEvent(ctx, RedisModuleEvent_Loading, NULL);
   RedisModule_SubscribeToServerEvent(ctx, RedisModuleEvent_EventLoop, NULL);
-  pthread_mutex_lock(&shared.mutex);
-  if (!shared.is_loading) shared.position = position_read(ctx);
-  shared.is_stopping = true;
-  pthread_cond_broadcast(&shared.changed);
-  pthread_mutex_unlock(&shared.mutex);
+  host_freeze(ctx);
 }

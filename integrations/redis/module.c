@@ -2,9 +2,17 @@
 //
 //   loadmodule tenure_redis.so group NAME address HOST:PORT node_id ID [SETTING VALUE]...
 
+#include <unistd.h>
+
 #include "module.h"
 
 #define SHUTDOWN_TIMEOUT_MS 10000
+// The server's clients wait during these two.
+#define REGISTER_TIMEOUT_MS 2000
+#define SWITCHOVER_TIMEOUT_MS 3000
+// Time for discovery to learn of a switchover.
+#define DISCOVERY_DELAY_US 100000
+#define OPEN_RETRY_MS 1000
 // The server's clients wait while the module is being disabled, and Tenure may be down.
 #define DISABLE_TIMEOUT_MS 500
 // Redis prefers the lowest priority and Tenure the highest, so one is this number divided by the
@@ -14,6 +22,15 @@
 static tenure_node node;
 static tenure_replica replica;
 static bool is_running;
+// Why the replica is not open; empty if it is.
+static char open_error[sizeof((tenure_error*)NULL)->message];
+
+// The module's arguments. They are never freed.
+static struct {
+  const char *group, *address;
+  tenure_pair* settings;
+  size_t setting_count;
+} arguments;
 
 static void on_log(void* user, int32_t level, tenure_bytes target, tenure_bytes line) {
   RedisModule_Log(NULL, level <= TENURE_LOG_LEVEL_WARN ? "warning" : "notice", "tenure: %.*s",
@@ -22,7 +39,7 @@ static void on_log(void* user, int32_t level, tenure_bytes target, tenure_bytes 
 
 static void on_info(RedisModuleInfoCtx* info, int is_crash_report) {
   if (!is_running) return;
-  const char* problem = health_problem();
+  const char* problem = open_error[0] ? open_error : health_problem();
   RedisModule_InfoAddSection(info, "");
   RedisModule_InfoAddFieldULongLong(info, "epoch", position_epoch());
   RedisModule_InfoAddFieldULongLong(info, "writable", gate_has_permit() && !problem);
@@ -36,7 +53,7 @@ static uint32_t tenure_priority(long replica_priority) {
   return replica_priority < PRIORITY_PRODUCT ? PRIORITY_PRODUCT / replica_priority : 1;
 }
 
-static void follow_settings(RedisModuleCtx* ctx) {
+static void declare_settings(RedisModuleCtx* ctx) {
   server_read_settings(ctx);
   tenure_replica_set_priority(replica, tenure_priority(server_settings.replica_priority), NULL);
   const char* persistence = server_settings.is_append_only ? "buffered" : "none";
@@ -44,7 +61,9 @@ static void follow_settings(RedisModuleCtx* ctx) {
 }
 
 static void on_config(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t phase, void* data) {
-  if (is_running) follow_settings(ctx);
+  if (!is_running) return;
+  server_enforce_settings(ctx);
+  declare_settings(ctx);
 }
 
 // Leaving the group
@@ -64,12 +83,34 @@ static void close_replica(void) {
   tenure_node_close(node, SHUTDOWN_TIMEOUT_MS, NULL);
 }
 
+// Redis announces a shutdown only after its final snapshot, which can take minutes. It has already
+// waited for its replicas, so they can take over now. If the snapshot fails, the server keeps
+// running as a replica.
+static void on_persistence(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t phase,
+                           void* data) {
+  if (phase != REDISMODULE_SUBEVENT_PERSISTENCE_SYNC_RDB_START) return;
+  if (!is_running || !gate_has_permit() || !host_is_saving_to_exit(ctx)) return;
+  host_freeze(ctx);
+  gate_release_permit(ctx);
+  tenure_error err;
+  if (tenure_replica_resign(replica, (tenure_bytes){NULL, 0}, SWITCHOVER_TIMEOUT_MS, NULL, NULL,
+                            &err) == TENURE_OK) {
+    // A client that came back now would wait for the whole snapshot.
+    usleep(DISCOVERY_DELAY_US);
+    clients_close_others(ctx);
+  } else {
+    RedisModule_Log(ctx, "warning", "cannot switch over before the snapshot: %s", err.message);
+  }
+  host_thaw();
+  gate_renew_permit(ctx);
+}
+
 // Closing a primary switches over. Unless Redis has waited for its replicas, it sends them its last
 // writes only after this event, so the switchover must come later still.
 static void on_shutdown(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t phase, void* data) {
   if (!is_running) return;
   stop(ctx);
-  atexit(close_replica);
+  if (!open_error[0]) atexit(close_replica);
 }
 
 // The setting tenure.disabled. It is not a command, so that the ACL for CONFIG protects it and
@@ -136,15 +177,18 @@ static bool is_address(const char* text) {
   return text[0] == '[' ? colon[-1] == ']' : strchr(text, ':') == colon;
 }
 
-static bool open_replica(RedisModuleString** argv, int argc, tenure_error* err) {
-  tenure_pair settings[argc / 2 + 1];
-  tenure_node_opts node_opts = TENURE_NODE_OPTS_INIT;
-  node_opts.settings = settings;
+static void add_setting(const char* name, const char* value) {
+  arguments.settings[arguments.setting_count++] = (tenure_pair){bytes(name), bytes(value)};
+}
+
+static bool parse_arguments(RedisModuleString** argv, int argc, tenure_error* err) {
+  arguments.settings = calloc(argc / 2 + 1, sizeof(tenure_pair));
+  arguments.setting_count = 0;
   const char *group = NULL, *address = NULL, *failsafe = NULL;
   bool has_node_id = false;
   for (int i = 0; i + 1 < argc; i += 2) {
-    const char* name = RedisModule_StringPtrLen(argv[i], NULL);
-    const char* value = RedisModule_StringPtrLen(argv[i + 1], NULL);
+    const char* name = strdup(RedisModule_StringPtrLen(argv[i], NULL));
+    const char* value = strdup(RedisModule_StringPtrLen(argv[i + 1], NULL));
     has_node_id |= strcmp(name, "node_id") == 0;
     if (strcmp(name, "group") == 0)
       group = value;
@@ -153,29 +197,91 @@ static bool open_replica(RedisModuleString** argv, int argc, tenure_error* err) 
     else if (strcmp(name, "failsafe_listen") == 0)
       failsafe = value;
     else
-      settings[node_opts.setting_count++] = (tenure_pair){bytes(name), bytes(value)};
+      add_setting(name, value);
   }
   if (argc % 2 != 0 || !group || !has_node_id || !address || !is_address(address)) {
     strcpy(err->message,
            "expected the arguments group NAME address HOST:PORT node_id ID [SETTING VALUE]...");
     return false;
   }
-  char any_port[256];
+  static char any_port[256];
   snprintf(any_port, sizeof any_port, "%.*s:0", (int)(strrchr(address, ':') - address), address);
   if (!failsafe) failsafe = any_port;
-  if (strcmp(failsafe, "off") != 0)
-    settings[node_opts.setting_count++] = (tenure_pair){bytes("failsafe_listen"), bytes(failsafe)};
+  if (strcmp(failsafe, "off") != 0) add_setting("failsafe_listen", failsafe);
+  arguments.group = group;
+  arguments.address = address;
+  return true;
+}
 
+static void free_replica(void) {
+  tenure_replica_free(replica);
+  tenure_node_free(node);
+  replica = (tenure_replica){0};
+  node = (tenure_node){0};
+}
+
+static int32_t open_replica(tenure_error* err) {
+  tenure_node_opts node_opts = TENURE_NODE_OPTS_INIT;
+  node_opts.settings = arguments.settings;
+  node_opts.setting_count = arguments.setting_count;
   tenure_replica_opts opts = TENURE_REPLICA_OPTS_INIT;
-  opts.address = bytes(address);
-  if (tenure_node_open(&node_opts, &node, err) != TENURE_OK) return false;
-  return tenure_replica_open(node, bytes(group), &host_callbacks, &opts, &replica, err) ==
-         TENURE_OK;
+  opts.address = bytes(arguments.address);
+  const tenure_gate_ref* gate;
+  int32_t status = tenure_node_open(&node_opts, &node, err);
+  if (status == TENURE_OK)
+    status =
+        tenure_replica_open(node, bytes(arguments.group), &host_callbacks, &opts, &replica, err);
+  if (status == TENURE_OK) status = tenure_replica_gate(replica, &gate, err);
+  if (status == TENURE_OK)
+    gate_attach(gate);
+  else
+    free_replica();
+  return status;
 }
 
 // Timers first run once the data is loaded. Before that, the server has no position to report.
 static void start_replica(RedisModuleCtx* ctx, void* unused) {
-  if (is_running) tenure_replica_start(replica, NULL);
+  if (!is_running) return;
+  tenure_error err;
+  const uint64_t start_us = RedisModule_MonotonicMicroseconds();
+  if (open_error[0] && open_replica(&err) != TENURE_OK) {
+    strcpy(open_error, err.message);
+    // An attempt can wait for DNS, and the server's clients wait with it.
+    const uint64_t spent_ms = (RedisModule_MonotonicMicroseconds() - start_us) / 1000;
+    RedisModule_CreateTimer(ctx, OPEN_RETRY_MS + 10 * spent_ms, start_replica, NULL);
+    return;
+  }
+  open_error[0] = '\0';
+  declare_settings(ctx);
+  tenure_replica_start(replica, NULL);
+}
+
+// A server that is starting can at least serve reads, until someone renews a certificate or frees a
+// port. Only a mistake in the arguments stops it.
+static bool open_at_startup(RedisModuleCtx* ctx, tenure_error* err) {
+  const int32_t status = open_replica(err);
+  if (status != TENURE_ERR_REFUSED && status != TENURE_ERR_IO && status != TENURE_ERR_UNAVAILABLE)
+    return status == TENURE_OK;
+  RedisModule_Log(ctx, "warning", "read-only until it can connect to Tenure: %s", err->message);
+  strcpy(open_error, err->message);
+  return true;
+}
+
+// A running primary becomes read-only when the module loads, so first make sure that it can join.
+static bool register_at_run_time(RedisModuleCtx* ctx, tenure_error* err) {
+  if (open_replica(err) != TENURE_OK) return false;
+  declare_settings(ctx);
+  host_freeze(ctx);
+  tenure_replica_start(replica, NULL);
+  const bool is_registered =
+      tenure_replica_wait_registered(replica, REGISTER_TIMEOUT_MS, err) == TENURE_OK;
+  if (!is_registered) {
+    tenure_replica_close(replica, DISABLE_TIMEOUT_MS, NULL);
+    tenure_node_close(node, DISABLE_TIMEOUT_MS, NULL);
+    free_replica();
+  }
+  host_thaw();
+  return is_registered;
 }
 
 #pragma GCC visibility push(default)
@@ -193,23 +299,25 @@ int RedisModule_OnLoad(RedisModuleCtx* ctx, RedisModuleString** argv, int argc) 
     return REDISMODULE_OK;
   }
   tenure_error err;
-  const tenure_gate_ref* gate;
-  if (!server_check(ctx, &err) || !open_replica(argv, argc, &err) ||
-      tenure_replica_gate(replica, &gate, &err) != TENURE_OK) {
+  tenure_log_set(TENURE_LOG_LEVEL_INFO, on_log, NULL, NULL);
+  // Redis accepts no connection before it has loaded the modules of its configuration file.
+  const bool is_startup = server_info_number(ctx, "clients", "connected_clients") == 0;
+  if (!server_check(ctx, &err) || !parse_arguments(argv, argc, &err) ||
+      !(is_startup ? open_at_startup(ctx, &err) : register_at_run_time(ctx, &err))) {
+    tenure_log_set(TENURE_LOG_LEVEL_INFO, NULL, NULL, NULL);
     RedisModule_Log(ctx, "warning", "cannot load the module: %s", err.message);
-    tenure_replica_free(replica);
-    tenure_node_free(node);
     return REDISMODULE_ERR;
   }
   is_running = true;
-  tenure_log_set(TENURE_LOG_LEVEL_INFO, on_log, NULL, NULL);
   server_configure(ctx);
-  follow_settings(ctx);
-  gate_start(ctx, gate);
-  health_start(ctx, replica);
+  server_read_settings(ctx);
+  clients_start(ctx);
+  gate_start(ctx);
+  health_start(ctx, &replica);
   host_start(ctx);
   RedisModule_RegisterInfoFunc(ctx, on_info);
   RedisModule_SubscribeToServerEvent(ctx, RedisModuleEvent_Config, on_config);
+  RedisModule_SubscribeToServerEvent(ctx, RedisModuleEvent_Persistence, on_persistence);
   RedisModule_SubscribeToServerEvent(ctx, RedisModuleEvent_Shutdown, on_shutdown);
   RedisModule_CreateTimer(ctx, 0, start_replica, NULL);
   return REDISMODULE_OK;

@@ -26,6 +26,8 @@ RedisModuleCallReply* checked(RedisModuleCallReply* reply);
 char* reply_text(RedisModuleCallReply* reply);
 bool info_equals(RedisModuleServerInfoData* info, const char* field, const char* value);
 bool server_is_primary(RedisModuleCtx* ctx);
+bool server_has_keys(RedisModuleCtx* ctx);
+long long server_info_number(RedisModuleCtx* ctx, const char* section, const char* field);
 
 // The server's own settings, as of the last server_read_settings().
 extern struct server_settings {
@@ -37,15 +39,32 @@ extern struct server_settings {
 bool server_check(RedisModuleCtx* ctx, tenure_error* err);
 // Replaces the defaults that do not suit a replica group.
 void server_configure(RedisModuleCtx* ctx);
-// Also undoes a change to a setting that the module depends on.
+// Undoes a change to a setting that the module depends on.
+void server_enforce_settings(RedisModuleCtx* ctx);
 void server_read_settings(RedisModuleCtx* ctx);
+
+// clients.c: closing connections, which makes Sentinel clients ask for the primary again
+
+void clients_start(RedisModuleCtx* ctx);
+// Also withholds the replies that are still buffered.
+void clients_close_all(RedisModuleCtx* ctx);
+// Spares a client that has sent SHUTDOWN, which would conclude that the server has exited.
+void clients_close_others(RedisModuleCtx* ctx);
+// Closes the connections that are blocked, for example by a write pause.
+void clients_close_blocked(RedisModuleCtx* ctx);
+// Closes the connections whose writes this replica has rejected since the last call.
+void clients_close_writers(RedisModuleCtx* ctx);
 
 // gate.c: the write path
 
-void gate_start(RedisModuleCtx* ctx, const tenure_gate_ref* group_gate);
+// No write is admitted before gate_attach().
+void gate_start(RedisModuleCtx* ctx);
+void gate_attach(const tenure_gate_ref* group_gate);
 // Ends the permit, and stops gating writes.
 void gate_stop(RedisModuleCtx* ctx);
 void gate_renew_permit(RedisModuleCtx* ctx);
+// Ends the permit, so that the gate can drain before the next gate_renew_permit().
+void gate_release_permit(RedisModuleCtx* ctx);
 // Notices the writes that send no keyspace notification. Too slow for every iteration.
 void gate_look_for_writes(RedisModuleCtx* ctx);
 bool gate_has_permit(void);
@@ -64,7 +83,8 @@ void position_on_loading(uint64_t phase);
 
 // health.c: whether the server can serve
 
-void health_start(RedisModuleCtx* ctx, tenure_replica own_replica);
+// The handle may be opened later.
+void health_start(RedisModuleCtx* ctx, const tenure_replica* own_replica);
 void health_stop(RedisModuleCtx* ctx);
 void health_report(RedisModuleCtx* ctx, bool has_assigned_role);
 // Returns why the server cannot serve, or NULL.
@@ -75,7 +95,13 @@ void health_on_loading(uint64_t phase);
 
 extern const tenure_replica_host host_callbacks;
 void host_start(RedisModuleCtx* ctx);
-// From now on, the callbacks return without waiting for the main thread.
+// Lets the main thread wait for Tenure: until host_thaw(), the position is fixed, and a server that
+// is told to follow counts as detached. The server must execute no command meanwhile.
+void host_freeze(RedisModuleCtx* ctx);
+void host_thaw(void);
+// Returns whether the snapshot that has just begun is that of a shutdown.
+bool host_is_saving_to_exit(RedisModuleCtx* ctx);
+// Freezes the host for good.
 void host_stop(RedisModuleCtx* ctx);
 
 #endif  // TENURE_REDIS_MODULE_H

@@ -70,7 +70,7 @@ bool position_write_epoch(RedisModuleCtx* ctx, uint64_t epoch) {
 
 static void update_epoch(RedisModuleCtx* ctx, RedisModuleServerInfoData* info) {
   const struct epoch_record record = read_record(ctx);
-  if (server_is_primary(ctx)) {
+  if (server_is_primary(ctx) && log_epoch != 0) {
     if (record.epoch != log_epoch && gate_may_replicate()) position_write_epoch(ctx, log_epoch);
   } else {
     const bool is_own = info_equals(info, "master_replid", record.replication_id) ||
@@ -79,12 +79,6 @@ static void update_epoch(RedisModuleCtx* ctx, RedisModuleServerInfoData* info) {
     if (is_reloaded) loaded_offset = record.offset;
   }
   is_reloaded = false;
-}
-
-static bool has_keys(RedisModuleCtx* ctx) {
-  for (int db = 0; RedisModule_SelectDb(ctx, db) == REDISMODULE_OK; db++)
-    if (RedisModule_DbSize(ctx) > 0) return true;
-  return false;
 }
 
 tenure_position position_read(RedisModuleCtx* ctx) {
@@ -99,7 +93,7 @@ tenure_position position_read(RedisModuleCtx* ctx) {
   RedisModule_FreeServerInfo(ctx, info);
   tenure_position position = {sizeof position, log_kind, log_epoch, offset};
   if (log_epoch == 0)
-    position.kind = has_keys(ctx) ? TENURE_POSITION_KIND_AT : TENURE_POSITION_KIND_EMPTY;
+    position.kind = server_has_keys(ctx) ? TENURE_POSITION_KIND_AT : TENURE_POSITION_KIND_EMPTY;
   return position;
 }
 

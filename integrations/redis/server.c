@@ -43,6 +43,19 @@ bool server_is_primary(RedisModuleCtx* ctx) {
   return RedisModule_GetContextFlags(ctx) & REDISMODULE_CTX_FLAGS_MASTER;
 }
 
+bool server_has_keys(RedisModuleCtx* ctx) {
+  for (int db = 0; RedisModule_SelectDb(ctx, db) == REDISMODULE_OK; db++)
+    if (RedisModule_DbSize(ctx) > 0) return true;
+  return false;
+}
+
+long long server_info_number(RedisModuleCtx* ctx, const char* section, const char* field) {
+  RedisModuleServerInfoData* info = RedisModule_GetServerInfo(ctx, section);
+  const long long number = RedisModule_ServerInfoGetFieldSigned(info, field, NULL);
+  RedisModule_FreeServerInfo(ctx, info);
+  return number;
+}
+
 // The caller frees the value.
 static char* read_setting(RedisModuleCtx* ctx, const char* name) {
   RedisModuleCallReply* reply = checked(RedisModule_Call(ctx, "CONFIG", "cc", "GET", name));
@@ -90,17 +103,21 @@ static void change_setting(RedisModuleCtx* ctx, const char* name, const char* va
   CALL(ctx, "CONFIG", "ccc", "SET", name, value);
 }
 
-void server_configure(RedisModuleCtx* ctx) {
-  if (setting_equals(ctx, "repl-diskless-sync-delay", "5"))
-    change_setting(ctx, "repl-diskless-sync-delay", "0", "the default would use up the lag limit");
-}
-
-void server_read_settings(RedisModuleCtx* ctx) {
+void server_enforce_settings(RedisModuleCtx* ctx) {
   for (size_t i = 0; i < COUNT(required_settings); i++) {
     const struct required_setting* setting = &required_settings[i];
     if (!setting_equals(ctx, setting->name, setting->value))
       change_setting(ctx, setting->name, setting->value, setting->reason);
   }
+}
+
+void server_configure(RedisModuleCtx* ctx) {
+  if (setting_equals(ctx, "repl-diskless-sync-delay", "5"))
+    change_setting(ctx, "repl-diskless-sync-delay", "0", "the default would use up the lag limit");
+  server_enforce_settings(ctx);
+}
+
+void server_read_settings(RedisModuleCtx* ctx) {
   server_settings.is_append_only = setting_equals(ctx, "appendonly", "yes");
   server_settings.stops_on_save_error =
       !setting_equals(ctx, "save", "") && setting_equals(ctx, "stop-writes-on-bgsave-error", "yes");
