@@ -51,7 +51,7 @@ case $1 in
     suite postgres
     ;;
   redis)
-    setup native celery
+    setup native celery systemd
     scripts/tools.sh redis node
     make redis-module
     suite redis

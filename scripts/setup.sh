@@ -77,6 +77,11 @@ for group in "$@"; do
     ninja) need_command ninja ninja-build ;;
     promtool) need_command promtool prometheus ;;
     valgrind) need_command valgrind valgrind ;;
+    systemd)
+      need_command ip iproute2
+      need_command redis-sentinel redis-sentinel
+      need_command systemd-nspawn systemd-container
+      ;;
     faults)
       need_command curl curl
       need_command ip iproute2

@@ -60,6 +60,7 @@ stage() {
     STRIP=$binutils-strip LD=$binutils-ld OBJCOPY=$binutils-objcopy AR=$binutils-ar \
     PROGRAMS="tenure-sql tenure" bindings/cpp/install.sh /usr "$work/$1/binaries"
   install -D -m 644 -t "$examples" deploy/{alerts.yml,grafana.json,tenure@.service}
+  cp -r deploy/redis "$examples"
   sed -i -e "s|&runbook_url \"|&$source_url/|" -e '/^# Before you install/,/^#$/d' \
     "$examples/alerts.yml"
 }

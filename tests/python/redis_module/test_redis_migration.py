@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import re
 import subprocess
 
 import pytest
 import redis
-from kvgate import free_port
 from redis_faults import measure
 from redis_group import (
     APPEND_ONLY,
@@ -20,8 +18,6 @@ from redis_group import (
     wait_for,
 )
 
-from docpages import examples
-from docshell import run_shell
 from tenure import Error
 from waiting import LIMIT
 
@@ -39,7 +35,8 @@ def test_migration_from_sentinel_loses_nothing(start_group, how):
             # A failed attempt must leave the server as it was.
             with pytest.raises(redis.ResponseError):
                 group.call(name, "MODULE", "LOAD", str(MODULE))
-            group.call(name, "MODULE", "LOAD", *group.module_options(name)[1:])
+            options = group.module_options(name)[1:]
+            wait_for(lambda: group.call(name, "MODULE", "LOAD", *options), "the module to load")
         else:
             group.stop(name)
             group.start(name)
@@ -129,13 +126,3 @@ def test_stock_server_loads_a_backup_and_replicates(start_group):
     group.call(stock, "REPLICAOF", host, port)
     group.write("SET", "k", "replicated")
     assert group.call(stock, "GET", "k") == "replicated"
-
-
-def test_guide_leads_to_a_failover_and_back(program, tmp_path):
-    ports = {port: str(free_port()) for port in ("7000", "7001", "7002", "7003", "26379")}
-    script = re.sub("|".join(ports), lambda match: ports[match[0]], "".join(examples("redis")))
-    script = script.replace("redis-server", program)
-    output = run_shell(f"set -e; module={MODULE}; export TENURE_OPS_LISTEN=off\n{script}", tmp_path)
-    assert "hello" in output.splitlines(), output
-    assert "failover" in output
-    assert "tenure" not in (tmp_path / "c/redis.conf").read_text()

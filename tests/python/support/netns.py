@@ -83,6 +83,10 @@ class Network:
     def _outer(self, name: str) -> str:
         return f"{self.tag}o{self.names.index(name)}"
 
+    def path(self, name: str) -> str:
+        """Returns the file that refers to a namespace."""
+        return f"/run/netns/{self._namespace(name)}"
+
     def address(self, name: str) -> str:
         return f"{self.subnet}.{self.names.index(name) + 1}"
 
