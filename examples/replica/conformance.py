@@ -1,4 +1,4 @@
-"""Conformance adapters for the two stores in this directory.
+"""Conformance adapters for ``tenure.demo.store`` and for the sharded store in this directory.
 
 python -m tenure.host_conformance examples/replica/conformance.py
 python -m tenure.host_conformance examples/replica/conformance.py:sharded
@@ -8,8 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from replicated_store import call
-
+from tenure.demo.store import call
 from tenure.host_conformance import Adapter, Server
 from tenure.shards import SLOTS
 
@@ -44,5 +43,5 @@ class StoreAdapter(Adapter):
         call(f"{server.host}:{server.port}", "set", key, None)
 
 
-adapter = StoreAdapter(Path(__file__).with_name("replicated_store.py"))
+adapter = StoreAdapter("-m", "tenure.demo.store")
 sharded = StoreAdapter(Path(__file__).with_name("sharded_store.py"), shards=SLOTS)

@@ -63,7 +63,7 @@ def test_search_finds_the_right_page_first(site, browser, query, page):
         ("reference/python/tenure.html", "try_acquire"),
         ("reference/doxygen/lock_8h.html", "tenure_session_try_acquire"),
         ("reference/doxygen/classtenure_1_1Gate.html", "hold"),
-        ("repository/examples/replica/replicated_store.py.html", "def promote"),
+        ("repository/python/tenure/demo/store.py.html", "def promote"),
     ],
 )
 def test_page_loads_without_the_network(site, browser, page, text):

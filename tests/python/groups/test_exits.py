@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import runpy
 import shutil
 import signal
 import subprocess
@@ -18,23 +17,16 @@ import pytest
 
 from cluster import free_address
 from dictdb import in_sync, wait_registered
-from paths import ROOT
 from shell import tenure_command
+from tenure.demo.store import call
 from tenure.testing import Cluster
 from waiting import wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
-STORE = ROOT / "examples/replica/replicated_store.py"
-call = runpy.run_path(str(STORE))["call"]
 NAMES = ("a", "b", "c")
 TTL_MS = 600_000
 CONTAINER = ("unshare", "--map-root-user", "--pid", "--kill-child")
-WITH_SETTINGS = """
-import functools, runpy, sys, tenure
-tenure.connect = functools.partial(tenure.connect, exit_dir={!r}, session_ttl_ms={})
-runpy.run_path(sys.argv.pop(1), run_name="__main__")
-"""
 
 
 class Servers:
@@ -47,7 +39,8 @@ class Servers:
         self.processes = {}
 
     def start(self, *names):
-        program = [sys.executable, "-c", WITH_SETTINGS.format(self.exit_dir, TTL_MS), STORE]
+        program = [sys.executable, "-m", "tenure.demo.store"]
+        program += [f"--set=exit_dir={self.exit_dir}", f"--set=session_ttl_ms={TTL_MS}"]
         env = os.environ | {"TENURE_CONNECT": self.cluster.address}
         for name in names:
             (directory := self.root / name).mkdir(exist_ok=True)

@@ -14,9 +14,9 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "examples/replica"))
 
-from replicated_store import Store, call, main
 from sharded_store import ShardedStore, is_in
 
+from tenure.demo.store import Store, call, main
 from tenure.errors import DeniedError, UncertainError
 from tenure.replica import EMPTY, Position
 from tenure.shards import key_slot
@@ -78,7 +78,7 @@ class ServesAtStartup(Store):
     def on_pull(self, replica_id, epoch, end_epoch, offset):
         with self.lock:
             if not hasattr(self, "has_role"):
-                self.role = epoch
+                self.epoch = epoch
         return super().on_pull(replica_id, epoch, end_epoch, offset)
 
     def follow(self, group, primary, epoch):
@@ -94,11 +94,11 @@ class UngatedWrite(Store):
     """Accepts writes without a permit, once it has been a primary."""
 
     def promote(self, group, epoch):
-        self.epoch = epoch
+        self.last_epoch = epoch
         super().promote(group, epoch)
 
     def on_set(self, key, value):
-        insert(self, self.epoch, key, value)
+        insert(self, self.last_epoch, key, value)
 
 
 class WrongPosition(Store):
@@ -162,7 +162,7 @@ class ServesSnapshot(Store):
 
     def on_pull(self, replica_id, epoch, end_epoch, offset):
         end = self.position("")
-        if self.is_detached and not self.role and end.epoch == epoch and end.offset < offset:
+        if self.is_detached and not self.epoch and end.epoch == epoch and end.offset < offset:
             return 0, self.query("SELECT * FROM log")
         return super().on_pull(replica_id, epoch, end_epoch, offset)
 
@@ -176,7 +176,7 @@ class IgnoredDetach(Store):
         socket.create_connection = lambda address, _: connect(address)
 
     def follow(self, group, primary, epoch):
-        if primary or isinstance(self.role, int):
+        if primary or self.epoch is not None:
             super().follow(group, primary, epoch)
 
 
@@ -194,7 +194,7 @@ class WritesAtFirstStartup(Store):
 
 class WritesOnDetach(Store):
     def follow(self, group, primary, epoch):
-        was_attached = self.role is not None
+        was_attached = self.epoch or self.upstream
         super().follow(group, primary, epoch)
         if was_attached and not primary:
             extend_log(self)
@@ -225,7 +225,7 @@ class EarlyPosition(Store):
 
 class NoEpochRecord(Store):
     def promote(self, group, epoch):
-        self.role = epoch
+        self.epoch, self.upstream = epoch, None
 
 
 class DeletableEpoch(Store):
@@ -271,7 +271,7 @@ class RejectedSnapshot(Store):
 class UnreplicatedEpoch(Store):
     def position(self, group):
         end = super().position(group)
-        is_replica = group and end is not EMPTY and not isinstance(self.role, int)
+        is_replica = group and end is not EMPTY and self.epoch is None
         return end._replace(epoch=0) if is_replica else end
 
 
@@ -279,7 +279,7 @@ class KeptRole(Store):
     """Stays the primary unless it is detached first."""
 
     def follow(self, group, primary, epoch):
-        if not (primary and isinstance(self.role, int)):
+        if not (primary and self.epoch is not None):
             super().follow(group, primary, epoch)
 
 
@@ -307,7 +307,7 @@ class JoinsFeeders(Store):
             return super().serve(client)
         self.feeders.append(threading.current_thread())
         sent = 0
-        while isinstance(self.role, int):
+        while self.epoch is not None:
             for record in self.query("SELECT * FROM log WHERE n > ?", sent):
                 client.sendall(repr(record).encode())
                 sent = record[0]
@@ -373,7 +373,7 @@ class LateWrite(Store):
             # The steps that remain after a pause give Tenure the time to change the role.
             for _ in range(20):
                 time.sleep(0.05)
-            if self.role != permit.epoch:
+            if self.epoch != permit.epoch:
                 self.cache[key] = value
             permit.finish_at(self.append(permit.epoch, [(key, value)]))
 
@@ -448,7 +448,7 @@ class StopsServingBeforeClose(Store):
         signal.signal(signal.SIGTERM, self.shut_down)
 
     def shut_down(self, *_):
-        # A signal handler runs on the thread that accepts connections.
+        self.serve = lambda client: client.close()
         try:
             self.replica.close(timeout=3)
         finally:
@@ -473,10 +473,10 @@ class DemotesItself(Store):
     def on_set(self, key, value):
         try:
             super().on_set(key, value)
-            self.written_in = self.role
+            self.written_in = self.epoch
         except DeniedError:
-            if self.role == self.written_in:
-                self.role = None
+            if self.epoch == self.written_in:
+                self.epoch = None
             raise
 
 
@@ -513,7 +513,7 @@ class UnfencedCopy(ShardedStore):
 class DestructiveCopyEnd(ShardedStore):
     def copy_end(self, copy, outcome):
         super().copy_end(copy, outcome)
-        self.append(self.role, self.deletions(copy.shards))
+        self.append(self.epoch, self.deletions(copy.shards))
 
 
 class LocalCopy(ShardedStore):
@@ -538,8 +538,8 @@ class IncompleteDrop(ShardedStore):
 
 class EmptyWithoutGroup(ShardedStore):
     def position(self, group):
-        return super().position(group) if group or self.role else EMPTY
+        return super().position(group) if group or self.epoch or self.upstream else EMPTY
 
 
 if __name__ == "__main__":
-    main(globals()[sys.argv[1]], *sys.argv[2:])
+    main(globals()[sys.argv[1]], sys.argv[2:])

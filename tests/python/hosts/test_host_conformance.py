@@ -244,7 +244,7 @@ def test_adapter_that_reads_bytes_is_inconclusive(tmp_path):
         def read(self, server, key):
             return super().read(server, key).encode()
 
-    adapter = Bytes(EXAMPLES / "replicated_store.py")
+    adapter = Bytes("-m", "tenure.demo.store")
     with pytest.raises(Inconclusive, match="must return a str or None"):
         run(adapter, Check("failover", "sync"), tmp_path, timeout=LIMIT)
 
@@ -259,15 +259,12 @@ def test_server_that_bypasses_its_proxy_is_inconclusive(tmp_path):
             )
 
     with pytest.raises(Inconclusive, match=r"register Server\.advertised"):
-        run(Direct(EXAMPLES / "replicated_store.py"), Check("failover", "sync"), tmp_path)
+        run(Direct("-m", "tenure.demo.store"), Check("failover", "sync"), tmp_path)
 
 
 @pytest.mark.suite("slow")
 def test_mode_that_the_host_does_not_declare_is_inconclusive(tmp_path):
-    program = (
-        f"import sys; sys.path.insert(0, {str(EXAMPLES)!r}); import replicated_store as s; "
-        "s.Store.modes = ['async']; s.main(s.Store, *sys.argv[1:])"
-    )
+    program = "import tenure.demo.store as s; s.Store.modes = ['async']; s.main(s.Store)"
     with pytest.raises(Inconclusive, match=r"set Adapter\.modes to \['async'\]"):
         run(StoreAdapter("-c", program), Check("failover", "sync"), tmp_path, timeout=LIMIT)
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from artifacts import CPUS, SLOW, TOOLS, VERSION, X86_64, artifact, write_readme_programs
+from artifacts import CPUS, SLOW, TOOLS, VERSION, X86_64, artifact, write_programs
 from docpages import examples
 from native import run
 
@@ -66,7 +66,7 @@ def test_programs_build_from_the_packages_without_python(debian_root):
     assert not list(debian_root.glob("usr/bin/python*"))
     for package in X86_64.debian_packages:
         shutil.copy(artifact(package), debian_root / "tmp")
-    write_readme_programs(debian_root / "tmp")
+    write_programs(debian_root / "tmp")
     (install_and_compile,) = examples("install-debian")
     shell(debian_root, install_and_compile.replace("sudo ", ""))
 

@@ -90,6 +90,7 @@ def test_tutorial_and_description_run(description, tmp_path, version):
     python = fresh_environment(version, tmp_path / "venv")
     install_wheel(python)
     run_example(python, description)
+    run([python, "-m", "tenure.demo"], SLOW, cwd=tmp_path)
     run([python, TUTORIAL], SLOW, cwd=tmp_path)
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import redis_group
 
-from artifacts import CPUS, SLOW, VERSION, X86_64, Cpu, artifact, write_readme_programs
+from artifacts import CPUS, SLOW, VERSION, X86_64, Cpu, artifact, write_programs
 from docpages import examples
 from fetchcontent import GENERATORS, Consumer
 from native import WARNINGS, run
@@ -53,14 +53,14 @@ def installed(request, unpacked) -> Installation:
 
 
 @pytest.mark.parametrize("static", [False, True], ids=["shared", "static"])
-def test_readme_programs_run(installed, tmp_path, static):
-    for source in write_readme_programs(tmp_path):
+def test_programs_run(installed, tmp_path, static):
+    for source in write_programs(tmp_path):
         assert installed.run(installed.compile(source, tmp_path, static=static)), source.name
 
 
 def test_installation_guide_works_with_the_system_compiler(tmp_path):
     (tmp_path / X86_64.tarball).symlink_to(artifact(X86_64.tarball))
-    write_readme_programs(tmp_path)
+    write_programs(tmp_path)
     (install_and_compile,) = examples("install-tarball")
     script = f"{install_and_compile}./a.out; tenure version"
     output = run(["sh", "-ec", script], SLOW, cwd=tmp_path).stdout

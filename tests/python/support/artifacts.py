@@ -91,11 +91,11 @@ def unpack(name: str, folder: Path) -> Path:
     return folder
 
 
-def write_readme_programs(folder: Path) -> list[Path]:
-    """Writes the README's C program and its C++ program to files, and returns their paths."""
-    blocks = parse("README.md", (ROOT / "README.md").read_text())
+def write_programs(folder: Path) -> list[Path]:
+    """Writes a C example and the installation guide's C++ program, and returns their paths."""
+    blocks = parse("install.md", (ROOT / "docs/getting-started/install.md").read_text())
+    (block,) = (block for block in blocks if block.language == "cpp")
     sources = [folder / "program.c", folder / "program.cpp"]
-    for source in sources:
-        (block,) = (block for block in blocks if f".{block.language}" == source.suffix)
-        source.write_text(block.text)
+    sources[0].write_text((ROOT / "examples/c/gated_write.c").read_text())
+    sources[1].write_text(block.text)
     return sources
