@@ -10,20 +10,21 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
 from typing import Any, TypeVar
 
 from tenure import _core
-from tenure._aio_threads import current_task_owner, executor_jobs, to_thread, wait_for_event
+from tenure._aio_threads import current_task_owner, to_thread, wait_for_event
 from tenure._grant import BaseGrant, release_grant
 from tenure._grant import Lost as _Lost
 from tenure._inbox import inbox
+from tenure._log import log
 from tenure._noncopyable import NonCopyable
-from tenure._threads import now, seconds, start
+from tenure._threads import seconds, start
 from tenure._typing import Self
-from tenure._waiting import POLL_INTERVAL_S
 from tenure.enums import LossReason
 from tenure.errors import Error
 from tenure.types import Duration, Key
@@ -196,14 +197,10 @@ class Grant(BaseGrant):
         """Releases the lock.
 
         Raises ``NotHolderError`` if the lock was lost during the block, unless the block raised an
-        exception of its own. A cancellation or timeout does not stop ``asyncio.to_thread``,
-        so the lock is then kept until the running jobs end, but at most for its remaining time.
+        exception of its own. As with ``asyncio.Lock``, a thread that the block has started is not
+        waited for.
         """
         if self._released:
-            return
-        is_interrupted = isinstance(error, (asyncio.CancelledError, asyncio.TimeoutError))
-        if is_interrupted and not isinstance(error, Error) and (jobs := executor_jobs()):
-            self._let_expire(lambda: jobs.isdisjoint(executor_jobs()))
             return
         try:
             await self.release()
@@ -212,22 +209,26 @@ class Grant(BaseGrant):
             if error is None:
                 raise
 
-    def _let_expire(self, has_ended: Callable[[], bool] = lambda: False) -> None:
-        """Gives up the grant, and frees it after its remaining time or when its work has ended."""
+    def _let_expire(self) -> None:
+        """Gives up the grant, and frees it after its remaining time."""
         if self._released:
             return
         remaining = self.remaining
-        deadline = now() + remaining
         self._lost_event()._set_locally(self._loss_reason() or LossReason.CLOSED)
         self._mark_released()
         if remaining <= 0:
             # The lock is lost, or its session has closed and left it to expire.
             return
 
+        log(
+            logging.WARNING,
+            "the work under %r was cancelled; its lease is left to expire",
+            self._key,
+        )
+
         # The session keeps renewing the lock, and the event loop may be about to close.
         def release_afterwards() -> None:
-            while now() < deadline and not has_ended():
-                time.sleep(POLL_INTERVAL_S)
+            time.sleep(remaining)
             self._owner._core.release_later(self._key, self._token)
 
         start(release_afterwards, "tenure-expiry")

@@ -11,19 +11,17 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import inspect
-import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from datetime import datetime
 from typing import Any, ParamSpec, TypeVar
 
-from tenure._aio_threads import executor_jobs, to_thread
+from tenure._aio_threads import to_thread
 from tenure._help import SCHEDULE_FIELDS, with_options
 from tenure._noncopyable import NonCopyable
 from tenure._paging import iterate_async
 from tenure._schedule import ScheduleFields
 from tenure._shutdown import CLOSE_TIMEOUT_S
 from tenure._typing import Self, Unpack
-from tenure._waiting import POLL_INTERVAL_S
 from tenure.node import Node
 from tenure.orchestrator import Orchestrator as _SyncOrchestrator
 from tenure.orchestrator import Task as _SyncTask
@@ -88,11 +86,8 @@ def _run_handler(call: Callable[[Task], object], task: _SyncTask) -> None:
         call(Task(task._core))
     except concurrent.futures.CancelledError:
         # A loop that shuts down cancels its tasks before the orchestrator closes. Failing now would
-        # prevent a retry, and would free its lease while the handler's threads are running.
-        jobs = executor_jobs()
-        if task.wait_cancelled(CLOSE_TIMEOUT_S):
-            while task.remaining > 0 and not jobs.isdisjoint(executor_jobs()):
-                time.sleep(POLL_INTERVAL_S)
+        # prevent a retry.
+        task.wait_cancelled(CLOSE_TIMEOUT_S)
         raise
 
 

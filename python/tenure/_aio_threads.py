@@ -11,14 +11,11 @@ import contextlib
 import contextvars
 import functools
 import os
-import sys
 import threading
-import traceback
 import weakref
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
-from types import FrameType
 from typing import Any, ParamSpec, TypeVar
 
 from tenure._threads import current_owner, owner_ids
@@ -123,20 +120,3 @@ def current_task_owner() -> int:
     except RuntimeError:
         task = None
     return current_owner() if task is None else _task_owners.setdefault(task, next(owner_ids))
-
-
-def executor_jobs() -> set[FrameType]:
-    """Returns the jobs that other threads are running for a ``ThreadPoolExecutor``.
-
-    Such a job continues after the task that awaits it is cancelled. asyncio does not say which jobs
-    belong to which task.
-    """
-    stacks = sys._current_frames()
-    stacks.pop(threading.get_ident(), None)
-    return {
-        frame
-        for top in stacks.values()
-        for frame, _ in traceback.walk_stack(top)
-        if frame.f_code.co_name == "run"
-        and frame.f_globals.get("__name__") == "concurrent.futures.thread"
-    }

@@ -33,7 +33,6 @@ from tenure._noncopyable import NonCopyable
 from tenure._options import GateOptions, NodeOptions
 from tenure._paging import iterate_async
 from tenure._settings import members
-from tenure._shutdown import is_alone
 from tenure._typing import Self, Unpack
 from tenure.catalog import CatalogBatch, CatalogStep
 from tenure.enums import GateMode
@@ -124,7 +123,7 @@ class Session(LocksAndElections):
 
     async def close(self) -> None:
         """Closes the session. See :meth:`tenure.Session.close`."""
-        await to_thread(self._sync._close, current_task_owner(), is_alone())
+        await to_thread(self._sync._close, current_task_owner())
 
     async def __aenter__(self) -> Self:
         return self
@@ -413,7 +412,7 @@ class Node(LocksAndElections):
         See :meth:`tenure.Node.close`.
         """
         if self._opened is not None:
-            await to_thread(self._opened._close, timeout, current_task_owner(), is_alone())
+            await to_thread(self._opened._close, timeout, current_task_owner())
 
 
 class Admin(NonCopyable):

@@ -33,7 +33,7 @@ from tenure._once import tick_ms, to_datetime
 from tenure._options import GateOptions, NodeOptions
 from tenure._paging import PAGE_SIZE, Listing
 from tenure._settings import members, milliseconds, settings
-from tenure._shutdown import CLOSE_TIMEOUT_S, is_alone, stop_work
+from tenure._shutdown import CLOSE_TIMEOUT_S, stop_work
 from tenure._threads import current_owner
 from tenure._typing import Self, Unpack
 from tenure.enums import EventKind, GateMode
@@ -122,14 +122,14 @@ class Session(LocksAndElections):
 
         Does nothing if the session or its node is already closed.
         """
-        self._close(current_owner(), is_alone())
+        self._close(current_owner())
 
     def _release_unused(self) -> None:
         """Called by ``releasing`` if a signal handler interrupts :meth:`close`."""
-        stop_work(self, 0, current_owner(), is_alone())
+        stop_work(self, 0, current_owner())
 
-    def _close(self, caller: int, alone: bool) -> None:
-        stop_work(self, CLOSE_TIMEOUT_S, caller, alone)
+    def _close(self, caller: int) -> None:
+        stop_work(self, CLOSE_TIMEOUT_S, caller)
         with contextlib.suppress(ClosedError):
             self._core.close()
         self._closed = True
@@ -557,8 +557,8 @@ class Node(LocksAndElections, BaseNode):
 
         Leaders and ``with`` blocks on other threads see their grants as lost, and get up to
         ``timeout`` to finish and release them. A lock that is still held afterwards is left to
-        expire, unless the application has no other thread or task that could be using it. No
-        callback runs after this method returns. Closing a closed node does nothing.
+        expire, as after a crash, so release other grants first. No callback runs after this
+        method returns. Closing a closed node does nothing.
 
         Raises ``OperationTimeout`` if the ledger does not confirm within ``timeout`` that the
         sessions are closed. The sessions then expire on their own. The same error is raised if a
@@ -566,9 +566,9 @@ class Node(LocksAndElections, BaseNode):
         if the node was the primary of an ``async`` group and its last writes may be lost. The node
         is closed all the same.
         """
-        self._close(timeout, current_owner(), is_alone())
+        self._close(timeout, current_owner())
 
-    def _close(self, timeout: Duration, caller: int, alone: bool) -> None:
+    def _close(self, timeout: Duration, caller: int) -> None:
         if self._closed:
             return
         limit = milliseconds("timeout", timeout) / 1000
@@ -577,7 +577,7 @@ class Node(LocksAndElections, BaseNode):
         for service in services:
             if stop_runs := getattr(service, "_stop_runs", None):
                 stop_runs(min(limit / 2, _ORCHESTRATOR_TIMEOUT_S))
-        stop_work(self, limit, caller, alone)
+        stop_work(self, limit, caller)
         try:
             self._close_core(timeout)
         except ForkedError:

@@ -379,7 +379,7 @@ class Orchestrator(NonCopyable):
         """Creates or replaces a schedule, and returns its revision.
 
         An unchanged definition keeps its revision, so an application can declare its schedules on
-        every startup.
+        every startup. Without ``expected``, a disabled schedule stays disabled.
 
         - ``tasks``: a task kind, or a list of kinds and dicts such as
           ``{"kind": "b", "after": [{"task": "a"}]}``.

@@ -64,7 +64,8 @@ class BaseWatch(NonCopyable, Generic[State]):
 
         Ctrl-C interrupts the wait. Raises ``ClosedError`` if the watch or its node is closed, and
         ``ForbiddenError`` if the client has lost permission to read the locks. Raises
-        ``PoisonedError`` if a failure has disabled the node, and ``ForkedError`` in a forked child.
+        ``RefusedError`` if the members reject the client, ``PoisonedError`` if a failure has
+        disabled the node, and ``ForkedError`` in a forked child.
         """
         fields = self._core.next(timeout)
         return None if fields is None else self._convert(fields)

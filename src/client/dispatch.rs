@@ -78,6 +78,10 @@ pub trait SessionListener: Send + Sync + 'static {
     fn disconnected(&self, member: &str) {
         let _ = member;
     }
+    /// Called repeatedly while the members refuse to reconnect this client.
+    fn refused(&self, error: &Error) {
+        let _ = error;
+    }
     /// Called after the sessions are attached to a new connection. Events that occurred while the
     /// link was disconnected are not redelivered.
     fn reconnected(&self);
@@ -264,6 +268,10 @@ impl RequestDispatcher {
                         .target
                         .into_iter()
                         .for_each(|target| dispatcher.targets().fail_over(target));
+                    let error = dispatcher.targets().error();
+                    if let Some(error) = error.filter(|error| error.status() == Status::Refused) {
+                        dispatcher.listener.refused(&error);
+                    }
                 }
                 if is_detached() {
                     tokio::time::sleep(dispatcher.jitter(RETRY_DELAY)).await;

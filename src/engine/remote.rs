@@ -411,6 +411,13 @@ impl SessionListener for Arc<ClientEngineCore> {
         self.delivery.sink().disconnected(member);
     }
 
+    fn refused(&self, error: &Error) {
+        let watches = self.delivery.watches();
+        for pattern in watches.patterns() {
+            watches.fail_pattern(&pattern, error);
+        }
+    }
+
     fn reconnected(&self) {
         self.state().initial_states.clear();
         for pattern in self.delivery.watches().patterns() {

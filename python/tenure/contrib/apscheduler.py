@@ -9,6 +9,8 @@ Define the same jobs in every process, and give each job an explicit ID::
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import math
 import re
 import threading
@@ -45,10 +47,9 @@ class _Run(NamedTuple):
 class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no types.
     """Executor that submits to ``inner`` only the runs that this process has claimed.
 
-    Every process tries to *claim* each run with ``Node.once``, and at most one succeeds. Each claim
-    blocks the scheduler for one write to the cluster. Without a quorum, the claim is repeated in
-    the background, and counts against ``max_instances``. ``misfire_grace_time`` applies only until
-    the claim: a claimed run always starts.
+    Every process tries to *claim* each run with ``Node.once``, and at most one succeeds. A claim
+    runs on its own thread, and counts against ``max_instances``. Without a quorum, it is repeated.
+    ``misfire_grace_time`` applies only until the claim: a claimed run always starts.
 
     Applications that share a cluster and a job ID must pass different values of ``namespace``.
     """
@@ -62,7 +63,7 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         self._namespace = namespace
         self._is_running = False
         self._stopping = threading.Event()
-        self._retries: set[threading.Thread] = set()
+        self._claimers: set[threading.Thread] = set()
         self._last_run_times: dict[str, datetime] = {}
         self._modified: set[str] = set()
         # APScheduler calls `_do_submit_job` after its `max_instances` check. Replace that method,
@@ -88,9 +89,10 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
     def shutdown(self, wait: bool = True) -> None:
         """Shuts down the inner executor. The node stays open."""
         self._stopping.set()
-        # A claim that is in flight may still succeed, and its run then has to start.
-        if wait:
-            for thread in self._retries.copy():
+        # A claim that is in flight may still succeed, and its run then has to start. An event loop
+        # cannot wait for that.
+        if wait and _running_loop() is None:
+            for thread in self._claimers.copy():
                 thread.join()
         self._is_running = False
         self._inner.shutdown(wait)
@@ -109,43 +111,44 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         self._inner.submit_job(job, run_times)
 
     def _do_submit_job(self, job: Job, run_times: Sequence[datetime]) -> None:
-        runs, claimed = [], []
+        runs = []
         for run_time in run_times:
             run = self._run_of(job, run_time)
             if _is_missed(job, run_time):
                 self._report_missed(job, run_time)
             else:
                 runs.append(run)
-        for index, run in enumerate(runs):
-            try:
-                if self._claims(job, run):
-                    claimed.append(run.time)
-            except _OUTAGE_ERRORS as error:
-                self._logger.warning("cannot start %s for %s yet: %s", job.id, run.time, error)
-                arguments = (job, runs[index:], claimed)
-                thread = threading.Thread(target=self._retry, args=arguments, daemon=True)
-                self._retries.add(thread)
-                thread.start()
-                return
-        self._start(job, claimed)
+        arguments = (job, runs, _running_loop())
+        thread = threading.Thread(target=self._claim_and_start, args=arguments, daemon=True)
+        self._claimers.add(thread)
+        thread.start()
 
-    def _retry(self, job: Job, runs: list[_Run], claimed: list[datetime]) -> None:
-        """Repeats claims that may have succeeded, in which case no other process starts the run."""
-        for run in runs:
-            while True:
-                try:
-                    if self._claims(job, run, is_retry=True):
-                        claimed.append(run.time)
-                    break
-                except _OUTAGE_ERRORS:
-                    if self._stopping.wait(_RETRY_DELAY_S):
-                        self._report_missed(job, run.time)
-                        break
-        if loop := getattr(self._inner, "_eventloop", None):
-            loop.call_soon_threadsafe(self._start, job, claimed)
-        else:
+    def _claim_and_start(
+        self, job: Job, runs: list[_Run], loop: asyncio.AbstractEventLoop | None
+    ) -> None:
+        claimed = [run.time for run in runs if self._claims_eventually(job, run)]
+        if loop is None:
             self._start(job, claimed)
-        self._retries.discard(threading.current_thread())
+        else:
+            try:
+                loop.call_soon_threadsafe(self._start, job, claimed)
+            except RuntimeError:
+                # The loop is closed.
+                for run_time in claimed:
+                    self._report_missed(job, run_time)
+        self._claimers.discard(threading.current_thread())
+
+    def _claims_eventually(self, job: Job, run: _Run) -> bool:
+        """Repeats a claim that may have succeeded, in which case nobody else starts the run."""
+        try:
+            return self._claims(job, run)
+        except _OUTAGE_ERRORS as error:
+            self._logger.warning("cannot start %s for %s yet: %s", job.id, run.time, error)
+        while not self._stopping.wait(_RETRY_DELAY_S):
+            with contextlib.suppress(*_OUTAGE_ERRORS):
+                return self._claims(job, run, is_retry=True)
+        self._report_missed(job, run.time)
+        return False
 
     def _start(self, job: Job, claimed: list[datetime]) -> None:
         if claimed and self._is_running:
@@ -195,6 +198,13 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
     def _last_claim(self, run: _Run) -> JobTick | None:
         claims = self._node.job_ticks(run.name)
         return next((claim for claim in claims if claim.job == run.name.encode()), None)
+
+
+def _running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
 
 
 def _is_scheduled(trigger: Any, run_time: datetime, previous: datetime | None) -> bool:

@@ -7,7 +7,7 @@ must have different names (``Celery("shop")``) or ``tenure_namespace`` settings.
 
 from __future__ import annotations
 
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from functools import cached_property
 from typing import Any
 
@@ -79,18 +79,35 @@ class OnceScheduler(PersistentScheduler):  # type: ignore[misc]  # The library h
 
 
 def _tick(entry: ScheduleEntry) -> datetime:
-    """Returns the time at which an entry became due, which is the same in all processes."""
-    # Durations are added in UTC. In a local time zone, the sum is off by an hour if it crosses a
-    # daylight saving transition.
+    """Returns the latest time at which an entry became due. Processes agree on it, although each
+    has its own record of the last run.
+    """
     schedule = entry.schedule
-    last = schedule.maybe_make_aware(entry.last_run_at)
+    now = schedule.maybe_make_aware(schedule.now()).astimezone(timezone.utc)
     if isinstance(schedule, interval):
         # Intervals start at a different time in each process. Round to a multiple of the interval
         # since the Unix epoch, so that all processes claim the same time.
-        due = last.astimezone(timezone.utc) + schedule.run_every
-        return tenure.due(schedule.run_every, now=due)
-    now = schedule.maybe_make_aware(schedule.now()).astimezone(timezone.utc)
-    due = now + schedule.remaining_estimate(last)
+        return tenure.due(schedule.run_every, now=now)
+
+    last = schedule.maybe_make_aware(entry.last_run_at)
+    tick, latest = _next_tick(schedule, last), now + timedelta(seconds=1)
+    # Skip most of a long pause, which may have had a tick in every minute.
+    window = timedelta(minutes=1)
+    while now - window > tick:
+        if (recent := _next_tick(schedule, now - window)) <= latest:
+            tick = recent
+            break
+        window *= 2
+    while tick < (following := _next_tick(schedule, tick)) <= latest:
+        tick = following
+    return tick
+
+
+def _next_tick(schedule: Any, after: datetime) -> datetime:
+    # Durations are added in UTC. In a local time zone, the sum is off by an hour if it crosses a
+    # daylight saving transition.
+    now = schedule.maybe_make_aware(schedule.now())
+    due = now.astimezone(timezone.utc) + schedule.remaining_estimate(after.astimezone(now.tzinfo))
     # `remaining_estimate` reads the clock again, slightly later than `now`. Round to whole seconds
     # to remove that difference.
     return datetime.fromtimestamp(round(due.timestamp()), timezone.utc)

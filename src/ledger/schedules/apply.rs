@@ -108,6 +108,11 @@ impl OrchestratorState {
         if expected.is_some_and(|e| e != current) {
             return OrchOutcome::StaleRevision { current };
         }
+        // An application declares its schedules at every start, without knowing of a disable.
+        let is_disabled = self.schedules.get(&schedule.id).is_some_and(|e| !e.definition.enabled);
+        let disabled = (is_disabled && expected.is_none())
+            .then(|| Schedule { enabled: false, ..schedule.clone() });
+        let schedule = disabled.as_ref().unwrap_or(schedule);
         if self.schedules.get(&schedule.id).is_some_and(|entry| *entry.definition == *schedule) {
             return OrchOutcome::Written { revision: current };
         }

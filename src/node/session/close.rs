@@ -70,7 +70,10 @@ impl Session {
         let Some(key) = held.or_else(|| state.untracked_lock()) else {
             return Some((id, Op::CloseSession));
         };
-        tracing::info!(session = self.name(), %key, "a lock is still held; leaving it to expire");
+        // Only in a cluster can another process be waiting.
+        if self.context.engine.needs_quorum() {
+            tracing::warn!(%key, "a lock is still held, and is left to expire; release it first");
+        }
         self.context.engine.abandon_session(id);
         let mut pending: Vec<u64> = state.pending().keys().copied().collect();
         pending.sort_unstable();

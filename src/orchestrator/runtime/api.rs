@@ -113,7 +113,8 @@ impl Orchestrator {
     /// keeps the current revision.
     ///
     /// `expected` makes the write conditional on the current revision. `Some(0)` requires that the
-    /// schedule does not exist, and `None` writes unconditionally.
+    /// schedule does not exist, and `None` writes unconditionally. An unconditional write does not
+    /// enable a disabled schedule.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`], naming the field; [`Status::Conflict`], with the current

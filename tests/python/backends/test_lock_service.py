@@ -388,7 +388,7 @@ def test_interpreter_exits_with_a_call_in_progress(program, monkeypatch):
 
 
 LEFT_OPEN = """
-import tenure
+import contextlib, threading, tenure
 from locktable import Table, Fenced
 table = Table()
 
@@ -399,7 +399,15 @@ class Noisy(Fenced):
         return released
 
 node = tenure.Node(lock_service=Noisy(table, "n1"))
-grant = node.acquire("k", ttl=600)
+grant, is_inside = node.acquire("k", ttl=600), threading.Event()
+
+def work():
+    with contextlib.suppress(tenure.NotHolderError), grant:
+        is_inside.set()
+        grant.lost.wait()
+
+threading.Thread(target=work, daemon=True).start()
+is_inside.wait()
 """
 
 

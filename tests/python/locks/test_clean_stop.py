@@ -7,14 +7,17 @@ step ends when it is signaled, so the lock is free once the stop has returned.
 
 from __future__ import annotations
 
+import asyncio
 import signal
 import sys
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import tenure
+import tenure.aio
 from native import compile_program
 from shell import COMMAND
 from waiting import LIMIT, wait_until
@@ -82,7 +85,10 @@ async def lead(leadership):
 async def in_block(block):
     async with block as held:
         job = asyncio.get_running_loop().run_in_executor(None, step, getattr(held, "grant", held))
-        await asyncio.gather(job)
+        try:
+            await asyncio.shield(job)
+        finally:
+            await asyncio.wait([job])
 
 async def serve(election):
     async with election.start(lead):
@@ -107,7 +113,7 @@ ASYNCIO_HOLDERS = {
 ASYNCIO_STOPS = {
     "close": "pass",
     "session": "await owner.close()",
-    "cancel": "task.cancel(); await asyncio.wait([task])",
+    "cancel": "task.cancel(); await asyncio.wait([task], timeout=6)",
 }
 
 
@@ -222,21 +228,31 @@ def test_command_keeps_the_lock_until_its_program_exits(start, service, successo
 
 
 @pytest.mark.parametrize(
-    ("code", "is_released"),
+    "code",
     [
-        ("grant = node.acquire('k'); node.close()", True),
-        ("grant = node.acquire('k')", True),
-        ("g = node.acquire('k'); signal(15, lambda *_: node.close()); raise_signal(15)", False),
-        ("with node.lock('k'): node.close()", False),
+        "g = node.acquire('k'); node.close()",
+        "g = node.acquire('k')",
+        "with node.lock('k'): node.close()",
     ],
 )
-def test_only_thread_releases_its_locks_outside_blocks(
-    program, service, successor, code, is_released
-):
+def test_lock_that_is_still_held_is_left_to_expire(program, service, successor, code):
     code = code.replace("'k'", "'k', ttl=3600")
     connect = f"node = tenure.connect({service.address!r}, session_ttl=3600); node.wait_ready()"
-    program(f"import tenure; from signal import *; {connect}\n{code}")
-    wait_until(lambda: (successor.holder("k") is None) == is_released)
+    result = program(f"import logging, tenure; logging.basicConfig(); {connect}\n{code}")
+    assert successor.holder("k") is not None
+    assert "left to expire" in result.stderr
+
+
+async def test_timeout_in_a_block_releases_the_lock_although_a_thread_is_busy():
+    stop = threading.Event()
+    unrelated = asyncio.create_task(asyncio.to_thread(stop.wait, LIMIT))
+    async with tenure.aio.Node() as node:
+        with pytest.raises(asyncio.TimeoutError):
+            async with node.lock("k", ttl=3600):
+                await asyncio.wait_for(asyncio.Event().wait(), 0.05)
+        assert await node.holder("k") is None
+    stop.set()
+    await unrelated
 
 
 @pytest.mark.filterwarnings("ignore:.*garbage-collected")

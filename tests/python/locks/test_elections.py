@@ -30,10 +30,8 @@ import asyncio, sys, tenure.aio
 
 async def work(leadership):
     print("elected", leadership.token, flush=True)
-    try:
-        await asyncio.sleep(3600)
-    finally:
-        print("stopped", flush=True)
+    await leadership.stop.wait()
+    print("stopped", flush=True)
 
 async def main():
     async with tenure.aio.connect(sys.argv[1], request_timeout=60) as node:

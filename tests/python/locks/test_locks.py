@@ -158,7 +158,7 @@ def test_acquire_all_is_atomic(node):
     assert list(node.locks()) == []
 
 
-def test_session_is_a_separate_holder_and_releases_its_locks_on_close(node):
+def test_session_is_a_separate_holder_whose_locks_expire_after_close(node):
     with node.session("worker-7", ttl=30) as session:
         assert session.name == "worker-7"
         grant = session.acquire("k")
@@ -167,7 +167,7 @@ def test_session_is_a_separate_holder_and_releases_its_locks_on_close(node):
         with pytest.raises(tenure.NotHolderError):
             grant.release()
         kept = session.acquire("k")
-    assert node.holder("k") is None
+    assert node.holder("k").node == "worker-7"
     assert not kept.held
     with pytest.raises(tenure.ClosedError):
         session.try_acquire("k")

@@ -53,7 +53,7 @@ async def test_sessions(node):
         kept = await other.acquire("k2")
         assert await other.release_all() == 1
         kept = await other.acquire("k2")
-    assert await node.holder("k2") is None
+    assert (await node.holder("k2")).node == "other"
     assert not kept.held
 
 

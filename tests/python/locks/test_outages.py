@@ -141,6 +141,17 @@ def test_rebuilt_cluster_is_a_permanent_error(cluster, tmp_path):
             assert not error.retriable
 
 
+def test_watch_of_a_rejected_client_fails(cluster, tmp_path):
+    with cluster.connect().election("e").observe() as watch:
+        assert watch.next(timeout=LIMIT) == (None,)
+        cluster.kill("n1")
+        for path in tmp_path.iterdir():
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+        cluster.restart("n1")
+        with pytest.raises(RefusedError, match="incarnation"):
+            watch.next(timeout=LIMIT)
+
+
 def test_command_tells_a_refusal_from_a_busy_lock(cluster):
     for line in COMMANDS[2:]:
         result = tenure_command(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import queue
 import signal
@@ -180,6 +181,7 @@ def test_apscheduler_starts_a_tick_whose_claim_outlasts_the_misfire_grace_time(m
     executor.start(scheduler, "test")
     job = scheduler.add_job(lambda: ran.append(1), "cron", hour=3, id="j", misfire_grace_time=3600)
     executor.submit_job(job, [datetime.now(timezone.utc)])
+    executor.shutdown()
     scheduler.shutdown()
     assert (ran, job.misfire_grace_time) == ([1], 3600)
 
@@ -198,6 +200,7 @@ def test_celery_sends_every_interval_when_the_clocks_go_back(node, tmp_path):
     every, start = timedelta(minutes=20), datetime(2025, 10, 25, 23, tzinfo=timezone.utc)
     runs = [(start + n * every).astimezone(app.timezone) for n in range(12)]
     for last in runs:
+        app.now = lambda last=last: (last.astimezone(timezone.utc) + every).astimezone(app.timezone)
         entry = scheduler.Entry(name="job", task="t", schedule=every, last_run_at=last, app=app)
         scheduler.apply_entry(entry)
     scheduler.close()
@@ -221,6 +224,7 @@ def test_celery_sends_only_claimed_ticks(node, tmp_path, caplog):
         return scheduler
 
     def due(scheduler: OnceScheduler, entry_schedule: object, last: datetime, name: str) -> None:
+        app.now = lambda: last + timedelta(hours=1)
         scheduler.apply_entry(
             scheduler.Entry(name=name, task="t", schedule=entry_schedule, last_run_at=last, app=app)
         )
@@ -329,6 +333,58 @@ def test_apscheduler_runs_a_job_now_and_keeps_namespaces_apart(apscheduler, node
         ran.get(timeout=LIMIT)
         job.modify(next_run_time=now)
         ran.get(timeout=LIMIT)
+
+
+async def test_apscheduler_does_not_block_the_event_loop():
+    pytest.importorskip("apscheduler", reason="APScheduler is not installed")
+    from apscheduler.executors.asyncio import AsyncIOExecutor
+    from apscheduler.schedulers.asyncio import AsyncIOScheduler
+
+    from tenure.contrib.apscheduler import OnceExecutor
+
+    class NodeThatNeedsTheLoop:
+        def once(self, *_):
+            return asyncio.run_coroutine_threadsafe(asyncio.sleep(0, 1), loop).result(LIMIT)
+
+    async def job():
+        ran.set()
+
+    loop, ran = asyncio.get_running_loop(), asyncio.Event()
+    executor = OnceExecutor(AsyncIOExecutor(), NodeThatNeedsTheLoop())
+    scheduler = AsyncIOScheduler(executors={"default": executor}, timezone="UTC")
+    scheduler.add_job(job, id="job", misfire_grace_time=None)
+    scheduler.start()
+    await asyncio.wait_for(ran.wait(), LIMIT / 2)
+    scheduler.shutdown()
+
+
+@pytest.mark.suite("slow")
+@pytest.mark.parametrize("kind", ["interval", "hourly", "minutely"])
+def test_celery_beats_with_old_files_send_one_catch_up_task(node, tmp_path, kind):
+    celery = pytest.importorskip("celery", reason="Celery is not installed")
+    from celery.schedules import crontab
+
+    from tenure.contrib.celery import OnceScheduler
+
+    app, sent = celery.Celery(broker="memory://", set_as_current=False), []
+    app.now = lambda: TICK + timedelta(minutes=20, seconds=5)
+    schedule = {
+        "interval": 3600,
+        "hourly": crontab(minute=0, app=app),
+        "minutely": crontab(app=app),
+    }
+    for days in (400, 3, 0.1):
+        scheduler = OnceScheduler(app, schedule_filename=str(tmp_path / f"beat{days}"))
+        scheduler.node, scheduler.apply_async = node, lambda entry, **_: sent.append(entry)
+        last = TICK - timedelta(days=days)
+        scheduler.apply_entry(
+            scheduler.Entry(
+                name="job", task="t", schedule=schedule[kind], last_run_at=last, app=app
+            )
+        )
+        del scheduler.node
+        scheduler.close()
+    assert len(sent) == 1
 
 
 def start_beat(name, node, path, sent):

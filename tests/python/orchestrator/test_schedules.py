@@ -224,3 +224,15 @@ def test_identical_definition_can_be_written_during_a_leader_election(tmp_path):
                 stop.set()
                 thread.join()
             assert (len(revisions), failed) == (1, [])
+
+
+def test_declaration_at_startup_keeps_a_schedule_disabled(node):
+    with node.orchestrator() as orch:
+        orch.schedule("nightly", "compact", every=3600, scope="singleton")
+        orch.enable("nightly", False)
+        for every in (3600, 60):
+            orch.schedule("nightly", "compact", every=every, scope="singleton")
+            definition = orch.get("nightly")["definition"]
+            assert (definition["enabled"], definition["every_ms"]) == (False, 1000 * every)
+        orch.enable("nightly")
+        assert orch.get("nightly")["definition"]["enabled"]

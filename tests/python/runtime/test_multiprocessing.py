@@ -10,7 +10,7 @@ import pytest
 from waiting import LIMIT
 
 WORKERS = """
-import atexit, multiprocessing, sys, threading, time, warnings
+import atexit, contextlib, multiprocessing, sys, threading, time, warnings
 from concurrent.futures import ThreadPoolExecutor
 import tenure
 
@@ -18,6 +18,13 @@ def work(address, variant):
     global node, grant, pool
     node = tenure.connect(address, session_ttl=3600, request_timeout=60)
     grant = node.acquire("job", ttl=3600)
+    is_inside = threading.Event()
+    def hold():
+        with contextlib.suppress(tenure.NotHolderError), grant:
+            is_inside.set()
+            grant.lost.wait()
+    threading.Thread(target=hold, daemon=True).start()
+    is_inside.wait()
     def use_node():
         # The node must stay open until the last thread has exited.
         for i in range(20):
@@ -33,7 +40,7 @@ def work(address, variant):
         threading.Thread(target=start_later).start()
     elif variant == "atexit":
         # atexit handlers run only if the interpreter exits normally, not through os._exit.
-        atexit.register(grant.release)
+        atexit.register(lambda: node.closed or node.holder("job"))
         use_node()
     elif variant == "pool":
         pool = ThreadPoolExecutor()

@@ -57,7 +57,7 @@ CALLS = {
     "campaign": "with node.election('k', ttl=3600).campaign() as leadership: pass",
     "run": "node.election('k', ttl=3600).run(lambda leadership: None)",
     "reentrant": "with node.lock('outer', ttl=3600, reentrant=True): pass",
-    "session": "with node.session('s', ttl=3600) as s: grant = s.acquire('k', ttl=3600)",
+    "session": "with node.session('s', ttl=3600) as s, s.lock('k', ttl=3600): pass",
 }
 INTEGRATION_CALLS = {
     "memory": set(CALLS),
