@@ -290,17 +290,14 @@ int main() {
   const auto late = shards.enter_copy(*migration, host.source_epoch, 0ms);
   CHECK(!late && late.error().status() == tenure::Status::Fenced);
 
-  // A replica read. The primary responds to its own read-index request as to any other.
+  // The primary reads by its gate, and responds to its own read-index request as to any other.
   CHECK(!shards.begin_read("session"));
   auto read = shards.begin_read("bounded_staleness:60");
-  CHECK(read && shards.may_read(*read, 3, {})->action == tenure::ReadAction::Request);
+  CHECK(read && shards.may_read(*read, 3, {})->action == tenure::ReadAction::Serve);
   auto request = shards.read_index_request("c++");
   CHECK(request && !request->empty() && shards.read_index_request("other")->empty());
   auto response = shards.read_index_respond(*request);
   CHECK(response && shards.read_index_receive(*response) && !shards.read_index_receive("nonsense"));
-  const auto wait = shards.may_read(*read, 3, {});
-  CHECK(wait && wait->action == tenure::ReadAction::Wait && wait->position.offset > 0);
-  CHECK(shards.may_read(*read, 3, wait->position)->action == tenure::ReadAction::Serve);
   CHECK(shards.closed_time("g1").value().has_value());
 
   WAIT_UNTIL(shards.role("g1").value() == tenure::ReplicaRole::Primary);

@@ -66,6 +66,17 @@ pub(super) struct ReplicaReads {
     closed_ms: BTreeMap<GroupId, u64>,
 }
 
+/// What entitles this node to serve a read.
+enum ReadSource {
+    OpenGate,
+    /// A read index of `group`, which last gained shards at `gained_at`.
+    Replica {
+        group: GroupId,
+        gained_at: LocalTime,
+        rev: u64,
+    },
+}
+
 impl Shards {
     /// Starts a read at the consistency level `strong`, `bounded_staleness:<seconds>` or
     /// `eventual`.
@@ -78,7 +89,7 @@ impl Shards {
 
     /// Decides whether this replica may serve a read of a shard. `applied` is the position up to
     /// which the replica has applied the primary's log. On a replica that is not in sync, the
-    /// result is always [`ReadDecision::Forward`].
+    /// result is always [`ReadDecision::Forward`]. A primary serves while its gate is open.
     ///
     /// Take the read's snapshot before this call, or repeat this call after the read. Otherwise the
     /// shard could migrate away and be deleted between this call and the read.
@@ -94,21 +105,31 @@ impl Shards {
         let name = self.0.core.session.name();
         let session = self.0.core.session_id();
         let owner = self.0.core.with_state(|state| {
-            let table = state.view().table;
+            let view = state.view();
+            let table = view.table;
             let group = table.owner(shard).and_then(|owner| table.groups.get(&owner))?;
             let range = crate::ledger::replication::ShardRange { first: shard, last: shard };
-            let is_fenced =
-                table.shard_migration(&[range]).is_some_and(|row| row.step == MigrationStep::Fence);
-
+            if table.shard_migration(&[range]).is_some_and(|row| row.step == MigrationStep::Fence) {
+                return None;
+            }
+            if state.gates.get(&group.name).is_some_and(|gate| gate.check().is_ok()) {
+                return Some(ReadSource::OpenGate);
+            }
+            let is_primary = view.primaries.get(&group.name).is_some_and(|p| p.node == name);
             let is_current = |replica: &GroupReplica| {
                 replica.session == session && session.is_some() && replica.is_settled()
             };
-            if is_fenced || !group.replica(name).is_some_and(is_current) {
+            if is_primary || !group.replica(name).is_some_and(is_current) {
                 return None;
             }
-            Some(((group.id, state.gained_at(group.id)), table.rev))
+            let gained_at = state.gained_at(group.id);
+            Some(ReadSource::Replica { group: group.id, gained_at, rev: table.rev })
         })?;
-        let Some((group, rev)) = owner else { return Ok(ReadDecision::Forward) };
+        let (group, rev) = match owner {
+            None => return Ok(ReadDecision::Forward),
+            Some(ReadSource::OpenGate) => return Ok(ReadDecision::Serve),
+            Some(ReadSource::Replica { group, gained_at, rev }) => ((group, gained_at), rev),
+        };
         Ok(lock(&self.0.reads).indexes.decide(group, *ticket, self.0.core.now(), applied, rev))
     }
 

@@ -111,3 +111,16 @@ def test_bounded_staleness_read_respects_its_bound(tmp_path):
         finally:
             stop.set()
             writer.join()
+
+
+def test_primary_serves_reads_of_its_own_shards_at_every_level(tmp_path):
+    with two_groups(tmp_path) as db:
+        server = db[primaries(db["s1"].node)["g1"]]
+
+        def action(level, shard):
+            read = server.shards.begin_read(level)
+            return server.shards.may_read(read, shard, server.position("g1")).action
+
+        for level in ("strong", "bounded_staleness:1", "eventual"):
+            wait_until(lambda level=level: action(level, 0) == "serve")
+            assert action(level, HALF + 1) == "forward"
