@@ -174,13 +174,13 @@ groups:
           runbook_url: *runbook_url
       - alert: TenureGroupFailover
         expr: max by (job, id, node, subject) (tenure_alert_active{id="group_failover"})
-        labels: {severity: warning}
+        labels: {severity: info}
         annotations:
           summary: "Group {{ $labels.subject }} has failed over"
           runbook_url: *runbook_url
       - alert: TenureGroupFailsafeUsed
         expr: max by (job, id, node, subject) (tenure_alert_active{id="group_failsafe_used"})
-        labels: {severity: warning}
+        labels: {severity: info}
         annotations:
           summary: "Group {{ $labels.subject }} has depended on its failsafe"
           runbook_url: *runbook_url

@@ -31,6 +31,9 @@ pub(super) fn split_address<'a>(setting: &str, address: &'a str) -> Result<(&'a 
             format_args!("{:?}: {problem}", address.escape_default().to_string()),
         )
     };
+    if address.contains("://") {
+        return Err(invalid("expected host:port, not a URL"));
+    }
     let (host, port) = address.rsplit_once(':').ok_or_else(|| invalid("expected host:port"))?;
     let port =
         port.parse::<u16>().map_err(|_| invalid("the port must be a number from 0 to 65535"))?;

@@ -260,6 +260,10 @@ fn failsafe_problem(table: &ReplicationTable, group: &GroupRow, primary: &str) -
     let message = if others.is_empty() {
         // A replica that is down or catching up has its own problem.
         let is_settled = |r: &GroupReplica| r.session.is_some() && r.is_settled();
+        // A new primary waits for such a replica before it records anybody's promise.
+        if !group.others().all(is_settled) && !group.others().any(|replica| replica.is_promising) {
+            return None;
+        }
         let silent =
             &group.others().find(|replica| is_settled(replica) && !replica.is_promising)?.node;
         let address = &table.endpoint(silent)?.address;
@@ -317,6 +321,18 @@ fn lag_problem(
     Some(ProblemCode::ReplicaLagging.with(message))
 }
 
+/// A server that was silent throughout a failover keeps its session for some seconds.
+pub(super) fn is_down(replica: &GroupReplica, progress: Option<&GroupProgress>) -> bool {
+    let is_silent = progress.is_some_and(|progress| {
+        let Some(report) = progress.replicas.get(&replica.node) else { return false };
+        // A restarted process has no position until its first report.
+        report.position.is_some()
+            && !report.is_detached
+            && progress.events.failovers.first().is_some_and(|at| report.reported_at < *at)
+    });
+    replica.session.is_none() || !replica.in_sync && is_silent
+}
+
 fn replica_problem(
     replica: &GroupReplica,
     primary: &str,
@@ -324,7 +340,7 @@ fn replica_problem(
 ) -> Option<Problem> {
     let node = &replica.node;
     let cause = match progress.position(node) {
-        _ if replica.session.is_none() => "it is down".to_owned(),
+        _ if is_down(replica, Some(progress)) => "it is down".to_owned(),
         Some(position @ ReplicaPosition::At(log)) if progress.has_diverged(node, log) => {
             let position = progress.describe(node, position);
             format!("it must discard records that the primary lacks (position: {position})")

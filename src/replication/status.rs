@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::context::GroupPrimary;
+use super::explain::is_down;
 use crate::base::LedgerTime;
 use crate::base::json::{millis, optional_micros, optional_millis};
 use crate::ledger::replication::{
@@ -92,7 +93,7 @@ pub enum ReplicaState {
     Unproven,
     /// The replica is not in the in-sync set.
     OutOfSync,
-    /// The server has no session.
+    /// The server has no session, or has not been heard from since before a failover.
     Down,
     /// The replica has no known position.
     #[default]
@@ -664,7 +665,7 @@ impl TableView<'_> {
             address: self.table.address(group, node).to_owned(),
             state: match reported {
                 _ if self.is_primary(group, node) => ReplicaState::Primary,
-                _ if replica.session.is_none() => ReplicaState::Down,
+                _ if is_down(replica, progress) => ReplicaState::Down,
                 _ if !replica.in_sync => ReplicaState::OutOfSync,
                 _ if !replica.is_proven() => ReplicaState::Unproven,
                 Some(ReplicaPosition::At(_)) => ReplicaState::InSync,

@@ -70,6 +70,9 @@ pub struct Alert {
     pub node: Option<String>,
     /// The affected gate, group, schedule or migration.
     pub subject: Option<String>,
+    /// The position in the list of the alert that reports the same incident, and that a
+    /// presentation shows in its place.
+    pub caused_by: Option<usize>,
 }
 
 /// An alert without its rule's ID and severity.
@@ -115,16 +118,14 @@ pub const RULES: [AlertRule; 39] = [
     rule("entries_skipped", AlertLevel::Critical, entries_skipped),
     rule("disk_full", AlertLevel::Critical, disk_full),
     rule("no_fault_tolerance", AlertLevel::Warning, no_fault_tolerance),
+    rule("group_under_replicated", AlertLevel::Warning, group_alerts::under_replicated),
     rule("group_unbounded_loss", AlertLevel::Warning, group_alerts::unbounded_loss),
     rule("group_bounded_loss", AlertLevel::Warning, history_alerts::bounded_loss),
-    rule("group_under_replicated", AlertLevel::Warning, group_alerts::under_replicated),
     rule("group_replica_degraded", AlertLevel::Warning, group_alerts::replica_degraded),
     rule("group_failsafe_in_use", AlertLevel::Warning, group_alerts::failsafe_in_use),
     rule("group_failsafe_unarmed", AlertLevel::Warning, group_alerts::failsafe_unarmed),
     rule("group_lease_too_short", AlertLevel::Warning, group_alerts::lease_too_short),
     rule("group_paused", AlertLevel::Warning, group_alerts::paused),
-    rule("group_failover", AlertLevel::Warning, history_alerts::failover),
-    rule("group_failsafe_used", AlertLevel::Warning, history_alerts::failsafe_used),
     rule("callback_failing", AlertLevel::Warning, group_alerts::callback_failing),
     rule("renewal_late", AlertLevel::Warning, renewal_late),
     rule("clock_unreliable", AlertLevel::Warning, clock_unreliable),
@@ -137,9 +138,26 @@ pub const RULES: [AlertRule; 39] = [
     rule("migration_stalled", AlertLevel::Warning, migration_stalled),
     rule("host_stalled", AlertLevel::Warning, host_stalled),
     rule("catalog_check_hung", AlertLevel::Warning, catalog_check_hung),
+    rule("group_failover", AlertLevel::Info, history_alerts::failover),
+    rule("group_failsafe_used", AlertLevel::Info, history_alerts::failsafe_used),
     rule("ops_listen_failed", AlertLevel::Info, ops_listen_failed),
     rule("version_skew", AlertLevel::Info, version_skew),
     rule("unsafe_option", AlertLevel::Info, unsafe_option),
+];
+
+/// The rules that one incident can trigger for one subject, in the order of [`RULES`]. The first
+/// active alert stands for the others.
+const INCIDENTS: [&[&str]; 2] = [
+    &["no_quorum", "member_unreachable", "no_fault_tolerance"],
+    &[
+        "group_no_primary",
+        "group_below_min_in_sync",
+        "group_flapping",
+        "group_under_replicated",
+        "group_unbounded_loss",
+        "group_bounded_loss",
+        "group_failover",
+    ],
 ];
 
 /// Evaluates all rules and returns the active alerts, in the order of [`RULES`].
@@ -156,9 +174,21 @@ pub fn active_alerts(status: &StatusView) -> Vec<Alert> {
             fix: finding.fix,
             node: finding.node,
             subject: finding.subject,
+            caused_by: None,
         })
     };
-    RULES.iter().flat_map(evaluate_rule).collect()
+    let mut alerts: Vec<Alert> = RULES.iter().flat_map(evaluate_rule).collect();
+    for incident in INCIDENTS {
+        let mut first_by_subject = BTreeMap::new();
+        for id in incident {
+            for (at, alert) in alerts.iter_mut().enumerate().filter(|(_, alert)| alert.id == *id) {
+                let (first, first_id) =
+                    *first_by_subject.entry(alert.subject.clone()).or_insert((at, alert.id));
+                alert.caused_by = (first_id != alert.id).then_some(first);
+            }
+        }
+    }
+    alerts
 }
 
 /// Numbers of voters.
@@ -230,6 +260,10 @@ fn no_quorum(status: &StatusView) -> Vec<Finding> {
     let waiting = responded.find_map(|member| Some((&member.name, member.error.as_ref()?)));
     let (title, text) = if let Some((name, reason)) = waiting {
         ("No leader".to_owned(), format!("{} is not a member yet: {reason}.", escaped(name)))
+    } else if status.whole_cluster && responding == 0 {
+        let errors = Vec::from_iter(status.members.iter().filter_map(|m| m.error.as_deref()));
+        let causes = if errors.is_empty() { "no response".to_owned() } else { errors.join("; ") };
+        ("No member is reachable".to_owned(), format!("Cause: {causes}."))
     } else if status.whole_cluster && responding < quorum {
         let text = format!(
             "A quorum requires {quorum} members. Start the other members with their existing data \

@@ -108,12 +108,14 @@ pub(super) fn under_replicated(status: &StatusView) -> Vec<Finding> {
     let finding = |group: &GroupStatus| {
         let current = group.in_sync_count();
         let title = format!("Group {} is under-replicated", escaped(&group.name));
-        let consequence = format!(
-            "In sync: {current} of {}. If the primary fails, an automatic failover may not be \
-             possible. Start or repair a replica, or start an empty server as a spare.",
+        let cause = group.problem_summary().map_or_else(String::new, |cause| format!("{cause}. "));
+        let text = format!(
+            "{cause}In sync: {current} of {}. Start or repair a replica, or start an empty server \
+             as a spare.",
             count(group.settings.size.into(), "replica"),
         );
-        is_under_replicated(group).then(|| group_finding(status, group, title, &consequence))
+        let finding = || Finding { text, ..group_finding(status, group, title, "") };
+        is_under_replicated(group).then(finding)
     };
     status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
 }

@@ -31,8 +31,8 @@ use std::time::Duration;
 use self::events::EventLine;
 use self::format::shell_quote;
 use self::view::{
-    CountsRow, GateRow, LockRow, MemberRole, MemberRow, MigrationRow, NextTicks, RunRow, SCHEMA,
-    ScheduleRow, ScheduleScope, ShardMap, StatusView, WaiterRow,
+    CountsRow, GateRow, LastKnownGroups, LockRow, MemberRole, MemberRow, MigrationRow, NextTicks,
+    RunRow, SCHEMA, ScheduleRow, ScheduleScope, ShardMap, StatusView, WaiterRow,
 };
 use crate::base::clock::NS_PER_MS;
 use crate::base::escape::escape;
@@ -44,7 +44,7 @@ use crate::node::report::MemberReportResult;
 use crate::node::reported::{ReportedMember, ReportedNode};
 use crate::node::{EngineKind, LedgerLease, LockMode, MemberHealth, Node, SecurityMode};
 use crate::orchestrator::{RunScope, RunState};
-use crate::replication::{MigrationStatus, MigrationSubject};
+use crate::replication::{MigrationStatus, MigrationSubject, ReadLevel};
 
 /// Timeout for collecting member reports.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -155,6 +155,9 @@ fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) ->
         add_ledger(&mut status, overview);
     } else {
         status.groups = node.own_groups();
+        if own.status.engine == EngineKind::Member {
+            status.last_known = last_known_groups(node);
+        }
     }
     status.alerts = alerts::active_alerts(&status);
     let before = std::mem::take(&mut history.since);
@@ -166,6 +169,13 @@ fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) ->
     }
     status.health = summary::health(&status);
     status
+}
+
+fn last_known_groups(node: &Node) -> Option<LastKnownGroups> {
+    let ledger = node.reader(ReadLevel::Eventual);
+    let mut groups = ledger.groups(b"").ok()?;
+    groups.truncate(overview::OVERVIEW_STATUSES_MAX);
+    Some(LastKnownGroups { age: ledger.age(), groups })
 }
 
 /// Returns the `tenure` command with its connection options, for [`StatusView::command`].
@@ -613,7 +623,6 @@ fn shard_map(routes: &RouteOverview, members: &[MemberRow]) -> ShardMap {
         count: routes.shards,
         owner,
         replicas: replicas.collect(),
-        copies: routes.groups.iter().map(|group| group.size).max().unwrap_or(0),
         moving,
         lost: down.chain(unreachable).find_map(index_of),
         groups: routes.owners.is_empty().then_some(columns),

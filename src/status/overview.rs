@@ -14,7 +14,7 @@ use crate::base::{Key, Result};
 use crate::engine::{LedgerReader, LocalLedger};
 use crate::ledger::catalog::CatalogHostRow;
 use crate::ledger::queries::LiveCatalogHosts;
-use crate::ledger::replication::{CallbackError, GroupId, ReplicationTable};
+use crate::ledger::replication::{CallbackError, GroupId, GroupRow, ReplicationTable};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Schedule, ScheduleInfo};
 use crate::ledger::{BusiestLocks, HistoryRange, PAGE_MAX, Query, QueryResult};
@@ -35,7 +35,7 @@ const OVERVIEW_TICKS_MAX: usize = 48;
 /// overview lists the owner of each shard.
 const OVERVIEW_GROUPS_MAX: usize = 64;
 /// Length beyond which the lists of an overview omit healthy groups and past callback errors.
-const OVERVIEW_STATUSES_MAX: usize = 200;
+pub(super) const OVERVIEW_STATUSES_MAX: usize = 200;
 const DAY_MS: i64 = 86_400_000;
 
 /// Lock in a [`LedgerOverview`].
@@ -71,8 +71,6 @@ pub struct GroupOverview {
     pub primary: Option<String>,
     /// Names of the group's replicas.
     pub replicas: Vec<String>,
-    /// Target number of replicas.
-    pub size: u32,
     /// Number of shards that the group owns.
     pub shards: u32,
 }
@@ -94,7 +92,7 @@ pub struct RouteOverview {
     pub shards: u32,
     /// For each shard, the index of its owner in `groups`. Empty if there are more than 64 shards.
     pub owners: Vec<Option<usize>>,
-    /// The first 64 groups.
+    /// The first 64 groups that own or receive shards.
     pub groups: Vec<GroupOverview>,
     /// Total number of groups.
     pub group_count: u64,
@@ -188,17 +186,23 @@ impl Node {
         statuses.sort_by(|a, b| a.name.cmp(&b.name));
         let mut callback_errors = callback_errors(table);
         shorten(&mut callback_errors, |row| !row.error.is_failing);
-        let groups = table.groups.values().take(OVERVIEW_GROUPS_MAX).map(|group| GroupOverview {
+        let has_shards = |group: &&GroupRow| {
+            table.owned(group.id) != 0
+                || table
+                    .migrations
+                    .values()
+                    .any(|row| row.group() != group.id && row.target() == group.id)
+        };
+        let listed =
+            Vec::from_iter(table.groups.values().filter(has_shards).take(OVERVIEW_GROUPS_MAX));
+        let groups = listed.iter().map(|group| GroupOverview {
             name: group.name.clone(),
             primary: view.primaries.get(&group.name).map(|primary| primary.node.clone()),
             replicas: group.members(),
-            size: group.settings.size,
             shards: table.owned(group.id),
         });
         let shards = table.settings.shards;
-        let group_index = |owner: GroupId| {
-            table.groups.keys().take(OVERVIEW_GROUPS_MAX).position(|n| *n == owner)
-        };
+        let group_index = |owner: GroupId| listed.iter().position(|group| group.id == owner);
         let listed_shards = if shards as usize <= OVERVIEW_GROUPS_MAX { 0..shards } else { 0..0 };
         Ok(RouteOverview {
             shards,

@@ -10,6 +10,9 @@ use crate::node::{EngineKind, LeaseState};
 const OUTAGES: [&str; 4] =
     ["writes_rejected", "gate_no_holder", "group_no_primary", "group_below_min_in_sync"];
 
+/// The alerts about an incident that is over.
+const LOSSES: [&str; 2] = ["group_bounded_loss", "group_unbounded_loss"];
+
 /// Summarizes a status whose alerts have been evaluated.
 pub(super) fn health(status: &StatusView) -> HealthRow {
     if status.is_cluster() && status.leader.is_none() {
@@ -44,7 +47,9 @@ fn without_leader(status: &StatusView) -> HealthRow {
 }
 
 fn headline(status: &StatusView) -> (AlertLevel, String) {
-    let urgent = status.alerts.iter().filter(|alert| alert.level >= AlertLevel::Warning).count();
+    let warnings = status.alerts.iter().filter(|alert| alert.level >= AlertLevel::Warning);
+    let is_past = warnings.clone().all(|alert| LOSSES.contains(&alert.id));
+    let urgent = warnings.filter(|alert| alert.caused_by.is_none()).count();
     let alerts = count(urgent as u64, "alert");
     let is_any_open = status.gates.iter().chain(&status.group_gates).any(|gate| gate.is_open());
     let has_leases =
@@ -57,6 +62,7 @@ fn headline(status: &StatusView) -> (AlertLevel, String) {
         _ if status.alerts.iter().any(|alert| alert.id == "group_primary_failing") => {
             return (AlertLevel::Critical, format!("A primary cannot serve. {alerts}."));
         }
+        1.. if is_past => (AlertLevel::Warning, "Recovered, but writes may have been lost."),
         1.. if is_any_open => return (AlertLevel::Warning, format!("Serving writes. {alerts}.")),
         1.. => return (AlertLevel::Warning, format!("Degraded. {alerts}.")),
         0 if status.is_cluster() && !status.whole_cluster => {

@@ -85,6 +85,8 @@ pub struct StatusView {
     /// total of 200. Null if the groups cannot be read, for example without a quorum. A server
     /// then lists its own groups, as far as it knows their state.
     pub groups: Option<Vec<GroupStatus>>,
+    /// Without a leader, the first 200 groups in this member's copy of the ledger.
+    pub last_known: Option<LastKnownGroups>,
     /// The counters of every group, and the timeline of each listed group. Empty if the ledger
     /// cannot be read.
     pub group_histories: BTreeMap<String, GroupHistory>,
@@ -111,6 +113,16 @@ impl StatusView {
     pub fn is_cluster(&self) -> bool {
         matches!(self.engine, EngineKind::Member | EngineKind::Client)
     }
+}
+
+/// Replica groups whose state may have changed since.
+#[derive(Clone, Debug, Serialize)]
+pub struct LastKnownGroups {
+    /// Time since this member last applied a change, or has started.
+    #[serde(rename = "age_ms", with = "json::millis")]
+    pub age: Duration,
+    /// The groups, sorted by name.
+    pub groups: Vec<GroupStatus>,
 }
 
 /// Human-readable health summary.
@@ -482,8 +494,6 @@ pub struct ShardMap {
     pub owner: Vec<Option<usize>>,
     /// For each column, the nodes that store its shards, as indexes into `members`.
     pub replicas: Vec<Vec<usize>>,
-    /// The highest replication factor of any group.
-    pub copies: u32,
     /// Maps each migrating column to its destination, as an index into `members`.
     pub moving: BTreeMap<usize, usize>,
     /// Index into `members` of a node that is down or unreachable, if any.

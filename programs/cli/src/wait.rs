@@ -65,7 +65,7 @@ pub fn with_progress(
         match wait(remaining.min(REPORT_INTERVAL)) {
             Err(error) if error.status() == Status::Timeout && remaining > REPORT_INTERVAL => {
                 let message = error.message();
-                out.progress(format_args!("tenure: {}", message.trim_start_matches("timed out ")));
+                out.progress(message.trim_start_matches("timed out "));
                 signals::check()?;
             }
             result => return Ok(result?),
@@ -90,13 +90,13 @@ pub fn until_clear(
             if clear_since.get_or_insert_with(Instant::now).elapsed() >= settle {
                 return Ok(());
             }
-            out.progress(format_args!("tenure: {subject}: waiting for --settle"));
+            out.progress(format_args!("waiting for {subject} to settle"));
         } else if deadline.remaining().is_zero() {
             let message = format!("timed out waiting for {subject}: {reasons}");
             return Err(base::Error::new(Status::Timeout, message).into());
         } else {
             clear_since = None;
-            out.progress(format_args!("tenure: {subject}: {reasons}"));
+            out.progress(format_args!("waiting for {subject}: {reasons}"));
         }
         signals::sleep(POLL_INTERVAL)?;
     }

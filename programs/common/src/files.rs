@@ -66,6 +66,11 @@ impl fmt::Display for InputFile {
 }
 
 impl InputFile {
+    /// Returns the path, unless it is a stream that another command could not read again.
+    pub fn reusable_path(&self) -> Option<PathBuf> {
+        named_path(self.0.clone()).ok()
+    }
+
     fn failed(&self, error: &io::Error) -> Error {
         Error::io(format_args!("read {self}"), error)
     }

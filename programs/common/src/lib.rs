@@ -25,8 +25,10 @@ pub trait Program: clap::Subcommand {
     const NAME: &str;
     /// The first line of the help.
     const ABOUT: &str;
+    /// The headings of the help, each with its commands. If empty, the commands form one list.
+    const SECTIONS: &[(&str, &[&str])] = &[];
     /// The end of the help.
-    const EXIT_STATUSES: &str;
+    const AFTER_HELP: &str;
     /// The command that `--version` runs.
     const VERSION: Self;
 
@@ -52,6 +54,7 @@ pub fn run<P: Program>(arguments: impl IntoIterator<Item = OsString>) -> u8 {
         Err(error) => return parser::report(&error).0,
     };
     let (json, is_server) = (invocation.options.json, invocation.command.is_server());
+    let out = Output::new(json, invocation.options.settings.connection_options());
     let result = execute(invocation).or_else(|error| {
         // A log collector reads a server's standard error, and expects a log record on every line.
         if is_server && !json && logging::is_installed() {
@@ -66,12 +69,13 @@ pub fn run<P: Program>(arguments: impl IntoIterator<Item = OsString>) -> u8 {
     if let Some(signal) = signals::received() {
         os::die_by(signal);
     }
-    result.unwrap_or_else(|error| report(&error, &Output::new(json))).0
+    result.unwrap_or_else(|error| report(&error, &out)).0
 }
 
 fn execute(Invocation { options, command }: Invocation<impl Program>) -> Result<Exit> {
     logging::install(&options.logging, command.is_server())?;
-    let context = Context::new(options.settings, Output::new(options.json));
+    let out = Output::new(options.json, options.settings.connection_options());
+    let context = Context::new(options.settings, out);
     if !command.handles_signals() {
         signals::watch()?;
     }

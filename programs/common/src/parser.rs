@@ -13,7 +13,7 @@ const COMMON_OPTIONS: &str = "Common options";
 
 #[derive(clap::Parser)]
 #[command(name = P::NAME, bin_name = P::NAME, about = P::ABOUT, max_term_width = 100)]
-#[command(arg_required_else_help = true, after_help = P::EXIT_STATUSES)]
+#[command(arg_required_else_help = true, after_help = P::AFTER_HELP)]
 struct CommandLine<P: Program> {
     /// Print version information
     #[arg(long)]
@@ -58,7 +58,26 @@ impl<P: Program> Invocation<P> {
 
 /// Returns the definition of the whole command line.
 pub fn definition<P: Program>() -> clap::Command {
-    with_set_option(with_named_paths(CommandLine::<P>::command()))
+    with_sections(with_set_option(with_named_paths(CommandLine::<P>::command())), P::SECTIONS)
+}
+
+/// Lists the subcommands under headings, which clap does only for options.
+fn with_sections(command: clap::Command, sections: &[(&str, &[&str])]) -> clap::Command {
+    if sections.is_empty() {
+        return command;
+    }
+    let mut list = String::new();
+    for (heading, names) in sections {
+        list += &format!("{heading}:\n");
+        for subcommand in names.iter().filter_map(|name| command.find_subcommand(name)) {
+            let about = subcommand.get_about().map(ToString::to_string).unwrap_or_default();
+            list += &format!("  {:13}{about}\n", subcommand.get_name());
+        }
+        list += "\n";
+    }
+    command.help_template(format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{list}Options:\n{{options}}{{after-help}}"
+    ))
 }
 
 /// Makes every `PathBuf` argument reject streams. See [`files`].

@@ -12,6 +12,7 @@ use std::fmt::Display;
 
 use tenure::base::Config;
 use tenure::base::config::SETTINGS;
+use tenure::base::escape::shell_quote;
 use tenure::base::suggestions::did_you_mean;
 
 use crate::error::{Error, Result};
@@ -79,6 +80,19 @@ impl Sources {
             MEMBER_ROLE.iter().chain(&MEMBER_DETAILS).for_each(|name| settings.remove(name));
         }
         self.apply_flags(settings)
+    }
+
+    /// Returns the options, quoted for a shell, that a suggested command needs to reach the same
+    /// cluster.
+    pub fn connection_options(&self) -> Vec<String> {
+        let option = |name: &str, value: &str| format!("--{name} {}", shell_quote(value));
+        let file = self.config.as_ref().and_then(InputFile::reusable_path);
+        let mut options =
+            Vec::from_iter(file.map(|path| option("config", &path.to_string_lossy())));
+        options.extend(self.connect.iter().map(|addresses| option("connect", addresses)));
+        let assignments = self.assignments.iter().filter(|text| !text.starts_with("join_token"));
+        options.extend(assignments.map(|assignment| option("set", assignment)));
+        options
     }
 
     fn file_settings(&self) -> Result<&Settings> {

@@ -65,7 +65,7 @@ struct ServeArgs {
 impl Program for Command {
     const NAME: &str = "tenure-sql";
     const ABOUT: &str = "Serve a Tenure cluster's tables over the PostgreSQL wire protocol";
-    const EXIT_STATUSES: &str = "\
+    const AFTER_HELP: &str = "\
 Exit statuses:
   0   Success
   1   The operation failed

@@ -17,10 +17,8 @@ export const prose = (text) => String(text ?? "").split(/`(tenure [^`]*)`(?= |[.
 
 export const placeholder = (text) => html`<div class="empty">${text}</div>`;
 
-/** Renders a table, or a placeholder if the list is missing, empty or filtered out. */
-export function table({ all, shown, unknown, empty, head, row }) {
-  if (!Array.isArray(all)) return placeholder(unknown ?? "Unknown.");
-  if (!all.length) return placeholder(empty);
+/** Renders a table, or a placeholder if the search hides all rows. */
+export function table({ shown, head, row }) {
   if (!shown.length) return placeholder(html`No matches for “${ui.find}”.`);
   return html`<table><thead><tr>${head}</tr></thead><tbody>${row}</tbody></table>`;
 }

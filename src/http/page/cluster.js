@@ -1,7 +1,7 @@
 /** Cluster sections: health summary, alerts, members and events. */
 
 import { html, nothing } from "./lit-html/lit-html.js";
-import { card, list, placeholder, prose, table } from "./card.js";
+import { card, list, prose, table } from "./card.js";
 import { command, matches, shortened } from "./controls.js";
 import { shape, state } from "./graphics.js";
 import { clock, count, plural, SECOND, duration, latency } from "./format.js";
@@ -10,35 +10,53 @@ const SLOW_FSYNC_US = 50_000;
 const CERTIFICATE_WARNING_S = 14 * 86_400;
 
 const ALERTS_SHOWN = 6;
+const COUNTERS_SHOWN = 4;
 const EVENTS_SHOWN = 8;
 
-const COUNTERS = [
-  ["locks held", "locks"],
-  ["waiting", "waiting"],
-  ["active runs", "runs"],
-  ["last token", "last_token"],
-];
+/** Returns the labels and values of the numbers about what this cluster is used for. */
+function countersOf({ counts, groups, shards, gates, schedules } = {}) {
+  const rows = list(groups);
+  // The status lists every group that has a problem, but not every healthy one.
+  const groupsWith = (test) => `${count(counts.groups - rows.filter((g) => !test(g)).length)} of ${
+    count(counts.groups)}`;
+  const isWhole = (g) =>
+    list(g.replicas).filter((r) => ["primary", "in_sync"].includes(r.state)).length >= g.size;
+  const hasLocks = counts?.locks || counts?.waiting;
+  return [
+    counts?.groups && ["groups serving", groupsWith((g) => g.primary && !g.primary_fault)],
+    counts?.groups && ["fully replicated", groupsWith(isWhole)],
+    shards?.count && ["shards", count(shards.count)],
+    list(gates).length && ["gates", count(list(gates).length)],
+    hasLocks && ["locks held", count(counts.locks)],
+    hasLocks && ["waiting", count(counts.waiting)],
+    list(schedules).length && ["active runs", count(counts?.runs)],
+  ].filter(Boolean).slice(0, COUNTERS_SHOWN);
+}
 
-export function summary(health, counts) {
-  const counters = COUNTERS.filter(([, field]) => counts?.[field] != null);
+export function summary(health, status) {
+  const counters = countersOf(status);
   return html`<section class="summary" aria-label="Summary">${shape(health?.level, 46)}
     <div><div role="status"><h1>${health?.headline ?? "Health unknown."}</h1></div>
       <p>${health?.text}</p></div>${
       counters.length
-        ? html`<dl class="counters">${counters.map(([label, field]) =>
-            html`<div><dt>${label}</dt><dd>${count(counts[field])}</dd></div>`)}</dl>`
+        ? html`<dl class="counters">${counters.map(([label, value]) =>
+            html`<div><dt>${label}</dt><dd>${value}</dd></div>`)}</dl>`
         : nothing
     }</section>`;
 }
 
 export function alerts(items, now) {
   if (!list(items).length) return nothing;
-  const [shown, more] = shortened("alerts", list(items), ALERTS_SHOWN);
+  const causes = list(items).filter((item) => item.caused_by == null);
+  const [shown, more] = shortened("alerts", causes, ALERTS_SHOWN);
+  const also = (cause) => list(items).filter((item) => items[item.caused_by] === cause)
+    .map((item) => `${item.title}.`).join(" ");
   return html`<ul class="alerts" aria-label="Alerts">${shown.map((item) =>
     html`<li class=${item.level ?? "info"}>${shape(item.level, 16)}<div>
       <h2>${item.title ?? item.id}${
         item.since ? html` <small>seen for ${duration(now - item.since)}</small>` : nothing
-      }</h2><p>${prose(item.text)}</p></div>${item.fix ? command(item.fix) : nothing}</li>`)
+      }</h2><p>${prose(item.text)}</p>${also(item) && html`<p class="soft">Also: ${also(item)}</p>`
+      }</div>${item.fix ? command(item.fix) : nothing}</li>`)
   }</ul>${more}`;
 }
 
@@ -84,8 +102,9 @@ const memberRow = (m) => html`<tr>
 export function members(all) {
   const rows = list(all);
   const shown = rows.filter((m) => matches(m.name, m.address));
-  return card("members", "Members", rows.length ? tally(rows) : "", table({
-    all, shown, empty: "No known members.",
+  if (!rows.length) return nothing;
+  return card("members", "Members", tally(rows), table({
+    shown,
     head: html`<th>Member</th><th>State</th><th class="right">Lag</th>
       <th class="right mid">Fsync p99</th><th class="right mid">Certificate</th>`,
     row: shown.map(memberRow),
@@ -95,9 +114,8 @@ export function members(all) {
 export function events(all, now) {
   const sorted = list(all).toSorted((a, b) => b[0] - a[0]);
   const [latest, more] = shortened("events", sorted, EVENTS_SHOWN);
-  return card("events", "Recent events", "", latest.length
-    ? html`<ul class="events">${latest.map(([at, level, text]) =>
+  if (!latest.length) return nothing;
+  return card("events", "Recent events", "", html`<ul class="events">${latest.map(([at, level, text]) =>
         html`<li><time>${clock(at, now)}</time>${shape(level, 13)}<span>${prose(text)}</span>
-        </li>`)}</ul>${more}`
-    : placeholder(Array.isArray(all) ? "No events yet." : "Unknown."));
+        </li>`)}</ul>${more}`);
 }

@@ -1,7 +1,7 @@
 /** Replica group section. */
 
 import { html, nothing } from "./lit-html/lit-html.js";
-import { card, list, placeholder, prose } from "./card.js";
+import { card, list, placeholder, prose, table } from "./card.js";
 import { expander, matches, shortened, tenure, toggle, ui } from "./controls.js";
 import { state } from "./graphics.js";
 import { clock, count, duration, nameArgument, plural } from "./format.js";
@@ -80,11 +80,29 @@ function levelOf(g, alerts) {
   return g.primary ? level ?? "ok" : "critical";
 }
 
-/** Renders the groups, if there may be any. `failure` is set while the status is stale. */
+const lastKnownRow = (g) => html`<tr><td><b><bdi>${g.name}</bdi></b></td>
+  <td><bdi>${g.primary ?? "none"}</bdi></td>
+  <td>${g.failsafe === "armed" || g.failsafe === "in_use"
+    ? html`${state("info", "armed")} Writes continue while the primary reaches all replicas.`
+    : html`${state("critical", g.failsafe)} Writes stop when the lease expires.`}</td></tr>`;
+
+/** Renders the member's copy of the groups, which may have changed since. */
+function lastKnown({ age_ms: age, groups: all }) {
+  const shown = list(all).filter((g) => matches(g.name, g.primary));
+  return card("groups", "Replica groups", `last known, at least ${duration(age)} old`, table({
+    shown,
+    head: html`<th>Group</th><th>Primary</th><th>Failsafe</th>`,
+    row: shown.map(lastKnownRow),
+  }));
+}
+
+/** Renders the groups, if any are known. `failure` is set while the status is stale. */
 export function groups(status, failure) {
   const { groups: all, group_histories: histories, counts } = status;
   const rows = list(all);
-  if (!rows.length && (all || status.engine === "lock_service")) return nothing;
+  if (!rows.length) {
+    return list(status.last_known?.groups).length ? lastKnown(status.last_known) : nothing;
+  }
   const found = rows.filter((g) => matches(g.name, ...list(g.replicas).map((r) => r.node)))
     .map((g) => ({ ...g, level: levelOf(g, list(status.alerts)) }))
     .sort((a, b) => SEVERITIES.indexOf(a.level) - SEVERITIES.indexOf(b.level));
@@ -93,7 +111,7 @@ export function groups(status, failure) {
   const note = counts?.groups > rows.length ? `the least healthy of ${count(counts.groups)}`
     : "who was primary when; short periods are widened";
   return card("groups", "Replica groups", note,
-    failure || !all ? placeholder("Unknown.")
+    failure ? placeholder("Unknown.")
     : !found.length ? placeholder(html`No matches for “${ui.find}”.`)
     : html`${shown.map((g) => group(g, histories?.[g.name], startsOpen, status.now_ms))}${more}`);
 }

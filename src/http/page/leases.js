@@ -3,7 +3,7 @@
 import { html, nothing } from "./lit-html/lit-html.js";
 import { repeat } from "./lit-html/directives/repeat.js";
 import { card, list, table } from "./card.js";
-import { change, command, detailRow, toggle, matches, expander, tenure, ui } from "./controls.js";
+import { change, detailRow, toggle, matches, expander, tenure, ui } from "./controls.js";
 import { lease, state } from "./graphics.js";
 import { count, plural, quoted, duration } from "./format.js";
 
@@ -33,11 +33,10 @@ function gateRow(gate) {
 }
 
 export function gates(all) {
+  if (!list(all).length) return nothing;
   const shown = list(all).filter((g) => matches(g.name, g.node));
   return card("gates", "Gates", "write leases and their remaining time", table({
-    all, shown,
-    empty: html`No gates. Create one in your write path:
-      ${command('gate = node.gate("writes")')}`,
+    shown,
     head: html`<th>Gate</th><th>State</th><th>Node</th><th>Lease</th>
       <th class="right wide" title="Minimum lease time left at renewal">Min. remaining</th>
       <th class="right mid">Writes in flight</th><th class="right mid">Rejected, 1 h</th>
@@ -76,18 +75,17 @@ function lockRow(lock) {
 /** Renders the locks in the status, merged with the server's search results. */
 export function locks(all, found, total) {
   const known = new Map([...list(found), ...list(all)].map((lock) => [lock.key, lock]));
+  if (!known.size) return nothing;
   const rows = [...known.values()].filter((lock) => list(found).includes(lock) ||
     matches(lock.key, lock.holder, lock.metadata, ...list(lock.waiters).map(([name]) => name)));
   const shown = ui.allLocks || ui.find ? rows : rows.slice(0, SHOWN);
   const rest = rows.length - shown.length;
   return card("locks", "Locks", "longest wait queue first", html`${table({
-    all: !all && !known.size ? null : [...known.values()], shown,
-    unknown: "Unknown. Holders stop when their leases expire.",
-    empty: html`No locks are held. ${ui.tenure && tenure("lock example -- sleep 10")}`,
+    shown,
     head: html`<th>Lock</th><th>Holder</th><th class="mid">Lease</th><th class="right">Held for</th>
       <th class="right">Waiting</th><th class="right wide">Token</th>`,
     row: repeat(shown, (lock) => lock.key, lockRow),
-  })}${total && known.size ? html`<p class="rest">${rest
+  })}${total ? html`<p class="rest">${rest
       ? html`<button @click=${() => change({ allLocks: true })}>Show ${rest} more</button> · `
       : nothing}${plural(total, "lock is", "locks are")} held. Search by name prefix
     to find others.</p>` : nothing}`);

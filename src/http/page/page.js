@@ -98,17 +98,14 @@ function aged(status, age, down) {
     held_ms: plus(l.held_ms, age),
     waiters: l.waiters && list(l.waiters).map((w) => [w[0], w[1], plus(w[2], age)]),
   });
-  // If the server could not read the ledger, an empty list means unknown.
-  const known = (rows) => (status.ledger_known === false && !rows?.length ? null : rows);
   return {
     ...status,
-    schedules: known(status.schedules),
     now_ms: (status.now_ms ?? Date.now() - age) + age,
-    gates: each(known(status.gates), (g) => ({
+    gates: each(status.gates, (g) => ({
       remaining_ms: minus(g.remaining_ms, age),
       ...(down && { phase: "unknown", lease: "unknown", level: "info", in_flight: null }),
     })),
-    locks: each(known(status.locks), lock),
+    locks: each(status.locks, lock),
     found: each(status.found, lock),
     members: each(status.members, (m) =>
       down ? { state: "unknown", rtt_us: null } : { unreachable_ms: plus(m.unreachable_ms, age) }),
@@ -170,11 +167,10 @@ const login = () => html`<main><form class="card login" @submit=${unlock}>
 
 /** Renders a status. `failure` replaces the summary while the server is unreachable. */
 const page = (s, failure) => html`<main class=${failure ? "stale" : ""}>
-  ${summary(failure ?? s.health, s.counts)}${failure ? nothing : alerts(s.alerts, s.now_ms)}
-  ${groups(s, failure)}${s.groups?.length && !s.gates?.length ? nothing : gates(s.gates)}
+  ${summary(failure ?? s.health, s)}${failure ? nothing : alerts(s.alerts, s.now_ms)}
+  ${groups(s, failure)}${shards(s)}${gates(s.gates)}${locks(s.locks, s.found, s.counts?.locks)}
+  ${schedules(s.schedules, s.now_ms)}
   <div class="pair">${members(s.members)}${events(s.events, s.now_ms)}</div>
-  ${locks(s.locks, s.found, s.counts?.locks)}${schedules(s.schedules, s.now_ms)}
-  ${shards(s)}
   <footer><span>Tenure ${s.version}</span>${token.value ? nothing
     : html`<a href="status?cluster">JSON</a>`}<a href="metrics">metrics</a>
     <span>This page is read-only.${s.tls ? html` Commands need a client certificate: set

@@ -2,7 +2,7 @@
 
 import { html, nothing } from "./lit-html/lit-html.js";
 import { card, list, placeholder, table } from "./card.js";
-import { command, detailRow, toggle, matches, expander, tenure } from "./controls.js";
+import { detailRow, toggle, matches, expander, tenure } from "./controls.js";
 import { day, dayScale, runs, shardLegend, shardRow, shardScale, state } from "./graphics.js";
 import { count, nameArgument, duration } from "./format.js";
 
@@ -40,11 +40,10 @@ function scheduleRow(s, now) {
 }
 
 export function schedules(all, now) {
+  if (!list(all).length) return nothing;
   const shown = list(all).filter((s) => matches(s.id, s.tasks));
   return card("schedules", "Schedules", "each tick starts once per cluster", table({
-    all, shown,
-    empty: html`No schedules. ${
-      command('orch.schedule("nightly", "compaction", cron="0 3 * * *", scope="singleton")')}`,
+    shown,
     head: html`<th>Schedule</th><th>State</th><th class="mid">Last runs</th>
       <th class="time mid"><span class="off-screen">Next 24 hours</span>${dayScale(now)}</th>
       <th class="right">Next</th>`,
@@ -108,7 +107,9 @@ export function shards({ shards: map, migrations, members, groups: statuses }) {
     ...list(statuses).flatMap((g) => list(g.replicas)).filter((r) => !r.alive).map((r) => r.node),
   ]);
   const groups = map.groups ? ` in ${columns} groups` : "";
-  const copies = map.copies > 1 ? `, ${map.copies} replicas each` : "";
+  const sizes = list(map.replicas).map((nodes) => list(nodes).length);
+  const [least, most] = [Math.min(...sizes), Math.max(...sizes)];
+  const copies = most > 1 ? `, ${least < most ? `${least} to ` : ""}${most} replicas each` : "";
   const note = `${count(map.count ?? columns)}${groups} on ${names.length} nodes${copies}`;
   return card("shards", "Shards", columns ? note : "", columns
     ? html`<table class="map"><thead><tr><td colspan="2"></td><td>${

@@ -99,7 +99,7 @@ def test_degraded_cluster_looks_the_same_in_every_view_and_keeps_its_members(tmp
 
         alerts = wait_until(agreed_alerts, "all views agree")
         text = run_until(
-            lambda result: all(f"{level}: {title}." in result.stdout for _, level, title in alerts),
+            lambda result: all(f": {title}" in result.stdout for *_, title in alerts),
             *("status", *STATUS_TIMEOUT, *at),
         )
         assert text.returncode == 1

@@ -53,7 +53,11 @@ def grammar(*command: str) -> tuple[set[str], dict[str, bool]]:
     """Returns a command's subcommands, and for each option whether it takes a value."""
     result = tenure_command(*command, "-h")
     assert result.returncode == 0, result
-    listing = result.stdout.partition("\nCommands:\n")[2].partition("\n\n")[0]
+    # The top level lists its commands under several headings.
+    sections = re.findall(
+        r"^(?!\w* ?[Oo]ptions|Arguments|Ex)[\w ]+:\n(?:  .*\n)+", result.stdout, re.M
+    )
+    listing = "".join(sections)
     options = {
         name: bool(value)
         for names, value in re.findall(r"^ {2,6}(-[\w-]+(?:, -[\w-]+)?)( <)?", result.stdout, re.M)

@@ -143,7 +143,7 @@ def group(tmp_path):
 
 
 def test_position_and_lag_are_shown_everywhere(group):
-    assert group.ok("group", "status") == "no groups; create one with `tenure group create`\n"
+    assert group.ok("group", "status").startswith("no groups; create one with `tenure group create")
     group.create()
     group.servers["c"].is_paused = True
     group.servers["a"].write(30)

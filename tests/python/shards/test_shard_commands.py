@@ -150,7 +150,7 @@ def test_roll_stops_at_the_first_failure(db, run):
         "server", "roll", "--nodes", "s2,s1", "--", sys.executable, "-c", "exit(3)", "{node}"
     )
     assert failed.returncode == 3
-    assert "s2 remains evacuated: fix it, then run `tenure server restore s2`" in failed.stderr
+    assert "s2 remains evacuated: fix it, then run `tenure server restore s2 " in failed.stderr
     rejected = run("server", "roll", "true", "{node}")
     assert rejected.returncode == 64
     assert "s2: it is evacuating" in rejected.stderr
@@ -216,7 +216,7 @@ def test_sharding_is_set_up_from_the_cli(tmp_path):
     ):
         options = ["--connect", cluster.addresses[0]]
         empty = tenure_command("shard", "list", *options)
-        assert "no groups; create one with `tenure group create`" in empty.stdout, empty.stderr
+        assert "no groups; create one with `tenure group create" in empty.stdout, empty.stderr
         assert tenure_command("shard", "define", "16384", *options).returncode == 0
         assert "unassigned shards: 0-16383" in tenure_command("shard", "list", *options).stdout
         wait_until(db["s1"].node.servers.list, "the server is registered")

@@ -13,6 +13,7 @@ const NO_ACL: &str = "no ACL is set: every client has all permissions, unless th
 #[derive(clap::Subcommand)]
 pub enum Action {
     /// Print the ACL
+    #[command(visible_alias = "list")]
     Show,
     /// Replace the ACL
     ///

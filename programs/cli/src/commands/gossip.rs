@@ -25,6 +25,7 @@ pub enum Action {
     ///
     /// Joins the gossip protocol briefly. The result is only a hint: a process reported as dead
     /// may still hold locks. Exit status 1: a peer is suspect or dead.
+    #[command(visible_alias = "list")]
     Peers {
         /// How long to listen
         #[arg(long, value_name = "SECONDS", default_value = "3", value_parser = time::duration)]

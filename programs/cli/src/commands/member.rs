@@ -58,7 +58,9 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
     match action {
         Action::List(query) => {
             let view = query.execute(&client);
-            print_table(&view, out)?;
+            if out.is_json() || is_any_reachable(&view) {
+                print_table(&view, out)?;
+            }
             return Ok(report_problems(&view, out));
         }
         Action::Remove { name, force } => {
@@ -97,7 +99,7 @@ fn with_progress(
             Err(error) if error.status() == Status::Timeout => seconds += 1,
             received => return Ok(received??),
         }
-        out.progress(format_args!("tenure: {activity}: {seconds} s"));
+        out.progress(format_args!("{activity}: {seconds} s"));
     }
 }
 
@@ -121,6 +123,10 @@ pub fn summary(view: &StatusView) -> String {
 
 /// Prints the problems of the members on standard error, and returns the exit status.
 pub fn report_problems(view: &StatusView, out: &Output) -> Exit {
+    if !is_any_reachable(view) {
+        out.error("UNAVAILABLE", why_unreachable(view));
+        return Exit::UNAVAILABLE;
+    }
     // In JSON, the errors are already in the members' rows.
     if !out.is_json() {
         for MemberRow { name, error, .. } in view.members.iter().filter(|m| m.is_unreachable()) {
@@ -144,6 +150,26 @@ pub fn report_problems(view: &StatusView, out: &Output) -> Exit {
     Exit::success_if(are_all_healthy(view))
 }
 
+pub fn is_any_reachable(view: &StatusView) -> bool {
+    view.leader.is_some() || view.members.iter().any(|member| member.round_trip.is_some())
+}
+
+fn why_unreachable(view: &StatusView) -> String {
+    let cause = |member: &MemberRow| {
+        member.error.clone().unwrap_or_else(|| format!("no response from {}", member.address))
+    };
+    let causes = Vec::from_iter(view.members.iter().map(cause));
+    let are_all = |text: &str| causes.iter().all(|cause| cause.contains(text));
+    let remedy = if are_all("Connection refused") {
+        "; start the members, or correct the addresses"
+    } else if are_all("listen address instead") {
+        ""
+    } else {
+        "; if the members are running, check the TLS settings (--config)"
+    };
+    format!("{}{remedy}", causes.join("; "))
+}
+
 pub fn are_all_healthy(view: &StatusView) -> bool {
     view.leader.is_some()
         && !is_health_unknown(view)
@@ -160,14 +186,8 @@ fn is_health_unknown(view: &StatusView) -> bool {
 /// Returns the cause and a remedy when the cluster has no known leader.
 fn diagnose(view: &StatusView) -> (&'static str, &'static str) {
     let voters = voter_counts(view);
-    let is_stopped =
-        |m: &MemberRow| m.error.as_ref().is_some_and(|error| error.contains("Connection refused"));
     if voters.responding >= voters.quorum {
         ("no leader", "an election takes less than a second, or longer if disks are slow")
-    } else if view.members.iter().all(is_stopped) {
-        ("no quorum", "start the members, or correct the addresses")
-    } else if view.members.iter().all(MemberRow::is_unreachable) {
-        ("no quorum", "if the members are running, check the TLS settings (--config)")
     } else {
         ("no quorum", "start the unreachable members with their existing data directories")
     }

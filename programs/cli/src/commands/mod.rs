@@ -93,7 +93,7 @@ pub enum Command {
     Snapshot(snapshot::Action),
 
     // Replica groups, shards and schedules.
-    /// Show, create and change replica groups
+    /// Create replica groups, which fail over automatically, and switch their primaries
     #[command(subcommand)]
     Group(group::Action),
     /// Show and change shard placement
@@ -128,9 +128,23 @@ pub enum Command {
 
 impl Program for Command {
     const NAME: &str = "tenure";
-    const ABOUT: &str =
-        "Run, inspect and administer a Tenure cluster, and run programs under its locks";
-    const EXIT_STATUSES: &str = "\
+    const ABOUT: &str = "Automatic failover, leases and locks for databases";
+    const SECTIONS: &[(&str, &[&str])] = &[
+        ("Failover and sharding", &["group", "server", "shard", "gate"]),
+        ("Locks and jobs", &["lock", "locks", "once", "schedule"]),
+        ("Monitoring", &["status", "top", "events", "exec"]),
+        ("The Tenure cluster", &["node", "member", "cert", "acl", "gossip", "snapshot", "recover"]),
+        ("Tools", &["doctor", "version", "completions", "man"]),
+    ];
+    const AFTER_HELP: &str = "\
+Example:
+  tenure node --dev &                                  # a cluster of one member
+  export TENURE_CONNECT=127.0.0.1:7001
+  tenure group create orders --replicas a,b,c --wait   # once your servers a, b and c run
+  tenure group status orders
+
+To watch a failover first, run `python -m tenure.demo` with the Python package.
+
 Exit statuses:
   0   Success
   1   The operation failed
@@ -192,5 +206,17 @@ mod tests {
     #[test]
     fn definition_is_consistent() {
         tenure_program::parser::definition::<super::Command>().debug_assert();
+    }
+
+    #[test]
+    fn every_command_is_under_one_heading() {
+        use tenure_program::Program;
+
+        let definition = tenure_program::parser::definition::<super::Command>();
+        let mut defined = Vec::from_iter(definition.get_subcommands().map(|c| c.get_name()));
+        let mut listed = Vec::from_iter(super::Command::SECTIONS.iter().flat_map(|s| s.1).copied());
+        defined.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(listed, defined);
     }
 }

@@ -119,7 +119,7 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     let out = &context.out;
     if out.is_json() {
         out.value(&report, "")?;
-    } else {
+    } else if member::is_any_reachable(&view) {
         print_tables(&report, out)?;
         print_health(&report, out)?;
     }
@@ -186,10 +186,13 @@ fn print_health(report: &Report<'_>, out: &Output) -> Result<()> {
     for option in &report.unsafe_options {
         out.text(format_args!("unsafe option: {option}"))?;
     }
-    for alert in &view.alerts {
+    for (at, alert) in view.alerts.iter().enumerate().filter(|(_, a)| a.caused_by.is_none()) {
         out.text(format_args!("{}: {}. {}", alert.level.as_str(), alert.title, alert.text))?;
+        for effect in view.alerts.iter().filter(|effect| effect.caused_by == Some(at)) {
+            out.text(format_args!("  also: {}", effect.title))?;
+        }
         if let Some(fix) = &alert.fix {
-            out.text(format_args!("  {fix}"))?;
+            out.text(format_args!("  {}", out.suggested(fix)))?;
         }
     }
     Ok(())

@@ -306,8 +306,7 @@ pub(crate) fn rejection_error(
             invalid(&format!("replica: {node} is down; start it, or choose a running replica"))
         }
         ReplicationRejection::NoNode => invalid(&format!(
-            "node: {} is not registered; a node registers shortly after it starts, if it has the \
-             `serve` permission",
+            "node: {} is not registered as a server; start it, and see `tenure server list`",
             command.map_or_else(String::new, |command| missing_nodes(command, table))
         )),
         ReplicationRejection::NotActive => error(

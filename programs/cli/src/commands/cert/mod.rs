@@ -48,6 +48,7 @@ pub enum Action {
     /// Show when certificates expire
     ///
     /// Exit status 1: a certificate has expired or expires soon.
+    #[command(visible_alias = "list")]
     Check {
         /// Certificate directory
         #[arg(long, default_value = "certs")]

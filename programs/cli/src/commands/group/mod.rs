@@ -27,6 +27,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(clap::Subcommand)]
 pub enum Action {
+    /// List the groups, one line each
+    List,
     /// Show each replica's position, lag and errors
     ///
     /// A position is EPOCH:OFFSET. Exit status 1: a listed group has no primary.
@@ -190,6 +192,7 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
     let (client, out) = (context.connect_without_endpoint()?, &context.out);
     let groups = &client.groups();
     match &action {
+        Action::List => status::print_list(&groups.list()?, out),
         Action::Status { group, wait } => {
             let query = || match group {
                 Some(name) => Ok(vec![groups.status(name.as_str())?]),

@@ -33,6 +33,16 @@ pub(super) fn print(mut groups: Vec<GroupStatus>, out: &Output) -> Result<Exit> 
     Ok(Exit::success_if(groups.iter().all(|group| group.primary.is_some())))
 }
 
+pub(super) fn print_list(groups: &[GroupStatus], out: &Output) -> Result<Exit> {
+    if groups.is_empty() {
+        out.text(NO_GROUPS)?;
+    }
+    for group in groups {
+        out.value(&escaped_json(group)?, summary(group))?;
+    }
+    Ok(Exit::SUCCESS)
+}
+
 fn print_replicas(group: &GroupStatus, out: &Output) -> Result<()> {
     let rows: Vec<Value> = group.replicas.iter().map(row).collect();
     out.table(&rows, COLUMNS, "no replicas")?;

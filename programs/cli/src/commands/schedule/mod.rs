@@ -240,7 +240,7 @@ fn wait_for_run(run: u64, orchestrator: &Orchestrator, out: &Output) -> Result<E
         match &result {
             OrchQueryResult::ActiveRun(active) => {
                 let (state, seconds) = (active.state.as_str(), start.elapsed().as_secs());
-                out.progress(format_args!("tenure: run {run}: {state}, {seconds} s"));
+                out.progress(format_args!("waiting for run {run}: {state}, {seconds} s"));
                 signals::sleep(wait::POLL_INTERVAL)?;
             }
             OrchQueryResult::FinishedRun { record, .. } => {

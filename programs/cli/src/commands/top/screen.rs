@@ -191,7 +191,7 @@ fn banner(status: &StatusView, age: Duration) -> Vec<String> {
     if age > STALE_AFTER {
         headline += &format!("  (no response for {})", format_duration(age));
     }
-    let alerts = status.alerts.iter();
+    let alerts = status.alerts.iter().filter(|alert| alert.caused_by.is_none());
     let alerts = alerts.map(|alert| match &alert.fix {
         Some(fix) if !LOSSY_FIXES.contains(&alert.id) => {
             format!("  {} {}: {fix}", shape(alert.level), alert.title)
