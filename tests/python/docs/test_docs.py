@@ -283,8 +283,12 @@ def test_replica_guide_c_host_is_promoted(prefix, tmp_path):
 
 
 @pytest.mark.suite("slow")
-def test_replica_guide_cpp_host_acknowledges_writes_once_promoted(prefix, tmp_path):
-    run_in_harness(prefix, tmp_path, "tests/cpp/replica_guide.cpp", examples("replica-host-cpp"))
+@pytest.mark.parametrize(
+    "blocks", [examples("replica-host-cpp"), examples("readme-host")], ids=["guide", "readme"]
+)
+def test_cpp_host_acknowledges_writes_once_promoted(prefix, tmp_path, blocks):
+    snippets = ["".join(blocks), *examples("group-set-up")]
+    run_in_harness(prefix, tmp_path, "tests/cpp/replica_guide.cpp", snippets)
 
 
 @pytest.mark.suite("slow")
@@ -307,7 +311,7 @@ def test_conformance_guide_adapter_passes_a_check(tmp_path):
 
 def test_programs_are_found():
     readme = [b.language for b in BLOCKS if b.is_standalone and b.location.startswith("README")]
-    assert sorted(readme) == ["c", "cpp", "python"]
+    assert sorted(readme) == ["python"]
 
 
 def test_package_docstring_example_passes():

@@ -91,11 +91,13 @@ def test_cluster_guide_commands_work(tmp_path: Path) -> None:
 
 
 @pytest.mark.suite("slow")
-def test_replica_guide_fails_over(tmp_path: Path) -> None:
-    script = examples("replica-failover")[0].replace("cd examples", f"cd {ROOT}/examples")
-    script = script.replace("python ", f"{sys.executable} ").replace("$(mktemp -d)", str(tmp_path))
-    output = run([script, "kill $(jobs -pr)"], tmp_path)
-    assert re.search(r"Failover of group g1 from a to [bc]", output), output
+def test_shard_guide_python_host_migrates_a_shard(tmp_path: Path) -> None:
+    host, script = examples("shard-host-python")
+    assert host == (ROOT / "examples/replica/sharded_store.py").read_text()
+    (tmp_path / "sharded_store.py").write_text(host)
+    script = script.replace("python ", f"{sys.executable} ")
+    output = run([f"export TENURE_OPS_LISTEN=off\n{script}"], tmp_path)
+    assert "hello" in output.splitlines(), output
 
 
 def test_security_guide_shared_secret_setup_works(tmp_path: Path) -> None:
