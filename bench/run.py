@@ -271,7 +271,7 @@ class Build:
         """Builds the core's unit tests, sharing the artifacts of `make test` or the simulations."""
         command = ["cargo", "test", "--no-run", "--tests"]
         if self.profile != "dev":
-            command += ["--profile", "sim", "--features", "mutants"]
+            command += ["--profile", "sim"]
         command.append("--message-format=json-render-diagnostics")
         cargo = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
         if cargo.returncode != 0:

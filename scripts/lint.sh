@@ -11,6 +11,9 @@ cargo fmt --all --check
 "$bin/ruff" format -q --check "$@"
 "$bin/python" -m mypy --no-error-summary
 
+echo "lint: mutants"
+"$bin/python" scripts/mutants.py --check
+
 echo "lint: one build of the core"
 # Prints the core and its dependencies, with the features that they have in a build of the packages.
 core_features() {

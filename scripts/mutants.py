@@ -1,11 +1,12 @@
-"""Mutation testing: enables each ``mutant!("name")`` in turn and checks that a test catches it.
+"""Mutation testing: enables each mutant in turn and checks that a test catches it.
 
-One build with the ``mutants`` feature serves all mutants; ``TENURE_MUTANT`` selects one. The Rust
-tests first run without a mutant, which shows that they pass and records the mutants that each one
-reaches. A mutant is then tried only against the tests that reach it, fastest first.
+The mutants of tests/mutants/edits.toml are inserted into a copy of the source. One build of the
+copy serves them all; ``TENURE_MUTANT`` selects one. The Rust tests first run without a mutant,
+which shows that they pass and records the mutants that each one reaches. A mutant is then tried
+only against the tests that reach it, fastest first.
 
-tests/mutants.toml lists the mutants that each test group must catch on its own. The exit status
-is 1 if a mutant survives.
+tests/mutants/groups.toml lists the mutants that each test group must catch on its own. The exit
+status is 1 if a mutant survives.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 if sys.version_info >= (3, 11):
     import tomllib
@@ -31,8 +33,15 @@ else:
     import tomli as tomllib
 
 ROOT = Path(__file__).resolve().parents[1]
-BUILD = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "sim"
-CARGO_FLAGS = ["--profile", "sim", "--features", "mutants"]
+DATA = ROOT / "tests/mutants"
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "mutants"
+"""Cargo's directory for the copy. In a shared one, Cargo could mistake it for the product."""
+COPY = TARGET / "source"
+BUILD = TARGET / "sim"
+CARGO_FLAGS = ["--profile", "sim", "--target-dir", str(TARGET)]
+INSERTION = re.compile("«(.*?)»", re.DOTALL)
+SIGNIFICANT = re.compile(r"//.*|,(?=(?:\s|//.*)*[)\]}])|(\S)")
+"""Captures each character of code, except for white space, comments and trailing commas."""
 NEVER_RUN = r"^etcd::|::benchmark::"
 """Tests that are ignored for another reason than their duration."""
 BASELINE_TIMEOUT = 1800.0
@@ -100,29 +109,93 @@ def succeeds(command: list[str], timeout: float, variables: dict[str, str]) -> b
     return process.returncode == 0
 
 
-def mutants_in_source() -> list[str]:
+def load(name: str) -> dict[str, Any]:
+    """Reads a file of tests/mutants."""
+    return tomllib.loads((DATA / name).read_text(encoding="utf-8"))
+
+
+def all_mutants() -> list[str]:
     """Returns the names of all mutants."""
-    code = (
-        line
-        for path in (ROOT / "src").rglob("*.rs")
-        for line in path.read_text().splitlines()
-        if not line.lstrip().startswith("//")
-    )
-    return sorted({name for line in code for name in re.findall(r'mutant!\("([^"]+)"\)', line)})
+    edits = (edit for edits in load("edits.toml").values() for edit in edits)
+    return sorted({name for edit in edits for name in re.findall(r'mutant!\("([^"]+)"\)', edit)})
+
+
+def significant(code: str) -> list[re.Match[str]]:
+    """Returns the characters of the code that formatting does not change."""
+    return [match for match in SIGNIFICANT.finditer(code) if match[1]]
+
+
+def insertions(source: str, edit: str) -> list[tuple[int, str]] | None:
+    """Returns the offsets and texts of an edit, or None unless its code occurs exactly once."""
+    characters, quoted = significant(source), significant(INSERTION.sub("", edit))
+    haystack, needle = ("".join(match[1] for match in found) for found in (characters, quoted))
+    if haystack.count(needle) != 1:
+        return None
+    start = haystack.index(needle)
+    result = []
+    for insertion in INSERTION.finditer(edit):
+        offset = len(INSERTION.sub("", edit[: insertion.start()]))
+        preceding = sum(match.start() < offset for match in quoted)
+        result.append((characters[start + preceding - 1].end(), f" {insertion[1]} "))
+    return result
+
+
+def mutated_sources() -> dict[str, str]:
+    """Returns the text of each file with mutants. Exits if an edit or a name is out of date."""
+    sources, errors = {}, []
+    for name, edits in load("edits.toml").items():
+        source = (ROOT / "src" / name).read_text()
+        found = []
+        for edit in edits:
+            if places := insertions(source, edit):
+                found += places
+            else:
+                errors.append(f"src/{name} must contain this code once:\n{edit}")
+        for offset, text in reversed(sorted(found, key=lambda place: place[0])):
+            source = source[:offset] + text + source[offset:]
+        sources[f"src/{name}"] = source
+    groups = load("groups.toml")
+    listed = {mutant for group in groups["rust"].values() for mutant in group["mutants"]}
+    unknown = listed.union(groups["python"]).difference(all_mutants())
+    errors += [f"groups.toml names the unknown mutant {mutant}" for mutant in sorted(unknown)]
+    if errors:
+        raise SystemExit("\n".join([*errors, "cannot apply the mutants: update tests/mutants"]))
+    return sources
+
+
+def copy_source() -> None:
+    """Updates the copy. Unchanged files keep their times, so that Cargo does not rebuild them."""
+    listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    names = subprocess.check_output(listing, cwd=ROOT, text=True).split("\0")
+    files = {name: (ROOT / name).read_bytes() for name in names if (ROOT / name).is_file()}
+    files.update({name: text.encode() for name, text in mutated_sources().items()})
+    # A macro is visible only to the modules that are declared after it.
+    switch = b'#[macro_use]\n#[path = "../tests/mutants/switch.rs"]\nmod switch;\n'
+    first_item = re.compile(rb"^(?!//|#!|$)", re.MULTILINE)
+    files["src/lib.rs"] = first_item.sub(switch, files["src/lib.rs"], count=1)
+    for path in COPY.rglob("*"):
+        if path.is_file() and str(path.relative_to(COPY)) not in files:
+            path.unlink()
+    for name, content in files.items():
+        path = COPY / name
+        if not path.exists() or path.read_bytes() != content:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(content)
 
 
 def build() -> list[RustTest]:
     """Builds the test binaries and the Python package with mutants. Returns the Rust tests."""
+    copy_source()
     cargo = [ROOT / "scripts/progress.sh", "cargo"]
-    subprocess.run([*cargo, "test", "--no-run", "--tests", *CARGO_FLAGS], cwd=ROOT, check=True)
-    subprocess.run([*cargo, "build", "--lib", "--examples", *CARGO_FLAGS], cwd=ROOT, check=True)
+    subprocess.run([*cargo, "test", "--no-run", "--tests", *CARGO_FLAGS], cwd=COPY, check=True)
+    subprocess.run([*cargo, "build", "--lib", "--examples", *CARGO_FLAGS], cwd=COPY, check=True)
     package = BUILD / "python/tenure"
     shutil.rmtree(package, ignore_errors=True)
     shutil.copytree(ROOT / "python/tenure", package, ignore=shutil.ignore_patterns("*.so"))
     shutil.copy(BUILD / "lib_core.so", package / "_core.abi3.so")
 
     listing = ["cargo", "test", "-q", "--no-run", "--tests", "--message-format=json", *CARGO_FLAGS]
-    messages = map(json.loads, subprocess.check_output(listing, cwd=ROOT).splitlines())
+    messages = map(json.loads, subprocess.check_output(listing, cwd=COPY).splitlines())
     binaries = [
         message["executable"]
         for message in messages
@@ -137,8 +210,8 @@ def build() -> list[RustTest]:
 
 
 def plan(tests: list[RustTest], *, sample: bool) -> list[Check]:
-    """Returns the checks for tests/mutants.toml and for the mutants that it does not list."""
-    table = tomllib.loads((ROOT / "tests/mutants.toml").read_text())
+    """Returns the checks for groups.toml and for the mutants that it does not list."""
+    table = load("groups.toml")
     groups = [
         [Check(mutant, "Python", python_test=test) for mutant, test in table["python"].items()]
     ]
@@ -153,7 +226,7 @@ def plan(tests: list[RustTest], *, sample: bool) -> list[Check]:
         return [group[0] for group in groups]
     checks = [check for group in groups for check in group]
     listed = {check.mutant for check in checks if check.rust_tests}
-    unlisted = (mutant for mutant in mutants_in_source() if mutant not in listed)
+    unlisted = (mutant for mutant in all_mutants() if mutant not in listed)
     return checks + [Check(mutant, "any", tuple(tests)) for mutant in unlisted]
 
 
@@ -210,14 +283,16 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", help="mutants to check (default: all)")
     parser.add_argument("--sample", action="store_true", help="one mutant per test group")
+    parser.add_argument("--check", action="store_true", help="only check that each one applies")
     arguments = parser.parse_args()
-    known = set(mutants_in_source())
+    if arguments.check:
+        mutated_sources()
+        return 0
+    known = set(all_mutants())
     if unknown := set(arguments.names) - known:
         parser.error(f"unknown mutants: {', '.join(sorted(unknown))}")
 
     checks = plan(build(), sample=arguments.sample)
-    if unknown := {check.mutant for check in checks} - known:
-        raise SystemExit(f"tests/mutants.toml names unknown mutants: {', '.join(sorted(unknown))}")
     checks = [check for check in checks if check.mutant in (arguments.names or known)]
     tests = list(dict.fromkeys(test for check in checks for test in check.rust_tests))
     with ThreadPoolExecutor(os.cpu_count()) as pool:

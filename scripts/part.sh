@@ -9,8 +9,8 @@ python=$venv/bin/python
 setup() { scripts/setup.sh "$venv" tools "$@"; }
 suite() { "$python" -m pytest -n "$JOBS" --dist worksteal --suite "$@"; }
 
-# The long Rust tests are CPU-bound. They share one optimized build with the mutants.
-optimized=(--profile sim --features mutants)
+# The long Rust tests are CPU-bound.
+optimized=(--profile sim)
 
 # Usage: simulate SEEDS FILTER...
 simulate() {

@@ -17,7 +17,6 @@ pub use bincode::{Decode, Encode};
 
 use super::error::{Error, Result};
 use super::status::Status;
-use crate::base::mutant::mutant;
 
 /// Envelope header size, in bytes.
 pub const HEADER: usize = 12;
@@ -217,9 +216,7 @@ impl EnvelopeHeader {
 
     /// Returns whether `body` matches the header's length and checksum.
     pub fn matches(&self, body: &[u8]) -> bool {
-        body.len() == self.length
-            && (mutant!("message-without-checksum")
-                || crc32c::crc32c_append(self.prefix, body) == self.crc)
+        body.len() == self.length && crc32c::crc32c_append(self.prefix, body) == self.crc
     }
 }
 

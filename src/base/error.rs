@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use super::mutant::mutant;
 use super::status::Status;
 
 /// Shorthand for a result with [`Error`].
@@ -67,8 +66,7 @@ impl Error {
     /// attempt may have been applied. Callers take a rejection as proof that nothing happened, so
     /// every layer that retries must call this.
     pub fn after_unknown_outcome(self) -> Error {
-        let is_rejection = !matches!(self.status, Status::Unavailable | Status::Closed);
-        if !is_rejection || mutant!("rejected-retry-is-final") {
+        if matches!(self.status, Status::Unavailable | Status::Closed) {
             return self;
         }
         let message = format!("outcome unknown: a retry was rejected: {}", self.message);

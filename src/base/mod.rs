@@ -17,7 +17,6 @@ pub mod json;
 pub mod key;
 pub mod level;
 pub mod log_level;
-pub(crate) mod mutant;
 #[cfg(feature = "cluster")]
 pub mod pending;
 pub mod permissions;

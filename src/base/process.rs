@@ -3,7 +3,6 @@
 
 #![allow(unsafe_code)]
 
-use crate::base::mutant::mutant;
 use std::cell::Cell;
 use std::mem::MaybeUninit;
 use std::sync::Once;
@@ -86,7 +85,7 @@ pub fn check_generation(recorded: u64) -> Result<()> {
 /// Returns whether `recorded` is the current generation.
 #[inline]
 pub fn is_generation(recorded: u64) -> bool {
-    generation() == recorded || mutant!("fork-unnoticed")
+    generation() == recorded
 }
 
 /// Stack size of every library thread, in bytes.

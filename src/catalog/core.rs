@@ -19,7 +19,6 @@ use super::host::{CatalogBatch, CatalogOptions, SchemaHost};
 use super::leases::{CatalogLease, LeasePublisher, LeaseTable};
 use super::reads::{RejectedCall, read_batches, read_catalog, rejection_error};
 use crate::base::interrupt::{self, is_interrupted};
-use crate::base::mutant::mutant;
 use crate::base::sync::{Condvar, lock};
 use crate::base::text::truncated;
 use crate::base::{Error, Key, Result, SessionId, Status};
@@ -493,7 +492,6 @@ impl CatalogFollower {
             .map_or(u64::MAX, |(_, min_version)| min_version)
             .max(self.table_version);
         self.position.is_some_and(|position| position.version >= min_version)
-            || mutant!("new-host-leases-early")
     }
 
     /// Starts granting leases under the current session once the host is ready.

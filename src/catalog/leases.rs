@@ -27,7 +27,6 @@ use std::sync::{Arc, PoisonError, RwLock, Weak};
 
 use hashbrown::{DefaultHashBuilder, HashTable};
 
-use crate::base::mutant::mutant;
 use crate::base::{Error, Moment, Result, SessionId, Status};
 use crate::ledger::catalog::{CatalogObject, CatalogTable, FamilyVersion, ObjectName};
 use crate::node::session::Session;
@@ -74,7 +73,7 @@ impl LeasedFamily {
     #[inline]
     fn acquire(&self, wake: &WakeSignal) -> bool {
         let before = self.refs.fetch_add(1, SeqCst);
-        if before & REPLACED == 0 || mutant!("old-version-leased") {
+        if before & REPLACED == 0 {
             return true;
         }
         self.release(wake);
@@ -139,7 +138,7 @@ impl LeaseHost {
         if self.is_closed.load(SeqCst) {
             return Err(Error::new(Status::Closed, "the catalog is closed"));
         }
-        if self.is_live(session) || mutant!("lease-outlives-session") {
+        if self.is_live(session) {
             return Ok(());
         }
         Err(Error::new(

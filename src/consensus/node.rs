@@ -37,7 +37,6 @@ use super::types::StoredMembership;
 use super::{election, members};
 use crate::base::histogram::TimeHistogram;
 use crate::base::interrupt::receive;
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::thread::JoinHandle;
 use crate::base::timekeeping::TimingCriticalGuard;
@@ -227,7 +226,7 @@ impl RunningMember {
         let has_membership = core.raft()?.is_initialized().await.map_err(fatal)?;
         // A learner repeats its join request, because the leader that added it may have failed
         // before promoting it.
-        if !has_membership || !(core.is_voter(core.raft_id) || mutant!("learner-never-promoted")) {
+        if !has_membership || !core.is_voter(core.raft_id) {
             drop(spawn(seeds::join(core.clone())));
         }
         Ok(RunningMember { core, log_thread })
@@ -714,9 +713,6 @@ pub(super) async fn expect_commits(core: Arc<MemberCore>) {
 
 /// Read barrier: waits until this member has applied everything acknowledged before the call.
 pub(super) async fn linearize(core: &Arc<MemberCore>) -> Result<()> {
-    if mutant!("stale-read") {
-        return Ok(());
-    }
     let deadline = now() + core.options.timeout;
     core.commit_demand.record_use();
     let mut last_error = None;

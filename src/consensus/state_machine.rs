@@ -21,7 +21,6 @@ use super::log::snapshot::{
 };
 use super::runtime::now;
 use super::types::{RaftEntryId, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 use crate::ledger::{Event, KeyPattern, WatchStart};
@@ -216,9 +215,7 @@ impl LedgerStateMachine {
                 }
                 EntryPayload::Membership(m) => {
                     live.state.applied = Some(at);
-                    if live.membership.log_id().is_none() || !mutant!("membership-never-updated") {
-                        live.membership = StoredMembership::new(Some(entry.log_id), m);
-                    }
+                    live.membership = StoredMembership::new(Some(entry.log_id), m);
                 }
             }
         }
@@ -286,9 +283,6 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         let (shared, logged_membership) =
             (self.shared.clone(), LoggedMembership::from(&membership));
         let saved = snapshot::run_on_thread(&self.shared.workers, move || {
-            if mutant!("snapshot-not-stored") {
-                return Ok((state, 0));
-            }
             let bytes = shared.disk_space.retry_while_full(|| {
                 let _saving = lock(&shared.saving);
                 snapshot::store(shared.store.as_ref(), &state, logged_membership.clone())

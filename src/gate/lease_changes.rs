@@ -6,7 +6,6 @@
 //!
 //! A heartbeat's TTL counts from its nonce's issue time; see the `nonces` module.
 
-use crate::base::mutant::mutant;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::fence;
 use std::time::Duration;
@@ -111,7 +110,6 @@ impl Publisher {
         received: Moment,
     ) -> std::result::Result<Moment, HeartbeatRejection> {
         match heartbeat.nonce {
-            Some(_) if mutant!("heartbeat-from-receipt") => Ok(received),
             Some(nonce) => self.nonces.issued_at(nonce).ok_or(HeartbeatRejection::UnknownNonce),
             None if self.options.trust_receipt => Ok(received),
             None => Err(HeartbeatRejection::NoNonce),
@@ -202,9 +200,7 @@ impl Publisher {
             return Ok(());
         }
         self.check_epoch(epoch, true)?;
-        if !mutant!("superseded-ignored") {
-            self.drop_lease(DenialReason::Superseded, events);
-        }
+        self.drop_lease(DenialReason::Superseded, events);
         self.epoch_seen = epoch;
         self.cell.fields().epoch_seen.store(epoch, Release);
         self.other_holder = Some(holder.to_owned());
@@ -352,7 +348,7 @@ impl Publisher {
         }
         self.open = false;
         self.set_reason(Some(DenialReason::Draining));
-        if let Some(shared) = self.owned_shared().filter(|_| !mutant!("shared-gate-not-drained")) {
+        if let Some(shared) = self.owned_shared() {
             protocol::begin_drain(shared.fields(), || fence(SeqCst));
         }
         let barrier_error =
@@ -380,7 +376,7 @@ impl Publisher {
         // write also increments the count briefly.
         let idle = cell.idle.load(Acquire) == cell.drain.load(Relaxed);
         let in_flight = self.cell.in_flight();
-        if in_flight != 0 && !idle && !mutant!("drain-without-waiting") {
+        if in_flight != 0 && !idle {
             return Err(Error::new(
                 Status::Timeout,
                 format!("{in_flight} writes are still in flight"),

@@ -1,8 +1,6 @@
 //! Abstraction over atomics and barriers, so that the model checker (loom, in `tests::model`) runs
 //! the production code of the `protocol` module.
 
-#[cfg(feature = "mutants")]
-use crate::base::mutant::mutant;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering, compiler_fence, fence};
 
 use crate::base::{Error, Result, platform};
@@ -50,34 +48,6 @@ macro_rules! impl_native_atomic {
 impl_native_atomic!(AtomicU32, u32);
 impl_native_atomic!(AtomicU64, u64);
 
-/// Mutants: deliberate protocol bugs that the model checker must detect. In production builds,
-/// [`NativePlatform`] enables none of them and the checks compile away.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GateMutant {
-    /// The drain and the grace period skip their barriers.
-    NoBarrier,
-    /// `enter` reads the deadline before it counts the write.
-    CountLate,
-    /// `finish` counts the write as finished before it computes the verdict.
-    LeaveEarly,
-    /// `finish` does not compare the epoch.
-    EpochIgnored,
-    /// `finish` reads the epoch before the deadline.
-    EpochReadFirst,
-    /// The publisher sets the new deadline before the new epoch.
-    WindowFirst,
-    /// The publisher leaves the old deadline in place while it changes the epoch.
-    NoRetract,
-    /// `finish` on another thread uses a plain store to update the counter of the thread that took
-    /// the permit.
-    RemotePlain,
-    /// The grace period waits for only one of each thread's two counter sets: the set that was
-    /// active when the grace period started.
-    NoFirstWait,
-    /// A writer in another process relies on membarrier(2), which does not reach other processes.
-    NoWorkerFence,
-}
-
 /// The atomics and barriers of the real machine or of the model checker.
 pub trait Platform: Send + Sync + 'static {
     /// 32-bit atomic.
@@ -90,11 +60,6 @@ pub trait Platform: Send + Sync + 'static {
     fn light_barrier();
     /// Full memory fence. Writers use it when no process-wide barrier is available.
     fn full_fence();
-    /// Returns whether the given mutant is enabled.
-    #[inline(always)]
-    fn is_enabled(_: GateMutant) -> bool {
-        false
-    }
 }
 
 /// The production platform, using `std` atomics.
@@ -111,18 +76,6 @@ impl Platform for NativePlatform {
     #[inline(always)]
     fn full_fence() {
         fence(Ordering::SeqCst);
-    }
-    #[cfg(feature = "mutants")]
-    fn is_enabled(mutant: GateMutant) -> bool {
-        match mutant {
-            GateMutant::NoBarrier => mutant!("drain-without-barrier"),
-            GateMutant::EpochIgnored => mutant!("finish-ignores-epoch"),
-            GateMutant::LeaveEarly => mutant!("permit-released-before-verdict"),
-            GateMutant::NoRetract => mutant!("old-window-under-new-epoch"),
-            GateMutant::NoWorkerFence => mutant!("shared-gate-without-fence"),
-            GateMutant::NoFirstWait => mutant!("grace-without-first-wait"),
-            _ => false,
-        }
     }
 }
 

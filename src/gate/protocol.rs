@@ -21,13 +21,12 @@
 //!   in turn to empty. New permits are meanwhile counted in the other phase, so they cannot starve
 //!   `grace`.
 //!
-//! `tests::model` violates each rule with a mutant (a deliberate bug) and verifies that the model
-//! checker detects it.
+//! `tests::model` checks these rules under every interleaving.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 use super::cell::{DeadlineWindow, GateCell, NEVER, PHASE, PermitCounters};
-use super::platform::{AtomicWord, GateMutant, Platform};
+use super::platform::{AtomicWord, Platform};
 
 /// How the current thread may update a set of counters.
 pub(super) enum SlotAccess<'a, P: Platform> {
@@ -71,9 +70,6 @@ impl<P: Platform> SlotAccess<'_, P> {
     pub(super) fn leave(self) {
         match self {
             SlotAccess::Own(s) => s.left.store(s.left.load(Relaxed).wrapping_add(1), Release),
-            SlotAccess::Shared(s) if P::is_enabled(GateMutant::RemotePlain) => {
-                s.left.store(s.left.load(Relaxed).wrapping_add(1), Release)
-            }
             SlotAccess::Shared(s) => {
                 s.left_remote.fetch_add(1, Release);
             }
@@ -98,18 +94,9 @@ pub(super) fn admit<P: Platform>(
     needs_memory_fence: bool,
     clock: impl FnOnce() -> u64,
 ) -> Option<u64> {
-    if P::is_enabled(GateMutant::CountLate) {
-        let epoch = peek(cell, window, clock);
-        slot.enter();
-        P::light_barrier();
-        return epoch.or_else(|| {
-            slot.undo();
-            None
-        });
-    }
     slot.enter();
     // The increment must be ordered before the deadline load, or a drain could miss this write.
-    if needs_memory_fence && !P::is_enabled(GateMutant::NoWorkerFence) {
+    if needs_memory_fence {
         P::full_fence();
     } else {
         P::light_barrier();
@@ -142,16 +129,10 @@ pub(super) fn verdict<P: Platform>(
     epoch: u64,
     clock: impl FnOnce() -> u64,
 ) -> Option<u64> {
-    let (last, current) = if P::is_enabled(GateMutant::EpochReadFirst) {
-        let current = cell.epoch.load(Acquire);
-        (window.last.load(Acquire), current)
-    } else {
-        // Load the deadline first. If it belongs to a newer epoch, the next load is guaranteed to
-        // see that newer epoch too.
-        let last = window.last.load(Acquire);
-        (last, cell.epoch.load(Acquire))
-    };
-    if current != epoch && !P::is_enabled(GateMutant::EpochIgnored) {
+    // Load the deadline first. If it belongs to a newer epoch, the next load is guaranteed to see
+    // that newer epoch too.
+    let last = window.last.load(Acquire);
+    if cell.epoch.load(Acquire) != epoch {
         return None;
     }
     margin_until(window, last, clock())
@@ -164,10 +145,6 @@ pub(super) fn finish<P: Platform, V>(
     slot: SlotAccess<'_, P>,
     compute_verdict: impl FnOnce() -> V,
 ) -> V {
-    if P::is_enabled(GateMutant::LeaveEarly) {
-        slot.leave();
-        return compute_verdict();
-    }
     let verdict = compute_verdict();
     slot.leave();
     verdict
@@ -198,7 +175,6 @@ pub(super) fn grace<P: Platform, E>(
     barrier: impl Fn() -> Result<(), E>,
     mut wait_idle: impl FnMut(u32) -> Result<(), E>,
 ) -> Result<(), E> {
-    let barrier = || if P::is_enabled(GateMutant::NoBarrier) { Ok(()) } else { barrier() };
     let previous = cell.phase.load(Relaxed);
     let next = previous ^ PHASE;
     // Make the increments of all outstanding permits visible to this thread.
@@ -206,9 +182,7 @@ pub(super) fn grace<P: Platform, E>(
     // The inactive phase, `next`, may not be empty. A slow writer may have selected `next` just
     // before an earlier grace period flipped the phase. That writer then counted its permit in
     // `next` after the flip.
-    if !P::is_enabled(GateMutant::NoFirstWait) {
-        wait_idle(next)?;
-    }
+    wait_idle(next)?;
     cell.phase.store(next, Relaxed);
     // Make the flip visible to all writers, so that no new permit is counted in the old phase.
     barrier()?;
@@ -217,13 +191,10 @@ pub(super) fn grace<P: Platform, E>(
 
 /// Publisher side: stops admission, but allows in-flight writes to finish. After the process-wide
 /// `barrier` returns, [`in_flight`] includes every admitted write.
-pub(super) fn begin_drain<P: Platform, R: Default>(
-    cell: &GateCell<P>,
-    barrier: impl FnOnce() -> R,
-) -> R {
+pub(super) fn begin_drain<P: Platform, R>(cell: &GateCell<P>, barrier: impl FnOnce() -> R) -> R {
     cell.boottime.soft.store(NEVER, Relaxed);
     cell.tsc.soft.store(NEVER, Relaxed);
-    if P::is_enabled(GateMutant::NoBarrier) { R::default() } else { barrier() }
+    barrier()
 }
 
 /// Publisher side: clears all deadlines, so no write is admitted or confirmed.
@@ -238,14 +209,7 @@ pub(super) fn retract<P: Platform>(cell: &GateCell<P>) {
 /// Publisher side: clears the old deadlines, stores `epoch`, then calls `extend` to store the new
 /// deadlines.
 pub(super) fn publish<P: Platform>(cell: &GateCell<P>, epoch: u64, extend: impl FnOnce()) {
-    if !P::is_enabled(GateMutant::NoRetract) {
-        retract(cell);
-    }
-    if P::is_enabled(GateMutant::WindowFirst) {
-        extend();
-        cell.epoch.store(epoch, Release);
-        return;
-    }
+    retract(cell);
     cell.epoch.store(epoch, Release);
     extend();
 }

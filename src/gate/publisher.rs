@@ -9,7 +9,6 @@
 //! CLOCK_BOOTTIME and, optionally, in ticks of the CPU's time stamp counter (TSC).
 
 use crate::base::ids::RESTORED_TOKENS;
-use crate::base::mutant::mutant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release, SeqCst};
 
@@ -243,9 +242,7 @@ impl Publisher {
             self.counters.recent_remaining_ns.record(remaining, now.moment.boottime_ns);
         }
         let budget_ns = self.options.drain_budget_ns.unwrap_or(ttl_ns / 10).min(ttl_ns);
-        let expiry = held
-            .filter(|_| !mutant!("late-heartbeat-shortens"))
-            .map_or(expiry, |lease| later(lease.expiry, expiry));
+        let expiry = held.map_or(expiry, |lease| later(lease.expiry, expiry));
         self.lease = Some(Lease {
             epoch,
             expiry,
@@ -501,7 +498,7 @@ impl Publisher {
                 format_args!("{epoch} is not between 1 and 2^63 - 1"),
             ));
         }
-        if epoch < seen && !mutant!("lower-epoch-accepted") {
+        if epoch < seen {
             let text = format!("election version mismatch: local={seen}, received={epoch}");
             return Err(Error::new(Status::Fenced, text).with_token(seen));
         }
@@ -534,7 +531,7 @@ impl Publisher {
     /// Persists a new highest epoch, then stores it as `epoch_seen` in the cell.
     pub(super) fn persist_epoch(&mut self, epoch: u64) -> Result<()> {
         if epoch > self.epoch_seen {
-            if !self.is_stored(epoch) && !mutant!("epoch-not-stored") {
+            if !self.is_stored(epoch) {
                 self.epochs.persist_all(&[(&self.name, epoch)])?;
             }
             self.epoch_seen = epoch;

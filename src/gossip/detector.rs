@@ -11,7 +11,6 @@ use super::message::{GossipHeader, GossipMessage, MessageKind, MessageWriter};
 use super::peer::{PeerChange, PeerRecord, PeerState};
 use super::probes::PendingProbes;
 use super::table::{LOCAL, PeerIndex, PeerTable};
-use crate::base::mutant::mutant;
 use crate::base::{Rng, SeededRng};
 
 /// Maximum interval between gossip rounds.
@@ -289,7 +288,7 @@ impl Detector {
             target: &table[target].name,
         });
         let receiver = &table[to];
-        if receiver.state != PeerState::Alive && !mutant!("suspect-not-notified") {
+        if receiver.state != PeerState::Alive {
             writer.update(&receiver.update());
         }
         // Limit how often each update is retransmitted. An update reaches all n peers in about
@@ -305,7 +304,7 @@ impl Detector {
 
     fn run_timers(&mut self) {
         let late_ms = self.next_deadline_ms().map_or(0, |due| self.now_ms.saturating_sub(due));
-        if late_ms > self.options.direct_timeout_ms / 2 && !mutant!("local-pause-ignored") {
+        if late_ms > self.options.direct_timeout_ms / 2 {
             // The timers are late, so this process was paused and may have missed acks or
             // refutations. Discard pending probes and postpone suspicion timeouts, to avoid
             // declaring healthy peers dead.

@@ -18,7 +18,6 @@
 //! bad stamp or a suspended leader advances the clock by at most `max_step_ms`.
 
 use crate::base::codec::{Decode, Encode};
-use crate::base::mutant::mutant;
 
 /// Rounding margin added to every TTL, in ms. Stamps are truncated to whole milliseconds, so the
 /// difference between two stamps can exceed the real interval by up to 1 ms. A grant issued at
@@ -99,15 +98,13 @@ impl ReplicatedClock {
 
     /// Advances the clock using the stamp of a log entry whose Raft term is `log_term`.
     pub(super) fn advance(&mut self, stamp: &Stamp, log_term: u64, max_step: u64) {
-        if stamp.term != log_term && !mutant!("clock-counts-old-terms") {
+        if stamp.term != log_term {
             // The entry was stamped in an older term and appended later, after an unknown delay.
             return;
         }
         // The term alone does not identify a clock: the proposer may have restarted within the
         // term.
-        if stamp.term != self.term
-            || (stamp.instance_id != self.instance_id && !mutant!("clock-anchored-by-term"))
-        {
+        if stamp.term != self.term || stamp.instance_id != self.instance_id {
             (self.term, self.instance_id, self.last_ticks) =
                 (stamp.term, stamp.instance_id, stamp.ticks_ms);
             return;
@@ -117,7 +114,7 @@ impl ReplicatedClock {
         // Store the stamp's full `ticks_ms` even if the step is clamped, so that the excess is
         // never counted later. `max` keeps an out-of-order stamp from counting an interval twice.
         self.last_ticks = self.last_ticks.max(stamp.ticks_ms);
-        self.now += if mutant!("clock-step-not-clamped") { elapsed } else { elapsed.min(max_step) };
+        self.now += elapsed.min(max_step);
     }
 }
 

@@ -11,7 +11,6 @@ use super::components::ComponentOp;
 use super::gossip::GossipOp;
 use super::replication::{ReplicationOp, group_of};
 use super::state::Ledger;
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 
 /// Maximum number of sessions of a returning node. The sessions of its crashed processes count
@@ -25,9 +24,6 @@ impl Ledger {
     }
 
     fn restores_replica(&self, request: &Request) -> bool {
-        if mutant!("low-space-rejects-replicas") {
-            return false;
-        }
         let name = match &request.op {
             Op::OpenSession { name, .. } => name.clone(),
             _ => self.common.session_name(request.session),

@@ -9,7 +9,6 @@
 //! An *image* is the form in which an item is stored in a snapshot.
 
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, FeatureLevel, Key, Result, SessionId, Status};
 
@@ -439,11 +438,7 @@ impl Ledger {
         ledger.applied = header.applied;
         ledger.clock = header.clock;
         ledger.generation = header.generation;
-        ledger.common.set_last_token(if mutant!("token-counter-not-restored") {
-            0
-        } else {
-            header.last_token
-        });
+        ledger.common.set_last_token(header.last_token);
         ledger
     }
 

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::mutant::mutant;
 use crate::base::{Config, Result};
 
 use super::now;
@@ -111,9 +110,6 @@ impl CircuitBreaker {
         }
         if self.elapsed_ns(now()) < until {
             return false;
-        }
-        if mutant!("open-breaker-admits-all") {
-            return true;
         }
         let next = self.cooldown_end();
         // Among concurrent callers, only the winner of the compare-and-swap makes the trial call.

@@ -19,7 +19,6 @@ use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, NodeId, Result, Status, task};
 
@@ -387,11 +386,7 @@ impl LinkTask {
             let renewal = OptionFuture::from(shared.tls().map(Tls::renewal));
             match self.attempt(address_index).await {
                 Ok(connection) => {
-                    let was_idle = matches!(*self.state.borrow(), LinkState::Idle { .. });
                     self.publish(LinkState::Up(connection.clone()));
-                    if mutant!("idle-link-stays-connecting") && was_idle && link.is_idle() {
-                        self.hide_connection(&connection).await;
-                    }
                     if let Some(old) = old.take() {
                         task::spawn(retire(old));
                     }
@@ -438,18 +433,6 @@ impl LinkTask {
                 }
             }
         }
-    }
-
-    /// Restores the mutant's bug: the first call after the idle period hides the open connection.
-    async fn hide_connection(&self, connection: &Connection) {
-        while connection.is_open() && self.link.is_idle() {
-            tokio::select! {
-                biased;
-                _ = connection.closed() => return,
-                () = self.link.wakeup.notified() => {}
-            }
-        }
-        self.state.send_replace(LinkState::Connecting);
     }
 }
 

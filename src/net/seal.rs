@@ -17,8 +17,6 @@ use std::collections::HashMap;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf;
 
-use crate::base::mutant::mutant;
-
 use super::datagram::{DATAGRAM_MAX, DropReason};
 
 const VERSION: u8 = 1;
@@ -204,8 +202,7 @@ impl DatagramSealer {
         let (id, instance_id, counter) =
             (number(&header[1..5]) as u32, number(&header[5..13]), number(&header[13..]));
         let known = self.senders.get(&instance_id);
-        if known.is_some_and(|sender| !sender.window.is_new(counter)) && !mutant!("replay-accepted")
-        {
+        if known.is_some_and(|sender| !sender.window.is_new(counter)) {
             return Err(DropReason::Replay);
         }
         let cached =

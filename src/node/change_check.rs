@@ -13,7 +13,6 @@ use super::context::NodeContext;
 use super::rpc::{self, NodeCall};
 use super::wake::Deadline;
 use crate::base::codec::{Decode, Encode};
-use crate::base::mutant::mutant;
 use crate::base::{Error, Result, Status, WireError, interrupt};
 use crate::engine::{CallOrigin, LedgerReader};
 use crate::ledger::catalog::{CatalogOp, CatalogStep};
@@ -93,9 +92,6 @@ fn check_on_any_host(
     change: &Request,
     timeout: Duration,
 ) -> Result<CheckVerdict> {
-    if mutant!("change-not-checked") {
-        return Ok(CheckVerdict::Accepted);
-    }
     let (deadline, local_id) = (Deadline::after(timeout), context.id.as_str());
     let mut failures = Vec::new();
     match check_on_local_host(context, change, timeout) {

@@ -19,7 +19,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use serde::Serialize;
 
 use super::stores::MachineGenerationStore;
-use crate::base::mutant::mutant;
 use crate::base::{Clock, Config, Moment, Result};
 
 const MS: u64 = 1_000_000;
@@ -260,7 +259,7 @@ impl LedgerClockCheck {
             let ledger_ms = clock_ms.saturating_sub(*sample_clock_ms);
             local_ms + TOLERANCE_MS < ledger_ms * 98 / 100
         };
-        if self.samples.iter().any(is_slow) && !mutant!("slow-clock-ignored") {
+        if self.samples.iter().any(is_slow) {
             self.samples.clear();
             self.clean_renewals_needed = CLEAN_RENEWALS_REQUIRED;
             return true;

@@ -23,7 +23,6 @@ use super::report;
 use super::rpc::{self, NodeCall};
 use super::session::{Session, SessionObserver, SessionState, Takeover};
 use super::wake::WakeSignal;
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, LocalTime, Moment, Result, SessionId, Status, Token};
 #[cfg(feature = "cluster")]
@@ -147,7 +146,7 @@ impl NodeCore {
         if !self.context.begin_poison(reason) {
             return;
         }
-        for gate in self.gates.iter().filter(|_| !mutant!("poison-skips-gates")) {
+        for gate in self.gates.iter() {
             gate.poison();
         }
         tracing::error!(node = %self.context.id, reason, "the node is poisoned");

@@ -14,7 +14,6 @@ use super::event::LossReason;
 use super::session::SessionState;
 use super::wake::WakeSignal;
 use crate::base::clock::NS_PER_MS;
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::timekeeping::TimingCriticalGuard;
 use crate::base::{Moment, work};
@@ -112,7 +111,7 @@ fn check_clocks(core: &NodeCore) {
     let (anomalies, restored) = core.clock_monitor().check(&*core.context.clock);
     let counters = &core.clock_counters;
     counters.checks.fetch_add(1, Relaxed);
-    if restored && !mutant!("restored-machine-ignored") {
+    if restored {
         counters.restores.fetch_add(1, Relaxed);
         tracing::warn!(
             "the machine was restored, cloned or live-migrated; closing gates and abandoning \
@@ -131,7 +130,7 @@ fn check_clocks(core: &NodeCore) {
         if let Some(Err(error)) = job.map(|job| core.context.run_disk_job(job)) {
             tracing::warn!(%error, "cannot store the machine's generation ID");
         }
-    } else if anomalies.suspended && !mutant!("suspend-ignored") {
+    } else if anomalies.suspended {
         counters.suspends.fetch_add(1, Relaxed);
         tracing::warn!("the machine was suspended; closing gates until their leases are renewed");
         core.gates.invalidate_leases(DenialReason::Suspended, None);

@@ -12,7 +12,6 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex};
 
 use super::session::Takeover;
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Clock, Config, Error, Result, Status};
 use crate::engine::Engine;
@@ -58,7 +57,7 @@ impl SessionSecretStore {
 /// acknowledging writes after this process has exited, so a takeover must wait for the gate's lease
 /// to expire.
 pub(super) fn record_shared_gate(engine: &Engine) -> Result<()> {
-    match engine.state_store().filter(|_| !mutant!("takeover-ignores-shared-gate")) {
+    match engine.state_store() {
         Some(values) => values.put_meta(&[(HAS_SHARED_GATE, &[1])]),
         None => Ok(()),
     }

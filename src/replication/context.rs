@@ -10,7 +10,6 @@ use super::group::acks::WritePath;
 use super::group::registration::LocalHost;
 use super::latency::LedgerLatency;
 use super::options::ShardOptions;
-use crate::base::mutant::mutant;
 use crate::base::text::truncated;
 use crate::base::{LedgerTime, LocalTime, SessionId, Token};
 use crate::ledger::RequiredLock;
@@ -128,8 +127,7 @@ impl<'a> PollContext<'a> {
     ) -> Option<&'a ReceivedPromise> {
         let latest = self.exchange.latest(group.id, &replica.node)?;
         let host = self.table.host(group, &replica.node)?;
-        let is_registered = latest.promise.replica_id == host.id && host.stage != HostStage::Closed
-            || mutant!("promise-before-registration");
+        let is_registered = latest.promise.replica_id == host.id && host.stage != HostStage::Closed;
         (is_registered && group.is_serving_in(latest.promise.epoch)).then_some(latest)
     }
 

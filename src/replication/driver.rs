@@ -30,7 +30,6 @@ use super::reports::ReportSender;
 use super::shard::cleanup::ShardCleanup;
 use super::shard::migration::MigrationMachine;
 use super::status::ReplicaRole;
-use crate::base::mutant::mutant;
 use crate::base::{Error, LedgerTime, LocalTime, Result, SessionId, Status, Token};
 use crate::ledger::replication::{
     ExitLock, GroupId, GroupProgress, GroupRow, GroupSettings, HostSpec, Migration, MigrationKind,
@@ -331,20 +330,9 @@ impl ReplicationDriver {
             replica_id,
             position,
         };
-        if mutant!("promise-before-registration") && self.groups.is_empty() {
-            return Some(promise(ReplicaId::default(), None));
-        }
         let group = self.table.groups.get(&wanted.group)?;
-        let promotion = if mutant!("promise-after-report")
-            && group.serving().is_none()
-            && self.groups.get(&group.name)?.role() == ReplicaRole::Detached
-        {
-            group.last_promotion.as_ref()?
-        } else {
-            group.incumbent()?
-        };
-        let is_primary = self.table.endpoint(&promotion.node)?.identity == caller
-            || mutant!("promise-to-anyone");
+        let promotion = group.incumbent()?;
+        let is_primary = self.table.endpoint(&promotion.node)?.identity == caller;
         // A closing host may be succeeded at any time.
         let host =
             self.registration.host(Some(&group.name)).filter(|host| host.closing.is_none())?;
@@ -453,7 +441,7 @@ impl ReplicationDriver {
         let source = table.groups.get(&row.group()).and_then(GroupRow::epoch);
         let latest = self.source_epochs.entry(id).or_default();
         *latest = epoch.max(*latest).max(source.unwrap_or(epoch));
-        if epoch < *latest && !mutant!("deposed-source-copies") {
+        if epoch < *latest {
             return error(Status::Fenced, "the source group has a newer primary");
         }
         let group = table.group_name(row.target());
@@ -470,7 +458,7 @@ impl ReplicationDriver {
             matches!(call, HostCall::DropShards { group: name, ranges }
                 if name == group && overlap(ranges, row.ranges()))
         };
-        if self.calls.running().any(is_dropping) && !mutant!("import-during-drop") {
+        if self.calls.running().any(is_dropping) {
             return error(Status::Again, "old data of the migrating shards is being deleted");
         }
         if self.imports.values().any(|batch| conflicts(&batch.group, &batch.ranges)) {
@@ -490,7 +478,7 @@ impl ReplicationDriver {
     /// Delivers the result of a call.
     pub fn on_result(&mut self, call: CallId, result: CallResult, now: LocalTime) {
         if self.exchange.awaits(call) {
-            return self.exchange.on_result(call, result, now);
+            return self.exchange.on_result(call, result);
         }
         if let CallResult::Submitted(ReplicationOutcome::Done { rev }) = result
             && !self.reports.pacer.awaits(call)

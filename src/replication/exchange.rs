@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use super::command::{CallId, CallResult, DriverCommand};
 use crate::base::codec::EnvelopeKind;
-use crate::base::mutant::mutant;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{Error, LocalTime, Moment, Result, Token};
 use crate::ledger::replication::{FailsafeEndpoint, GroupId, LogPosition, ReplicaId};
@@ -172,13 +171,9 @@ impl PromiseExchange {
         self.pending.contains_key(&call)
     }
 
-    pub(super) fn on_result(&mut self, call: CallId, result: CallResult, now: LocalTime) {
+    pub(super) fn on_result(&mut self, call: CallId, result: CallResult) {
         let Some(request) = self.pending.remove(&call) else { return };
         let recorded = match result {
-            CallResult::Promises { response, .. } if mutant!("promise-counted-from-receipt") => {
-                let now_ns = now.0.as_nanos() as u64;
-                self.record(&request, Moment { boottime_ns: now_ns, raw_ns: now_ns }, &response)
-            }
             CallResult::Promises { sent, response } => self.record(&request, sent, &response),
             CallResult::Failed(error) => Err(error),
             _ => Ok(()),
@@ -196,7 +191,7 @@ impl PromiseExchange {
             let index = request.wanted.binary_search_by_key(&promise.group, |wanted| wanted.group);
             index.is_ok_and(|index| request.wanted[index].epoch == promise.epoch)
         };
-        let is_replay = response.nonce != request.nonce && !mutant!("replayed-promise-accepted");
+        let is_replay = response.nonce != request.nonce;
         if is_replay || !response.promises.iter().all(is_wanted) {
             return Err(Error::invalid("response", "it answers another request"));
         }

@@ -8,7 +8,6 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard};
 
 use super::access::certified_name;
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Key, Result, SessionId};
 use crate::client::SessionEvent;
@@ -56,7 +55,7 @@ impl ClientSessions {
         let owns = |session: SessionId| {
             session.0 == 0 || owned.is_some_and(|owned| owned.contains(&session))
         };
-        requests.iter().map(|r| owns(r.session) || mutant!("session-owner-unchecked")).collect()
+        requests.iter().map(|r| owns(r.session)).collect()
     }
 
     /// Returns whether the connection owns all of these sessions.

@@ -23,7 +23,6 @@ use super::dir::{DirectoryIdentity, read_identity, write_identity};
 use super::disk::Disk;
 use super::in_file;
 use super::reserve::is_out_of_space;
-use crate::base::mutant::mutant;
 use crate::base::{Error, Result, Status};
 
 /// The marker file of one data directory. The file need not exist.
@@ -59,7 +58,7 @@ impl<'a> Marker<'a> {
     /// Rejects the initialization of a directory that was initialized before. `condition` describes
     /// the directory's current state, such as "is empty".
     pub(super) fn check_unused(&self, directory: &Path, condition: &str) -> Result<()> {
-        if self.stored.is_none() || mutant!("create-on-open") {
+        if self.stored.is_none() {
             return Ok(());
         }
         Err(Error::new(
@@ -85,7 +84,7 @@ impl<'a> Marker<'a> {
             );
             return Err(Error::new(Status::DataForeign, reason));
         }
-        if stored.open_count > identity.open_count && !mutant!("old-copy-accepted") {
+        if stored.open_count > identity.open_count {
             let reason = format!(
                 "older than the marker file {path}; the data directory may have been restored \
                  from a backup"

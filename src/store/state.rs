@@ -6,7 +6,6 @@
 //! computes. That checksum also covers the table name and the key, so a value under the wrong key
 //! is detected as corruption. The whole file is verified when it is opened.
 
-use crate::base::mutant::mutant;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -160,7 +159,7 @@ impl RedbState {
     /// # Errors
     /// [`Status::Poisoned`], with the cause.
     pub fn check(&self) -> Result<()> {
-        match self.failure.get().filter(|_| !mutant!("disk-error-survived")) {
+        match self.failure.get() {
             None => Ok(()),
             Some(cause) => Err(Error::new(Status::Poisoned, cause.message().to_owned())),
         }
@@ -304,12 +303,7 @@ fn with_checksum(table: &str, key: &[u8], value: &[u8]) -> Vec<u8> {
 
 fn verify<'a>(table: &str, key: &[u8], stored: &'a [u8]) -> Result<&'a [u8]> {
     match stored.split_first_chunk::<4>() {
-        Some((crc, value))
-            if mutant!("state-without-checksum")
-                || checksum(table, key, value).to_le_bytes() == *crc =>
-        {
-            Ok(value)
-        }
+        Some((crc, value)) if checksum(table, key, value).to_le_bytes() == *crc => Ok(value),
         _ => Err(Error::new(Status::DataCorrupt, format!("checksum mismatch in table {table}"))),
     }
 }

@@ -21,7 +21,6 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 
 use crate::base::Result;
-use crate::base::mutant::mutant;
 use crate::consensus::core::{MemberCore, RaftRole};
 use crate::consensus::errors::fatal;
 use crate::consensus::log::encoding::{RaftPosition, StoredVote};
@@ -125,7 +124,7 @@ async fn campaign(core: &Arc<MemberCore>, leader: &MemberIdentity) -> Result<()>
         .map(|successor| core.send_request(successor, MessageLane::Control, &request, &[], timeout))
         .collect();
     let mut confirmations = 1;
-    while confirmations <= voters.len() / 2 && !mutant!("leader-deposed-by-one") {
+    while confirmations <= voters.len() / 2 {
         match responses.next().await {
             Some(Ok(PeerResponse::Voted { granted: true, .. })) => confirmations += 1,
             Some(_) => {}

@@ -44,7 +44,6 @@ use super::log::encoding::{RaftPosition, StoredVote};
 use super::options::ElectionTiming;
 use super::runtime::{now, spawn};
 use super::transport::wire::{MessageLane, PeerRequest, PeerResponse, raft_id_of};
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Rng, SeededRng};
 
@@ -239,7 +238,7 @@ impl ElectionTimer {
         drop(state);
         (self.term, self.role, self.since) = (term, role, now());
         self.restart(core);
-        if self.failed_terms != 0 && !mutant!("elections-without-backoff") {
+        if self.failed_terms != 0 {
             let backoff = core.options.timing.election_min
                 * (1 << (self.failed_terms - 1).min(MAX_BACKOFF_DOUBLINGS));
             // An election takes three disk syncs in sequence: on the voters, on the winner, and on

@@ -15,7 +15,6 @@
 //! The first I/O failure poisons the log. All pending and later writes fail with that error, and
 //! the member stays out of the cluster until it is reopened.
 
-use crate::base::mutant::mutant;
 use crate::base::thread::JoinHandle;
 use std::fmt::Debug;
 use std::io;
@@ -321,9 +320,6 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        if mutant!("vote-not-stored") {
-            return Ok(());
-        }
         debug_assert!(
             self.vote().is_none_or(|stored| stored.term <= StoredVote::from(vote).term),
             "the term never decreases"
@@ -494,7 +490,7 @@ impl LogWriterState {
     /// [`LogStore::sync_data`] has already made the records durable but has not written the marker.
     /// The marker is written after the callbacks, so that it adds no commit latency.
     fn finish_sync(&mut self) {
-        if self.failure.get().is_none() && !mutant!("replica-acknowledges-before-sync") {
+        if self.failure.get().is_none() {
             let result = self.store.sync();
             self.record_result(&result);
         }
@@ -534,7 +530,7 @@ impl LogWriterState {
                 .retry_while_full(|| self.store.append(self.store.last_index() + 1, &left))?;
             left = later;
         }
-        if !records.is_empty() && !mutant!("replica-acknowledges-before-sync") {
+        if !records.is_empty() {
             self.store.sync_data()?;
             #[cfg(test)]
             self.synced

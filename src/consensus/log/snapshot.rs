@@ -14,7 +14,6 @@ use tokio::sync::{mpsc, oneshot};
 use super::RaftLog;
 use super::encoding::{self, LoggedMembership, RaftPosition};
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Error, Result, Status, platform};
@@ -277,9 +276,7 @@ pub(crate) fn rebuild(
     let mut state = load(base)?.map_or_else(|| ReplicatedState::new(params), |(_, state)| state);
     let replayed = replay(&mut state, log, upto.index, &mut drop);
     let saving = lock(saving);
-    if !mutant!("older-snapshot-wins")
-        && stored_header(base)?.is_some_and(|stored| stored.last.index >= upto.index)
-    {
+    if stored_header(base)?.is_some_and(|stored| stored.last.index >= upto.index) {
         return Ok(None);
     }
     // Report a replay error only after the check above: installing a newer snapshot may have purged

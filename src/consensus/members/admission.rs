@@ -32,7 +32,6 @@ use tokio::time::Instant;
 
 use super::roster::{NODES_MAX, NodeRejection, RosterChange};
 use super::{addresses, health, seeds};
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 use crate::consensus::core::{MemberCore, RaftRole, VouchState};
@@ -73,7 +72,7 @@ impl MemberCore {
             self.send_request_unverified(to, lane, request, records, timeout).await?;
         // Disk ID 0 means unknown: `to` is only a configured address (a seed or an initial member).
         let is_expected_disk = to.disk_id == 0 || sender.instance.disk_id == to.disk_id;
-        if !is_expected_disk && !mutant!("any-voter-counts") {
+        if !is_expected_disk {
             return Err(NodeRejection::DiskMismatch.error(&sender.name));
         }
         Ok(response)
@@ -320,10 +319,7 @@ pub(crate) fn check(
 ) -> Result<()> {
     let is_public =
         matches!(request, PeerRequest::Probe | PeerRequest::Discover | PeerRequest::Join { .. });
-    if !is_public
-        && !core.is_member(&sender.name, sender.instance.disk_id)
-        && !mutant!("non-member-accepted")
-    {
+    if !is_public && !core.is_member(&sender.name, sender.instance.disk_id) {
         match request {
             PeerRequest::Append { .. }
             | PeerRequest::Keepalive { .. }

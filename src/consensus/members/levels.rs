@@ -10,7 +10,6 @@
 //! rejected while any member is disconnected. Later operations of that level are accepted even
 //! while members are offline.
 
-use crate::base::mutant::mutant;
 use crate::base::{Error, FeatureLevel, Result, Status};
 use crate::consensus::core::MemberCore;
 use crate::consensus::errors::unavailable;
@@ -23,7 +22,7 @@ use crate::consensus::types::MemberIdentity;
 /// [`Status::Refused`] if the node's release is too old.
 pub(crate) fn check_node(core: &MemberCore, name: &str, level: FeatureLevel) -> Result<()> {
     let needed = core.shared.live().state.ledger.level();
-    if level >= needed || mutant!("older-node-admitted") {
+    if level >= needed {
         return Ok(());
     }
     let release = needed.release();
@@ -45,7 +44,7 @@ pub(crate) fn reject_unsupported(
     readers: impl FnOnce() -> Vec<MemberIdentity>,
 ) {
     let newest = batch.requests.iter().map(|request| request.op.feature_level()).max();
-    if newest.is_none_or(|newest| newest == FeatureLevel::FIRST) || mutant!("unreadable-entry") {
+    if newest.is_none_or(|newest| newest == FeatureLevel::FIRST) {
         return;
     }
     let in_use = core.shared.live().state.ledger.level();

@@ -57,7 +57,6 @@ use super::errors::{error_for_callers, fatal, unavailable};
 use super::runtime::{now, spawn};
 use super::transport::wire::{MessageLane, PeerRequest, PeerResponse, SenderIdentity, raft_id_of};
 use super::types::{MemberIdentity, RaftEntryId, check_members};
-use crate::base::mutant::mutant;
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result, Status};
 use crate::net::AdminCommand;
@@ -171,7 +170,6 @@ pub(super) async fn finish_membership_changes(core: Arc<MemberCore>) {
         // change makes openraft leave joint consensus.
         if joint.is_some()
             && joint == previous
-            && !mutant!("joint-config-not-finished")
             && let Err(error) =
                 core.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new())).await
         {

@@ -16,7 +16,6 @@ use futures_util::stream::{Fuse, Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::consensus::core::MemberCore;
 use crate::consensus::runtime::now;
@@ -67,8 +66,7 @@ impl CommitDemand {
 
     /// On the leader: returns whether commit updates to this follower may be deferred.
     pub fn can_wait(&self, follower: u64) -> bool {
-        mutant!("commit-update-deferred")
-            || lock(&self.followers).get(&follower).is_some_and(|demand| demand.can_wait)
+        lock(&self.followers).get(&follower).is_some_and(|demand| demand.can_wait)
     }
 }
 

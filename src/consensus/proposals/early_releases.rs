@@ -20,7 +20,6 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use crate::base::Token;
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 
 /// Fencing tokens of the releases that are acknowledged but neither applied nor lost yet.
@@ -41,7 +40,7 @@ impl EarlyReleases {
     /// pending: the duplicate must go through the log to report that the session no longer holds
     /// the lock.
     pub fn register(self: &Arc<EarlyReleases>, token: Token) -> Option<EarlyRelease> {
-        let is_new = lock(&self.tokens).insert(token) || mutant!("duplicate-release-acknowledged");
+        let is_new = lock(&self.tokens).insert(token);
         is_new.then(|| EarlyRelease { releases: self.clone(), token })
     }
 

@@ -17,7 +17,6 @@ use openraft::raft::ClientWriteResult;
 use tokio::time::Instant;
 
 use super::queue::{OperationBatch, ProposalQueue};
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status};
 use crate::consensus::change::RaftProposal;
@@ -319,7 +318,7 @@ async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
             Err(ClientWriteError::ForwardToLeader(_)) => responder_core.queue.requeue(batch, false),
             // The entry was appended and then discarded locally, so its outcome is unknown.
             Err(ClientWriteError::LogEntryDiscarded(_)) => {
-                responder_core.queue.requeue(batch, !mutant!("replaced-entry-repeated"))
+                responder_core.queue.requeue(batch, true)
             }
             Err(other) => batch.fail(&unavailable(other.to_string())),
         }

@@ -12,7 +12,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status};
 use crate::consensus::errors::unavailable;
@@ -368,9 +367,7 @@ impl ProposalQueue {
     /// may be empty.
     pub fn take_to_forward(&self) -> Option<OperationBatch> {
         let mut batch = self.take()?;
-        if !mutant!("forwarded-twice") {
-            batch.drop_forwarded();
-        }
+        batch.drop_forwarded();
         Some(batch)
     }
 

@@ -26,7 +26,6 @@ use std::sync::Arc;
 
 use crate::base::Clock;
 use crate::base::clock::NS_PER_MS;
-use crate::base::mutant::mutant;
 use crate::ledger::{Ledger, Stamp};
 use crate::store::{ClockMark, ClockMarkFile};
 
@@ -108,11 +107,7 @@ impl Stamper {
         };
         // Monotonic clock readings are not comparable across reboots.
         let same_boot = mark.boot_id != 0 && mark.boot_id == self.clock.origin_id();
-        if !same_boot
-            || !counted
-            || anchor.instance_id == self.instance_id
-            || mutant!("restart-stops-the-clock")
-        {
+        if !same_boot || !counted || anchor.instance_id == self.instance_id {
             return false;
         }
         // The anchor is the sum rounded down to whole milliseconds, so the sum in the anchor's mark

@@ -17,7 +17,6 @@ use bytes::Bytes;
 
 use super::wire::{self, MessageLane, PeerRequest, PeerResponse, raft_id_of};
 use crate::base::Result;
-use crate::base::mutant::mutant;
 use crate::consensus::core::MemberCore;
 use crate::consensus::errors::unavailable;
 use crate::consensus::runtime::{now, spawn};
@@ -43,9 +42,7 @@ pub(crate) async fn call(
         return core.transport.call(&to.name, &to.address, lane, body, timeout).await;
     }
     let raft_id = raft_id_of(to.disk_id);
-    if core.links.silence(raft_id) > probe_interval(core)
-        && !mutant!("broken-link-not-relayed")
-        && !core.links.set_probing(raft_id, true)
+    if core.links.silence(raft_id) > probe_interval(core) && !core.links.set_probing(raft_id, true)
     {
         drop(spawn(probe(core.clone(), to.clone())));
     }

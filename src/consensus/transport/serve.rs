@@ -15,7 +15,6 @@ use tokio::sync::oneshot;
 use super::peer_transport::PeerResponseFuture;
 use super::relay;
 use super::wire::{self, PeerRequest, PeerResponse, SenderIdentity};
-use crate::base::mutant::mutant;
 use crate::base::{Error, FeatureLevel, Result, Status};
 use crate::consensus::core::{MemberCore, RaftRole};
 use crate::consensus::election::fast_failover;
@@ -440,9 +439,7 @@ pub(crate) async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
     // index may not cover them. Wait for the releases that were pending when the read started. Then
     // raise the index so that it covers every applied entry, and every entry that was in the log
     // when the read started.
-    if !mutant!("read-misses-release") {
-        core.early_releases.wait_for(&releases).await;
-    }
+    core.early_releases.wait_for(&releases).await;
     let applied = core.shared.live().state.applied;
     let ends = [last, applied].into_iter().flatten().map(|position| position.index);
     Ok(ends.fold(at.log_id().index, u64::max))

@@ -1,6 +1,5 @@
 //! Model checks of the gate protocol with loom, which explores every interleaving of a few threads
-//! and every load result that the memory model allows. Each mutant (a deliberate bug) in
-//! [`GateMutant`] is enabled in turn and must be detected.
+//! and every load result that the memory model allows.
 //!
 //! The process-wide barrier is modelled as a sequentially consistent fence on both sides, because
 //! membarrier(2) promotes the writers' compiler barrier to such a fence. The workers of a shared
@@ -9,10 +8,9 @@
 //!
 //! A write is *confirmed*, or *held*, if it may be acknowledged.
 
-#![allow(clippy::unwrap_used, clippy::panic)]
+#![allow(clippy::unwrap_used)]
 
 use std::cell::Cell;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use loom::sync::Arc;
 use loom::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
@@ -20,7 +18,7 @@ use loom::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use loom::thread;
 
 use crate::gate::cell::{CounterSlot, GateCell, PHASE, PermitCounters};
-use crate::gate::platform::{AtomicWord, GateMutant, NativePlatform, Platform};
+use crate::gate::platform::{AtomicWord, Platform};
 use crate::gate::protocol::{self, SlotAccess};
 
 macro_rules! impl_loom_atomic {
@@ -47,17 +45,14 @@ macro_rules! impl_loom_atomic {
 impl_loom_atomic!(AtomicU32, u32);
 impl_loom_atomic!(AtomicU64, u64);
 
-/// The loom platform, with mutant number `MUTANT` enabled.
-struct LoomPlatform<const MUTANT: u8>;
-
-const NO_MUTANT: u8 = u8::MAX;
+struct LoomPlatform;
 
 loom::thread_local! {
     /// Set on a thread that models another process.
     static IS_WORKER: Cell<bool> = Cell::new(false);
 }
 
-impl<const MUTANT: u8> Platform for LoomPlatform<MUTANT> {
+impl Platform for LoomPlatform {
     type U32 = AtomicU32;
     type U64 = AtomicU64;
     fn light_barrier() {
@@ -68,22 +63,17 @@ impl<const MUTANT: u8> Platform for LoomPlatform<MUTANT> {
     fn full_fence() {
         fence(SeqCst);
     }
-    fn is_enabled(mutant: GateMutant) -> bool {
-        // With `NO_MUTANT`, the model still enables the mutant that `make test-all PARTS=mutants`
-        // selects.
-        mutant as u8 == MUTANT || MUTANT == NO_MUTANT && NativePlatform::is_enabled(mutant)
-    }
 }
 
 /// State shared by a scenario's threads. The scenario advances the clock explicitly.
-struct ModelledGate<const MUTANT: u8> {
-    cell: GateCell<LoomPlatform<MUTANT>>,
-    slot: CounterSlot<LoomPlatform<MUTANT>>,
+struct ModelledGate {
+    cell: GateCell<LoomPlatform>,
+    slot: CounterSlot<LoomPlatform>,
     clock: AtomicU64,
     drained: AtomicBool,
 }
 
-impl<const MUTANT: u8> ModelledGate<MUTANT> {
+impl ModelledGate {
     /// Creates a gate whose clock reads `now`, and which is open under epoch 1 until time `end`.
     fn new(now: u64, end: u64) -> Arc<Self> {
         let gate = ModelledGate {
@@ -106,16 +96,16 @@ impl<const MUTANT: u8> ModelledGate<MUTANT> {
     }
 
     /// Returns the current phase's counters, as accessed by the slot's owner.
-    fn own(&self) -> SlotAccess<'_, LoomPlatform<MUTANT>> {
+    fn own(&self) -> SlotAccess<'_, LoomPlatform> {
         SlotAccess::Own(self.counters(self.cell.phase.load(Relaxed)))
     }
 
     /// Like [`ModelledGate::own`], for a thread that shares the slot.
-    fn contended(&self) -> SlotAccess<'_, LoomPlatform<MUTANT>> {
+    fn contended(&self) -> SlotAccess<'_, LoomPlatform> {
         SlotAccess::Shared(self.counters(self.cell.phase.load(Relaxed)))
     }
 
-    fn counters(&self, phase: u32) -> &PermitCounters<LoomPlatform<MUTANT>> {
+    fn counters(&self, phase: u32) -> &PermitCounters<LoomPlatform> {
         &self.slot[(phase / PHASE) as usize]
     }
 
@@ -123,18 +113,14 @@ impl<const MUTANT: u8> ModelledGate<MUTANT> {
         self.slot.iter().map(protocol::in_flight).sum()
     }
 
-    fn enter(&self, slot: SlotAccess<'_, LoomPlatform<MUTANT>>) -> Option<u64> {
+    fn enter(&self, slot: SlotAccess<'_, LoomPlatform>) -> Option<u64> {
         let (needs_memory_fence, clock) = (IS_WORKER.with(Cell::get), || self.clock.load(SeqCst));
         protocol::admit(&self.cell, &self.cell.boottime, slot, needs_memory_fence, clock)
     }
 
     /// Finishes a write. If it is confirmed, returns the time of the verdict and whether the drain
     /// had already completed.
-    fn finish(
-        &self,
-        slot: SlotAccess<'_, LoomPlatform<MUTANT>>,
-        epoch: u64,
-    ) -> Option<(u64, bool)> {
+    fn finish(&self, slot: SlotAccess<'_, LoomPlatform>, epoch: u64) -> Option<(u64, bool)> {
         protocol::finish(slot, || {
             let (mut at, mut drained) = (0, false);
             let margin = protocol::verdict(&self.cell, &self.cell.boottime, epoch, || {
@@ -180,9 +166,10 @@ fn explore(preemptions: Option<usize>, scenario: impl Fn() + Sync + Send + 'stat
 
 /// Races a writer against a drain. No write may take effect or be confirmed after the drain
 /// completes.
-fn drain_race<const MUTANT: u8>() {
+#[test]
+fn drain_waits_for_admitted_writes() {
     explore(None, || {
-        let gate = ModelledGate::<MUTANT>::new(5, 10);
+        let gate = ModelledGate::new(5, 10);
         let writer = {
             let gate = gate.clone();
             thread::spawn(move || {
@@ -202,9 +189,10 @@ fn drain_race<const MUTANT: u8>() {
 
 /// Epoch 1 expires at time 10, and the gate reopens with epoch 2 at time 20. A write admitted under
 /// epoch 1 may be confirmed only before time 10.
-fn expired_epoch<const MUTANT: u8>() {
+#[test]
+fn expired_epoch_is_not_confirmed() {
     explore(None, || {
-        let gate = ModelledGate::<MUTANT>::new(5, 10);
+        let gate = ModelledGate::new(5, 10);
         let writer = {
             let gate = gate.clone();
             thread::spawn(move || {
@@ -225,9 +213,10 @@ fn expired_epoch<const MUTANT: u8>() {
 
 /// Epoch 1 expires at time 100. Epoch 2 replaces it at time 20 and expires at 30, but the publisher
 /// stalls until 50. A write admitted under epoch 2 may be confirmed only before time 30.
-fn shorter_epoch<const MUTANT: u8>() {
+#[test]
+fn new_epoch_does_not_inherit_old_deadline() {
     explore(None, || {
-        let gate = ModelledGate::<MUTANT>::new(20, 100);
+        let gate = ModelledGate::new(20, 100);
         let writer = {
             let gate = gate.clone();
             thread::spawn(move || {
@@ -249,9 +238,10 @@ fn shorter_epoch<const MUTANT: u8>() {
 
 /// One thread takes two permits and another thread finishes one of them. Neither update may be
 /// lost.
-fn remote_finish<const MUTANT: u8>() {
+#[test]
+fn finish_on_another_thread_is_counted() {
     explore(None, || {
-        let gate = ModelledGate::<MUTANT>::new(5, 10);
+        let gate = ModelledGate::new(5, 10);
         let own = gate.own();
         let (first, second) = (gate.enter(own).unwrap(), gate.enter(own).unwrap());
         let other = {
@@ -268,9 +258,10 @@ fn remote_finish<const MUTANT: u8>() {
 /// checks the flag while it holds a permit, and appends only if the flag is clear. No append may
 /// happen after the position was read. An earlier grace period flips the phase, possibly between
 /// the writer's phase load and its counter increment.
-fn frozen_log<const MUTANT: u8>() {
+#[test]
+fn no_write_lands_after_grace_period() {
     explore(None, || {
-        let gate = ModelledGate::<MUTANT>::new(5, 10);
+        let gate = ModelledGate::new(5, 10);
         let (frozen, position) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let writer = {
             let (gate, frozen, position) = (gate.clone(), frozen.clone(), position.clone());
@@ -292,17 +283,12 @@ fn frozen_log<const MUTANT: u8>() {
     });
 }
 
-#[test]
-fn no_write_lands_after_grace_period() {
-    frozen_log::<NO_MUTANT>();
-}
-
 /// One permit is taken before the grace period. A second permit is taken during the grace period,
 /// and is kept until the grace period completes.
 #[test]
 fn grace_waits_for_old_permits_only() {
     explore(None, || {
-        let gate = ModelledGate::<NO_MUTANT>::new(5, 10);
+        let gate = ModelledGate::new(5, 10);
         let (ended, waited) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
         let old = gate.own();
         let epoch = gate.enter(old).unwrap();
@@ -330,31 +316,11 @@ fn grace_waits_for_old_permits_only() {
 }
 
 // I-21.
-#[test]
-fn drain_waits_for_admitted_writes() {
-    drain_race::<NO_MUTANT>();
-}
-
-#[test]
-fn expired_epoch_is_not_confirmed() {
-    expired_epoch::<NO_MUTANT>();
-}
-
-#[test]
-fn new_epoch_does_not_inherit_old_deadline() {
-    shorter_epoch::<NO_MUTANT>();
-}
-
-#[test]
-fn finish_on_another_thread_is_counted() {
-    remote_finish::<NO_MUTANT>();
-}
-
 /// Races a drain against two writers that share a stripe.
 #[test]
 fn drain_waits_for_shared_stripes() {
     explore(Some(3), || {
-        let gate = ModelledGate::<NO_MUTANT>::new(5, 10);
+        let gate = ModelledGate::new(5, 10);
         let writers: Vec<_> = (0..2)
             .map(|_| {
                 let gate = gate.clone();
@@ -377,7 +343,7 @@ fn drain_waits_for_shared_stripes() {
 #[test]
 fn closed_gate_confirms_no_write() {
     explore(None, || {
-        let gate = ModelledGate::<NO_MUTANT>::new(5, 10);
+        let gate = ModelledGate::new(5, 10);
         let writer = {
             let gate = gate.clone();
             thread::spawn(move || {
@@ -403,7 +369,7 @@ fn closed_gate_confirms_no_write() {
 #[test]
 fn permit_does_not_outlive_drained_epoch() {
     explore(None, || {
-        let gate = ModelledGate::<NO_MUTANT>::new(5, 10);
+        let gate = ModelledGate::new(5, 10);
         let writer = {
             let gate = gate.clone();
             thread::spawn(move || {
@@ -423,9 +389,9 @@ fn permit_does_not_outlive_drained_epoch() {
 }
 
 /// Starts a thread that models a worker process of a shared gate.
-fn spawn_worker<const MUTANT: u8>(
-    gate: &Arc<ModelledGate<MUTANT>>,
-    body: impl FnOnce(&ModelledGate<MUTANT>) + 'static,
+fn spawn_worker(
+    gate: &Arc<ModelledGate>,
+    body: impl FnOnce(&ModelledGate) + 'static,
 ) -> thread::JoinHandle<()> {
     let gate = gate.clone();
     thread::spawn(move || {
@@ -434,10 +400,11 @@ fn spawn_worker<const MUTANT: u8>(
     })
 }
 
-/// Like [`drain_race`], for a worker of a shared gate.
-fn worker_drain_race<const MUTANT: u8>() {
+/// Like `drain_waits_for_admitted_writes`, for a worker of a shared gate.
+#[test]
+fn drain_waits_for_the_workers_of_a_shared_gate() {
     explore(None, || {
-        let gate = ModelledGate::<MUTANT>::new(5, 10);
+        let gate = ModelledGate::new(5, 10);
         let worker = spawn_worker(&gate, |gate| {
             let slot = gate.contended();
             if let Some(epoch) = gate.enter(slot) {
@@ -451,10 +418,11 @@ fn worker_drain_race<const MUTANT: u8>() {
     });
 }
 
-/// Like [`frozen_log`], for a worker of a shared gate.
-fn worker_frozen_log<const MUTANT: u8>() {
+/// Like `no_write_lands_after_grace_period`, for a worker of a shared gate.
+#[test]
+fn grace_waits_for_the_workers_of_a_shared_gate() {
     explore(None, || {
-        let gate = ModelledGate::<MUTANT>::new(5, 10);
+        let gate = ModelledGate::new(5, 10);
         let log = Arc::new((AtomicBool::new(false), AtomicU64::new(0)));
         let worker_log = log.clone();
         let worker = spawn_worker(&gate, move |gate| {
@@ -475,23 +443,13 @@ fn worker_frozen_log<const MUTANT: u8>() {
     });
 }
 
-#[test]
-fn drain_waits_for_the_workers_of_a_shared_gate() {
-    worker_drain_race::<NO_MUTANT>();
-}
-
-#[test]
-fn grace_waits_for_the_workers_of_a_shared_gate() {
-    worker_frozen_log::<NO_MUTANT>();
-}
-
 /// A worker dies with a permit. While the gate drains, the worker's slot is reaped (its permits are
 /// released) and a new worker reuses the slot. The drain must complete, and must not miss the new
 /// worker's write.
 #[test]
 fn reaping_a_slot_unblocks_the_drain_and_hides_no_later_write() {
     explore(None, || {
-        let gate = ModelledGate::<NO_MUTANT>::new(5, 10);
+        let gate = ModelledGate::new(5, 10);
         gate.enter(gate.contended()).unwrap();
         let successor = spawn_worker(&gate, |gate| {
             gate.slot.iter().for_each(protocol::reap);
@@ -513,7 +471,7 @@ fn reaping_a_slot_unblocks_the_drain_and_hides_no_later_write() {
 #[test]
 fn new_owner_does_not_confirm_the_writes_of_its_predecessor() {
     explore(Some(3), || {
-        let gate = ModelledGate::<NO_MUTANT>::new(5, 10);
+        let gate = ModelledGate::new(5, 10);
         let worker = spawn_worker(&gate, |gate| {
             let slot = gate.contended();
             if let Some(epoch) = gate.enter(slot)
@@ -527,43 +485,4 @@ fn new_owner_does_not_confirm_the_writes_of_its_predecessor() {
         gate.grant(2, 30);
         worker.join().unwrap();
     });
-}
-
-/// Asserts that the scenario panics with a message containing `expected`.
-fn assert_detected(mutant: GateMutant, scenario: fn(), expected: &str) {
-    let Err(payload) = catch_unwind(AssertUnwindSafe(scenario)) else {
-        panic!("the model checker did not find {mutant:?}")
-    };
-    let message = payload
-        .downcast_ref::<String>()
-        .map(String::as_str)
-        .or_else(|| payload.downcast_ref::<&str>().copied());
-    assert!(
-        message.is_some_and(|message| message.contains(expected)),
-        "{mutant:?} failed with an unexpected message: {message:?}"
-    );
-}
-
-macro_rules! mutant_tests {
-    ($($test:ident: $mutant:ident in $scenario:ident, $message:literal;)*) => {
-        $(#[test]
-        fn $test() {
-            let scenario = $scenario::<{ GateMutant::$mutant as u8 }>;
-            assert_detected(GateMutant::$mutant, scenario, $message);
-        })*
-    };
-}
-mutant_tests! {
-    detects_no_barrier: NoBarrier in drain_race, "after the drain";
-    detects_count_late: CountLate in drain_race, "an effect after the drain";
-    detects_leave_early: LeaveEarly in drain_race, "a verdict after the drain";
-    detects_epoch_ignored: EpochIgnored in expired_epoch, "epoch 1 was held at 20";
-    detects_epoch_read_first: EpochReadFirst in expired_epoch, "epoch 1 was held at 20";
-    detects_window_first: WindowFirst in expired_epoch, "epoch 1 was held at 20";
-    detects_no_retract: NoRetract in shorter_epoch, "epoch 2 was held at 50";
-    detects_remote_plain: RemotePlain in remote_finish, "a counter update was lost";
-    detects_no_barrier_in_grace: NoBarrier in frozen_log, "after the position";
-    detects_no_first_wait: NoFirstWait in frozen_log, "after the position";
-    detects_no_worker_fence: NoWorkerFence in worker_drain_race, "after the drain";
-    detects_no_worker_fence_in_grace: NoWorkerFence in worker_frozen_log, "after the position";
 }

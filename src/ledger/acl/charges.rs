@@ -32,7 +32,6 @@ use super::super::schedules::{BUDGET_NAMES_MAX, DEFINITION_BYTES_MAX, SCHEDULES_
 use super::op::Caller;
 use super::quotas::quota_of;
 use crate::base::codec;
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::tagged::{Decode, Encode};
 use crate::base::{Key, SessionId};
@@ -204,7 +203,7 @@ impl Charges {
         for (resource, (before, after)) in changes {
             let used = self.totals.get(&(client.to_owned(), resource)).copied().unwrap_or(0);
             let quota = quota_of(resource.limit(), percent);
-            if after > before && used + (after - before) > quota && !mutant!("quota-not-enforced") {
+            if after > before && used + (after - before) > quota {
                 return Err(Rejection::Quota { resource, used });
             }
         }

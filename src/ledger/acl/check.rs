@@ -3,7 +3,6 @@
 //! is controlled through a reserved name, the feature's `*_WATCH_KEY`.
 
 use crate::base::escape::escape;
-use crate::base::mutant::mutant;
 use crate::base::{Error, Key, Result, SessionId, Status};
 
 use super::super::catalog::{self, CatalogOp, CatalogStep};
@@ -48,7 +47,6 @@ impl AclTable {
     ) -> Result<()> {
         if self.allows(client, permission, name)
             || permission == Permission::Read && self.is_own_balancer_key(client, name)
-            || mutant!("permission-not-checked")
         {
             return Ok(());
         }

@@ -5,7 +5,6 @@
 use std::fmt::Display;
 use std::ops::{AddAssign, SubAssign};
 
-use crate::base::mutant::mutant;
 use crate::base::{Error, Key, Result, Status};
 
 use super::super::catalog::CatalogOp;
@@ -38,8 +37,7 @@ pub(crate) fn check_quota_of(
     used: u64,
     requested: u64,
 ) -> Result<()> {
-    let fits = requested == 0 || used + requested <= quota_of(limit, percent);
-    if fits || mutant!("quota-not-enforced") {
+    if requested == 0 || used + requested <= quota_of(limit, percent) {
         return Ok(());
     }
     Err(quota_error((resource, limit), (client, percent), used))

@@ -12,7 +12,6 @@ use super::object::{CatalogEffect, CatalogObject, FamilyVersion, ObjectName};
 use super::op::{CatalogRejection, CatalogStep, ObjectEdit};
 use super::table::CatalogTable;
 use super::{EFFECTS_MAX, HOST_KINDS_MAX};
-use crate::base::mutant::mutant;
 
 type StepResult = Result<(), CatalogRejection>;
 
@@ -283,10 +282,8 @@ impl<'a> BatchExecutor<'a> {
             return Err(CatalogRejection::NameFreedInBatch);
         }
         match self.unconverged.reserved_by(name) {
-            Some(family) if !mutant!("change-without-wait") => {
-                Err(CatalogRejection::NameReserved { family })
-            }
-            _ => Ok(()),
+            Some(family) => Err(CatalogRejection::NameReserved { family }),
+            None => Ok(()),
         }
     }
 
@@ -316,7 +313,7 @@ impl<'a> BatchExecutor<'a> {
     }
 
     fn check_converged(&self, family: u64) -> StepResult {
-        if self.unconverged.contains(family) && !mutant!("change-without-wait") {
+        if self.unconverged.contains(family) {
             return Err(CatalogRejection::NotConverged { family });
         }
         Ok(())

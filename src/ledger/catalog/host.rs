@@ -6,7 +6,6 @@ use serde::Serialize;
 
 use super::object::{FamilyVersion, ObjectName};
 use crate::base::SessionId;
-use crate::base::mutant::mutant;
 use crate::base::tagged::{Decode, Encode};
 
 /// The ledger's record of a catalog host.
@@ -84,8 +83,7 @@ impl CatalogHost {
         // A host grants no leases until it has applied `start_version`. The host thus never uses a
         // version that was superseded before it registered. Changes up to `start_version` need not
         // wait for this host.
-        self.applied.max(self.start_version) >= change.schema_version
-            && (!uses_older || mutant!("old-versions-ignored"))
+        self.applied.max(self.start_version) >= change.schema_version && !uses_older
     }
 
     pub(super) fn row(&self, now: u64) -> CatalogHostRow {

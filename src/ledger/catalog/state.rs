@@ -23,7 +23,6 @@ use super::op::{
 };
 use super::table::CatalogTable;
 use super::{CATALOG_MAX, CATALOG_WATCH_KEY, HOSTS_MAX, bounds};
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{Result, SessionId};
@@ -199,20 +198,18 @@ impl CatalogState {
         let applied = position.filter(|_| !reset).map_or(0, |position| position.version);
         let version = self.head.version;
         debug_assert!(applied <= version, "no host is ahead of the catalog");
-        let start_version = if mutant!("new-host-not-awaited") { u64::MAX } else { version };
         let host = CatalogHost {
             session,
             name,
             kinds: kinds.to_vec(),
             registration: seq,
             is_open: true,
-            start_version,
+            start_version: version,
             applied,
             checks,
             ..CatalogHost::default()
         };
         self.hosts.insert(session, host);
-        let version = if mutant!("new-host-leases-old-version") { applied } else { version };
         Ok(CatalogOutcome::Opened { version, reset })
     }
 
@@ -285,9 +282,7 @@ impl CatalogState {
         cx: &mut ComponentContext<'_>,
         is_alive: &dyn Fn(SessionId) -> bool,
     ) -> std::result::Result<CatalogOutcome, Rejection> {
-        if let Some(version) = self.committed_version(id)
-            && !mutant!("batch-applied-again")
-        {
+        if let Some(version) = self.committed_version(id) {
             return Ok(CatalogOutcome::Committed { version });
         }
         self.remove_converged(is_alive);
@@ -363,9 +358,7 @@ impl CatalogState {
             Ok(())
         });
         if let Err(failure) = charged {
-            if !mutant!("batch-not-rolled-back") {
-                executor.undo();
-            }
+            executor.undo();
             debug_assert!(self.table.bytes() == before, "a rejected batch changes nothing");
             return Err(failure);
         }

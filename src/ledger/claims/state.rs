@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::mutant::mutant;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{Key, Result, Token};
 
@@ -152,7 +151,7 @@ impl Component for Claims {
                 return Ok(ClaimOutcome::Claimed { token: *token });
             }
             let TickClaim { tick_ms: last_ms, token, .. } = record.last;
-            if *tick_ms <= last_ms && !mutant!("tick-claimed-twice") {
+            if *tick_ms <= last_ms {
                 return Ok(ClaimOutcome::Taken { tick_ms: last_ms, token });
             }
             if !self.by_age.remove(&(record.at, job.clone())) {

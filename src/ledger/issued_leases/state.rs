@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use crate::base::ids::NODE_ID_MAX;
-use crate::base::mutant::mutant;
 use crate::base::tagged::{Decode, Encode};
 use crate::base::{Key, Result, Token};
 
@@ -119,7 +118,7 @@ impl IssuedLeases {
             return Ok(IssuedLeaseOutcome::Stale { epoch: last });
         }
         let remaining_ms = previous.map_or(0, |record| record.remaining_ms(cx.now));
-        if remaining_ms > 0 && !mutant!("promotion-too-early") {
+        if remaining_ms > 0 {
             return Ok(IssuedLeaseOutcome::TooEarly { remaining_ms, epoch: last });
         }
         if previous.is_none() {
@@ -182,9 +181,7 @@ impl Component for IssuedLeases {
         cx: &mut ComponentContext<'_>,
     ) -> std::result::Result<IssuedLeaseOutcome, Rejection> {
         cx.requester.as_ref().ok_or(Rejection::NoSession)?;
-        if let Err(current) = cx.lock_check
-            && !mutant!("stale-granter-accepted")
-        {
+        if let Err(current) = cx.lock_check {
             return Ok(IssuedLeaseOutcome::NotGranter { current });
         }
         let now = cx.now;

@@ -3,7 +3,6 @@
 //! To *escalate* is to abandon an operation, so that the caller retries it with all stripes held.
 
 use super::super::component::LockChange;
-use crate::base::mutant::mutant;
 use hashbrown::hash_table::Entry as Bucket;
 
 use crate::base::{SessionId, Token};
@@ -201,11 +200,7 @@ impl Stripe {
         slot: &SessionSlot,
         token: Token,
     ) -> Option<u32> {
-        let record = if mutant!("renew-without-token") {
-            Some(self.entries[entry].first_holder).filter(|first| *first != NONE)?
-        } else {
-            self.find_holder(entry, token.0)?
-        };
+        let record = self.find_holder(entry, token.0)?;
         let r = &self.records[record];
         Self::is_current(cx, r, self.lists[r.list].slot, session, slot).then_some(record)
     }
@@ -220,7 +215,7 @@ impl Stripe {
         session: SessionId,
         slot: &SessionSlot,
     ) -> bool {
-        (owner_slot == Sessions::slot_index(session) || mutant!("release-owner-unchecked"))
+        owner_slot == Sessions::slot_index(session)
             && cx.cached_now().is_none_or(|now| now < Self::deadline(r, slot).0)
     }
 
@@ -283,7 +278,7 @@ impl Stripe {
         {
             let r = &self.records[first];
             if r.delay() == 0 && r.amount() == 1 {
-                if (r.id != token.0 && !mutant!("release-without-token"))
+                if r.id != token.0
                     || !Self::is_current(cx, r, self.lists[r.list].slot, session, slot)
                 {
                     return self.not_holder(Some(entry));
@@ -497,7 +492,7 @@ impl Stripe {
             let is_waiting = !r.is(GROUP) && now < r.ttl_start_or_deadline;
             if let Some(slot) =
                 self.slot_of(cx, waiter).filter(|slot| is_waiting && slot.is_alive(now))
-                && (slot.details().name == to || mutant!("handover-target-unchecked"))
+                && slot.details().name == to
                 && !cx.common.excludes(&key, slot.id())
             {
                 break slot;

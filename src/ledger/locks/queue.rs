@@ -2,7 +2,6 @@
 //!
 //! In identifiers, `group` means a multi-key request.
 
-use crate::base::mutant::mutant;
 use crate::base::{LedgerTime, Token};
 
 use super::super::clock::ROUNDING_MARGIN_MS;
@@ -21,7 +20,7 @@ impl Stripe {
     /// Returns whether a grant of this kind and amount is compatible with the current holders.
     pub(crate) fn is_compatible(&self, entry: u32, kind: u8, amount: u32) -> bool {
         let first = self.entries[entry].first_holder;
-        if first == NONE || mutant!("two-holders") {
+        if first == NONE {
             return true;
         }
         match (self.records[first].kind(), kind) {
@@ -313,8 +312,7 @@ impl Stripe {
         let r = &self.records[record];
         let (entry, id, is_reported) = (r.entry, r.id, r.awaits_confirmation());
         let mut delay = delay.unwrap_or(r.delay());
-        if r.is(GATE) && reason == TerminationReason::Superseded && !mutant!("takeover-frees-gate")
-        {
+        if r.is(GATE) && reason == TerminationReason::Superseded {
             // The holder may still be running, with its gate open. Extend the lock-delay so that
             // the key stays unavailable until the holder's lease has certainly expired.
             delay = delay.saturating_add(self.longest_lease(cx, record));
@@ -340,7 +338,7 @@ impl Stripe {
         at: u64,
         delay: u32,
     ) {
-        if delay == 0 || mutant!("lock-delay-ignored") {
+        if delay == 0 {
             return;
         }
         let until = at + u64::from(delay);
@@ -379,9 +377,7 @@ impl Stripe {
             }
             let now = cx.now();
             let Some(slot) = self.slot_of(cx, first) else { return };
-            let alive = mutant!("grant-to-expired-session")
-                || slot.is_alive(now)
-                || cx.common.sessions.check_expiry(slot, now);
+            let alive = slot.is_alive(now) || cx.common.sessions.check_expiry(slot, now);
             let r = &self.records[first];
             let (group, timed_out) = (r.is(GROUP), r.ttl_start_or_deadline <= now);
             // A multi-key request can have keys in other stripes, so defer the request to
@@ -396,7 +392,7 @@ impl Stripe {
             }
             if !alive {
                 self.abort_wait(cx, first, termination_reasons(slot.liveness()).1);
-            } else if timed_out && !mutant!("wait-never-times-out") {
+            } else if timed_out {
                 self.abort_wait(cx, first, WaitAbortReason::Timeout);
             } else if delay_until > now || !self.is_compatible(entry, r.kind(), r.amount()) {
                 return;

@@ -19,7 +19,6 @@
 
 use super::super::component::LockChange;
 use crate::base::Token;
-use crate::base::mutant::mutant;
 
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::outcome::TerminationReason;
@@ -40,7 +39,7 @@ impl Stripe {
         let now = cx.now();
         let r = &self.records[record];
         self.notify_components(cx, r.entry, LockChange::Revoked);
-        if !r.is(GATE) || mutant!("revoked-gate-lease-reassigned") {
+        if !r.is(GATE) {
             return self.terminate_grant(cx, record, now, reason, delay);
         }
         let (entry, token, is_reported) = (r.entry, r.id, r.awaits_confirmation());

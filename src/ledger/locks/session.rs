@@ -13,7 +13,6 @@
 //! *superseded* when a new session takes it over, or when its owner fails to confirm the revocation
 //! of a gate's lease.
 
-use crate::base::mutant::mutant;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, VecDeque};
 use std::ops::Range;
@@ -137,9 +136,6 @@ pub(crate) enum OutcomeLookup {
 
 impl OutcomeCache {
     pub(crate) fn lookup(&self, seq: u64) -> OutcomeLookup {
-        if mutant!("retry-applied-again") {
-            return OutcomeLookup::New;
-        }
         match self.entries.binary_search_by_key(&seq, |entry| entry.seq) {
             Ok(at) => self
                 .entries
@@ -211,9 +207,6 @@ impl SessionSlot {
     #[inline]
     pub(crate) fn deadline(&self) -> u64 {
         match self.liveness() {
-            SessionLiveness::Renewed(at) if mutant!("session-expires-early") => {
-                at + u64::from(self.ttl()) * 9 / 10
-            }
             SessionLiveness::Renewed(at) => at + u64::from(self.ttl()) + ROUNDING_MARGIN_MS,
             SessionLiveness::Expired(_)
             | SessionLiveness::Superseded(_)

@@ -7,7 +7,6 @@ use super::{
     ReplicationRejection, group_of,
 };
 use crate::base::SessionId;
-use crate::base::mutant::mutant;
 use crate::ledger::history::HistoryKind;
 use crate::ledger::issued_leases::RequiredLock;
 
@@ -131,7 +130,7 @@ impl TableChange<'_> {
     ) -> ChangeResult {
         let mut group = self.find_group(group_of(&lock.key).unwrap_or_default())?;
         // An election ends the epoch before it depends on the row, so the primary needs no lease.
-        if !group.is_primary_session(session, lock.token) && !mutant!("stale-primary-accepted") {
+        if !group.is_primary_session(session, lock.token) {
             lock_check?;
         }
         match step {
@@ -147,7 +146,7 @@ impl TableChange<'_> {
             | PrimaryOp::ConfirmMembership { rev, .. }
             | PrimaryOp::HandOver { rev, .. }
             | PrimaryOp::SetPromisers { rev, .. }
-                if group.rev != *rev && !mutant!("stale-admission-accepted") =>
+                if group.rev != *rev =>
             {
                 Err(ReplicationRejection::Changed { rev: group.rev })
             }

@@ -21,7 +21,6 @@ use super::{
     ReplicationQueryResult, ReplicationRejection, ReplicationTable, ShardRange, TablePage,
     TableRow, TableSettings, group_lock_key, group_of, limits,
 };
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
@@ -806,9 +805,6 @@ impl Component for Routes {
         let chosen = match &group.phase {
             GroupPhase::Elected(elect) => elect.session,
             GroupPhase::Serving => group.incumbent().and_then(|promotion| promotion.resumer),
-            GroupPhase::Electing if mutant!("resume-during-election") => {
-                group.last_primary().and_then(|node| group.replica(node)?.session)
-            }
             GroupPhase::Electing => None,
         };
         if chosen == Some(session) { Eligibility::Chosen } else { Eligibility::Excluded }

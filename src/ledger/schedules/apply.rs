@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::base::mutant::mutant;
 use crate::base::text::truncated;
 use crate::base::{Key, SessionId, Token};
 
@@ -308,8 +307,7 @@ impl OrchestratorState {
 
     /// Fencing check: returns the run if `token` belongs to its current attempt.
     fn current_attempt(&mut self, run: u64, token: Token) -> Result<&mut Run, OrchOutcome> {
-        let stale =
-            |r: &Run| (r.token != token || r.token.0 == 0) && !mutant!("run-without-token-check");
+        let stale = |r: &Run| r.token != token || r.token.0 == 0;
         match self.runs.get_mut(&run) {
             Some(r) if !stale(r) => Ok(r),
             other => {

@@ -1,7 +1,6 @@
 //! Validates the operations of the orchestrator (the job scheduler) before they enter the Raft log.
 
 use crate::base::Result;
-use crate::base::mutant::mutant;
 
 use super::super::bounds::{
     CRON_MAX, KINDS_MAX, LABELS_MAX, RETRY_ON_MAX, TEXT_MAX, check_bytes, check_count,
@@ -38,8 +37,9 @@ fn check_sizes(s: &Schedule) -> Result<()> {
         check_count("after", task.after.len(), TASKS_MAX)?;
         names("after", task.after.iter().map(|after| &after.task))?;
         check_count("retry_on", task.retry_on.len(), RETRY_ON_MAX.0)?;
-        let prefix_max = if mutant!("field-without-bound") { usize::MAX } else { RETRY_ON_MAX.1 };
-        task.retry_on.iter().try_for_each(|prefix| check_bytes("retry_on", prefix, prefix_max))?;
+        task.retry_on
+            .iter()
+            .try_for_each(|prefix| check_bytes("retry_on", prefix, RETRY_ON_MAX.1))?;
         check_bytes("tasks: params", &task.params, PARAMS_MAX)?;
     }
     names("budgets", s.budgets.keys())?;

@@ -5,7 +5,6 @@
 //!
 //! To claim a tick is to advance the watermark to that tick and start its run.
 
-use crate::base::mutant::mutant;
 use crate::base::{SessionId, Token};
 
 use super::super::clock::ROUNDING_MARGIN_MS;
@@ -36,9 +35,7 @@ impl OrchestratorState {
         // If cluster time has stepped back, the watermark may have been rewound below a tick that
         // has already started. Such a tick is called *early*.
         let early = self.is_early(id, &claim.target, claim.tick_ms);
-        if !mutant!("claim-without-check")
-            && (early || claim.tick_ms <= watermark.max(entry.created_ms))
-        {
+        if early || claim.tick_ms <= watermark.max(entry.created_ms) {
             self.counts.already_claimed += 1;
             return self.existing_claim(id, &claim.target, claim.tick_ms);
         }
@@ -46,7 +43,7 @@ impl OrchestratorState {
         // guarantee that no tick lies between `from_ms` and the claimed tick. If the watermark is
         // not `from_ms`, the claim might jump over an unprocessed tick.
         let watermark_ms = entry.watermarks.get(&claim.target).copied().unwrap_or(i64::MIN);
-        if !mutant!("claim-without-check") && watermark_ms != claim.from_ms {
+        if watermark_ms != claim.from_ms {
             return OrchOutcome::WatermarkMismatch { watermark_ms };
         }
         if let Some(rejection) = self.check_schedule(entry, now_ms, (false, false), claim.window) {

@@ -25,7 +25,6 @@ use super::campaign::{GateCampaign, OnGrant};
 use super::state::GateState;
 use super::{Gate, execute_gate_op};
 use crate::base::interrupt::is_interrupted;
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, SessionId, Status, Token};
 use crate::engine::LedgerReader;
@@ -118,9 +117,7 @@ impl Gate {
         // Check the epoch before storing the record. Otherwise the record could describe this
         // server even though its gate cannot open.
         self.check_epoch(epoch)?;
-        if !mutant!("record-not-stored") {
-            self.set_record(epoch, record)?;
-        }
+        self.set_record(epoch, record)?;
         GateState::store_epochs(&self.context, [(&*self.state, epoch)])?;
         self.activate_lease(Token(epoch))
     }

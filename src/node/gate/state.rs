@@ -21,7 +21,6 @@ use super::grace::GracePeriods;
 use super::group_of_gate;
 use super::registry::{GateLeaseIndex, GateRegistry};
 use super::watchdog::Watchdog;
-use crate::base::mutant::mutant;
 use crate::base::sync::{Condvar, lock};
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::gate::{
@@ -288,7 +287,6 @@ impl GateState {
         let since_ping_ns =
             self.context.clock.boottime_ns().saturating_sub(self.last_ping_ns.load(SeqCst));
         if self.watchdog_timeout_ns != 0
-            && !mutant!("hung-host-renewed")
             && since_ping_ns > self.watchdog_timeout_ns
             && !self.watchdog_expired.swap(true, SeqCst)
         {
@@ -505,9 +503,7 @@ impl GateState {
             let entry = highest.entry(gate.name()).or_default();
             *entry = (*entry).max(*epoch);
         }
-        if !mutant!("epoch-not-stored") {
-            context.epochs.persist_all(&Vec::from_iter(highest))?;
-        }
+        context.epochs.persist_all(&Vec::from_iter(highest))?;
         epochs.iter().for_each(|(gate, epoch)| lock(&gate.publisher).set_stored(*epoch));
         Ok(())
     }
@@ -731,9 +727,7 @@ impl GateState {
             // Check for in-flight writes with the list locked. A lease is listed only after the
             // gate has stopped admitting writes under it. So if no write is in flight now, all
             // writes under the listed leases have finished.
-            let idle = pending_releases.is_empty()
-                || self.cell.is_idle()
-                || mutant!("lease-released-before-drain");
+            let idle = pending_releases.is_empty() || self.cell.is_idle();
             pending_releases.extract_if(.., |(_, until_ns)| idle || now_ns >= *until_ns).collect()
         };
         if self.context.check().is_ok() {

@@ -18,7 +18,6 @@ use super::orphans::OpenRequest;
 use super::state::{InDoubtRequest, PendingAcquire};
 use crate::base::clock::NS_PER_MS;
 use crate::base::interrupt::{self, receive};
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, KeyRef, Moment, Result, SessionId, Status, Token};
 use crate::ledger::{Op, Outcome, RenewalMode, Request};
@@ -309,7 +308,6 @@ impl Session {
     fn is_fresh(&self, key: &Key, token: Token, options: &LockOptions, sent: Moment) -> bool {
         let start = self.lease_start(key, token, options.renew, sent);
         self.context.engine.has_per_grant_deadlines()
-            || mutant!("stale-grant-handed-out")
             || self.state.grants.is_fresh(options.ttl.as_nanos() as u64, start, self.context.now())
     }
 

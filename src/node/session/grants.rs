@@ -28,7 +28,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use hashbrown::{HashMap, HashSet};
 
 use crate::base::clock::holder_ttl;
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Key, Moment, Token, work};
 
@@ -434,9 +433,7 @@ impl Grants {
         // That renewal then did not extend the grant, so measure the lease from the request
         // instead.
         let start = match start {
-            LeaseStart::Session { requested_at }
-                if ttl_ns < self.session_ttl_ns && !mutant!("late-grant-counts-from-renewal") =>
-            {
+            LeaseStart::Session { requested_at } if ttl_ns < self.session_ttl_ns => {
                 LeaseStart::Own(requested_at)
             }
             start => start,

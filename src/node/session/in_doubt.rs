@@ -15,7 +15,6 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use super::state::{InDoubtRequest, SessionState};
 use crate::base::clock::NS_PER_MS;
-use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::engine::{Completion, GRANTS_PER_QUERY};
@@ -118,11 +117,7 @@ impl SessionState {
             state.context.releases_in_flight.fetch_sub(1, SeqCst);
             match &result {
                 // If the session has ended, its locks were released with it.
-                Err(e)
-                    if state.retries_after(e)
-                        && state.id() == session
-                        && !mutant!("in-doubt-release-not-retried") =>
-                {
+                Err(e) if state.retries_after(e) && state.id() == session => {
                     state.retry_later(InDoubtRequest::Release(key, token));
                 }
                 Ok(Outcome::Rejected(Rejection::OutcomeEvicted)) => {
@@ -183,7 +178,6 @@ impl SessionState {
                 for (grant, status) in grants.into_iter().zip(statuses) {
                     match status {
                         GrantStatus::Ended => {}
-                        GrantStatus::Unknown if mutant!("unapplied-release-dropped") => {}
                         // The queried member lags and has not applied the grant yet, so it cannot
                         // tell whether the release committed. Check again later.
                         GrantStatus::Unknown => state.confirm_later(grant),
@@ -200,9 +194,6 @@ impl SessionState {
 
     /// Cancels request `req`. The cancellation releases any locks that were granted to the request.
     pub(super) fn cancel_in_doubt(self: &Arc<SessionState>, keys: Vec<Key>, req: u64) {
-        if mutant!("in-doubt-acquire-not-cancelled") {
-            return;
-        }
         let (state, session) = (self.clone(), self.id());
         let op = Op::Cancel { keys: keys.clone(), req };
         let done = Box::new(move |result: Result<Outcome>| match result {

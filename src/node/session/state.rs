@@ -17,7 +17,6 @@ use super::in_doubt::UnconfirmedReleases;
 use super::orphans::{GrantAudit, INHERITED_REQUEST};
 use super::waits::LockWaits;
 use crate::base::clock::NS_PER_MS;
-use crate::base::mutant::mutant;
 use crate::base::sync::{Condvar, lock};
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token, interrupt};
 use crate::engine::LedgerReader;
@@ -790,7 +789,6 @@ impl SessionState {
             Ok(Outcome::Renewed { clock_ms, .. }) => {
                 let now = self.context.now();
                 self.latency_ns.store(sent.elapsed_ns(now), SeqCst);
-                let sent = if mutant!("deadline-from-receipt") { now } else { sent };
                 self.grants.renewed(sent, now);
                 self.retry_in_doubt();
                 if self.clock_check().record_renewal(sent, self.context.now(), clock_ms) {
@@ -813,9 +811,7 @@ impl SessionState {
                 if !was_failing {
                     tracing::warn!(session = self.name, %error, "the renewal failed; retrying");
                 }
-                if !mutant!("failed-renewal-waits-a-period") {
-                    self.renew_soon();
-                }
+                self.renew_soon();
             }
         }
     }

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::base::SessionId;
-use crate::base::mutant::mutant;
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
     Claim, OrchOp, OrchestratorState, OverlapPolicy, Pause, Run, RunScope, RunState, Schedule,
@@ -401,7 +400,7 @@ fn propose_ticks(
         target: target.name.clone(),
         revision: cached.revision,
         from_ms: watermark.unwrap_or(i64::MIN),
-        tick_ms: nominal(tick_ms, now_ms),
+        tick_ms,
         now_ms,
         window,
         worker: UNASSIGNED,
@@ -426,12 +425,6 @@ fn max_concurrent_runs(definition: &Schedule) -> usize {
 
 fn rank(definition: &Schedule, at_ms: i64) -> i64 {
     at_ms.saturating_sub(i64::from(definition.priority) * 1_000)
-}
-
-/// Returns the tick's identity. The identity must be the scheduled time, on which all nodes agree.
-/// Using the current time is a deliberate bug that only mutation tests enable.
-fn nominal(tick_ms: i64, now_ms: i64) -> i64 {
-    if mutant!("tick-from-wall-clock") { now_ms } else { tick_ms }
 }
 
 struct ScheduleTarget {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::Token;
-use crate::base::mutant::mutant;
 use crate::ledger::replication::{LogPosition, REPLICAS_MAX, ReplicaId, ReplicationMode};
 
 /// Maximum number of replicas whose confirmations are retained. A replica may confirm a
@@ -135,12 +134,7 @@ impl<W> AckTracker<W> {
         };
         match (rule.mode, kind) {
             (ReplicationMode::Async, WriteKind::Client) => (!rule.is_at_bound).then_some(u64::MAX),
-            (ReplicationMode::Async, WriteKind::Import) => {
-                if mutant!("import-not-replicated") {
-                    return Some(u64::MAX);
-                }
-                offset(rule.floor)
-            }
+            (ReplicationMode::Async, WriteKind::Import) => offset(rule.floor),
             (ReplicationMode::Sync, _) => {
                 let replicas = rule.replicas.as_ref()?.iter();
                 replicas.map(|id| offset(self.confirmed(*id))).min().unwrap_or(Some(u64::MAX))

@@ -39,7 +39,6 @@ use super::primary::PrimaryMachine;
 use super::promiser::Promiser;
 use super::sampler::{PendingRead, PositionSample, PositionSampler, SentReport};
 use super::vacancy::VacancyWatch;
-use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Status, Token};
 use crate::ledger::replication::{
     GroupPhase, GroupRow, PositionReport, PrimaryElect, PrimaryOp, PromotionCause, ReplicaPosition,
@@ -318,7 +317,6 @@ impl ReplicaMachine {
                 self.read = None;
                 if self.sampler.on_read(Some(position), issued_at)
                     && let Some(epoch) = self.lease_epoch()
-                    && !mutant!("regressed-primary-keeps-lease")
                 {
                     // The log has lost records. Step down, or this primary would write different
                     // records at offsets that its replicas already have.
@@ -583,7 +581,7 @@ impl ReplicaMachine {
     /// election, or if the `position` callback fails.
     fn check_winner(&mut self, epoch: Token, elect: &PrimaryElect) {
         match self.sampler.position() {
-            Some(position) if position < elect.position && !mutant!("winner-not-verified") => {
+            Some(position) if position < elect.position => {
                 self.fail(
                     epoch,
                     format!("the log is at \"{position}\", expected at least {}", elect.position),
@@ -653,7 +651,6 @@ impl ReplicaMachine {
             && self.link_down_since.is_none()
             && let Some(until) = group.applying_until()
             && !context.is_due(context.now + (until - context.clock))
-            && !mutant!("detach-before-link-is-down")
         {
             return None;
         }
@@ -670,12 +667,6 @@ impl ReplicaMachine {
                 follow(&promotion.node, promotion.epoch)
             }
             (GroupPhase::Serving, _) => Some(HostRole::Detached),
-            (GroupPhase::Elected(elect), Some(token))
-                if elect.node != context.name && mutant!("follow-before-promotion") =>
-            {
-                follow(&elect.node, token)
-            }
-            (GroupPhase::Electing, _) if is_settled && mutant!("report-without-detaching") => None,
             // Keep the current role until the winner is promoted. In a switchover, the other
             // replicas thus go from the old primary to the new one without detaching.
             (GroupPhase::Elected(_), _) if is_settled => None,
@@ -759,10 +750,7 @@ impl ReplicaMachine {
         let group = context.table.group(&self.name)?;
         group.replica(context.name)?;
         let replica_id = context.session.and(context.replica_id)?;
-        let mut is_detached = self.host == HostRole::Detached;
-        if mutant!("report-without-detaching") {
-            is_detached = true;
-        }
+        let is_detached = self.host == HostRole::Detached;
         let is_fixed = is_detached && self.sampler.position().is_some();
         let is_closing = context.closing.is_some();
         let is_voting = is_fixed

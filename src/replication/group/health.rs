@@ -10,7 +10,6 @@ use std::fmt;
 use std::time::Duration;
 
 use super::lag::{LagMeter, reached, reported};
-use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{GroupReplica, GroupRow, PrimaryOp, ReplicaPosition};
 use crate::replication::calls::CallPacer;
@@ -168,8 +167,7 @@ impl PrimaryHealth {
     ) -> Option<PrimaryFault> {
         let timeout = group.settings.failure_timeout;
         let has_lasted = |since: LocalTime| context.now - since >= timeout;
-        let reason = context.unhealthy.clone().filter(|_| !mutant!("unhealthy-primary-stays"));
-        let unhealthy = reason.map(|reason| PrimaryFault::Unhealthy {
+        let unhealthy = context.unhealthy.clone().map(|reason| PrimaryFault::Unhealthy {
             reason,
             has_lasted: self.unhealthy_since.is_some_and(has_lasted),
         });
@@ -181,7 +179,6 @@ impl PrimaryHealth {
         if let Some(failures) = self.failures
             && failures.last_at - failures.first_at >= timeout
             && context.now - failures.last_at < memory
-            && !mutant!("storage-failures-ignored")
         {
             return Some(PrimaryFault::StorageFailing);
         }
@@ -190,11 +187,10 @@ impl PrimaryHealth {
         if lag.activity.oldest_permit >= timeout
             && lag.idle_for(context.now) >= timeout
             && !lag.activity.is_waiting
-            && !mutant!("stuck-write-ignored")
         {
             return Some(PrimaryFault::WriteStuck);
         }
-        if reading_since.is_some_and(has_lasted) && !mutant!("failing-primary-keeps-lease") {
+        if reading_since.is_some_and(has_lasted) {
             return Some(PrimaryFault::NoPosition);
         }
         // Without news of the replicas, as after its deposal, the primary keeps its last verdict.
@@ -203,7 +199,7 @@ impl PrimaryHealth {
         if is_uninformed && self.fault == Some(PrimaryFault::Unreachable) {
             return self.fault.clone();
         }
-        if is_unreachable(group, lag, context) && !mutant!("unreachable-primary-stays") {
+        if is_unreachable(group, lag, context) {
             return Some(PrimaryFault::Unreachable);
         }
         unhealthy

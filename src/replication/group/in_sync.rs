@@ -34,7 +34,6 @@ use std::time::Duration;
 
 use super::lag::{LagMeter, reached, reported};
 use super::sampler::{PendingRead, PositionMark, PositionSample};
-use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
     AbortReason, GroupReplica, GroupRow, PrimaryOp, ReplicaId, ReplicationMode, ReplicationTable,
@@ -114,7 +113,7 @@ impl InSyncSet {
     fn possible_members<'a>(&self, group: &'a GroupRow) -> impl Iterator<Item = &'a GroupReplica> {
         group.others().filter(|replica| {
             let is_in_doubt = self.admissions.get(&replica.node).is_some_and(|a| a.is_caught_up);
-            replica.in_sync || is_in_doubt && !mutant!("admission-in-doubt-ignored")
+            replica.in_sync || is_in_doubt
         })
     }
 
@@ -190,7 +189,7 @@ impl InSyncSet {
         // An `async` primary that acknowledges writes owes its loss bound, however slow it is.
         let may_wait =
             group.settings.mode == ReplicationMode::Sync || lag.is_idle(group, context.now);
-        let unanswered = read.filter(|_| may_wait && !mutant!("stalled-primary-expels"));
+        let unanswered = read.filter(|_| may_wait);
         let silent_since = unanswered.map_or(polled_at, |read| read.since.min(polled_at));
         if context.now - silent_since > 2 * interval {
             self.stall = Some(silent_since..context.now);
@@ -232,12 +231,11 @@ impl InSyncSet {
         context: &mut PollContext<'_>,
     ) -> Option<String> {
         let lagging = match group.settings.mode {
-            _ if mutant!("laggard-stays-in-sync") => None,
             ReplicationMode::Sync => self.sync_laggard(group, lag, context),
             ReplicationMode::Async => self.async_laggard(group, lag, read, context),
         };
         let remaining = self.possible_members(group).count();
-        if remaining < group.settings.min_in_sync as usize && !mutant!("too-few-in-sync") {
+        if remaining < group.settings.min_in_sync as usize {
             return None;
         }
         let down = self.possible_members(group).find(|replica| !context.is_running(group, replica));
@@ -282,9 +280,8 @@ impl InSyncSet {
                 position.is_some() && lag.stalled_for(replica, context.now) < group.lag_limit() / 2;
             replica.node != laggard.node && (is_advancing || position >= lag.written())
         };
-        let helps = in_sync().filter(is_confirming).count() + 1
-            >= group.settings.min_in_sync as usize
-            || mutant!("isolated-primary-expels");
+        let helps =
+            in_sync().filter(is_confirming).count() + 1 >= group.settings.min_in_sync as usize;
         (helps && context.is_due(self.exclusion_time(group, since + group.lag_limit())))
             .then_some(laggard)
     }
@@ -316,8 +313,7 @@ impl InSyncSet {
         };
         // The loss bound allows one lease TTL for an exclusion. Renewals can succeed while it
         // fails.
-        let is_late = context.is_due(due_at + group.serving()?.lease_ttl / 4 * 3)
-            && !mutant!("write-acknowledged-beyond-bound");
+        let is_late = context.is_due(due_at + group.serving()?.lease_ttl / 4 * 3);
         self.exposure = if is_late { LossExposure::AtBound } else { LossExposure::OverLimit };
         if !context.is_due(self.exclusion_time(group, due_at)) {
             return None;
@@ -326,9 +322,8 @@ impl InSyncSet {
         // callback that is merely slow may itself be waiting for such a write.
         let is_failing = read.is_some_and(|read| read.has_failed)
             && context.now - due_at < 2 * group.settings.failure_timeout;
-        let keeps_candidates = (lag.is_idle(group, context.now) || is_failing)
-            && !has_complete_candidate
-            && !mutant!("idle-primary-expels");
+        let keeps_candidates =
+            (lag.is_idle(group, context.now) || is_failing) && !has_complete_candidate;
         let mut replicas = overdue.into_iter().map(|(_, replica)| replica);
         replicas.find(|replica| !keeps_candidates || !is_candidate(replica))
     }
@@ -354,9 +349,6 @@ impl InSyncSet {
                 admission.is_caught_up |= behind_by < group.lag_limit()
                     && admission.required.is_reached_by(position)
                     && admission.required.is_reached_by(reported(group, replica, context));
-                if mutant!("admit-unconfirmed") {
-                    admission.is_caught_up = true;
-                }
                 let timeout = 2 * group.lag_limit();
                 if !admission.is_caught_up && context.is_due(admission.started_at + timeout) {
                     self.admissions.remove(&replica.node);
@@ -371,13 +363,12 @@ impl InSyncSet {
                 ReplicationMode::Async => group.lag_limit() / 2,
             };
             let is_close = position.is_some() && behind_by <= max_lag;
-            let is_forced = mutant!("admit-without-epoch-record");
-            if (is_close || is_forced) && !self.next_admission.contains_key(&replica.node) {
+            if is_close && !self.next_admission.contains_key(&replica.node) {
                 let admission = ReplicaAdmission {
                     replica: replica.clone(),
                     started_at: now,
                     required: PositionMark::now(context),
-                    is_caught_up: is_forced,
+                    is_caught_up: false,
                 };
                 self.admissions.insert(replica.node.clone(), admission);
             }

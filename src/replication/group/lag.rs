@@ -14,7 +14,6 @@ use std::time::Duration;
 use super::acks::WriteActivity;
 use super::sampler::{PendingRead, PositionSample};
 use crate::base::LocalTime;
-use crate::base::mutant::mutant;
 use crate::ledger::replication::{
     GroupReplica, GroupRow, LogPosition, PositionHistory, PromiseUse, ReplicaPosition,
     ReplicationMode,
@@ -114,7 +113,7 @@ impl LagMeter {
             && let Some(end) = sample.position.log()
         {
             self.end = Some(end);
-            if self.uncovered_at.is_some() || mutant!("keep-alives-count-as-lag") {
+            if self.uncovered_at.is_some() {
                 if group.settings.mode == ReplicationMode::Sync {
                     let awaited = activity.awaited.filter(|last| group.is_in_epoch(*last));
                     let since = self.last_write_at.unwrap_or(context.now);
@@ -145,9 +144,7 @@ impl LagMeter {
         let mut old = std::mem::take(&mut self.stalls);
         for replica in group.others().filter(|replica| context.is_running(group, replica)) {
             // Without the ledger, a replica that sends no promises may only seem to stall.
-            if self.unleased_at == Some(context.now)
-                && !context.relies_on_promises(group, replica)
-                && !mutant!("outage-counts-as-stall")
+            if self.unleased_at == Some(context.now) && !context.relies_on_promises(group, replica)
             {
                 continue;
             }

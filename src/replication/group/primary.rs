@@ -12,7 +12,6 @@ use super::lapse::LapseReporter;
 use super::promises::PromiseCollector;
 use super::sampler::{PendingRead, PositionSample};
 use super::switchover::SwitchoverMachine;
-use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
     GroupRow, LogPosition, Migration, MigrationStep, ReplicationTable,
@@ -160,14 +159,13 @@ impl PrimaryMachine {
             || self
                 .needs_ledger_since
                 .is_some_and(|since| context.now - since >= group.settings.failure_timeout);
-        let standing =
-            if !self.lag.activity.is_open || is_stuck && !mutant!("stuck-primary-claims-service") {
-                PrimaryStanding::Unable
-            } else if has_lease {
-                PrimaryStanding::Leased
-            } else {
-                PrimaryStanding::Promised
-            };
+        let standing = if !self.lag.activity.is_open || is_stuck {
+            PrimaryStanding::Unable
+        } else if has_lease {
+            PrimaryStanding::Leased
+        } else {
+            PrimaryStanding::Promised
+        };
         if std::mem::replace(&mut self.standing, standing) != standing
             && standing == PrimaryStanding::Promised
         {

@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use crate::base::mutant::mutant;
 use crate::base::{LocalTime, SessionId, Token};
 use crate::ledger::replication::{GroupRow, PositionHistory, PromiseUse};
 use crate::replication::context::PollContext;
@@ -83,12 +82,11 @@ impl Promiser {
         let is_needed = |last: &GivenPromise| {
             Some(last.epoch) > group.epoch() || Some(last.epoch) == group.epoch() && is_possible
         };
-        let own = self.last.filter(is_needed).filter(|_| !mutant!("report-despite-promise"));
+        let own = self.last.filter(is_needed);
         let mut until = own.map(|last| last.until);
         if let Some(promotion) = &group.last_promotion
             && let Some((_, registered_at)) = self.registered
             && is_possible
-            && !mutant!("report-at-once-after-restart")
         {
             until = until.max(Some(registered_at + promotion.lease_ttl));
         }

@@ -26,7 +26,6 @@
 
 use std::time::Duration;
 
-use crate::base::mutant::mutant;
 use crate::base::{Error, LocalTime, Token};
 use crate::ledger::replication::{
     GroupReplica, GroupRow, LogPosition, PrimaryOp, PromiseUse, Promotion, ReplicationMode,
@@ -150,11 +149,7 @@ impl PromiseCollector {
             .others()
             .filter(|replica| !replica.is_joining || self.joiner == Some(Joiner::Required));
         let promises = required.map(|replica| context.promise(group, replica));
-        let oldest = if mutant!("one-promise-suffices") {
-            promises.max_by_key(|promise| promise.map(ReceivedPromise::sent_at))
-        } else {
-            promises.min_by_key(|promise| promise.map(ReceivedPromise::sent_at))
-        };
+        let oldest = promises.min_by_key(|promise| promise.map(ReceivedPromise::sent_at));
         if let Some(oldest) = oldest.flatten()
             && Some(oldest.sent_at()) > self.extended_from
         {

@@ -39,7 +39,6 @@ use std::time::Duration;
 use super::health::PrimaryFault;
 use super::lag::{LagMeter, reached};
 use super::sampler::{PositionMark, PositionSample, URGENT_INTERVAL};
-use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
     CatchUp, Drawback, FailureKind, GroupReplica, GroupRow, HostStage, LogPosition, Migration,
@@ -174,12 +173,6 @@ impl SwitchoverMachine {
         fault: Option<&PrimaryFault>,
         context: &mut PollContext<'_>,
     ) {
-        if mutant!("promises-outlive-handover")
-            && lag.unleased_at.is_some()
-            && self.pause.take().is_some()
-        {
-            context.commands.push(DriverCommand::Resume { group: group.name.clone() });
-        }
         if !context.can_call(&self.pacer) {
             return;
         }
@@ -302,12 +295,7 @@ impl SwitchoverMachine {
             };
             return self.cancel(group, reason, context);
         }
-        let is_reached = |mark: &PositionMark| {
-            if mutant!("switchover-without-catch-up") {
-                return true;
-            }
-            mark.is_reached_by(position)
-        };
+        let is_reached = |mark: &PositionMark| mark.is_reached_by(position);
         if self.pause.is_some() || is_reached(&initial) {
             let Some((paused_at, last)) = self.drain(group, deadline, context) else { return };
             if is_reached(&last)
@@ -357,7 +345,7 @@ impl SwitchoverMachine {
             last: None,
             is_proposed: false,
         });
-        if pause.is_drained || mutant!("switchover-without-drain") {
+        if pause.is_drained {
             return Some((pause.started_at, *pause.last.get_or_insert(PositionMark::now(context))));
         }
         let timeout = deadline - context.now;
@@ -382,7 +370,7 @@ impl SwitchoverMachine {
         }
         // A floor cannot save writes that end with this process.
         let is_volatile = group.settings.persistence == Persistence::None;
-        if is_replicated(group) || is_volatile || mutant!("close-keeps-floor") {
+        if is_replicated(group) || is_volatile {
             return true;
         }
         let is_final = self.is_drained() && lag.all_written().is_some();
@@ -426,9 +414,7 @@ impl SwitchoverMachine {
         let furthest = group.others().filter(is_staying).map(|r| reached(group, r, context)).max();
         let is_needed =
             !is_replicated(group) && furthest.is_some_and(|position| position < lag.written());
-        self.is_closed = !is_needed
-            || context.is_due(deadlines.switchover)
-            || mutant!("close-stops-serving-log");
+        self.is_closed = !is_needed || context.is_due(deadlines.switchover);
     }
 }
 

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use crate::base::LocalTime;
-use crate::base::mutant::mutant;
 use crate::ledger::replication::{GroupPhase, GroupRow, ReplicationOp};
 use crate::replication::calls::CallPacer;
 use crate::replication::context::PollContext;
@@ -67,7 +66,7 @@ impl VacancyWatch {
             GroupPhase::Serving => {
                 // The incumbent gets as long to reconnect as the stall may have lasted, so that a
                 // brief one adds little to a real failover.
-                let has_stalled = latency >= interval && !mutant!("no-time-to-reconnect");
+                let has_stalled = latency >= interval;
                 let grace = if has_stalled { ttl.min(latency + interval) } else { Duration::ZERO };
                 (free_since + grace).max(serving_until.unwrap_or_default())
             }

@@ -15,7 +15,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
     GroupId, GroupRow, MigrationOp, MigrationStep, PrimaryOp, ReplicationTable, ShardRange,
@@ -160,9 +159,6 @@ pub(crate) fn droppable(
         table.parts(ranges).filter(|(_, owner)| owner.is_some_and(|owner| owner != group));
     let foreign: Vec<ShardRange> = foreign.map(|(range, _)| range).collect();
     let mut parts = subtract(&foreign, table.imports(group).flat_map(|row| row.ranges()));
-    if mutant!("import-dropped") {
-        parts = foreign;
-    }
     parts.sort_unstable();
     parts.dedup_by(|next, previous| {
         let overlaps = next.first <= previous.last;

@@ -45,7 +45,6 @@
 use std::time::Duration;
 
 use super::cleanup::droppable;
-use crate::base::mutant::mutant;
 use crate::base::{Error, LedgerTime, LocalTime, Status, Token};
 use crate::ledger::replication::{
     AbortReason, GroupId, GroupReplica, GroupRow, LogPosition, Migration, MigrationKind,
@@ -425,9 +424,7 @@ impl MigrationMachine {
             *self = MigrationMachine::new(row, epoch);
         }
         let MigrationKind::Shards { ranges, to, .. } = &row.kind else { return };
-        if let Some(fault) = table.inconsistency(row)
-            && !mutant!("invalid-migration-driven")
-        {
+        if let Some(fault) = table.inconsistency(row) {
             // Leave the migration untouched. `may_start` ignores an inconsistent migration, so
             // later migrations are not blocked.
             self.pacer.retry_at = context.now + PROGRESS_INTERVAL;
@@ -583,7 +580,7 @@ impl MigrationMachine {
         if self.abort_if_exhausted(row, to, context) {
             return;
         }
-        if !self.is_grace_over && !mutant!("copy-before-grace") {
+        if !self.is_grace_over {
             let group = context.table.group_name(self.group);
             let kind = MigrationCall::InitialGrace;
             let timeout = options.callback_timeout;
@@ -656,11 +653,7 @@ impl MigrationMachine {
         let mut fence = existing.unwrap_or(FenceAttempt {
             number: attempt,
             started_at: now,
-            stage: if mutant!("position-before-grace") {
-                FenceStage::Position
-            } else {
-                FenceStage::Grace
-            },
+            stage: FenceStage::Grace,
         });
         let budget = pause_budget(row, context.options);
         let spent = now - fence.started_at;

@@ -20,7 +20,6 @@
 //! round, and so proves that the preceding round was synced. The marker is not synced itself, so it
 //! survives a process crash but may be lost in a power failure.
 
-use crate::base::mutant::mutant;
 use crate::base::{Error, Result, Status};
 
 pub(super) const SEGMENT_HEADER: usize = 4096;
@@ -194,9 +193,8 @@ pub(super) fn decode_frame(
     let body = bytes.get(start..end)?;
     // The checksum does not cover the padding, so check separately that it is all zeros.
     let padding = bytes.get(end..at.checked_add(frame_size(body.len()))?)?;
-    if (frame_checksum(salt, position as u64, header, body) != u32_at(header, 4)
-        || padding.iter().any(|byte| *byte != 0))
-        && !mutant!("log-without-checksum")
+    if frame_checksum(salt, position as u64, header, body) != u32_at(header, 4)
+        || padding.iter().any(|byte| *byte != 0)
     {
         return None;
     }

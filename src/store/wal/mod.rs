@@ -34,7 +34,6 @@ use self::frame::{SEGMENT_HEADER, WalFrame, WalFrameKind, decode_frame, encode_f
 use self::segment::{Segment, SegmentFactory, SegmentSlot};
 use super::disk::Disk;
 use super::{LogStore, SyncTimes, lock};
-use crate::base::mutant::mutant;
 use crate::base::{Error, Result, Rng, Status};
 
 pub use self::recover::WalRecovery;
@@ -314,7 +313,6 @@ impl Wal {
         if !std::mem::take(&mut self.unmarked)
             || self.is_at_start()
             || !self.fits(WalFrameKind::Synced, frame_size(0))?
-            || mutant!("sync-marker-omitted")
         {
             return Ok(());
         }

@@ -26,7 +26,6 @@
 //! One case is ambiguous: if the last round has no sync marker, for example after a power failure,
 //! corruption within that round is indistinguishable from a torn write.
 
-use crate::base::mutant::mutant;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -185,10 +184,7 @@ fn scan(
             at += 8;
             continue;
         };
-        if frame.round > scanned.round
-            && frame.round_start as usize > end
-            && !mutant!("corruption-treated-as-torn")
-        {
+        if frame.round > scanned.round && frame.round_start as usize > end {
             return Err(Error::new(
                 Status::DataCorrupt,
                 format!("corrupt frame at byte {end}, followed by a valid frame at byte {at}"),

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::mutant::mutant;
 use crate::ledger::history::HistoryKind;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
@@ -152,7 +151,7 @@ impl TableChange<'_> {
         let uses_group = |row: &Migration| row.group() == id || row.target() == id;
         let in_use =
             self.table().owned(id) != 0 || self.table().migrations.values().any(uses_group);
-        if in_use && !mutant!("group-in-use-dropped") {
+        if in_use {
             return Err(ReplicationRejection::InUse);
         }
         // A group that is about to complete a failover counts as serving.
@@ -177,10 +176,7 @@ impl TableChange<'_> {
     /// those have ended, for as long as a server could give it.
     pub(super) fn finish_drop(&mut self, group: &GroupRow) {
         let can_prove = group.replicas.iter().any(|r| r.session.is_some() && !r.is_joining);
-        if can_prove
-            && group.may_be_promised(self.progress(group.id))
-            && !mutant!("drop-ignores-promises")
-        {
+        if can_prove && group.may_be_promised(self.progress(group.id)) {
             return;
         }
         self.record(group, group.event(HistoryKind::GroupDropped, None));

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use super::tally::ElectionTally;
 use crate::base::Token;
-use crate::base::mutant::mutant;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::permissions::NOT_PERMITTED;
 use crate::ledger::replication::state::TableChange;
@@ -45,9 +44,7 @@ impl TableChange<'_> {
             _ => 3 * group.settings.failure_timeout,
         };
         let delay = delay.min(BACKOFF_MAX);
-        if !mutant!("failover-without-backoff") {
-            group.backoff = Some(FailoverBackoff { delay, until: self.now + delay });
-        }
+        group.backoff = Some(FailoverBackoff { delay, until: self.now + delay });
     }
 
     /// Returns the last reports of the replicas that could report in an election now, other than
@@ -73,9 +70,7 @@ impl TableChange<'_> {
             return Err(ReplicationRejection::Stale);
         }
         let progress = self.progress(group.id).clone();
-        if self.survivors(&group, &progress).count_regular().is_err()
-            && !mutant!("step-down-without-successor")
-        {
+        if self.survivors(&group, &progress).count_regular().is_err() {
             return Err(ReplicationRejection::NoSuccessor);
         }
         self.back_off(&mut group);

@@ -25,7 +25,6 @@
 use std::time::Duration;
 
 use super::tally::{ElectionTally, Reporter};
-use crate::base::mutant::mutant;
 use crate::base::{LedgerTime, SessionId, Token};
 use crate::ledger::history::HistoryKind;
 use crate::ledger::replication::op::ChangeResult;
@@ -99,7 +98,7 @@ impl TableChange<'_> {
         let delayed_until = self.progress(id).lock_delayed_until;
         if let GroupPhase::Elected(elect) = group.phase.clone() {
             let is_excused = is_ledger_slow || delayed_until > Some(elect.since);
-            if !is_excused || mutant!("winner-blamed-for-latency") {
+            if !is_excused {
                 group.record_missed_promotion(&elect.node, elect.since, self.now);
             }
         } else if group.primary_fault.is_some() {
@@ -151,9 +150,6 @@ impl TableChange<'_> {
         let GroupPhase::Elected(elect) = group.phase.clone() else {
             return self.evaluate_election(id);
         };
-        if mutant!("unpromoted-winner-keeps-lease") {
-            return;
-        }
         // The lease may also be held by a primary that has handed over and then hung. The replicas
         // open the next election once the lease is free.
         self.effects.revoked_locks.extend(group_lock_key(&group.name));
@@ -223,9 +219,7 @@ impl TableChange<'_> {
                 group.replicas.iter_mut().for_each(GroupReplica::admit);
             }
             group.discard_choice();
-        } else if matches!(result.rule, ElectionRule::Operator | ElectionRule::Restored)
-            && !mutant!("reported-epoch-reissued")
-        {
+        } else if matches!(result.rule, ElectionRule::Operator | ElectionRule::Restored) {
             // The logs may come from another cluster. Two different records must never have the
             // same epoch and offset.
             let epochs = progress.known_positions().filter_map(|p| Some(p.log()?.epoch));
@@ -254,20 +248,14 @@ impl TableChange<'_> {
                 at = at.max(since + REPORT_WAIT);
                 if let Some(until) = group.applying_until()
                     && replica.in_sync
-                    && !mutant!("applying-replica-not-awaited")
                 {
                     at = at.max(until + REPORT_WAIT);
                 }
             }
-            if let Some(end) = self.incumbent_awaited_until(group, progress, replica)
-                && !mutant!("incumbent-not-awaited")
-            {
+            if let Some(end) = self.incumbent_awaited_until(group, progress, replica) {
                 at = at.max(end.min(since + group.settings.failure_timeout));
             }
-            if risks_confirmed_writes
-                && !tally.covers_majorities()
-                && !mutant!("majority-not-awaited")
-            {
+            if risks_confirmed_writes && !tally.covers_majorities() {
                 at = at.max(since + group.settings.lease_ttl);
             }
             let last_rank =
@@ -280,14 +268,9 @@ impl TableChange<'_> {
             if is_awaited
                 && !group.is_suspect(&replica.node)
                 && let Some(end) = self.in_contact_until(group, replica)
-                && !mutant!("slow-replica-not-awaited")
             {
                 let deadline = since + group.settings.failure_timeout;
-                at = at.max(if mutant!("slow-replica-awaited-forever") {
-                    end
-                } else {
-                    end.min(deadline)
-                });
+                at = at.max(end.min(deadline));
             }
         }
         at
@@ -384,10 +367,7 @@ impl TableChange<'_> {
             } else if is_reset {
                 replica.in_sync = false;
                 replica.unproven_rev = Some(rev);
-            } else if election.is_some()
-                && !has_reported
-                && !mutant!("silent-replica-stays-in-sync")
-            {
+            } else if election.is_some() && !has_reported {
                 // This replica has not reported, so remove it from the in-sync set. Otherwise the
                 // first writes would wait for a replica that is down, such as the failed primary.
                 // In `sync` mode, keep at least `min_in_sync` replicas in the set.

@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 
 use crate::base::Token;
-use crate::base::mutant::mutant;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::ledger::replication::{LogPosition, REPLICAS_MAX, ReplicaPosition};
 
@@ -180,12 +179,6 @@ impl EpochHistory {
     /// Compares the log of `node` with the last primary's. Without a promotion, takes it at face
     /// value.
     pub(crate) fn rank(&self, node: &str, position: ReplicaPosition) -> LogRank {
-        if let Some(log) = position.log()
-            && self.without_abandoned(node, position) != position
-            && mutant!("abandoned-epoch-ranks-highest")
-        {
-            return LogRank::Shares(log);
-        }
         let log = match self.without_abandoned(node, position) {
             ReplicaPosition::Resyncing => return LogRank::Resyncing,
             ReplicaPosition::Empty => return LogRank::Empty,
@@ -195,9 +188,6 @@ impl EpochHistory {
         let (Some(oldest), Some(newest)) = (self.promoted.front(), self.promoted.back()) else {
             return LogRank::Shares(log);
         };
-        if mutant!("branch-point-ignored") {
-            return LogRank::Shares(log);
-        }
         let whole_log = LogPosition { epoch: newest.epoch.0, offset: u64::MAX };
         let primary: Vec<LogPosition> = self.ancestry(whole_log).collect();
         for own in self.ancestry(log) {

@@ -22,7 +22,6 @@
 
 use serde::Serialize;
 
-use crate::base::mutant::mutant;
 use crate::base::tagged::{Decode, Encode};
 use crate::base::{LedgerTime, SessionId};
 use crate::ledger::replication::op::ChangeResult;
@@ -134,7 +133,7 @@ impl TableChange<'_> {
     pub(super) fn holder_of(&self, name: &str, lock: ExitLock) -> Option<NodeRow> {
         let row = self.table().nodes.get(name)?;
         let is_holder = row.spec.process.exit_lock == Some(lock);
-        (is_holder || mutant!("exit-ends-later-process")).then(|| row.clone())
+        is_holder.then(|| row.clone())
     }
 
     /// Ends the registration and the group leases of a process that has exited.
@@ -146,9 +145,8 @@ impl TableChange<'_> {
             let Some(promotion) = &mut group.last_promotion else { continue };
             // A later process that does not host the group has not revoked the promotion.
             let is_host = node.spec.host(&group.name).is_some_and(|h| h.stage != HostStage::Closed);
-            let is_primary =
-                (promotion.node == node.name && is_host) || mutant!("replica-exit-ends-promises");
-            if is_primary && (!promotion.is_revoked || mutant!("copy-exit-ends-promises")) {
+            let is_primary = promotion.node == node.name && is_host;
+            if is_primary && !promotion.is_revoked {
                 promotion.exit_deadline = Some(deadline);
                 group.revoke();
                 group.end_promises();

@@ -6,7 +6,6 @@
 //! group: the word of the primary itself, or the report of one replica whose promise the primary
 //! requires. That replica has let its last promise expire, and never gives another in that epoch.
 
-use crate::base::mutant::mutant;
 use crate::base::tagged::{Decode, Encode};
 use crate::base::{SessionId, Token};
 use crate::ledger::component::LockChange;
@@ -71,10 +70,7 @@ impl GroupRow {
 
     /// Returns whether promises may still be keeping the last primary's gate open.
     pub(super) fn may_be_promised(&self, progress: &GroupProgress) -> bool {
-        let mut required = self
-            .replicas
-            .iter()
-            .filter(|replica| !replica.is_joining || mutant!("joiner-counts-unacknowledged"));
+        let mut required = self.replicas.iter().filter(|replica| !replica.is_joining);
         self.promise_use() == PromiseUse::Possible
             && !required
                 .any(|r| progress.replicas.get(&r.node).is_some_and(|report| report.is_detached))

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use crate::base::mutant::mutant;
 use crate::base::tagged::{Decode, Encode};
 use crate::base::{LedgerTime, Token};
 use crate::ledger::replication::{GroupReplica, GroupRow};
@@ -81,7 +80,6 @@ impl GroupRow {
     /// Returns whether a replica wins the current election only if no other can.
     pub fn has_failed(&self, node: &str) -> bool {
         matches!(self.failure_kind(node), Some(FailureKind::Deposed | FailureKind::Unable(_)))
-            && !mutant!("failed-winner-wins-again")
     }
 
     /// Returns whether a replica has failed, or is the primary whose fault has caused the election.

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::mutant::mutant;
 use crate::base::work;
 use crate::ledger::replication::{
     GroupRow, HostStage, NodeRow, NodeState, ReplicaChange, ReplicationTable,
@@ -73,7 +72,7 @@ impl<'a> Placement<'a> {
     /// replica replaces the node's data, so the node must have no data of its own.
     pub fn is_spare_for(&self, node: &NodeRow, group: &GroupRow) -> bool {
         let Some(host) = node.spec.host(&group.name) else { return false };
-        if host.has_data && !mutant!("server-with-data-assigned") {
+        if host.has_data {
             return false;
         }
         let has_same_host = match &host.group {

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use crate::base::mutant::mutant;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
@@ -123,7 +122,7 @@ impl TableChange<'_> {
         if !replica.in_sync {
             return Ok(self.done());
         }
-        if !enough && !mutant!("too-few-in-sync") {
+        if !enough {
             return Err(ReplicationRejection::TooFewInSync);
         }
         replica.in_sync = false;

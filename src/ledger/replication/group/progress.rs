@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::epochs::{EpochHistory, LogRank};
-use crate::base::mutant::mutant;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{LedgerTime, SessionId};
 use crate::ledger::replication::op::ChangeResult;
@@ -205,8 +204,7 @@ impl TableChange<'_> {
             replica.position = Some(report.position);
             replica.is_final = report.is_final;
             replica.is_ledger_slow = report.is_ledger_slow;
-            let is_intact = replica.last_known.replace(report.position) == Some(report.position)
-                || mutant!("clean-restart-unchecked");
+            let is_intact = replica.last_known.replace(report.position) == Some(report.position);
             let clean_restart_rev = replica.clean_restart_rev.take();
             if group.phase == GroupPhase::Electing {
                 // A report from an earlier election is only a position update: the replica may have
@@ -248,7 +246,7 @@ impl TableChange<'_> {
                     replica.unproven_rev = None;
                 }
             }
-            if report.has_regressed && !mutant!("regressed-replica-stays-proven") {
+            if report.has_regressed {
                 group.mark_unproven(name, self.rev);
             }
             if group != unchanged {
@@ -284,9 +282,8 @@ impl TableChange<'_> {
         let was_proven = group.replica(name).is_some_and(|replica| replica.is_proven());
         let rev = self.rev;
         let report = self.progress(group.id).replicas.entry(name.to_owned()).or_default();
-        let is_clean = report.is_final && !mutant!("clean-shutdown-is-a-crash");
+        let is_clean = report.is_final;
         *report = ReplicaProgress {
-            is_detached: report.is_detached && mutant!("restart-keeps-report"),
             last_known: report.last_known,
             clean_restart_rev: (is_clean && was_proven).then_some(rev),
             reported_at: report.reported_at,
@@ -308,8 +305,6 @@ impl TableChange<'_> {
             // The new process may well be quicker.
             replica.failure.take_if(|failure| is_serving && !failure.kind.loses_ties());
         }
-        if !mutant!("restarted-replica-stays-proven") {
-            group.mark_unproven(name, self.rev);
-        }
+        group.mark_unproven(name, self.rev);
     }
 }

@@ -5,7 +5,6 @@
 //! registered under a name.
 
 use crate::base::SessionId;
-use crate::base::mutant::mutant;
 use crate::ledger::AclTable;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
@@ -36,7 +35,7 @@ impl TableChange<'_> {
         let is_restart = old.spec.process.id != spec.process.id;
         let is_running = old.session.is_some_and(|other| other != session && is_alive(other));
         let exited = exited.filter(|_| is_restart).and_then(|lock| self.holder_of(name, lock));
-        if is_restart && is_running && exited.is_none() && !mutant!("second-process-accepted") {
+        if is_restart && is_running && exited.is_none() {
             return Err(ReplicationRejection::NameInUse);
         }
         for group in self.table().groups_of(name) {

@@ -36,7 +36,6 @@ use std::fmt;
 use std::time::Duration;
 
 use super::epochs::LogRank;
-use crate::base::mutant::mutant;
 use crate::ledger::replication::{
     ElectionResult, ElectionRule, GroupProgress, GroupReplica, GroupRow, LogPosition,
     OperatorChoice, Persistence, PromiseUse, ReplicaPosition, ReplicationMode, ReplicationTable,
@@ -143,9 +142,7 @@ impl<'a> ElectionTally<'a> {
     ) -> ElectionTally<'a> {
         ElectionTally::of_last_reports(table, group, progress, |replica| {
             let is_detached = progress.replicas.get(&replica.node).is_some_and(|r| r.is_detached);
-            let is_ignored =
-                !table.is_eligible(group, &replica.node) && mutant!("ineligible-report-ignored");
-            is_detached && replica.session.is_some() && !is_ignored
+            is_detached && replica.session.is_some()
         })
     }
 
@@ -204,7 +201,6 @@ impl<'a> ElectionTally<'a> {
 
     fn reaches_floor(&self, reporter: &Reporter<'_>) -> bool {
         self.progress.floor.is_none_or(|floor| reporter.rank.reaches(floor))
-            || mutant!("floor-ignored")
     }
 
     /// Returns the shortest log of an in-sync replica that shows no sign of lost records.
@@ -215,18 +211,12 @@ impl<'a> ElectionTally<'a> {
 
     /// Returns whether a reporter provably has every write of the last primary.
     fn has_whole_log(&self, reporter: &Reporter<'_>) -> bool {
-        if self.progress.final_position.is_some_and(|end| reporter.rank.reaches(end))
-            && !mutant!("final-position-ignored")
-        {
+        if self.progress.final_position.is_some_and(|end| reporter.rank.reaches(end)) {
             return true;
         }
         let incumbent = self.group.last_primary().and_then(|node| self.reporter(node));
         let Some(incumbent) = incumbent else { return false };
-        if mutant!("proven-incumbent-ignored") {
-            return false;
-        }
-        let is_proven = incumbent.is_proven() || mutant!("restarted-incumbent-trusted");
-        is_proven && reporter.rank.is_exact() && reporter.rank >= incumbent.rank
+        incumbent.is_proven() && reporter.rank.is_exact() && reporter.rank >= incumbent.rank
     }
 
     fn is_behind_none(&self, reporter: &Reporter<'_>) -> bool {
@@ -235,9 +225,6 @@ impl<'a> ElectionTally<'a> {
 
     fn has_enough(&self) -> bool {
         if self.reporters.iter().any(|r| r.is_witness() || self.has_whole_log(r)) {
-            return true;
-        }
-        if mutant!("any-report-elects") {
             return true;
         }
         let promises_every_write =
@@ -255,10 +242,9 @@ impl<'a> ElectionTally<'a> {
         let has_half = |members: &[String]| {
             let reporters = members.iter().filter_map(|node| self.reporter(node));
             let proven = reporters.filter(Reporter::is_proven).count();
-            2 * proven + usize::from(mutant!("minority-elects")) >= members.len()
+            2 * proven >= members.len()
         };
-        let has_previous = self.group.previous_members.as_deref().is_none_or(has_half)
-            || mutant!("old-members-ignored");
+        let has_previous = self.group.previous_members.as_deref().is_none_or(has_half);
         has_previous && has_half(&self.group.members())
             || self.unaccounted().next().is_none()
             || self.reporters.iter().any(|reporter| self.has_whole_log(reporter))
@@ -274,13 +260,10 @@ impl<'a> ElectionTally<'a> {
         if !reporter.rank.is_exact() || !self.reaches_floor(reporter) {
             return false;
         }
-        if self.group.settings.require_majority && !mutant!("majority-not-required") {
+        if self.group.settings.require_majority {
             return self.keeps_confirmed_writes(reporter);
         }
-        reporter.is_witness()
-            || self.has_whole_log(reporter)
-            || self.is_behind_none(reporter)
-            || mutant!("unproven-winner-behind")
+        reporter.is_witness() || self.has_whole_log(reporter) || self.is_behind_none(reporter)
     }
 
     /// Determines the winner. `allows_unclean` is true once `unclean_election` may take effect.
@@ -328,8 +311,7 @@ impl<'a> ElectionTally<'a> {
 
     /// Elects a replica that has the data that the group's mode promises.
     pub(super) fn count_regular(&self) -> TallyOutcome<'a> {
-        let needs_majority =
-            self.group.settings.require_majority && !mutant!("majority-not-required");
+        let needs_majority = self.group.settings.require_majority;
         if !self.has_enough() || needs_majority && !self.covers_majorities() {
             return Err(self.missing_reports());
         }
@@ -343,7 +325,7 @@ impl<'a> ElectionTally<'a> {
             });
         }
         let winner = self.choose(qualified)?;
-        if self.is_restored() && !mutant!("restore-claims-bound") {
+        if self.is_restored() {
             return Ok((winner, ElectionResult::unbounded(ElectionRule::Restored)));
         }
         Ok((winner, self.result(ElectionRule::Regular, &winner)))
@@ -351,8 +333,7 @@ impl<'a> ElectionTally<'a> {
 
     /// Returns what the election of `winner` loses. Events and advice both come from here.
     pub(super) fn result(&self, rule: ElectionRule, winner: &Reporter<'_>) -> ElectionResult {
-        let is_restored = self.is_restored() && !mutant!("restore-claims-bound");
-        if is_restored || !self.has_enough() || !self.qualifies(winner) {
+        if self.is_restored() || !self.has_enough() || !self.qualifies(winner) {
             return ElectionResult::unbounded(rule);
         }
         ElectionResult {
@@ -368,7 +349,7 @@ impl<'a> ElectionTally<'a> {
         if self.has_whole_log(winner) {
             return Some(Duration::ZERO);
         }
-        if self.reporters.iter().any(Reporter::is_witness) || mutant!("bound-without-witness") {
+        if self.reporters.iter().any(Reporter::is_witness) {
             return Some(promotion.max_loss);
         }
         self.shortest_intact_log()?;
@@ -383,7 +364,7 @@ impl<'a> ElectionTally<'a> {
             return None;
         }
         // Nor does the floor rise during an outage, whose length the ledger clock does not show.
-        if promotion.promises != PromiseUse::Unused && !mutant!("bound-despite-failsafe") {
+        if promotion.promises != PromiseUse::Unused {
             return None;
         }
         if self.group.in_sync() == 1 && !is_synced {
@@ -404,18 +385,14 @@ impl<'a> ElectionTally<'a> {
                 && replica.is_proven()
                 && replica.failure.is_some()
         };
-        qualified.retain(|r| {
-            self.table.is_eligible(self.group, &r.replica.node)
-                || is_kept(r.replica)
-                || mutant!("ineligible-wins")
-        });
+        qualified
+            .retain(|r| self.table.is_eligible(self.group, &r.replica.node) || is_kept(r.replica));
         if qualified.is_empty() {
             return Err(ElectionBlocker::NoEligibleReplica(names));
         }
         if group.is_paused
             && group.choice.is_none()
             && let Some(incumbent) = group.last_primary()
-            && !mutant!("paused-group-fails-over")
         {
             qualified.retain(|reporter| reporter.replica.node == incumbent);
         }
@@ -436,19 +413,12 @@ impl<'a> ElectionTally<'a> {
         // In `sync` mode all witnesses have the same acknowledged writes. A log that seems further
         // may come from another deployment's disk.
         let is_complete = !self.is_async() && reporter.is_witness();
-        let data = if is_complete && !mutant!("witness-not-preferred") {
-            (true, None)
-        } else if mutant!("position-ignored") {
-            (false, None)
-        } else {
-            (false, Some(reporter.rank))
-        };
+        let data = if is_complete { (true, None) } else { (false, Some(reporter.rank)) };
         // No position shows it, but the last primary had every write.
         let is_likely_furthest = is_incumbent && reporter.rank == LogRank::Unknown;
         let failure = replica.failure.filter(|failure| failure.kind.loses_ties());
-        let failed_at = failure.filter(|_| !mutant!("crashed-primary-preferred")).map(|f| f.at);
-        let priority =
-            if mutant!("priority-ignored") { 0 } else { self.table.priority(self.group, node) };
+        let failed_at = failure.map(|f| f.at);
+        let priority = self.table.priority(self.group, node);
         let among_equals = (
             is_target,
             Reverse(failed_at),
@@ -466,10 +436,7 @@ impl<'a> ElectionTally<'a> {
     fn quality(&self, reporter: &Reporter<'_>) -> CopyQuality {
         if self.shortest_intact_log().is_some_and(|intact| reporter.rank >= intact) {
             CopyQuality::Current(reporter.rank)
-        } else if reporter.rank == LogRank::Unknown
-            && reporter.replica.in_sync
-            && !mutant!("unknown-ranks-lowest")
-        {
+        } else if reporter.rank == LogRank::Unknown && reporter.replica.in_sync {
             CopyQuality::Unknown
         } else {
             CopyQuality::Stale(reporter.rank)
@@ -494,7 +461,7 @@ impl<'a> ElectionTally<'a> {
         }
         let best = self.best_copy()?;
         let is_better = best.rank.has_data() && self.quality(&best) > self.quality(&own);
-        (is_better && !mutant!("better-copy-discarded")).then_some(best)
+        is_better.then_some(best)
     }
 
     /// Returns the best of `reporters`, without those that only an operator may choose.
@@ -512,9 +479,7 @@ impl<'a> ElectionTally<'a> {
         // An in-sync replica whose position is unknown outranks whatever a replica outside the
         // in-sync set could report.
         let has_unknown = self.reporters.iter().any(|r| self.quality(r) == CopyQuality::Unknown);
-        if self.silent().any(|replica| replica.in_sync || !has_unknown)
-            && !mutant!("cold-start-without-all-reports")
-        {
+        if self.silent().any(|replica| replica.in_sync || !has_unknown) {
             return None;
         }
         if self.is_restored() || self.shortest_intact_log().is_some() {
@@ -522,16 +487,13 @@ impl<'a> ElectionTally<'a> {
         }
         let in_sync = || self.reporters.iter().filter(|r| r.replica.in_sync).map(|r| r.rank);
         let allows_cold_start = match self.group.settings.persistence {
-            Persistence::Fsync => mutant!("fsync-group-starts-cold"),
+            Persistence::Fsync => false,
             Persistence::Buffered => in_sync().any(|rank| rank >= LogRank::Unknown),
             Persistence::None => true,
         };
-        let rule = if self.is_async()
-            && in_sync().all(|rank| rank == LogRank::Unknown)
-            && !mutant!("unknown-positions-block")
-        {
+        let rule = if self.is_async() && in_sync().all(|rank| rank == LogRank::Unknown) {
             ElectionRule::UnknownPositions
-        } else if allows_cold_start && !mutant!("cold-start-blocks") {
+        } else if allows_cold_start {
             ElectionRule::ColdStart
         } else {
             return None;
@@ -586,7 +548,7 @@ impl<'a> ElectionTally<'a> {
     fn count_empty(&self) -> TallyOutcome<'a> {
         let with_data = self.reporters.iter().filter(|reporter| reporter.rank != LogRank::Empty);
         let with_data: Vec<_> = with_data.map(|reporter| reporter.replica.node.clone()).collect();
-        if !with_data.is_empty() && !mutant!("bootstrap-with-data") {
+        if !with_data.is_empty() {
             return Err(ElectionBlocker::NeedsFirstPrimary(with_data));
         }
         if self.silent().next().is_some() {

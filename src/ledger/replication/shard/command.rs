@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::base::mutant::mutant;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
@@ -98,7 +97,7 @@ impl TableChange<'_> {
     fn owner_of(&self, ranges: &[ShardRange]) -> Result<GroupId, ReplicationRejection> {
         let mut owner = None;
         for (_, group) in self.table().parts(ranges) {
-            if *owner.get_or_insert(group) != group && !mutant!("shards-of-several-groups") {
+            if *owner.get_or_insert(group) != group {
                 return Err(ReplicationRejection::SeveralGroups);
             }
         }
@@ -119,9 +118,7 @@ impl TableChange<'_> {
         let to = self.find_shard_group(to)?;
         let from = self.owner_of(ranges)?;
         let kind = MigrationKind::Shards { ranges: ranges.to_vec(), from, to: to.id };
-        if let Some(active) = self.table().shard_migration(ranges)
-            && !mutant!("shard-migrated-twice")
-        {
+        if let Some(active) = self.table().shard_migration(ranges) {
             let same = active.kind == kind && active.max_pause == max_pause;
             let id = active.id;
             return if same {

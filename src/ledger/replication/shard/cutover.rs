@@ -1,7 +1,6 @@
 //! The steps of a shard migration, which the primaries of its two groups propose.
 
 use crate::base::Token;
-use crate::base::mutant::mutant;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
@@ -120,7 +119,7 @@ impl TableChange<'_> {
                 _ => Err(ReplicationRejection::Stale),
             };
         };
-        if row.attempt != attempt && !mutant!("stale-attempt-cuts-over") {
+        if row.attempt != attempt {
             return Err(ReplicationRejection::Stale);
         }
         match row.step {
@@ -136,10 +135,10 @@ impl TableChange<'_> {
         let target = self.table().groups.get(&row.target()).and_then(GroupRow::primary);
         let current =
             target.filter(|promotion| !promotion.is_revoked).map(|promotion| promotion.epoch);
-        if current != Some(target_epoch) && !mutant!("cutover-with-stale-target-epoch") {
+        if current != Some(target_epoch) {
             return Err(ReplicationRejection::NotPrimary { current });
         }
-        if row.target_epoch != Some(target_epoch) && !mutant!("cutover-with-stale-target-epoch") {
+        if row.target_epoch != Some(target_epoch) {
             return Err(ReplicationRejection::Stale);
         }
         if !self.has_imports_on_all_replicas(row.target()) {

@@ -1,33 +1,19 @@
-//! Switches for mutation testing (`make test-all PARTS=mutants`).
-//!
-//! `mutant!("name")` marks a deliberate bug that the tests must catch. In a normal build, the macro
-//! is the constant `false`. With the `mutants` feature, it is true if the environment has
-//! `TENURE_MUTANT=name`.
+//! The switch of the mutants, which scripts/mutants.py adds to its copy of the source.
 
-#[cfg(not(feature = "mutants"))]
-macro_rules! mutant {
-    ($name:literal) => {
-        false
-    };
-}
-
-#[cfg(feature = "mutants")]
+/// Returns whether the environment has `TENURE_MUTANT=name`.
 macro_rules! mutant {
     ($name:literal) => {{
         // Each use of the macro caches its result, because some uses are on the hot path.
         static ENABLED: once_cell::race::OnceBool = once_cell::race::OnceBool::new();
-        ENABLED.get_or_init(|| $crate::base::mutant::reach($name))
+        ENABLED.get_or_init(|| $crate::switch::reach($name))
     }};
 }
-
-pub(crate) use mutant;
 
 /// Returns whether the mutant is enabled, and appends its name to the log file that the environment
 /// variable `TENURE_MUTANT_LOG` names.
 ///
 /// A test that never reaches a mutant cannot catch it. The mutation test runner therefore uses the
 /// log to select the tests that reach each mutant.
-#[cfg(feature = "mutants")]
 pub(crate) fn reach(name: &str) -> bool {
     use std::io::Write;
 
