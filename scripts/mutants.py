@@ -151,7 +151,7 @@ def mutated_sources() -> dict[str, str]:
                 found += places
             else:
                 errors.append(f"src/{name} must contain this code once:\n{edit}")
-        for offset, text in reversed(sorted(found, key=lambda place: place[0])):
+        for offset, text in sorted(found, key=lambda place: place[0])[::-1]:
             source = source[:offset] + text + source[offset:]
         sources[f"src/{name}"] = source
     groups = load("groups.toml")

@@ -21,11 +21,11 @@ from pathlib import Path
 
 from elastic import ElasticCluster
 from kvgate import wait_until
-from ledger import Ledger
 from report import report
 from writer import Writer
 
 import tenure
+from cluster import Cluster
 
 KEYS = int(os.environ.get("KEYS", "20000"))
 SECONDS = 4  # Approximate duration of one load run.
@@ -132,7 +132,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="kvgate-bench-") as name:
         directory = Path(name)
         with (
-            Ledger(directory / "ledger") as ledger,
+            Cluster(directory / "ledger", timing={}) as ledger,
             ElasticCluster(directory, ledger.addresses, **SETTINGS) as cluster,
         ):
             cluster.add_group("g1", ["a", "b"], "0-8191")

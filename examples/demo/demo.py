@@ -7,8 +7,8 @@ import tempfile
 import time
 from pathlib import Path
 
+import history
 from kvgate import wait_until
-from load import overlap
 from output import Checks, conclude, echo
 from partition import partition
 from replica_group import GROUP, LEASE_TTL_S, ReplicaGroup, write
@@ -21,7 +21,8 @@ def split_brain(directory: Path, checks: Checks) -> None:
     echo("1. A partition, without Tenure")
     echo("    A controller loses contact with the primary, a, and promotes b. Clients reach both.")
     run = partition(directory / "ungated", "disabled")
-    late, conflicts = overlap(run.old, run.new)
+    late = history.split_brain(run.old + run.new)
+    conflicts = {write.key for write in late} & {write.key for write in run.new}
     echo(f"    a acknowledged {len(late):,} writes after b took over.")
     checks.expect(
         bool(late), f"split brain reproduced: a and b disagree on {len(conflicts):,} keys"
@@ -30,7 +31,7 @@ def split_brain(directory: Path, checks: Checks) -> None:
     echo()
     echo("2. The same partition, with Tenure's write gate")
     run = partition(directory / "gated", "block-write")
-    late, _ = overlap(run.old, run.new)
+    late = history.split_brain(run.old + run.new)
     echo(f"    a stopped by itself when its lease ran out, and rejected {run.rejected:,} writes.")
     checks.expect(not late, f"a acknowledged {len(late):,} writes after b took over")
 

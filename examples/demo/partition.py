@@ -7,8 +7,9 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from history import Write
 from kvgate import Granter, Server, wait_until
-from load import Load, Write
+from load import Load
 
 TTL_MS = 1_000
 # The controller's safety margin for clock drift.

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from load import Write, overlap
+from history import Write, split_brain
 from partition import Partition, partition
 
 # Enough writes to keep each primary busy for the whole time that the picture shows.
@@ -59,7 +59,7 @@ def bars(counts: Counter[int], peak: int, baseline: int, color: str) -> str:
 
 
 def panel(title: str, run: Partition, top: int, peak: int) -> Iterator[str]:
-    late = visible(run, overlap(run.old, run.new)[0])
+    late = visible(run, split_brain(run.old + run.new))
     result = f"A acknowledges {len(late):,} writes after B has taken over"
     yield text(16, top + 24, bold(title))
     yield text(RIGHT, top + 24, bold(result), RED if late else GREEN, "end")

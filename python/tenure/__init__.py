@@ -68,10 +68,10 @@ __all__ = [
 
 _EXPORTS = {
     "_core": ("Permit", "Verdict"),
-    "_election": ("Election", "Leadership"),
-    "_grant": ("Grant", "Grants", "Lost"),
-    "_locks": ("Lock",),
-    "_once": ("due",),
+    "_locks.election": ("Election", "Leadership"),
+    "_locks.grant": ("Grant", "Grants", "Lost"),
+    "_locks.lock": ("Lock",),
+    "_locks.once": ("due",),
     "enums": ("DenialReason", "EventKind", "GateMode", "LockMode", "LossReason"),
     "errors": (
         "BusyError",
@@ -142,10 +142,10 @@ if TYPE_CHECKING:
     from tenure import types as types
     from tenure import watch as watch
     from tenure._core import Permit, Verdict
-    from tenure._election import Election, Leadership
-    from tenure._grant import Grant, Grants, Lost
-    from tenure._locks import Lock
-    from tenure._once import due
+    from tenure._locks.election import Election, Leadership
+    from tenure._locks.grant import Grant, Grants, Lost
+    from tenure._locks.lock import Lock
+    from tenure._locks.once import due
     from tenure.enums import DenialReason, EventKind, GateMode, LockMode, LossReason
     from tenure.errors import (
         BusyError,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
-from tenure._grant import BaseNode
-from tenure._noncopyable import NonCopyable
+from tenure._base.noncopyable import NonCopyable
+from tenure._locks.grant import BaseNode
 from tenure.errors import MisuseError
 from tenure.statements import StatementResult, Statements
 from tenure.types import ClientUsage, Duration, GateLease, GossipKeyAction, Key, Member, Switchover

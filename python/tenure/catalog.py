@@ -25,12 +25,12 @@ from collections.abc import Callable, Iterable
 from typing import Any, Literal
 
 from tenure import _core
+from tenure._base.noncopyable import NonCopyable
+from tenure._base.typing import Self
 from tenure._core import CatalogLease, CatalogObject
-from tenure._grant import BaseNode, keep_open, mark_closed
-from tenure._log import log
-from tenure._noncopyable import NonCopyable
-from tenure._runner import CallRunner
-from tenure._typing import Self
+from tenure._locks.grant import BaseNode, keep_open, mark_closed
+from tenure._runtime.log import log
+from tenure._runtime.runner import CallRunner
 from tenure.errors import Error, InvalidArgumentError
 from tenure.types import Duration
 

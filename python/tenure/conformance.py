@@ -29,7 +29,7 @@ from tenure.types import Event, Key
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-    from tenure._options import NodeOptions
+    from tenure._arguments.options import NodeOptions
 
 __all__ = ["BEHAVIOURS", "Behaviour", "Failure", "Parties", "main", "run", "skip_reason"]
 

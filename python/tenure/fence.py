@@ -12,9 +12,9 @@ import os
 from typing import NamedTuple
 
 from tenure import _core
+from tenure._base.noncopyable import NonCopyable
+from tenure._base.typing import Self
 from tenure._core import EpochPass
-from tenure._noncopyable import NonCopyable
-from tenure._typing import Self
 from tenure.types import Duration
 
 __all__ = ["EpochAdmission", "EpochFence", "EpochPass", "admit_epoch", "read_epoch"]

@@ -15,10 +15,10 @@ import json
 from typing import NoReturn
 
 from tenure import _core
+from tenure._base.noncopyable import NonCopyable
+from tenure._base.typing import Self
 from tenure._core import Permit, Verdict
-from tenure._grant import BaseNode, keep_open, mark_closed
-from tenure._noncopyable import NonCopyable
-from tenure._typing import Self
+from tenure._locks.grant import BaseNode, keep_open, mark_closed
 from tenure.enums import GateMode, WriteClass
 from tenure.status import GateStatus, _gate_status
 from tenure.types import Duration, HeartbeatReply, Key, Leader, PendingGrant

@@ -14,9 +14,9 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from tenure import _core
-from tenure._grant import BaseNode, keep_open, mark_closed
-from tenure._noncopyable import NonCopyable
-from tenure._typing import Self
+from tenure._base.noncopyable import NonCopyable
+from tenure._base.typing import Self
+from tenure._locks.grant import BaseNode, keep_open, mark_closed
 from tenure.types import Duration, Key
 
 __all__ = ["Granter", "IssuedLease", "LeaseGrant"]

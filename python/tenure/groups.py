@@ -24,12 +24,12 @@ import json
 from collections.abc import Iterable
 from typing import Literal, TypedDict
 
-from tenure._grant import BaseNode
-from tenure._help import ALTERABLE_GROUP_SETTINGS, GROUP_SETTINGS, with_options
-from tenure._noncopyable import NonCopyable
-from tenure._options import AlterableGroupOptions, GroupOptions, GroupSettings
-from tenure._settings import group_settings, node_names
-from tenure._typing import Unpack
+from tenure._arguments.help import ALTERABLE_GROUP_SETTINGS, GROUP_SETTINGS, with_options
+from tenure._arguments.options import AlterableGroupOptions, GroupOptions, GroupSettings
+from tenure._arguments.settings import group_settings, node_names
+from tenure._base.noncopyable import NonCopyable
+from tenure._base.typing import Unpack
+from tenure._locks.grant import BaseNode
 from tenure.replica import CallbackError, GroupStatus, PositionStatus
 from tenure.types import Duration
 

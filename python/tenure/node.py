@@ -22,20 +22,26 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, overload
 
 from tenure import _core
+from tenure._arguments.help import (
+    GATE_SETTINGS,
+    NODE_SETTINGS,
+    REPLICA_OPTIONS,
+    SHARD_OPTIONS,
+    with_options,
+)
+from tenure._arguments.options import GateOptions, NodeOptions
+from tenure._arguments.settings import members, milliseconds, settings
+from tenure._base.deferred import check_function
+from tenure._base.paging import PAGE_SIZE, Listing
+from tenure._base.typing import Self, Unpack
 from tenure._core import releasing
-from tenure._deferred import check_function
-from tenure._election import LocksAndElections
-from tenure._grant import BaseNode, LossTracker, keep_open, mark_closed
-from tenure._help import GATE_SETTINGS, NODE_SETTINGS, REPLICA_OPTIONS, SHARD_OPTIONS, with_options
-from tenure._inbox import inbox
-from tenure._log import log
-from tenure._once import tick_ms, to_datetime
-from tenure._options import GateOptions, NodeOptions
-from tenure._paging import PAGE_SIZE, Listing
-from tenure._settings import members, milliseconds, settings
-from tenure._shutdown import CLOSE_TIMEOUT_S, stop_work
-from tenure._threads import current_owner
-from tenure._typing import Self, Unpack
+from tenure._locks.election import LocksAndElections
+from tenure._locks.grant import BaseNode, LossTracker, keep_open, mark_closed
+from tenure._locks.once import tick_ms, to_datetime
+from tenure._locks.shutdown import CLOSE_TIMEOUT_S, stop_work
+from tenure._runtime.inbox import inbox
+from tenure._runtime.log import log
+from tenure._runtime.threads import current_owner
 from tenure.enums import EventKind, GateMode
 from tenure.errors import ClosedError, Error, ForkedError, LockTimeout, OperationTimeout
 from tenure.gate import Gate

@@ -39,16 +39,16 @@ from datetime import datetime, timedelta
 from typing import Any, TypeVar, Union, cast
 
 from tenure import _core
-from tenure._grant import BaseNode, keep_open, mark_closed
-from tenure._help import SCHEDULE_FIELDS, with_options
-from tenure._inbox import inbox
-from tenure._log import log
-from tenure._noncopyable import NonCopyable
-from tenure._paging import PAGE_SIZE, Listing
-from tenure._schedule import EPOCH, ScheduleFields, to_unix_ms
-from tenure._schedule import fields as schedule_fields
-from tenure._threads import start
-from tenure._typing import Self, Unpack
+from tenure._arguments.help import SCHEDULE_FIELDS, with_options
+from tenure._arguments.schedule import EPOCH, ScheduleFields, to_unix_ms
+from tenure._arguments.schedule import fields as schedule_fields
+from tenure._base.noncopyable import NonCopyable
+from tenure._base.paging import PAGE_SIZE, Listing
+from tenure._base.typing import Self, Unpack
+from tenure._locks.grant import BaseNode, keep_open, mark_closed
+from tenure._runtime.inbox import inbox
+from tenure._runtime.log import log
+from tenure._runtime.threads import start
 from tenure.enums import StopReason
 from tenure.errors import Error, OperationTimeout, WouldDeadlockError
 from tenure.plug import LockService, Runner

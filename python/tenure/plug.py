@@ -12,8 +12,8 @@ import logging
 from typing import Any, Protocol, Union, runtime_checkable
 
 from tenure import _core
-from tenure._log import log
-from tenure._runner import CallRunner
+from tenure._runtime.log import log
+from tenure._runtime.runner import CallRunner
 from tenure.errors import Error, LockServiceError, UnavailableError, UnsupportedError
 from tenure.types import Duration
 

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator
 from typing import Any, Generic, Protocol, TypeVar
 
 from tenure import _core
-from tenure._noncopyable import NonCopyable
-from tenure._typing import Self
+from tenure._base.noncopyable import NonCopyable
+from tenure._base.typing import Self
 from tenure.enums import PeerState
 from tenure.errors import ClosedError
 from tenure.types import Duration, Leader, LockState, PeerChange

@@ -66,7 +66,7 @@ fn run_signal_handlers() -> InterruptPoll {
 /// Returns whether Python runs signal handlers on this thread. This executes Python code, so an
 /// error may be an exception that a signal handler raised.
 pub fn gets_signals(py: Python<'_>) -> PyResult<bool> {
-    py.import("tenure._threads")?.call_method0("gets_signals")?.extract()
+    py.import("tenure._runtime.threads")?.call_method0("gets_signals")?.extract()
 }
 
 /// Runs a call into the core, which Ctrl-C can interrupt. On a panic, raises `PanicError` and calls

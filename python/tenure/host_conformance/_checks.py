@@ -7,7 +7,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from tenure._settings import milliseconds
+from tenure._arguments.settings import milliseconds
 from tenure.conformance import TIMEOUT_S
 from tenure.errors import InvalidArgumentError
 from tenure.host_conformance import _replica_checks, _shard_checks

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-import _socket
-import contextlib
-import functools
-import socket
 import threading
 from collections.abc import Callable, Sequence
 
-from tenure._proxy import Network
-
-_BUFFER_SIZE = 1 << 17
+from tenure.testing._network import Network
+from tenure.testing._proxy import Filter
 
 
 class ServerNetwork(Network):
@@ -27,7 +22,6 @@ class ServerNetwork(Network):
         self._stranded: list[range] = []
         self._counting = threading.Lock()
         super().__init__(names)
-        self._listeners = frozenset(self._sockets)
 
     def hold(self, after: int | None = None) -> None:
         """Holds back the traffic beyond the first ``after`` bytes; by default, all future bytes."""
@@ -50,28 +44,23 @@ class ServerNetwork(Network):
 
     def discard(self) -> None:
         """Drops the held-back traffic by closing all connections. Later traffic is delivered."""
-        for connection in self._sockets.copy() - self._listeners:
-            with contextlib.suppress(OSError):
-                connection.shutdown(socket.SHUT_RDWR)
+        for proxy in self.proxies.values():
+            proxy.disconnect()
         self.release()
 
     def _may_deliver(self, end: int) -> bool:
         limit = self._limit
-        is_held = (limit is not None and end > limit) or any(end in r for r in self._stranded)
-        return self._closed or not is_held
+        return (limit is None or end <= limit) and not any(end in r for r in self._stranded)
 
-    def _forward(
-        self, source: _socket.socket, sink: _socket.socket, is_connected: Callable[[], bool]
-    ) -> None:
-        with contextlib.suppress(OSError):
-            # The kernel could otherwise grow these buffers until a sender never blocks.
-            source.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_SIZE)
-            sink.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_SIZE)
-            while data := source.recv(_BUFFER_SIZE):
-                with self._counting:
-                    end = self.received = self.received + len(data)
-                self._wait_until(functools.partial(self._may_deliver, end))
-                self._wait_until(is_connected)
-                sink.sendall(data)
-        with contextlib.suppress(OSError):
-            sink.shutdown(socket.SHUT_RDWR)
+    def _filter(self, name: str, source_port: int, target_port: int) -> Filter:
+        partition = super()._filter(name, source_port, target_port)
+
+        def admit(size: int) -> Callable[[], bool]:
+            if not size:
+                return lambda: True
+            with self._counting:
+                end = self.received = self.received + size
+            is_connected = partition(size)
+            return lambda: self._may_deliver(end) and is_connected()
+
+        return admit

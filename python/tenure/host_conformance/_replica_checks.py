@@ -10,7 +10,7 @@ from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tenure._threads import now
+from tenure._runtime.threads import now
 from tenure.errors import Error
 from tenure.host_conformance._adapter import implements
 from tenure.host_conformance._failures import Mistake

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from tenure._threads import now
+from tenure._runtime.threads import now
 from tenure.host_conformance._adapter import Adapter
 from tenure.host_conformance._history import History
 from tenure.host_conformance._testbed import Testbed

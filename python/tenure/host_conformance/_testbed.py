@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Literal, TypeVar, cast
 
-from tenure._threads import now
+from tenure._runtime.threads import now
 from tenure.conformance import TIMEOUT_S
 from tenure.errors import Error, OperationTimeout
 from tenure.host_conformance._adapter import Adapter, Server

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from tenure import sql
-from tenure._settings import NAMES
+from tenure._arguments.settings import NAMES
 
 _FILE_SETTINGS = ("secret_file", "tls_ca", "tls_cert", "tls_key", "tls_revoked")
 """Client settings whose values are file paths."""

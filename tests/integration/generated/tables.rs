@@ -1,5 +1,5 @@
 //! Generates files from the status and setting tables, and checks that the checked-in copies are
-//! current: the classes in `python/tenure/errors.py`, `python/tenure/_options.py`,
+//! current: the classes in `python/tenure/errors.py`, `python/tenure/_arguments/options.py`,
 //! `docs/reference/errors.md` and `docs/reference/configuration.md`. `make fix` rewrites them.
 
 use std::collections::BTreeSet;
@@ -359,7 +359,7 @@ fn python_options_are_current() {
         "",
     );
     let group = python_group_classes();
-    check_file("python/tenure/_options.py", &format!("{head}\n\n{node}\n\n{gate}\n\n{group}"));
+    check_file("python/tenure/_arguments/options.py", &format!("{head}\n\n{node}\n\n{gate}\n\n{group}"));
 }
 
 #[test]

@@ -12,7 +12,7 @@ import pytest
 
 import tenure
 from cluster import LONG_TTL, Cluster, acquired, free_address, wait_for_rejection
-from proxy import Proxy
+from tenure.testing._proxy import Proxy
 from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -73,7 +73,7 @@ def test_partitioned_primary_closes_before_its_successor_opens(proxied, how: str
         old = holding_gate(primary, ttl)
         wait_until(old.check, "the primary's gate opens")
         new = holding_gate(member)
-        proxy.partitioned = True
+        proxy.is_stalled = True
         # A slow machine may have let the session expire already.
         with contextlib.suppress(tenure.ExpiredError):
             REVOCATIONS[how](member, primary)
@@ -130,7 +130,7 @@ def test_client_returns_to_its_load_balancer_within_one_request(tmp_path: Path) 
         for name, address in peers.items():
             for_clients = free_address()
             unreachable = stack.enter_context(contextlib.closing(Proxy(for_clients)))
-            unreachable.partitioned = True
+            unreachable.is_stalled = True
             member = tenure.Node(
                 node_id=name,
                 data_dir=tmp_path / name,

@@ -92,11 +92,11 @@ class Nemesis:
 
     def cut_from_cluster(self, name: str) -> None:
         for proxy in self.group.proxies[name]:
-            proxy.partitioned = True
+            proxy.is_stalled = True
 
     def cut_links(self, name: str) -> None:
         self.tell(name, "switch", {"cut_from": self.random.sample(self.group.names, 2)})
-        self.random.choice(self.group.proxies[name]).partitioned = True
+        self.random.choice(self.group.proxies[name]).is_stalled = True
 
     def block_port(self, name: str) -> None:
         self.tell(name, "switch", {"cut_from": list(self.group.names), "cut_from_clients": True})
@@ -144,10 +144,10 @@ class Nemesis:
         self.paused.discard(name)
         self.tell(name, "switch", {"cut_from": [], "cut_from_clients": False})
         for proxy in self.group.proxies[name]:
-            if proxy.partitioned:
+            if proxy.is_stalled:
                 # The connections have lost data, which TCP would not allow.
                 proxy.disconnect()
-                proxy.partitioned = False
+                proxy.is_stalled = False
 
     def inject(self) -> None:
         faults = [

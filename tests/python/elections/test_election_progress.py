@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from history import MAJORITY_WARNING
 from model_group import poll
-from model_history import MAJORITY_WARNING
 
 from cluster import paused
 

@@ -17,6 +17,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 import redis
 from typing_extensions import Self
@@ -29,7 +30,7 @@ sys.path[:0] = [
 ]
 
 from controller import Controller  # noqa: E402
-from history import Verdict, Write, check  # noqa: E402
+from history import Write, lost, split_brain  # noqa: E402
 from kvgate import BLOCKED, UNCERTAIN, Server, free_port  # noqa: E402
 
 from netns import Network  # noqa: E402
@@ -38,6 +39,13 @@ from waiting import LIMIT, scaled, wait_until  # noqa: E402
 NAMES = ("a", "b", "c")
 WRITES_PER_FAULT = 50
 CPU_CGROUP = Path("/sys/fs/cgroup/cpu")
+
+
+class Verdict(NamedTuple):
+    """The violations of a run."""
+
+    split_brain: list[Write]
+    lost: list[Write]
 
 
 class PrimaryChangedError(Exception):
@@ -330,7 +338,7 @@ class Run:
         self.stopping.set()
         for writer in self.writers:
             writer.thread.join(LIMIT)
-        return check(self.history, self.survived())
+        return Verdict(split_brain(self.history), lost(self.history, self.survived()))
 
     def collect_margins(self) -> None:
         """Collects each server's minimum margin, which is lost when the server is killed."""

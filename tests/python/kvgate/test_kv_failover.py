@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 import redis
 from elected import NAMES, Client, Trio
-from history import check
+from history import lost, split_brain
 from kvgate import Server, free_port
 
 import tenure
@@ -304,8 +304,8 @@ def test_killed_leader_and_paused_primary_lose_nothing(tmp_path: Path) -> None:
                 with pytest.raises(redis.ResponseError):
                     queued.connection.read_response()
             trio.wait_in_sync()
-        verdict = check(client.acknowledged, trio.keys_on(new, client.acknowledged))
-        assert (verdict.lost, verdict.split_brain) == ([], [])
+        assert not lost(client.acknowledged, trio.keys_on(new, client.acknowledged))
+        assert not split_brain(client.acknowledged)
 
 
 @pytest.mark.suite("slow")

@@ -7,24 +7,10 @@ from pathlib import Path
 
 import pytest
 from faults import WRITES_PER_FAULT, Run
-from history import Write, check
 
 # TENURE_SEED selects another seed.
 SEED = int(os.environ.get("TENURE_SEED", "1"))
 BASIC_FAULTS = ["cut_from_controller", "stopped_with_heartbeat_queued", "killed"]
-
-
-def test_checker_detects_split_brain_and_lost_writes() -> None:
-    one = Write("a", 1, "k1", 1.0, 1.1)
-    two = Write("b", 2, "k2", 2.0, 2.1)
-    assert check([one, two], {"k1", "k2"}).split_brain == []
-    # Sent before epoch 2's first acknowledgement, so not provably a violation.
-    overlapping = Write("a", 1, "k3", 2.05, 2.2)
-    late = Write("a", 1, "k4", 2.15, 2.2)
-    again = Write("a", 3, "k5", 3.0, 3.1)
-    verdict = check([one, two, overlapping, late, again], {"k1", "k2", "k4", "k5"})
-    assert verdict.split_brain == [late]
-    assert verdict.lost == [overlapping]
 
 
 # Invariants I-01 and I-02 of docs/internals/testing.md.

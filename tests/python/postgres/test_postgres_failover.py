@@ -176,7 +176,7 @@ def test_cancelled_synchronous_wait_is_not_acknowledged(start_pair, successor_ha
         new.links["replication"].close()
         wait_until(lambda: not old.execute("SELECT 1 FROM pg_stat_replication"))
         wait_until(lambda: old.execute(f"SELECT 1 {waiting}"))
-        new.links["lease"].partitioned = not successor_has_lease
+        new.links["lease"].is_stalled = not successor_has_lease
         new.promote()
         if successor_has_lease:
             new.wait_writable()

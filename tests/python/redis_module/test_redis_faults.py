@@ -11,7 +11,8 @@ import time
 import pytest
 import redis
 import redis_faults
-from redis_faults import Write, downtime_s, measure, two_primaries_s
+from history import Write
+from redis_faults import downtime_s, measure
 from redis_group import FAILURE_TIMEOUT_MS, Layout, Manager, connect, wait_for
 
 from paths import ROOT
@@ -88,16 +89,8 @@ def test_workload_detects_split_brain_under_stock_sentinel(start_group):
 
 
 @pytest.mark.suite("unit")
-def test_delayed_reply_is_not_split_brain():
-    new = [Write("2", "b", "new", 2, 3), Write("3", "b", "new", 8, 9)]
-    assert two_primaries_s([Write("1", "a", "old", 0, 4), *new]) == 0
-    old = [Write("1", "a", "old", 0, 1), Write("4", "a", "old", 4, 6)]
-    assert two_primaries_s([*old, *new]) == 2
-
-
-@pytest.mark.suite("unit")
 def test_downtime_counts_from_the_fault():
-    kept = [Write(str(time), "a", "term", time, time) for time in (0, 9, 10, 12)]
+    kept = [Write("a", 1, time, time, time) for time in (0, 9, 10, 12)]
     assert (downtime_s(kept, 5), downtime_s(kept, 8)) == (4, 2)
 
 

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from history import check_gates
 from model_group import ModelGroup, poll
-from model_history import check_gates
 from outages import StallDetector
 
 import tenure

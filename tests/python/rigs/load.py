@@ -1,25 +1,14 @@
-"""Clients that record their acknowledged writes, and the check for split brain."""
+"""Clients that record their acknowledged writes."""
 
 from __future__ import annotations
 
 import threading
 import time
-from dataclasses import dataclass
 
 import redis
+from history import Write
 from kvgate import BLOCKED, UNCERTAIN, Server
 from typing_extensions import Self
-
-
-@dataclass(frozen=True)
-class Write:
-    """An acknowledged write. Times are from this process's monotonic clock."""
-
-    server: str
-    epoch: int
-    key: str
-    not_before: float  # the server cannot have written earlier
-    acknowledged: float
 
 
 class Load:
@@ -89,16 +78,3 @@ class Load:
                 self.uncertain += 1
             else:
                 raise RuntimeError(error)
-
-
-def overlap(old: list[Write], new: list[Write]) -> tuple[list[Write], set[str]]:
-    """Returns the writes that the old primary acknowledged after the new one took over.
-
-    Also returns the conflicting keys: those that both primaries acknowledged, with different
-    values.
-    """
-    if not new:
-        return [], set()
-    takeover = min(write.acknowledged for write in new)
-    late = [write for write in old if write.not_before > takeover]
-    return late, {write.key for write in late} & {write.key for write in new}

@@ -24,16 +24,16 @@ from pathlib import Path
 from typing import Any
 
 import model_host
-from model_history import Write, check_gates, check_promotion, missing_from
+from history import Write, check_gates, check_promotion, lost
 from model_host import GROUP, Connection, Record, in_background, read_log, write_log
 
 import tenure
 from certs import TlsCluster
 from cluster import Cluster, Member, free_address, host
 from programs import Program
-from proxy import Proxy
 from shell import LONG_TIMEOUTS, tenure_command, values
 from tenure.replica import GroupStatus, ReplicaStatus
+from tenure.testing._proxy import Proxy
 from waiting import LIMIT, scaled, wait_until
 
 POLL_INTERVAL = 0.2
@@ -52,6 +52,10 @@ def poll(condition: Callable[[], Any], what: str) -> Any:
         return result
 
     return wait_until(attempt, what)
+
+
+def keys_of(log: list[Record]) -> set[int]:
+    return {record.value for record in log}
 
 
 class ProxiedCluster(Cluster):
@@ -352,7 +356,7 @@ class ModelGroup:
             return False
         if result is None:
             return False
-        self.admitted.append(Write(value, name, **result))
+        self.admitted.append(Write(name, key=value, **result))
         return "acknowledged" in result
 
     def _keep_writing(self, name: str) -> None:
@@ -397,13 +401,13 @@ class ModelGroup:
     def acknowledged(self) -> list[Write]:
         return [write for write in self.admitted if write.acknowledged]
 
-    def _latest_log(self) -> list[Record]:
-        return self[max(self.acknowledged(), key=lambda write: write.epoch).server].log()
+    def _latest_keys(self) -> set[int]:
+        return keys_of(self[max(self.acknowledged(), key=lambda write: write.epoch).server].log())
 
     def lost(self) -> list[Write]:
         """Returns the acknowledged writes that the last primary to acknowledge any lacks."""
         writes = self.acknowledged()
-        return missing_from(self._latest_log(), writes)
+        return lost(writes, self._latest_keys())
 
     def check(self) -> None:
         """Stops the load. Asserts that no gates overlapped, and that events cover every loss."""
@@ -412,7 +416,6 @@ class ModelGroup:
         surviving = self.acknowledged()
         for event in self.promotions():
             copy = self[event["successor"]].path.with_name(f"promoted-{event['token']}")
-            surviving = check_promotion(event, read_log(copy), surviving)
-        log = self._latest_log()
-        lost = missing_from(log, surviving)
-        assert not lost, f"no event accounts for {len(lost)} lost writes, such as {lost[0]}"
+            surviving = check_promotion(event, keys_of(read_log(copy)), surviving)
+        missing = lost(surviving, self._latest_keys())
+        assert not missing, f"no event accounts for {len(missing)} lost writes: {missing[0]}, ..."

@@ -264,7 +264,7 @@ class ModelHost:
             return False, [record for record in self.log[offset:] if record.written <= due]
 
     def on_write(self, value: int) -> dict[str, Any] | None:
-        """Returns fields of a ``model_history.Write``, or ``None`` if the gate is closed."""
+        """Returns fields of a ``history.Write``, or ``None`` if the gate is closed."""
         if self.switches.cut_from_clients:
             raise ConnectionError("no route to the client")
         requested = time.monotonic()
@@ -272,7 +272,9 @@ class ModelHost:
             permit = self.replica.write()
         except DeniedError:
             return None
-        result = {"epoch": permit.epoch, "open_from": time.monotonic(), "open_until": requested}
+        result = {"epoch": permit.epoch, "sent": requested}
+        admitted = time.monotonic()
+        result["gate_open"] = (admitted, requested)
         with contextlib.suppress(UncertainError), permit:
             try:
                 self.inject("write")
@@ -280,10 +282,10 @@ class ModelHost:
             except OSError:
                 permit.storage_failed()
             else:
-                result["has_majority"] = self.wait_for_majority(permit.epoch, offset)
+                result["is_confirmed"] = self.wait_for_majority(permit.epoch, offset)
                 finishing = time.monotonic()
                 permit.finish_at(offset, timeout=LINK_TIMEOUT)
-                result.update(open_until=finishing, acknowledged=time.monotonic())
+                result.update(gate_open=(admitted, finishing), acknowledged=time.monotonic())
         return result
 
     def wait_for_majority(self, epoch: int, offset: int) -> bool:

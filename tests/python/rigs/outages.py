@@ -13,54 +13,23 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import select
-import socket
 import threading
 import time
-from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from cluster import Cluster, Member, paused
 from machine import injected
-from tenure._proxy import Network
+from tenure.testing._network import Network
 from waiting import LIMIT
-
-
-class DelayedNetwork(Network):
-    """Proxies that add latency without limiting the throughput."""
-
-    round_trip = 0.0
-    """Seconds that are added to each round trip."""
-
-    def _forward(self, source, sink, is_connected: Callable[[], bool]) -> None:
-        in_flight: deque[tuple[float, bytes]] = deque()
-        readable = select.poll()
-        readable.register(source, select.POLLIN)
-        with contextlib.suppress(OSError):
-            while not self._closed:
-                wait_ms = 1000 * (in_flight[0][0] - time.monotonic()) if in_flight else None
-                if wait_ms is not None and wait_ms <= 0:
-                    _, data = in_flight.popleft()
-                    self._wait_until(is_connected)
-                    if not data:
-                        break
-                    sink.sendall(data)
-                elif readable.poll(wait_ms):
-                    data = source.recv(1 << 16)
-                    in_flight.append((time.monotonic() + self.round_trip / 2, data))
-                    if not data:
-                        readable.unregister(source)
-        with contextlib.suppress(OSError):
-            sink.shutdown(socket.SHUT_RDWR)
 
 
 class OutageCluster(Cluster):
     """The members. A fault that is a context manager lasts until its block ends."""
 
     def __init__(self, root: Path, names: Sequence[str] = ("n0", "n1", "n2")) -> None:
-        self.network = DelayedNetwork(names)
+        self.network = Network(names)
         super().__init__(root, len(names), timing={}, peers=self.network.public)
         self.names = list(names)
         self.addresses = list(self.network.public.values())
@@ -113,11 +82,13 @@ class OutageCluster(Cluster):
     @contextlib.contextmanager
     def round_trip(self, seconds: float) -> Iterator[None]:
         """Sets the round-trip time among the members, and between them and their clients."""
-        self.network.round_trip = seconds
+        for proxy in self.network.proxies.values():
+            proxy.request_delay = proxy.response_delay = seconds / 2
         try:
             yield
         finally:
-            self.network.round_trip = 0.0
+            for proxy in self.network.proxies.values():
+                proxy.request_delay = proxy.response_delay = 0.0
 
     @contextlib.contextmanager
     def leader_killed(self) -> Iterator[None]:

@@ -8,13 +8,13 @@ import tempfile
 import threading
 import time
 import uuid
-from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
 import redis
+from history import Write, lost, two_primaries_s
 from redis_group import (
     APPEND_ONLY,
     FAILURE_TIMEOUT_MS,
@@ -38,20 +38,6 @@ LAG_S = 2.0
 SLOW_COMMAND_S = 7
 
 
-@dataclass
-class Write:
-    """An acknowledged write."""
-
-    value: str
-    server: str
-    # The server's replication ID, which changes with every promotion.
-    term: str
-    sent: float
-    acknowledged: float
-    # Whether WAIT 1 succeeded.
-    is_confirmed: bool = False
-
-
 @dataclass(frozen=True)
 class Outcome:
     acknowledged: int
@@ -60,23 +46,6 @@ class Outcome:
     confirmed_lost: int
     two_primaries_s: float
     downtime_s: float
-
-
-def two_primaries_s(writes: Sequence[Write]) -> float:
-    """Returns how long primaries kept acknowledging writes after a successor had acknowledged one.
-
-    Only writes that were *sent* after the successor's acknowledgement count, so a delayed reply or
-    a slow client cannot look like split brain.
-    """
-    by_term = defaultdict(list)
-    for write in sorted(writes, key=lambda write: write.acknowledged):
-        by_term[write.term].append(write)
-    total = 0.0
-    for old, new in itertools.combinations(by_term.values(), 2):
-        late = [write for write in old if write.sent > new[0].acknowledged]
-        if late and any(write.sent > old[0].acknowledged for write in new):
-            total += late[-1].acknowledged - late[0].sent
-    return total
 
 
 def downtime_s(kept: Sequence[Write], start: float) -> float:
@@ -96,6 +65,9 @@ class Workload:
         self.group = group
         # Other threads read this list while the clients append to it.
         self.writes: list[Write] = []
+        # Sentinel has no epochs. Each promotion changes the replication ID, so the time at which
+        # an ID is first seen serves as one.
+        self._epochs: dict[str, int] = {}
         self._stopped = threading.Event()
         self._clients = [
             threading.Thread(target=self._run, args=(name, waits), daemon=True)
@@ -134,7 +106,8 @@ class Workload:
         *_, (added, info) = [client.read_response() for _ in commands]
         if added != 1:
             raise redis.ResponseError(added)
-        write = Write(value, name, parse_info(info)["master_replid"], sent, time.monotonic())
+        epoch = self._epochs.setdefault(parse_info(info)["master_replid"], time.monotonic_ns())
+        write = Write(name, epoch, value, sent, time.monotonic())
         self.writes.append(write)
         if waits:
             client.send_command("WAIT", 1, 500)
@@ -329,14 +302,14 @@ def measure(group: RedisGroup, fault: Fault, seconds: float = 0.0) -> Outcome:
         group.wait_converged()
         load.wait_progress()
     kept = wait_for(lambda: set(group.call(group.wait_converged(), "SMEMBERS", KEY)), "the data")
-    lost = [write for write in load.writes if write.value not in kept]
+    missing = lost(load.writes, kept)
     return Outcome(
         acknowledged=len(load.writes),
-        lost=len(lost),
+        lost=len(missing),
         confirmed=sum(write.is_confirmed for write in load.writes),
-        confirmed_lost=sum(write.is_confirmed for write in lost),
+        confirmed_lost=sum(write.is_confirmed for write in missing),
         two_primaries_s=two_primaries_s(load.writes),
-        downtime_s=downtime_s([write for write in load.writes if write.value in kept], start),
+        downtime_s=downtime_s([write for write in load.writes if write.key in kept], start),
     )
 
 

@@ -26,7 +26,7 @@ from kvgate import TARGET
 from typing_extensions import Self
 
 import tenure
-from tenure._proxy import Network
+from tenure.testing._network import Network
 
 SERVER = os.environ.get("REDIS_SERVER", "redis-server")
 MODULE = Path(os.environ.get("REDIS_MODULE", TARGET / "redis/debug/tenure_redis.so")).resolve()

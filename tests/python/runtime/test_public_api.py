@@ -14,7 +14,9 @@ import tenure
 import tenure.aio
 from paths import ROOT
 from schemas import assert_matches
-from tenure import _aio_election, _election, enums, status
+from tenure import enums, status
+from tenure._locks import election as _election
+from tenure.aio import _election as _aio_election
 
 MODULES = [
     tenure,

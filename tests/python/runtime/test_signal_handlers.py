@@ -92,7 +92,7 @@ def test_exception_from_a_signal_handler_leaks_no_lock(start, request, environme
 INTERRUPTED_SUBMISSION = """
 import sys, time
 import tenure
-from tenure._inbox import inbox
+from tenure._runtime.inbox import inbox
 
 def interrupt(frame, event, function):
     if event == "c_return" and function.__name__ == "submit_acquire":

@@ -8,16 +8,13 @@ from collections.abc import Iterator
 import pytest
 from elastic import ElasticCluster
 from kvgate import BINARY
-from ledger import Ledger
 
+from cluster import Cluster
 from waiting import scaled, scaled_ms
 
 # The servers outlive many tests, so a process that is descheduled for a few seconds must lose
 # neither its leases nor its place among the in-sync replicas.
-LEDGER_SETTINGS = {
-    "session_ttl_ms": str(scaled_ms(30_000)),
-    "request_timeout_ms": str(scaled_ms(30_000)),
-}
+LEDGER_SETTINGS = {"session_ttl": scaled(30), "request_timeout": scaled(30)}
 NODE_SETTINGS = [
     "gate.refresh_window_ms=10000",  # the maximum
     f"session_ttl_ms={scaled_ms(10_000)}",
@@ -36,14 +33,14 @@ SERVER_SETTINGS = {
 
 
 @pytest.fixture(scope="package")
-def ledger(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ledger]:
+def ledger(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """The Tenure cluster that stores the routing table."""
-    with Ledger(tmp_path_factory.mktemp("ledger"), **LEDGER_SETTINGS) as nodes:
+    with Cluster(tmp_path_factory.mktemp("ledger"), timing={}, **LEDGER_SETTINGS) as nodes:
         yield nodes
 
 
 @pytest.fixture(scope="package")
-def servers(tmp_path_factory: pytest.TempPathFactory, ledger: Ledger) -> Iterator[ElasticCluster]:
+def servers(tmp_path_factory: pytest.TempPathFactory, ledger: Cluster) -> Iterator[ElasticCluster]:
     """Two groups of two servers."""
     if not BINARY.exists():
         pytest.fail(f"{BINARY} is missing: `make server` builds it")

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 import redis
 from elastic import ElasticCluster
-from ledger import Ledger
 
 import tenure
+from cluster import Cluster
 from waiting import scaled, scaled_ms, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -64,7 +64,7 @@ def routed_hosts(
     # A kill stands for the loss of a machine.
     node_settings["exit_dir"] = "off"
     with contextlib.ExitStack() as stack:
-        ledger = stack.enter_context(Ledger(directory / "ledger", **GOSSIP))
+        ledger = stack.enter_context(Cluster(directory / "ledger", timing={}, **GOSSIP))
         cluster = stack.enter_context(
             ElasticCluster(
                 directory / "servers",
@@ -84,7 +84,7 @@ def routed_hosts(
         wait_until(
             lambda: all(host.primary() == primary for host in hosts), "all hosts see the primary"
         )
-        peers = count + len(cluster.servers) + len(ledger.processes) - 1
+        peers = count + len(cluster.servers) + len(ledger) - 1
         wait_until(lambda: all(len(host.node.peers()) == peers for host in hosts), "all peers")
         yield cluster, hosts
 

@@ -15,10 +15,10 @@ import pytest
 import redis
 from elastic import Counters, ElasticCluster
 from kvgate import Server
-from ledger import Ledger
 from redis.crc import key_slot
 
 import tenure
+from cluster import Cluster
 from waiting import LIMIT, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -120,15 +120,15 @@ def kill_primary(elastic: ElasticCluster, load: list[Counters], side: str, step:
 
 
 def test_ledger_leader_killed_during_the_fence_step(
-    elastic: ElasticCluster, ledger: Ledger, load: list[Counters]
+    elastic: ElasticCluster, ledger: Cluster, load: list[Counters]
 ) -> None:
     with elastic.held_in("fence", str(SLOT)) as migration:
-        killed = ledger.leader(elastic.operator)
+        killed = ledger.leader()
         ledger.kill(killed)
     elastic.finish(migration)
     for counters in load:
         counters.work(20)
-    ledger.start(killed)
+    ledger.restart(killed)
 
 
 def test_shard_migrates_back_before_its_cleanup(elastic: ElasticCluster) -> None:

@@ -16,7 +16,6 @@ import json
 import os
 import shutil
 import signal
-import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -26,6 +25,7 @@ from types import TracebackType
 from typing import Any
 
 import tenure
+from tenure.testing._process import start_node
 from waiting import LIMIT, scaled, wait_until
 
 TIMING: dict[str, Any] = {
@@ -78,16 +78,7 @@ class Member:
         self.settings = settings
         self.log = log
         self.prefix = prefix
-        log.parent.mkdir(parents=True, exist_ok=True)
-        with log.open("ab") as errors:
-            self.process = subprocess.Popen(
-                [*prefix, sys.executable, str(_PROGRAM), json.dumps(settings)],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=errors,
-                text=True,
-                env={**os.environ, **(env or {})},
-            )
+        self.process = start_node([str(_PROGRAM)], settings, log, prefix, env)
         self._lock = threading.Lock()
         self._request_ids = itertools.count(1)
         self._pending: dict[int, Future[Any]] = {}

@@ -14,15 +14,16 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import psycopg
+from history import Write, lost, split_brain
 from pgviews import AS_OWNER
 
 import native
 from cluster import free_address, state_of
-from proxy import Proxy
+from tenure.testing._proxy import Proxy
 from waiting import LIMIT, scaled_ms, wait_until
 
 SETTINGS = {
@@ -224,13 +225,13 @@ class Server(Database):
     @contextlib.contextmanager
     def disconnected(self, link: str) -> Iterator[None]:
         """Drops all traffic of the link ``lease`` or ``replication``."""
-        self.links[link].partitioned = True
+        self.links[link].is_stalled = True
         try:
             yield
         finally:
-            # The open connections have lost data.
+            # Drop the data that the proxy has held back.
             self.links[link].disconnect()
-            self.links[link].partitioned = False
+            self.links[link].is_stalled = False
             self.links[link].disconnect()
 
 
@@ -258,22 +259,12 @@ def paused(pids: Sequence[int]) -> Iterator[None]:
                 os.kill(pid, signal.SIGCONT)
 
 
-@dataclass(frozen=True)
-class Attempt:
-    """An INSERT that was acknowledged or rejected. Lost connections are not recorded."""
-
-    row: int
-    server: Database
-    is_acknowledged: bool
-    sent: float
-    completed: float
-
-
 class Workload:
     """One client per server. Each stays with its server, as if it had not noticed a failover."""
 
     def __init__(self, *servers: Database) -> None:
-        self.attempts: list[Attempt] = []
+        self.attempts: list[Write] = []
+        """Each INSERT that was acknowledged or rejected. Lost connections are not recorded."""
         self._rows = itertools.count(1)
         self._stopped = threading.Event()
         self._clients = [threading.Thread(target=self._run, args=[s], daemon=True) for s in servers]
@@ -292,35 +283,31 @@ class Workload:
         while not self._stopped.wait(0.05):
             with contextlib.suppress(psycopg.OperationalError), server.connect() as connection:
                 while not self._stopped.wait(0.01):
-                    row, sent, is_acknowledged = next(self._rows), time.monotonic(), False
+                    write = Write(server.name, 0, next(self._rows), time.monotonic())
                     with contextlib.suppress(psycopg.errors.ReadOnlySqlTransaction):
-                        connection.execute(f"INSERT INTO t VALUES ({row})")
-                        is_acknowledged = True
-                    attempt = Attempt(row, server, is_acknowledged, sent, time.monotonic())
-                    self.attempts.append(attempt)
+                        connection.execute(f"INSERT INTO t VALUES ({write.key})")
+                        write.acknowledged = time.monotonic()
+                    self.attempts.append(write)
 
     def wait(self, server: Database, *, acknowledged: bool) -> None:
         """Waits until ``server`` has acknowledged, or rejected, 20 more commits."""
-        start, wanted = time.monotonic(), (server, acknowledged)
+        start, wanted = time.monotonic(), (server.name, acknowledged)
 
         def count() -> int:
             recent = (a for a in self.attempts.copy() if a.sent > start)
-            return sum((a.server, a.is_acknowledged) == wanted for a in recent)
+            return sum((a.server, bool(a.acknowledged)) == wanted for a in recent)
 
         wait_until(lambda: count() >= 20, f"commits on {server.name} with {acknowledged=}")
 
-    def acknowledged(self, server: Database) -> list[Attempt]:
-        return [a for a in self.attempts.copy() if a.server is server and a.is_acknowledged]
+    def acknowledged(self, server: Database) -> list[Write]:
+        return [w for w in self.attempts.copy() if w.server == server.name and w.acknowledged]
 
-    def late(self, old: Database, new: Database) -> list[Attempt]:
-        """Returns the commits that ``old`` acknowledged after ``new`` had acknowledged one.
+    def late(self, old: Database, new: Database) -> list[Write]:
+        """Returns the commits that ``old`` acknowledged after ``new`` had acknowledged one."""
+        successor = [replace(write, epoch=1) for write in self.acknowledged(new)]
+        assert successor, f"{new.name} has acknowledged nothing"
+        return split_brain(self.acknowledged(old) + successor)
 
-        Only commits *sent* after that count, so a delayed response cannot look like split brain.
-        """
-        takeover = self.acknowledged(new)[0].completed
-        return [attempt for attempt in self.acknowledged(old) if attempt.sent > takeover]
-
-    def lost(self, survivor: Database) -> set[int]:
+    def lost(self, survivor: Database) -> list[Write]:
         """Returns the acknowledged rows that ``survivor`` lacks."""
-        acknowledged = {a.row for a in self.attempts.copy() if a.is_acknowledged}
-        return acknowledged - survivor.rows()
+        return lost([w for w in self.attempts.copy() if w.acknowledged], survivor.rows())

@@ -1,0 +1,1 @@
+"""Converts and documents the keyword arguments of the public classes."""

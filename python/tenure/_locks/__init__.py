@@ -1,0 +1,1 @@
+"""Blocking locks, grants and elections. :mod:`tenure` exports the public names."""

@@ -1,0 +1,1 @@
+"""The threads that connect the core to the application's code."""

@@ -1,0 +1,291 @@
+"""Grants and pending lock requests for asyncio.
+
+A *claim* (``_core.Claim``) holds the locks that a request was granted until the waiting task
+assigns them to its grant objects. If that task is gone, the claim is released, so that no lock
+leaks. Results arrive on the *inbox thread* (see ``tenure._runtime.inbox``), which passes them to
+the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from types import TracebackType
+from typing import Any, TypeVar
+
+from tenure import _core
+from tenure._base.noncopyable import NonCopyable
+from tenure._base.typing import Self
+from tenure._locks.grant import BaseGrant, release_grant
+from tenure._locks.grant import Lost as _Lost
+from tenure._runtime.inbox import inbox
+from tenure._runtime.log import log
+from tenure._runtime.threads import seconds, start
+from tenure.aio._threads import current_task_owner, to_thread, wait_for_event
+from tenure.enums import LossReason
+from tenure.errors import Error
+from tenure.types import Duration, Key
+
+T = TypeVar("T")
+
+_callback_tasks: set[asyncio.Task[object]] = set()
+"""Keeps the callbacks' tasks alive, because the event loop references its tasks only weakly."""
+
+
+def on_loop(
+    loop: asyncio.AbstractEventLoop, callback: Callable[[T], object]
+) -> Callable[[T], None]:
+    """Returns a thread-safe function that runs ``callback`` on ``loop``.
+
+    If ``callback`` returns a coroutine, the coroutine runs as a task.
+    """
+
+    def call(value: T) -> None:
+        if isinstance(result := callback(value), Coroutine):
+            task = loop.create_task(result)
+            _callback_tasks.add(task)
+            task.add_done_callback(_callback_tasks.discard)
+
+    def notify(value: T) -> None:
+        try:
+            loop.call_soon_threadsafe(call, value)
+        except RuntimeError:
+            # The loop is closed, so the callback cannot run.
+            return
+
+    return notify
+
+
+def _resolve(
+    future: asyncio.Future[_core.Claim | None], claim: _core.Claim | None, error: Error | None
+) -> None:
+    if future.done():
+        if claim is not None:
+            claim.release()
+    elif error is not None:
+        future.set_exception(error)
+    else:
+        future.set_result(claim)
+
+
+class Request:
+    """A submitted operation, whose result is passed from the inbox thread to the caller's loop."""
+
+    def __init__(self) -> None:
+        loop = asyncio.get_running_loop()
+        self.future: asyncio.Future[_core.Claim | None] = loop.create_future()
+        future = self.future
+
+        def complete(claim: _core.Claim | None, error: Error | None) -> None:
+            try:
+                loop.call_soon_threadsafe(_resolve, future, claim, error)
+            except RuntimeError:
+                # The loop is closed, so no task will take the grant.
+                if claim is not None:
+                    claim.release()
+
+        self.tag = inbox().expect(complete)
+
+    def submit(self, call: Callable[[], T]) -> T:
+        try:
+            return call()
+        except BaseException:
+            inbox().forget(self.tag)
+            self.future.cancel()
+            raise
+
+
+class Lost(NonCopyable):
+    """Event that is set when a grant is lost. Waiting for it does not occupy a thread.
+
+    See :class:`tenure.Lost`.
+    """
+
+    def __init__(self, lost: _Lost) -> None:
+        self._lost = lost
+
+    def is_set(self) -> bool:
+        """Returns whether the grant is lost. Never blocks."""
+        return self._lost.is_set()
+
+    __bool__ = is_set
+
+    @property
+    def reason(self) -> LossReason | None:
+        """Why the lock was lost. See :attr:`tenure.Lost.reason`."""
+        return self._lost.reason
+
+    async def wait(self, timeout: Duration | None = None) -> bool:
+        """Waits up to ``timeout`` for the grant to be lost. Returns whether it is lost."""
+        lost = asyncio.Event()
+        notify: Callable[[_Lost], None] = on_loop(asyncio.get_running_loop(), lambda _: lost.set())
+        self._lost.add_callback(notify)
+        try:
+            return await wait_for_event(lost, seconds(timeout)) or self.is_set()
+        finally:
+            self._lost._remove_callback(notify)
+
+    def add_callback(self, callback: Callable[[Lost], object]) -> None:
+        """Calls ``callback(lost)`` once, on the running loop, when the grant is lost.
+
+        A coroutine function runs as a task.
+        """
+        notify = on_loop(asyncio.get_running_loop(), callback)
+        self._lost.add_callback(lambda _: notify(self))
+
+
+class Grant(BaseGrant):
+    """A held lock. Leaving an ``async with`` block releases the lock.
+
+    Garbage collection does not release the lock; see :class:`tenure.Grant`.
+    """
+
+    __slots__ = ()
+
+    def _caller(self) -> int:
+        return current_task_owner()
+
+    @property
+    def lost(self) -> Lost:  # type: ignore[override]
+        """Event that is set when the lock is lost. Releasing the grant does not clear it."""
+        return Lost(self._lost_event())
+
+    async def release(self) -> None:
+        """Releases the lock, even if the call is cancelled.
+
+        Raises the same exceptions as :meth:`tenure.Grant.release`.
+        """
+        await release(self)
+
+    async def renew(self, *, ttl: Duration | None = None) -> float:
+        """Extends the grant to ``ttl`` from now and returns the remaining seconds.
+
+        See :meth:`tenure.Grant.renew`.
+        """
+        core = self._owner._core
+        new_ttl = self._ttl if ttl is None else ttl
+        with self._operation("renew"):
+            if self._owner._node._may_block:
+                return await to_thread(core.renew, self._key, self._token, new_ttl)
+            return core.renew(self._key, self._token, new_ttl)
+
+    async def annotate(self, metadata: Key) -> None:
+        """Replaces the metadata that ``holder()`` and watches report.
+
+        Raises ``NotHolderError`` if the lock was lost.
+        """
+        core = self._owner._core
+        with self._operation("annotate"):
+            if self._owner._node._may_block:
+                await to_thread(core.annotate, self._key, self._token, metadata)
+            else:
+                core.annotate(self._key, self._token, metadata)
+
+    async def __aenter__(self) -> Self:
+        self._enter_block()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        """Releases the lock.
+
+        Raises ``NotHolderError`` if the lock was lost during the block, unless the block raised an
+        exception of its own. As with ``asyncio.Lock``, a thread that the block has started is not
+        waited for.
+        """
+        if self._released:
+            return
+        try:
+            await self.release()
+        except Error:
+            self._mark_released()
+            if error is None:
+                raise
+
+    def _let_expire(self) -> None:
+        """Gives up the grant, and frees it after its remaining time."""
+        if self._released:
+            return
+        remaining = self.remaining
+        self._lost_event()._set_locally(self._loss_reason() or LossReason.CLOSED)
+        self._mark_released()
+        if remaining <= 0:
+            # The lock is lost, or its session has closed and left it to expire.
+            return
+
+        log(
+            logging.WARNING,
+            "the work under %r was cancelled; its lease is left to expire",
+            self._key,
+        )
+
+        # The session keeps renewing the lock, and the event loop may be about to close.
+        def release_afterwards() -> None:
+            time.sleep(remaining)
+            self._owner._core.release_later(self._key, self._token)
+
+        start(release_afterwards, "tenure-expiry")
+
+
+async def release(grant: BaseGrant) -> None:
+    """Releases a grant. Once started, the release takes effect even if the caller is cancelled."""
+    if grant._released:
+        raise grant._already_released("release")
+    if not grant._owner._node._may_block:
+        release_grant(grant)
+        return
+    core, loss, request = grant._owner._core, grant._loss_reason(), Request()
+    # Set the flag before the first await, so that another task cannot release the grant a second
+    # time.
+    grant._released = True
+    try:
+        request.submit(lambda: core.submit_release(request.tag, grant._key, grant._token))
+        await request.future
+    except asyncio.CancelledError:
+        with contextlib.suppress(Error):
+            grant._finish_release(loss, None)
+        raise
+    except Error as error:
+        grant._released = False
+        grant._finish_release(loss, error)
+    else:
+        grant._finish_release(loss, None)
+
+
+class Grants(tuple[Grant, ...]):
+    """Tuple of grants acquired atomically. Leaving an ``async with`` block releases them all."""
+
+    __slots__ = ()
+
+    async def release(self) -> None:
+        """Releases all grants. If any release fails, tries the rest and raises the first error."""
+        await _release_each(self, release)
+
+    async def __aenter__(self) -> Self:
+        for grant in self:
+            grant._enter_block()
+        return self
+
+    async def __aexit__(self, *exc_info: Any) -> None:
+        await _release_each(self, lambda grant: grant.__aexit__(*exc_info))
+
+
+async def _release_each(grants: Grants, release_one: Callable[[Grant], Awaitable[None]]) -> None:
+    try:
+        results = await asyncio.gather(*map(release_one, grants), return_exceptions=True)
+    except asyncio.CancelledError:
+        # `gather` runs each release as a task. A task that is cancelled before it starts never
+        # submits its release, so release those grants here.
+        for grant in grants:
+            grant._release_later()
+        raise
+    for result in results:
+        if isinstance(result, BaseException):
+            raise result

@@ -1,0 +1,362 @@
+"""Orchestrator for asyncio.
+
+It wraps :mod:`tenure.orchestrator`, which defines the terms tick, target, run, attempt and
+watermark. A *budget* is a cluster-wide concurrency limit that schedules share. *Cluster time* is
+the median of the nodes' wall clocks. A *worker* is a node that has task handlers. The ``themis``
+methods provide compatibility with the scheduler of the ThemisDB database.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import inspect
+from collections.abc import AsyncIterator, Callable, Mapping
+from datetime import datetime
+from typing import Any, ParamSpec, TypeVar
+
+from tenure._arguments.help import SCHEDULE_FIELDS, with_options
+from tenure._arguments.schedule import ScheduleFields
+from tenure._base.noncopyable import NonCopyable
+from tenure._base.paging import iterate_async
+from tenure._base.typing import Self, Unpack
+from tenure._locks.shutdown import CLOSE_TIMEOUT_S
+from tenure.aio._threads import to_thread
+from tenure.node import Node
+from tenure.orchestrator import Orchestrator as _SyncOrchestrator
+from tenure.orchestrator import Task as _SyncTask
+from tenure.plug import LockService
+from tenure.status import OrchestratorStatus
+from tenure.types import Duration
+
+P = ParamSpec("P")
+T = TypeVar("T")
+HandlerT = TypeVar("HandlerT", bound=Callable[..., Any])
+
+
+class Task(_SyncTask):
+    """One execution of a task. Methods that may block are coroutines.
+
+    See :class:`tenure.orchestrator.Task`.
+    """
+
+    async def save_checkpoint(self, data: bytes) -> None:  # type: ignore[override]
+        """Saves a checkpoint of up to 64 KiB for the next attempt.
+
+        See :meth:`tenure.orchestrator.Task.save_checkpoint`.
+        """
+        await to_thread(super().save_checkpoint, data)
+
+    async def wait_cancelled(self, timeout: Duration) -> bool:  # type: ignore[override]
+        """Waits up to ``timeout`` until the handler must stop. Returns whether it must stop.
+
+        The wait occupies a worker thread. See :meth:`tenure.orchestrator.Task.wait_cancelled`.
+        """
+        return await to_thread(super().wait_cancelled, timeout)
+
+    async def pace(self, byte_count: int = 0) -> bool:  # type: ignore[override]
+        """Sleeps as required by the schedule's throttle, after processing ``byte_count`` bytes.
+
+        Returns ``False`` if the handler must stop. See :meth:`tenure.orchestrator.Task.pace`.
+        """
+        return await to_thread(super().pace, byte_count)
+
+
+def on_loop(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Wraps a coroutine function for calls from other threads.
+
+    The coroutine runs on the current loop, and the calling thread waits for it.
+    """
+    loop = asyncio.get_running_loop()
+
+    def call(*args: Any) -> Any:
+        coroutine = function(*args)
+        try:
+            return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
+        except RuntimeError:
+            # The loop is closed, so the coroutine was never started.
+            coroutine.close()
+            raise
+
+    return call
+
+
+def _run_handler(call: Callable[[Task], object], task: _SyncTask) -> None:
+    try:
+        call(Task(task._core))
+    except concurrent.futures.CancelledError:
+        # A loop that shuts down cancels its tasks before the orchestrator closes. Failing now would
+        # prevent a retry.
+        task.wait_cancelled(CLOSE_TIMEOUT_S)
+        raise
+
+
+class Orchestrator(NonCopyable):
+    """A node's orchestrator. Leaving an ``async with`` block calls :meth:`close`.
+
+    Coroutine functions passed to ``task``, ``add_precondition`` and ``set_topology`` run on the
+    loop that registered them. Other functions run on dedicated threads. See
+    :class:`tenure.orchestrator.Orchestrator`.
+    """
+
+    def __init__(self, orchestrator: _SyncOrchestrator, may_block: bool) -> None:
+        self._sync = orchestrator
+        self._may_block = may_block
+
+    async def _run(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        if self._may_block:
+            return await to_thread(call, *args, **kwargs)
+        return call(*args, **kwargs)
+
+    def task(self, kind: str) -> Callable[[HandlerT], HandlerT]:
+        """Registers the handler for a task kind: ``@orch.task("compaction")``.
+
+        A coroutine function receives a :class:`tenure.aio.Task`. See
+        :meth:`tenure.orchestrator.Orchestrator.task`.
+        """
+
+        def register(handler: HandlerT) -> HandlerT:
+            if inspect.iscoroutinefunction(handler):
+                call = on_loop(handler)
+                self._sync.task(kind)(lambda task: _run_handler(call, task))
+            else:
+                self._sync.task(kind)(handler)
+            return handler
+
+        return register
+
+    def add_precondition(self, precondition: HandlerT) -> HandlerT:
+        """Adds a precondition for runs on this node. May be used as a decorator.
+
+        See :meth:`tenure.orchestrator.Orchestrator.add_precondition`.
+        """
+        self._sync.add_precondition(
+            on_loop(precondition) if inspect.iscoroutinefunction(precondition) else precondition
+        )
+        return precondition
+
+    def set_topology(self, topology: Callable[[str], Any] | None) -> None:
+        """Sets the callback that lists the targets, for schedules with the scope ``each_target``.
+
+        See :meth:`tenure.orchestrator.Orchestrator.set_topology`.
+        """
+        self._sync.set_topology(
+            on_loop(topology) if topology and inspect.iscoroutinefunction(topology) else topology
+        )
+
+    @with_options(SCHEDULE_FIELDS)
+    async def schedule(
+        self,
+        schedule_id: str,
+        tasks: Any,
+        *,
+        expected: int | None = None,
+        **fields: Unpack[ScheduleFields],
+    ) -> int:
+        """Creates or replaces a schedule, and returns its revision.
+
+        See :meth:`tenure.orchestrator.Orchestrator.schedule`.
+        """
+        return await self._run(
+            lambda: self._sync.schedule(schedule_id, tasks, expected=expected, **fields)
+        )
+
+    async def put_themis(self, entry: Mapping[str, Any], expected: int | None = None) -> int:
+        """Stores a schedule given in ThemisDB's JSON format, and returns its revision.
+
+        See :meth:`tenure.orchestrator.Orchestrator.put_themis`.
+        """
+        return await self._run(self._sync.put_themis, entry, expected)
+
+    async def get_themis(self, schedule_id: str) -> dict[str, Any]:
+        """Returns a schedule in ThemisDB's JSON format.
+
+        See :meth:`tenure.orchestrator.Orchestrator.get_themis`.
+        """
+        return await self._run(self._sync.get_themis, schedule_id)
+
+    async def patch_themis(self, schedule_id: str, **fields: Any) -> int:
+        """Updates fields of a schedule by their ThemisDB names, and returns the new revision.
+
+        See :meth:`tenure.orchestrator.Orchestrator.patch_themis`.
+        """
+        return await self._run(lambda: self._sync.patch_themis(schedule_id, **fields))
+
+    async def get(self, schedule_id: str) -> dict[str, Any] | None:
+        """Returns a schedule with its definition, revision, watermarks and runs.
+
+        See :meth:`tenure.orchestrator.Orchestrator.get`.
+        """
+        return await self._run(self._sync.get, schedule_id)
+
+    def schedules(self) -> AsyncIterator[dict[str, Any]]:
+        """Iterates over all schedules, sorted by ID: ``async for schedule in ...``."""
+        return iterate_async(lambda last: self._run(self._sync._schedules_after, last))
+
+    async def remove(self, schedule_id: str, expected: int | None = None) -> None:
+        """Removes a schedule and its history. Its runs are cancelled.
+
+        See :meth:`tenure.orchestrator.Orchestrator.remove`.
+        """
+        await self._run(self._sync.remove, schedule_id, expected)
+
+    async def enable(self, schedule_id: str, enabled: bool = True) -> None:
+        """Enables a schedule, or disables it with ``enabled=False``.
+
+        See :meth:`tenure.orchestrator.Orchestrator.enable`.
+        """
+        await self._run(self._sync.enable, schedule_id, enabled)
+
+    async def disable(self, schedule_id: str) -> None:
+        """Disables a schedule. See :meth:`tenure.orchestrator.Orchestrator.disable`."""
+        await self._run(self._sync.disable, schedule_id)
+
+    async def run_now(
+        self,
+        schedule_id: str,
+        *,
+        key: str = "",
+        target: str = "",
+        force: bool = False,
+        tick: datetime | None = None,
+        params: Any = None,
+    ) -> int:
+        """Requests a run and returns its ID. It can be called on any node.
+
+        See :meth:`tenure.orchestrator.Orchestrator.run_now`.
+        """
+        return await self._run(
+            lambda: self._sync.run_now(
+                schedule_id, key=key, target=target, force=force, tick=tick, params=params
+            )
+        )
+
+    async def backfill(
+        self, schedule_id: str, start: datetime, end: datetime, target: str = ""
+    ) -> list[int]:
+        """Requests a run for each tick from ``start`` to ``end`` inclusive. Returns the run IDs.
+
+        See :meth:`tenure.orchestrator.Orchestrator.backfill`.
+        """
+        return await self._run(self._sync.backfill, schedule_id, start, end, target)
+
+    async def cancel(self, run: int, reason: str = "") -> None:
+        """Requests cancellation of a run. It can be called on any node.
+
+        See :meth:`tenure.orchestrator.Orchestrator.cancel`.
+        """
+        await self._run(self._sync.cancel, run, reason)
+
+    async def pause(
+        self, schedule_id: str | None = None, note: str = "", until: datetime | None = None
+    ) -> None:
+        """Pauses one schedule or all schedules, optionally until a given time.
+
+        See :meth:`tenure.orchestrator.Orchestrator.pause`.
+        """
+        await self._run(self._sync.pause, schedule_id, note, until)
+
+    async def resume(self, schedule_id: str | None = None) -> None:
+        """Resumes a paused schedule. Its ``misfire`` policy decides whether missed ticks run.
+
+        See :meth:`tenure.orchestrator.Orchestrator.resume`.
+        """
+        await self._run(self._sync.resume, schedule_id)
+
+    async def reset(self, schedule_id: str | None = None) -> None:
+        """Reschedules the ticks that were processed too early because cluster time was ahead.
+
+        See :meth:`tenure.orchestrator.Orchestrator.reset`.
+        """
+        await self._run(self._sync.reset, schedule_id)
+
+    async def set_distributed_lock(self, lock: LockService | Node | None) -> None:
+        """Sets the lock that is held during each run on this node.
+
+        See :meth:`tenure.orchestrator.Orchestrator.set_distributed_lock`.
+        """
+        await self._run(self._sync.set_distributed_lock, lock)
+
+    async def history(self, schedule_id: str, limit: int = 100) -> list[dict[str, Any]] | None:
+        """Returns the latest entries of a schedule's history, oldest first.
+
+        See :meth:`tenure.orchestrator.Orchestrator.history`.
+        """
+        return await self._run(self._sync.history, schedule_id, limit)
+
+    async def run(self, run: int) -> dict[str, Any] | None:
+        """Returns a run by its ID, or ``None`` if it is unknown.
+
+        See :meth:`tenure.orchestrator.Orchestrator.run`.
+        """
+        return await self._run(self._sync.run, run)
+
+    async def runs(self) -> list[dict[str, Any]]:
+        """Returns all active runs. See :meth:`tenure.orchestrator.Orchestrator.runs`."""
+        return await self._run(self._sync.runs)
+
+    async def next_fires(
+        self, schedule_id: str, count: int = 10, after: datetime | None = None
+    ) -> list[datetime]:
+        """Returns the next ticks of a schedule.
+
+        See :meth:`tenure.orchestrator.Orchestrator.next_fires`.
+        """
+        return await self._run(self._sync.next_fires, schedule_id, count, after)
+
+    async def set_budget(self, name: str, limit: int) -> None:
+        """Sets the size of a cluster-wide budget. 0 removes the budget.
+
+        See :meth:`tenure.orchestrator.Orchestrator.set_budget`.
+        """
+        await self._run(self._sync.set_budget, name, limit)
+
+    async def health(self) -> dict[str, Any]:
+        """Returns the health of scheduled maintenance.
+
+        See :meth:`tenure.orchestrator.Orchestrator.health`.
+        """
+        return await self._run(self._sync.health)
+
+    async def themis_job(self, run: int) -> dict[str, Any] | None:
+        """Returns a run in ThemisDB's job format, or ``None`` if it is unknown.
+
+        See :meth:`tenure.orchestrator.Orchestrator.themis_job`.
+        """
+        return await self._run(self._sync.themis_job, run)
+
+    async def status(self) -> OrchestratorStatus:
+        """Returns workers, budgets, counters, run start delays, and the node that assigns runs.
+
+        See :meth:`tenure.orchestrator.Orchestrator.status`.
+        """
+        return await self._run(self._sync.status)
+
+    @property
+    def handlers(self) -> list[str]:
+        """Task kinds for which this orchestrator has handlers.
+
+        See :attr:`tenure.orchestrator.Orchestrator.handlers`.
+        """
+        return self._sync.handlers
+
+    @property
+    def history_digest(self) -> str:
+        """A hash of all run starts and completions, in the order in which they happened.
+
+        See :attr:`tenure.orchestrator.Orchestrator.history_digest`.
+        """
+        return self._sync.history_digest
+
+    async def close(self, *, timeout: Duration = 5.0) -> None:
+        """Stops accepting runs, signals the handlers to stop, and waits up to ``timeout``.
+
+        See :meth:`tenure.orchestrator.Orchestrator.close`.
+        """
+        await to_thread(self._sync.close, timeout=timeout)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

@@ -1,0 +1,122 @@
+"""Runs blocking calls for the asyncio API.
+
+``asyncio.to_thread`` cannot be used: its executor rejects work once the main thread has exited,
+even if other threads still run event loops.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import functools
+import os
+import threading
+import weakref
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any, ParamSpec, TypeVar
+
+from tenure._runtime.threads import current_owner, owner_ids
+from tenure.errors import Error
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_MAX_THREADS = 64
+_IDLE_TIMEOUT_S = 10.0
+
+
+class _Pool:
+    """Daemon threads that start on demand and exit when idle."""
+
+    def __init__(self) -> None:
+        self._changed = threading.Condition()
+        self._jobs: deque[tuple[Future[Any], Callable[[], object]]] = deque()
+        self._threads = 0
+        self._idle = 0
+
+    def submit(self, call: Callable[[], T]) -> Future[T]:
+        future: Future[T] = Future()
+        with self._changed:
+            if len(self._jobs) >= self._idle and self._threads < _MAX_THREADS:
+                threading.Thread(target=self._work, name="tenure-aio", daemon=True).start()
+                self._threads += 1
+            self._jobs.append((future, call))
+            self._changed.notify()
+        return future
+
+    def _work(self) -> None:
+        while self._run_next():
+            pass
+
+    def _run_next(self) -> bool:
+        with self._changed:
+            self._idle += 1
+            self._changed.wait_for(lambda: self._jobs, _IDLE_TIMEOUT_S)
+            self._idle -= 1
+            if not self._jobs:
+                self._threads -= 1
+                return False
+            future, call = self._jobs.popleft()
+        if future.set_running_or_notify_cancel():
+            try:
+                future.set_result(call())
+            except BaseException as error:
+                future.set_exception(error)
+                # The exception's traceback refers to this frame, which refers to the future that
+                # stores the exception. Break that reference cycle.
+                del future, call
+        return True
+
+
+_pool = _Pool()
+
+
+def _after_fork_in_child() -> None:
+    global _pool  # noqa: PLW0603
+    _pool = _Pool()
+
+
+os.register_at_fork(after_in_child=_after_fork_in_child)
+
+
+async def to_thread(call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    """Awaits a blocking call, which runs on a worker thread with the caller's ``contextvars``."""
+    context, bound = contextvars.copy_context(), functools.partial(call, *args, **kwargs)
+    return await asyncio.wrap_future(_pool.submit(lambda: context.run(bound)))
+
+
+async def open_in_thread(open_: Callable[[], T], close: Callable[[T], object]) -> T:
+    """Opens a resource on a worker thread, and closes it again if the caller was cancelled."""
+    opening = _pool.submit(open_)
+
+    def close_result() -> None:
+        with contextlib.suppress(Error):
+            close(opening.result())
+
+    try:
+        return await asyncio.wrap_future(opening)
+    except asyncio.CancelledError:
+        opening.add_done_callback(lambda done: done.cancelled() or _pool.submit(close_result))
+        raise
+
+
+async def wait_for_event(event: asyncio.Event, limit: float | None) -> bool:
+    """Waits at most ``limit`` seconds for ``event``. Returns whether it is set."""
+    with contextlib.suppress(asyncio.TimeoutError):
+        await asyncio.wait_for(event.wait(), limit)
+    return event.is_set()
+
+
+_task_owners: weakref.WeakKeyDictionary[asyncio.Task[Any], int] = weakref.WeakKeyDictionary()
+
+
+def current_task_owner() -> int:
+    """Returns the ID under which the calling task owns re-entrant locks."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:
+        task = None
+    return current_owner() if task is None else _task_owners.setdefault(task, next(owner_ids))
