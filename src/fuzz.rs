@@ -2,9 +2,8 @@
 //! fuzzer, and the unit tests run each one briefly with a seeded generator.
 //!
 //! A target must handle every input, by either accepting or rejecting it. A panic, an infinite loop
-//! or a disproportionate allocation is a bug (invariant I-30 in docs/internals/testing.md). Where a
-//! checksum would reject random bytes, the target wraps the bytes in a valid envelope, so that the
-//! bytes reach the decoder.
+//! or a disproportionate allocation is a bug. Where a checksum would reject random bytes, the
+//! target wraps the bytes in a valid envelope, so that the bytes reach the decoder.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
@@ -201,19 +200,17 @@ fn apply(ledgers: &mut [Ledger], index: u64, entry: &LogEntry) {
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
         ledger.apply(LogId { term: 1, index }, entry, &mut outcomes, &mut events);
         assert_eq!(outcomes.len(), entry.ops.len(), "each operation must have one outcome");
-        assert!(ledger.counts().last_token >= tokens, "I-05: the last token regressed");
+        assert!(ledger.counts().last_token >= tokens, "the last token regressed");
         match &first_result {
             None => first_result = Some((outcomes, events)),
-            Some(first) => assert_eq!(
-                first,
-                &(outcomes, events),
-                "I-13: results depend on the number of stripes"
-            ),
+            Some(first) => {
+                assert_eq!(first, &(outcomes, events), "results depend on the number of stripes")
+            }
         }
     }
 }
 
-/// Checks I-13 and I-14: the same entries produce the same state for any number of stripes, and a
+/// Checks that the same entries produce the same state for any number of stripes, and a
 /// snapshot restores exactly that state.
 fn check_determinism(ledgers: &[Ledger]) {
     let hash = ledgers[0].state_hash().unwrap();
@@ -224,7 +221,7 @@ fn check_determinism(ledgers: &[Ledger]) {
         assert_eq!(
             restore.finish().unwrap().state_hash().unwrap(),
             hash,
-            "I-14: the restored state differs"
+            "the restored state differs"
         );
     }
 }
@@ -565,7 +562,6 @@ mod tests {
         files.map(|file| std::fs::read(file.unwrap().path()).unwrap()).collect()
     }
 
-    // I-13, I-30, F40.
     #[test]
     fn targets_pass_their_corpus_and_random_mutations() {
         let seed = std::env::var("TENURE_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or(1);

@@ -423,7 +423,6 @@ mod tests {
         assert_eq!(rejected.status(), Status::Unsupported, "{rejected}");
     }
 
-    // I-13, I-14.
     #[test]
     fn member_restarts_after_fuzzed_input() {
         let mut member = FuzzedMember::new(2);

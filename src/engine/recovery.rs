@@ -178,7 +178,6 @@ mod tests {
         commit(&mut survivor, &state, 0, &mut SeededRng::new(3))
     }
 
-    // F26, I-05.
     #[test]
     fn recovery_is_atomic_under_power_loss() {
         let member = survivor_of_three(ID);

@@ -92,7 +92,6 @@ pub fn read(stored: &[u8]) -> Result<u64> {
 mod tests {
     use super::*;
 
-    // I-06.
     #[test]
     fn lower_epoch_is_fenced() {
         let first = admit(b"", 7).unwrap();

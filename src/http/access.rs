@@ -131,7 +131,6 @@ mod tests {
             .map_or_else(|denial| denial.status, |_| 200)
     }
 
-    // Covers failure F60 in docs/internals/evidence.md: misuse of the HTTP operations endpoint.
     #[test]
     fn loopback_request_with_a_foreign_host_header_is_rejected() {
         let settings = Config::new();

@@ -126,7 +126,6 @@ mod tests {
         Stamp { term, instance_id, ticks_ms }
     }
 
-    // I-12.
     #[test]
     fn clock_advances_only_within_one_process_and_term() {
         let mut c = ReplicatedClock::default();
@@ -147,7 +146,6 @@ mod tests {
         }
     }
 
-    // I-12.
     #[test]
     fn long_pause_advances_the_clock_by_one_step() {
         let mut c = ReplicatedClock::default();

@@ -178,7 +178,6 @@ mod tests {
         ledger.last_token().0
     }
 
-    // I-05.
     #[test]
     fn restores_of_any_snapshots_in_any_order_issue_increasing_tokens() {
         // In each round, a restored cluster issues a million tokens per second for an hour. It then

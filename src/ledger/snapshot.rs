@@ -155,8 +155,8 @@ impl Ledger {
 
     /// Returns a hash of the entire state, in time proportional to its size.
     ///
-    /// Members that have applied the same entries have the same hash (I-13), regardless of their
-    /// memory layout or the snapshots from which they were restored (I-14).
+    /// Members that have applied the same entries have the same hash, regardless of their
+    /// memory layout or the snapshots from which they were restored.
     ///
     /// # Errors
     /// [`Status::Internal`] if a part cannot be encoded.
@@ -611,7 +611,7 @@ mod tests {
         assert_eq!(restore.finish().unwrap().state_hash().unwrap(), ledger.state_hash().unwrap());
     }
 
-    // I-13: the original ledger still has timers for the terminated sessions, but a ledger restored
+    // The original ledger still has timers for the terminated sessions, but a ledger restored
     // from its snapshot has no such timers. The two ledgers must not diverge.
     #[test]
     fn workers_of_terminated_sessions_are_removed_on_all_replicas() {
@@ -678,7 +678,6 @@ mod tests {
         }
     }
 
-    // I-30.
     #[test]
     fn header_counts_do_not_preallocate() {
         let header = SnapshotHeader {

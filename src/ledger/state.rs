@@ -117,7 +117,7 @@ impl Ledger {
             if let Outcome::Granted { token, remaining_ms, .. } = outcome {
                 debug_assert!(
                     token.0 <= all_stripes.cx.common.last_token(),
-                    "I-05: a granted token must not exceed the last issued token"
+                    "a granted token must not exceed the last issued token"
                 );
                 debug_assert!(
                     remaining_ms <= u64::from(params.max_ttl_ms),
@@ -127,7 +127,7 @@ impl Ledger {
             outcomes.push(outcome);
             debug_assert!(
                 all_stripes.cx.common.last_token() >= tokens,
-                "I-05: the token counter must not decrease"
+                "the token counter must not decrease"
             );
         }
         debug_assert!(

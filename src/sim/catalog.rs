@@ -5,13 +5,13 @@
 //! delayed, and processes are partitioned, paused and killed. The assertions are labelled with the
 //! rule that they check:
 //!
-//! - K1: all copies of the ledger have the same catalog.
-//! - K2: a batch is applied atomically and at most once.
-//! - K3: versions only increase.
-//! - K4: live hosts use only the latest two versions of a family.
-//! - K5: a host's objects match the ledger's at the schema version that the host has applied.
-//! - K6: every live host supports the kind of a new object.
-//! - K7: a dead host delays changes by at most its session TTL.
+//! - All copies of the ledger have the same catalog.
+//! - A batch is applied atomically and at most once.
+//! - Versions only increase.
+//! - Live hosts use only the latest two versions of a family.
+//! - A host's objects match the ledger's at the schema version that the host has applied.
+//! - Every live host supports the kind of a new object.
+//! - A dead host delays changes by at most its session TTL.
 
 mod hosts;
 
@@ -199,7 +199,7 @@ impl CatalogSim {
         let (mut outcomes, mut replica_outcomes) = (Vec::new(), Vec::new());
         self.ledger.apply(log_id, &entry, &mut outcomes, &mut Vec::new());
         self.replica.apply(log_id, &entry, &mut replica_outcomes, &mut Vec::new());
-        assert_eq!(outcomes, replica_outcomes, "K1: replicas disagree");
+        assert_eq!(outcomes, replica_outcomes, "replicas disagree");
         outcomes[0]
     }
 
@@ -250,7 +250,7 @@ impl CatalogSim {
         host.process.as_mut().filter(|_| host.start_count == start)
     }
 
-    /// K4: a host that considers its session valid uses only the latest two versions of a family.
+    /// A host that considers its session valid uses only the latest two versions of a family.
     fn check_versions(&self) {
         for (host_index, host) in self.hosts.iter().enumerate() {
             for (session, used) in host.process.iter().flat_map(|process| process.leases.values()) {
@@ -258,7 +258,7 @@ impl CatalogSim {
                 assert!(
                     used.version + 1 >= latest
                         || !self.considers_session_valid(host_index, *session),
-                    "K4: host {host_index} uses {used:?}, which is too far behind version {latest}"
+                    "host {host_index} uses {used:?}, which is too far behind version {latest}"
                 );
             }
         }
@@ -325,7 +325,7 @@ impl CatalogSim {
                     assert_eq!(
                         retried,
                         CatalogOutcome::Committed { version },
-                        "K2: the retry returned a different result"
+                        "the retry returned a different result"
                     );
                     s.check_model(previous_version);
                 });
@@ -354,14 +354,14 @@ impl CatalogSim {
         };
         let mut table = self.tables[&previous_version].clone();
         for record in &batches.records {
-            assert!(self.batches.insert(record.id), "K2: batch {} was applied twice", record.id);
+            assert!(self.batches.insert(record.id), "batch {} was applied twice", record.id);
             let previous = table.clone();
             table.apply(record);
             for object in table.after(0) {
                 let version = previous.get(object.id).map_or(0, |previous| previous.version);
                 let is_monotonic =
                     object.version == version + u64::from(object.changed == record.version);
-                assert!(is_monotonic, "K3: {object:?} must not follow version {version}");
+                assert!(is_monotonic, "{object:?} must not follow version {version}");
             }
             for changed in &record.families {
                 self.families.insert(changed.family, changed.version);
@@ -375,12 +375,12 @@ impl CatalogSim {
             else {
                 panic!("the query returned no object page")
             };
-            assert_eq!(page.objects, objects(&table), "K1, K2: wrong at version {}", page.version);
+            assert_eq!(page.objects, objects(&table), "wrong at version {}", page.version);
         }
         self.check_versions();
     }
 
-    /// K6: an object can be created only if every active host supports its kind.
+    /// An object can be created only if every active host supports its kind.
     fn check_kinds(&self, record: &CatalogRecord) {
         let is_index = |effect: &CatalogEffect| match effect {
             CatalogEffect::Create(object) => *object.name.kind == *"index",
@@ -393,7 +393,7 @@ impl CatalogSim {
                 .is_some_and(|process| self.considers_session_valid(host_index, process.session));
             assert!(
                 host.is_upgraded || !is_active,
-                "K6: an index was created, but host {host_index} does not support indexes"
+                "an index was created, but host {host_index} does not support indexes"
             );
         }
     }
@@ -426,7 +426,7 @@ impl CatalogSim {
         }
     }
 
-    /// K7: stops the faults, then checks that a permanently dead host delays schema changes by no
+    /// Stops the faults, then checks that a permanently dead host delays schema changes by no
     /// more than its session TTL.
     fn heal_and_check_liveness(&mut self) {
         self.is_injecting_faults = false;
@@ -447,19 +447,18 @@ impl CatalogSim {
             // Add slack for the ledger's periodic expiry check and for long transactions on other
             // hosts.
             self.run_for(SESSION_TTL_US + 3_500_000);
-            assert!(self.counts["commit"] > commits, "K7: a dead host delays a change too long");
+            assert!(self.counts["commit"] > commits, "a dead host delays a change too long");
         }
         let pending_hosts = CatalogQuery::PendingHosts { version: 0, family: 0 };
         let pending_hosts = CatalogSim::query(&self.ledger, pending_hosts);
         assert_eq!(
             pending_hosts,
             CatalogQueryResult::Names(Vec::new()),
-            "K7: changes did not converge"
+            "changes did not converge"
         );
     }
 }
 
-// Checks the catalog rules K1 to K7, listed in the module comment.
 #[test]
 fn hosts_use_at_most_two_adjacent_versions() {
     let (mut totals, seeds) = (BTreeMap::<_, u64>::new(), seeds(0..10));
@@ -474,6 +473,6 @@ fn hosts_use_at_most_two_adjacent_versions() {
             .for_each(|(event, count)| *totals.entry(event).or_default() += count);
     }
     for event in ["transaction", "lease expired", "session lost", "reset", "wait", "rejected"] {
-        assert!(totals.contains_key(event), "I-35: `{event}` never occurred: {totals:?}");
+        assert!(totals.contains_key(event), "`{event}` never occurred: {totals:?}");
     }
 }

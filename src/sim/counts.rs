@@ -1,6 +1,5 @@
 //! Coverage counters for injected faults and observed results. A simulation run fails if too few
-//! faults or results occurred, because it would then prove little (invariant I-35 in
-//! docs/internals/testing.md).
+//! faults or results occurred, because it would then prove little.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -120,7 +120,7 @@ impl FaultInjector {
                         world.counts.fault_count(Fault::StateCorruption)
                             + world.counts.fault_count(Fault::LogCorruption)
                             > 0,
-                        "I-16: {} reports corruption, but none was injected: {error}",
+                        "{} reports corruption, but none was injected: {error}",
                         host.name
                     );
                     host.corruption_error = Some(error);
@@ -212,7 +212,7 @@ impl FaultInjector {
             let processes = self.world.processes();
             assert!(
                 healed_at.elapsed() < REPLACEMENT_TIMEOUT,
-                "I-33: {REPLACEMENT_TIMEOUT:?} after healing, {} is still {step:?}: {:#?}",
+                "{REPLACEMENT_TIMEOUT:?} after healing, {} is still {step:?}: {:#?}",
                 self.names[i],
                 processes.iter().map(|process| process.consensus.status()).collect::<Vec<_>>()
             );
@@ -429,8 +429,7 @@ impl FaultInjector {
 
     /// Delays the responses to a member's renewals by a large part of the TTL, then blocks the
     /// responses for longer than the TTL. A holder that measured its lease from the response, and
-    /// not from the request, would keep using an expired lease (failure scenario F03 in
-    /// docs/internals/evidence.md).
+    /// not from the request, would keep using an expired lease.
     async fn delay_then_block_responses(&mut self, i: usize, other: usize) -> Duration {
         let start = Instant::now();
         let is_leader = |index: &usize| {
@@ -551,7 +550,7 @@ impl FaultInjector {
         self.assert_clone_rejected();
     }
 
-    /// I-19: checks that the cluster has not accepted the clone as a member.
+    /// Checks that the cluster has not accepted the clone as a member.
     fn assert_clone_rejected(&self) {
         let Some(process) = self.cloned_host.as_ref().and_then(|cloned| cloned.process.as_ref())
         else {
@@ -559,7 +558,7 @@ impl FaultInjector {
         };
         assert!(
             !process.is_alive() && process.node.session().id().0 == 0,
-            "I-19: the cluster has opened a session for clone {}",
+            "the cluster has opened a session for clone {}",
             process.name
         );
     }

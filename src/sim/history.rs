@@ -156,12 +156,12 @@ pub fn check_all(lines: &[HistoryRecord], budget: u64) -> Result<usize, String> 
             Verdict::Linearizable => {}
             Verdict::NotLinearizable(pending) => {
                 return Err(format!(
-                    "I-17: key {key} is not linearizable; the search is stuck at {pending:#?}"
+                    "key {key} is not linearizable; the search is stuck at {pending:#?}"
                 ));
             }
             Verdict::Undecided => {
                 return Err(format!(
-                    "I-17: key {key}: undecided after {budget} search steps for {} operations",
+                    "key {key}: undecided after {budget} search steps for {} operations",
                     calls.len()
                 ));
             }

@@ -3,17 +3,17 @@
 //! member's copy of the ledger.
 //!
 //! - Fencing tokens are unique. A grant's token exceeds every token that any holder had received
-//!   when the grant was requested (I-05).
-//! - Each lock respects its mode: one exclusive holder, or a semaphore's limit (I-07).
-//! - The ledger clock is monotonic and never runs faster than the fastest machine clock (I-12).
-//! - Replicas have the same state hash at the same log index (I-13).
+//!   when the grant was requested.
+//! - Each lock respects its mode: one exclusive holder, or a semaphore's limit.
+//! - The ledger clock is monotonic and never runs faster than the fastest machine clock.
+//! - Replicas have the same state hash at the same log index.
 //!
 //! The lease invariants assume bounded clock error, so they are checked only if
 //! `World::bounded_drift` is set:
 //!
-//! - The epochs of acknowledged writes never decrease (I-01).
-//! - No write is acknowledged after any replica has granted the lease to a successor (I-02).
-//! - No replica removes a grant while the holder still considers that grant valid (I-03).
+//! - The epochs of acknowledged writes never decrease.
+//! - No write is acknowledged after any replica has granted the lease to a successor.
+//! - No replica removes a grant while the holder still considers that grant valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -70,10 +70,10 @@ impl InvariantChecker {
     /// that any holder had received when the request was sent.
     pub fn check_grant(&mut self, token: u64, max_token_at_request: u64) {
         let is_duplicate = !self.tokens.insert(token);
-        assert!(!is_duplicate, "I-05: token {token} was granted twice");
+        assert!(!is_duplicate, "token {token} was granted twice");
         assert!(
             token > max_token_at_request,
-            "I-05: token {token} is not above the earlier token {max_token_at_request}"
+            "token {token} is not above the earlier token {max_token_at_request}"
         );
         self.max_token = self.max_token.max(token);
     }
@@ -91,7 +91,7 @@ impl InvariantChecker {
         }
         assert!(
             epoch >= self.last_write.0,
-            "I-01: {writer} wrote under epoch {epoch} after a write with a higher epoch: {:?}",
+            "{writer} wrote under epoch {epoch} after a write with a higher epoch: {:?}",
             self.last_write
         );
         self.last_write = (epoch, writer.to_owned());
@@ -100,7 +100,7 @@ impl InvariantChecker {
                 ledger.lock(&key(LEASE_KEY)).and_then(|l| l.holders.first().map(|h| h.token.0));
             assert!(
                 granted.is_none_or(|token| token <= epoch),
-                "I-02: {writer} acknowledged a write under epoch {epoch} after {} applied \
+                "{writer} acknowledged a write under epoch {epoch} after {} applied \
                  grant {granted:?}",
                 process.name
             );
@@ -118,17 +118,17 @@ impl InvariantChecker {
                 (ledger.clock_ms(), ledger.applied().index, ledger.counts().last_token);
             assert!(
                 clock_ms >= last_seen.clock_ms && index >= last_seen.index,
-                "I-12: the ledger clock or applied index of {} went backwards",
+                "the ledger clock or applied index of {} went backwards",
                 process.name
             );
             assert!(
                 clock_ms <= bound_ms,
-                "I-12: the ledger clock of {} reads {clock_ms} ms after only {elapsed_ms} ms",
+                "the ledger clock of {} reads {clock_ms} ms after only {elapsed_ms} ms",
                 process.name
             );
             assert!(
                 last_token >= last_seen.last_token,
-                "I-05: the last token of {} regressed",
+                "the last token of {} regressed",
                 process.name
             );
             (last_seen.clock_ms, last_seen.index, last_seen.last_token) =
@@ -136,14 +136,14 @@ impl InvariantChecker {
             if compare_hashes {
                 let hash = ledger.state_hash().unwrap();
                 let expected = *self.state_hashes.entry(index).or_insert(hash);
-                assert_eq!(expected, hash, "I-13: {} diverged at index {index}", process.name);
+                assert_eq!(expected, hash, "{} diverged at index {index}", process.name);
             }
             for name in CONTENDED_KEYS {
                 let Some(lock) = ledger.lock(&key(name)) else { continue };
                 let exclusive = lock.holders.iter().any(|h| h.mode == LockMode::Exclusive);
                 assert!(
                     !exclusive || lock.holders.len() == 1,
-                    "I-07: an exclusive lock has several holders on {}: {lock:?}",
+                    "an exclusive lock has several holders on {}: {lock:?}",
                     process.name
                 );
                 let semaphore_units = |h: &crate::ledger::HolderView| {
@@ -159,7 +159,7 @@ impl InvariantChecker {
                     lock.holders.iter().filter_map(semaphore_units).map(|(_, limit)| limit).min();
                 assert!(
                     limit.is_none_or(|limit| units_held <= limit),
-                    "I-07: a semaphore exceeds its limit on {}: {lock:?}",
+                    "a semaphore exceeds its limit on {}: {lock:?}",
                     process.name
                 );
             }
@@ -169,7 +169,7 @@ impl InvariantChecker {
         }
     }
 
-    /// I-03: if a holder considers a grant valid, every replica that has already issued the grant's
+    /// If a holder considers a grant valid, every replica that has already issued the grant's
     /// token must still contain the grant.
     fn check_held_grants(&self, world: &World) {
         let held_grants = {
@@ -191,7 +191,7 @@ impl InvariantChecker {
                     .is_some_and(|l| l.holders.iter().any(|h| h.token.0 == token));
                 assert!(
                     held || ledger.counts().last_token < token,
-                    "I-03: {} still holds {} with token {token}, but {} has removed the grant",
+                    "{} still holds {} with token {token}, but {} has removed the grant",
                     grant.process.name,
                     grant.key,
                     process.name

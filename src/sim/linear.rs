@@ -1,4 +1,4 @@
-//! I-17: linearizability checker for histories of lock operations. Each key is checked
+//! Linearizability checker for histories of lock operations. Each key is checked
 //! independently.
 //!
 //! An operation may take effect at any point between its invocation and its response. An operation
@@ -111,7 +111,7 @@ struct ModelHolder {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Lock {
     holders: Vec<ModelHolder>,
-    /// Highest token granted so far (I-05).
+    /// Highest token granted so far.
     last_token: u64,
 }
 
@@ -482,7 +482,7 @@ mod tests {
             grant(2, 3, 5, EXCLUSIVE, 6, 100),
             release(1, 6, 9, 5, true),
         ]);
-        // A later grant must have a higher token (I-05).
+        // A later grant must have a higher token.
         assert_not_linearizable(&[
             grant(1, 0, 1, EXCLUSIVE, 5, 100),
             release(1, 2, 3, 5, true),

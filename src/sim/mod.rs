@@ -1,7 +1,6 @@
 //! Deterministic simulator: runs a cluster of full nodes on one thread in virtual time, injects
-//! faults, and checks the invariants in `docs/internals/testing.md`. It is compiled only in test
-//! builds. IDs such as I-33 refer to those invariants, and G1 to G5 refer to the guarantees in
-//! `docs/reference/orchestrator.md`.
+//! faults, and checks the invariants. It is compiled only in test builds. G1 to G5 refer to the
+//! guarantees in `docs/reference/orchestrator.md`.
 //!
 //! The nodes run production code for consensus, the log, the state store, the ledger, sessions and
 //! gates. Machines, clocks, disks and the network are simulated. The seed determines everything, so
@@ -79,7 +78,7 @@ const EARLIEST_START_MS: i64 = 1_700_000_040_000;
 /// Minimum duration of the fault injection phase. Some faults delay the injection of the next
 /// fault, and each such delay extends the phase.
 const FAULT_PHASE: Duration = Duration::from_secs(10);
-/// I-33: maximum time from the healing of all faults until a session can be opened.
+/// Maximum time from the healing of all faults until a session can be opened.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time allowed after healing for every lock to become free and the members' ledgers to converge.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(12);
@@ -195,7 +194,7 @@ async fn check_continuously(world: Arc<World>) {
     }
 }
 
-/// I-33: after healing, a session can be opened and a gate opens.
+/// After healing, a session can be opened and a gate opens.
 async fn await_recovery(world: &Arc<World>, injector: &mut FaultInjector, healed_at: Instant) {
     let mut client = Client::new(world, 99, &mut injector.rng);
     let opened = tokio::time::timeout(RECOVERY_TIMEOUT, client.open_session(60_000)).await;
@@ -203,7 +202,7 @@ async fn await_recovery(world: &Arc<World>, injector: &mut FaultInjector, healed
         || world.processes().iter().map(|process| process.consensus.status()).collect::<Vec<_>>();
     assert!(
         opened.is_ok(),
-        "I-33: cannot open a session within {RECOVERY_TIMEOUT:?} of healing: {:#?}",
+        "cannot open a session within {RECOVERY_TIMEOUT:?} of healing: {:#?}",
         statuses()
     );
     world.trace.record(format_args!("recovered after {:?}", healed_at.elapsed()));
@@ -225,7 +224,7 @@ async fn await_recovery(world: &Arc<World>, injector: &mut FaultInjector, healed
         };
         assert!(
             healed_at.elapsed() < CONVERGENCE_TIMEOUT,
-            "I-33: no gate opened after healing: {:#?}",
+            "no gate opened after healing: {:#?}",
             gates()
         );
         sleep(Duration::from_millis(20)).await;
@@ -267,7 +266,7 @@ async fn await_ticks_evaluated(world: &Arc<World>, healed_at: Instant) {
     }
 }
 
-/// I-04, I-11: after the workload stops, dead holders' grants expire and every lock can be
+/// After the workload stops, dead holders' grants expire and every lock can be
 /// acquired.
 async fn assert_all_locks_free(world: &Arc<World>, client: &mut Client) {
     for name in CONTENDED_KEYS {
@@ -277,14 +276,14 @@ async fn assert_all_locks_free(world: &Arc<World>, client: &mut Client) {
         };
         assert!(
             free,
-            "I-04: cannot acquire {name} after the workload stopped: {:#?}",
+            "cannot acquire {name} after the workload stopped: {:#?}",
             world.processes().first().map(lock)
         );
     }
     world.counts.record("all locks free");
 }
 
-/// I-13, I-16: all members converge to the same state, and the grants that were acquired before the
+/// All members converge to the same state, and the grants that were acquired before the
 /// faults are still held.
 async fn await_convergence(world: &Arc<World>, durable_grants: &[(&str, u64)]) {
     let start = Instant::now();
@@ -297,7 +296,7 @@ async fn await_convergence(world: &Arc<World>, durable_grants: &[(&str, u64)]) {
     while applied_indexes().windows(2).any(|pair| pair[0] != pair[1]) {
         assert!(
             start.elapsed() < CONVERGENCE_TIMEOUT,
-            "I-13: members did not converge on one applied index: {:?}",
+            "members did not converge on one applied index: {:?}",
             applied_indexes()
         );
         sleep(Duration::from_micros(500)).await;
@@ -318,11 +317,11 @@ async fn await_convergence(world: &Arc<World>, durable_grants: &[(&str, u64)]) {
                 for (name, token) in durable_grants {
                     let lock = ledger.lock(&Key::new(name.as_bytes()).unwrap());
                     let held = lock.and_then(|l| l.holders.first().map(|h| h.token.0));
-                    assert_eq!(held, Some(*token), "I-16: {name} on {}", process.name);
+                    assert_eq!(held, Some(*token), "{} has lost {name}", process.name);
                 }
                 assert!(
                     ledger.counts().last_token >= max_token,
-                    "I-16: {} has lost token {max_token}",
+                    "{} has lost token {max_token}",
                     process.name
                 );
                 ledger.with_orchestrator(|state| {

@@ -166,7 +166,7 @@ impl Net {
         self.state.lock().unwrap().links.clear();
     }
 
-    /// I-18: returns a description of each message that a member sent after it had stopped.
+    /// Returns a description of each message that a member sent after it had stopped.
     pub fn violations(&self) -> Vec<String> {
         self.state.lock().unwrap().violations.clone()
     }
@@ -181,7 +181,7 @@ impl Net {
         if let Some(reason) = stop_error {
             state
                 .violations
-                .push(format!("I-18: {from} sent a request to {to} after stopping: {reason}"));
+                .push(format!("{from} sent a request to {to} after stopping: {reason}"));
         }
     }
 
@@ -318,29 +318,30 @@ impl Net {
         }
         self.trace.record(format_args!("{from}>{to} {} {:08x}", body.len(), crc32c::crc32c(&body)));
         let endpoint = self.state.lock().unwrap().endpoints.get(&to).cloned();
-        let response =
-            match endpoint {
-                None => Err(Error::new(Status::Io, "connection refused")),
-                Some(endpoint) => {
-                    let stop_error = endpoint.stop_error.lock().unwrap().clone();
-                    let mut serving = pin!(endpoint.machine.run(endpoint.server.serve(None, body)));
-                    let mut started_sender = order.started_sender;
-                    let response = poll_fn(|cx| {
-                        let polled = serving.as_mut().poll(cx);
-                        drop(started_sender.take());
-                        polled
-                    })
-                    .await;
-                    if response.is_ok()
-                        && let Some(reason) = stop_error
-                    {
-                        self.state.lock().unwrap().violations.push(format!(
-                            "I-18: {to} responded to {from} after stopping: {reason}"
-                        ));
-                    }
-                    response
+        let response = match endpoint {
+            None => Err(Error::new(Status::Io, "connection refused")),
+            Some(endpoint) => {
+                let stop_error = endpoint.stop_error.lock().unwrap().clone();
+                let mut serving = pin!(endpoint.machine.run(endpoint.server.serve(None, body)));
+                let mut started_sender = order.started_sender;
+                let response = poll_fn(|cx| {
+                    let polled = serving.as_mut().poll(cx);
+                    drop(started_sender.take());
+                    polled
+                })
+                .await;
+                if response.is_ok()
+                    && let Some(reason) = stop_error
+                {
+                    self.state
+                        .lock()
+                        .unwrap()
+                        .violations
+                        .push(format!("{to} responded to {from} after stopping: {reason}"));
                 }
-            };
+                response
+            }
+        };
         let return_link = self.link(&to, &from);
         if self.should_drop(return_link) {
             return self.break_connection(&connection, generation);

@@ -1,4 +1,4 @@
-//! Checks Raft's safety properties (I-15) throughout a simulation run. The checker has a global
+//! Checks Raft's safety properties throughout a simulation run. The checker has a global
 //! view of all logs, votes and disks, including those of dead machines.
 //!
 //! - Election safety: each leader ID has at most one leader, with durable votes from a quorum.
@@ -221,24 +221,24 @@ impl RaftChecker {
         member.storage = StorageState::Log(log.clone());
         assert!(
             durable.vote >= member.vote,
-            "I-15: {name} persisted vote {:?}, but its disk has {:?}",
+            "{name} persisted vote {:?}, but its disk has {:?}",
             member.vote,
             durable.vote
         );
         assert!(
             durable.purged >= member.purged,
-            "I-15: {name} purged up to {}, but its disk has {}",
+            "{name} purged up to {}, but its disk has {}",
             member.purged,
             durable.purged
         );
         assert!(
             snapshot >= member.snapshot,
-            "I-15: {name} had a snapshot up to {}, but its disk has {snapshot}",
+            "{name} had a snapshot up to {}, but its disk has {snapshot}",
             member.snapshot
         );
         assert!(
             durable.purged <= snapshot,
-            "I-15: {name} purged up to {}, beyond its snapshot at {snapshot}",
+            "{name} purged up to {}, beyond its snapshot at {snapshot}",
             durable.purged
         );
         self.check_no_committed_entry_lost(name);
@@ -263,7 +263,7 @@ impl RaftChecker {
             };
             assert!(
                 member.has_persisted(*at),
-                "I-15: {name} lost committed entry {at:?} after persisting it: {log_state:?}"
+                "{name} lost committed entry {at:?} after persisting it: {log_state:?}"
             );
         }
     }
@@ -281,7 +281,7 @@ impl RaftChecker {
                 if let Some((after, next)) = self.proposed.get(&leader)
                     && at.index > *after
                 {
-                    assert_eq!(voters, next, "I-15: {process} has unexpected voters");
+                    assert_eq!(voters, next, "{process} has unexpected voters");
                     self.proposed.remove(&leader);
                     self.counts.record("voters counted early");
                 }
@@ -292,14 +292,14 @@ impl RaftChecker {
                 Some(known) => {
                     assert_eq!(
                         known.digest, *digest,
-                        "I-15: {process} has a conflicting entry at {at:?}"
+                        "{process} has a conflicting entry at {at:?}"
                     );
                     let same = known.previous_leader.is_none()
                         || prior.is_none()
                         || known.previous_leader == prior;
                     assert!(
                         same,
-                        "I-15: on {process}, the entry before {at:?} is from leader {prior:?}, \
+                        "on {process}, the entry before {at:?} is from leader {prior:?}, \
                          but other logs have {:?}",
                         known.previous_leader
                     );
@@ -385,7 +385,7 @@ impl RaftChecker {
     /// `latest_leader` or by an earlier leader.
     fn check_commit(&mut self, process: &str, at: ObservedPosition, latest_leader: LeaderId) {
         if let Some((known, _)) = self.committed.get(&at.index) {
-            assert_eq!(*known, at, "I-15: {process} committed a conflicting entry");
+            assert_eq!(*known, at, "{process} committed a conflicting entry");
             return self.counts.record("commit compared");
         }
         let persisted_on: Vec<String> = self
@@ -396,7 +396,7 @@ impl RaftChecker {
             .collect();
         assert!(
             self.is_on_quorum(at) || self.is_on_proposed_quorum(at),
-            "I-15: {process} committed {at:?}, but only {persisted_on:?} persisted it, not a quorum"
+            "{process} committed {at:?}, but only {persisted_on:?} persisted it, not a quorum"
         );
         for name in persisted_on {
             if let Some(member) =
@@ -423,7 +423,7 @@ impl RaftChecker {
         let next = &mut self.last_seen.entry(process.to_owned()).or_default().next_to_apply;
         assert!(
             next.is_none_or(|next| next == at.index),
-            "I-15: {process} applied {at:?}, expected index {next:?}"
+            "{process} applied {at:?}, expected index {next:?}"
         );
         *next = Some(at.index + 1);
         self.check_log_matching(process, None, std::slice::from_ref(entry));
@@ -435,7 +435,7 @@ impl RaftChecker {
         let next = &mut self.last_seen.entry(process.to_owned()).or_default().next_to_apply;
         assert!(
             next.is_none_or(|next| next <= at.index),
-            "I-15: {process} installed a stale snapshot at {at:?}, expected index {next:?}"
+            "{process} installed a stale snapshot at {at:?}, expected index {next:?}"
         );
         *next = Some(at.index + 1);
         self.check_commit(process, at, self.latest_known_leader(member_of(process)));
@@ -459,7 +459,7 @@ impl RaftChecker {
         let is_in_log = observed.applied <= start || log.position(observed.applied - 1).is_some();
         assert!(
             is_in_log,
-            "I-15: {process} applied an entry that is not in its log, which starts at {start}: \
+            "{process} applied an entry that is not in its log, which starts at {start}: \
              {observed:?}"
         );
         last_seen.committed = last_seen.committed.max(start.min(observed.committed));
@@ -474,7 +474,7 @@ impl RaftChecker {
         let is_missing = is_running && last_seen.committed < observed.committed;
         assert!(
             !is_missing,
-            "I-15: {process} committed entry {}, which is not in its log: {observed:?}",
+            "{process} committed entry {}, which is not in its log: {observed:?}",
             last_seen.committed
         );
         if observed.is_leader
@@ -515,7 +515,7 @@ impl RaftChecker {
         ];
         assert!(
             indexes.is_sorted(),
-            "I-15: purged, snapshot, applied, committed, end of {process} are {indexes:?}, \
+            "purged, snapshot, applied, committed, end of {process} are {indexes:?}, \
              which is not in ascending order"
         );
         let before = [
@@ -535,31 +535,31 @@ impl RaftChecker {
         let regressed = before.iter().zip(&after).any(|(before, after)| after < before);
         assert!(
             !regressed,
-            "I-15: term, purged, snapshot, applied, committed of {process} regressed \
+            "term, purged, snapshot, applied, committed of {process} regressed \
              from {before:?} to {after:?}"
         );
         assert!(
             observed.vote >= previous.vote,
-            "I-15: the vote of {process} regressed from {:?} to {:?}",
+            "the vote of {process} regressed from {:?} to {:?}",
             previous.vote,
             observed.vote
         );
         assert!(
             observed.vote.term == 0 || observed.vote <= durable.vote,
-            "I-15: {process} acts on vote {:?}, but has persisted only {:?}",
+            "{process} acts on vote {:?}, but has persisted only {:?}",
             observed.vote,
             durable.vote
         );
         let Some(member) = self.members.get_mut(member_of(process)) else { return };
         assert!(
             durable.vote >= member.vote,
-            "I-15: the persisted vote of {process} regressed from {:?} to {:?}",
+            "the persisted vote of {process} regressed from {:?} to {:?}",
             member.vote,
             durable.vote
         );
         assert!(
             durable.purged >= member.purged,
-            "I-15: the purge index of {process} regressed from {} to {}",
+            "the purge index of {process} regressed from {} to {}",
             member.purged,
             durable.purged
         );
@@ -575,7 +575,7 @@ impl RaftChecker {
         {
             let may_truncate =
                 self.committed.get(&position.index).is_none_or(|(known, _)| *known != position);
-            assert!(may_truncate, "I-15: {process} truncated committed entry {position:?}");
+            assert!(may_truncate, "{process} truncated committed entry {position:?}");
             let before = self.entries.get(&position).and_then(|entry| entry.previous_leader);
             at = before.map(|(term, leader)| ObservedPosition {
                 term,
@@ -599,7 +599,7 @@ impl RaftChecker {
         last_seen: &mut LastProcessState,
     ) {
         let known = self.leaders.entry(leader).or_insert_with(|| process.to_owned());
-        assert_eq!(known, process, "I-15, I-20: leader ID {leader:?} has two leaders");
+        assert_eq!(known, process, "leader ID {leader:?} has two leaders");
         if last_seen.completeness_checked.0 != leader {
             last_seen.completeness_checked = (leader, 0);
             let vote = ObservedVote { term: leader.0, node: leader.1, elected: false };
@@ -612,7 +612,7 @@ impl RaftChecker {
             let electorate = self.electorate(leader, log);
             assert!(
                 electorate.is_some_and(|all| self.has_quorum(all, |m| m.has_voted(vote))),
-                "I-15: {process} is leader {leader:?} with votes from only {voters:?}, not a quorum"
+                "{process} is leader {leader:?} with votes from only {voters:?}, not a quorum"
             );
             self.counts.record("leader checked");
         }
@@ -624,7 +624,7 @@ impl RaftChecker {
                 assert_eq!(
                     log.position(*index),
                     Some(*at),
-                    "I-15: {process} is leader {leader:?} but lacks a committed entry"
+                    "{process} is leader {leader:?} but lacks a committed entry"
                 );
             }
             last_seen.completeness_checked.1 = index + 1;
@@ -661,7 +661,7 @@ pub fn observer(world: &Arc<World>, process: &str) -> Arc<dyn MachineObserver> {
     Arc::new(CheckerObserver { world: Arc::downgrade(world), process: process.to_owned() })
 }
 
-/// I-15: tests of the Raft checker. Each safety property is violated in a synthetic log, and the
+/// Tests of the Raft checker. Each safety property is violated in a synthetic log, and the
 /// checker must report the violation. Similar but valid histories must pass.
 #[cfg(test)]
 mod tests {
@@ -823,7 +823,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15, I-20: leader ID (1, 1) has two leaders")]
+    #[should_panic(expected = "leader ID (1, 1) has two leaders")]
     fn detects_two_leaders() {
         let mut fixture = RaftFixture::new();
         fixture.raft.on_start("b#2", 1, fixture.logs[1].clone());
@@ -831,7 +831,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: c#1 is leader (2, 2) with votes from only [\"c\"]")]
+    #[should_panic(expected = "c#1 is leader (2, 2) with votes from only [\"c\"]")]
     fn detects_leader_without_quorum() {
         let mut fixture = RaftFixture::new();
         fixture.elect_next_leader();
@@ -841,7 +841,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: b#1 has a conflicting entry at \
+    #[should_panic(expected = "b#1 has a conflicting entry at \
                     ObservedPosition { term: 1, leader: 1, index: 10 }")]
     fn detects_mismatched_entry() {
         let mut fixture = RaftFixture::new();
@@ -851,10 +851,8 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(
-        expected = "I-15: on b#1, the entry before ObservedPosition { term: 3, leader: 0, \
-                    index: 11 } is from leader Some((1, 1))"
-    )]
+    #[should_panic(expected = "on b#1, the entry before ObservedPosition { term: 3, leader: 0, \
+                    index: 11 } is from leader Some((1, 1))")]
     fn detects_mismatched_predecessor() {
         let mut fixture = RaftFixture::new();
         fixture.logs[0].put(2, 10..11);
@@ -865,7 +863,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: c#1 is leader (2, 2) but lacks a committed entry")]
+    #[should_panic(expected = "c#1 is leader (2, 2) but lacks a committed entry")]
     fn detects_leader_missing_committed_entry() {
         let mut fixture = RaftFixture::new();
         fixture.elect_next_leader();
@@ -881,7 +879,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: a#1 committed a conflicting entry")]
+    #[should_panic(expected = "a#1 committed a conflicting entry")]
     fn detects_conflicting_commits() {
         let mut fixture = RaftFixture::new();
         fixture.logs[0].put(2, 6..7);
@@ -892,7 +890,7 @@ mod tests {
 
     #[test]
     #[should_panic(
-        expected = "I-15: a lost committed entry ObservedPosition { term: 1, leader: 1, index: 5 }"
+        expected = "a lost committed entry ObservedPosition { term: 1, leader: 1, index: 5 }"
     )]
     fn detects_overwritten_committed_entry() {
         let mut fixture = RaftFixture::new();
@@ -901,7 +899,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: a#1 truncated committed entry \
+    #[should_panic(expected = "a#1 truncated committed entry \
                     ObservedPosition { term: 1, leader: 1, index: 7 }")]
     fn detects_truncated_committed_entry() {
         let mut fixture = RaftFixture::new();
@@ -916,10 +914,8 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(
-        expected = "I-15: b#1 committed ObservedPosition { term: 1, leader: 1, index: 10 }, \
-                    but only [\"b\"] persisted it"
-    )]
+    #[should_panic(expected = "b#1 committed ObservedPosition { term: 1, leader: 1, index: 10 }, \
+                    but only [\"b\"] persisted it")]
     fn detects_commit_without_quorum() {
         let mut fixture = RaftFixture::new();
         fixture.logs[1].put(1, 10..11);
@@ -931,10 +927,8 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(
-        expected = "I-15: b#1 committed ObservedPosition { term: 1, leader: 1, index: 10 }, \
-                    but only [\"b\"] persisted it"
-    )]
+    #[should_panic(expected = "b#1 committed ObservedPosition { term: 1, leader: 1, index: 10 }, \
+                    but only [\"b\"] persisted it")]
     fn detects_apply_without_quorum() {
         let mut fixture = RaftFixture::new();
         fixture.logs[1].put(1, 10..11);
@@ -954,9 +948,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(
-        expected = "I-15: c#1 is leader (2, 2) with votes from only [\"a\", \"b\", \"c\"]"
-    )]
+    #[should_panic(expected = "c#1 is leader (2, 2) with votes from only [\"a\", \"b\", \"c\"]")]
     fn detects_leader_without_quorum_of_current_voters() {
         let mut fixture = RaftFixture::new();
         fixture.logs.iter().for_each(|log| log.append_membership(1, &[&[2, 3, 4]]));
@@ -987,17 +979,15 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: b#1 has a conflicting entry")]
+    #[should_panic(expected = "b#1 has a conflicting entry")]
     fn detects_applied_entry_differing_from_log() {
         let mut fixture = RaftFixture::new();
         fixture.raft.check_apply("b#1", &entry(1, 3, 77));
     }
 
     #[test]
-    #[should_panic(
-        expected = "I-15: b#1 applied ObservedPosition { term: 1, leader: 1, index: 3 }, \
-                    expected index Some(2)"
-    )]
+    #[should_panic(expected = "b#1 applied ObservedPosition { term: 1, leader: 1, index: 3 }, \
+                    expected index Some(2)")]
     fn detects_out_of_order_apply() {
         let mut fixture = RaftFixture::new();
         for index in [0, 1, 3] {
@@ -1006,7 +996,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: b#1 installed a stale snapshot")]
+    #[should_panic(expected = "b#1 installed a stale snapshot")]
     fn detects_stale_snapshot_install() {
         let mut fixture = RaftFixture::new();
         (0..4).for_each(|index| {
@@ -1016,7 +1006,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: c#1 applied an entry that is not in its log")]
+    #[should_panic(expected = "c#1 applied an entry that is not in its log")]
     fn detects_applied_entry_missing_from_log() {
         let mut fixture = RaftFixture::new();
         (fixture.observed[2].applied, fixture.observed[2].committed, fixture.observed[2].end) =
@@ -1025,7 +1015,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: c#1 committed entry 10, which is not in its log")]
+    #[should_panic(expected = "c#1 committed entry 10, which is not in its log")]
     fn detects_committed_entry_missing_from_log() {
         let mut fixture = RaftFixture::new();
         (fixture.observed[2].committed, fixture.observed[2].end) = (11, 11);
@@ -1036,7 +1026,7 @@ mod tests {
 
     #[test]
     #[should_panic(
-        expected = "I-15: purged, snapshot, applied, committed, end of a#1 are [0, 0, 7, 6, 10]"
+        expected = "purged, snapshot, applied, committed, end of a#1 are [0, 0, 7, 6, 10]"
     )]
     fn detects_misordered_indexes() {
         let mut fixture = RaftFixture::new();
@@ -1045,7 +1035,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: a purged up to 4, beyond its snapshot at 3")]
+    #[should_panic(expected = "a purged up to 4, beyond its snapshot at 3")]
     fn detects_purge_beyond_snapshot() {
         let mut fixture = RaftFixture::new();
         fixture.logs[0].purge(4);
@@ -1069,7 +1059,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: the vote of a#1 regressed")]
+    #[should_panic(expected = "the vote of a#1 regressed")]
     fn detects_vote_regression() {
         let mut fixture = RaftFixture::new();
         fixture.observed[0].vote.elected = false;
@@ -1077,7 +1067,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: a#1 acts on vote")]
+    #[should_panic(expected = "a#1 acts on vote")]
     fn detects_unpersisted_vote() {
         let mut fixture = RaftFixture::new();
         fixture.observed[0].vote.term = 2;
@@ -1085,7 +1075,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: a persisted vote")]
+    #[should_panic(expected = "a persisted vote")]
     fn detects_vote_lost_in_crash() {
         let mut fixture = RaftFixture::new();
         fixture.logs[0].vote.lock().unwrap().elected = false;
@@ -1093,7 +1083,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: the persisted vote of a#2 regressed")]
+    #[should_panic(expected = "the persisted vote of a#2 regressed")]
     fn detects_vote_lost_on_restart() {
         let mut fixture = RaftFixture::new();
         *fixture.logs[0].vote.lock().unwrap() = ObservedVote::default();
@@ -1102,7 +1092,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: a purged up to 4, but its disk has 0")]
+    #[should_panic(expected = "a purged up to 4, but its disk has 0")]
     fn detects_purge_lost_in_crash() {
         let mut fixture = RaftFixture::new();
         fixture.logs[0].purge(4);
@@ -1113,7 +1103,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "I-15: a had a snapshot up to 5, but its disk has 4")]
+    #[should_panic(expected = "a had a snapshot up to 5, but its disk has 4")]
     fn detects_snapshot_lost_in_crash() {
         let mut fixture = RaftFixture::new();
         fixture.observed[0].snapshot = 5;
@@ -1123,7 +1113,7 @@ mod tests {
 
     #[test]
     #[should_panic(
-        expected = "I-15: a lost committed entry ObservedPosition { term: 1, leader: 1, index: 5 } \
+        expected = "a lost committed entry ObservedPosition { term: 1, leader: 1, index: 5 } \
                     after persisting it"
     )]
     fn detects_committed_entry_lost_in_crash() {

@@ -1,4 +1,4 @@
-//! I-38: a dead holder's lock becomes free within its TTL plus the documented delay, regardless of
+//! A dead holder's lock becomes free within its TTL plus the documented delay, regardless of
 //! restarts in the meantime.
 //!
 //! The module models a supervised service in a crash loop. The service tries to acquire a lock at
@@ -79,11 +79,11 @@ async fn run_crash_loop(world: &Arc<World>, injector: &mut FaultInjector, rng: &
             let overdue = requested_at.duration_since(last_granted_at).saturating_sub(TTL);
             assert!(
                 granted || overdue <= MAX_EXPIRY_DELAY + ROUNDING_PER_RESTART * restarts,
-                "I-38: {SERVICE_KEY} is still held {overdue:?} past expiry ({restarts} restarts)"
+                "{SERVICE_KEY} is still held {overdue:?} past expiry ({restarts} restarts)"
             );
             assert!(
                 !granted || last_requested_at.elapsed() >= TTL,
-                "I-12: {SERVICE_KEY} expired early, {:?} after the previous acquire request",
+                "{SERVICE_KEY} expired early, {:?} after the previous acquire request",
                 last_requested_at.elapsed()
             );
         }
@@ -144,7 +144,7 @@ pub async fn run_client_crash_loop(world: &Arc<World>, rng: &mut SeededRng) {
                 });
                 assert!(
                     overdue <= MAX_EXPIRY_DELAY + TICK_INTERVAL,
-                    "I-38: {SERVICE_KEY} is still held {overdue:?} after expiry"
+                    "{SERVICE_KEY} is still held {overdue:?} after expiry"
                 );
             }
         }

@@ -1,6 +1,4 @@
-//! The simulator's test entry points, with their seeds and minimum coverage. IDs such as I-15 are
-//! defined in `docs/internals/testing.md`, F07 in `docs/internals/evidence.md`, and C2 in
-//! `docs/internals/tested-properties.md`.
+//! The simulator's test entry points, with their seeds and minimum coverage.
 //!
 //! Environment variables:
 //!
@@ -19,9 +17,9 @@ use super::{restarts, run};
 const MIN_OPERATIONS: u64 = 80;
 /// Minimum number of scheduled job runs that start in each simulation run.
 const MIN_RUNS_STARTED: u64 = 12;
-/// I-37: minimum number of grants whose remaining TTL is checked on receipt.
+/// Minimum number of grants whose remaining TTL is checked on receipt.
 const MIN_GRANTS_CHECKED: u64 = 20;
-/// I-15: minimum number of Raft checks per simulation run.
+/// Minimum number of Raft checks per simulation run.
 const MIN_RAFT_CHECKS: [(&str, u64); 4] = [
     ("entry compared", 2_000),
     ("commit compared", 1_000),
@@ -64,17 +62,14 @@ fn sweep(
             result.hash.0, result.hash.1, result.counts
         );
         let completed = result.counts.result_count("granted") + result.counts.result_count("read");
-        assert!(completed >= MIN_OPERATIONS, "I-35: only {completed} operations completed");
+        assert!(completed >= MIN_OPERATIONS, "only {completed} operations completed");
         let grants_checked = result.counts.result_count("grant TTL checked");
         assert!(
             grants_checked >= MIN_GRANTS_CHECKED,
-            "I-35: only {grants_checked} grants were checked on receipt"
+            "only {grants_checked} grants were checked on receipt"
         );
         let runs_started = result.counts.result_count("run started");
-        assert!(
-            runs_started >= MIN_RUNS_STARTED,
-            "I-35: only {runs_started} orchestrator runs started"
-        );
+        assert!(runs_started >= MIN_RUNS_STARTED, "only {runs_started} orchestrator runs started");
         // The checker sees each entry twice per member: in the log, and when the entry is applied.
         // Every sighting after the first is a comparison, which gives `2 * members - 1` per entry.
         // A member that is lost to corruption removes two comparisons per entry. The number of
@@ -94,11 +89,11 @@ fn sweep(
                     minimum
                 },
             );
-            assert!(count >= minimum, "I-35: counter `{counter}` is too low: {count}");
+            assert!(count >= minimum, "counter `{counter}` is too low: {count}");
         }
         if seed % 8 == 0 || (seeds_overridden && runs == 1) {
             let replay = run(seed, members, bounded_drift);
-            assert_eq!(result.hash, replay.hash, "I-36: seed {seed} is not deterministic");
+            assert_eq!(result.hash, replay.hash, "seed {seed} is not deterministic");
             replayed += 1;
         }
         virtual_time += result.virtual_time;
@@ -118,26 +113,21 @@ fn sweep(
         };
         let missing: Vec<_> =
             required_faults.iter().filter(|kind| totals.fault_count(**kind) == 0).collect();
-        assert!(missing.is_empty(), "I-35: these faults were never injected: {missing:?}");
+        assert!(missing.is_empty(), "these faults were never injected: {missing:?}");
         let unseen: Vec<_> = REQUIRED_RESULTS
             .into_iter()
             .filter(|counter| totals.result_count(counter) == 0)
             .collect();
-        assert!(unseen.is_empty(), "I-35: these results never occurred: {unseen:?}");
+        assert!(unseen.is_empty(), "these results never occurred: {unseen:?}");
     }
 }
 
-// Checked continuously: I-01, I-02, I-03, I-05, I-07, I-10, I-12, I-13, I-15, I-18, I-19, I-20,
-// I-22, I-37 (`invariants.rs`, `raft.rs`, `workload.rs`, `net.rs`, `faults.rs`, `world.rs`), and
-// I-26, I-27 for the orchestrator (`schedule_checks.rs`). Checked at the end: I-04, I-11, I-16,
-// I-33 (`mod.rs`) and I-17 (`linear.rs`). Checked on the simulation itself: I-35, I-36.
 #[test]
 #[ignore = "slow"]
 fn three_members() {
     sweep(0..6, 3, true, &[Fault::Kill, Fault::PowerCut]);
 }
 
-// I-12, I-38.
 #[test]
 #[ignore = "slow"]
 fn single_member_restarts_faster_than_leases_expire() {
@@ -152,27 +142,21 @@ fn single_member_restarts_faster_than_leases_expire() {
         );
         blocked_starts += result.counts.result_count("blocked by dead holder");
         if seed % 8 == 1 {
-            assert_eq!(
-                result.hash,
-                restarts::run(seed).hash,
-                "I-36: seed {seed} is not deterministic"
-            );
+            assert_eq!(result.hash, restarts::run(seed).hash, "seed {seed} is not deterministic");
         }
     }
     assert!(
         blocked_starts >= runs,
-        "I-35: only {blocked_starts} processes started while a dead process held the lock"
+        "only {blocked_starts} processes started while a dead process held the lock"
     );
 }
 
-// I-15, I-17.
 #[test]
 fn five_members() {
     sweep(5_049..5_050, 5, true, &[]);
 }
 
-// I-05, F07.
-/// C2, C10: clocks run at 0.5 to 1.5 times real time, and freeze without notice. Lease deadlines
+/// Clocks run at 0.5 to 1.5 times real time, and freeze without notice. Lease deadlines
 /// are then meaningless, but all other invariants must hold.
 #[test]
 #[ignore = "slow"]

@@ -1,5 +1,4 @@
-//! Checks the orchestrator's guarantees: I-26, I-27, and G1 to G5 in
-//! `docs/reference/orchestrator.md`.
+//! Checks the orchestrator's guarantees, G1 to G5 in `docs/reference/orchestrator.md`.
 //!
 //! In this module, a run is an execution of a schedule, and a tick is a time at which a schedule
 //! fires. The worker's *claim* is its lease on that attempt.
@@ -86,7 +85,7 @@ impl ScheduleChecker {
         );
         assert!(
             context.tick_ms() <= self.latest_ms,
-            "I-27: {context:?} started early; the latest wall-clock time is {}",
+            "{context:?} started early; the latest wall-clock time is {}",
             self.latest_ms
         );
         self.check_unique_run(context.schedule(), context.target(), context.tick_ms(), run);
@@ -107,12 +106,12 @@ impl ScheduleChecker {
         self.running.push(RunningTry { process: process.clone(), context: context.clone() });
     }
 
-    /// I-26, G1: checks that each tick has at most one run.
+    /// Checks that each tick has at most one run.
     fn check_unique_run(&mut self, schedule: &str, target: &str, tick_ms: i64, run: u64) {
         if schedule != MANUAL {
             let known =
                 *self.runs.entry((schedule.to_owned(), target.to_owned(), tick_ms)).or_insert(run);
-            assert_eq!(known, run, "I-26, G1: two runs of {schedule}/{target}/{tick_ms}");
+            assert_eq!(known, run, "two runs of {schedule}/{target}/{tick_ms}");
         }
     }
 
@@ -145,7 +144,7 @@ impl ScheduleChecker {
     pub fn check_trigger(&mut self, world: &World, key: &str, run: u64) {
         world.counts.record("run triggered");
         let known = *self.triggered.entry(key.to_owned()).or_insert(run);
-        assert_eq!(known, run, "I-26: two runs for the key {key}");
+        assert_eq!(known, run, "two runs for the key {key}");
     }
 
     /// Checks all processes. If `check_ledger` is set, also checks the run records in the ledger.
@@ -163,7 +162,7 @@ impl ScheduleChecker {
         });
     }
 
-    /// G2, analogous to I-03: while a worker considers its claim valid, every member's ledger must
+    /// G2: while a worker considers its claim valid, every member's ledger must
     /// show that claim. A lagging ledger that has not issued the claim's token yet is exempt.
     fn check_claims(&self, world: &World) {
         for running_try in &self.running {
@@ -209,12 +208,12 @@ impl ScheduleChecker {
             let max_overlap = if let OverlapPolicy::Allow(n) = definition.overlap { n } else { 1 };
             assert!(
                 active_runs.values().all(|n| *n <= max_overlap),
-                "I-26: {id} exceeds its overlap limit: {active_runs:?}"
+                "{id} exceeds its overlap limit: {active_runs:?}"
             );
             if let Some(RunScope::EachNode { max_parallel, .. }) = definition.scope {
                 assert!(
                     active_runs.values().sum::<u32>() <= max_parallel,
-                    "I-26: {id} exceeds max_parallel: {active_runs:?}"
+                    "{id} exceeds max_parallel: {active_runs:?}"
                 );
             }
             for record in entry.history.iter().filter(|record| record.run != 0) {
@@ -246,7 +245,7 @@ impl ScheduleChecker {
         })
     }
 
-    /// I-27, G5: checks, at the end of the simulation, that exactly one record covers each tick up
+    /// Checks, at the end of the simulation, that exactly one record covers each tick up
     /// to the watermark. A record represents a run, a buffered tick or a range of skipped ticks.
     pub fn check_tick_coverage(&self, world: &World, state: &OrchestratorState) {
         for entry in schedules(world.started_ms)
@@ -310,7 +309,7 @@ fn check_target_coverage(
     let (id, every_ms) = (&entry.definition.id, entry.definition.every_ms as i64);
     let mut previous = start_ms;
     for (tick, count) in tick_records {
-        assert_eq!(tick % every_ms, 0, "I-27: {id}/{target}: {tick} is not a tick time");
+        assert_eq!(tick % every_ms, 0, "{id}/{target}: {tick} is not a tick time");
         if let Some(previous) = previous {
             let ticks = tick.div_euclid(every_ms) - previous.div_euclid(every_ms);
             assert_eq!(
@@ -329,7 +328,7 @@ fn check_target_coverage(
     );
 }
 
-/// I-27: checks that each run's tick precedes the close of the time window. Also checks that no run
+/// Checks that each run's tick precedes the close of the time window. Also checks that no run
 /// started more than `MAX_START_DELAY_MS` after the close.
 fn check_window(world: &World, entry: &ScheduleEntry, state: &OrchestratorState) {
     let active = entry
@@ -348,7 +347,7 @@ fn check_window(world: &World, entry: &ScheduleEntry, state: &OrchestratorState)
         let late = clocks_are_reliable && started_ms > world.window_close_ms() + MAX_START_DELAY_MS;
         assert!(
             tick_ms < world.window_close_ms() && !late,
-            "I-27: run {run} for tick {tick_ms}, started at {started_ms}, is outside the window"
+            "run {run} for tick {tick_ms}, started at {started_ms}, is outside the window"
         );
     }
 }

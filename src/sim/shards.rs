@@ -180,7 +180,7 @@ fn simulate(seed: u64) -> (CrashPoints, (u64, u64, u64)) {
         c.table.history.len(),
         c.crashes
     );
-    assert!(c.checks.ack_count > 20, "I-35: only {} acknowledged writes", c.checks.ack_count);
+    assert!(c.checks.ack_count > 20, "only {} acknowledged writes", c.checks.ack_count);
     for event in &c.checks.events {
         let kind = match event {
             HistoryKind::Failover { max_loss_ms: None } => "unbounded failover",
@@ -196,7 +196,6 @@ fn simulate(seed: u64) -> (CrashPoints, (u64, u64, u64)) {
     (c.crashes, (c.now_us, c.ledger.applied().index, c.checks.ack_count))
 }
 
-// I-24, I-25, F43.
 #[test]
 #[ignore = "slow"]
 fn migrations_complete_or_roll_back_at_every_crash_point() {
@@ -206,7 +205,7 @@ fn migrations_complete_or_roll_back_at_every_crash_point() {
         println!("seed {seed}");
         let (crashes, fingerprint) = simulate(seed);
         if seed % 16 == 0 {
-            assert_eq!(fingerprint, simulate(seed).1, "I-36: seed {seed} is not deterministic");
+            assert_eq!(fingerprint, simulate(seed).1, "seed {seed} is not deterministic");
         }
         for (step, count) in crashes {
             *totals.entry(step).or_default() += count;
@@ -221,11 +220,8 @@ fn migrations_complete_or_roll_back_at_every_crash_point() {
             .chain(&[PROMISED])
             .filter(|step| !totals.contains_key(*step))
             .collect();
-        assert!(missing.is_empty(), "I-35: no seed covered these cases: {missing:?}");
-        assert!(
-            run_count < 1_000 || points >= MIN_CRASH_POINTS,
-            "I-35: only {points} crash points"
-        );
+        assert!(missing.is_empty(), "no seed covered these cases: {missing:?}");
+        assert!(run_count < 1_000 || points >= MIN_CRASH_POINTS, "only {points} crash points");
     }
 }
 
@@ -268,7 +264,6 @@ fn failover_loses_no_acknowledged_write() {
     }
 }
 
-// I-24.
 #[test]
 fn cutover_and_unfence_are_mutually_exclusive() {
     let mut seen = BTreeSet::new();
@@ -329,10 +324,9 @@ fn cutover_and_unfence_are_mutually_exclusive() {
         seen.insert(unfenced);
         c.await_convergence();
     }
-    assert_eq!(seen.len(), 2, "I-35: the race always had the same winner");
+    assert_eq!(seen.len(), 2, "the race always had the same winner");
 }
 
-// F46.
 #[test]
 fn successor_keeps_the_fence() {
     for seed in 0..3 {
@@ -354,7 +348,6 @@ fn successor_keeps_the_fence() {
     }
 }
 
-// I-24, F44.
 #[test]
 fn lost_cutover_response_creates_no_second_owner() {
     let mut c = two_groups(ShardOptions::default());
@@ -381,7 +374,6 @@ fn lost_cutover_response_creates_no_second_owner() {
     c.await_convergence();
 }
 
-// I-25.
 #[test]
 fn abort_leaves_no_new_replica_and_no_data() {
     let mut c = three_groups(1, ShardOptions::default(), Sync);
@@ -408,7 +400,6 @@ fn abort_leaves_no_new_replica_and_no_data() {
     c.await_convergence();
 }
 
-// F45.
 #[test]
 fn unreachable_target_aborts_in_30_s() {
     for is_dead in [false, true] {

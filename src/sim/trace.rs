@@ -1,4 +1,4 @@
-//! Hashes all events of a simulation run. The same seed must produce the same hash (I-36).
+//! Hashes all events of a simulation run. The same seed must produce the same hash.
 
 use std::fmt::Arguments;
 use std::fs::File;

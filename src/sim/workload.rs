@@ -98,7 +98,7 @@ pub async fn run_lock_holder(
                 if caller.is_alive() && caller.is_running_steadily() {
                     assert!(
                         2 * remaining >= ttl,
-                        "I-37: {} received lock {name} (token {token}) with less than half of its \
+                        "{} received lock {name} (token {token}) with less than half of its \
                          TTL left: {remaining:?} of {ttl:?}",
                         caller.name
                     );
@@ -457,7 +457,7 @@ impl Client {
             let same = matches!(retried, Outcome::Granted { token: t, .. } if t == token);
             assert!(
                 same,
-                "I-10: request {seq} of {} got token {token}, but its retry got {retried:?}",
+                "request {seq} of {} got token {token}, but its retry got {retried:?}",
                 self.name()
             );
             world.counts.record("request retried");

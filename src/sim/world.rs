@@ -106,14 +106,14 @@ impl World {
         *self.in_flight.lock().unwrap().entry((process_name.to_owned(), epoch)).or_default() -= 1;
     }
 
-    /// I-22: checks that no write is in flight when a gate reports that an epoch is drained.
+    /// Checks that no write is in flight when a gate reports that an epoch is drained.
     pub fn check_drained(&self, process_name: &str, epoch: u64) {
         let in_flight = self.in_flight.lock().unwrap();
         let remaining = in_flight.get(&(process_name.to_owned(), epoch)).copied().unwrap_or(0);
         self.counts.record("drained");
         assert_eq!(
             remaining, 0,
-            "I-22: {process_name} reported epoch {epoch} as drained with writes in flight"
+            "{process_name} reported epoch {epoch} as drained with writes in flight"
         );
     }
 
@@ -123,7 +123,7 @@ impl World {
         assert!(!self.in_flight.is_poisoned(), "a gate event violated an invariant");
     }
 
-    /// I-15: checks every process's log and vote.
+    /// Checks every process's log and vote.
     pub fn check_logs(&self) {
         for process in self.processes() {
             if let Some(observed) = process.consensus.observe() {

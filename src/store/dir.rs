@@ -610,7 +610,6 @@ mod tests {
         assert_eq!(open().unwrap().identity().open_count, first.open_count + 2);
     }
 
-    // F26.
     #[test]
     fn creation_survives_power_loss_at_every_step() {
         let open = |disk: &CrashDisk, parent_dir: &CrashDisk| {

@@ -458,7 +458,6 @@ mod tests {
         }))
     }
 
-    // I-20, F25.
     #[test]
     fn values_and_snapshots_survive_power_loss() {
         let mut cuts = 0;

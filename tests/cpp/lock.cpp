@@ -27,7 +27,7 @@ int main() {
   tenure::DistributedLock &a = **first, &b = **second;
   CHECK(a.nodeId() == "node-a" && b.nodeId() == "node-b" && a.getHolderNodeId("job").empty());
 
-  // DL-9: the first call acquires the lock. Further calls fail, even from the same node.
+  // The first call acquires the lock. Further calls fail, even from the same node.
   CHECK(a.tryAcquire("job", 60'000) && !b.tryAcquire("job", 60'000) &&
         !a.tryAcquire("job", 60'000));
   CHECK(a.getHolderNodeId("job") == "node-a" && b.getHolderNodeId("job") == "node-a");

@@ -1,5 +1,5 @@
 // Tests of DatabaseMaintenanceOrchestrator, which has the method names of ThemisDB's class:
-// schedules, jobs, and the cases DL-1 to DL-8 of ThemisDB's own tests of the lock. Cases with a
+// schedules, jobs, and the cases of ThemisDB's own tests of the lock. Cases with a
 // real peer are in test_themis.py, with two nodes.
 #include <tenure.hpp>
 
@@ -213,10 +213,10 @@ int main() {
   CHECK(o.enableSchedule("busy", false) && contains(o.getSchedule("busy"), "\"enabled\":false") &&
         o.deleteSchedule("busy"));
 
-  // DL-1: the job runs without a lock.
+  // The job runs without a lock.
   run(o, "a", "\"succeeded\"");
   CHECK(ran == 1);
-  // DL-2: the lock is taken for the job and released after it, even when the job fails.
+  // The lock is taken for the job and released after it, even when the job fails.
   auto recording = std::make_shared<Recording>();
   CHECK(o.setDistributedLock(recording));
   run(o, "a", "\"succeeded\"");
@@ -225,13 +225,13 @@ int main() {
   CHECK(o.createSchedule("f", R"({"id": "f", "name": "F", "tasks": ["consistency_check"]})"));
   run(o, "f", "\"failed\"");
   CHECK((recording->released() == std::vector<std::string>{"a", "f"}));
-  // DL-4: the lock TTL is derived from the window. DL-5: a TTL in the schedule overrides it. DL-6,
-  // DL-7: the TTL survives a round trip and can be patched.
+  // The lock TTL is derived from the window. A TTL in the schedule overrides it.
+  // The TTL survives a round trip and can be patched.
   CHECK(recording->acquired()[0].second == 4 * 3'600'000 + 30'000);
   CHECK(contains(o.patchSchedule("a", R"({"lock_ttl_ms": 120000})"), "\"lock_ttl_ms\":120000"));
   run(o, "a", "\"succeeded\"");
   CHECK(recording->acquired()[2].second == 120'000);
-  // DL-3: a peer holds the lock. The job names the peer, and one log line reports it.
+  // A peer holds the lock. The job names the peer, and one log line reports it.
   auto held_by_peer = std::make_shared<HeldByPeer>();
   CHECK(o.setDistributedLock(held_by_peer));
   CHECK(run(o, "a", "\"skipped\"").find("peer-node-b") != std::string::npos && ran == 3);
@@ -242,7 +242,7 @@ int main() {
     return lines.size() == 2;
   }());
   CHECK(lines[0] == "schedule a skipped \xe2\x80\x94 lock held by peer peer-node-b");
-  // DL-8: the lock is removed, and jobs run without one.
+  // The lock is removed, and jobs run without one.
   CHECK(o.setDistributedLock(nullptr));
   run(o, "a", "\"succeeded\"");
   CHECK(ran == 4 && recording->acquired().size() == 3);

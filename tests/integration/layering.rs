@@ -134,7 +134,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     // The compiler cannot see that these paths exist only on Linux.
     ("\"/proc/", &["src/base/platform/", "src/base/config.rs"]),
     ("\"/sys/", &["src/base/platform/", "src/base/config.rs"]),
-    // I-29. Gossip is only a hint, for looking up primaries and for operators.
+    // Gossip is only a hint, for looking up primaries and for operators.
     ("crate::gossip::", &["src/gossip/", "src/node/mod.rs", "src/node/peers/", "src/fuzz.rs"]),
     ("Datagrams", &["src/net/", "src/node/peers/"]),
     (

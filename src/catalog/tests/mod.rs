@@ -1,7 +1,6 @@
 //! Tests of catalog hosts, on a single node and in a three-member cluster.
 //!
-//! A *reset* is a batch that replaces the host's whole schema. K4 and K7 are rules in
-//! `sim::catalog`.
+//! A *reset* is a batch that replaces the host's whole schema.
 
 #[allow(clippy::unwrap_used)]
 mod checks;
@@ -271,7 +270,7 @@ fn foreign_position_is_rejected() {
     node.catalog_open(&options(None), Arc::new(SchemaStore::default())).unwrap();
 }
 
-// Rule K7: a dead host delays changes by at most its session TTL. A session that is never renewed
+// A dead host delays changes by at most its session TTL. A session that is never renewed
 // simulates the dead host.
 #[test]
 fn dead_host_blocks_changes_until_its_session_expires() {
@@ -395,7 +394,7 @@ fn read_until(catalog: &Catalog, in_use: &VersionsInUse, stop: &AtomicBool) {
             *in_use.entry(version).or_default() += 1;
             let versions: BTreeSet<u64> = in_use.keys().copied().collect();
             let (first, last) = (versions.first().unwrap(), versions.last().unwrap());
-            assert!(last - first <= 1, "K4: {versions:?} are in use");
+            assert!(last - first <= 1, "{versions:?} are in use");
         }
         std::thread::sleep(Duration::from_micros(200));
         let mut in_use = lock(in_use);

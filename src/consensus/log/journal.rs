@@ -10,9 +10,6 @@
 //! Each record has a *record number*, its sequence number in the journal. This is not the Raft
 //! index, because state records and truncated entries use up numbers too. [`JournalIndex`] holds
 //! the record number of each entry of the Raft log, and caches the bytes of recent entries.
-//!
-//! In the tests, an ID such as I-15 names an invariant in `docs/internals/testing.md`, and F25 is a
-//! failure scenario in `docs/internals/evidence.md`.
 
 use std::collections::VecDeque;
 
@@ -344,7 +341,6 @@ mod tests {
         obsolete_upto
     }
 
-    // I-15.
     #[test]
     fn journal_reloads_after_truncation_and_purge() {
         let mut log = MemoryLog::default();
@@ -368,7 +364,6 @@ mod tests {
         }
     }
 
-    // I-15, I-20.
     #[test]
     fn vote_after_restart_preserves_entries() {
         let mut log = MemoryLog::default();
@@ -382,7 +377,6 @@ mod tests {
         assert_eq!(JournalIndex::load(&log).unwrap().end(), 11);
     }
 
-    // F25.
     #[test]
     fn snapshot_ahead_of_the_log_empties_the_log() {
         let mut log = MemoryLog::default();

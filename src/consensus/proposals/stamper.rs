@@ -19,8 +19,6 @@
 //! machine has not rebooted, [`Stamper::recover_elapsed`] in the next process computes the time
 //! since the last stamp. The ledger clock must advance by that time before any new grant. Otherwise
 //! the downtime would be deducted from the new grant's TTL.
-//!
-//! An ID such as I-12 in the tests names an invariant in `docs/internals/testing.md`.
 
 use std::sync::Arc;
 
@@ -162,7 +160,6 @@ mod tests {
     use crate::ledger::{LogEntry, LogId, Op, Params, Request};
     use crate::store::crash_disk::CrashDisk;
 
-    // I-12.
     #[test]
     fn each_step_counts_the_smaller_of_both_clocks() {
         let clock = VirtualClock::new(50);
@@ -244,7 +241,6 @@ mod tests {
         }
     }
 
-    // I-12, I-38.
     #[test]
     fn restart_adds_the_downtime_and_never_more() {
         let mut harness = RestartingLedger::new();
@@ -265,7 +261,6 @@ mod tests {
         assert_eq!(harness.restart(9), 999);
     }
 
-    // I-12.
     #[test]
     fn unmeasurable_downtime_counts_as_zero() {
         let mut harness = RestartingLedger::new();
@@ -287,7 +282,6 @@ mod tests {
         assert_eq!(harness.restart(9), 0);
     }
 
-    // I-12.
     #[test]
     fn stale_mark_does_not_restore_discarded_downtime() {
         let mut harness = RestartingLedger::new();

@@ -1,8 +1,4 @@
 //! Operations, elections, failures and membership changes in one- and three-member clusters.
-//!
-//! An ID such as I-18 names an invariant in `docs/internals/testing.md`. C22 is a guarantee in
-//! `docs/internals/tested-properties.md`. F21 is a failure scenario in
-//! `docs/internals/evidence.md`.
 
 use std::time::Duration;
 
@@ -79,7 +75,6 @@ async fn failover_is_timely_and_preserves_grants() {
     }
 }
 
-// F21.
 #[tokio::test(start_paused = true)]
 async fn minority_is_unavailable_while_the_quorum_keeps_serving() {
     let rig = ClusterRig::start(3, 3).await;
@@ -182,7 +177,6 @@ async fn leases_expire_in_an_idle_cluster() {
     assert!(start.elapsed() < Duration::from_millis(1_500), "{:?}", start.elapsed());
 }
 
-// F23.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn lagging_follower_receives_a_snapshot() {
@@ -218,7 +212,6 @@ async fn lagging_follower_receives_a_snapshot() {
     rig.converge().await;
 }
 
-// C22.
 #[tokio::test(start_paused = true)]
 async fn blocked_appends_do_not_delay_heartbeats() {
     let rig = ClusterRig::start(3, 22).await;
@@ -235,7 +228,6 @@ async fn blocked_appends_do_not_delay_heartbeats() {
     rig.converge().await;
 }
 
-// C22.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn blocked_snapshot_does_not_delay_heartbeats() {
@@ -283,7 +275,6 @@ async fn leadership_can_be_transferred() {
     rig.converge().await;
 }
 
-// I-18.
 #[tokio::test(start_paused = true)]
 async fn disk_failure_stops_only_the_leader() {
     let rig = ClusterRig::start(3, 9).await;
@@ -317,7 +308,6 @@ async fn disk_failure_stops_only_the_leader() {
     assert_eq!(later.status(), Status::Poisoned, "{later}");
 }
 
-// F31.
 #[tokio::test(start_paused = true)]
 async fn members_can_be_added_and_removed() {
     let mut rig = ClusterRig::start(3, 10).await;
@@ -348,7 +338,6 @@ async fn members_can_be_added_and_removed() {
     assert!(rig.acquire(1, session2, "k9").await.unwrap() > token);
 }
 
-// I-19.
 #[tokio::test(start_paused = true)]
 async fn restored_cloned_or_wiped_disk_is_rejected() {
     let mut rig = ClusterRig::start(3, 11).await;
@@ -405,7 +394,6 @@ async fn restored_cloned_or_wiped_disk_is_rejected() {
     assert!(rig.execute(leader, SessionId(session.0), Op::RenewSession).await.is_ok());
 }
 
-// I-19.
 #[tokio::test(start_paused = true)]
 async fn wiped_node_is_rejected_after_receiving_messages_for_its_old_disk() {
     let mut rig = ClusterRig::start(3, 12).await;
@@ -426,7 +414,6 @@ async fn wiped_node_is_rejected_after_receiving_messages_for_its_old_disk() {
     assert_eq!(stop_reason().unwrap().status(), Status::DataForeign);
 }
 
-// I-19.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn restored_disk_is_rejected_after_a_full_cluster_restart() {
@@ -466,7 +453,6 @@ async fn restored_disk_is_rejected_after_a_full_cluster_restart() {
     }
 }
 
-// I-20.
 #[tokio::test(start_paused = true)]
 async fn restarted_member_does_not_vote_twice_in_a_term() {
     const TERM: u64 = 1_000;

@@ -1,6 +1,4 @@
 //! Elections and membership changes, including leader failures partway through.
-//!
-//! An ID such as I-20 names an invariant in `docs/internals/testing.md`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,7 +31,6 @@ fn initial_members_and_d() -> BTreeSet<String> {
     initial_members().into_iter().chain(["d".to_owned()]).collect()
 }
 
-// I-20.
 #[tokio::test(start_paused = true)]
 async fn duplicate_votes_from_one_voter_count_once() {
     let mut rig = ClusterRig::start(5, 40).await;
@@ -53,7 +50,6 @@ async fn duplicate_votes_from_one_voter_count_once() {
     rig.leader_among(&[one, other, third]).await;
 }
 
-// I-33.
 #[tokio::test(start_paused = true)]
 async fn join_survives_a_leader_crash() {
     let mut rig = ClusterRig::start(3, 41).await;
@@ -77,7 +73,6 @@ async fn join_survives_a_leader_crash() {
     rig.converge().await;
 }
 
-// I-33.
 #[tokio::test(start_paused = true)]
 async fn restarted_learner_is_promoted() {
     let mut rig = ClusterRig::start(3, 43).await;
@@ -100,7 +95,6 @@ async fn restarted_learner_is_promoted() {
     rig.converge().await;
 }
 
-// I-33.
 #[tokio::test(start_paused = true)]
 async fn next_leader_completes_a_joint_configuration() {
     let mut interrupted = 0;
@@ -127,10 +121,9 @@ async fn next_leader_completes_a_joint_configuration() {
             .await;
         }
     }
-    assert!(interrupted > 0, "I-35: no leader was killed during joint consensus");
+    assert!(interrupted > 0, "no leader was killed during joint consensus");
 }
 
-// I-10.
 #[tokio::test(start_paused = true)]
 async fn overwritten_entry_fails_its_operations() {
     let mut rig = ClusterRig::new(3, 42);

@@ -1,5 +1,4 @@
-//! *Early releases*: lock releases that the leader acknowledges before they are committed. C30
-//! names a guarantee in `docs/internals/tested-properties.md`.
+//! *Early releases*: lock releases that the leader acknowledges before they are committed.
 
 use std::time::Duration;
 
@@ -47,7 +46,7 @@ async fn lost_early_release_leaves_the_lock_held() {
     rig.boot(old).await.unwrap();
     rig.net.heal();
     rig.converge().await;
-    assert_eq!(rig.holder(old, "k").await.unwrap(), Some(token), "C30: the lock changed hands");
+    assert_eq!(rig.holder(old, "k").await.unwrap(), Some(token), "the lock changed hands");
     // The retried release commits. A further release finds that the lock is not held, so it must
     // return `NotHolder` instead of an early `Released`.
     assert_eq!(

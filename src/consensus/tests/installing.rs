@@ -1,8 +1,5 @@
 //! Injects a power loss at every disk operation while a member installs or builds a snapshot and
 //! purges its log.
-//!
-//! An ID such as I-13 names an invariant in `docs/internals/testing.md`. F25 is a failure scenario
-//! in `docs/internals/evidence.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -251,7 +248,6 @@ async fn inject_at_every_operation(cluster: &StoppedCluster) -> BTreeMap<Install
     }
 }
 
-// F25, I-13, I-15.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn snapshot_install_survives_power_loss_at_every_step() {
@@ -260,7 +256,6 @@ async fn snapshot_install_survives_power_loss_at_every_step() {
     assert!(stages.len() == 3, "the power losses hit only these stages: {stages:?}");
 }
 
-// F25, I-13, I-15.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn snapshot_build_survives_power_loss_at_every_step() {

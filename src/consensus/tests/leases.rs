@@ -1,9 +1,5 @@
 //! Timing guarantees of leases and grants under leader changes, pauses and slow disks. The bounds
 //! are those of `docs/concepts/guarantees.md`.
-//!
-//! An ID such as I-04 names an invariant in `docs/internals/testing.md`. C6 is a guarantee in
-//! `docs/internals/tested-properties.md`. F05 is a failure scenario in
-//! `docs/internals/evidence.md`.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -77,7 +73,6 @@ async fn granted(rig: &ClusterRig, waiter: SessionId) -> Token {
     wait_until_virtual("the waiter's grant", || events(rig).into_iter().find_map(token)).await
 }
 
-// C6.
 #[tokio::test(start_paused = true)]
 async fn paused_leader_expires_no_lease_after_resuming() {
     // One log entry advances the ledger clock by at most 2 s. The TTL is shorter, so a single entry
@@ -119,7 +114,6 @@ async fn paused_leader_expires_no_lease_after_resuming() {
     }
 }
 
-// C7.
 #[tokio::test(start_paused = true)]
 async fn acknowledged_renewal_lasts_its_ttl_across_leader_changes() {
     const TTL: Duration = Duration::from_secs(2);
@@ -151,7 +145,6 @@ async fn acknowledged_renewal_lasts_its_ttl_across_leader_changes() {
     assert!(elapsed <= bound, "regranted after {elapsed:?}; the bound is {bound:?}");
 }
 
-// C8, C9, I-04, F05.
 #[tokio::test(start_paused = true)]
 async fn leader_changes_neither_extend_dead_leases_nor_expire_live_ones() {
     const TTL: Duration = Duration::from_secs(4);
@@ -202,7 +195,6 @@ async fn leader_changes_neither_extend_dead_leases_nor_expire_live_ones() {
     assert_eq!(losses, [Event::Lost { session: dead, key: key("k"), token: dead_token, reason }]);
 }
 
-// I-04, F20.
 #[tokio::test(start_paused = true)]
 async fn lock_is_regranted_within_bound_after_holder_and_leader_crash() {
     const TTL: Duration = Duration::from_secs(2);
@@ -237,7 +229,6 @@ async fn lock_is_regranted_within_bound_after_holder_and_leader_crash() {
     }
 }
 
-// C20, C22, F35.
 #[tokio::test(start_paused = true)]
 async fn grant_waits_for_a_quorum_of_disks_but_not_for_a_slow_minority() {
     const SLOW_SYNC: Duration = Duration::from_millis(700);

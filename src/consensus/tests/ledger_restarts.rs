@@ -1,8 +1,7 @@
 //! Lease expiry while a sole voter, whose timestamps drive the ledger clock, restarts repeatedly.
 //!
-//! The test checks two invariants of `docs/internals/testing.md`. I-38: no session or grant
-//! outlives its TTL, counted from its last renewal, by more than the documented delay. I-12: no
-//! session or grant expires before its TTL has elapsed.
+//! No session or grant outlives its TTL, counted from its last renewal, by more than the documented
+//! delay, and none expires before its TTL has elapsed.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::BTreeMap;
@@ -117,8 +116,8 @@ impl RestartRun {
         outcomes.remove(0)
     }
 
-    /// Checks that no grant is held longer than its TTL plus the tolerated delay (I-38), and that
-    /// no grant has expired early (I-12).
+    /// Checks that no grant is held longer than its TTL plus the tolerated delay, and that
+    /// no grant has expired early.
     fn check(&self) {
         let now_ms = self.now_ms();
         let held: Vec<Token> = self
@@ -133,7 +132,7 @@ impl RestartRun {
                 let bound = lease.ttl_ms + RESOLUTION_MS + RESTART_ROUNDING_MS * lease.restarts;
                 assert!(
                     now_ms <= lease.sent_ms + bound,
-                    "I-38: grant {token} is overdue but still held at {now_ms} ms: {lease:?}"
+                    "grant {token} is overdue but still held at {now_ms} ms: {lease:?}"
                 );
             }
         }
@@ -141,7 +140,7 @@ impl RestartRun {
             let is_live = |lease: &TestLease| now_ms < lease.sent_ms + lease.ttl_ms;
             assert!(
                 held.contains(token) || !is_live(own) || !is_live(&self.sessions[session]),
-                "I-12: grant {token} expired early, at {now_ms} ms: {own:?}"
+                "grant {token} expired early, at {now_ms} ms: {own:?}"
             );
         }
     }
@@ -171,7 +170,7 @@ impl RestartRun {
         );
         let mut more = self.stamper.recover_elapsed(&self.ledger);
         while more {
-            // The ledger clock is still catching up, so I-38 cannot be checked yet.
+            // The ledger clock is still catching up, so a grant may still be overdue.
             self.index += 1;
             let entry = LogEntry {
                 unix_ms: 0,
@@ -192,7 +191,7 @@ impl RestartRun {
                         |lease: &TestLease| self.now_ms() >= lease.sent_ms + lease.ttl_ms;
                     assert!(
                         is_expired(lease) || is_expired(&self.sessions[owner]),
-                        "I-12: grant {token} expired early, at {} ms: {lease:?}",
+                        "grant {token} expired early, at {} ms: {lease:?}",
                         self.now_ms()
                     );
                     self.grants.remove(&token);

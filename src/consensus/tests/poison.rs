@@ -1,6 +1,4 @@
 //! Entries that no member can decode.
-//!
-//! An ID such as I-13 names an invariant in `docs/internals/testing.md`.
 
 use super::super::types::RaftCommand;
 use super::rig::ClusterRig;
@@ -24,7 +22,6 @@ fn token_for_a_long_name() -> RaftCommand {
     )
 }
 
-// I-13.
 #[tokio::test(start_paused = true)]
 async fn all_members_skip_an_undecodable_entry() {
     let mut rig = ClusterRig::start(3, 61).await;
@@ -62,7 +59,7 @@ async fn all_members_skip_an_undecodable_entry() {
     wait_until_virtual("a snapshot", || (0..3).all(|i| snapshot(i) > 0)).await;
 }
 
-// I-13: a member never skips an entry that members of a newer release can apply.
+// A member never skips an entry that members of a newer release can apply.
 #[tokio::test(start_paused = true)]
 async fn entry_in_a_newer_format_stops_the_member() {
     let rig = ClusterRig::start(1, 62).await;

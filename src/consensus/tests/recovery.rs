@@ -1,6 +1,4 @@
 //! Recovery of one member after the other two are permanently lost.
-//!
-//! An ID such as I-05 names an invariant in `docs/internals/testing.md`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +36,6 @@ pub(crate) fn survivor_of_three(disk_id: u128) -> CrashDisk {
     })
 }
 
-// I-05, I-07, I-33.
 #[tokio::test(start_paused = true)]
 async fn recovered_survivor_serves_alone_and_rejects_former_members() {
     for seed in 0..4 {

@@ -1,6 +1,4 @@
 //! Lease expiry on a sole member that restarts repeatedly.
-//!
-//! An ID such as I-12 names an invariant in `docs/internals/testing.md`.
 
 use std::time::Duration;
 
@@ -15,7 +13,6 @@ const TTL_MS: u32 = 5_000;
 /// whole milliseconds.
 const RESTART_ROUNDING_MS: u64 = 3;
 
-// I-12, I-38.
 #[tokio::test(start_paused = true)]
 async fn dead_session_expires_despite_repeated_restarts() {
     let mut restarts = 0;
@@ -45,7 +42,7 @@ async fn dead_session_expires_despite_repeated_restarts() {
                     let held = requested_at.elapsed();
                     assert!(
                         held >= Duration::from_millis(TTL_MS.into()),
-                        "seed {seed}: I-12: the lock was freed early, after {held:?}"
+                        "seed {seed}: the lock was freed early, after {held:?}"
                     );
                     break;
                 }

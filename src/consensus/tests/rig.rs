@@ -636,7 +636,7 @@ impl ClusterRig {
             .collect();
         assert!(
             hashes.windows(2).all(|w| w[0] == w[1]),
-            "I-13: the ledgers differ at the same log index: {hashes:?}"
+            "the ledgers differ at the same log index: {hashes:?}"
         );
     }
 }

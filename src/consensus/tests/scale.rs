@@ -1,7 +1,4 @@
 //! Many sessions and many leader changes: a session that keeps renewing loses no lock.
-//!
-//! An ID such as C9 names a guarantee in `docs/internals/tested-properties.md`. F19 is a failure
-//! scenario in `docs/internals/evidence.md`.
 
 use std::time::Duration;
 
@@ -22,7 +19,6 @@ fn scale() -> (usize, usize) {
     numbers.unwrap_or((120, 40))
 }
 
-// F19.
 #[tokio::test(start_paused = true)]
 async fn renewing_sessions_survive_repeated_leader_changes() {
     /// Interval between leader changes.
@@ -81,7 +77,7 @@ async fn renewing_sessions_survive_repeated_leader_changes() {
         assert_eq!(
             host.recorded.events.lock().unwrap().iter().filter(lost).count(),
             0,
-            "C9: a lock was lost although its session was renewed"
+            "a lock was lost although its session was renewed"
         );
     }
     assert!(rig.core(0).shared.live().state.ledger.counts().locks as usize >= count);

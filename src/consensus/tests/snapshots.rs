@@ -1,6 +1,4 @@
 //! Snapshots that overlap, supersede or predate a member's log.
-//!
-//! An ID such as I-15 names an invariant in `docs/internals/testing.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -137,7 +135,6 @@ async fn older_local_snapshot_does_not_replace_an_installed_one() {
     assert_eq!(stored(), received);
 }
 
-// I-15.
 #[tokio::test(start_paused = true)]
 async fn gap_between_snapshot_and_log_is_rejected() {
     let mut rig = short_logs(102).await;

@@ -1,6 +1,4 @@
 //! Client tests against members that use real threads, disks and sockets.
-//!
-//! An ID such as I-10 names an invariant in `docs/internals/testing.md`.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, mpsc};
@@ -204,7 +202,6 @@ fn grant_and_loss_are_delivered_after_member_failover() {
     );
 }
 
-// I-10.
 #[test]
 fn operations_apply_once_across_leader_changes() {
     let cluster = RaftTestCluster::new(3);

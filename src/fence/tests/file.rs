@@ -79,7 +79,6 @@ fn missing_or_corrupt_file_is_rejected() {
     assert_eq!(open(&disk).unwrap_err().status(), Status::DataCorrupt);
 }
 
-// I-06.
 #[test]
 fn higher_epoch_fences_and_waits_for_lower_writes() {
     let disk = CrashDisk::new(1);

@@ -315,7 +315,6 @@ fn grace_waits_for_old_permits_only() {
     });
 }
 
-// I-21.
 /// Races a drain against two writers that share a stripe.
 #[test]
 fn drain_waits_for_shared_stripes() {
@@ -363,7 +362,6 @@ fn closed_gate_confirms_no_write() {
     });
 }
 
-// I-22.
 /// The gate is drained, then reopens with a higher epoch. A concurrent write is confirmed under its
 /// own epoch or not at all.
 #[test]

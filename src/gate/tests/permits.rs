@@ -135,7 +135,6 @@ fn idle_result_does_not_carry_over_to_the_next_drain() {
     r.publisher.end_drain(now, &mut r.events).unwrap();
 }
 
-// I-23.
 #[test]
 fn close_and_poison_are_permanent_in_every_mode() {
     for (mode, poisoned) in
@@ -220,7 +219,6 @@ fn minimum_margin_is_recorded() {
     }
 }
 
-// I-23.
 #[test]
 fn gates_are_closed_in_a_forked_child() {
     let mut r = rig(&[]);

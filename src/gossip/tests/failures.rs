@@ -54,7 +54,6 @@ fn check_crashes(hosts: usize, crashes: usize, runs: u64, bound_ms: u64) {
     assert!(elapsed_ms <= bound_ms, "{crashes} of {hosts} crashed; too slow: {elapsed_ms} ms");
 }
 
-// I-28.
 #[test]
 fn crash_is_detected_by_all_within_bound() {
     for (hosts, bound_ms) in sizes() {

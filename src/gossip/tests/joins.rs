@@ -13,7 +13,6 @@ fn new_peer_joins_fifty_without_suspicions() {
     assert_eq!(sim.count(PeerState::Suspect), 0);
 }
 
-// Scenario F41 of docs/internals/evidence.md.
 #[test]
 fn three_hundred_peers_join_concurrently() {
     let mut sim = GossipSimulator::new(3, LAN, 1);
@@ -24,7 +23,6 @@ fn three_hundred_peers_join_concurrently() {
     assert_eq!(sim.count(PeerState::Suspect), 0);
 }
 
-// I-28, and scenario F38 of docs/internals/evidence.md.
 #[test]
 fn views_converge_after_partition_heals() {
     for (hosts, parts) in [(12, 2), (12, 3), (3, 3), (5, 5)] {
@@ -56,7 +54,6 @@ fn check_restart(sim: &mut GossipSimulator, process: usize) {
     }
 }
 
-// Scenario F37 of docs/internals/evidence.md.
 #[test]
 fn restart_is_reported_as_dead_then_alive() {
     for down_ms in [300, 3_000, 30_000] {

@@ -48,7 +48,6 @@ fn update(name: &str, state: PeerState, incarnation: u64) -> GossipUpdate<'_> {
 }
 
 proptest! {
-    // I-28.
     #[test]
     fn merging_is_commutative_and_idempotent(
         updates in proptest::collection::vec((0..3usize, 0..4usize, 0..3u64), 1..12),

@@ -131,7 +131,7 @@ impl CommonState {
     #[inline]
     pub(crate) fn allocate_tokens(&self, n: u64) -> u64 {
         let first = self.counter.0.fetch_add(n, Relaxed) + 1;
-        debug_assert!(first < 1 << 63, "I-05: tokens stay below 2^63");
+        debug_assert!(first < 1 << 63, "tokens stay below 2^63");
         first
     }
 

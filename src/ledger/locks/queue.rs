@@ -47,7 +47,7 @@ impl Stripe {
         );
         debug_assert!(x.groups <= x.waiting, "multi-key requests are waiters");
         debug_assert!((x.holders == 0) == (first_holder == NONE), "holders are counted");
-        debug_assert!(x.used <= x.limit, "I-07: a semaphore is never overcommitted");
+        debug_assert!(x.used <= x.limit, "a semaphore is never overcommitted");
         debug_assert!(x.used == 0 || x.holders != 0, "only holders use semaphore units");
         debug_assert!(x.semaphore_users <= x.holders + x.waiting, "semaphore users hold or wait");
     }
@@ -86,7 +86,7 @@ impl Stripe {
         }
         debug_assert!(
             kind != 0 && self.records[first].kind() == kind,
-            "I-07: one exclusive holder at most"
+            "one exclusive holder at most"
         );
         let last = std::mem::replace(&mut self.key_details_mut(entry).last_holder, record);
         self.records[last].set_next(record);
@@ -191,9 +191,9 @@ impl Stripe {
         let now = cx.now();
         debug_assert!(
             cx.common.concurrent || requester.slot.is_alive(now),
-            "I-08: only a live session receives a grant"
+            "only a live session receives a grant"
         );
-        debug_assert!((1..=cx.common.last_token()).contains(&token), "I-05: the token was issued");
+        debug_assert!((1..=cx.common.last_token()).contains(&token), "the token was issued");
         let record = self.create_record(cx, requester, entry, token, now, terms);
         if terms.limit != 0 {
             self.add_semaphore_user(entry, terms.limit);
@@ -250,9 +250,9 @@ impl Stripe {
         let entry = self.records[record].entry;
         debug_assert!(
             cx.common.concurrent || self.slot_of(cx, record).is_some_and(|s| s.is_alive(now)),
-            "I-08: only a live session receives a grant"
+            "only a live session receives a grant"
         );
-        debug_assert!(token > self.records[record].id, "I-05: tokens strictly increase");
+        debug_assert!(token > self.records[record].id, "tokens strictly increase");
         self.leave_queue(record);
         let r = &mut self.records[record];
         r.id = token;

@@ -34,7 +34,7 @@ const SLOT_MASK: u64 = (1 << SLOT_BITS) - 1;
 ///
 /// The table is a fixed-depth radix tree. Pages are allocated on first use and never move. If a
 /// snapshot's session IDs are scattered, each session needs a page of its own. Pages are therefore
-/// small, which bounds the memory needed to load a snapshot (I-30).
+/// small, which bounds the memory needed to load a snapshot.
 const PAGE_BITS: u32 = 6;
 const PAGE: usize = 1 << PAGE_BITS;
 const BRANCH_BITS: u32 = 9;

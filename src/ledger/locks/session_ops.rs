@@ -180,7 +180,7 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
             // it. `min_ttl()` is the shortest TTL of any grant that is renewed with the session,
             // including grants that have since been released. A member that restores a snapshot
             // does not see released grants, so its `min_ttl()` can be higher, and it can skip the
-            // block. Any other effect would therefore make the members diverge (I-13).
+            // block. Any other effect would therefore make the members diverge.
             for (_, stripe_index, record) in self.records_of(session) {
                 let stripe = self.stripes.stripe(stripe_index);
                 let (entry, renewed) =

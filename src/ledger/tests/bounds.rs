@@ -95,7 +95,6 @@ fn total_operation_size_is_limited() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    // I-13, I-14.
     #[test]
     fn admitted_operations_survive_log_and_snapshot(
         chosen in prop::collection::vec((0..FIELDS.len(), 0..6usize), 1..40)

@@ -73,7 +73,6 @@ fn payload_limits_are_enforced() {
     });
 }
 
-// I-32.
 #[test]
 fn chunked_response_does_not_block_small_ones() {
     run(async {
@@ -146,7 +145,6 @@ fn events_reach_the_other_side_in_order() {
     });
 }
 
-// I-32.
 #[test]
 fn in_flight_limit_returns_unavailable() {
     run(async {

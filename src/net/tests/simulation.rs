@@ -194,7 +194,6 @@ fn simulation_run(seed: u64) -> Vec<String> {
     log
 }
 
-// I-36.
 #[test]
 fn same_seed_gives_the_same_run() {
     let runs: Vec<_> = (0..5).map(|seed| (simulation_run(seed), simulation_run(seed))).collect();

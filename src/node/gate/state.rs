@@ -768,7 +768,6 @@ mod tests {
     use crate::base::{Config, SeededRng, VirtualClock};
     use crate::node::{Env, Node};
 
-    // I-07.
     #[test]
     fn grant_for_abandoned_campaign_does_not_open_gate() {
         let mut config = Config::new();

@@ -1,10 +1,10 @@
 //! Lock acquisition. A grant is returned to the caller only if it has enough time left to be
 //! useful.
 //!
-//! A lease starts at the send time of the last request that extended it (I-03). After a long wait
+//! A lease starts at the send time of the last request that extended it. After a long wait
 //! in the queue, a new grant may therefore be close to expiry in the *holder's view*, the deadline
 //! that the holder computes from its local clocks (see `grants`). Such a grant is *refreshed*: it
-//! is renewed first, and returned once the renewal is acknowledged (I-37). A grant with enough time
+//! is renewed first, and returned once the renewal is acknowledged. A grant with enough time
 //! left is *fresh*.
 
 use std::sync::atomic::Ordering::SeqCst;
@@ -768,7 +768,6 @@ mod tests {
         receiver.recv().unwrap()
     }
 
-    // I-01, I-03.
     #[test]
     fn grant_revoked_before_its_response_is_not_returned() {
         let node = node();
@@ -786,7 +785,6 @@ mod tests {
         }
     }
 
-    // I-01, I-03.
     #[test]
     fn grant_of_expired_session_is_not_adopted_after_reopening() {
         let node = node();
@@ -812,7 +810,6 @@ mod tests {
         assert!(own.holder(b"a").unwrap().is_none());
     }
 
-    // I-01.
     #[test]
     fn cancelling_a_nested_acquisition_does_not_release_the_outer_one() {
         let node = node();
@@ -833,7 +830,6 @@ mod tests {
             const { Cell::new(None) };
     }
 
-    // I-01.
     #[test]
     fn interrupted_caller_holds_no_lock() {
         let node = node();

@@ -14,7 +14,7 @@
 //!   `CLOCK_MONOTONIC_RAW`, so neither a suspend nor NTP can lengthen a lease.
 //! - A grant never outlives its session, and a late session renewal never revives an expired grant.
 //!
-//! As a result, a grant expires in this view no later than in the ledger (I-03). Each loss is
+//! As a result, a grant expires in this view no later than in the ledger. Each loss is
 //! reported to the host exactly once, whether the holder or the ledger detects it first. A grant is
 //! *at risk* once less than a third of its TTL is left.
 //!
@@ -78,7 +78,7 @@ pub(super) enum LeaseStart {
 }
 
 /// Percentage of its TTL that a new grant must have left when it is returned. The caller is
-/// guaranteed half the TTL (I-37), and the extra 5% covers the time to deliver the grant to the
+/// guaranteed half the TTL, and the extra 5% covers the time to deliver the grant to the
 /// caller. This margin is small so that a lock with a 10 s TTL can still be acquired when an fsync
 /// takes 4 s.
 const FRESH_PERCENT: u64 = 55;
@@ -425,7 +425,7 @@ impl Grants {
     }
 
     /// Returns whether a new grant whose lease starts at `start` has enough time left to be
-    /// returned to the caller (I-37).
+    /// returned to the caller.
     pub(super) fn is_fresh(&self, ttl_ns: u64, start: LeaseStart, now: Moment) -> bool {
         let renewed = *lock(&self.renewed);
         // A lagging member can deliver a grant late. If the grant's TTL is shorter than the
@@ -661,7 +661,7 @@ mod tests {
         Key::new(b"k").unwrap()
     }
 
-    // I-03. Regression test for a bug that the simulator found with seed 26.
+    // Regression test for a bug that the simulator found with seed 26.
     #[test]
     fn session_renewal_does_not_refresh_a_grant_whose_notification_was_delayed() {
         let g = Grants::new(60 * S);
@@ -705,7 +705,6 @@ mod tests {
         }
     }
 
-    // I-03.
     #[test]
     fn lease_starts_at_send_time_and_expires_early() {
         let g = Grants::new(u64::MAX);

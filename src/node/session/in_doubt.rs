@@ -381,7 +381,6 @@ mod tests {
         }
     }
 
-    // I-40.
     #[test]
     fn audit_releases_only_grants_without_an_owner() {
         for status in [Status::Limit, Status::Forbidden, Status::Internal] {
@@ -402,7 +401,6 @@ mod tests {
         }
     }
 
-    // I-40.
     #[test]
     fn inherited_locks_are_released_unless_the_host_collects_them() {
         for collects in [false, true] {

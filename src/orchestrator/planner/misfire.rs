@@ -110,7 +110,6 @@ mod tests {
         Schedule { id: "s".to_owned(), every_ms: MIN as u64, misfire, ..Schedule::default() }
     }
 
-    // Invariant I-27.
     #[test]
     fn misfire_policies_select_ticks() {
         let now = 100 * MIN + 5;
@@ -153,7 +152,6 @@ mod tests {
         assert_eq!(starts(101 * MIN), [98 * MIN, 99 * MIN, 100 * MIN]);
     }
 
-    // Failure scenario F48 in docs/internals/evidence.md: many ticks are missed.
     #[test]
     fn missed_tick_count_is_capped() {
         for schedule in [

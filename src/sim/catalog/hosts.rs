@@ -155,7 +155,12 @@ impl CatalogSim {
                 position.version = record.version;
                 host.table.apply(record);
                 let expected = objects(&self.tables[&record.version]);
-                assert_eq!(objects(&host.table), expected, "K5: host {} at {position:?}", pid.0);
+                assert_eq!(
+                    objects(&host.table),
+                    expected,
+                    "host {} differs at {position:?}",
+                    pid.0
+                );
             }
         }
         self.report(pid);

@@ -178,7 +178,7 @@ impl Server {
         }
         let written_at = Instant::now();
         if *lock(&self.database.role) != Role::Primary(permit.epoch()) {
-            assert!(!permit.precommit(), "I-02: {name} was demoted during a write");
+            assert!(!permit.precommit(), "{name} was demoted during a write");
             permit.nothing_written();
             return;
         }

@@ -312,13 +312,13 @@ impl Deployment {
             sleep(SAFETY_CHECK_INTERVAL).await;
             assert!(!diagnostics::has_panicked(), "a process has panicked");
             let primaries = self.primaries();
-            assert!(primaries.len() <= 1, "I-02: the gates of {primaries:?} are open");
+            assert!(primaries.len() <= 1, "the gates of {primaries:?} are open");
             let mut held = BTreeSet::new();
             for process in self.processes() {
                 for (key, token) in &lock(&process.progress).locks {
                     let session = process.node.get().unwrap().session();
                     if token.is_some_and(|token| session.is_held_locally(token)) {
-                        assert!(held.insert(*key), "I-01: {key} has two holders");
+                        assert!(held.insert(*key), "{key} has two holders");
                     }
                 }
             }

@@ -1,4 +1,4 @@
-//! The liveness check (I-39, I-40), after TigerBeetle's "Simulation Testing for Liveness" (2023).
+//! The liveness check, after TigerBeetle's "Simulation Testing for Liveness" (2023).
 //!
 //! The *core* is a set of machines that must be enough to provide service: a Raft quorum, the
 //! replicas that the election rules require, and the application's clients. Only the core is
@@ -121,7 +121,7 @@ impl Deployment {
     pub fn assert_none_missing(&self, missing: &[Service]) {
         assert!(
             missing.is_empty(),
-            "I-39: no {missing:?} in time; leader {:?}\n{:?}\n{:?}",
+            "no {missing:?} in time; leader {:?}\n{:?}\n{:?}",
             self.leader().map(|process| process.name),
             self.read_ledger(read_group).flatten().map(|(group, _)| group),
             self.read_ledger(|ledger| ledger.locks(b"", None, 100)),

@@ -241,11 +241,7 @@ impl Cluster {
         for process in self.machines.iter().filter_map(|machine| machine.process.as_ref()) {
             let (table, machine) = (process.driver.table(), process.pid.machine);
             for name in process.leases.keys().filter(|g| process.is_open(g, self.now_us)) {
-                assert!(
-                    open_gates.insert(name),
-                    "I-02: {name} has two open gates\n{}",
-                    self.describe()
-                );
+                assert!(open_gates.insert(name), "{name} has two open gates\n{}", self.describe());
                 let (number, data) = (table.group(name).map(|g| g.id), self.data(machine, name));
                 for shard in 0..SHARDS {
                     if table.owner(shard) != number || process.is_fenced(shard) {

@@ -1,4 +1,4 @@
-//! Scenarios in which the ledger fails, and one for each rule that makes failsafe safe (I-42).
+//! Scenarios in which the ledger fails, and one for each rule that makes failsafe safe.
 //! `checks` asserts after every event that no group has two open gates.
 
 use std::time::Duration;
@@ -101,7 +101,6 @@ fn serves_through_outage(mode: ReplicationMode, duration_us: u64) {
     assert!(c.group().lease > c.group().epoch() && c.group().is_armed());
 }
 
-// I-42.
 #[test]
 fn outage_rejects_no_write() {
     for mode in [Sync, Async] {

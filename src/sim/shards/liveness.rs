@@ -1,4 +1,4 @@
-//! The progress guarantee (I-41): if a running, eligible server provably has the data that the mode
+//! The progress guarantee: if a running, eligible server provably has the data that the mode
 //! promises, writes resume without an operator, even if the other servers never return.
 //!
 //! The guarantee is restated here from the hosts' real disks, without the ledger's election code.
@@ -193,11 +193,10 @@ fn simulate(seed: u64) -> &'static str {
     }
     match c.excuse(&faulty) {
         Some(excuse) if !is_single_fault => excuse,
-        _ => panic!("I-41: no writes with {faulty:?}\n{}", c.describe()),
+        _ => panic!("no writes with {faulty:?}\n{}", c.describe()),
     }
 }
 
-// I-24, I-41.
 #[test]
 fn group_serves_although_servers_never_return() {
     let mut outcomes = BTreeMap::<&str, u64>::new();
@@ -207,5 +206,5 @@ fn group_serves_although_servers_never_return() {
     }
     println!("{outcomes:?}");
     let runs: u64 = outcomes.values().sum();
-    assert!(runs < 16 || 2 * outcomes["resumed"] > runs, "I-35: most runs were excused");
+    assert!(runs < 16 || 2 * outcomes["resumed"] > runs, "most runs were excused");
 }

@@ -81,7 +81,6 @@ fn suspend_closes_the_gate_until_the_lease_is_confirmed() {
     assert!(heartbeat(&heartbeat_gate, 4, 60_000) && heartbeat_gate.enter().is_ok());
 }
 
-// F06.
 #[test]
 fn wall_clock_step_triggers_a_renewal_without_closing_the_gate() {
     let v = VirtualNode::new();
@@ -121,7 +120,6 @@ impl Clock for DriftingClock {
     }
 }
 
-// F07.
 #[test]
 fn excessive_clock_drift_closes_the_gate_until_it_stops() {
     let slow =
@@ -236,7 +234,6 @@ fn restored_vm_needs_a_higher_epoch() {
     }
 }
 
-// F62.
 #[test]
 fn hung_host_stops_renewing_its_lease() {
     let v = VirtualNode::new();

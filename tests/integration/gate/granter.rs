@@ -194,7 +194,6 @@ fn issued_leases_survive_a_restart() {
     node.close(*LIMIT).unwrap();
 }
 
-// I-03.
 /// Simulates two servers with up to 1% clock drift, granters that are replaced at random, and
 /// delayed, duplicated and reordered messages. The servers never serve at the same time, and each
 /// serves eventually.

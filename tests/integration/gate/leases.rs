@@ -64,7 +64,6 @@ fn gate_is_open_only_while_the_lease_is_valid() {
     );
 }
 
-// I-02.
 #[test]
 fn write_that_outlasts_its_lease_is_uncertain() {
     let v = VirtualNode::new();
@@ -195,7 +194,6 @@ fn lease_opens_the_gate_and_is_renewed_with_the_session() {
     assert!(gate.enter().unwrap().epoch() > epoch);
 }
 
-// I-21.
 #[test]
 fn resign_drains_the_gate_before_releasing_the_lease() {
     let v = VirtualNode::new();
@@ -224,7 +222,6 @@ fn resign_drains_the_gate_before_releasing_the_lease() {
     assert_eq!(gate.resign(*LIMIT).unwrap_err().status(), Status::Misuse);
 }
 
-// I-21.
 #[test]
 fn closed_gate_keeps_its_lease_until_writes_finish() {
     let v = VirtualNode::new();
@@ -245,7 +242,6 @@ fn closed_gate_keeps_its_lease_until_writes_finish() {
     assert!(free());
 }
 
-// I-07.
 #[test]
 fn release_all_keeps_the_lease_of_an_open_gate() {
     let v = VirtualNode::new();
@@ -475,7 +471,6 @@ fn grace_waits_for_earlier_writes_and_admits_new_ones() {
     }
 }
 
-// I-23.
 #[test]
 fn poisoned_or_closed_node_rejects_writes() {
     let v = VirtualNode::new();

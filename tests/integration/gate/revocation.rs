@@ -7,7 +7,7 @@ use tenure::node::LockOptions;
 
 use crate::virtual_node::VirtualNode;
 
-// I-01. A handler for `RevokeRequested` may release whichever lock the event names.
+// A handler for `RevokeRequested` may release whichever lock the event names.
 #[test]
 fn releasing_the_lease_closes_the_gate_and_waits_for_writes_in_flight() {
     let v = VirtualNode::new();

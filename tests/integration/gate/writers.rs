@@ -132,7 +132,6 @@ fn stress(clock: &str) {
     assert_eq!(tsc_used, tsc);
 }
 
-// I-22.
 #[test]
 fn drain_excludes_writers() {
     stress("boottime");

@@ -359,7 +359,10 @@ fn python_options_are_current() {
         "",
     );
     let group = python_group_classes();
-    check_file("python/tenure/_arguments/options.py", &format!("{head}\n\n{node}\n\n{gate}\n\n{group}"));
+    check_file(
+        "python/tenure/_arguments/options.py",
+        &format!("{head}\n\n{node}\n\n{gate}\n\n{group}"),
+    );
 }
 
 #[test]

@@ -53,7 +53,6 @@ fn corrupt_snapshot_is_rejected() {
     assert_eq!(restore(&parts.concat()).unwrap_err().status(), Status::DataCorrupt);
 }
 
-// F36.
 /// Entries in existing logs must remain readable.
 #[test]
 fn golden_bytes_of_an_entry() {

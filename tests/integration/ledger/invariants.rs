@@ -1,4 +1,4 @@
-//! The guarantees (C3 to C29) and invariants (I-05 to I-14) that can be tested on a single ledger.
+//! The guarantees and invariants that can be tested on a single ledger.
 
 use std::time::Duration;
 
@@ -10,7 +10,6 @@ use tenure::ledger::{
 
 use super::harness::{Harness, acquire, granted, key, manual};
 
-// F11.
 #[test]
 fn waiter_with_an_expired_session_is_notified_and_never_granted() {
     let mut b = Harness::new(Params::default());
@@ -34,7 +33,6 @@ fn waiter_with_an_expired_session_is_notified_and_never_granted() {
     assert!(matches!(b.events()[..], [Event::Granted { session, req: 6, .. }] if session == c));
 }
 
-// I-08.
 #[test]
 fn grant_is_decided_at_apply_time() {
     // The waiter's session expires in the same entry as the release, before the expiry is
@@ -125,7 +123,6 @@ fn request_that_times_out_as_the_holder_expires_is_not_granted() {
     }
 }
 
-// I-10.
 #[test]
 fn retry_returns_the_same_result_without_a_second_effect() {
     let mut b = Harness::new(Params::default());
@@ -276,7 +273,6 @@ fn result_cache_is_bounded_and_dropped_with_its_session() {
     assert_eq!(b.ledger.counts().sessions, 0);
 }
 
-// I-13.
 #[test]
 fn renewal_has_the_same_effect_in_a_restored_replica() {
     let run = |restored: bool| {
@@ -307,7 +303,7 @@ fn tokens_always_increase() {
     let mut last = Token(0);
     for round in 0..50 {
         let token = b.hold(a, &format!("k{}", round % 3), &Spec::default());
-        assert!(token > last, "I-05: tokens increase even if the key is deleted and recreated");
+        assert!(token > last, "tokens increase even if the key is deleted and recreated");
         last = token;
         b.release(a, &format!("k{}", round % 3), token);
         if round % 10 == 0 {
@@ -339,7 +335,6 @@ fn tokens_always_increase() {
     assert_eq!(b.ledger.generation(), 1);
 }
 
-// I-09, F13.
 #[test]
 fn stale_release_has_no_effect() {
     let mut b = Harness::new(Params::default());
@@ -365,7 +360,6 @@ fn stale_release_has_no_effect() {
     assert_eq!(b.holders("k"), [c]);
 }
 
-// I-09, F12.
 #[test]
 fn renewal_does_not_revive_a_released_grant() {
     let mut b = Harness::new(Params::default());
@@ -430,7 +424,6 @@ fn expired_session_is_notified_and_its_tokens_are_invalid() {
     assert_ne!(b.open(1, 1_000), a, "the same nonce gets a new session");
 }
 
-// F18.
 #[test]
 fn restarted_process_waits_only_until_its_old_session_expires() {
     let mut b = Harness::new(Params::default());
@@ -471,7 +464,6 @@ fn ownership_requires_both_session_and_token() {
     assert_eq!(b.release(a, "k", token), Outcome::Released);
 }
 
-// I-01.
 #[test]
 fn duplicate_cancel_releases_once() {
     let mut b = Harness::new(Params::default());
@@ -623,7 +615,7 @@ fn waiters_are_served_in_order_and_readers_together() {
         "a new request cannot overtake the queue"
     );
     b.release(s[0], "k", token);
-    assert_eq!(b.holders("k"), [s[1], s[2]], "I-11");
+    assert_eq!(b.holders("k"), [s[1], s[2]], "waiters are served in queue order");
     b.request(s[1], Op::ReleaseAll);
     b.request(s[2], Op::ReleaseAll);
     assert_eq!(b.holders("k"), [s[3]]);
@@ -668,7 +660,6 @@ fn multi_key_acquire_is_atomic() {
     assert_eq!(b.ledger.counts().locks, 0);
 }
 
-// I-32.
 #[test]
 fn exceeded_limit_is_named_and_changes_nothing() {
     let params = Params {

@@ -507,7 +507,7 @@ proptest! {
 
     /// Checks three ledgers: with one stripe, with eight stripes, and frequently restored from a
     /// snapshot. All must match the model's outcomes, events, locks and sessions, and have the same
-    /// state hash (I-05, I-07 to I-14).
+    /// state hash.
     #[test]
     #[ignore = "slow"]
     fn ledger_matches_the_model(steps in steps(60)) {
@@ -549,11 +549,11 @@ proptest! {
             prop_assert_eq!(one.counts().locks, model.locks_in_use(), "step {}", i);
             prop_assert_eq!(one.counts().last_token, model.counter, "step {}", i);
             let hash = one.state_hash().unwrap();
-            prop_assert_eq!(many.state_hash().unwrap(), hash, "I-13, step {}", i);
-            prop_assert_eq!(copy.state_hash().unwrap(), hash, "I-14, step {}", i);
+            prop_assert_eq!(many.state_hash().unwrap(), hash, "stripes, step {}", i);
+            prop_assert_eq!(copy.state_hash().unwrap(), hash, "snapshot, step {}", i);
             if step.elapsed_ms % 3 == 0 {
                 copy = restored(&copy, 1 + i % 5, 1 + i * 37);
-                prop_assert_eq!(copy.state_hash().unwrap(), hash, "I-14, restored at step {}", i);
+                prop_assert_eq!(copy.state_hash().unwrap(), hash, "restored at step {}", i);
             }
             entry.ops.iter().zip(&want.0).for_each(|(r, o)| script.record_outcome(r, o));
             want.1.iter().for_each(|e| script.record_event(e));
@@ -585,26 +585,26 @@ proptest! {
                 &apply(&mut copy, at, &entry), &want, "step {}, restored: {:?}", i, &entry
             );
             let hash = one.state_hash().unwrap();
-            prop_assert_eq!(many.state_hash().unwrap(), hash, "I-13, step {}", i);
-            prop_assert_eq!(copy.state_hash().unwrap(), hash, "I-14, step {}", i);
+            prop_assert_eq!(many.state_hash().unwrap(), hash, "stripes, step {}", i);
+            prop_assert_eq!(copy.state_hash().unwrap(), hash, "snapshot, step {}", i);
             if step.elapsed_ms % 3 == 0 {
                 copy = restored(&copy, 1 + i % 5, 1 + i * 37);
             }
             for lock in one.locks(b"", None, 100) {
                 let exclusive =
                     lock.holders.iter().filter(|h| h.mode == LockMode::Exclusive).count();
-                prop_assert!(exclusive == 0 || lock.holders.len() == 1, "I-07: {:?}", lock);
+                prop_assert!(exclusive == 0 || lock.holders.len() == 1, "two holders: {:?}", lock);
                 let alive = one.sessions();
                 prop_assert!(
                     lock.holders.iter().all(|h| alive.iter().any(|s| s.id == h.session)),
-                    "I-08: {:?}",
+                    "a dead session has a grant: {:?}",
                     lock
                 );
             }
             for outcome in &want.0 {
                 if let Outcome::Granted { token, .. } = outcome {
                     let again = script.grants.iter().any(|g| g.2 == *token);
-                    prop_assert!(again || token.0 > last_token, "I-05");
+                    prop_assert!(again || token.0 > last_token, "tokens strictly increase");
                 }
             }
             last_token =

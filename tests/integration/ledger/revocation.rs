@@ -79,7 +79,6 @@ fn take_over(keep: bool, predecessor_exited: bool) -> Op {
     }
 }
 
-// I-01.
 #[test]
 fn partitioned_primary_keeps_its_lease_until_it_expires() {
     for op in [force_release(), revoke(), take_over(true, false), take_over(false, false)] {
@@ -122,7 +121,6 @@ fn lease_is_reassigned_as_soon_as_the_primary_confirms() {
     assert_eq!(pair.harness.holders(LEASE), [pair.replica]);
 }
 
-// I-01.
 #[test]
 fn primary_that_renews_but_never_confirms_loses_its_session_first() {
     let mut pair = Pair::new();

@@ -56,7 +56,6 @@ fn manual_grant_expires_after_its_ttl() {
     assert_eq!(s.renew(b"k", token, ms(200)).unwrap_err().status(), Status::NotHolder);
 }
 
-// F17.
 #[test]
 fn automatic_grant_is_renewed_while_the_node_runs() {
     let v = VirtualNode::new();
@@ -298,7 +297,6 @@ fn dropped_grant_is_released() {
     node.session().try_acquire(b"k", &auto(60_000)).unwrap().unwrap().release().unwrap();
 }
 
-// F52.
 #[test]
 fn blocking_inside_a_callback_is_rejected() {
     let node = Node::open(&stall_tolerant()).unwrap();

@@ -229,7 +229,6 @@ fn close_stops_handlers_without_waiting_for_quorum() {
     });
 }
 
-// I-01.
 #[test]
 fn holder_stops_using_a_lock_whose_transfer_is_in_doubt() {
     let members = TwoMembers { session_ttl_ms: LIMIT.as_millis() as u64, ..TwoMembers::new() };

@@ -1,5 +1,4 @@
-//! A lease is measured from when its renewal was sent, not from when the response arrived (I-03,
-//! C5).
+//! A lease is measured from when its renewal was sent, not from when the response arrived.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -43,7 +42,6 @@ impl Clock for SlowClock {
     }
 }
 
-// I-03, F03.
 #[test]
 fn lease_is_measured_from_the_renewal_request() {
     let clock = Arc::new(SlowClock {
@@ -86,7 +84,6 @@ fn lease_is_measured_from_the_renewal_request() {
     assert!(local_remaining < session.holder(b"k").unwrap().unwrap().remaining);
 }
 
-// I-03.
 #[test]
 fn remaining_time_excludes_response_latency() {
     let clock = Arc::new(SlowClock {
@@ -120,7 +117,6 @@ fn remaining_time_excludes_response_latency() {
     );
 }
 
-// I-03.
 #[test]
 fn reentry_does_not_extend_the_lease() {
     let v = VirtualNode::new();
@@ -180,7 +176,6 @@ fn remaining_after_wait(
     remaining
 }
 
-// I-37.
 #[test]
 fn grant_after_a_wait_has_at_least_half_its_ttl() {
     let (v, seed) =
@@ -198,14 +193,13 @@ fn grant_after_a_wait_has_at_least_half_its_ttl() {
         let lower_bound = Duration::from_millis(ttl_ms.min(session_ms) / 2);
         assert!(
             remaining >= lower_bound,
-            "I-37: {remaining:?} of {ttl_ms} ms remain after a {wait_ms} ms wait, \
+            "{remaining:?} of {ttl_ms} ms remain after a {wait_ms} ms wait, \
              session TTL {session_ms} ms"
         );
         session.close().unwrap();
     }
 }
 
-// I-37.
 #[test]
 fn gate_opens_immediately_after_waiting_for_its_lease() {
     let v = VirtualNode::new();
@@ -219,7 +213,6 @@ fn gate_opens_immediately_after_waiting_for_its_lease() {
     assert!(gate.check().is_ok(), "{:?}", gate.status());
 }
 
-// I-03.
 #[test]
 fn local_deadline_never_exceeds_the_session_expiry() {
     let v = VirtualNode::new();
@@ -247,7 +240,6 @@ fn local_deadline_never_exceeds_the_session_expiry() {
     assert!(!session.is_held(b"k", token));
 }
 
-// I-03.
 #[test]
 fn manual_renewal_keeps_the_ttl_of_an_automatic_grant() {
     let v = VirtualNode::new();
@@ -262,7 +254,6 @@ fn manual_renewal_keeps_the_ttl_of_an_automatic_grant() {
     }
 }
 
-// I-03.
 #[test]
 fn reentry_keeps_the_original_ttl() {
     // The two TTLs and the delay between the requests. The last delay is just short of the first
@@ -293,7 +284,6 @@ fn reentry_keeps_the_original_ttl() {
     }
 }
 
-// I-03.
 #[test]
 fn reentered_manual_lock_has_one_deadline() {
     let v = VirtualNode::new();
@@ -335,7 +325,6 @@ fn reentered_lock_is_still_renewed_after_one_release() {
     );
 }
 
-// I-01.
 #[test]
 fn only_the_owner_reenters_a_lock() {
     let v = VirtualNode::new();
@@ -354,7 +343,6 @@ fn only_the_owner_reenters_a_lock() {
     assert!(acquire(2).unwrap() > token);
 }
 
-// I-03.
 #[test]
 fn expired_lock_is_acquired_again_instead_of_reentered() {
     let v = VirtualNode::new();

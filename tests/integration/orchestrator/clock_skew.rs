@@ -45,7 +45,6 @@ fn started(workers: &Workers) -> usize {
     ticks.len()
 }
 
-// G1.
 #[test]
 fn one_skewed_clock_of_three_is_ignored_and_reported() {
     for offset in [HOUR_MS, -HOUR_MS, 24 * HOUR_MS] {
@@ -69,7 +68,6 @@ fn one_skewed_clock_of_three_is_ignored_and_reported() {
     }
 }
 
-// G1.
 #[test]
 fn schedule_recovers_after_a_fast_clock_is_corrected() {
     let workers = Workers::new(vec![no_ramp_up()]);
@@ -88,7 +86,6 @@ fn schedule_recovers_after_a_fast_clock_is_corrected() {
     assert_eq!(workers.all[0].health().unwrap()["status"], "healthy");
 }
 
-// G1.
 #[test]
 fn ticks_started_early_are_not_repeated() {
     let workers = Workers::new(vec![no_ramp_up()]);

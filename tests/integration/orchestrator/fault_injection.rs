@@ -507,7 +507,6 @@ impl World {
     }
 }
 
-// I-26, F47.
 #[test]
 #[ignore = "slow"]
 fn guarantees_hold_under_faults() {
@@ -539,7 +538,6 @@ fn schedule_catches_up_after_repeated_clock_corrections() {
     World::new(767).run();
 }
 
-// I-36.
 #[test]
 fn simulation_is_deterministic() {
     let hash = |seed| {

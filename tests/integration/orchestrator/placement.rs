@@ -404,7 +404,6 @@ fn dropped_orchestrator_neither_dispatches_nor_runs_tasks() {
     assert!(started.len() >= 9 && started.iter().all(|(n, _)| *n == 1), "{started:?}");
 }
 
-// G5.
 #[test]
 fn dispatch_resumes_after_the_lock_expires_locally() {
     let workers = Workers::new(vec![no_ramp_up(), no_ramp_up()]);
@@ -425,7 +424,6 @@ fn dispatch_resumes_after_the_lock_expires_locally() {
     assert!(workers.run(10 * SECOND).len() >= 9);
 }
 
-// I-26, G1.
 #[test]
 fn locally_lost_attempt_is_not_restarted() {
     let workers = Workers::new(vec![no_ramp_up()]);

@@ -113,7 +113,6 @@ fn missed_ticks_follow_the_misfire_policy_and_are_recorded() {
     );
 }
 
-// I-27.
 #[test]
 fn windows_and_blackouts_are_checked_at_claim_time() {
     let sim = sim(&["work"]);
@@ -209,7 +208,6 @@ fn cancel_stops_the_handler_or_marks_the_run_stuck() {
     assert_eq!(sim.orchestrator().status().unwrap()["counts"]["stuck"], 1);
 }
 
-// F49.
 #[test]
 fn run_renews_its_lease_until_its_time_limit() {
     let sim = sim(&["work"]);

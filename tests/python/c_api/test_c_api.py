@@ -59,7 +59,6 @@ PROGRAMS = [
 ]
 
 
-# Invariant I-31 of docs/internals/testing.md, scenario F51 of docs/internals/evidence.md.
 @pytest.mark.parametrize(
     "name",
     [
@@ -84,7 +83,6 @@ def test_program_with_a_directory(c_program, tmp_path, name):
     run([c_program(name), tmp_path])
 
 
-# Scenario F54 of docs/internals/evidence.md.
 @pytest.mark.parametrize("mode", ["threads", "fork", "exit"])
 def test_process(c_program, mode):
     run([c_program("process"), mode])
@@ -129,7 +127,6 @@ def test_unusable_data_directories_are_rejected(c_program, tmp_path):
     run([c_program("directories"), tmp_path])
 
 
-# Scenario F53 of docs/internals/evidence.md.
 def test_random_calls_from_many_threads(c_program):
     run([c_program("fuzz")])
 
@@ -140,7 +137,6 @@ def test_fuzz_corpus_of_call_sequences(c_program):
     run([c_program("fuzz"), "-", *inputs])
 
 
-# Scenario F56 of docs/internals/evidence.md.
 def test_load_and_unload(prefix, tmp_path):
     out = tmp_path / "dlopen"
     run(
@@ -425,7 +421,6 @@ def test_headers_declare_the_exported_symbols():
     )
 
 
-# Invariant I-31 of docs/internals/testing.md.
 @pytest.mark.parametrize("program", ["arguments", "panics"])
 def test_every_exported_function_is_covered(program):
     """Every function is called with bad arguments, and every function panics once."""

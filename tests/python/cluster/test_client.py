@@ -80,7 +80,7 @@ def connections(address):
 
 @pytest.mark.suite("slow")
 def test_responses_larger_than_a_frame_arrive_complete(tmp_path):
-    """I-32: a response over 1 MiB arrives in chunks, and the connection stays open."""
+    """A response over 1 MiB arrives in chunks, and the connection stays open."""
     waits, held, text = 12_000, 2_500, b"m" * 1_000
     names = [f"{n:05}-".encode() + b"k" * 1_000 for n in range(held)]
     settings = {"request_timeout": LIMIT, "session_ttl": 10 * LIMIT}
@@ -417,7 +417,6 @@ def test_newly_bootstrapped_cluster_reports_its_leader(tmp_path):
             assert [member.leader for member in client.admin.members()] == [True]
 
 
-# Invariant I-32 of docs/internals/testing.md, scenario F57 of docs/internals/evidence.md.
 def test_waiters_beyond_the_queue_limit_are_rejected(tmp_path):
     limit, attempts = 200, 3000
 

@@ -20,8 +20,6 @@ from waiting import LIMIT, scaled, wait_until
 pytestmark = pytest.mark.suite("integration")
 
 
-# C20 of docs/internals/tested-properties.md, invariant I-16 of docs/internals/testing.md,
-# scenario F34 of docs/internals/evidence.md.
 def test_grants_survive_a_full_restart_and_a_damaged_log_is_rejected(tmp_path: Path) -> None:
     with Cluster(tmp_path, **PATIENT) as cluster, connected(cluster) as client:
         grants = {f"k{i}": client.acquire(f"k{i}", ttl=LONG_TTL, timeout=LIMIT) for i in range(20)}
@@ -56,7 +54,6 @@ def test_grants_survive_a_full_restart_and_a_damaged_log_is_rejected(tmp_path: P
             grant.release()
 
 
-# Invariants I-05 and I-16 of docs/internals/testing.md, scenario F22 of docs/internals/evidence.md.
 def test_quickly_restarted_leader_grants_nothing_twice(tmp_path: Path) -> None:
     """A leader that restarts within the election timeout first recovers its earlier grants."""
     timing = {"election_min": scaled(2.0), "election_max": scaled(3.0)}

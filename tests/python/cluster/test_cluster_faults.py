@@ -67,13 +67,11 @@ def fail_and_recover(workload: FencedWorkload, kill: list[int], pause: list[int]
     workload.progress("with all members")
 
 
-# Invariant I-01 of docs/internals/testing.md.
 def test_leader_crash_under_load_loses_nothing(tmp_path: Path) -> None:
     with checked_workload(tmp_path, 3) as workload:
         fail_and_recover(workload, kill=[workload.cluster.leader()], pause=[])
 
 
-# Invariant I-01 of docs/internals/testing.md.
 @pytest.mark.suite("faults")
 @pytest.mark.parametrize(
     ("members", "seed"),
@@ -93,7 +91,6 @@ def test_killed_and_paused_members_lose_nothing(tmp_path: Path, members: int, se
             fail_and_recover(workload, kill, pause=[v for v in victims if v not in kill])
 
 
-# Scenario F01 of docs/internals/evidence.md.
 def test_paused_holder_cannot_write_with_its_stale_token(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster, FencedWorkload(cluster, clients=2) as workload:
         holder, other = workload.workers
@@ -150,7 +147,6 @@ def cloned_member(cluster: Cluster, victim: int, root: Path, stale: bool) -> Ite
         clone.kill()
 
 
-# Invariant I-19 of docs/internals/testing.md.
 def test_stale_clone_of_a_running_member_is_rejected(tmp_path: Path) -> None:
     with Cluster(tmp_path, **PATIENT) as cluster:
         leader = cluster.leader()
@@ -170,7 +166,6 @@ def test_stale_clone_of_a_running_member_is_rejected(tmp_path: Path) -> None:
         assert acquired(cluster[other], "next") > token
 
 
-# Invariant I-19 of docs/internals/testing.md.
 def test_member_and_its_up_to_date_clone_do_not_both_survive(tmp_path: Path) -> None:
     """An up-to-date clone is indistinguishable from a restart, so it may replace the original."""
     with Cluster(tmp_path, **PATIENT) as cluster:
@@ -197,7 +192,6 @@ def line(event: str, token: int, at: float, to: float = 0.0, **fields: object) -
     return {"event": event, "key": "k", "token": token, "by": "w", **times, **fields}
 
 
-# Invariant I-17 of docs/internals/testing.md.
 def test_checker_detects_non_linearizable_histories(tmp_path: Path) -> None:
     valid = [
         line("granted", 5, 1.0),
@@ -235,7 +229,6 @@ def test_checker_detects_non_linearizable_histories(tmp_path: Path) -> None:
         ),
     ],
 )
-# Invariant I-17 of docs/internals/testing.md.
 def test_checker_detects_invariant_violations(
     lines: list[dict[str, object]], stored: list[int], message: str
 ) -> None:

@@ -43,7 +43,6 @@ with tenure.connect(sys.argv[1], request_timeout=limit) as client:
 """
 
 
-# C17 of docs/internals/tested-properties.md.
 def test_lease_is_renewed_while_the_gil_is_held(tmp_path: Path) -> None:
     with (
         Cluster(tmp_path, 1, **PATIENT) as cluster,
@@ -58,7 +57,6 @@ def test_lease_is_renewed_while_the_gil_is_held(tmp_path: Path) -> None:
         assert cluster[0].holder("k")["token"] == grant.token
 
 
-# Scenario F09 of docs/internals/evidence.md.
 def test_leases_are_renewed_while_a_callback_blocks(tmp_path: Path) -> None:
     blocked, unblock = threading.Event(), threading.Event()
 
@@ -81,7 +79,6 @@ def test_leases_are_renewed_while_a_callback_blocks(tmp_path: Path) -> None:
             unblock.set()
 
 
-# Scenario F14 of docs/internals/evidence.md.
 @pytest.mark.suite("unit")
 def test_contender_with_a_shorter_ttl_does_not_shorten_the_lease(node: tenure.Node) -> None:
     with (
@@ -95,7 +92,6 @@ def test_contender_with_a_shorter_ttl_does_not_shorten_the_lease(node: tenure.No
         assert node.holder("k").token == grant.token
 
 
-# C17 and C18 of docs/internals/tested-properties.md.
 def test_holder_detects_lease_loss_while_all_members_are_paused(tmp_path: Path) -> None:
     ttl = scaled(3.0)
     with (
@@ -123,7 +119,6 @@ def test_holder_detects_lease_loss_while_all_members_are_paused(tmp_path: Path) 
         new.release()
 
 
-# Invariant I-04 of docs/internals/testing.md, scenario F20 of docs/internals/evidence.md.
 def test_lock_is_regranted_after_holder_and_leader_are_killed(tmp_path: Path) -> None:
     with Cluster(tmp_path, **PATIENT) as cluster, client_process(cluster, "holder") as holder:
         leader = cluster.leader()
@@ -137,7 +132,6 @@ def test_lock_is_regranted_after_holder_and_leader_are_killed(tmp_path: Path) ->
         assert waiter.result(LIMIT) > token
 
 
-# C19 of docs/internals/tested-properties.md.
 @pytest.mark.parametrize("mode", ["release", "keep"])
 def test_restarted_member_takes_over_its_session(tmp_path: Path, mode: str) -> None:
     with Cluster(tmp_path, take_over=mode, **PATIENT) as cluster:

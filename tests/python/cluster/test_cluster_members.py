@@ -54,7 +54,6 @@ def test_leadership_transfer(tmp_path):
             cluster[0].admin.transfer_leader("nobody")
 
 
-# Scenario F31 of docs/internals/evidence.md.
 def test_removed_member_is_rejected_and_can_be_replaced(tmp_path):
     with Cluster(tmp_path, **PATIENT) as cluster:
         removed = cluster.others(cluster.leader())[0]
@@ -140,7 +139,6 @@ def test_nodes_started_concurrently_with_the_same_seeds_form_one_cluster(tmp_pat
         assert cluster[3].holder("k")["token"] == token
 
 
-# Invariant I-34 of docs/internals/testing.md.
 def test_join_token_admits_one_node_once(tmp_path):
     with Cluster(tmp_path, 1, join_tokens="required", **PATIENT) as cluster:
 
@@ -176,7 +174,6 @@ def test_join_token_admits_one_node_once(tmp_path):
         assert not path.is_file() or token.encode() not in path.read_bytes(), path
 
 
-# Scenario F29 of docs/internals/evidence.md.
 def test_wiped_member_is_rejected(tmp_path):
     with Cluster(tmp_path, **PATIENT) as cluster:
         token = acquired(cluster[0], "k", ttl=600)
@@ -246,7 +243,6 @@ def test_lock_granted_after_its_request_timed_out_is_released(tmp_path):
         assert acquired(cluster[others[0]], "k")
 
 
-# Scenario F30 of docs/internals/evidence.md.
 @pytest.mark.suite("slow")
 def test_two_clusters_with_the_same_id_reject_each_other(tmp_path):
     with Cluster(tmp_path / "one", 2, **FAIL_FAST) as one:

@@ -67,7 +67,6 @@ class NamespacedCluster(Cluster):
         return connected(self, insecure=True, request_timeout=scaled(20.0))
 
 
-# Scenarios F15 and F21 of docs/internals/evidence.md.
 def test_partitioned_leader_steps_down_and_is_replaced(tmp_path: Path, network: Network) -> None:
     with NamespacedCluster(tmp_path, network, **FAIL_FAST) as cluster, cluster.client() as client:
         assert cluster[0].view()["net"]["security"] == "insecure"
@@ -93,7 +92,6 @@ def test_partitioned_leader_steps_down_and_is_replaced(tmp_path: Path, network: 
         cluster.converged()
 
 
-# Scenario F24 of docs/internals/evidence.md.
 def test_one_way_partitions(tmp_path: Path, filters: Network) -> None:
     with NamespacedCluster(tmp_path, filters) as cluster, cluster.client() as client:
         assert_held = hold_locks(cluster, client)
@@ -149,7 +147,6 @@ def test_partitions_bridged_by_one_member_elect_a_leader(tmp_path: Path, filters
         cluster.converged()
 
 
-# Scenario F10 of docs/internals/evidence.md.
 @pytest.mark.parametrize("seed", FAULT_SEEDS)
 def test_partitions_and_packet_loss_lose_nothing(
     tmp_path: Path, filters: Network, seed: int

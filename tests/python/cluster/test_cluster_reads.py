@@ -22,8 +22,6 @@ from waiting import LIMIT
 pytestmark = pytest.mark.suite("integration")
 
 
-# C23 of docs/internals/tested-properties.md, invariant I-17 of docs/internals/testing.md,
-# scenario F27 of docs/internals/evidence.md.
 def test_reads_are_linearizable_on_every_member(tmp_path: Path) -> None:
     with Cluster(tmp_path, **FAIL_FAST) as cluster:
 

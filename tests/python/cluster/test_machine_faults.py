@@ -1,4 +1,4 @@
-"""Clusters on a failing machine: F06, F08, F28, F32 and F33 of docs/internals/evidence.md.
+"""Clusters on a failing machine: clock faults, CPU starvation, power loss and disk failures.
 
 Each test verifies with a counter that its fault occurred. The tests need root and certain kernel
 features, and are otherwise skipped with the reason. `make test-all PARTS=faults` runs them.
@@ -65,9 +65,8 @@ def token_of(future: Future[int]) -> int | None:
     return None
 
 
-# Scenario F28 of docs/internals/evidence.md.
 def test_grants_survive_power_loss_on_all_members(tmp_path: Path) -> None:
-    """I-16, I-20: acknowledged grants survive, and the Raft term never decreases."""
+    """Acknowledged grants survive, and the Raft term never decreases."""
     power = PowerLossDisk(tmp_path / "disk", tmp_path / "mounted", 256)
     try:
         with CustomCluster(
@@ -111,7 +110,6 @@ def test_grants_survive_power_loss_on_all_members(tmp_path: Path) -> None:
         power.remove()
 
 
-# Scenario F32 of docs/internals/evidence.md.
 def test_cluster_continues_while_the_leaders_disk_is_full(tmp_path: Path) -> None:
     """Once space is freed, the member catches up and nothing is lost."""
     with contextlib.ExitStack() as stack:
@@ -144,7 +142,6 @@ def test_cluster_continues_while_the_leaders_disk_is_full(tmp_path: Path) -> Non
         assert_held()
 
 
-# Scenario F32 of docs/internals/evidence.md.
 def test_single_member_with_a_full_disk_renews_but_rejects_new_locks(tmp_path: Path) -> None:
     """New locks are accepted again once space is freed."""
     with contextlib.ExitStack() as stack:
@@ -187,11 +184,9 @@ def test_single_member_with_a_full_disk_renews_but_rejects_new_locks(tmp_path: P
         assert client.holder("held").token == held.token
 
 
-# Invariant I-35 of docs/internals/testing.md.
-# Scenario F33 of docs/internals/evidence.md.
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_member_stops_serving_after_a_failed_sync(tmp_path: Path, role: str) -> None:
-    """I-18: the member stops responding, and the other members continue without it."""
+    """The member stops responding, and the other members continue without it."""
     with Cluster(tmp_path) as cluster, connected(cluster) as client:
         assert_held = hold_locks(cluster, client)
         leader = cluster.leader()
@@ -233,9 +228,8 @@ def is_poisoned(member: Member) -> bool:
     return False
 
 
-# Scenario F06 of docs/internals/evidence.md.
 def test_clock_offsets_neither_shorten_nor_extend_leases(tmp_path: Path) -> None:
-    """I-04: the members' clocks are days apart, and they change when a member restarts."""
+    """The members' clocks are days apart, and they change when a member restarts."""
     ttl = scaled(6.0)
     prefixes = [clock_ahead(DAY), clock_ahead(10 * DAY), []]
     with (
@@ -265,10 +259,9 @@ def test_clock_offsets_neither_shorten_nor_extend_leases(tmp_path: Path) -> None
         assert_held()
 
 
-# Scenario F08 of docs/internals/evidence.md.
 @pytest.mark.parametrize("who", ["leader", "worker"])
 def test_cpu_starvation_loses_nothing(tmp_path: Path, who: str) -> None:
-    """I-01, I-02: a process is limited to 0.5% of one CPU.
+    """A process is limited to 0.5% of one CPU.
 
     A starved leader is replaced. A starved holder's lease expires locally first.
     """

@@ -200,7 +200,6 @@ class LossyRelay:
         self._socket.close()
 
 
-# Scenario F59 of docs/internals/evidence.md.
 def test_key_rotation_survives_packet_loss_and_a_paused_process(tmp_path):
     quick = {"gossip_interval": 0.25, "gossip_direct": 0.1, "gossip_indirect": 0.1}
     with contextlib.ExitStack() as stack:

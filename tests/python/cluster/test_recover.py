@@ -37,7 +37,6 @@ def wait_for_seeds_hint(waiting: Member) -> None:
     wait_until(lambda: "set `seeds` instead" in reason(), "the error suggests seeds")
 
 
-# Invariants I-05, I-06 and I-33 of docs/internals/testing.md.
 def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
     with Cluster(tmp_path / "cluster", session_ttl=scaled(4.0)) as cluster:
         writer = Writer(cluster.addresses, tmp_path / "table")

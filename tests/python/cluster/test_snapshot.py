@@ -343,7 +343,6 @@ def configure(db):
     wait_until(lambda: both_have_primaries(node), "both groups have a primary")
 
 
-# Invariant I-05 of docs/internals/testing.md.
 @pytest.mark.suite("slow")
 def test_cluster_is_restored_twice_by_its_help_text_after_all_disks_are_destroyed(shell, tmp_path):
     help_text = tenure_command("snapshot", "restore", "--help").stdout

@@ -9,10 +9,9 @@ import pytest
 from soak import TTL, Usage, soak
 
 
-# Invariant I-35 of docs/internals/testing.md.
 @pytest.mark.suite("slow")
 def test_short_soak_leaks_nothing_and_loses_no_lease(tmp_path: Path) -> None:
-    """I-32: short-lived sessions, locks and clients leak nothing in real processes."""
+    """Short-lived sessions, locks and clients leak nothing in real processes."""
     result = soak(tmp_path, TTL + 3, sessions=100)
     print(result.describe())
     assert not result.failures

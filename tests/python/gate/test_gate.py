@@ -412,7 +412,6 @@ def test_on_expiry_controls_whether_the_process_aborts(program, on_expiry, in_fl
     assert result.returncode == (-signal.SIGABRT if aborted else 0), result.stderr
 
 
-# Scenario F62 of docs/internals/evidence.md.
 def test_gate_closes_when_the_host_stops_pinging_the_watchdog(node):
     gate = node.gate("writes", watchdog_timeout_ms=200)
 

@@ -13,7 +13,6 @@ SEED = int(os.environ.get("TENURE_SEED", "1"))
 BASIC_FAULTS = ["cut_from_controller", "stopped_with_heartbeat_queued", "killed"]
 
 
-# Invariants I-01 and I-02 of docs/internals/testing.md.
 @pytest.mark.usefixtures("binary")
 @pytest.mark.parametrize(
     ("seed", "privileged"),

@@ -406,7 +406,6 @@ def test_heartbeats_do_not_wait_for_a_write_stall(start_server: StartServer) -> 
         assert not is_blocked(client)
 
 
-# Invariant I-02 of docs/internals/testing.md, scenario F02 of docs/internals/evidence.md.
 def test_write_that_outlives_its_lease_is_not_acknowledged(start_server: StartServer) -> None:
     server = start_server(workers="16")
     with server.client() as client:
@@ -490,7 +489,6 @@ def test_drain_does_not_wait_for_busy_workers(start_server: StartServer) -> None
             server.kill()  # a graceful shutdown would wait for the worker
 
 
-# Scenario F50 of docs/internals/evidence.md.
 def test_drain_waits_for_the_write_in_flight(start_server: StartServer) -> None:
     server = start_server(workers="16")
     server.grant_lease(epoch=1)

@@ -271,7 +271,6 @@ def test_draining_the_leader_transfers_leadership(tmp_path, token_file):
         wait_until(hands_over, "the drained member follows another leader")
 
 
-# Scenario F60 of docs/internals/evidence.md.
 def test_drain_requires_the_ops_token(tmp_path, token_file):
     """Draining is forbidden without ``ops_token_file``, and otherwise requires the token."""
     for settings, headers, expected in (

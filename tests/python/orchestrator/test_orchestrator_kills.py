@@ -119,7 +119,6 @@ class Process:
         self.process.stdout.close()
 
 
-# Invariant I-26 of docs/internals/testing.md.
 @pytest.mark.parametrize(
     "victim", ["runner", pytest.param("leader", marks=pytest.mark.suite("slow"))]
 )

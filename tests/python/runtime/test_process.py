@@ -231,7 +231,7 @@ sys.exit(7)
     "n", [n if n % 4 == 0 else pytest.param(n, marks=pytest.mark.suite("slow")) for n in range(20)]
 )
 def test_exit_while_callbacks_fire(program, n):
-    """Scenario F55: ``sys.exit()`` is called while events, completions and callbacks arrive."""
+    """``sys.exit()`` is called while events, completions and callbacks arrive."""
     result = program(PREFIX + SHUTDOWN, str(n * 0.004))
     assert result.returncode == 7, result.stderr
     assert "Fatal" not in result.stderr, result.stderr

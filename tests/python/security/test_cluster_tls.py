@@ -39,7 +39,6 @@ def test_members_and_clients_use_tls(tmp_path: Path) -> None:
                 assert grant.token > 0
 
 
-# Scenario F58 of docs/internals/evidence.md.
 def test_invalid_certificate_is_rejected_at_startup(tmp_path: Path) -> None:
     ca = CertificateAuthority(tmp_path / "certs")
     address = free_address()
@@ -75,7 +74,6 @@ def test_invalid_certificate_is_rejected_at_startup(tmp_path: Path) -> None:
             tenure.connect(address, node_id="app", **ca.client("web"))
 
 
-# Scenario F58 of docs/internals/evidence.md.
 def test_untrusted_clients_and_members_are_rejected(tmp_path: Path) -> None:
     with TlsCluster(tmp_path, **FAIL_FAST) as cluster:
         token = acquired(cluster[0], "k", ttl=600)

@@ -67,7 +67,6 @@ def test_all_groups_of_a_stopped_server_fail_over(tmp_path):
             wait_until(lambda shard=shard: is_open(shards, f"g{shard}"), "s2 writes")
 
 
-# Scenario F61 of docs/internals/evidence.md.
 def test_second_concurrent_decommission_is_rejected(tmp_path):
     with one_group(tmp_path, ["s1", "s2"]) as db:
         db.start("s3")

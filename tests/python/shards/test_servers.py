@@ -84,7 +84,6 @@ def test_fenced_shard_does_not_block_other_shards(elastic: ElasticCluster) -> No
     check(elastic, others)
 
 
-# Scenario F43 of docs/internals/evidence.md.
 @pytest.mark.parametrize(
     "step",
     [

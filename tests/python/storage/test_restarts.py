@@ -67,7 +67,7 @@ def restart_until_not_busy(start, code: str, *arguments: str) -> str:
 
 
 def test_orphaned_lock_expires_despite_a_crash_loop(start, location):
-    """I-38: restarts do not keep extending the TTL of a dead process's lock."""
+    """Restarts do not keep extending the TTL of a dead process's lock."""
     started = time.monotonic()
     first = start(HOLDER, *location, str(TTL))
     first.expect("held")

@@ -255,7 +255,7 @@ def operations(lines: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def check_linearizability(lines: Sequence[dict[str, Any]], root: Path) -> str:
-    """Asserts that the history is linearizable (I-17).
+    """Asserts that the history is linearizable.
 
     Returns the output of the simulator's checker.
     """

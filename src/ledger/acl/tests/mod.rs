@@ -512,7 +512,6 @@ fn quotas_count_sessions_and_locks_by_name() {
     assert_eq!(seen(&copy), [usage("ops", 1, 0), usage("web", 1, 0)]);
 }
 
-// I-14.
 #[test]
 fn acl_survives_a_snapshot() {
     let mut ledger = Ledger::new(crate::ledger::Params::default());

@@ -216,8 +216,7 @@ impl ModelState {
     }
 }
 
-// Checks the two-version rule, which is invariant K4 in `sim::catalog`. `scripts/mutants.py` lists
-// mutants (deliberate bugs) that break the rule. The search finds each mutant within eight events.
+// Checks the two-version rule. The search finds each of its mutants within eight events.
 #[test]
 fn at_most_two_consecutive_versions_are_in_use() {
     const STEPS: usize = 9;

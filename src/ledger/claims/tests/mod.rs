@@ -70,7 +70,6 @@ fn each_tick_is_claimed_once_with_an_increasing_token() {
     assert_eq!(fixture.claim("backup", 102, 6), claimed(4));
 }
 
-// I-10.
 #[test]
 fn retried_claim_succeeds_after_later_ticks_were_claimed() {
     let mut fixture = ClaimsFixture::new();
@@ -84,7 +83,6 @@ fn retried_claim_succeeds_after_later_ticks_were_claimed() {
     assert_eq!(fixture.claim("backup", 0, 0), taken(last, last as u64 + 1));
 }
 
-// I-14.
 #[test]
 fn claims_survive_a_snapshot() {
     let mut fixture = ClaimsFixture::new();
@@ -100,7 +98,6 @@ fn claims_survive_a_snapshot() {
     assert_eq!(fixture.claim("job7", 50, 52), taken(50, 1_001));
 }
 
-// I-32.
 #[test]
 fn old_jobs_are_evicted_for_new_ones() {
     let mut fixture = ClaimsFixture::new();

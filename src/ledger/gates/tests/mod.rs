@@ -123,7 +123,6 @@ fn switchover_command_expires_after_its_deadline() {
     assert_eq!(fixture.history(), [HistoryKind::HandedOver { downtime_us: 7, after_fault: false }]);
 }
 
-// I-14.
 #[test]
 fn switchover_command_fails_with_its_holder_and_survives_a_snapshot() {
     let mut fixture = GatesFixture::new();

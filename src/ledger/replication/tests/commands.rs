@@ -335,7 +335,6 @@ fn aborted_replica_change_is_rolled_back() {
     assert!(c.table().migrations.is_empty());
 }
 
-// Scenario F61 of docs/internals/evidence.md.
 #[test]
 fn decommission_is_rejected_if_too_few_nodes_remain() {
     let mut c = two_groups();
@@ -486,7 +485,6 @@ fn incremental_copy_matches_the_table() {
     );
 }
 
-// I-24.
 #[test]
 fn recovered_table_is_frozen_until_confirmed() {
     let mut c = RoutesFixture::new(2);

@@ -133,7 +133,6 @@ fn drain_keeps_the_lease_until_it_is_released() {
     assert_eq!(gate.enter().unwrap().epoch(), second.0, "the gate has continued to campaign");
 }
 
-// I-21.
 #[test]
 fn withdrawn_lease_is_held_until_last_write_finishes() {
     let fixture = GateFixture::new();
@@ -175,7 +174,6 @@ fn campaign_can_restart_immediately_after_withdrawal() {
     assert!(second_campaign.try_recv().unwrap() > first);
 }
 
-// I-21.
 #[test]
 fn former_holder_can_be_reelected_after_transfer() {
     let fixture = GateFixture::new();

@@ -204,7 +204,7 @@ fn peers_detect_crash_departure_and_restart() {
     assert_eq!(peers[0].dropped("mac"), 0);
 }
 
-// F39: malformed datagrams.
+// Malformed datagrams.
 #[test]
 fn invalid_datagrams_are_counted_and_ignored() {
     let b = TestPeer::start("b", "127.0.0.1:0", 7 << 24);

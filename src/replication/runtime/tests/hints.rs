@@ -249,7 +249,6 @@ fn unreachable_primary_is_masked_until_reelected() {
     assert_eq!(after, before);
 }
 
-// Covers invariant I-29 (docs/internals/testing.md) and failure F42 (docs/internals/evidence.md).
 #[test]
 fn false_gossip_does_not_change_the_ledger() {
     let cluster = SmallCluster::new(7_203, FAST_GOSSIP);

@@ -43,7 +43,7 @@ impl Group {
 
     fn append(&self, epoch: u64) -> u64 {
         let mut end = lock(&self.end);
-        assert!(end.is_none_or(|end| end.epoch <= epoch), "I-02: a deposed primary has written");
+        assert!(end.is_none_or(|end| end.epoch <= epoch), "a deposed primary has written");
         let offset = end.map_or(1, |end| end.offset + 1);
         *end = Some(LogPosition { epoch, offset });
         offset

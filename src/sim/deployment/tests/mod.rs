@@ -59,7 +59,6 @@ impl Deployment {
     }
 }
 
-// I-01, I-02, I-24, I-35, I-36, I-39, I-40.
 #[test]
 #[ignore = "slow"]
 fn random_faults_leave_the_core_live() {
@@ -70,7 +69,7 @@ fn random_faults_leave_the_core_live() {
         let simulate = || run(seed, async |deployment| deployment.run_random_rounds(3).await);
         let result = simulate();
         if seed % 17 == 0 {
-            assert_eq!(result.hash, simulate().hash, "I-36: seed {seed} is not deterministic");
+            assert_eq!(result.hash, simulate().hash, "seed {seed} is not deterministic");
         }
         totals.merge(&result.counts);
         virtual_time += result.virtual_time;
@@ -79,7 +78,7 @@ fn random_faults_leave_the_core_live() {
     if runs >= 20 {
         let faults = faults::ALL.iter().map(|fault| fault.name);
         for counter in faults.chain(["primary changed", "quiet period"]) {
-            assert!(totals.result_count(counter) > 0, "I-35: no `{counter}`");
+            assert!(totals.result_count(counter) > 0, "no `{counter}`");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Faults of the members alone, with the production connections, sessions and gates (I-42).
+//! Faults of the members alone, with the production connections, sessions and gates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +65,7 @@ fn outages_close_no_armed_gate() {
             };
             tokio::select! {
                 biased;
-                () = stays_open => panic!("I-42: the gate has closed"),
+                () = stays_open => panic!("the gate has closed"),
                 () = inject_outages(deployment) => {}
             }
             assert_eq!(deployment.counts.result_count("uncertain write"), 0);
@@ -89,7 +89,7 @@ fn outages_move_no_primary_without_failsafe() {
             };
             tokio::select! {
                 biased;
-                () = stays => panic!("I-42: the primary has moved"),
+                () = stays => panic!("the primary has moved"),
                 () = inject_outages(deployment) => {}
             }
             deployment.assert_none_missing(&deployment.await_services(vec![Service::Write]).await);

@@ -105,7 +105,6 @@ fn run(wal: &mut Wal, rng: &mut SeededRng, steps: u32, start: WalModel) -> (Vec<
     (states, true)
 }
 
-// F26.
 #[test]
 fn crash_preserves_synced_records_and_a_prefix_of_the_rest() {
     let mut torn = 0;
@@ -194,7 +193,6 @@ fn locations(disk: &CrashDisk) -> Vec<EntryLocation> {
     open(disk).unwrap().0.locations.iter().copied().collect()
 }
 
-// F34.
 #[test]
 fn corruption_is_rejected_and_a_torn_tail_is_dropped() {
     let (disk, last) = sample(false);
@@ -225,7 +223,6 @@ fn corruption_is_rejected_and_a_torn_tail_is_dropped() {
     assert_eq!((rejected, dropped), (last, 1));
 }
 
-// I-16.
 /// Flips each bit of the last record synced before a process crash. Recovery must never silently
 /// drop the record: it must report the corruption or keep the record.
 #[test]

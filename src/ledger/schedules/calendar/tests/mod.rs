@@ -155,7 +155,6 @@ fn minutes(window: &TimeWindow, start: i64) -> BTreeSet<DateTime> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 12, ..ProptestConfig::default() })]
 
-    // I-27.
     #[test]
     fn windows_match_brute_force_model(
         windows in proptest::collection::vec(window(), 0..3),
