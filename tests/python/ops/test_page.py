@@ -174,7 +174,7 @@ def test_groups_show_positions_lag_and_errors(browser: Browser, server: StatusSe
     for text in ("out of sync", "sync, blocked"):
         assert text in browser.text("#groups")
     show(browser, server, "no-quorum")
-    assert "Unknown." in browser.text("#groups")
+    assert browser.text("#groups") == ""
     show(browser, server, "just-opened")
     assert browser.text("#groups") == ""
 

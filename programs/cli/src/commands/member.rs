@@ -213,7 +213,7 @@ mod tests {
                 reports_forbidden,
                 ..StatusView::default()
             };
-            let exit = report_problems(&view, &Output::new(false));
+            let exit = report_problems(&view, &Output::new(false, Vec::new()));
             assert_eq!(exit, expected, "{state:?}, forbidden: {reports_forbidden}");
         }
     }
