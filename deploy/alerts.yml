@@ -118,6 +118,13 @@ groups:
         annotations:
           summary: "The cluster cannot tolerate a member failure"
           runbook_url: *runbook_url
+      - alert: TenureGroupUnderReplicated
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_under_replicated"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.subject }} is under-replicated"
+          runbook_url: *runbook_url
       - alert: TenureGroupUnboundedLoss
         expr: max by (job, id, node, subject) (tenure_alert_active{id="group_unbounded_loss"})
         labels: {severity: warning}
@@ -129,13 +136,6 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Group {{ $labels.subject }} may have lost its latest writes"
-          runbook_url: *runbook_url
-      - alert: TenureGroupUnderReplicated
-        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_under_replicated"})
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "Group {{ $labels.subject }} is under-replicated"
           runbook_url: *runbook_url
       - alert: TenureGroupReplicaDegraded
         expr: max by (job, id, node, subject) (tenure_alert_active{id="group_replica_degraded"})
@@ -171,18 +171,6 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Group {{ $labels.subject }} is paused"
-          runbook_url: *runbook_url
-      - alert: TenureGroupFailover
-        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_failover"})
-        labels: {severity: info}
-        annotations:
-          summary: "Group {{ $labels.subject }} has failed over"
-          runbook_url: *runbook_url
-      - alert: TenureGroupFailsafeUsed
-        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_failsafe_used"})
-        labels: {severity: info}
-        annotations:
-          summary: "Group {{ $labels.subject }} has depended on its failsafe"
           runbook_url: *runbook_url
       - alert: TenureCallbackFailing
         expr: max by (job, id, node, subject) (tenure_alert_active{id="callback_failing"})
@@ -266,6 +254,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A catalog check is hung on {{ $labels.node }}"
+          runbook_url: *runbook_url
+      - alert: TenureGroupFailover
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_failover"})
+        labels: {severity: info}
+        annotations:
+          summary: "Group {{ $labels.subject }} has failed over"
+          runbook_url: *runbook_url
+      - alert: TenureGroupFailsafeUsed
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_failsafe_used"})
+        labels: {severity: info}
+        annotations:
+          summary: "Group {{ $labels.subject }} has depended on its failsafe"
           runbook_url: *runbook_url
       - alert: TenureOpsListenFailed
         expr: max by (job, id, node, subject) (tenure_alert_active{id="ops_listen_failed"})

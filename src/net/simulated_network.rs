@@ -332,6 +332,8 @@ impl Transport for SimulatedHost {
         address: &'a str,
     ) -> TransportFuture<'a, Result<Box<dyn TransportListener>>> {
         Box::pin(async move {
+            // A simulated machine has one address.
+            let address = &address.replace("0.0.0.0", &self.name);
             if host_of(address) != self.name {
                 return Err(Error::invalid(
                     "listen",

@@ -350,13 +350,13 @@ fn pending_run_uses_the_updated_schedule() {
 #[test]
 fn ticks_before_a_schedule_was_enabled_never_run() {
     let mut world = World::new();
-    world.put("s", json!({"enabled": false}));
+    let expected = Some(world.put("s", json!({"enabled": false})));
     let schedule = json!({
         "id": "s", "scope": "singleton", "every_ms": 1_000, "min_version": 2,
         "tasks": [{"kind": "work"}]
     });
     let schedule = Box::new(serde_json::from_value(schedule).unwrap());
-    let enabled = OrchOp::Define { schedule, expected: None, now_ms: START + 10_000 };
+    let enabled = OrchOp::Define { schedule, expected, now_ms: START + 10_000 };
     let OrchOutcome::Written { revision } = world.orch(enabled) else { panic!("not written") };
     let old = world.propose(world.claim("s", revision, 0, 10));
     assert!(!matches!(old, OrchOutcome::Claimed { .. }), "{old:?}");
