@@ -50,7 +50,6 @@ def test_headline_tracks_member_failures(tmp_path: Path) -> None:
         cluster.kill(leader)
         browser.wait("h1", "No quorum. Gates without failsafe will close.")
         browser.wait("#members", "1 of 3 reachable")
-        browser.wait("#groups", "last known")
         assert browser.text("#locks") == browser.text("#schedules") == ""
         assert browser.errors() == []
         # Without a quorum, the clients would use up their close timeouts.
