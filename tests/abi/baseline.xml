@@ -178,6 +178,7 @@
     <elf-symbol name='abi_tenure_replica_set_priority' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_start' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_replica_wait_registered' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_route_check' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_route_enter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_route_extend' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -2603,6 +2604,7 @@
     <var-decl name='abi_tenure_replica_role_of' type-id='dbaec48c' mangled-name='abi_tenure_replica_role_of' visibility='default' elf-symbol-id='abi_tenure_replica_role_of'/>
     <var-decl name='abi_tenure_replica_peers' type-id='6a362e55' mangled-name='abi_tenure_replica_peers' visibility='default' elf-symbol-id='abi_tenure_replica_peers'/>
     <var-decl name='abi_tenure_replica_status' type-id='06e7e709' mangled-name='abi_tenure_replica_status' visibility='default' elf-symbol-id='abi_tenure_replica_status'/>
+    <var-decl name='abi_tenure_replica_wait_registered' type-id='7ecb9e3c' mangled-name='abi_tenure_replica_wait_registered' visibility='default' elf-symbol-id='abi_tenure_replica_wait_registered'/>
     <var-decl name='abi_tenure_replica_resign' type-id='172556e8' mangled-name='abi_tenure_replica_resign' visibility='default' elf-symbol-id='abi_tenure_replica_resign'/>
     <var-decl name='abi_tenure_replica_report_unhealthy' type-id='a9dbef80' mangled-name='abi_tenure_replica_report_unhealthy' visibility='default' elf-symbol-id='abi_tenure_replica_report_unhealthy'/>
     <var-decl name='abi_tenure_replica_report_healthy' type-id='6bd7ddfd' mangled-name='abi_tenure_replica_report_healthy' visibility='default' elf-symbol-id='abi_tenure_replica_report_healthy'/>
