@@ -41,8 +41,9 @@ with tenure.connect(sys.argv[1], request_timeout=float(sys.argv[2])) as node:
     scheduler.start()
     for line in sys.stdin:
         at = datetime.fromtimestamp(int(line), timezone.utc)
+        # The ticks follow each other so quickly that the last claim may still count as an instance.
         scheduler.add_job(emit, "date", run_date=at, args=[f"ran {line.strip()}"], id="job",
-                          misfire_grace_time=None)
+                          misfire_grace_time=None, max_instances=1000)
     scheduler.shutdown()
 """
 """Scheduler process with an in-memory job store. It reads one tick per line from stdin."""

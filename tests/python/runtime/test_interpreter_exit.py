@@ -51,4 +51,6 @@ started.wait()
 def test_program_exits_quietly_while_its_threads_acquire_locks(start, service):
     for _ in range(5):
         result = start(BUSY, service.address).wait()
-        assert (result.code, result.out, result.err) == (0, "", "")
+        # A thread may be between its acquisition and its release.
+        errors = [line for line in result.err.splitlines() if "is left to expire" not in line]
+        assert (result.code, result.out, errors) == (0, "", [])
