@@ -11,7 +11,7 @@
 #define PAUSE_MS "86400000"
 // A write waits only while Tenure removes a lagging replica from the in-sync set.
 #define FINISH_TIMEOUT_MS 5000
-// A primary that is cut off is never told to follow, so its waiting clients are sent away.
+// A primary that is cut off gets no `follow`, so its waiting clients are disconnected.
 #define PAUSE_PATIENCE_US 5000000
 
 static const tenure_gate_ref* gate;

@@ -96,12 +96,12 @@ void health_on_loading(uint64_t phase);
 extern const tenure_replica_host host_callbacks;
 void host_start(RedisModuleCtx* ctx);
 // Lets the main thread wait for Tenure: until host_thaw(), the position is fixed, and a server that
-// is told to follow counts as detached. The server must execute no command meanwhile.
+// receives `follow` counts as detached. The server must execute no command meanwhile.
 void host_freeze(RedisModuleCtx* ctx);
 void host_thaw(void);
 // Returns whether the snapshot that has just begun is that of a shutdown.
 bool host_is_saving_to_exit(RedisModuleCtx* ctx);
-// Freezes the host for good.
+// Freezes the host permanently.
 void host_stop(RedisModuleCtx* ctx);
 
 #endif  // TENURE_REDIS_MODULE_H

@@ -248,7 +248,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tenure.demo", description=__doc__)
     parser.add_argument("--keep", action="store_true", help="keep running, and suggest commands")
     options = parser.parse_args()
-    # The client's warnings about an outage would interrupt the story.
+    # The client's warnings about an outage would interrupt the output.
     logging.getLogger("tenure").setLevel(logging.ERROR)
     for number in STOP_SIGNALS:
         signal.signal(number, signal.default_int_handler)
