@@ -48,11 +48,8 @@ impl Service {
     /// Returns the time within which the service must be provided.
     fn timeout(self) -> Duration {
         Duration::from_secs(match self {
-            // A hung primary is kept for 10 s. A switchover, the end of its lease and an election
-            // follow, and each takes several round trips to a leader whose links may stay slow.
-            Service::Write | Service::InSync(_) => 25,
-            // A dead process's session lasts 10 s.
-            Service::CatalogLease | Service::Healthy(_) => 20,
+            // A dead winner's deadline is 14 s, and a dead process's session lasts 10 s.
+            Service::Write | Service::InSync(_) | Service::CatalogLease | Service::Healthy(_) => 20,
             // A dead waiter can get the lock after a dead holder, and the live ones then contend.
             Service::Grant(_) | Service::Watch(_) | Service::NoOrphan(_) => 40,
             // The driver's lease and then a run's lease may have to expire.
