@@ -22,7 +22,7 @@ TICKS = int(os.environ.get("TENURE_TICKS", "30"))
 """Number of ticks in the longest test. One process is killed after every ten."""
 
 WORKER = """
-import sys
+import sys, time
 from datetime import datetime, timezone
 from apscheduler.events import EVENT_JOB_REMOVED
 from apscheduler.executors.pool import ThreadPoolExecutor
@@ -35,15 +35,18 @@ def emit(text):
     sys.stdout.flush()
 
 with tenure.connect(sys.argv[1], request_timeout=float(sys.argv[2])) as node:
-    executor = OnceExecutor(ThreadPoolExecutor(1), node)
+    pool = ThreadPoolExecutor(1)
+    executor = OnceExecutor(pool, node)
     scheduler = BackgroundScheduler(executors={"default": executor}, timezone=timezone.utc)
     scheduler.add_listener(lambda event: emit("seen"), EVENT_JOB_REMOVED)
     scheduler.start()
     for line in sys.stdin:
         at = datetime.fromtimestamp(int(line), timezone.utc)
-        # The ticks follow each other so quickly that the last claim may still count as an instance.
+        # Real ticks are far apart. Until it has ended, the last claim counts as an instance.
+        while pool._instances.get("job"):
+            time.sleep(0.001)
         scheduler.add_job(emit, "date", run_date=at, args=[f"ran {line.strip()}"], id="job",
-                          misfire_grace_time=None, max_instances=1000)
+                          misfire_grace_time=None)
     scheduler.shutdown()
 """
 """Scheduler process with an in-memory job store. It reads one tick per line from stdin."""

@@ -52,5 +52,6 @@ def test_program_exits_quietly_while_its_threads_acquire_locks(start, service):
     for _ in range(5):
         result = start(BUSY, service.address).wait()
         # A thread may be between its acquisition and its release.
-        errors = [line for line in result.err.splitlines() if "is left to expire" not in line]
-        assert (result.code, result.out, errors) == (0, "", [])
+        warning = "a lock is still held, and is left to expire; release it first key=k{}\n"
+        assert (result.code, result.out) == (0, "")
+        assert result.err in ("", *map(warning.format, range(8)))
