@@ -420,8 +420,6 @@ def partial_resync(bed: Testbed, history: History) -> None:
 def delete_all(bed: Testbed, history: History) -> None:
     """A client deletes everything that it can. The epoch must remain, even after a restart."""
     history.write()
-    bed.wait(lambda: bed.attempt(bed.adapter.delete_all, bed.wait_primary("g1")), "the deletion")
-    bed.note("deleted all keys")
 
     def has_lost_epoch() -> bool:
         return any(
@@ -430,13 +428,18 @@ def delete_all(bed: Testbed, history: History) -> None:
             for replica in bed.status("g1")["replicas"]
         )
 
-    if not happens(has_lost_epoch, GRACE_S):
-        # The host may have cached the epoch.
-        bed.network.hold()
-        bed.restart(bed.other_than(bed.wait_primary("g1")))
-        if not has_lost_epoch():
-            return
-    raise bed.failure(Mistake.DELETABLE_EPOCH, "a server lost its epoch along with the keys")
+    # A primary that loses its epoch steps down. A successor would repair it between two polls.
+    with bed.without_failover("g1"):
+        primary = bed.wait_healthy("g1")["primary"]
+        bed.wait(lambda: bed.attempt(bed.adapter.delete_all, primary), "the deletion")
+        bed.note("deleted all keys")
+        if not happens(has_lost_epoch, GRACE_S):
+            # The host may have cached the epoch.
+            bed.network.hold()
+            bed.restart(bed.other_than(primary))
+            if not has_lost_epoch():
+                return
+        raise bed.failure(Mistake.DELETABLE_EPOCH, "a server lost its epoch along with the keys")
 
 
 @scenario(g1="abc", applies=lambda adapter: adapter.has_disk)

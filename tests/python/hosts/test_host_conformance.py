@@ -180,6 +180,13 @@ def test_faulty_host_fails_by_name(host, check, mistake, tmp_path):
 
 
 @pytest.mark.suite("slow")
+def test_lost_epoch_is_noticed_however_rarely_the_kit_polls(tmp_path, monkeypatch):
+    monkeypatch.setattr("tenure.host_conformance._scenario.SHORT_DELAY_S", 5)
+    named = mistake_of(Faulty("DeletableEpoch"), Check("delete_all", "async"), tmp_path)
+    assert named is Mistake.DELETABLE_EPOCH
+
+
+@pytest.mark.suite("slow")
 def test_async_host_need_not_wait_for_replicas(tmp_path):
     run(Faulty("NoReplicaWait"), Check("failover", "async"), tmp_path, timeout=LIMIT)
 
