@@ -175,6 +175,11 @@ impl SimulatedNetwork {
         self.state().latencies.insert(host.to_owned(), latency);
     }
 
+    /// Returns the delay that `set_latency` has added.
+    pub fn latency(&self, host: &str) -> Duration {
+        self.state().latencies.get(host).copied().unwrap_or_default()
+    }
+
     /// Returns the time that a segment would take, or `None` if either direction is blocked.
     pub fn delay(&self, from: &str, to: &str) -> Option<Duration> {
         let mut state = self.state();

@@ -22,6 +22,9 @@ use crate::ledger::{ComponentQuery, ComponentResult, Ledger, Query, QueryResult}
 use crate::net::MemberHealth;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The longest failover, that of a hung primary, takes 15 writes and reads of the ledger in
+/// sequence. Each is one round trip to the Raft leader, and one from there to a follower.
+const FAILOVER_ROUND_TRIPS: u32 = 30;
 
 /// What the core must provide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,16 +48,22 @@ pub enum Service {
 }
 
 impl Service {
-    /// Returns the time within which the service must be provided.
-    fn timeout(self) -> Duration {
-        Duration::from_secs(match self {
-            // A dead winner's deadline is 14 s, and a dead process's session lasts 10 s.
-            Service::Write | Service::InSync(_) | Service::CatalogLease | Service::Healthy(_) => 20,
+    /// Returns the time within which the service must be provided. `round_trip` is that of the Raft
+    /// leader, which may be outside the core and keep its slow links.
+    fn timeout(self, round_trip: Duration) -> Duration {
+        let seconds = Duration::from_secs;
+        match self {
+            // A dead winner's deadline is 14 s.
+            Service::Write | Service::InSync(_) => {
+                seconds(20).max(seconds(14) + FAILOVER_ROUND_TRIPS * round_trip)
+            }
+            // A dead process's session lasts 10 s.
+            Service::CatalogLease | Service::Healthy(_) => seconds(20),
             // A dead waiter can get the lock after a dead holder, and the live ones then contend.
-            Service::Grant(_) | Service::Watch(_) | Service::NoOrphan(_) => 40,
+            Service::Grant(_) | Service::Watch(_) | Service::NoOrphan(_) => seconds(40),
             // The driver's lease and then a run's lease may have to expire.
-            Service::Job => 45,
-        })
+            Service::Job => seconds(45),
+        }
     }
 }
 
@@ -131,12 +140,16 @@ impl Deployment {
     /// Returns the services that are not provided in time.
     pub async fn await_services(&self, mut pending: Vec<Service>) -> Vec<Service> {
         let (since, mut missing) = (Instant::now(), Vec::new());
+        let mut round_trip = Duration::ZERO;
         while !pending.is_empty() {
             sleep(POLL_INTERVAL).await;
+            if let Some(leader) = self.leader() {
+                round_trip = round_trip.max(2 * self.network.latency(leader.name));
+            }
             for service in pending.extract_if(.., |s| self.is_provided(*s, since) == Some(true)) {
                 self.trace.record(format_args!("{service:?} after {:?}", since.elapsed()));
             }
-            missing.extend(pending.extract_if(.., |service| since.elapsed() >= service.timeout()));
+            missing.extend(pending.extract_if(.., |s| since.elapsed() >= s.timeout(round_trip)));
         }
         missing
     }
