@@ -111,7 +111,7 @@ SUITES = {
     },
     "server": {"all": Benchmark("server/throughput.py", (rounds(21),), ("kvgate",))},
     "redis": {
-        "faults": Benchmark("redis_module/faults.py", needs=("redis-module", "extension")),
+        "faults": Benchmark("redis_module/faults.py", (rounds(3),), ("redis-module", "extension")),
         "throughput": Benchmark(
             "redis_module/throughput.py", (rounds(15),), ("redis-module", "extension")
         ),

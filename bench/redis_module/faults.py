@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import statistics
+import sys
+
 from redis_faults import SCENARIOS, compare
 from redis_group import Manager
 from report import report
@@ -17,12 +20,25 @@ RESULTS = (
 
 
 def main() -> None:
-    for fault, outcomes in compare(SCENARIOS, list(Manager), OUTAGE_S):
-        ours = outcomes.pop(Manager.TENURE)
+    rounds = int(sys.argv[1])
+    runs = []
+    for number in range(1, rounds + 1):
+        runs.append({})
+        for fault, outcomes in compare(SCENARIOS, list(Manager), OUTAGE_S):
+            runs[-1][fault] = outcomes
+            # A median would hide a loss that occurs in one run.
+            for manager, outcome in outcomes.items():
+                print(f"{number}/{rounds} {fault}, {manager.value}: {outcome}", file=sys.stderr)
+
+    for fault in SCENARIOS:
         for name, unit, field in RESULTS:
-            for manager, theirs in outcomes.items():
-                value, ref = getattr(ours, field), getattr(theirs, field)
-                report(f"redis: {fault}, {name}", unit, value, manager.value, ref)
+            medians = {
+                manager: statistics.median(getattr(run[fault][manager], field) for run in runs)
+                for manager in Manager
+            }
+            ours = medians.pop(Manager.TENURE)
+            for manager, theirs in medians.items():
+                report(f"redis: {fault}, {name}", unit, ours, manager.value, theirs, n=rounds)
 
 
 if __name__ == "__main__":
