@@ -20,4 +20,4 @@ for mapping in "$PWD=/tenure" "$target=/target" "${CARGO_HOME:-$HOME/.cargo}=/ca
 done
 
 export CARGO_INCREMENTAL=0
-export CARGO_PROFILE_{DEV,RELEASE,DIST}_DEBUG=false CARGO_PROFILE_{DEV,RELEASE,DIST}_STRIP=symbols
+export CARGO_PROFILE_{DEV,RELEASE,DIST}_STRIP=symbols
