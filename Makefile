@@ -13,6 +13,8 @@ PREFIX ?= /usr/local
 LIBDIR ?= lib
 SUITE ?= gate,lock
 DEMO ?= failover
+ALL_CPUS := x86_64 aarch64
+CPUS ?= $(ALL_CPUS)
 PARTS ?= test lint slow slow-rust faults etcd sql browser valgrind asan tsan upgrade sim mutants \
   models fuzz bench redis postgres portable docs dist
 LONG_PARTS := soak elections hostile orchestrator
@@ -117,17 +119,17 @@ wheel: ## build the Python wheel into dist/
 	@$(SETUP)
 	@$(VENV)/bin/maturin build --profile $(or $(PROFILE),release) --strip -o dist
 
-dist: ## build every release artifact into dist/ (needs micromamba)
+dist: ## build the release into dist/, or resume; CPUS=x86_64 selects one (needs micromamba)
 	@$(SETUP) dist
 	@scripts/tools.sh compilers
-	@scripts/release/dist.sh $(VENV) $(or $(PROFILE),dist)
+	@scripts/release/dist.sh $(VENV) $(or $(PROFILE),dist) $(CPUS)
 
 # The test helpers import tenure. They get it from the wheel, so no development build is needed.
 release-check: HELPERS := $(CARGO_TARGET_DIR)/packaging/helpers
 release-check: ## `dist`, then test each artifact as installed (as root)
 	@$(SETUP) release
 	@scripts/tools.sh checkers pythons debian
-	@$(MAKE) dist
+	@$(MAKE) dist CPUS="$(ALL_CPUS)"
 	@rm -rf $(HELPERS)
 	@$(PY) -m zipfile -e dist/*_x86_64.whl $(HELPERS)
 	@PYTHONPATH=$(HELPERS) $(PY) -m pytest -v -p no:tenure --suite release tests/python/release

@@ -1,10 +1,11 @@
 #!/bin/bash
-# Splits the installation in WORK/all into four Debian packages, and writes them to dist/.
-# Usage: debian.sh CPU WORK
+# Splits the installation in WORK/all into four Debian packages, and writes them to OUTPUT.
+# Usage: debian.sh CPU WORK OUTPUT
 # Environment: VERSION, HOMEPAGE, MAINTAINER and SOURCE_DATE_EPOCH
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 work=$2
+output=$3
 libdir=usr/lib/$1-linux-gnu
 declare -A architectures=([x86_64]=amd64 [aarch64]=arm64)
 architecture=${architectures[$1]}
@@ -68,7 +69,7 @@ Description: leases, fencing tokens and distributed locks ($5)
  .
  This package contains $6.
 EOF
-  dpkg-deb --root-owner-group -Zxz --build "$tree" dist >/dev/null
+  dpkg-deb --root-owner-group -Zxz --build "$tree" "$output" >/dev/null
 }
 
 move_into "$runtime" "$libdir/$soname" "$libdir/libtenure.so.$VERSION"

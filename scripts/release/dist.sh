@@ -1,12 +1,20 @@
 #!/bin/bash
-# Builds every release artifact into dist/, replacing its contents.
-# Usage: dist.sh VENV PROFILE, where PROFILE is a cargo profile: dist, or dev to test the packaging.
+# Builds the source packages and the binaries for some CPUs, and puts them into dist/.
+# Usage: dist.sh VENV PROFILE CPU..., where PROFILE is dist, or dev to test the packaging.
+#
+# A later run keeps the finished steps, unless the source or the profile has changed. Within a step,
+# cargo keeps the finished crates.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 venv=$1
 profile=$2
+cpus=("${@:3}")
 source scripts/release/toolchain.sh
 work=$target/packaging
+finished=$work/finished
+# The running step writes its artifacts to $out, and its temporary files to $scratch.
+out=$work/out
+scratch=$work/scratch
 umask 022
 
 manifest_value() { sed -n "s/^$1 = \"\(.*\)\"/\1/p" Cargo.toml; }
@@ -19,46 +27,60 @@ export SOURCE_DATE_EPOCH
 # Unoptimized binaries are large, and the default level would take minutes to compress them.
 [ "$profile" != dev ] || export DPKG_DEB_COMPRESSOR_LEVEL=0
 
-step() { echo "dist: [$((SECONDS / 60)) min] $*"; }
+# Usage: step FUNCTION [CPU]
+step() {
+  local name=${2:+$2-}${1#build_}
+  if [ -d "$finished/$name" ]; then
+    echo "dist: $name is up to date"
+    return
+  fi
+  echo "dist: [$((SECONDS / 60)) min] $name"
+  rm -rf "$out" "$scratch"
+  mkdir "$out" "$scratch"
+  "$@"
+  mv "$out" "$finished/$name"
+}
 
-build_source_packages() {
-  step "third-party notices, crate and sdist"
-  "$venv/bin/python" scripts/release/notices.py >LICENSE-THIRD-PARTY
-  cp LICENSE-THIRD-PARTY dist/
+fingerprint() {
+  echo "$profile"
+  git rev-parse HEAD
+  git diff --binary HEAD | sha256sum
+  git ls-files -z --others --exclude-standard | xargs -0r sha256sum
+}
+
+build_source() {
+  cp LICENSE-THIRD-PARTY "$out"
   # Git ignores the notices, so cargo regards them as an uncommitted change. `make release-check`
   # compiles the crate.
   cargo package -q --locked -p tenure --allow-dirty --no-verify --target-dir "$work"
-  cp "$work/package/tenure-$version.crate" dist/
-  "$venv/bin/maturin" sdist -o dist
+  cp "$work/package/tenure-$version.crate" "$out"
+  "$venv/bin/maturin" sdist -o "$out"
 }
 
-# Builds the wheel, and leaves the libraries and the programs in $work/CPU/binaries.
-# Usage: compile CPU
+# Runs cargo or maturin. All builds for a CPU share one compilation of the core.
+# Usage: compile CPU COMMAND...
 compile() {
-  local triple=$1-unknown-linux-gnu
-  local options=(--locked --profile "$profile" --target "$triple" --target-dir "$work/programs")
-  local output=$triple/${profile/#dev/debug}
-
-  step "$1: C library and programs"
-  scripts/progress.sh cargo build "${options[@]}" -p tenure-c -p tenure-cli -p tenure-sql
-  step "$1: wheel"
-  scripts/progress.sh "$venv/bin/maturin" build "${options[@]}" \
-    --compatibility manylinux2014 --auditwheel check -o dist
-
-  mkdir -p "$work/$1/binaries"
-  ln "$work/programs/$output"/{tenure,tenure-sql,libtenure.so,libtenure.a} "$work/$1/binaries"
+  scripts/progress.sh "${@:2}" --locked --profile "$profile" --target "$1-unknown-linux-gnu" \
+    --target-dir "$work/programs"
 }
 
-# Installs the libraries, the programs and the example configuration files under DESTDIR/usr.
+# Usage: build_wheel CPU
+build_wheel() {
+  compile "$1" "$venv/bin/maturin" build --compatibility manylinux2014 --auditwheel check -o "$out"
+}
+
+# Builds the libraries and the programs, and installs them and the examples under DESTDIR/usr.
 # Usage: stage CPU DESTDIR LIBDIR
 stage() {
   local emulator='' examples=$2/usr/share/doc/tenure/examples
   [ "$1" = x86_64 ] || emulator="qemu-$1 -L $compilers/$1-conda-linux-gnu/sysroot \
     -E LD_LIBRARY_PATH=$(dirname "$("$1-conda-linux-gnu-gcc" -print-libgcc-file-name)")"
   local binutils=$1-conda-linux-gnu
+  local binaries=$work/programs/$1-unknown-linux-gnu/${profile/#dev/debug}
+  compile "$1" cargo build -p tenure-c -p tenure-cli -p tenure-sql
   DESTDIR=$2 LIBDIR=$3 EMULATOR=$emulator \
     STRIP=$binutils-strip LD=$binutils-ld OBJCOPY=$binutils-objcopy AR=$binutils-ar \
-    PROGRAMS="tenure-sql tenure" bindings/cpp/install.sh /usr "$work/$1/binaries"
+    PROGRAMS="tenure-sql tenure" bindings/cpp/install.sh /usr "$binaries"
   install -D -m 644 -t "$examples" deploy/{alerts.yml,grafana.json,tenure@.service}
   cp -r deploy/redis "$examples"
   sed -i -e "s|&runbook_url \"|&$source_url/|" -e '/^# Before you install/,/^#$/d' \
@@ -68,8 +90,7 @@ stage() {
 # Adds the Redis module to the installation in PREFIX. It looks for the library in RPATH.
 # Usage: add_redis_module CPU PREFIX LIBDIR RPATH
 add_redis_module() {
-  local build=$work/$1/redis
-  rm -rf "$build"
+  local build=$scratch/redis
   make -s -C integrations/redis BUILD="$build" CC="$1-conda-linux-gnu-gcc" CFLAGS="-O2 $CFLAGS" \
     LDFLAGS=-s LIBDIR="$2/$3" TENURE_FLAGS="-I$2/include -L$2/$3 -ltenure" RPATH="$4"
   # Redis rejects a module that is not executable.
@@ -80,40 +101,50 @@ add_redis_module() {
 # Usage: build_tarball CPU
 build_tarball() {
   local name=tenure-$version-$1-linux-gnu
-  local tree=$work/$1/tarball/$name
-  step "$1: tarball"
-  stage "$1" "$work/$1/tarball" lib
-  mv "$work/$1/tarball/usr" "$tree"
+  local tree=$scratch/$name
+  stage "$1" "$scratch" lib
+  mv "$scratch/usr" "$tree"
   add_redis_module "$1" "$tree" lib '$$ORIGIN/..'
-  SOURCE_URL=$source_url scripts/release/tarball.sh "$tree" "dist/$name.tar.gz"
+  SOURCE_URL=$source_url scripts/release/tarball.sh "$tree" "$out/$name.tar.gz"
 }
 
-# Usage: build_debian_packages CPU
-build_debian_packages() {
-  step "$1: Debian packages"
-  stage "$1" "$work/$1/debian/all" "lib/$1-linux-gnu"
-  add_redis_module "$1" "$work/$1/debian/all/usr" "lib/$1-linux-gnu" ''
+# Usage: build_debian CPU
+build_debian() {
+  stage "$1" "$scratch/all" "lib/$1-linux-gnu"
+  add_redis_module "$1" "$scratch/all/usr" "lib/$1-linux-gnu" ''
   VERSION=$version HOMEPAGE=$repository MAINTAINER=$(manifest_value maintainer) \
-    scripts/release/debian.sh "$1" "$work/$1/debian"
+    scripts/release/debian.sh "$1" "$scratch" "$out"
 }
 
 if [ "$(uname -sm)" != "Linux x86_64" ]; then
   echo "dist: cannot build a release on $(uname -sm): the compilers need Linux on x86-64" >&2
   exit 1
 fi
-rm -rf dist
-mkdir dist
-build_source_packages
-for cpu in x86_64 aarch64; do
-  rm -rf "${work:?}/$cpu"
-  compile $cpu
-  build_tarball $cpu
-  build_debian_packages $cpu
-  rm -rf "${work:?}/$cpu"
+for cpu in "${cpus[@]}"; do
+  if [ "$cpu" != x86_64 ] && [ "$cpu" != aarch64 ]; then
+    echo "dist: cannot build for '$cpu': it is not a supported CPU; use x86_64 or aarch64" >&2
+    exit 64
+  fi
 done
+
+rm -rf dist
+if ! fingerprint | cmp -s - "$finished/fingerprint"; then
+  rm -rf "$finished"
+  mkdir -p "$finished"
+  fingerprint >"$finished/fingerprint"
+fi
+"$venv/bin/python" scripts/release/notices.py >LICENSE-THIRD-PARTY
+step build_source
+for cpu in "${cpus[@]}"; do
+  step build_tarball "$cpu"
+  step build_debian "$cpu"
+  step build_wheel "$cpu"
+done
+mkdir dist
+cp "$finished"/*/* dist
 (cd dist && sha256sum -- * >"$work/SHA256SUMS" && mv "$work/SHA256SUMS" .)
 
-step "built with the profile '$profile':"
+echo "dist: built with the profile '$profile':"
 du -h --apparent-size dist/*
 for field in repository maintainer; do
   if [[ $(manifest_value $field) = *example.com* ]]; then
