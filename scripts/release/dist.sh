@@ -60,8 +60,9 @@ build_source() {
 # Runs cargo or maturin. All builds for a CPU share one compilation of the core.
 # Usage: compile CPU COMMAND...
 compile() {
-  scripts/progress.sh "${@:2}" --locked --profile "$profile" --target "$1-unknown-linux-gnu" \
-    --target-dir "$work/programs"
+  # The C dependencies track this variable, so every commit would recompile them and the core.
+  env -u SOURCE_DATE_EPOCH scripts/progress.sh "${@:2}" --locked --profile "$profile" \
+    --target "$1-unknown-linux-gnu" --target-dir "$work/programs"
 }
 
 # Usage: build_wheel CPU
