@@ -407,6 +407,21 @@ static void what_bypasses_the_wal_is_rejected() {
   CHECK(full.Put("k", "v").ok() && d.write_in(1, full).IsInvalidArgument());
 }
 
+static void reader_leaves_the_files_of_the_owner_alone() {
+  Database owner;
+  const std::string path = owner.db->GetName(), marker = path + "/TENURE_FAILED";
+  const rocksdb::Options options;
+  CHECK(rocksdb::WriteStringToFile(options.env, "", marker).ok());
+  for (const bool is_secondary : {false, true}) {
+    rocksdb::DB* raw = nullptr;
+    if (is_secondary) CHECK(rocksdb::DB::OpenAsSecondary(options, path, new_path(), &raw).ok());
+    else CHECK(rocksdb::DB::OpenForReadOnly(options, path, &raw).ok());
+    const std::unique_ptr<rocksdb::DB> reader(raw);
+    CHECK(GatedDB().open(reader.get(), reader->DefaultColumnFamily()).IsNotSupported());
+    CHECK(options.env->FileExists(marker).ok());
+  }
+}
+
 static void role_changes_without_an_epoch_do_not_block() {
   Database primary, d;
   primary.gated.promote();
@@ -680,6 +695,7 @@ int main(int argc, char** argv) {
   CHECK(argc == 2);
   g_directory = argv[1];
   what_bypasses_the_wal_is_rejected();
+  reader_leaves_the_files_of_the_owner_alone();
   what_cannot_be_replicated_is_rejected();
   permit_of_another_gate_is_rejected();
   for (const Kind kind : {Kind::Plain, Kind::Pessimistic, Kind::Optimistic}) {

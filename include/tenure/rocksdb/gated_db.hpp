@@ -49,8 +49,9 @@ class GatedDB {
 
   using Families = std::vector<rocksdb::ColumnFamilyHandle*>;
 
-  /// Starts using a database, and reads its epoch record. Writes nothing, and keeps the role.
-  /// Returns `NotSupported` if the sequence number would not describe the WAL or the data.
+  /// Starts using a database, and reads its epoch record. Writes no record, and keeps the role.
+  /// Returns `NotSupported` if the database is read-only, or if the sequence number would not
+  /// describe the WAL or the data.
   /// @param db A `DB` or a transaction database. It must stay open until close().
   /// @param family Holds the epoch record, so its compaction filter must keep that key.
   /// @param families See set_families().
@@ -486,7 +487,11 @@ class GatedDB {
     std::unique_ptr<rocksdb::TransactionLogIterator> log;
     if (db->GetUpdatesSince(UINT64_MAX, &log).IsNotSupported())
       return rocksdb::Status::NotSupported("cannot read the WAL; use the policy WRITE_COMMITTED");
-    return rocksdb::Status::OK();
+    // The files of a read-only or secondary database belong to another process.
+    const rocksdb::Status synced = db->SyncWAL();
+    if (synced.IsNotSupported())
+      return rocksdb::Status::NotSupported("cannot sync the WAL; open the database for writing");
+    return synced;
   }
   // Without RTTI, a DBWithTTL shows only in the filter that it installs.
   static bool has_ttl(const rocksdb::Options& options) {
