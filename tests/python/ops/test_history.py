@@ -91,7 +91,7 @@ def test_every_kind_of_command_names_its_caller(tmp_path):
         TlsCluster(tmp_path, 3) as cluster,
         ModelGroup(tmp_path, name="orders", cluster=cluster) as group,
     ):
-        group.form("async", lease_ttl=8)
+        group.form("async", lease_ttl=8, switchover_timeout=LIMIT)
         commands = [
             "group pause orders",
             "group resume orders",
@@ -136,7 +136,9 @@ def test_blocked_election_is_explained_and_its_record_never_changes(tmp_path):
         group.command("group", "accept-loss", "orders", "c", "--force", "--timeout", LIMIT)
         events = history(group)
         kinds = ("lease_lost", "election_blocked", "command", "failover")
-        lost, blocked, command, failover = story = [last(events, kind) for kind in kinds]
+        # On a slow machine, the successor's lease may lapse too.
+        until_failover = events[: events.index(last(events, "failover")) + 1]
+        lost, blocked, command, failover = story = [last(until_failover, kind) for kind in kinds]
         times = [before_ms, *(event["at_ms"] for event in story), time.time() * 1000]
         assert times == sorted(times)
         assert lost["reason"] == f"the process of {primary} exited"
