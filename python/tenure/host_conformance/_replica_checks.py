@@ -273,7 +273,7 @@ def detached_start(bed: Testbed, history: History) -> None:
     # A server may refuse to start without the cluster.
     with bed.may_exit(name):
         bed.start(name)
-        happens(lambda: bed.is_listening(name), 2 * GRACE_S)
+        happens(lambda: bed.is_listening(name) or bed.has_exited(name), bed.patience)
         time.sleep(GRACE_S)
         if history.try_write(name, history.new_key()):
             raise bed.failure(Mistake.NOT_DETACHED, f"{name} acknowledged a write without a lease")
@@ -313,11 +313,13 @@ def detached_replica(bed: Testbed, history: History) -> None:
     with bed.without_failover("g1"):
         # The replica must stay in sync, so that the status shows when it has reported.
         bed.alter("g1", lag_limit=NO_LIMIT_S)
+        end = bed.wait_replicated("g1")
         primary = bed.wait_healthy("g1")["primary"]
         name = bed.other_than(primary)
         bed.network.hold()
         bed.note("held back all replication traffic")
         with history.load():
+            happens(lambda: position_of(bed.replica(primary)) > end, bed.patience)
             time.sleep(SHORT_DELAY_S)
             bed.kill(primary)
 

@@ -56,6 +56,7 @@ class Testbed:
         timeout: float,
     ) -> None:
         self.adapter, self.mode, self.groups = adapter, mode, groups
+        self.patience = adapter.patience * max(1, timeout / TIMEOUT_S)
         self.last_error = "none"
         self._directory, self._timeout = directory, timeout
         self._steps: list[str] = []
@@ -159,7 +160,6 @@ class Testbed:
         ``Adapter.patience``. ``diagnose`` must return a symptom only together with a *control*: an
         observation that the machine is doing other work, such as a write that completes.
         """
-        patience = self.adapter.patience * max(1, self._timeout / TIMEOUT_S)
         durations: dict[Mistake, float] = defaultdict(float)
         started = examined = now()
         while True:
@@ -171,7 +171,7 @@ class Testbed:
                     if symptom := self._callback_symptom() or diagnose():
                         mistake, evidence = symptom
                         durations[mistake] += min(elapsed, _MAX_ROUND_S)
-                        if durations[mistake] > patience:
+                        if durations[mistake] > self.patience:
                             waited = f"waited {now() - started:.0f} s for {what}"
                             raise self.failure(mistake, f"{waited}: {evidence}")
             except Error as error:
@@ -300,8 +300,12 @@ class Testbed:
         self._may_exit = name
         yield
         self._may_exit = None
-        if name not in self._processes or self._processes[name].poll() is not None:
+        if self.has_exited(name):
             self.start(name)
+
+    def has_exited(self, name: str) -> bool:
+        """Returns whether a server has no running process."""
+        return name not in self._processes or self._processes[name].poll() is not None
 
     @contextlib.contextmanager
     def failed_disk(self, name: str) -> Iterator[None]:

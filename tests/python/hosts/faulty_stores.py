@@ -16,6 +16,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "examples/replica")
 
 from sharded_store import ShardedStore, is_in
 
+import tenure.demo.store
 from tenure.demo.store import Store, call, main
 from tenure.errors import DeniedError, UncertainError
 from tenure.replica import EMPTY, Position
@@ -151,6 +152,15 @@ class ResumesRole(Store):
             insert(self, self.position("").epoch, key, value)
 
 
+class ResumesRoleSlowly(ResumesRole):
+    """Needs several seconds to load its data."""
+
+    def __init__(self, directory):
+        super().__init__(directory)
+        if self.last_record():
+            time.sleep(7)
+
+
 class ServesSnapshot(Store):
     """Refuses its log after a detach, but serves a snapshot of the epoch that a replica expects."""
 
@@ -174,6 +184,8 @@ class IgnoredDetach(Store):
         super().__init__(directory)
         connect = socket.create_connection
         socket.create_connection = lambda address, _: connect(address)
+        # A record is on its way only if the replica's request is still waiting.
+        tenure.demo.store.PULL_WAIT_S = 3600
 
     def follow(self, group, primary, epoch):
         if primary or self.epoch is not None:

@@ -49,6 +49,7 @@ FAULTS = [
     ("ServesSnapshot", Check("detached_start", "async"), Mistake.SERVES_WHILE_DETACHED),
     ("ServesAtStartup", Check("detached_start", "async"), Mistake.SERVES_WHILE_DETACHED),
     ("ResumesRole", Check("detached_start", "async"), Mistake.NOT_DETACHED),
+    ("ResumesRoleSlowly", Check("detached_start", "async"), Mistake.NOT_DETACHED),
     ("IgnoredDetach", Check("detached_replica", "async"), Mistake.RECEIVES_WHILE_DETACHED),
     ("WritesAtStartup", Check("restarts", "async"), Mistake.LOCAL_WRITE),
     ("WritesAtFirstStartup", Check("restarts", "async"), Mistake.LOCAL_WRITE),
