@@ -52,6 +52,7 @@ if [[ " $* " = *" release "* ]]; then
   need_command ninja ninja-build
   need_command pkg-config pkg-config
   need_command redis-server redis-server
+  need_command valgrind valgrind
 fi
 if [ ${#missing[@]} -gt 0 ] && ! can_install; then
   problems+=("cannot install the Debian packages ${missing[*]}; install them, or run as root")

@@ -8,14 +8,19 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import psycopg
 import pytest
 import redis_group
 
+import tenure
 from artifacts import CPUS, SLOW, VERSION, X86_64, Cpu, artifact, write_programs
+from cluster import free_address
 from docpages import examples
 from fetchcontent import GENERATORS, Consumer
+from instructions import check_lock_pair
 from native import WARNINGS, run
 from paths import ROOT
+from waiting import LIMIT
 
 pytestmark = [pytest.mark.suite("release"), pytest.mark.timeout(2 * SLOW)]
 
@@ -42,9 +47,13 @@ class Installation:
         run([self.cpu.compiler(source), source, *options, *flags], SLOW)
         return program
 
+    def command(self, *command: str | Path) -> list[str | Path]:
+        """Returns the command line that runs a program on this CPU."""
+        return [*self.cpu.launcher(self.prefix / "lib"), *command]
+
     def run(self, *command: str | Path) -> str:
         """Runs a program, and returns its output."""
-        return run([*self.cpu.launcher(self.prefix / "lib"), *command], SLOW).stdout
+        return run(self.command(*command), SLOW).stdout
 
 
 @pytest.fixture(params=CPUS, ids=str)
@@ -96,6 +105,30 @@ def test_command_runs_and_has_man_pages(installed):
     assert "TENURE_LOCK_TOKEN" in (installed.prefix / "share/man/man1/tenure-lock.1").read_text()
 
 
+def test_member_grants_a_lock_and_the_sql_server_shows_it(installed, start, tmp_path):
+    programs, address = installed.prefix / "bin", free_address()
+    member = ["--node-id=a", f"--listen={address}", f"--peers=a={address}"]
+    start(
+        command=installed.command(
+            programs / "tenure", "node", *member, "--data-dir", tmp_path / "a"
+        )
+    )
+    with (
+        tenure.connect(address, request_timeout=LIMIT) as node,
+        node.lock("key", ttl=LIMIT, timeout=LIMIT) as grant,
+    ):
+        options = [f"--connect={address}", "--listen=127.0.0.1:0"]
+        server = start(command=installed.command(programs / "tenure-sql", "serve", *options))
+        port = server.line().split()[-1]
+        with psycopg.connect(f"host=127.0.0.1 port={port} user=test dbname=tenure") as connection:
+            tokens = connection.execute("SELECT token FROM tenure.locks").fetchall()
+        assert tokens == [(grant.token,)]
+
+
+def test_lock_pair_instruction_count(unpacked, tmp_path):
+    check_lock_pair(unpacked(X86_64.tarball), tmp_path)
+
+
 def test_alerts_link_to_the_runbook_of_this_version(installed):
     alerts = (installed.prefix / "share/doc/tenure/examples/alerts.yml").read_text()
     assert '&runbook_url "https://' in alerts
@@ -116,6 +149,12 @@ def test_redis_module_fails_over(unpacked, tmp_path, monkeypatch):
     with redis_group.RedisGroup(tmp_path) as group:
         group.kill(group.write("SET", "k", "v"))
         assert group.read("k") == "v"
+
+
+def test_redis_module_links(installed):
+    """Stands in for a failover on Arm, for which there is no Redis server here."""
+    module = installed.prefix / "lib/tenure/tenure_redis.so"
+    assert f"{installed.prefix}/lib/" in installed.run("--list", module)
 
 
 def test_library_exports_exactly_the_c_api(installed):
