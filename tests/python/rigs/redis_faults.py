@@ -238,6 +238,8 @@ def never_promote(load: Workload, primary: str, _: float) -> None:
     # The first replica would win an election among equals.
     group = load.group
     barred, successor = group.others(primary)
+    # After a full sync, Redis can take a second to start streaming, although the link is up.
+    group.write("SET", "streaming", 1)
     group.call(barred, "CONFIG", "SET", "replica-priority", 0)
     if group.manager is Manager.TENURE:
         wait_for(lambda: group.replica_status(barred)["priority"] == 0, "the priority")
