@@ -148,8 +148,7 @@ fn disks(dir: &Path, rounds: usize, seconds: f64) -> BenchResult<()> {
 /// Latency of a small write and its `fdatasync` on a dedicated SSD.
 const SYNC_LATENCY: Duration = Duration::from_micros(140);
 
-/// The targets of docs/reference/performance.md for results that are not compared with etcd or
-/// ZooKeeper.
+/// The targets for results that are not compared with etcd or ZooKeeper.
 const TARGETS: [(&str, f64); 5] = [
     ("own_disk.pair_p50_1", 400.0),
     ("own_disk.pairs_64", 62_000.0),
