@@ -113,6 +113,11 @@ def kill_primary(elastic: ElasticCluster, load: list[Counters], side: str, step:
         killed = elastic.wait_primary(group)
         killed.kill()
     elastic.wait_primary(group, other_than=killed.name)
+    if side == "to":
+        # The migration waits until all replicas of its target are in sync, but writes continue.
+        for counters in load:
+            counters.work(20)
+        killed.start()
     elastic.finish(migration)
     for counters in load:
         counters.work(20)
