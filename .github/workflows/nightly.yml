@@ -49,7 +49,7 @@ jobs:
           - { part: fuzz, variables: FUZZ_SECONDS=60 }
     runs-on: ubuntu-latest
     container:
-      image: rust:1-bookworm
+      image: rust:1.95-bookworm
       # The fault tests create network namespaces and mount loop devices.
       options: --init --privileged
     timeout-minutes: 360

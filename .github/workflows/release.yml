@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-latest
     # `make release-check` needs Debian and root.
     container:
-      image: rust:1-bookworm
+      image: rust:1.95-bookworm
       options: --init
     timeout-minutes: 240
     steps:

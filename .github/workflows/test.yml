@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-latest
     # `make test` installs its Debian packages when it runs as root.
     container:
-      image: rust:1-bookworm
+      image: rust:1.95-bookworm
       # The tests kill process trees, and an init process must reap the orphans.
       options: --init
     timeout-minutes: 90
