@@ -628,7 +628,9 @@ impl Orchestrator {
                 // Signal the runs before waiting for the response to `Leave`. Without a quorum,
                 // that wait uses up the whole timeout.
                 core.stop_all(Stop::Closing);
-                let _ = receive_within(&receiver, deadline.remaining());
+                if !core.session.context.is_ledger_gone() {
+                    let _ = receive_within(&receiver, deadline.remaining());
+                }
             }
         }
         let mut running = core.stop_all(Stop::Closing);
