@@ -11,8 +11,10 @@ case $1 in
   failover)
     setup kvgate
     echo "demo: [1/3] building the C library and the tenure command"
-    # Incremental compilation slows down a first build.
-    CARGO_INCREMENTAL=0 scripts/progress.sh cargo build -p tenure-c -p tenure-cli
+    # These options give each crate the features that it has in build.sh, so that `make test` reuses
+    # this build. `make lint` checks that.
+    scripts/progress.sh cargo build -p tenure -p tenure-c -p tenure-cli --lib --bins --examples \
+      --features tenure-c/inject
     scripts/dev-prefix.sh debug
     echo "demo: [2/3] building kvgate, a RocksDB server that links the library"
     scripts/server.sh debug

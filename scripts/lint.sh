@@ -26,6 +26,15 @@ if ! diff <(core_features -p tenure-cli) <(echo "$everything"); then
   exit 1
 fi
 
+dev_features() {
+  cargo tree --locked --features tenure-c/inject --prefix none --format '{p} {f}' "$@" |
+    sed 's/ (\*)$//' | sort -u
+}
+if comm -23 <(dev_features -p tenure -p tenure-c -p tenure-cli) <(dev_features) | grep .; then
+  echo "lint: the tests would compile these crates again after the demo; see programs/common" >&2
+  exit 1
+fi
+
 echo "lint: clippy"
 # --workspace adds the benchmark crate, so that an API change cannot break it unnoticed.
 scripts/progress.sh cargo clippy --workspace --all-targets --features tenure-c/inject -- -D warnings

@@ -15,7 +15,9 @@ fi
 source=$(sed -n 's/^CMAKE_HOME_DIRECTORY:INTERNAL=//p' "$build/CMakeCache.txt" 2>/dev/null || true)
 [ -z "$source" ] || [ "$source" -ef examples/kvgate ] || rm -rf "$build"
 
+# Line tables are enough for a backtrace, and quicker to compile than full debug information.
 cmake -S examples/kvgate -B "$build" -DCMAKE_PREFIX_PATH="$target/prefix/$1" \
+  -DCMAKE_CXX_FLAGS_DEBUG=-g1 \
   -DCMAKE_BUILD_TYPE=$type -DCMAKE_COMPILE_WARNING_AS_ERROR=ON >"$build.log" 2>&1 ||
   { cat "$build.log" >&2; exit 1; }
 MAKEFLAGS=--no-print-directory scripts/progress.sh cmake --build "$build" -j "$(nproc)"
