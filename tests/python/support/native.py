@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import fcntl
+import hashlib
 import os
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -13,6 +16,9 @@ from waiting import LIMIT
 
 WARNINGS = ["-Wall", "-Wextra", "-Wpedantic", "-Werror"]
 CXX_NO_EXCEPTIONS = ["-fno-exceptions", "-fno-rtti"]
+
+program_cache: Path | None = None
+"""The directory of compiled programs, which the workers of one pytest run share."""
 
 
 def run(
@@ -70,24 +76,20 @@ def compile_program(
 ) -> Path:
     """Compiles sources against an installed library. Warnings are errors.
 
-    The sources' paths are relative to the repository.
+    The sources' paths are relative to the repository. The tests of one run share each program.
     """
     files = [ROOT / s for s in sources]
     paths = ["-I", prefix / "include", "-L", prefix / "lib", f"-Wl,-rpath,{prefix}/lib"]
-    run(
-        [
-            compiler,
-            "-g1",
-            *WARNINGS,
-            *flags,
-            *files,
-            "-o",
-            out,
-            *paths,
-            "-ltenure",
-            "-pthread",
-            "-ldl",
-        ],
-        seconds=4 * LIMIT,
-    )
+    command = [compiler, "-g1", *WARNINGS, *flags, *files, *paths, "-ltenure", "-pthread", "-ldl"]
+    # A test can change the sources that it generates, and those that they include.
+    is_generated = any(str(out.parent) in str(word) for word in command)
+    if program_cache is None or is_generated:
+        run([*command, "-o", out], seconds=4 * LIMIT)
+        return out
+    program = program_cache / hashlib.sha256(str(command).encode()).hexdigest()
+    with program.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not program.exists():
+            run([*command, "-o", program], seconds=4 * LIMIT)
+    shutil.copy(program, out)
     return out

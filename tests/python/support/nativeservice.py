@@ -7,10 +7,7 @@ as its lock service. This lets one test suite cover services in every language.
 from __future__ import annotations
 
 import ctypes
-import fcntl
 import json
-import os
-import shutil
 from ctypes import byref, c_char, c_char_p, c_int32, c_uint32, c_uint64
 
 import pytest
@@ -78,24 +75,14 @@ class Holder(ctypes.Structure):
 
 
 def compiled(language: str, directories: pytest.TempPathFactory) -> ctypes.CDLL:
-    """Loads a private copy of the plug-in for this language, with an empty lock table.
-
-    The plug-in is compiled once per test run; pytest-xdist workers share the result.
-    """
+    """Loads a private copy of the plug-in for this language, with an empty lock table."""
     source, compiler, flags = {
         "c": ("tests/c/plugin.c", "cc", ["-std=c11", "-D_GNU_SOURCE"]),
         "c++": ("tests/cpp/plugin.cpp", "c++", ["-std=c++17"]),
     }[language]
-    base = directories.getbasetemp()
-    shared = base.parent if "PYTEST_XDIST_WORKER" in os.environ else base
-    library = shared / f"plugin-{language}.so"
-    with library.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not library.exists():
-            compile_program(
-                dev_prefix(), [source], library, "-shared", "-fPIC", *flags, compiler=compiler
-            )
-    return ctypes.CDLL(str(shutil.copy(library, directories.mktemp("plugin"))))
+    library = directories.mktemp("plugin") / "plugin.so"
+    compile_program(dev_prefix(), [source], library, "-shared", "-fPIC", *flags, compiler=compiler)
+    return ctypes.CDLL(str(library))
 
 
 class NativeService:
