@@ -19,6 +19,7 @@ if [ ${#targets[@]} = 0 ]; then
   mapfile -t targets < <(sed -n '/TARGETS/,/^];/s/.*name: "\([a-z_]*\)".*/\1/p' src/fuzz.rs)
   targets+=(calls sql resp)
 fi
+status=0
 for target in "${targets[@]}"; do
   work=$CARGO_TARGET_DIR/corpus/$target
   mkdir -p "$work" "tests/fuzz/corpus/$target"
@@ -30,9 +31,11 @@ for target in "${targets[@]}"; do
     -artifact_prefix="tests/fuzz/corpus/$target/" >"$log" 2>&1; then
     grep -A1 "panicked" "$log" || true
     tail -40 "$log"
-    exit 1
+    echo "REPLAY make test-all PARTS=fuzz TARGETS=$target"
+    status=1
   fi
   rmdir --ignore-fail-on-non-empty "tests/fuzz/corpus/$target"
   sed -n -e 's/^stat::number_of_executed_units: *\(.*\)/  \1 executions/p' \
     -e 's/^stat::peak_rss_mb: *\(.*\)/  \1 MB peak RSS/p' "$log"
 done
+exit $status

@@ -9,17 +9,19 @@ python=$venv/bin/python
 setup() { scripts/setup.sh "$venv" tools "$@"; }
 suite() { "$python" -m pytest -n "$JOBS" --dist worksteal --suite "$@"; }
 
-# The long Rust tests are CPU-bound.
-optimized=(--profile sim)
+# Random tests use a fixed seed without these variables.
+export TENURE_SEED=$SEED PROPTEST_RNG_SEED=$SEED
 
-# Usage: simulate SEEDS FILTER...
-simulate() {
-  scripts/progress.sh cargo test --no-run --tests "${optimized[@]}"
-  TENURE_SEEDS=$1 cargo test -q --tests "${optimized[@]}" -- --include-ignored "${@:2}"
-}
+# Usage: sweep DEFAULT_MINUTES PROGRAM [ARGUMENT ...]
+sweep() { "$python" "${@:2}" --seed "$SEED" --minutes "${MINUTES:-$1}"; }
 
 case $1 in
   test | lint) make "$1" ;;
+  variants)
+    setup native etcd
+    make server redis-module
+    suite variants
+    ;;
   slow)
     setup native clang celery kubernetes ninja promtool web
     make server
@@ -29,13 +31,15 @@ case $1 in
     ;;
   slow-rust)
     setup
-    scripts/rust-tests.sh default "${optimized[@]}" -- --ignored --skip etcd:: --skip ::benchmark::
+    scripts/rust-tests.sh default --profile sim -- --ignored --skip etcd:: --skip ::benchmark::
     ;;
   faults)
     setup native faults
     make server
-    FAULT_SEEDS=$(seq -s, "${SEEDS:-1}") suite faults -n 2
-    "$python" tests/python/kvgate/faults.py --seeds "${SEEDS:-1}" --faults "${FAULTS:-10}"
+    status=0
+    suite faults -n 2 || status=1
+    sweep 0 tests/python/kvgate/faults.py || status=1
+    exit $status
     ;;
   etcd)
     setup etcd
@@ -102,8 +106,8 @@ case $1 in
     ;;
   sim)
     setup
-    simulate "0..${SEEDS:-20}" sim::runs sim::deployment::tests::random
-    simulate "0..$((6 * ${SEEDS:-20}))" sim::shards sim::catalog
+    read -r -a names <<<"${SIMULATORS:-}"
+    sweep 20 scripts/simulate.py "${names[@]}"
     ;;
   mutants)
     make python
@@ -137,10 +141,9 @@ case $1 in
       --sessions "${SESSIONS:-10000}"
     ;;
   elections)
+    setup faults
     make python
-    read -r -a names <<<"${MODES:-sync async}"
-    "$python" tests/python/elections/nemesis.py --minutes "${MINUTES:-10}" --modes "${names[@]}" \
-      ${SEED:+--seed "$SEED"} ${FAILSAFE:+--failsafe}
+    sweep 20 tests/python/elections/nemesis.py
     ;;
   hostile)
     make python
@@ -149,9 +152,11 @@ case $1 in
     ;;
   orchestrator)
     make python
-    simulate "${SEEDS:-10000}" orchestrator::fault_injection
+    status=0
+    sweep 10 scripts/simulate.py orchestrator || status=1
     TENURE_KILLS=${KILLS:-50} "$python" -m pytest -q -s --timeout 0 \
-      tests/python/orchestrator/test_orchestrator_kills.py
+      tests/python/orchestrator/test_orchestrator_kills.py || status=1
+    exit $status
     ;;
   *)
     echo "cannot run the part '$1': it does not exist; \`make help\` lists the parts" >&2

@@ -93,6 +93,8 @@ pub mod status;
 #[doc(hidden)]
 pub mod store;
 #[cfg(test)]
+mod sweep;
+#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod waiting;

@@ -1,4 +1,4 @@
-# Runs every part of `make test-all` as a job of its own.
+# Runs every part of `make test-all` as a job of its own. Each job draws a new seed.
 name: nightly
 
 on:
@@ -19,6 +19,7 @@ jobs:
         part:
           - test
           - lint
+          - variants
           - slow
           - slow-rust
           - faults
@@ -44,7 +45,9 @@ jobs:
           - hostile
           - orchestrator
         include:
-          - { part: sim, variables: SEEDS=200 }
+          - { part: sim, variables: MINUTES=480 }
+          - { part: faults, variables: MINUTES=20 }
+          - { part: elections, variables: MINUTES=60 }
           - { part: mutants, variables: MUTANTS=all }
           - { part: fuzz, variables: FUZZ_SECONDS=60 }
     runs-on: ubuntu-latest

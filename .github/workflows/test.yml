@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test, lint]
+        target: [test, lint, test-all PARTS=variants SEED=1]
     runs-on: ubuntu-latest
     # `make test` installs its Debian packages when it runs as root.
     container:

@@ -19,7 +19,6 @@ use std::collections::btree_map::OccupiedEntry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::runs::seeds;
 use crate::base::{Rng, SeededRng, SessionId};
 use crate::ledger::catalog::{
     CatalogEffect, CatalogObject, CatalogOp, CatalogOutcome, CatalogPosition, CatalogQuery,
@@ -29,6 +28,7 @@ use crate::ledger::catalog::{
 use crate::ledger::{
     ComponentOp, ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Stamp,
 };
+use crate::sweep::sweep;
 
 const HOSTS: usize = 4;
 /// Session TTL.
@@ -461,9 +461,8 @@ impl CatalogSim {
 
 #[test]
 fn hosts_use_at_most_two_adjacent_versions() {
-    let (mut totals, seeds) = (BTreeMap::<_, u64>::new(), seeds(0..10));
-    for seed in seeds {
-        println!("seed {seed}");
+    let mut totals = BTreeMap::<_, u64>::new();
+    let runs = sweep(0..10, |seed| {
         let mut sim = CatalogSim::new(seed);
         sim.inject_faults();
         sim.heal_and_check_liveness();
@@ -471,6 +470,9 @@ fn hosts_use_at_most_two_adjacent_versions() {
         sim.counts
             .into_iter()
             .for_each(|(event, count)| *totals.entry(event).or_default() += count);
+    });
+    if runs < 10 {
+        return;
     }
     for event in ["transaction", "lease expired", "session lost", "reset", "wait", "rejected"] {
         assert!(totals.contains_key(event), "`{event}` never occurred: {totals:?}");

@@ -2,8 +2,8 @@
 //!
 //! Environment variables:
 //!
-//! - `TENURE_SEEDS=FROM..TO` overrides the default seeds. A single seed runs twice, to check
-//!   determinism.
+//! - `TENURE_SEEDS=FROM..TO` selects the seeds (see `crate::sweep`). A single seed runs twice, to
+//!   check determinism.
 //! - `TENURE_HISTORY=FILE` saves the history of a run that is not linearizable.
 //! - `TENURE_TRACE=FILE` saves a trace of all events.
 
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use super::counts::{Counts, Fault};
 use super::{restarts, run};
+use crate::sweep::{requested_seeds, sweep};
 
 /// Minimum number of completed operations per simulation run.
 const MIN_OPERATIONS: u64 = 80;
@@ -29,33 +30,17 @@ const MIN_RAFT_CHECKS: [(&str, u64); 4] = [
 /// Coverage counters that at least one seed must increment.
 const REQUIRED_RESULTS: [&str; 2] = ["crashed disk checked", "snapshot installed"];
 
-/// Returns the seeds from `TENURE_SEEDS`, or `default_seeds` if it is not set.
-pub fn seeds(default_seeds: Range<u64>) -> Range<u64> {
-    match std::env::var("TENURE_SEEDS")
-        .ok()
-        .as_deref()
-        .map(|s| s.split_once("..").map(|(a, b)| (a.parse(), b.parse())))
-    {
-        None => default_seeds,
-        Some(Some((Ok(from), Ok(to)))) => from..to,
-        Some(_) => panic!("cannot parse TENURE_SEEDS: expected FROM..TO"),
-    }
-}
-
 /// Runs a *sweep*: one simulation per seed. Each simulation must reach the minimum counts above.
 /// Some seeds run twice, to check determinism.
-fn sweep(
+fn sweep_clusters(
     default_seeds: Range<u64>,
     members: usize,
     bounded_drift: bool,
     required_faults: &[Fault],
 ) {
-    let seeds_overridden = std::env::var_os("TENURE_SEEDS").is_some();
-    let seeds = seeds(default_seeds);
-    let runs = seeds.end - seeds.start;
+    let is_single = requested_seeds().is_some_and(|seeds| seeds.end - seeds.start == 1);
     let (totals, mut virtual_time, mut replayed) = (Counts::default(), Duration::ZERO, 0);
-    for seed in seeds {
-        println!("seed {seed}, {members} members");
+    let runs = sweep(default_seeds, |seed| {
         let result = run(seed, members, bounded_drift);
         println!(
             "seed {seed}: {:016x} of {} events; {}",
@@ -91,14 +76,14 @@ fn sweep(
             );
             assert!(count >= minimum, "counter `{counter}` is too low: {count}");
         }
-        if seed % 8 == 0 || (seeds_overridden && runs == 1) {
+        if seed % 8 == 0 || is_single {
             let replay = run(seed, members, bounded_drift);
             assert_eq!(result.hash, replay.hash, "seed {seed} is not deterministic");
             replayed += 1;
         }
         virtual_time += result.virtual_time;
         totals.merge(&result.counts);
-    }
+    });
     println!(
         "{runs} seeds of {members} members, {:.2} virtual hours, {replayed} replayed; {totals}",
         virtual_time.as_secs_f64() / 3_600.0
@@ -125,16 +110,14 @@ fn sweep(
 #[test]
 #[ignore = "slow"]
 fn three_members() {
-    sweep(0..6, 3, true, &[Fault::Kill, Fault::PowerCut]);
+    sweep_clusters(0..6, 3, true, &[Fault::Kill, Fault::PowerCut]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn single_member_restarts_faster_than_leases_expire() {
-    let seeds = seeds(3_001..3_004);
-    let (runs, mut blocked_starts) = (seeds.end - seeds.start, 0);
-    for seed in seeds {
-        println!("seed {seed}, single member");
+    let mut blocked_starts = 0;
+    let runs = sweep(3_001..3_004, |seed| {
         let result = restarts::run(seed);
         println!(
             "seed {seed}: {:016x} of {} events; {}",
@@ -144,7 +127,7 @@ fn single_member_restarts_faster_than_leases_expire() {
         if seed % 8 == 1 {
             assert_eq!(result.hash, restarts::run(seed).hash, "seed {seed} is not deterministic");
         }
-    }
+    });
     assert!(
         blocked_starts >= runs,
         "only {blocked_starts} processes started while a dead process held the lock"
@@ -153,7 +136,7 @@ fn single_member_restarts_faster_than_leases_expire() {
 
 #[test]
 fn five_members() {
-    sweep(5_049..5_050, 5, true, &[]);
+    sweep_clusters(5_049..5_050, 5, true, &[]);
 }
 
 /// Clocks run at 0.5 to 1.5 times real time, and freeze without notice. Lease deadlines
@@ -161,5 +144,5 @@ fn five_members() {
 #[test]
 #[ignore = "slow"]
 fn unbounded_clock_drift() {
-    sweep(2_001..2_003, 3, false, &[]);
+    sweep_clusters(2_001..2_003, 3, false, &[]);
 }

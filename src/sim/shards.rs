@@ -56,7 +56,6 @@ use self::cluster::{Cluster, group_spec};
 use self::faults::{CrashPoints, STEPS};
 use self::host::{CallbackFault, OWN_DATA};
 use self::process::ShardAccess;
-use super::runs::seeds;
 use crate::base::time::{micros, millis};
 use crate::base::{LocalTime, Rng, Token};
 use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
@@ -67,6 +66,7 @@ use crate::ledger::replication::{
 };
 use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
 use crate::replication::{MigrationEvent, ShardOptions};
+use crate::sweep::sweep;
 
 /// Minimum number of crash points that the seeds of `make test-all PARTS=sim` must cover in total.
 const MIN_CRASH_POINTS: u64 = 10_000;
@@ -199,10 +199,8 @@ fn simulate(seed: u64) -> (CrashPoints, (u64, u64, u64)) {
 #[test]
 #[ignore = "slow"]
 fn migrations_complete_or_roll_back_at_every_crash_point() {
-    let (mut totals, seeds) = (CrashPoints::new(), seeds(0..24));
-    let run_count = seeds.end - seeds.start;
-    for seed in seeds {
-        println!("seed {seed}");
+    let mut totals = CrashPoints::new();
+    let run_count = sweep(0..24, |seed| {
         let (crashes, fingerprint) = simulate(seed);
         if seed % 16 == 0 {
             assert_eq!(fingerprint, simulate(seed).1, "seed {seed} is not deterministic");
@@ -210,7 +208,7 @@ fn migrations_complete_or_roll_back_at_every_crash_point() {
         for (step, count) in crashes {
             *totals.entry(step).or_default() += count;
         }
-    }
+    });
     let points: u64 = STEPS.iter().filter_map(|step| totals.get(step)).sum();
     println!("{run_count} seeds, {points} crash points: {totals:?}");
     if run_count >= 24 {

@@ -15,6 +15,8 @@ mod observability;
 mod orchestrator;
 mod real_time;
 mod shards;
+#[path = "../../src/sweep.rs"]
+mod sweep;
 mod virtual_node;
 #[allow(dead_code, reason = "only unit tests poll asynchronously")]
 #[path = "../../src/waiting.rs"]

@@ -12,7 +12,7 @@ use crate::base::Rng;
 use crate::ledger::replication::ReplicationMode::{Async, Sync};
 use crate::ledger::replication::{GroupReplica, GroupSpec, ReplicationCommand};
 use crate::replication::ShardOptions;
-use crate::sim::runs::seeds;
+use crate::sweep::sweep;
 
 /// The time within which writes must resume, for each faulty replica. It covers the failure
 /// timeout, a switchover that times out, the wait for a slow report, and a promotion that hangs.
@@ -200,11 +200,7 @@ fn simulate(seed: u64) -> &'static str {
 #[test]
 fn group_serves_although_servers_never_return() {
     let mut outcomes = BTreeMap::<&str, u64>::new();
-    for seed in seeds(0..16) {
-        println!("seed {seed}");
-        *outcomes.entry(simulate(seed)).or_default() += 1;
-    }
+    let runs = sweep(0..16, |seed| *outcomes.entry(simulate(seed)).or_default() += 1);
     println!("{outcomes:?}");
-    let runs: u64 = outcomes.values().sum();
     assert!(runs < 16 || 2 * outcomes["resumed"] > runs, "most runs were excused");
 }

@@ -2,7 +2,7 @@
 //! crashes, pauses, partitions, wall clock jumps of up to an hour, leader changes, and concurrent
 //! proposers with stale state.
 //!
-//! `TENURE_SEEDS=10000` runs more seeds, and `TENURE_SEED=7` runs one.
+//! `crate::sweep` describes how to select the seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -510,12 +510,9 @@ impl World {
 #[test]
 #[ignore = "slow"]
 fn guarantees_hold_under_faults() {
-    let one = std::env::var("TENURE_SEED").ok().map(|s| s.parse::<u64>().unwrap());
-    let count: u64 = std::env::var("TENURE_SEEDS").ok().map_or(300, |s| s.parse().unwrap());
-    let seeds = one.map_or(0..count, |seed| seed..seed + 1);
     let (mut ticks, mut takeovers, mut rejected, mut crashes, mut partitions, mut leader_changes) =
         (0, 0, 0, 0, 0, 0);
-    for seed in seeds {
+    let count = crate::sweep::sweep(0..300, |seed| {
         let seen = World::new(seed).run();
         ticks += seen.ticks;
         takeovers += seen.takeovers;
@@ -523,13 +520,13 @@ fn guarantees_hold_under_faults() {
         crashes += seen.crashes;
         partitions += seen.partitions;
         leader_changes += seen.leader_changes;
-    }
+    });
     // Check that every kind of fault occurred.
     let totals = [ticks, takeovers, rejected, crashes, partitions, leader_changes];
     let names =
         "ticks started, takeovers, stale writes rejected, crashes, partitions, leader changes";
     println!("{count} seeds: {names}: {totals:?}");
-    assert!(!totals.contains(&0) || one.is_some(), "{names}: {totals:?}");
+    assert!(!totals.contains(&0) || count == 1, "{names}: {totals:?}");
 }
 
 // In this run, repeated clock corrections split the backlog of missed ticks into many ranges.

@@ -1,8 +1,7 @@
 """Members are killed and paused while a workload runs under the cluster's locks.
 
-No acknowledged operation may be lost, and no two grants of a key may overlap. The seeds are
-printed; ``FAULT_SEEDS=7,8`` selects others. These tests do not need root. For network partitions,
-see ``test_cluster_network.py``.
+No acknowledged operation may be lost, and no two grants of a key may overlap. These tests do not
+need root. For network partitions, see ``test_cluster_network.py``.
 """
 
 from __future__ import annotations
@@ -31,7 +30,8 @@ from cluster import (
     read_holder,
     wait_for_rejection,
 )
-from faultload import FAULT_SEEDS, WORKLOAD_TTL, FencedWorkload, hold_locks
+from faultload import WORKLOAD_TTL, FencedWorkload, hold_locks
+from sweep import SEED
 from waiting import LIMIT, wait_until
 from workload import check, check_linearizability
 
@@ -73,13 +73,9 @@ def test_leader_crash_under_load_loses_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.suite("faults")
-@pytest.mark.parametrize(
-    ("members", "seed"),
-    [(members, seed) for members in (3, 5) for seed in FAULT_SEEDS],
-)
-def test_killed_and_paused_members_lose_nothing(tmp_path: Path, members: int, seed: int) -> None:
-    print(f"seed {seed}, {members} members")
-    rng = random.Random(seed)
+@pytest.mark.parametrize("members", [3, 5])
+def test_killed_and_paused_members_lose_nothing(tmp_path: Path, members: int) -> None:
+    rng = random.Random(SEED)
     with checked_workload(tmp_path, members) as workload:
         for _ in range(3):
             # Fail the largest possible minority, which usually includes the leader.

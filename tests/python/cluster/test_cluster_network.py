@@ -1,29 +1,27 @@
 """Network partitions between members that run in separate network namespaces.
 
 No lock may have two holders, no acknowledged operation may be lost, and a quorum must keep working.
-The tests need root and iproute2; one-way partitions and packet loss also need nftables. `make
-test-faults` installs the tools if it can, and runs more seeds.
+The tests need root and iproute2; one-way partitions and packet loss also need nftables. The part
+``faults`` installs the tools if it can.
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Iterator
-from contextlib import AbstractContextManager
 from pathlib import Path
 
 import pytest
 
-import tenure
 from cluster import (
     FAIL_FAST,
-    Cluster,
     acquired,
     assert_unavailable,
-    connected,
 )
-from faultload import FAULT_SEEDS, FencedWorkload, hold_locks
+from faultload import FencedWorkload, hold_locks
+from namespaced import NamespacedCluster
 from netns import Network
+from sweep import SEED
 from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("faults")
@@ -46,25 +44,6 @@ def filters(network: Network) -> Network:
     if reason:
         pytest.skip(reason)
     return network
-
-
-class NamespacedCluster(Cluster):
-    """Cluster with a network namespace for each member. Its clients are on the bridge.
-
-    The members communicate outside loopback without TLS, which needs the option ``insecure``.
-    """
-
-    def __init__(self, root: Path, network: Network, count: int = 3, **settings: object) -> None:
-        addresses = {f"n{i}": f"{network.add(f'n{i}')[0]}:7000" for i in range(count)}
-        super().__init__(root, count, **{"peers": addresses, "insecure": True, **settings})
-        self.addresses = list(addresses.values())
-        self.network = network
-
-    def prefix(self, name: str) -> list[str]:
-        return self.network.prefix(name)
-
-    def client(self) -> AbstractContextManager[tenure.Node]:
-        return connected(self, insecure=True, request_timeout=scaled(20.0))
 
 
 def test_partitioned_leader_steps_down_and_is_replaced(tmp_path: Path, network: Network) -> None:
@@ -147,12 +126,8 @@ def test_partitions_bridged_by_one_member_elect_a_leader(tmp_path: Path, filters
         cluster.converged()
 
 
-@pytest.mark.parametrize("seed", FAULT_SEEDS)
-def test_partitions_and_packet_loss_lose_nothing(
-    tmp_path: Path, filters: Network, seed: int
-) -> None:
-    print(f"seed {seed}")
-    rng = random.Random(seed)
+def test_partitions_and_packet_loss_lose_nothing(tmp_path: Path, filters: Network) -> None:
+    rng = random.Random(SEED)
     with (
         NamespacedCluster(tmp_path, filters) as cluster,
         FencedWorkload(cluster, insecure=True) as workload,

@@ -1,17 +1,15 @@
 """Injects random faults into kvgate servers and checks all acknowledged writes.
 
-Run it as a program for many seeds: ``python tests/python/kvgate/faults.py --seeds 20``.
+Run it as a program for many seeds: ``python tests/python/kvgate/faults.py --minutes 20``.
 """
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import os
 import random
 import socket
 import sys
-import tempfile
 import threading
 import time
 from collections import Counter
@@ -34,9 +32,11 @@ from history import Write, lost, split_brain  # noqa: E402
 from kvgate import BLOCKED, UNCERTAIN, Server, free_port  # noqa: E402
 
 from netns import Network  # noqa: E402
+from sweep import sweep  # noqa: E402
 from waiting import LIMIT, scaled, wait_until  # noqa: E402
 
 NAMES = ("a", "b", "c")
+FAULTS_PER_SEED = 10
 WRITES_PER_FAULT = 50
 CPU_CGROUP = Path("/sys/fs/cgroup/cpu")
 
@@ -392,26 +392,24 @@ class Run:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seed", type=int, default=int(time.time()), help="first seed")
-    parser.add_argument("--seeds", type=int, default=10)
-    parser.add_argument("--faults", type=int, default=10, help="faults per seed")
-    options = parser.parse_args()
-    found = violations = 0
-    for seed in range(options.seed, options.seed + options.seeds):
+    found: list[Write] = []
+
+    def run_seed(seed: int, root: Path) -> None:
         for gated in (True, False):
-            with (
-                tempfile.TemporaryDirectory(prefix="kvgate-faults-") as directory,
-                Run(seed, Path(directory), gated=gated, privileged=True) as run,
-            ):
-                verdict = run.execute(run.plan(options.faults))
+            directory = root / ("gated" if gated else "ungated")
+            directory.mkdir()
+            with Run(seed, directory, gated=gated, privileged=True) as run:
+                verdict = run.execute(run.plan(FAULTS_PER_SEED))
                 print(run.describe(verdict), flush=True)
-                if gated:
-                    violations += len(verdict.split_brain) + len(verdict.lost)
-                else:
-                    found += len(verdict.split_brain)
-    print(f"violations: {violations} with the gate, {found} without it")
-    return 0 if violations == 0 and found > 0 else 1
+            if gated:
+                assert not verdict.split_brain
+                assert not verdict.lost
+            else:
+                found.extend(verdict.split_brain)
+
+    status = sweep(run_seed, __doc__)
+    assert found, "the faults cause no split brain even without the gate"
+    return status
 
 
 if __name__ == "__main__":

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
 from faults import WRITES_PER_FAULT, Run
 
-# TENURE_SEED selects another seed.
-SEED = int(os.environ.get("TENURE_SEED", "1"))
+from sweep import SEED
+
 BASIC_FAULTS = ["cut_from_controller", "stopped_with_heartbeat_queued", "killed"]
 
 

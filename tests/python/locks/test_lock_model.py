@@ -5,11 +5,12 @@ from __future__ import annotations
 import gc
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, seed, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, initialize, invariant, rule
 
 import tenure
+from sweep import SEED
 
 pytestmark = pytest.mark.suite("integration")
 
@@ -25,6 +26,7 @@ def frozen_heap():
     gc.unfreeze()
 
 
+@seed(SEED)
 class Locks(RuleBasedStateMachine):
     """Exclusive and shared locks of three sessions on one node."""
 

@@ -14,6 +14,7 @@ import tenure
 import tenure.aio
 from cluster import Cluster
 from shell import tenure_command, values
+from sweep import SEED
 from waiting import LIMIT, scaled, wait_until
 
 HOUR = 3600
@@ -68,7 +69,7 @@ def test_due_returns_the_nearest_tick():
 # A lock would not be enough: the job can finish before the last host requests the lock.
 @pytest.mark.suite("integration")
 def test_hosts_with_skewed_clocks_run_each_tick_once(cluster):
-    rng, runs = random.Random(1), []
+    rng, runs = random.Random(SEED), []
     hosts = [client(cluster) for _ in range(3)]
     ticks = [TICK + number * timedelta(hours=1) for number in range(TICKS)]
     for tick in ticks:

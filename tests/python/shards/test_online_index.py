@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import os
 import random
 import subprocess
 import sys
@@ -19,6 +18,7 @@ from kvgate import Server, free_port
 
 import tenure
 from paths import ROOT
+from sweep import SEED
 from waiting import LIMIT, scaled, scaled_ms, wait_until
 
 EXAMPLE = ROOT / "examples/online_index"
@@ -28,13 +28,9 @@ from online_index import fill  # noqa: E402
 
 CITIES = [f"city-{number}" for number in range(5)]
 ROWS = 100
-# `make test-all PARTS=faults` builds one more index for each of its seeds.
 SEEDS = [
     pytest.param(0, marks=pytest.mark.suite("integration")),
-    *(
-        pytest.param(int(seed), marks=pytest.mark.suite("faults"))
-        for seed in os.environ.get("FAULT_SEEDS", "1").split(",")
-    ),
+    pytest.param(SEED, marks=pytest.mark.suite("faults")),
 ]
 
 

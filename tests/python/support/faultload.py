@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 from collections.abc import Callable
 
@@ -11,8 +10,6 @@ from cluster import LONG_TTL, Cluster, Member, read_holder
 from waiting import LIMIT, scaled, wait_until
 from workload import Resource, check, check_linearizability, history
 
-FAULT_SEEDS = [int(seed) for seed in os.environ.get("FAULT_SEEDS", "1").split(",")]
-"""Seeds of the randomised fault tests, for example ``FAULT_SEEDS=7,8``."""
 WORKLOAD_TTL = scaled(1.5)
 """TTL of the workload's locks. It is short, so that locks expire during faults."""
 

@@ -15,6 +15,7 @@ import pytest
 SUITES = {
     "unit": "runs inside the pytest process (make check)",
     "integration": "starts processes, clusters or compilers (make test)",
+    "variants": "further cases and backends of the features that make test covers",
     "slow": "long-running variants of the integration tests",
     "faults": "network partitions and machine failures; most need root",
     "etcd": "conformance of the etcd backend",

@@ -13,7 +13,6 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::super::counts::Counts;
-use super::super::runs::seeds;
 use super::machine::Process;
 use super::oracle::Service;
 use super::{Deployment, GROUP, OPERATOR, SECOND, VARIANTS, faults, run};
@@ -23,6 +22,7 @@ use crate::ledger::schedules::{OrchestratorState, RunScope, Schedule, Task};
 use crate::node::LockOptions;
 use crate::orchestrator::Handler;
 use crate::replication::{ExitDetection, GroupStatus, Groups};
+use crate::sweep::sweep;
 
 /// Seeds of deployments that have dedicated members and failsafe.
 const SYNC: u64 = 0;
@@ -62,10 +62,8 @@ impl Deployment {
 #[test]
 #[ignore = "slow"]
 fn random_faults_leave_the_core_live() {
-    let seeds = seeds(0..VARIANTS.len() as u64);
-    let runs = seeds.end - seeds.start;
     let (totals, mut virtual_time) = (Counts::default(), Duration::ZERO);
-    for seed in seeds {
+    let runs = sweep(0..VARIANTS.len() as u64, |seed| {
         let simulate = || run(seed, async |deployment| deployment.run_random_rounds(3).await);
         let result = simulate();
         if seed % 17 == 0 {
@@ -73,7 +71,7 @@ fn random_faults_leave_the_core_live() {
         }
         totals.merge(&result.counts);
         virtual_time += result.virtual_time;
-    }
+    });
     println!("{runs} seeds, {:.2} virtual hours; {totals}", virtual_time.as_secs_f64() / 3_600.0);
     if runs >= 20 {
         let faults = faults::ALL.iter().map(|fault| fault.name);
@@ -86,7 +84,7 @@ fn random_faults_leave_the_core_live() {
 #[test]
 #[ignore = "slow"]
 fn random_lingering_faults_lose_no_more_than_claimed() {
-    for seed in seeds(0..VARIANTS.len() as u64) {
+    sweep(0..VARIANTS.len() as u64, |seed| {
         run(seed, async |deployment| {
             for _ in 0..4 {
                 deployment.run_lingering_faults().await;
@@ -94,7 +92,7 @@ fn random_lingering_faults_lose_no_more_than_claimed() {
             deployment.heal(&deployment.names());
             deployment.assert_live(&mut deployment.names()).await;
         });
-    }
+    });
 }
 
 #[test]

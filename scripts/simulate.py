@@ -1,0 +1,152 @@
+"""Runs the simulators with consecutive seeds for a given time, and continues after a failure.
+
+Prints the speed of each simulator, and a command that replays each failure. The exit status is 1 if
+a seed has failed. src/sweep.rs is the other half.
+"""
+
+from __future__ import annotations
+
+import argparse
+import dataclasses
+import json
+import math
+import os
+import re
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+LOGS = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "simulations"
+CARGO_TEST = ["cargo", "test", "--profile", "sim", "--tests"]
+SEED_TIMEOUT = 1200.0
+"""Seconds beyond the budget after which a seed counts as hung."""
+MAX_FAILURES = 20
+"""A simulator that fails this often is broken, and further logs would only fill the disk."""
+
+
+@dataclasses.dataclass(frozen=True)
+class Simulator:
+    """A test that calls ``sweep``, and its share of the time."""
+
+    test: str
+    share: int = 1
+
+
+SIMULATORS = {
+    "deployment": Simulator("sim::deployment::tests::random_faults_leave_the_core_live", 6),
+    "lingering": Simulator(
+        "sim::deployment::tests::random_lingering_faults_lose_no_more_than_claimed", 3
+    ),
+    "three-members": Simulator("sim::runs::three_members", 2),
+    "five-members": Simulator("sim::runs::five_members", 2),
+    "shards": Simulator("sim::shards::migrations_complete_or_roll_back_at_every_crash_point", 2),
+    "clock-drift": Simulator("sim::runs::unbounded_clock_drift"),
+    "restarts": Simulator("sim::runs::single_member_restarts_faster_than_leases_expire"),
+    "groups": Simulator("sim::shards::liveness::group_serves_although_servers_never_return"),
+    "catalog": Simulator("sim::catalog::hosts_use_at_most_two_adjacent_versions"),
+    "orchestrator": Simulator("orchestrator::fault_injection::guarantees_hold_under_faults"),
+}
+
+
+@dataclasses.dataclass
+class Result:
+    """What the processes of one simulator have done."""
+
+    seeds: range
+    cpu_seconds: float = 0.0
+    failures: list[range] = dataclasses.field(default_factory=list)
+
+
+def build() -> dict[str, str]:
+    """Builds the tests, and returns the binary of each."""
+    subprocess.run([ROOT / "scripts/progress.sh", *CARGO_TEST, "--no-run"], cwd=ROOT, check=True)
+    listing = [*CARGO_TEST, "-q", "--no-run", "--message-format=json"]
+    messages = map(json.loads, subprocess.check_output(listing, cwd=ROOT).splitlines())
+    binaries = [m["executable"] for m in messages if m.get("executable") and m["profile"]["test"]]
+    return {
+        line.removesuffix(": test"): binary
+        for binary in binaries
+        for line in subprocess.check_output([binary, "--list"], text=True).splitlines()
+    }
+
+
+def run_process(command: list[str], first: int, seconds: float, log: Path) -> Result:
+    """Runs seeds until one fails or the time is up."""
+    variables = {"TENURE_SEEDS": f"{first}..", "TENURE_SECONDS": str(math.ceil(seconds))}
+    with log.open("w") as output:
+        process = subprocess.Popen(
+            command, cwd=ROOT, env=os.environ | variables, stdout=output, stderr=output
+        )
+    watchdog = threading.Timer(seconds + SEED_TIMEOUT, process.kill)
+    watchdog.start()
+    _, status, usage = os.wait4(process.pid, 0)
+    process.returncode = os.waitstatus_to_exitcode(status)
+    watchdog.cancel()
+    text = log.read_text(errors="replace")
+    started = re.findall(r"TENURE_SEEDS=(\d+)\.\.", text)
+    if not started:
+        raise SystemExit(f"cannot simulate: {' '.join(command)} ran no seed; see {log}")
+    result = Result(range(first, int(started[-1]) + 1), usage.ru_utime + usage.ru_stime)
+    if process.returncode != 0:
+        # After the last seed, a test checks what the seeds have covered together.
+        result.failures.append(result.seeds if "the sweep has ended" in text else result.seeds[-1:])
+        print("\n".join(line[:300] for line in text.splitlines()[-15:]), f"\nsee {log}", flush=True)
+    return result
+
+
+def sweep(command: list[str], first: int, seconds: float, logs: Path) -> Result:
+    """Runs one simulator until the time is up."""
+    logs.mkdir(parents=True, exist_ok=True)
+    total = Result(range(first, first))
+    deadline = time.monotonic() + seconds
+    while (remaining := deadline - time.monotonic()) > 0 and len(total.failures) < MAX_FAILURES:
+        seed = total.seeds.stop
+        result = run_process(command, seed, remaining, logs / f"{seed}.log")
+        total.seeds = range(first, result.seeds.stop)
+        total.cpu_seconds += result.cpu_seconds
+        total.failures += result.failures
+        if not result.failures:
+            break
+    return total
+
+
+def main() -> int:
+    """Runs the selected simulators, one on each core."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("names", nargs="*", help=f"some of {', '.join(SIMULATORS)} (default: all)")
+    parser.add_argument("--seed", type=int, required=True, help="first seed")
+    parser.add_argument("--minutes", type=float, required=True, help="sum over the simulators")
+    arguments = parser.parse_args()
+    names = arguments.names or list(SIMULATORS)
+    if unknown := set(names) - SIMULATORS.keys():
+        parser.error(f"unknown simulators: {', '.join(sorted(unknown))}")
+    binaries = build()
+    seconds_per_share = 60 * arguments.minutes / sum(SIMULATORS[name].share for name in names)
+
+    def run(name: str) -> list[str]:
+        test, seconds = SIMULATORS[name].test, seconds_per_share * SIMULATORS[name].share
+        options = ["--include-ignored", "--nocapture", "--exact", test]
+        print(f"{name}: running for {seconds:.0f} s", flush=True)
+        result = sweep([binaries[test], *options], arguments.seed, seconds, LOGS / name)
+        count = len(result.seeds)
+        print(
+            f"{name}: {count} seeds from {arguments.seed}, {len(result.failures)} failed; "
+            f"{60 * count / result.cpu_seconds:.0f} seeds per CPU-minute",
+            flush=True,
+        )
+        command = " ".join([*CARGO_TEST, "--", *options])
+        return [f"TENURE_SEEDS={seeds.start}..{seeds.stop} {command}" for seeds in result.failures]
+
+    with ThreadPoolExecutor(os.cpu_count()) as pool:
+        replays = [replay for replays in pool.map(run, names) for replay in replays]
+    for replay in replays:
+        print(f"REPLAY {replay}")
+    return int(bool(replays))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
