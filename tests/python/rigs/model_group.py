@@ -76,6 +76,8 @@ class Server:
         self.settings: dict[str, Any] = {"node_id": name, "connect": connect}
         """Settings of the node for the next start."""
         self.address = free_address()
+        self.prefix: list[str] = []
+        """The beginning of the command line."""
         self.path = root / name / "log"
         self.output = root / f"{name}.log"
         self.options: dict[str, Any] = {}
@@ -129,7 +131,8 @@ class Server:
 class ModelGroup:
     """The servers, the cluster and the clients.
 
-    ``proxied`` enables ``proxies``. Groups with different servers can share a running ``cluster``.
+    Groups with different servers can share a running ``cluster``. A ``ProxiedCluster`` enables
+    ``proxies``.
     """
 
     def __init__(
@@ -139,7 +142,6 @@ class ModelGroup:
         *,
         name: str = GROUP,
         members: int = 1,
-        proxied: bool = False,
         failsafe: bool = False,
         cluster: Cluster | None = None,
     ) -> None:
@@ -148,7 +150,7 @@ class ModelGroup:
         self.name = name
         self.failsafe = failsafe
         self._owns_cluster = cluster is None
-        self.cluster = cluster or (ProxiedCluster if proxied else Cluster)(root, members, timing={})
+        self.cluster = cluster or Cluster(root, members, timing={})
         self.servers: dict[str, Server] = {}
         self.proxies: dict[str, list[Proxy]] = {}
         """Each server's links to the members."""
@@ -164,22 +166,8 @@ class ModelGroup:
         with contextlib.ExitStack() as stack:
             if self._owns_cluster:
                 stack.enter_context(self.cluster)
-            self._addresses = [
-                member.settings.get("listen_clients", address)
-                for member, address in zip(self.cluster, self.cluster.addresses, strict=True)
-            ]
-            for name in self.names:
-                connect = self._addresses
-                if isinstance(self.cluster, ProxiedCluster):
-                    self.proxies[name] = [
-                        stack.enter_context(contextlib.closing(Proxy(address)))
-                        for address in self._addresses
-                    ]
-                    connect = [proxy.address for proxy in self.proxies[name]]
-                self.servers[name] = Server(self.root, name, self.name, connect)
-                self[name].settings.update(self._credentials(name))
-                if self.failsafe:
-                    self[name].settings["failsafe_listen"] = f"{host()}:0"
+            self._cleanup = stack
+            self._add_servers()
             self._connect()
             stack.callback(self._disconnect)
             stack.callback(self.stop_writes)
@@ -192,7 +180,25 @@ class ModelGroup:
     def __getitem__(self, name: str) -> Server:
         return self.servers[name]
 
-    def _credentials(self, name: str) -> dict[str, str]:
+    def _add_servers(self) -> None:
+        self._addresses = [
+            member.settings.get("listen_clients", address)
+            for member, address in zip(self.cluster, self.cluster.addresses, strict=True)
+        ]
+        for name in self.names:
+            connect = self._addresses
+            if isinstance(self.cluster, ProxiedCluster):
+                self.proxies[name] = [
+                    self._cleanup.enter_context(contextlib.closing(Proxy(address)))
+                    for address in self._addresses
+                ]
+                connect = [proxy.address for proxy in self.proxies[name]]
+            self.servers[name] = Server(self.root, name, self.name, connect)
+            self[name].settings.update(self._credentials(name))
+            if self.failsafe:
+                self[name].settings["failsafe_listen"] = f"{host()}:0"
+
+    def _credentials(self, name: str) -> dict[str, Any]:
         if not isinstance(self.cluster, TlsCluster):
             return {}
         return {"node_id": name, **self.cluster.ca.client(name)}
@@ -216,7 +222,7 @@ class ModelGroup:
     def start(self, names: str, **switches: Any) -> None:
         """Starts servers. Those that are running crash and restart."""
         # Loading the interpreters first makes a restart much shorter than a lease.
-        programs = [Program([sys.executable, model_host.__file__]) for _ in names]
+        programs = [Program([*self[n].prefix, sys.executable, model_host.__file__]) for n in names]
         for program in programs:
             self._cleanup.callback(program.kill)
         for program in programs:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 import subprocess
+from collections.abc import Iterable
 
 
 class Network:
@@ -122,7 +123,7 @@ class Network:
             return "127.0.0.1", []
         address = self._create(name)
         if address is None:
-            raise RuntimeError("cannot create the network namespace {name}")
+            raise RuntimeError(f"cannot create the network namespace {name}")
         return address, self.prefix(name)
 
     def cut(self, name: str, cut: bool) -> None:
@@ -141,6 +142,19 @@ class Network:
             rules.append(f"add rule inet tenure in ip saddr {self.address(source)} {chance}drop")
         if not self._nft(name, "; ".join(rules)):
             raise RuntimeError(f"nft rejected the rules: {rules}")
+
+    def block(self, sources: Iterable[str], targets: Iterable[str], port: int | None) -> None:
+        """Drops the packets in one direction until ``heal``: all, or those from and to a port."""
+        addresses = ", ".join(self.address(source) for source in sources)
+        matches = [""] if port is None else [f"tcp sport {port}", f"tcp dport {port}"]
+        rules = [
+            "add table inet tenure",
+            "add chain inet tenure in { type filter hook input priority 0; }",
+            *(f"add rule inet tenure in ip saddr {{ {addresses} }} {m} drop" for m in matches),
+        ]
+        for target in targets:
+            if not self._nft(target, "; ".join(rules)):
+                raise RuntimeError(f"nft rejected the rules: {rules}")
 
     def heal(self) -> None:
         """Reconnects all namespaces and removes all filters."""
