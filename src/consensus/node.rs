@@ -261,6 +261,7 @@ fn config(options: &ConsensusOptions) -> Result<Arc<openraft::Config>> {
         // effect, as the leader lease; openraft requires `heartbeat_interval` <
         // `election_timeout_min` < `election_timeout_max`.
         enable_tick: false,
+        enable_elect: false,
         heartbeat_interval: lease - 2,
         election_timeout_min: lease - 1,
         election_timeout_max: lease,
@@ -269,9 +270,9 @@ fn config(options: &ConsensusOptions) -> Result<Arc<openraft::Config>> {
         purge_batch_size: (options.retained_entries / 2).max(1),
         install_snapshot_timeout: 10_000,
         allow_log_reversion: Some(false),
-        // A restarted leader must win a new election.
+        // A restarted leader would campaign without a pre-vote, and could depose its successor.
         enable_leader_restore: Some(false),
-        backoff: "50ms".to_owned(),
+        backoff: Some("50ms".to_owned()),
         ..openraft::Config::default()
     };
     config.validate().map(Arc::new).map_err(|e| Error::invalid("timing", e))

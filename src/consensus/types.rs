@@ -6,7 +6,6 @@ use bytes::Bytes;
 use openraft::raft::responder::Responder;
 use openraft::{OptionalSend, RaftTypeConfig};
 
-use super::election::vote_timeout::VoteTimeoutRuntime;
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Error, NodeId, Result, Status};
 use crate::ledger::Outcome;
@@ -143,12 +142,14 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = openraft::impls::Vote<LeaderId>;
-    type Payload = openraft::EntryPayload<RaftCommand, u64, MemberIdentity>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, MemberIdentity>;
+    type Payload = openraft::EntryPayload<RaftCommand, Membership>;
     type Entry = openraft::Entry<LeaderId, Self::Payload>;
     #[cfg(not(test))]
-    type AsyncRuntime = VoteTimeoutRuntime<openraft::TokioRuntime>;
+    type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
     #[cfg(test)]
-    type AsyncRuntime = VoteTimeoutRuntime<super::simulated::SimulatedRuntime>;
+    type AsyncRuntime = super::simulated::SimulatedRuntime;
     type Responder<T>
         = ProposalResponder<T>
     where

@@ -3,7 +3,7 @@
     <elf-symbol name='abi_tenure_abi_version' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_borrow_gate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_borrow_leave' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_borrow_nothing_written' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_borrow_observed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_borrow_precommit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_borrow_storage_failed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_borrow_written' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -76,6 +76,7 @@
     <elf-symbol name='abi_tenure_groups_accept_loss' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_add' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_alter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_confirm' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_create' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_drop' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_failover' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -115,7 +116,6 @@
     <elf-symbol name='abi_tenure_node_setting' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_subscribe' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_switchover' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_take_over' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_transfer_leader' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_unsubscribe' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -127,7 +127,6 @@
     <elf-symbol name='abi_tenure_orchestrator_backfill' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_cancel' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_orchestrator_enable' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_get' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_handlers' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -155,12 +154,11 @@
     <elf-symbol name='abi_tenure_permit_finish' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_permit_finish_async' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_permit_finish_at' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_permit_finish_observed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_permit_leave' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_permit_nothing_written' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_permit_precommit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_permit_storage_failed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_permit_try_finish' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_permit_written' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_reason_name' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_confirmed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -217,7 +215,6 @@
     <elf-symbol name='abi_tenure_shards_begin_read' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_closed_time' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_confirm' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_confirmed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_define' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_enter_all' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -1914,7 +1911,7 @@
     <type-decl name='unsigned int' size-in-bits='32' id='f0981eed'/>
     <type-decl name='unsigned long int' size-in-bits='64' id='f0981eeb'/>
     <type-decl name='unsigned short int' size-in-bits='16' id='f0981eec'/>
-    <pointer-type-def type-id='7dea46e4' size-in-bits='64' id='1660d7fe'/>
+    <pointer-type-def type-id='36b29fe6' size-in-bits='64' id='ad1826d0'/>
     <pointer-type-def type-id='9478eaeb' size-in-bits='64' id='5fc4a617'/>
     <pointer-type-def type-id='c894953d' size-in-bits='64' id='d8e6b335'/>
     <pointer-type-def type-id='a84c031d' size-in-bits='64' id='26a90f95'/>
@@ -2196,7 +2193,6 @@
     <pointer-type-def type-id='419f42d1' size-in-bits='64' id='ea27251d'/>
     <pointer-type-def type-id='3c51e27f' size-in-bits='64' id='94dce24b'/>
     <pointer-type-def type-id='e1fa5dce' size-in-bits='64' id='c3f9df10'/>
-    <pointer-type-def type-id='529ac146' size-in-bits='64' id='220fb830'/>
     <pointer-type-def type-id='10f321dc' size-in-bits='64' id='407d3b0e'/>
     <pointer-type-def type-id='eef858b4' size-in-bits='64' id='928644c6'/>
     <pointer-type-def type-id='11bbc572' size-in-bits='64' id='b6c76fd4'/>
@@ -2267,7 +2263,6 @@
     <pointer-type-def type-id='2dcde402' size-in-bits='64' id='d9f34af4'/>
     <pointer-type-def type-id='f8106fbc' size-in-bits='64' id='711f403e'/>
     <pointer-type-def type-id='c1af62f6' size-in-bits='64' id='ba228740'/>
-    <pointer-type-def type-id='1b993392' size-in-bits='64' id='41d3dfbc'/>
     <pointer-type-def type-id='74a0a884' size-in-bits='64' id='10116a76'/>
     <pointer-type-def type-id='7e87dafe' size-in-bits='64' id='fa5c5ad0'/>
     <pointer-type-def type-id='bcb61765' size-in-bits='64' id='47c54201'/>
@@ -2296,7 +2291,6 @@
     <pointer-type-def type-id='4b688cd8' size-in-bits='64' id='67e3a20a'/>
     <pointer-type-def type-id='c69515ff' size-in-bits='64' id='e3ea8383'/>
     <pointer-type-def type-id='ebb63525' size-in-bits='64' id='1486b191'/>
-    <pointer-type-def type-id='36917d29' size-in-bits='64' id='d26cd305'/>
     <pointer-type-def type-id='f634668c' size-in-bits='64' id='b10a0b6e'/>
     <pointer-type-def type-id='72568f52' size-in-bits='64' id='c2026384'/>
     <pointer-type-def type-id='e8b58474' size-in-bits='64' id='9c83baf6'/>
@@ -2380,8 +2374,7 @@
     <pointer-type-def type-id='d4b7325d' size-in-bits='64' id='54e55271'/>
     <pointer-type-def type-id='2c128087' size-in-bits='64' id='3abbd90b'/>
     <pointer-type-def type-id='2d09f04f' size-in-bits='64' id='f6a097ab'/>
-    <pointer-type-def type-id='d7242cdd' size-in-bits='64' id='d994da59'/>
-    <pointer-type-def type-id='0e953409' size-in-bits='64' id='0f748cf5'/>
+    <pointer-type-def type-id='7e36ceef' size-in-bits='64' id='646706c3'/>
     <pointer-type-def type-id='8b9ae9fd' size-in-bits='64' id='dc18ef91'/>
     <pointer-type-def type-id='c5c76c9c' size-in-bits='64' id='b7f9d8e6'/>
     <pointer-type-def type-id='92663839' size-in-bits='64' id='3a3de49d'/>
@@ -2438,7 +2431,6 @@
     <var-decl name='abi_tenure_node_set_acl' type-id='0b0cce44' mangled-name='abi_tenure_node_set_acl' visibility='default' elf-symbol-id='abi_tenure_node_set_acl'/>
     <var-decl name='abi_tenure_node_client_usage' type-id='07a327ad' mangled-name='abi_tenure_node_client_usage' visibility='default' elf-symbol-id='abi_tenure_node_client_usage'/>
     <var-decl name='abi_tenure_node_gate_leases' type-id='07a327ad' mangled-name='abi_tenure_node_gate_leases' visibility='default' elf-symbol-id='abi_tenure_node_gate_leases'/>
-    <var-decl name='abi_tenure_node_switchover' type-id='d26cd305' mangled-name='abi_tenure_node_switchover' visibility='default' elf-symbol-id='abi_tenure_node_switchover'/>
     <var-decl name='abi_tenure_node_ops' type-id='67e3a20a' mangled-name='abi_tenure_node_ops' visibility='default' elf-symbol-id='abi_tenure_node_ops'/>
     <var-decl name='abi_tenure_epoch_admit' type-id='47c54201' mangled-name='abi_tenure_epoch_admit' visibility='default' elf-symbol-id='abi_tenure_epoch_admit'/>
     <var-decl name='abi_tenure_epoch_read' type-id='2155a301' mangled-name='abi_tenure_epoch_read' visibility='default' elf-symbol-id='abi_tenure_epoch_read'/>
@@ -2456,12 +2448,11 @@
     <var-decl name='abi_tenure_gate_properties' type-id='85bd2cac' mangled-name='abi_tenure_gate_properties' visibility='default' elf-symbol-id='abi_tenure_gate_properties'/>
     <var-decl name='abi_tenure_permit_precommit' type-id='711f403e' mangled-name='abi_tenure_permit_precommit' visibility='default' elf-symbol-id='abi_tenure_permit_precommit'/>
     <var-decl name='abi_tenure_permit_check' type-id='711f403e' mangled-name='abi_tenure_permit_check' visibility='default' elf-symbol-id='abi_tenure_permit_check'/>
-    <var-decl name='abi_tenure_permit_written' type-id='d994da59' mangled-name='abi_tenure_permit_written' visibility='default' elf-symbol-id='abi_tenure_permit_written'/>
-    <var-decl name='abi_tenure_permit_nothing_written' type-id='f6a097ab' mangled-name='abi_tenure_permit_nothing_written' visibility='default' elf-symbol-id='abi_tenure_permit_nothing_written'/>
-    <var-decl name='abi_tenure_permit_finish' type-id='41d3dfbc' mangled-name='abi_tenure_permit_finish' visibility='default' elf-symbol-id='abi_tenure_permit_finish'/>
+    <var-decl name='abi_tenure_permit_finish' type-id='711f403e' mangled-name='abi_tenure_permit_finish' visibility='default' elf-symbol-id='abi_tenure_permit_finish'/>
     <var-decl name='abi_tenure_permit_finish_at' type-id='10116a76' mangled-name='abi_tenure_permit_finish_at' visibility='default' elf-symbol-id='abi_tenure_permit_finish_at'/>
-    <var-decl name='abi_tenure_permit_try_finish' type-id='1660d7fe' mangled-name='abi_tenure_permit_try_finish' visibility='default' elf-symbol-id='abi_tenure_permit_try_finish'/>
-    <var-decl name='abi_tenure_permit_finish_async' type-id='0f748cf5' mangled-name='abi_tenure_permit_finish_async' visibility='default' elf-symbol-id='abi_tenure_permit_finish_async'/>
+    <var-decl name='abi_tenure_permit_finish_observed' type-id='10116a76' mangled-name='abi_tenure_permit_finish_observed' visibility='default' elf-symbol-id='abi_tenure_permit_finish_observed'/>
+    <var-decl name='abi_tenure_permit_try_finish' type-id='ad1826d0' mangled-name='abi_tenure_permit_try_finish' visibility='default' elf-symbol-id='abi_tenure_permit_try_finish'/>
+    <var-decl name='abi_tenure_permit_finish_async' type-id='646706c3' mangled-name='abi_tenure_permit_finish_async' visibility='default' elf-symbol-id='abi_tenure_permit_finish_async'/>
     <var-decl name='abi_tenure_permit_leave' type-id='f6a097ab' mangled-name='abi_tenure_permit_leave' visibility='default' elf-symbol-id='abi_tenure_permit_leave'/>
     <var-decl name='abi_tenure_permit_storage_failed' type-id='f6a097ab' mangled-name='abi_tenure_permit_storage_failed' visibility='default' elf-symbol-id='abi_tenure_permit_storage_failed'/>
     <var-decl name='abi_tenure_permit_borrow' type-id='ba228740' mangled-name='abi_tenure_permit_borrow' visibility='default' elf-symbol-id='abi_tenure_permit_borrow'/>
@@ -2470,7 +2461,7 @@
     <var-decl name='abi_tenure_borrow_gate' type-id='d6c148c3' mangled-name='abi_tenure_borrow_gate' visibility='default' elf-symbol-id='abi_tenure_borrow_gate'/>
     <var-decl name='abi_tenure_borrow_precommit' type-id='d9f34af4' mangled-name='abi_tenure_borrow_precommit' visibility='default' elf-symbol-id='abi_tenure_borrow_precommit'/>
     <var-decl name='abi_tenure_borrow_written' type-id='3abbd90b' mangled-name='abi_tenure_borrow_written' visibility='default' elf-symbol-id='abi_tenure_borrow_written'/>
-    <var-decl name='abi_tenure_borrow_nothing_written' type-id='54e55271' mangled-name='abi_tenure_borrow_nothing_written' visibility='default' elf-symbol-id='abi_tenure_borrow_nothing_written'/>
+    <var-decl name='abi_tenure_borrow_observed' type-id='3abbd90b' mangled-name='abi_tenure_borrow_observed' visibility='default' elf-symbol-id='abi_tenure_borrow_observed'/>
     <var-decl name='abi_tenure_borrow_leave' type-id='54e55271' mangled-name='abi_tenure_borrow_leave' visibility='default' elf-symbol-id='abi_tenure_borrow_leave'/>
     <var-decl name='abi_tenure_borrow_storage_failed' type-id='54e55271' mangled-name='abi_tenure_borrow_storage_failed' visibility='default' elf-symbol-id='abi_tenure_borrow_storage_failed'/>
     <var-decl name='abi_tenure_reason_name' type-id='36b5e028' mangled-name='abi_tenure_reason_name' visibility='default' elf-symbol-id='abi_tenure_reason_name'/>
@@ -2512,6 +2503,7 @@
     <var-decl name='abi_tenure_groups_failover' type-id='1486b191' mangled-name='abi_tenure_groups_failover' visibility='default' elf-symbol-id='abi_tenure_groups_failover'/>
     <var-decl name='abi_tenure_groups_pause' type-id='0b0cce44' mangled-name='abi_tenure_groups_pause' visibility='default' elf-symbol-id='abi_tenure_groups_pause'/>
     <var-decl name='abi_tenure_groups_resume' type-id='0b0cce44' mangled-name='abi_tenure_groups_resume' visibility='default' elf-symbol-id='abi_tenure_groups_resume'/>
+    <var-decl name='abi_tenure_groups_confirm' type-id='1c6fd4e1' mangled-name='abi_tenure_groups_confirm' visibility='default' elf-symbol-id='abi_tenure_groups_confirm'/>
     <var-decl name='abi_tenure_groups_accept_loss' type-id='1486b191' mangled-name='abi_tenure_groups_accept_loss' visibility='default' elf-symbol-id='abi_tenure_groups_accept_loss'/>
     <var-decl name='abi_tenure_groups_status' type-id='ac274dfe' mangled-name='abi_tenure_groups_status' visibility='default' elf-symbol-id='abi_tenure_groups_status'/>
     <var-decl name='abi_tenure_groups_history' type-id='c2026384' mangled-name='abi_tenure_groups_history' visibility='default' elf-symbol-id='abi_tenure_groups_history'/>
@@ -2567,7 +2559,6 @@
     <var-decl name='abi_tenure_orchestrator_free' type-id='23abf5be' mangled-name='abi_tenure_orchestrator_free' visibility='default' elf-symbol-id='abi_tenure_orchestrator_free'/>
     <var-decl name='abi_tenure_orchestrator_schedule' type-id='c3f9df10' mangled-name='abi_tenure_orchestrator_schedule' visibility='default' elf-symbol-id='abi_tenure_orchestrator_schedule'/>
     <var-decl name='abi_tenure_orchestrator_remove' type-id='a54246a7' mangled-name='abi_tenure_orchestrator_remove' visibility='default' elf-symbol-id='abi_tenure_orchestrator_remove'/>
-    <var-decl name='abi_tenure_orchestrator_enable' type-id='220fb830' mangled-name='abi_tenure_orchestrator_enable' visibility='default' elf-symbol-id='abi_tenure_orchestrator_enable'/>
     <var-decl name='abi_tenure_orchestrator_pause' type-id='b0691d7a' mangled-name='abi_tenure_orchestrator_pause' visibility='default' elf-symbol-id='abi_tenure_orchestrator_pause'/>
     <var-decl name='abi_tenure_orchestrator_resume' type-id='b6c76fd4' mangled-name='abi_tenure_orchestrator_resume' visibility='default' elf-symbol-id='abi_tenure_orchestrator_resume'/>
     <var-decl name='abi_tenure_orchestrator_reset' type-id='b6c76fd4' mangled-name='abi_tenure_orchestrator_reset' visibility='default' elf-symbol-id='abi_tenure_orchestrator_reset'/>
@@ -2634,7 +2625,6 @@
     <var-decl name='abi_tenure_shards_wait' type-id='76d65242' mangled-name='abi_tenure_shards_wait' visibility='default' elf-symbol-id='abi_tenure_shards_wait'/>
     <var-decl name='abi_tenure_shards_balance' type-id='9b5f80ff' mangled-name='abi_tenure_shards_balance' visibility='default' elf-symbol-id='abi_tenure_shards_balance'/>
     <var-decl name='abi_tenure_shards_assign' type-id='6eb2cfc6' mangled-name='abi_tenure_shards_assign' visibility='default' elf-symbol-id='abi_tenure_shards_assign'/>
-    <var-decl name='abi_tenure_shards_confirm' type-id='b8fc5a6a' mangled-name='abi_tenure_shards_confirm' visibility='default' elf-symbol-id='abi_tenure_shards_confirm'/>
     <var-decl name='abi_tenure_shards_plan' type-id='76efc270' mangled-name='abi_tenure_shards_plan' visibility='default' elf-symbol-id='abi_tenure_shards_plan'/>
     <var-decl name='abi_tenure_shards_explain' type-id='f592caeb' mangled-name='abi_tenure_shards_explain' visibility='default' elf-symbol-id='abi_tenure_shards_explain'/>
     <var-decl name='abi_tenure_shards_explain_migration' type-id='c587e802' mangled-name='abi_tenure_shards_explain_migration' visibility='default' elf-symbol-id='abi_tenure_shards_explain_migration'/>
@@ -2749,8 +2739,10 @@
       <parameter type-id='8f92235e'/>
       <return type-id='c894953d'/>
     </function-type>
-    <function-type size-in-bits='64' id='7dea46e4'>
+    <function-type size-in-bits='64' id='36b29fe6'>
       <parameter type-id='ff86ffda'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='c894953d'/>
       <parameter type-id='4aafb922'/>
       <return type-id='c894953d'/>
     </function-type>
@@ -3052,16 +3044,6 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='36917d29'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='5d6479ae'/>
-      <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='ebb63525'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='f5c976c3'/>
@@ -3317,13 +3299,6 @@
       <parameter type-id='c27b0f57'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='529ac146'>
-      <parameter type-id='c27b0f57'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='c894953d'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -4045,11 +4020,6 @@
       <parameter type-id='171fbad0'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='1b993392'>
-      <parameter type-id='ff86ffda'/>
-      <parameter type-id='9c313c2d'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='74a0a884'>
       <parameter type-id='ff86ffda'/>
       <parameter type-id='9c313c2d'/>
@@ -4347,13 +4317,10 @@
       <parameter type-id='ff86ffda'/>
       <return type-id='48b5725f'/>
     </function-type>
-    <function-type size-in-bits='64' id='d7242cdd'>
+    <function-type size-in-bits='64' id='7e36ceef'>
       <parameter type-id='ff86ffda'/>
       <parameter type-id='9c313c2d'/>
-      <return type-id='48b5725f'/>
-    </function-type>
-    <function-type size-in-bits='64' id='0e953409'>
-      <parameter type-id='ff86ffda'/>
+      <parameter type-id='c894953d'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='0ff4b12c'/>
       <parameter type-id='eaa32e2f'/>

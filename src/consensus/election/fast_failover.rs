@@ -114,8 +114,7 @@ async fn campaign(core: &Arc<MemberCore>, leader: &MemberIdentity) -> Result<()>
     let stagger = turn * u32::try_from(rank).unwrap_or(u32::MAX);
     tokio::time::sleep(DISCONNECT_DELAY + stagger).await;
     let ballot = StoredVote::from(&vote);
-    let request =
-        PeerRequest::Vote { ballot, last: core.shared.log.ends().0, transfer: true, pre: true };
+    let request = PeerRequest::ConfirmExit { ballot, last: core.shared.log.ends().0 };
     // The voter runs its own probe. The request takes one round trip, after up to three to connect.
     let timeout = probe_timeout(core) + core.round_trip() * 4;
     let mut responses: FuturesUnordered<_> = successors
@@ -126,7 +125,7 @@ async fn campaign(core: &Arc<MemberCore>, leader: &MemberIdentity) -> Result<()>
     let mut confirmations = 1;
     while confirmations <= voters.len() / 2 {
         match responses.next().await {
-            Some(Ok(PeerResponse::Voted { granted: true, .. })) => confirmations += 1,
+            Some(Ok(PeerResponse::Agrees(true))) => confirmations += 1,
             Some(_) => {}
             None => return Ok(()),
         }

@@ -28,7 +28,6 @@
 //! lease.
 
 pub(super) mod fast_failover;
-pub(super) mod vote_timeout;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,7 +37,6 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
-use self::vote_timeout::VOTE_TIMEOUT;
 use super::core::{MemberCore, RaftRole};
 use super::log::encoding::{RaftPosition, StoredVote};
 use super::options::ElectionTiming;
@@ -53,6 +51,9 @@ use crate::base::{Rng, SeededRng};
 /// round trips before the next response arrives. This value therefore supports round trips of up to
 /// about 500 ms.
 const LEADER_LEASE: Duration = Duration::from_millis(1_200);
+/// Timeout of a vote request. A voter responds only after it has persisted its vote, which can take
+/// a second or more on a slow disk.
+pub(super) const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the round-trip time from a keepalive stays valid. Keepalives stop when the link becomes
 /// fast again, so the value is ignored once other leader messages arrive this long after the last
 /// keepalive. If the leader sends nothing at all, the value stays valid.
@@ -166,7 +167,7 @@ impl MemberCore {
         !self.has_live_leader() && !lock(&self.election).is_voting(term)
     }
 
-    fn ballot(&self) -> Option<StoredVote> {
+    pub fn ballot(&self) -> Option<StoredVote> {
         Some(StoredVote::from(&self.raft().ok()?.server_metrics().borrow_watched().vote))
     }
 
@@ -349,8 +350,7 @@ async fn campaign(core: Arc<MemberCore>) {
     if !(voters.contains(&core.raft_id) || core.is_voter(core.raft_id)) || !core.may_elect() {
         return;
     }
-    let request =
-        PeerRequest::Vote { ballot, last: core.shared.log.ends().0, transfer: false, pre: true };
+    let request = PeerRequest::PreVote { last: core.shared.log.ends().0 };
     let others = voters.iter().filter(|voter| **voter != core.raft_id);
     let mut responses: FuturesUnordered<_> = others
         .filter_map(|voter| core.member(*voter))
@@ -366,9 +366,7 @@ async fn campaign(core: Arc<MemberCore>) {
     let mut granted = BTreeSet::from([core.raft_id]);
     while !voter_sets.iter().all(|set| set.intersection(&granted).count() > set.len() / 2) {
         match responses.next().await {
-            Some((voter, Ok(PeerResponse::Voted { granted: true, .. }))) => {
-                _ = granted.insert(voter)
-            }
+            Some((voter, Ok(PeerResponse::Agrees(true)))) => _ = granted.insert(voter),
             Some(_) => {}
             None => return,
         }

@@ -100,12 +100,10 @@ impl MemberCore {
             PeerRequest::Append { .. } if lane == MessageLane::Bulk => {
                 self.links.record_append(raft_id_of(to.disk_id), sent_at.elapsed());
             }
-            // The response to a fast failover includes a probe of the leader.
-            PeerRequest::Vote { transfer: true, .. } => {}
             // These responses do not wait for a disk sync, so they measure the network round trip.
             PeerRequest::Append { .. }
             | PeerRequest::Keepalive { .. }
-            | PeerRequest::Vote { pre: true, .. } => {
+            | PeerRequest::PreVote { .. } => {
                 self.links.record_round_trip(raft_id_of(to.disk_id), sent_at.elapsed());
             }
             _ => {}
@@ -324,6 +322,8 @@ pub(crate) fn check(
             PeerRequest::Append { .. }
             | PeerRequest::Keepalive { .. }
             | PeerRequest::Vote { .. }
+            | PeerRequest::PreVote { .. }
+            | PeerRequest::ConfirmExit { .. }
             | PeerRequest::TransferLeader { .. } => check_unknown_node(core, sender)?,
             PeerRequest::SnapshotBegin { .. }
             | PeerRequest::SnapshotPart { .. }

@@ -14,9 +14,9 @@
 //!
 //! # Membership changes
 //!
-//! Voters change through Raft's joint consensus, which requires a majority of both the old and the
-//! new voters and so rules out two disjoint quorums. The leader completes a change that was
-//! abandoned in the joint configuration.
+//! Voters change one at a time. openraft appends such a change directly, once the leader has
+//! committed an entry in its term. It uses joint consensus if it cannot prove that the old and the
+//! new quorums intersect. The leader completes a change that was abandoned in that state.
 //!
 //! A new node sends join requests to its seeds; see [`self::seeds`]. The leader checks the node's
 //! join token, adds the node as a learner, and promotes it once it has caught up.

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::error::ClientWriteError;
+use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use tokio::time::Instant;
 

@@ -63,7 +63,7 @@ async fn non_member_requests_are_rejected() {
             rejection(send_as(&rig, at, &non_member, &operations).await).status(),
             Status::Refused
         );
-        let vote = PeerRequest::Vote { ballot, last: None, transfer: true, pre: false };
+        let vote = PeerRequest::Vote { ballot, last: None, transfer_from: Some(ballot) };
         assert_eq!(
             rejection(send_as(&rig, at, &non_member, &vote).await).status(),
             Status::Unavailable
@@ -119,7 +119,7 @@ async fn removed_initial_member_is_rejected_with_a_new_disk() {
     };
     for at in 1..3 {
         let ballot = StoredVote { term: rig.core(at).term() + 100, node: 99, elected: false };
-        let vote = PeerRequest::Vote { ballot, last: None, transfer: true, pre: false };
+        let vote = PeerRequest::Vote { ballot, last: None, transfer_from: Some(ballot) };
         assert_eq!(
             rejection(send_as(&rig, at, &removed, &vote).await).status(),
             Status::Unavailable
@@ -135,7 +135,7 @@ async fn excessive_term_jump_is_rejected() {
     rig.open_session(third, 60_000).await;
     rig.converge().await;
     let ballot = StoredVote { term: u64::MAX - 1, node: rig.core(other).raft_id, elected: false };
-    let vote = PeerRequest::Vote { ballot, last: None, transfer: true, pre: false };
+    let vote = PeerRequest::Vote { ballot, last: None, transfer_from: Some(ballot) };
     let rejected = rejection(send_as(&rig, third, &rig.core(other).me.clone(), &vote).await);
     assert_eq!(rejected.status(), Status::Refused, "{rejected}");
     assert!(rig.core(third).term() < 1000);

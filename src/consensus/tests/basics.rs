@@ -465,7 +465,7 @@ async fn restarted_member_does_not_vote_twice_in_a_term() {
         let mut request = VoteRequest::new(Vote::from(ballot), Some(RaftEntryId::from(ahead)));
         // Otherwise the voter would reject the request, because it has recently received a message
         // from the leader.
-        request.leadership_transfer = true;
+        request.leadership_transfer_from = rig.core(voter).ballot().map(Into::into);
         rig.core(voter).raft().unwrap().vote(request).await.unwrap().vote_granted
     };
     assert!(request_vote(&rig, 2_000).await, "the first vote in this term was rejected");

@@ -99,27 +99,29 @@ async fn restarted_learner_is_promoted() {
 async fn next_leader_completes_a_joint_configuration() {
     let mut interrupted = 0;
     for seed in 0..4 {
-        let mut rig = ClusterRig::start(3, 50 + seed).await;
+        let mut rig = ClusterRig::start(5, 50 + seed).await;
         let leader = rig.leader().await;
-        let others = [(leader + 1) % 3, (leader + 2) % 3];
-        let d = rig.add("d");
-        rig.boot_with_seeds(d, initial_members()).await.unwrap();
-        wait_until_virtual("joint consensus", || {
-            others.iter().any(|i| voters(&rig, *i).len() == 2)
-        })
-        .await;
+        let others = [1, 2, 3, 4].map(|step| (leader + step) % 5);
+        let (kept, removed) = others.split_at(2);
+        sleep(Duration::from_secs(1)).await;
+        // Otherwise joint consensus can begin and end between two polls.
+        rig.net.slow_down(Duration::from_millis(3));
+        let removed = removed.iter().map(|i| rig.core(*i).raft_id).collect();
+        let change = openraft::ChangeMembers::RemoveVoters(removed);
+        let is_joint = || kept.iter().all(|i| voters(&rig, *i).len() == 2);
+        let core = rig.core(leader);
+        tokio::select! {
+            result = core.change_membership(change) => panic!("{result:?}"),
+            () = wait_until_virtual("joint consensus", is_joint) => {}
+        }
         let names = others.map(|i| rig.machines[i].name.as_str());
-        rig.net.partition(&[&rig.machines[leader].name], &[names[0], names[1], "d"]);
+        rig.net.partition(&[&rig.machines[leader].name], &names);
         rig.kill(leader).await;
         rig.net.heal();
-        let next = rig.leader_among(&[others[0], others[1], d]).await;
+        let next = rig.leader_among(&others).await;
         interrupted += usize::from(voters(&rig, next).len() == 2);
-        for i in [others[0], others[1], d] {
-            wait_until_virtual("one set of voters", || {
-                voters(&rig, i) == [initial_members_and_d()]
-            })
-            .await;
-        }
+        let is_final = |i: &usize| matches!(&voters(&rig, *i)[..], [set] if set.len() == 3);
+        wait_until_virtual("one set of voters", || kept.iter().all(is_final)).await;
     }
     assert!(interrupted > 0, "no leader was killed during joint consensus");
 }

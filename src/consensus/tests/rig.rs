@@ -380,6 +380,9 @@ impl ClusterRig {
             rig.boot(i).await.unwrap();
         }
         rig.leader().await;
+        // A leader is visible before its first entries have reached the others.
+        wait_until_virtual("the membership", || (0..count).all(|i| rig.core(i).has_membership()))
+            .await;
         rig
     }
 

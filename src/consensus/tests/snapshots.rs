@@ -75,11 +75,7 @@ async fn snapshot_does_not_replace_a_longer_log() {
         rig.core(behind).shared.live().state.applied == Some(last())
     })
     .await;
-    assert_eq!(
-        *rig.machines[behind].recorded.snapshots_installed.lock().unwrap(),
-        0,
-        "the member installed a snapshot that its log already covers"
-    );
+    assert_eq!(rig.core(behind).shared.log.ends().0, Some(last()));
     rig.net.heal();
     rig.converge().await;
 }

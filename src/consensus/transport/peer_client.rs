@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use futures_util::stream::{self, FuturesOrdered, Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
-use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
 use super::wire::{MessageLane, PeerRequest, PeerResponse, raft_id_of};
 use crate::base::{Error, Result, Status};
 use crate::consensus::core::MemberCore;
-use crate::consensus::election::vote_timeout::VOTE_TIMEOUT;
+use crate::consensus::election::VOTE_TIMEOUT;
+use crate::consensus::errors::unavailable;
 use crate::consensus::log::encoding::{self, RaftPosition, StoredVote};
 use crate::consensus::log::snapshot::{RaftSnapshot, SnapshotContent, parts};
 use crate::consensus::proposals::commit_demand::CoalescedCommits;
@@ -80,6 +80,10 @@ fn unexpected(response: &PeerResponse) -> Error {
     Error::new(Status::Internal, format!("unexpected response: {response:?}"))
 }
 
+fn last_entry(rpc: &AppendEntriesRequest<TypeConfig>) -> Option<RaftEntryId> {
+    rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id)
+}
+
 impl PeerClient {
     async fn send_request(
         &self,
@@ -94,7 +98,7 @@ impl PeerClient {
     async fn append(
         self,
         rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         let records = rpc
             .entries
             .iter()
@@ -124,16 +128,17 @@ impl PeerClient {
         match response {
             PeerResponse::Appended | PeerResponse::AppendedButCannotForward => {
                 record(false);
-                Ok(AppendEntriesResponse::Success)
+                Ok(Ok(last_entry(&rpc)))
             }
             PeerResponse::AppendedUpTo(position) => {
                 record(true);
-                Ok(AppendEntriesResponse::PartialSuccess(position.map(RaftEntryId::from)))
+                Ok(Ok(position.map(RaftEntryId::from)))
             }
-            PeerResponse::Conflict => Ok(AppendEntriesResponse::Conflict),
-            PeerResponse::HigherVote(ballot) => {
-                Ok(AppendEntriesResponse::HigherVote(ballot.into()))
-            }
+            PeerResponse::Conflict => match rpc.prev_log_id {
+                Some(log_id) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+                None => Err(rpc_error(&unexpected(&response))),
+            },
+            PeerResponse::HigherVote(ballot) => Ok(Err(AppendError::HigherVote(ballot.into()))),
             other => Err(rpc_error(&unexpected(&other))),
         }
     }
@@ -146,8 +151,7 @@ impl PeerClient {
         let request = PeerRequest::Vote {
             ballot: (&rpc.vote).into(),
             last,
-            transfer: rpc.leadership_transfer,
-            pre: false,
+            transfer_from: rpc.leadership_transfer_from.as_ref().map(StoredVote::from),
         };
         match self
             .send_request(MessageLane::Control, &request, &[], VOTE_TIMEOUT)
@@ -222,7 +226,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         self.clone().append(rpc).await
     }
 
@@ -230,7 +234,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -239,43 +243,23 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             CoalescedCommits::new(input, self.core.clone(), raft_id_of(self.to.disk_id))
                 .map(move |rpc| {
                     let client = client.clone();
-                    let prev = rpc.prev_log_id;
-                    let last = rpc.entries.last().map_or(prev, |e| Some(e.log_id));
-                    async move { (prev, last, client.append(rpc).await) }
+                    async move { (last_entry(&rpc), client.append(rpc).await) }
                 })
                 .buffered(APPENDS_IN_FLIGHT);
         // Close the stream at the first response that invalidates the pipelined requests after it.
         let results = stream::unfold(Some((Box::pin(responses), None)), |state| async move {
             let (mut responses, acknowledged): (_, Option<RaftEntryId>) = state?;
-            let (prev, last, response) = responses.next().await?;
-            let (result, continues) = match response {
-                Ok(AppendEntriesResponse::Success) => (Ok(Ok(last)), true),
-                Ok(AppendEntriesResponse::PartialSuccess(upto)) => (Ok(Ok(upto)), upto == last),
-                Ok(AppendEntriesResponse::HigherVote(vote)) => {
-                    (Ok(Err(StreamAppendError::HigherVote(vote))), false)
-                }
+            let (last, response) = responses.next().await?;
+            let continues = matches!(response, Ok(Ok(upto)) if upto == last);
+            let result = match response {
                 // The follower reports a conflict at a position that it has already acknowledged,
                 // so two appends were reordered in transit. Report a network error instead. Given a
                 // conflict, openraft would conclude that the follower has lost acknowledged
                 // entries.
-                Ok(AppendEntriesResponse::Conflict) if prev.is_some() && prev <= acknowledged => (
-                    Err(rpc_error(&Error::new(
-                        Status::Unavailable,
-                        "append requests were reordered",
-                    ))),
-                    false,
-                ),
-                Ok(AppendEntriesResponse::Conflict) => match prev {
-                    Some(prev) => (Ok(Err(StreamAppendError::Conflict(prev))), false),
-                    None => (
-                        Err(rpc_error(&Error::new(
-                            Status::Internal,
-                            "the follower rejected the first log entry",
-                        ))),
-                        false,
-                    ),
-                },
-                Err(error) => (Err(error), false),
+                Ok(Err(AppendError::Conflict { log_id, .. })) if Some(log_id) <= acknowledged => {
+                    Err(rpc_error(&unavailable("append requests were reordered")))
+                }
+                other => other,
             };
             Some((result, continues.then_some((responses, last.max(acknowledged)))))
         });

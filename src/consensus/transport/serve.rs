@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use openraft::{ReadPolicy, Snapshot};
 use tokio::sync::oneshot;
@@ -26,7 +26,7 @@ use crate::consensus::members::roster::NodeRejection;
 use crate::consensus::members::{admission, discovery, health, levels};
 use crate::consensus::proposals::proposer::has_foreground_op;
 use crate::consensus::proposals::queue::Forwarding;
-use crate::consensus::types::{RaftEntryId, TypeConfig, Vote};
+use crate::consensus::types::{RaftEntryId, Vote};
 use crate::ledger::Request;
 
 /// Handles peer requests for a member. Until that member has started, every request fails with
@@ -143,38 +143,28 @@ async fn handle_request(
     Ok(match request {
         PeerRequest::Append { ballot, prev, commit } => {
             let entries = records.iter().map(encoding::decode_entry).collect::<Result<Vec<_>>>()?;
-            let last = entries.last().map(|entry| RaftPosition::from(entry.log_id)).or(prev);
             let rpc = AppendEntriesRequest {
                 vote: ballot.into(),
                 prev_log_id: prev.map(RaftEntryId::from),
                 entries,
                 leader_commit: commit.map(RaftEntryId::from),
             };
-            let appended = append(core, rpc).await?;
-            if !matches!(appended, AppendEntriesResponse::HigherVote(_)) {
+            let appended = raft.append_entries(rpc).await.map_err(fatal)?;
+            if !matches!(appended, Err(AppendError::HigherVote(_))) {
                 core.record_leader_message();
             }
             match appended {
-                AppendEntriesResponse::Success if health::cannot_forward(core) => {
-                    PeerResponse::AppendedButCannotForward
-                }
-                AppendEntriesResponse::Success if core.needs_commits() => PeerResponse::Appended,
-                AppendEntriesResponse::Success => PeerResponse::AppendedUpTo(last),
-                AppendEntriesResponse::PartialSuccess(upto) => {
-                    PeerResponse::AppendedUpTo(upto.map(RaftPosition::from))
-                }
-                AppendEntriesResponse::Conflict => PeerResponse::Conflict,
-                AppendEntriesResponse::HigherVote(vote) => PeerResponse::HigherVote((&vote).into()),
+                Ok(_) if health::cannot_forward(core) => PeerResponse::AppendedButCannotForward,
+                Ok(_) if core.needs_commits() => PeerResponse::Appended,
+                Ok(last) => PeerResponse::AppendedUpTo(last.map(RaftPosition::from)),
+                Err(AppendError::Conflict { .. }) => PeerResponse::Conflict,
+                Err(AppendError::HigherVote(vote)) => PeerResponse::HigherVote((&vote).into()),
             }
         }
-        PeerRequest::Vote { ballot, last, transfer: true, pre: true } => PeerResponse::Voted {
-            ballot,
-            last,
-            granted: fast_failover::confirms_leader_exit(core, ballot, last).await?,
-        },
-        PeerRequest::Vote { ballot, last, transfer: false, pre: true } => {
-            PeerResponse::Voted { ballot, last, granted: core.grants_pre_vote(last) }
+        PeerRequest::ConfirmExit { ballot, last } => {
+            PeerResponse::Agrees(fast_failover::confirms_leader_exit(core, ballot, last).await?)
         }
+        PeerRequest::PreVote { last } => PeerResponse::Agrees(core.grants_pre_vote(last)),
         PeerRequest::Keepalive { ballot, round_trip_ms } => {
             core.record_keepalive(ballot, Duration::from_millis(round_trip_ms));
             PeerResponse::Done
@@ -193,13 +183,14 @@ async fn handle_request(
             let inner = records.into_iter().next().unwrap_or_default();
             PeerResponse::Relayed(serve(core.clone(), Origin::Relay, inner).await?.into())
         }
-        PeerRequest::Vote { ballot, last, transfer, pre: false } => {
+        PeerRequest::Vote { ballot, last, transfer_from } => {
             let mut rpc = VoteRequest::new(Vote::from(ballot), last.map(RaftEntryId::from));
             // openraft rejects vote requests for some time after each message from the leader. This
             // *leader lease* outlasts the election timeout (see `election`), and would delay a
             // failover. openraft does not apply the leader lease to leadership transfers, so mark
             // the request as a transfer if this member no longer has a live leader.
-            rpc.leadership_transfer = transfer || !core.has_live_leader();
+            let deposed = if core.has_live_leader() { transfer_from } else { core.ballot() };
+            rpc.leadership_transfer_from = deposed.map(Vote::from);
             let _in_progress = core.begin_vote();
             let voted = raft.vote(rpc).await;
             let VoteResponse { vote, vote_granted: granted, last_log_id } = voted.map_err(fatal)?;
@@ -257,25 +248,6 @@ async fn handle_request(
                 return Err(unavailable("cannot receive the snapshot: a part is missing"));
             };
             let (header, state) = incoming.finish().await?;
-            // openraft must not install a snapshot that ends inside the local log: openraft would
-            // lose track of the later entries, and apply them only when another entry arrives. So
-            // first pass openraft an empty append whose previous entry is the snapshot's last
-            // entry. A conflict shows that the local log lacks that entry, and only then is the
-            // snapshot installed.
-            let last = Some(RaftEntryId::from(header.last));
-            let probe = AppendEntriesRequest {
-                vote: ballot.into(),
-                prev_log_id: last,
-                entries: Vec::new(),
-                leader_commit: last,
-            };
-            match append(core, probe).await? {
-                AppendEntriesResponse::Conflict => {}
-                AppendEntriesResponse::HigherVote(vote) => {
-                    return Ok(PeerResponse::Installed((&vote).into()));
-                }
-                _ => return Ok(PeerResponse::Installed(ballot)),
-            }
             let snapshot = Snapshot {
                 meta: header.meta()?,
                 snapshot: SnapshotContent::Received(Box::new(state)),
@@ -339,33 +311,6 @@ async fn handle_request(
             _ => not_leader(core),
         },
     })
-}
-
-/// Passes an append request to openraft.
-///
-/// openraft delays the response to a heartbeat until all earlier entries are persisted, so slow
-/// disks would cost the leader its quorum. A heartbeat is an append without entries. If openraft
-/// has not responded to such an append after a quarter of the heartbeat interval, this function
-/// acknowledges the append itself, provided that openraft has accepted the leader's vote and the
-/// log is persisted up to `prev_log_id`.
-async fn append(
-    core: &MemberCore,
-    rpc: AppendEntriesRequest<TypeConfig>,
-) -> Result<AppendEntriesResponse<TypeConfig>> {
-    let raft = core.raft()?;
-    let (vote, prev_log_id, is_empty) = (rpc.vote, rpc.prev_log_id, rpc.entries.is_empty());
-    let accepted = async {
-        tokio::time::sleep(core.options.timing.heartbeat / 4).await;
-        let on_disk = raft.watch_log_progress().get();
-        on_disk.is_some_and(|progress| progress.vote == vote && progress.last_log_id >= prev_log_id)
-            && raft.with_raft_state(move |state| *state.vote_ref() == vote).await.unwrap_or(false)
-    };
-    tokio::select! {
-        // Submit the request to openraft before querying its state.
-        biased;
-        appended = raft.append_entries(rpc) => appended.map_err(fatal),
-        true = accepted, if is_empty => Ok(AppendEntriesResponse::Success),
-    }
 }
 
 fn to_response(result: Result<()>) -> PeerResponse {

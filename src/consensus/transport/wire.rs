@@ -68,15 +68,13 @@ pub(crate) enum PeerRequest {
         prev: Option<RaftPosition>,
         commit: Option<RaftPosition>,
     },
-    /// RequestVote. `pre` makes the request a pre-vote. `transfer` bypasses the leader lease, the
-    /// period after a leader's message in which a follower rejects vote requests. If both are set,
-    /// the request instead asks whether the leader named in `ballot` has exited; see
-    /// [`crate::consensus::election::fast_failover`].
+    /// RequestVote.
     Vote {
         ballot: StoredVote,
         last: Option<RaftPosition>,
-        transfer: bool,
-        pre: bool,
+        /// The leader that has handed over to the candidate. Its followers grant the vote even
+        /// during the leader lease (see [`crate::consensus::election`]).
+        transfer_from: Option<StoredVote>,
     },
     TransferLeader {
         ballot: StoredVote,
@@ -140,6 +138,16 @@ pub(crate) enum PeerRequest {
     Discover,
     /// Queries whether the receiver has enough disk space for new sessions and locks.
     HasSpace,
+    /// Queries whether the receiver would vote for a candidate whose log ends at `last`.
+    PreVote {
+        last: Option<RaftPosition>,
+    },
+    /// Queries whether the leader of `ballot` has exited; see
+    /// [`crate::consensus::election::fast_failover`].
+    ConfirmExit {
+        ballot: StoredVote,
+        last: Option<RaftPosition>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
@@ -200,6 +208,8 @@ pub(crate) enum PeerResponse {
     /// Like `Appended`, from a follower whose forwarded operations do not reach the leader.
     AppendedButCannotForward,
     HasSpace(bool),
+    /// The response to [`PeerRequest::PreVote`] and [`PeerRequest::ConfirmExit`].
+    Agrees(bool),
 }
 
 fn encode<T: Encode>(sender: &SenderIdentity, message: &T, records: &[Bytes]) -> Result<Vec<u8>> {
@@ -324,7 +334,7 @@ pub(crate) fn sample_messages() -> Vec<Vec<u8>> {
         Request { session: crate::base::SessionId(1), seq: 4, op: crate::ledger::Op::RenewSession };
     let requests = [
         PeerRequest::Append { ballot, prev: Some(RaftPosition::default()), commit: None },
-        PeerRequest::Vote { ballot, last: None, transfer: false, pre: true },
+        PeerRequest::Vote { ballot, last: None, transfer_from: Some(ballot) },
         PeerRequest::SnapshotPart { id: 1, number: 2, bytes: vec![1, 2, 3] },
         PeerRequest::Operations { ops: vec![operation], timeout_ms: 500, early: vec![false] },
         PeerRequest::Admin(AdminCommand::TransferLeader(Some("b".into()))),

@@ -96,7 +96,7 @@ def test_non_member_may_only_request_to_join(tmp_path: Path) -> None:
             + b"\1\0"
             + wire.number(1000),
             "read": wire.number(7),
-            "vote": wire.number(1) + ballot + wire.option(None) + b"\0" + b"\0",
+            "vote": wire.number(1) + ballot + wire.option(None) + wire.option(None),
             "append": wire.number(0) + ballot + wire.option(None) + wire.option(None),
         }
         with wire.RawConnection(
