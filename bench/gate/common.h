@@ -54,10 +54,10 @@ bool eventually(int seconds, Condition condition) {
   return false;
 }
 
-// Opens a node whose gates use `clock`. The benchmarks occupy every core, and can delay its thread.
-inline tenure::Node open_node(const char *clock = "boottime") {
+// The benchmarks occupy every core, and can delay the node's thread.
+inline tenure::Node open_node() {
   return tenure::Node::open(
-             {{"node_id", "a"}, {"gate.clock", clock}, {"gate.refresh_window_ms", "10000"}})
+             {{"node_id", "a"}, {"gate.refresh_window_ms", "10000"}})
       .value();
 }
 
@@ -72,12 +72,6 @@ inline tenure::Gate open_gate(tenure::Node &node, const char *mode = "block-writ
   tenure::Gate gate = node.gate(mode, {{"gate.mode", mode}}).value();
   grant(gate);
   return gate;
-}
-
-// Returns whether the gate has switched to the TSC, which it calibrates first.
-inline bool uses_tsc(const tenure::Gate &gate) {
-  const char *expected = R"("clock":"tsc")";
-  return eventually(3, [&] { return gate.status()->json.find(expected) != std::string::npos; });
 }
 
 // Shares the gate through a new mapping, and returns that.

@@ -6,7 +6,7 @@
 
 #include "common.h"
 
-static const tenure_gate_ref *g_disabled, *g_log_only, *g_boottime, *g_tsc;
+static const tenure_gate_ref *g_disabled, *g_log_only, *g_boottime;
 static void *g_shared;
 // Each benchmark thread stands for one worker process.
 static thread_local uint32_t worker_slot;
@@ -72,7 +72,6 @@ using Loop = void (*)(uint64_t);
 enum Id {
   EMPTY_CALL,
   BOOT_READ,
-  TSC_READ,
   PR_ONCE,
   PR_TWICE,
   MUTEX,
@@ -84,14 +83,11 @@ enum Id {
   BOOT_CHECK,
   BOOT_WRITE,
   SHARED_WRITE,
-  TSC_CHECK,
-  TSC_WRITE,
   CASES
 };
 static const Loop loops[CASES] = {
     LOOP(keep(tenure_gate_standalone())),
     LOOP(keep(now_ns(CLOCK_BOOTTIME))),
-    LOOP(keep(__rdtsc())),
     LOOP(keep(lease_check())),
     LOOP(keep(lease_check()); keep(lease_check())),
     LOOP(keep(mutex_check()); keep(mutex_check())),
@@ -105,8 +101,6 @@ static const Loop loops[CASES] = {
     LOOP(check_gate(g_boottime)),
     LOOP(guarded_write(g_boottime)),
     LOOP(shared_write()),
-    LOOP(check_gate(g_tsc)),
-    LOOP(guarded_write(g_tsc)),
 };
 
 static double timed(Loop loop, uint64_t n) {
@@ -117,20 +111,16 @@ static double timed(Loop loop, uint64_t n) {
 
 int main(int argc, char **argv) {
   const int rounds = argc > 1 ? atoi(argv[1]) : 301;
-  tenure::Node node = open_node(), tsc_node = open_node("tsc");
+  tenure::Node node = open_node();
   tenure::Gate disabled = open_gate(node, "disabled"), log_only = open_gate(node, "log-only");
-  tenure::Gate on_boottime = open_gate(node), on_tsc = open_gate(tsc_node);
+  tenure::Gate on_boottime = open_gate(node);
   g_disabled = disabled.ref();
   g_log_only = log_only.ref();
   g_boottime = on_boottime.ref();
-  g_tsc = on_tsc.ref();
   g_shared = share(on_boottime, 2);
-  const bool tsc = uses_tsc(on_tsc);
-  if (!tsc) fprintf(stderr, "the TSC is not usable here: skipping its results\n");
   pin(0);
   std::vector<uint64_t> n(CASES);
   for (int c = 0; c < CASES; c++) {
-    if (!tsc && c >= TSC_CHECK) continue;
     loops[c](1000);
     double call_ns = 1e9;
     for (int i = 0; i < 9; i++) call_ns = std::min(call_ns, std::max(timed(loops[c], 5000), 0.2));
@@ -158,7 +148,6 @@ int main(int argc, char **argv) {
   });
   for (int r = 0; r < rounds; r++)
     for (int c = 0; c < CASES; c++) {
-      if (n[c] == 0) continue;
       one[c].push_back(timed(loops[c], n[c]));
       current = c;
       ready = 0;
@@ -190,13 +179,6 @@ int main(int argc, char **argv) {
          k);
   report("guarded write, shared gate, 2 workers", "ns", m2(SHARED_WRITE),
          "in-process gate, 2 threads", m2(BOOT_WRITE), k);
-  if (tsc) {
-    report("gate check, tsc", "ns", m1(TSC_CHECK), "rdtsc", m1(TSC_READ), k);
-    report("guarded write, tsc", "ns", m1(TSC_WRITE),
-           "atomic deadline + steady_clock, twice (PR #3397)", m1(PR_TWICE), k);
-    report("guarded write, tsc, 2 threads", "ns", m2(TSC_WRITE), "1 thread",
-           m1(TSC_WRITE), k);
-  }
   report("guarded write, log-only", "ns", m1(LOG_WRITE),
          "atomic deadline + steady_clock, twice (PR #3397)", m1(PR_TWICE), k);
   report("guarded write, boottime, vs mutex", "ns", m1(BOOT_WRITE),

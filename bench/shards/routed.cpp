@@ -45,12 +45,9 @@ int main(int argc, char **argv) {
   const int rounds = argc > 1 ? atoi(argv[1]) : 301;
   const uint64_t n = 4000;
   pin(0);
-  for (const char *name : {"boottime", "tsc"}) {
     for (const uint32_t shards : {16384u, 1u << 20}) {
-      tenure::Node node = open_node(name);
+      tenure::Node node = open_node();
       const tenure::Gate gate = open_gate(node);
-      if (name == std::string_view("tsc") && !uses_tsc(gate))
-        return fprintf(stderr, "the TSC is not usable here: skipping its results\n"), 0;
       auto service = tenure::Shards::open(node, std::make_shared<IdleHost>()).value();
       service.start().value();
       service.define(shards).value();
@@ -65,9 +62,8 @@ int main(int argc, char **argv) {
         ours.push_back(double(routed(routes, shards, n)) / double(n));
       }
       char text[96];
-      snprintf(text, sizeof text, "routed write, %s, %u shards, random access", name, shards);
+      snprintf(text, sizeof text, "routed write, %u shards, random access", shards);
       report(text, "ns", median(ours), "gated write", median(reference),
              size_t(rounds));
-    }
   }
 }

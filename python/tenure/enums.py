@@ -212,8 +212,6 @@ class EventKind(_StrEnum):
     - ``GATE_STEPPING_DOWN``: a gate is giving up its lease.
     - ``GATE_DRAINED``: a drain completed.
     - ``GATE_OVERRUN``: a lease ended with writes in flight.
-    - ``GATE_CLOCK_FALLBACK``: a gate stopped using the CPU's time-stamp counter (TSC), and now
-      reads ``CLOCK_BOOTTIME``.
     - ``GATE_REJECTED``: a periodic count of rejected writes.
     - ``SHARD_MIGRATION_RESUMED``: a new primary resumed a migration; ``token`` is the migration's
       ID.
@@ -234,7 +232,6 @@ class EventKind(_StrEnum):
     GATE_STEPPING_DOWN = "gate_stepping_down"
     GATE_DRAINED = "gate_drained"
     GATE_OVERRUN = "gate_overrun"
-    GATE_CLOCK_FALLBACK = "gate_clock_fallback"
     GATE_REJECTED = "gate_rejected"
     SHARD_MIGRATION_RESUMED = "shard_migration_resumed"
     SHARD_MIGRATION_CLEANED_UP = "shard_migration_cleaned_up"

@@ -38,7 +38,6 @@ class GateStatus(TypedDict):
     """Name of the last known leaseholder, which may be out of date."""
     remaining_ms: int
     ttl_ms: int
-    clock: str
     barrier: str
     start_open: bool
     trust_receipt: bool
@@ -52,7 +51,6 @@ class GateStatus(TypedDict):
     """
     losses: int
     drains: int
-    clock_fallbacks: int
     forced_closes: int
     """Leases dropped because of a clock fault, a suspend, a VM restore or a watchdog timeout."""
     permits: int

@@ -221,14 +221,6 @@ pub const SETTINGS: &[Setting] = &[
                       initial members.",
     },
     Setting {
-        name: "gate.clock",
-        value_type: SettingType::Choice(&["boottime", "tsc"]),
-        default: "boottime",
-        description: "Clock source for deadline checks on the write path. `tsc` is an unsafe \
-                      option: it requires an invariant TSC, does not itself count time spent \
-                      suspended, and falls back to `boottime` if the two clocks disagree.",
-    },
-    Setting {
         name: "gate.drain_budget_ms",
         value_type: SettingType::Number(0, 60_000),
         default: "0",

@@ -24,8 +24,8 @@ pub const NEVER: u64 = 1 << 63;
 /// Result of a failed clock read. It is later than every deadline, including [`NEVER`].
 pub const FAILED_READ: u64 = 3 << 62;
 
-/// Values of [`GateCell::mode`], and of the mode in which a permit was issued. DISABLED, BOOTTIME
-/// and TSC have a fast path.
+/// Values of [`GateCell::mode`], and of the mode in which a permit was issued. DISABLED and
+/// BOOTTIME have a fast path.
 pub mod mode {
     /// A cell that was zeroed in a forked child, or a permit that has been released.
     pub const WIPED: u32 = 0;
@@ -33,30 +33,26 @@ pub mod mode {
     pub const DISABLED: u32 = 1;
     /// Deadlines are checked against CLOCK_BOOTTIME.
     pub const BOOTTIME: u32 = 2;
-    /// Deadlines are checked against the TSC.
-    pub const TSC: u32 = 3;
     /// Every write is admitted. Writes that would have been rejected are counted.
-    pub const LOG_ONLY: u32 = 4;
+    pub const LOG_ONLY: u32 = 3;
     /// Deadlines are checked against the clock that [`super::kind`] selects. This mode is used if
     /// writers need a memory fence, as in a shared gate, or if a virtual clock is injected.
-    pub const GENERAL: u32 = 5;
+    pub const GENERAL: u32 = 4;
     /// The gate has been shut down, and never admits a write again.
-    pub const SHUT: u32 = 6;
+    pub const SHUT: u32 = 5;
     /// Permit for a write class that needs no lease.
-    pub const EXEMPT: u32 = 7;
+    pub const EXEMPT: u32 = 6;
 }
 
 /// Clock sources for deadline checks ([`GateCell::kind`]).
 pub mod kind {
     /// CLOCK_BOOTTIME through [`super::GateCell::clock`].
     pub const BOOTTIME: u32 = 0;
-    /// The TSC.
-    pub const TSC: u32 = 1;
     /// An injected clock, checked against the BOOTTIME deadlines.
-    pub const INJECTED: u32 = 2;
+    pub const INJECTED: u32 = 1;
     /// CLOCK_BOOTTIME through the reading process's own vDSO, because a function address in shared
     /// memory would not be valid in every process.
-    pub const SHARED: u32 = 3;
+    pub const SHARED: u32 = 2;
 }
 
 /// Why a write was rejected. The values are part of the C ABI: append new ones and never change
@@ -169,7 +165,7 @@ impl WriteClass {
     }
 }
 
-/// Deadlines for one clock source. A deadline `d` is valid at `now` if and only if `d - now <
+/// The deadlines of a gate. A deadline `d` is valid at `now` if and only if `d - now <
 /// limit` in wrapping unsigned arithmetic. This one comparison covers three cases, because each
 /// case makes `d - now` too large: the deadline has passed (the subtraction wraps), the deadline is
 /// [`NEVER`], or the clock has jumped back by more than `limit`.
@@ -205,9 +201,7 @@ pub struct GateCell<P: Platform = NativePlatform> {
     pub phase: P::U32,
     /// Sequence number of the most recently started drain.
     pub drain: P::U32,
-    /// Deadlines in TSC ticks.
-    pub tsc: DeadlineWindow<P>,
-    /// One of [`kind`].
+    /// One of [`kind`]. It never changes once the gate exists.
     pub kind: P::U32,
     /// 1 if writers must issue a memory fence because membarrier(2) is unavailable.
     pub needs_memory_fence: P::U32,
@@ -289,7 +283,6 @@ impl<P: Platform> GateCell<P> {
             clock: P::U64::new(0),
             phase: P::U32::new(0),
             drain: P::U32::new(0),
-            tsc: DeadlineWindow::closed(),
             kind: P::U32::new(kind::BOOTTIME),
             needs_memory_fence: P::U32::new(0),
             reason: P::U32::new(DenialReason::NeverGranted as u32),

@@ -55,9 +55,6 @@ pub enum GateEvent {
         /// Writes in flight.
         in_flight: u64,
     },
-    /// The CPU's time stamp counter (TSC) disagreed with CLOCK_BOOTTIME or is unusable on this
-    /// machine. The gate has permanently switched to CLOCK_BOOTTIME.
-    ClockFallback,
     /// Summary of rejected and uncertain writes since the previous summary. Sent at most once a
     /// second.
     Rejected(RejectionCounts),
@@ -90,7 +87,7 @@ impl GateEvent {
             GateEvent::Granted { .. }
             | GateEvent::SteppingDown { .. }
             | GateEvent::Drained { .. } => false,
-            GateEvent::AtRisk { .. } | GateEvent::Overrun { .. } | GateEvent::ClockFallback => true,
+            GateEvent::AtRisk { .. } | GateEvent::Overrun { .. } => true,
             GateEvent::Lost { reason, .. } => *reason != DenialReason::Closed,
             // A closed gate is meant to deny permits, and a host may poll the gate until it opens.
             // A lost lease already has its own warning. Most denials therefore need no warning.
@@ -135,9 +132,6 @@ impl fmt::Display for GateEvent {
             }
             GateEvent::Drained { epoch, took_ns } => {
                 write!(f, "epoch {epoch} drained in {} us", took_ns / 1_000)
-            }
-            GateEvent::ClockFallback => {
-                f.write_str("the TSC is unreliable; falling back to CLOCK_BOOTTIME")
             }
             GateEvent::Rejected(counts) => {
                 let denied = counts.by_reason.iter();

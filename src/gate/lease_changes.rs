@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::fence;
 use std::time::Duration;
 
-use super::calibration::ClockReading;
 use super::cell::DenialReason;
 use super::event::GateEvent;
 use super::lease::{GrantReply, Heartbeat, HeartbeatRejection, HeartbeatReply};
@@ -37,7 +36,7 @@ impl Publisher {
         epoch: u64,
         ttl_ns: u64,
         sent: Moment,
-        now: &ClockReading,
+        now: Moment,
         events: &mut Vec<GateEvent>,
     ) -> Result<GrantReply> {
         self.check_alive()?;
@@ -55,14 +54,14 @@ impl Publisher {
         &mut self,
         heartbeat: &Heartbeat,
         received: Moment,
-        now: &ClockReading,
+        now: Moment,
         rng: &mut dyn Rng,
         events: &mut Vec<GateEvent>,
     ) -> Result<HeartbeatReply> {
         self.check_heartbeat(heartbeat)?;
         let grant = match self.lease_start(heartbeat, received) {
             Ok(sent) => self.apply_grant(heartbeat.epoch, heartbeat.ttl_ns, sent, now, events)?,
-            Err(rejection) => self.reject(rejection, now.moment),
+            Err(rejection) => self.reject(rejection, now),
         };
         if grant.accepted
             && let Some(lease) = &mut self.lease
@@ -71,7 +70,7 @@ impl Publisher {
                 Some(Duration::from_nanos(heartbeat.ttl_ns / HEARTBEATS_PER_TTL));
         }
         self.counters.trusted_receipts += u64::from(heartbeat.nonce.is_none() && grant.accepted);
-        Ok(HeartbeatReply { grant, next_nonce: self.nonces.issue(now.moment, rng) })
+        Ok(HeartbeatReply { grant, next_nonce: self.nonces.issue(now, rng) })
     }
 
     /// Returns whether [`Publisher::heartbeat`] would accept this heartbeat at `now`.
@@ -136,18 +135,18 @@ impl Publisher {
         epoch: u64,
         ttl_ns: u64,
         sent: Moment,
-        now: &ClockReading,
+        now: Moment,
         events: &mut Vec<GateEvent>,
     ) -> Result<GrantReply> {
-        if let Some(rejection) = self.rejection_reason(epoch, ttl_ns, sent, now.moment) {
-            return Ok(self.reject(rejection, now.moment));
+        if let Some(rejection) = self.rejection_reason(epoch, ttl_ns, sent, now) {
+            return Ok(self.reject(rejection, now));
         }
         let expiry = Publisher::lease_expiry(sent, ttl_ns);
         // Persist the epoch before opening, so that lower epochs are still rejected after a crash.
         self.persist_epoch(epoch)?;
-        self.counters.round_trip_ns = Some(sent.elapsed_ns(now.moment));
+        self.counters.round_trip_ns = Some(sent.elapsed_ns(now));
         self.install_lease(epoch, expiry, crate::base::clock::holder_ttl(ttl_ns), now, events);
-        Ok(self.reply(true, None, now.moment))
+        Ok(self.reply(true, None, now))
     }
 
     /// Returns the reason, if any, that a validated grant cannot open the gate.
@@ -237,14 +236,14 @@ impl Publisher {
         epoch: u64,
         ttl_ns: u64,
         sent: Moment,
-        now: &ClockReading,
+        now: Moment,
         events: &mut Vec<GateEvent>,
     ) -> bool {
         let Some(mut lease) = self.lease.filter(|lease| lease.epoch == epoch) else { return false };
         let limit = Publisher::lease_expiry(sent, ttl_ns);
         lease.expiry.boottime_ns = lease.expiry.boottime_ns.min(limit.boottime_ns);
         lease.expiry.raw_ns = lease.expiry.raw_ns.min(limit.raw_ns);
-        if lease.remaining_ns(now.moment) == 0 {
+        if lease.remaining_ns(now) == 0 {
             return false;
         }
         self.lease = Some(lease);
@@ -395,7 +394,7 @@ impl Publisher {
     ///
     /// # Errors
     /// [`Status::Misuse`] if no drain is in progress.
-    pub fn cancel_drain(&mut self, now: &ClockReading, events: &mut Vec<GateEvent>) -> Result<()> {
+    pub fn cancel_drain(&mut self, now: Moment, events: &mut Vec<GateEvent>) -> Result<()> {
         if self.draining.take().is_none() {
             return Err(Error::new(
                 Status::Misuse,
@@ -409,7 +408,7 @@ impl Publisher {
         if let Some(lease) = self.lease.filter(|_| self.open) {
             events.push(GateEvent::Granted {
                 epoch: lease.epoch,
-                remaining_ns: lease.remaining_ns(now.moment),
+                remaining_ns: lease.remaining_ns(now),
             });
         }
         Ok(())
@@ -429,11 +428,6 @@ impl Publisher {
             holder_hint: self.other_holder.clone(),
             remaining_ms: self.remaining_ns(now) / 1_000_000,
             ttl_ms: self.lease.map_or(0, |lease| lease.ttl_ns / 1_000_000),
-            clock: match (self.injected, self.tsc_live) {
-                (true, _) => "injected",
-                (_, true) => "tsc",
-                _ => "boottime",
-            },
             barrier: if self.needs_memory_fence { "fence" } else { "membarrier" },
             start_open: self.options.start_open,
             trust_receipt: self.options.trust_receipt,
@@ -443,7 +437,6 @@ impl Publisher {
             trusted_receipts: self.counters.trusted_receipts,
             losses: self.counters.losses,
             drains: self.counters.drains,
-            clock_fallbacks: self.counters.clock_fallbacks,
             forced_closes: self.counters.forced_closes,
             permits: stats::permits(self.cell),
             in_flight: stats::in_flight(self.cell),

@@ -35,7 +35,6 @@
 //! This module starts no threads and never calls the host. The publisher is a state machine that
 //! takes the time as an argument.
 
-mod calibration;
 mod cell;
 mod drain;
 mod epochs;
@@ -59,7 +58,6 @@ mod tests;
 mod threads;
 mod writer;
 
-pub use calibration::{ClockReading, TscPair, tsc_is_invariant};
 pub use cell::{
     CounterSlot, DeadlineWindow, DenialReason, GateCell, NEVER, PHASE, PermitCounters, SLOTS,
     STRIPES, WriteClass, mode,
@@ -69,7 +67,7 @@ pub use event::{GateEvent, RejectionCounts};
 pub use group::{GroupGate, GroupPermit, WriteCallback};
 pub(crate) use group::{ReplicaWaiter, wait_for_verdict};
 pub use lease::{GrantReply, Heartbeat, HeartbeatRejection, HeartbeatReply};
-pub use options::{ClockPolicy, GateMode, GateOptions, OnExpiry};
+pub use options::{GateMode, GateOptions, OnExpiry};
 pub use permit::{GateRef, Permit, PermitView, Verdict};
 pub use platform::{process_barrier, register_barrier};
 pub use publisher::{GateSetup, Publisher};

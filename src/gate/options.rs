@@ -48,24 +48,11 @@ impl std::fmt::Display for GateMode {
     }
 }
 
-/// Clock source for deadline checks on the write path.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum ClockPolicy {
-    /// CLOCK_BOOTTIME.
-    Boottime,
-    /// Unsafe option: the CPU's time stamp counter (TSC), with a fallback to BOOTTIME if the two
-    /// clocks disagree.
-    Tsc,
-}
-
 /// Gate settings. Durations are in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GateOptions {
     /// Initial enforcement mode. Change it at runtime with [`super::Publisher::set_mode`].
     pub mode: GateMode,
-    /// Clock source for deadline checks on the write path.
-    pub clock: ClockPolicy,
     /// Minimum TTL of a lease that a controller grants in a heartbeat. A heartbeat with a shorter
     /// TTL is rejected.
     pub ttl_min_ns: u64,
@@ -115,11 +102,6 @@ impl GateOptions {
         let budget = ms("gate.drain_budget_ms")?;
         let options = GateOptions {
             mode: config.get("gate.mode")?.parse()?,
-            clock: if config.get("gate.clock")? == "tsc" {
-                ClockPolicy::Tsc
-            } else {
-                ClockPolicy::Boottime
-            },
             ttl_min_ns: ms("gate.ttl_min_ms")?,
             ttl_max_ns: ms("gate.ttl_max_ms")?,
             refresh_window_ns: ms("gate.refresh_window_ms")?,

@@ -193,16 +193,13 @@ pub(super) fn grace<P: Platform, E>(
 /// `barrier` returns, [`in_flight`] includes every admitted write.
 pub(super) fn begin_drain<P: Platform, R>(cell: &GateCell<P>, barrier: impl FnOnce() -> R) -> R {
     cell.boottime.soft.store(NEVER, Relaxed);
-    cell.tsc.soft.store(NEVER, Relaxed);
     barrier()
 }
 
 /// Publisher side: clears all deadlines, so no write is admitted or confirmed.
 pub(super) fn retract<P: Platform>(cell: &GateCell<P>) {
-    for window in [&cell.boottime, &cell.tsc] {
-        window.soft.store(NEVER, Relaxed);
-        window.last.store(NEVER, Relaxed);
-    }
+    cell.boottime.soft.store(NEVER, Relaxed);
+    cell.boottime.last.store(NEVER, Relaxed);
     P::full_fence();
 }
 

@@ -5,20 +5,18 @@
 //! The cell holds an *admission* deadline for starting a write, and a later deadline for
 //! *confirming* the write (allowing it to be acknowledged). Neither deadline is published more than
 //! one *refresh window* (`gate.refresh_window_ms`) ahead. The node must therefore call
-//! [`Publisher::tick`] periodically to move the deadlines forward. The deadlines are in
-//! CLOCK_BOOTTIME and, optionally, in ticks of the CPU's time stamp counter (TSC).
+//! [`Publisher::tick`] periodically to move the deadlines forward.
 
 use crate::base::ids::RESTORED_TOKENS;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release, SeqCst};
 
-use super::calibration::{ClockReading, TscCalibration, tsc_is_invariant};
 use super::cell::{DenialReason, GateCell, NEVER, kind, mode};
 use super::epochs::EpochStore;
 use super::event::{GateEvent, RejectionCounts};
 use super::lease::{Lease, expiry_after, later};
 use super::nonces::Nonces;
-use super::options::{ClockPolicy, GateMode, GateOptions};
+use super::options::{GateMode, GateOptions};
 use super::permit::GateRef;
 use super::recent::{RecentCount, RecentMin};
 use super::stats::GatePhase;
@@ -28,7 +26,7 @@ use crate::base::{Clock, Error, Moment, Result, Status};
 
 const MS: u64 = 1_000_000;
 /// The time until each published deadline is shortened by 1/8. This margin is needed because
-/// writers read only CLOCK_BOOTTIME (or the TSC), which may run slow between refreshes: the kernel
+/// writers read only CLOCK_BOOTTIME, which may run slow between refreshes: the kernel
 /// can slew CLOCK_BOOTTIME by up to 10% plus 500 ppm.
 const SLEW_DIVISOR: u64 = 8;
 /// Minimum interval between rejection summaries.
@@ -47,8 +45,6 @@ pub struct GateSetup {
     pub epochs: Arc<dyn EpochStore>,
     /// Replaces the system clock, for virtual time. The gate never frees this clock.
     pub injected: Option<Arc<dyn Clock>>,
-    /// True if the kernel's current clocksource is `tsc`.
-    pub kernel_uses_tsc: bool,
 }
 
 /// Counters updated only by the publisher.
@@ -60,7 +56,6 @@ pub(super) struct PublisherCounters {
     pub(super) trusted_receipts: u64,
     pub(super) losses: u64,
     pub(super) drains: u64,
-    pub(super) clock_fallbacks: u64,
     pub(super) forced_closes: u64,
     pub(super) min_remaining_ns: Option<u64>,
     pub(super) round_trip_ns: Option<u64>,
@@ -85,8 +80,6 @@ pub struct Publisher {
     pub(super) mode: GateMode,
     pub(super) needs_memory_fence: bool,
     pub(super) injected: bool,
-    pub(super) calibration: TscCalibration,
-    pub(super) tsc_live: bool,
     /// Set once the gate has been shut down.
     pub(super) shut_reason: Option<DenialReason>,
     pub(super) lease: Option<Lease>,
@@ -121,11 +114,7 @@ impl Publisher {
     /// # Errors
     /// The store's error, or [`Status::Io`] if the gate's memory cannot be mapped or cannot be set
     /// up to be wiped on fork.
-    pub fn new(
-        setup: GateSetup,
-        now: &ClockReading,
-        events: &mut Vec<GateEvent>,
-    ) -> Result<Publisher> {
+    pub fn new(setup: GateSetup, now: Moment, events: &mut Vec<GateEvent>) -> Result<Publisher> {
         let epoch_seen = setup.epochs.load(&setup.name)?.unwrap_or(0);
         let cell = region::map()?;
         let needs_memory_fence = !platform::register_barrier();
@@ -137,10 +126,7 @@ impl Publisher {
         let injected = setup.injected.is_some();
         if let Some(clock) = setup.injected {
             fields.injected.store(region::pin_clock(clock), Relaxed);
-        }
-        let mut calibration = TscCalibration::default();
-        if injected || !setup.kernel_uses_tsc || !tsc_is_invariant() {
-            calibration.disable();
+            fields.kind.store(kind::INJECTED, Relaxed);
         }
         let mut publisher = Publisher {
             name: setup.name,
@@ -151,8 +137,6 @@ impl Publisher {
             mode: setup.options.mode,
             needs_memory_fence,
             injected,
-            calibration,
-            tsc_live: false,
             shut_reason: None,
             lease: None,
             start_open: setup.options.start_open,
@@ -166,13 +150,10 @@ impl Publisher {
             nonces: Nonces::default(),
             counters: PublisherCounters::default(),
             last_refresh: None,
-            summary_at: now.moment,
+            summary_at: now,
             reported_rejections: RejectionCounts::default(),
             options: setup.options,
         };
-        if publisher.options.clock == ClockPolicy::Tsc && publisher.calibration.failed() {
-            publisher.fall_back(events);
-        }
         publisher.refresh(now, events);
         publisher.publish_mode();
         Ok(publisher)
@@ -193,11 +174,6 @@ impl Publisher {
     /// Iterates over the cells to which every change of the lease is published.
     pub(super) fn cells(&self) -> impl Iterator<Item = &'static GateCell> + use<> {
         std::iter::once(self.cell).chain(self.owned_shared()).map(GateRef::fields)
-    }
-
-    /// Returns whether [`ClockReading`]s for this gate should include the TSC.
-    pub fn wants_tsc(&self) -> bool {
-        self.options.clock == ClockPolicy::Tsc && !self.calibration.failed()
     }
 
     /// Changes the enforcement mode. `disabled` immediately admits all writes.
@@ -230,16 +206,16 @@ impl Publisher {
         epoch: u64,
         expiry: Moment,
         ttl_ns: u64,
-        now: &ClockReading,
+        now: Moment,
         events: &mut Vec<GateEvent>,
     ) {
         let held = self.lease.filter(|lease| lease.epoch == epoch);
         if let Some(lease) = held {
-            let remaining = lease.remaining_ns(now.moment);
+            let remaining = lease.remaining_ns(now);
             self.counters.min_remaining_ns = Some(
                 self.counters.min_remaining_ns.map_or(remaining, |lowest| lowest.min(remaining)),
             );
-            self.counters.recent_remaining_ns.record(remaining, now.moment.boottime_ns);
+            self.counters.recent_remaining_ns.record(remaining, now.boottime_ns);
         }
         let budget_ns = self.options.drain_budget_ns.unwrap_or(ttl_ns / 10).min(ttl_ns);
         let expiry = held.map_or(expiry, |lease| later(lease.expiry, expiry));
@@ -261,7 +237,7 @@ impl Publisher {
         self.clear_start_open();
         self.refresh(now, events);
         if self.open && !was_open {
-            events.push(GateEvent::Granted { epoch, remaining_ns: self.remaining_ns(now.moment) });
+            events.push(GateEvent::Granted { epoch, remaining_ns: self.remaining_ns(now) });
         }
     }
 
@@ -279,15 +255,14 @@ impl Publisher {
 
     /// Refreshes the deadlines and reports state changes. Returns the nanoseconds until the next
     /// call is due. If the calls stop, the gate closes within one refresh window.
-    pub fn tick(&mut self, now: &ClockReading, events: &mut Vec<GateEvent>) -> u64 {
+    pub fn tick(&mut self, now: Moment, events: &mut Vec<GateEvent>) -> u64 {
         if let Some(last) = self.last_refresh.filter(|_| self.open) {
-            self.counters.longest_gap_ns =
-                self.counters.longest_gap_ns.max(last.elapsed_ns(now.moment));
+            self.counters.longest_gap_ns = self.counters.longest_gap_ns.max(last.elapsed_ns(now));
         }
         self.refresh(now, events);
-        self.check_lost_epoch(now.moment, events);
-        self.report_rejections(now.moment, events);
-        self.next_tick_ns(now.moment)
+        self.check_lost_epoch(now, events);
+        self.report_rejections(now, events);
+        self.next_tick_ns(now)
     }
 
     fn next_tick_ns(&self, now: Moment) -> u64 {
@@ -310,9 +285,8 @@ impl Publisher {
     }
 
     /// Recomputes the gate's state and published deadlines from the lease and the current time.
-    pub(super) fn refresh(&mut self, now: &ClockReading, events: &mut Vec<GateEvent>) {
-        self.last_refresh = Some(now.moment);
-        let tsc = self.observe_tsc(now, events);
+    pub(super) fn refresh(&mut self, now: Moment, events: &mut Vec<GateEvent>) {
+        self.last_refresh = Some(now);
         if self.shut_reason.is_some() {
             return;
         }
@@ -320,12 +294,11 @@ impl Publisher {
             let window = self.options.refresh_window_ns;
             self.open = true;
             self.set_reason(None);
-            self.publish_windows(now.moment, window, window, tsc);
+            self.publish_windows(now, window, window);
             return;
         }
         let Some(mut lease) = self.lease else { return };
-        let (admission, remaining) =
-            (lease.admission_ns(now.moment), lease.remaining_ns(now.moment));
+        let (admission, remaining) = (lease.admission_ns(now), lease.remaining_ns(now));
         let draining = self.draining.is_some();
         let was_open = std::mem::replace(&mut self.open, admission > 0 && !draining);
         if was_open && !self.open {
@@ -355,82 +328,35 @@ impl Publisher {
         let capped = |ns: u64| ns.min(self.options.refresh_window_ns);
         let (admit_ns, confirm_ns) = (guarded(admission), guarded(remaining));
         // A write that is rejected before `lease_end` is reported as `clock` (a missed refresh).
-        // TSC deadlines have a safety margin, so they pass slightly early. Move `lease_end` earlier
-        // too, by 1/256 of `admit_ns` plus 1 ms, so that an ordinary expiry is still reported as
-        // `expired`.
-        let lease_end =
-            now.moment.boottime_ns.saturating_add(admit_ns.saturating_sub(admit_ns / 256 + MS));
+        // Refreshes are at least 1 ms apart, so the last millisecond counts as `expired`.
+        let lease_end = now.boottime_ns.saturating_add(admit_ns.saturating_sub(MS));
         self.cells().for_each(|cell| cell.lease_end.store(lease_end, Relaxed));
         let admit_ns = if self.open { capped(admit_ns) } else { 0 };
-        self.publish_windows(now.moment, admit_ns, capped(confirm_ns), tsc);
+        self.publish_windows(now, admit_ns, capped(confirm_ns));
     }
 
     /// Publishes deadlines that admit writes for `admit_ns` and confirm them for `confirm_ns` from
     /// `now`.
-    fn publish_windows(&mut self, now: Moment, admit_ns: u64, confirm_ns: u64, tsc: Option<u64>) {
-        let fields = self.cell.fields();
-        let until =
-            |from: u64, span: u64| if span == 0 { NEVER } else { from.saturating_add(span - 1) };
-        let deadlines = |from: u64, unit: &dyn Fn(u64) -> u64| {
-            [admit_ns, confirm_ns].map(|span| until(from, unit(span)))
-        };
-        let [soft_at, last_at] = deadlines(now.boottime_ns, &|ns| ns);
-        self.cells().for_each(|cell| protocol::extend(&cell.boottime, soft_at, last_at));
-        if let Some(ticks) = tsc {
-            let limit = self.calibration.ticks(self.options.refresh_window_ns.saturating_add(MS));
-            fields.tsc.limit.store(limit, Release);
-            let [soft_at, last_at] = deadlines(ticks, &|ns| self.calibration.ticks_within(ns));
-            protocol::extend(&fields.tsc, soft_at, last_at);
+    fn publish_windows(&mut self, now: Moment, admit_ns: u64, confirm_ns: u64) {
+        let deadline =
+            |span: u64| if span == 0 { NEVER } else { now.boottime_ns.saturating_add(span - 1) };
+        for cell in self.cells() {
+            protocol::extend(&cell.boottime, deadline(admit_ns), deadline(confirm_ns));
         }
-        // Without a new TSC sample, keep the previous TSC deadlines. If those deadlines have been
-        // cleared, use BOOTTIME until the next sample.
-        let live = !self.calibration.failed()
-            && (tsc.is_some() || (self.tsc_live && fields.tsc.last.load(Relaxed) != NEVER));
-        if live != self.tsc_live {
-            self.tsc_live = live;
-            self.publish_mode();
-        }
-    }
-
-    fn observe_tsc(&mut self, now: &ClockReading, events: &mut Vec<GateEvent>) -> Option<u64> {
-        if !self.wants_tsc() {
-            return None;
-        }
-        let ticks = self.calibration.observe(now);
-        if self.calibration.failed() {
-            self.fall_back(events);
-        }
-        ticks
-    }
-
-    fn fall_back(&mut self, events: &mut Vec<GateEvent>) {
-        let fields = self.cell.fields();
-        protocol::extend(&fields.tsc, NEVER, NEVER);
-        self.counters.clock_fallbacks += 1;
-        self.tsc_live = false;
-        self.publish_mode();
-        events.push(GateEvent::ClockFallback);
     }
 
     pub(super) fn publish_mode(&self) {
         let fields = self.cell.fields();
-        let clock = match (self.injected, self.tsc_live) {
-            (true, _) => kind::INJECTED,
-            (_, true) => kind::TSC,
-            _ => kind::BOOTTIME,
-        };
-        fields.kind.store(clock, Release);
         let cell_mode = match (self.shut_reason, self.mode) {
             (Some(_), _) => mode::SHUT,
             (_, GateMode::Disabled) => mode::DISABLED,
             (_, GateMode::LogOnly) => mode::LOG_ONLY,
             _ if self.needs_memory_fence || self.injected => mode::GENERAL,
-            _ if self.tsc_live => mode::TSC,
             _ => mode::BOOTTIME,
         };
         fields.mode.store(cell_mode, SeqCst);
         if let Some(shared) = self.owned_shared() {
-            let is_fast = matches!(cell_mode, mode::TSC | mode::BOOTTIME);
+            let is_fast = cell_mode == mode::BOOTTIME;
             shared.fields().mode.store(if is_fast { mode::GENERAL } else { cell_mode }, SeqCst);
         }
     }

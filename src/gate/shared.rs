@@ -27,7 +27,6 @@
 use std::ptr::NonNull;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 
-use super::calibration::ClockReading;
 use super::cell::{
     CounterSlot, DenialReason, GateCell, PHASE, SLOTS_OFFSET, WriteClass, kind, mode,
 };
@@ -35,7 +34,7 @@ use super::event::GateEvent;
 use super::permit::{GateRef, Permit};
 use super::publisher::Publisher;
 use super::{protocol, region, stats, writer};
-use crate::base::{Error, Result, Status, platform, process};
+use crate::base::{Error, Moment, Result, Status, platform, process};
 
 /// Maximum number of slots of a [`SharedGate`].
 pub const SHARED_SLOTS_MAX: u32 = 1 << 20;
@@ -223,7 +222,7 @@ impl Publisher {
     pub fn share(
         &mut self,
         shared: SharedGate,
-        now: &ClockReading,
+        now: Moment,
         events: &mut Vec<GateEvent>,
     ) -> Result<()> {
         self.check_alive()?;

@@ -56,8 +56,6 @@ pub struct GateStatus {
     pub remaining_ms: u64,
     /// Lease TTL less the clock drift allowance, in milliseconds, or 0 if there is no lease.
     pub ttl_ms: u64,
-    /// Clock source for deadline checks: `boottime`, `tsc` (an unsafe option) or `injected`.
-    pub clock: &'static str,
     /// How a drain synchronizes with writers: `membarrier` or `fence`. `fence` means that
     /// membarrier(2) is unavailable, so every write executes a memory fence, which is slower.
     pub barrier: &'static str,
@@ -78,8 +76,6 @@ pub struct GateStatus {
     pub losses: u64,
     /// Drains completed.
     pub drains: u64,
-    /// Fallbacks from the TSC to CLOCK_BOOTTIME.
-    pub clock_fallbacks: u64,
     /// Leases dropped because of a clock fault, suspend, restore or watchdog timeout.
     pub forced_closes: u64,
     /// Permits issued.
@@ -111,7 +107,7 @@ pub struct GateStatus {
     pub recent_min_remaining_us: Option<u64>,
     /// Smallest time that any write had left until its deadline when it finished, in microseconds.
     /// Deadlines are at most `gate.refresh_window_ms` ahead, which bounds this value. `None` if no
-    /// write was sampled. Writes checked against the TSC are never sampled.
+    /// write was sampled.
     pub min_margin_us: Option<u64>,
     /// Longest interval between two refreshes while the gate was open, in microseconds.
     pub longest_gap_us: u64,

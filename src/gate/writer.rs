@@ -9,13 +9,12 @@
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 use super::cell::{
-    DeadlineWindow, DenialReason, FAILED_READ, GateCell, PHASE, PermitCounters, WriteClass, kind,
-    mode,
+    DenialReason, FAILED_READ, GateCell, PHASE, PermitCounters, WriteClass, kind, mode,
 };
 use super::permit::{GateRef, RawPermit, Verdict};
 use super::platform::NativePlatform;
 use super::protocol::{self, SlotAccess};
-use super::{calibration, region, threads};
+use super::{region, threads};
 
 fn slot_access(cell: GateRef, offset: u32, own: bool) -> SlotAccess<'static, NativePlatform> {
     let counters = region::counters(cell, offset);
@@ -26,33 +25,20 @@ fn slot_access(cell: GateRef, offset: u32, own: bool) -> SlotAccess<'static, Nat
     }
 }
 
-/// Returns the active clock's deadlines, a function that reads that clock, and the clock's kind. If
-/// a read fails, the function returns [`FAILED_READ`].
+/// Reads the gate's clock. Returns [`FAILED_READ`] if that fails.
 #[inline]
-fn active_clock(cell: &GateCell) -> (&DeadlineWindow, impl Fn() -> u64 + '_, u32) {
-    let kind = cell.kind.load(Acquire);
-    let window = if kind == kind::TSC { &cell.tsc } else { &cell.boottime };
-    let read = move || match kind {
-        kind::TSC => calibration::ticks(),
+fn now(cell: &GateCell) -> u64 {
+    match cell.kind.load(Relaxed) {
         kind::INJECTED => region::injected(cell.injected.load(Relaxed)).unwrap_or(FAILED_READ),
         kind::SHARED => region::boottime(region::clock_address()).unwrap_or(FAILED_READ),
-        _ => region::boottime(cell.clock.load(Relaxed)).unwrap_or(FAILED_READ),
-    };
-    (window, read, kind)
+        _ => boottime(cell),
+    }
 }
 
-/// Returns the deadlines and the clock of a mode that has a fast path.
+/// Like [`now`], for the mode [`mode::BOOTTIME`].
 #[inline(always)]
-fn fast_clock(cell: &GateCell, cell_mode: u32) -> (&DeadlineWindow, impl Fn() -> u64 + '_) {
-    let window = if cell_mode == mode::TSC { &cell.tsc } else { &cell.boottime };
-    (
-        window,
-        #[inline(always)]
-        move || match cell_mode {
-            mode::TSC => calibration::ticks(),
-            _ => region::boottime(cell.clock.load(Relaxed)).unwrap_or_else(failed_read),
-        },
-    )
+fn boottime(cell: &GateCell) -> u64 {
+    region::boottime(cell.clock.load(Relaxed)).unwrap_or_else(failed_read)
 }
 
 #[cold]
@@ -65,37 +51,29 @@ fn failed_read() -> u64 {
 pub(super) fn try_check(cell: GateRef) -> Option<u64> {
     let fields = cell.fields();
     match fields.mode.load(Relaxed) {
-        mode::BOOTTIME => try_check_as(fields, mode::BOOTTIME),
-        mode::TSC => try_check_as(fields, mode::TSC),
+        mode::BOOTTIME => protocol::peek(fields, &fields.boottime, || boottime(fields)),
         mode::DISABLED => Some(0),
         _ => None,
     }
-}
-
-#[inline(always)]
-fn try_check_as(fields: &GateCell, cell_mode: u32) -> Option<u64> {
-    let (window, clock) = fast_clock(fields, cell_mode);
-    protocol::peek(fields, window, clock)
 }
 
 /// Admits a client write, if the gate is open and this thread has a slot of its own.
 #[inline(always)]
 pub(super) fn try_enter(cell: GateRef) -> Option<RawPermit> {
     match cell.fields().mode.load(Relaxed) {
-        mode::BOOTTIME => try_enter_as(cell, mode::BOOTTIME),
-        mode::TSC => try_enter_as(cell, mode::TSC),
+        mode::BOOTTIME => try_admit(cell),
         mode::DISABLED => Some(RawPermit::uncounted(cell, mode::DISABLED)),
         _ => None,
     }
 }
 
 #[inline(always)]
-fn try_enter_as(cell: GateRef, cell_mode: u32) -> Option<RawPermit> {
+fn try_admit(cell: GateRef) -> Option<RawPermit> {
     let fields = cell.fields();
     let (offset, counters) = region::own_counters(cell, fields.phase.load(Relaxed))?;
-    let (window, clock) = fast_clock(fields, cell_mode);
-    let epoch = protocol::admit(fields, window, SlotAccess::Own(counters), false, clock)?;
-    Some(RawPermit::counted(cell, epoch, offset, cell_mode))
+    let clock = || boottime(fields);
+    let epoch = protocol::admit(fields, &fields.boottime, SlotAccess::Own(counters), false, clock)?;
+    Some(RawPermit::counted(cell, epoch, offset, mode::BOOTTIME))
 }
 
 /// Releases a permit and returns true, if its verdict is `Held` and this thread has taken it.
@@ -103,8 +81,7 @@ fn try_enter_as(cell: GateRef, cell_mode: u32) -> Option<RawPermit> {
 pub(super) fn try_finish(permit: &mut RawPermit) -> bool {
     let Some(cell) = permit.cell() else { return false };
     let is_held = match permit.mode {
-        mode::BOOTTIME => try_finish_as(cell, permit, mode::BOOTTIME).is_some(),
-        mode::TSC => try_finish_as(cell, permit, mode::TSC).is_some(),
+        mode::BOOTTIME => try_confirm(cell, permit).is_some(),
         mode::DISABLED => cell.fields().mode.load(Relaxed) == mode::DISABLED,
         _ => false,
     };
@@ -115,16 +92,14 @@ pub(super) fn try_finish(permit: &mut RawPermit) -> bool {
 }
 
 #[inline(always)]
-fn try_finish_as(cell: GateRef, permit: &RawPermit, cell_mode: u32) -> Option<()> {
+fn try_confirm(cell: GateRef, permit: &RawPermit) -> Option<()> {
     let (offset, counters) = region::own_counters(cell, permit.slot & PHASE)?;
     if offset != permit.slot {
         return None;
     }
-    let (window, clock) = fast_clock(cell.fields(), cell_mode);
-    let margin = protocol::verdict(cell.fields(), window, permit.epoch, clock)?;
-    if cell_mode != mode::TSC {
-        record_margin(counters, Some(margin));
-    }
+    let fields = cell.fields();
+    let margin = protocol::verdict(fields, &fields.boottime, permit.epoch, || boottime(fields))?;
+    record_margin(counters, Some(margin));
     // As in `protocol::finish`, the verdict comes first.
     SlotAccess::Own(counters).leave();
     Some(())
@@ -158,21 +133,10 @@ pub(super) fn enter_slot(
     }
     let offset = region::offset_of(index()) + fields.phase.load(Relaxed);
     let needs_memory_fence = fields.needs_memory_fence.load(Relaxed) != 0;
-    loop {
-        let (window, clock, kind) = active_clock(fields);
-        if let Some(epoch) = protocol::admit(
-            fields,
-            window,
-            slot_access(cell, offset, true),
-            needs_memory_fence,
-            &clock,
-        ) {
-            return Ok(RawPermit::counted(cell, epoch, offset, cell_mode));
-        }
-        // Retry if the publisher switched clocks during the check.
-        if fields.kind.load(Acquire) == kind {
-            break;
-        }
+    let (slot, clock) = (slot_access(cell, offset, true), || now(fields));
+    if let Some(epoch) = protocol::admit(fields, &fields.boottime, slot, needs_memory_fence, clock)
+    {
+        return Ok(RawPermit::counted(cell, epoch, offset, cell_mode));
     }
     if cell_mode == mode::LOG_ONLY {
         fields.passed.fetch_add(1, Relaxed);
@@ -187,8 +151,7 @@ fn enter_exempt(
     cell_mode: u32,
 ) -> Result<RawPermit, DenialReason> {
     let fields = cell.fields();
-    let (window, clock, _) = active_clock(fields);
-    let holds_lease = protocol::peek(fields, window, clock).is_some_and(|epoch| epoch != 0);
+    let holds_lease = peek(fields).is_some_and(|epoch| epoch != 0);
     if !holds_lease {
         return Ok(RawPermit::uncounted(cell, mode::EXEMPT));
     }
@@ -197,6 +160,10 @@ fn enter_exempt(
         return Ok(RawPermit::uncounted(cell, mode::EXEMPT));
     }
     Err(reject(fields, class, DenialReason::Superseded))
+}
+
+fn peek(fields: &GateCell) -> Option<u64> {
+    protocol::peek(fields, &fields.boottime, || now(fields))
 }
 
 fn reject(fields: &GateCell, class: WriteClass, reason: DenialReason) -> DenialReason {
@@ -211,14 +178,9 @@ fn denial_reason(fields: &GateCell) -> DenialReason {
     if let Some(reason) = DenialReason::from_code(fields.reason.load(Acquire)) {
         return reason;
     }
-    let now = match fields.kind.load(Acquire) {
-        kind::INJECTED => region::injected(fields.injected.load(Relaxed)),
-        kind::SHARED => region::boottime(region::clock_address()),
-        _ => region::boottime(fields.clock.load(Relaxed)),
-    };
     // If the lease is still valid, the deadline passed only because the publisher did not refresh
     // the deadline in time.
-    if now.is_some_and(|now| now < fields.lease_end.load(Relaxed)) {
+    if now(fields) < fields.lease_end.load(Relaxed) {
         DenialReason::Clock
     } else {
         DenialReason::Expired
@@ -240,14 +202,8 @@ pub(super) fn check(cell: GateRef) -> Result<u64, DenialReason> {
         mode::DISABLED => return Ok(0),
         _ => {}
     }
-    loop {
-        let (window, clock, kind) = active_clock(fields);
-        if let Some(epoch) = protocol::peek(fields, window, &clock) {
-            return Ok(epoch);
-        }
-        if fields.kind.load(Acquire) == kind {
-            break;
-        }
+    if let Some(epoch) = peek(fields) {
+        return Ok(epoch);
     }
     if cell_mode == mode::LOG_ONLY { Ok(0) } else { Err(denial_reason(fields)) }
 }
@@ -273,22 +229,14 @@ fn compute_verdict(fields: &GateCell, permit: &RawPermit) -> (Verdict, bool) {
 
 /// Returns the time left to acknowledge the write, or `None` if it must not be acknowledged.
 fn margin(fields: &GateCell, permit: &RawPermit) -> Option<u64> {
-    loop {
-        let (window, clock, kind) = active_clock(fields);
-        let margin = if permit.slot != 0 {
-            protocol::verdict(fields, window, permit.epoch, &clock)
-        } else {
-            // The write was admitted untracked under an unsafe mode that has since been turned off.
-            // Allow the acknowledgement only if the write would be admitted now.
-            protocol::peek(fields, window, &clock).map(|_| u64::MAX)
-        };
-        if margin.is_some() || fields.kind.load(Acquire) == kind {
-            if let Some(cell) = permit.cell().filter(|_| kind != kind::TSC && permit.slot != 0) {
-                record_margin(region::counters(cell, permit.slot), margin);
-            }
-            return margin;
-        }
+    if permit.slot == 0 {
+        // The write was admitted untracked under an unsafe mode that has since been turned off.
+        // Allow the acknowledgement only if the write would be admitted now.
+        return peek(fields).map(|_| u64::MAX);
     }
+    let margin = protocol::verdict(fields, &fields.boottime, permit.epoch, || now(fields));
+    record_margin(region::counters(permit.cell()?, permit.slot), margin);
+    margin
 }
 
 /// Records the minimum margin. The *margin* is the time that a write had left until its deadline.

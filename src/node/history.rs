@@ -193,7 +193,7 @@ fn describe_gate(name: &str, event: &GateEvent) -> Option<(EventLevel, String)> 
         GateEvent::SteppingDown { epoch } => {
             (EventLevel::Busy, format!("{gate} is stepping down from epoch {epoch}."))
         }
-        GateEvent::Drained { .. } | GateEvent::ClockFallback | GateEvent::Rejected(_) => {
+        GateEvent::Drained { .. } | GateEvent::Rejected(_) => {
             return None;
         }
     })

@@ -230,7 +230,6 @@ fn unsafe_options(gate: &GateStatus) -> impl Iterator<Item = &'static str> {
         (gate.mode == GateMode::LogOnly, "gate.mode=log-only"),
         (gate.start_open, "gate.start_open=true"),
         (gate.trust_receipt, "gate.trust_receipt=true"),
-        (gate.clock == "tsc", "gate.clock=tsc"),
     ];
     options.into_iter().filter_map(|(enabled, name)| enabled.then_some(name))
 }

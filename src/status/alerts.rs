@@ -658,7 +658,6 @@ fn safe_setting(option: &str) -> String {
     let setting = option.split([' ', ':']).find_map(|word| word.split_once('='));
     match setting {
         Some(("gate.mode", _)) => "gate.mode = block-write".to_owned(),
-        Some(("gate.clock", _)) => "gate.clock = boottime".to_owned(),
         Some((name, "true")) => format!("{name} = false"),
         _ => "tenure doctor".to_owned(),
     }
@@ -999,7 +998,6 @@ mod tests {
     fn unsafe_option_suggests_the_safe_setting() {
         let remedies = [
             ("orders: gate.mode=log-only", "gate.mode = block-write"),
-            ("orders: gate.clock=tsc", "gate.clock = boottime"),
             ("orders: gate.start_open=true", "gate.start_open = false"),
             ("granter_trust_receipt=true: leases", "granter_trust_receipt = false"),
             ("fork: gates stay open", "tenure doctor"),

@@ -74,12 +74,9 @@ pub enum tenure_event_kind {
     GateDrained = 20,
     /// The lease was lost with writes in flight: count.
     GateOverrun = 21,
-    /// The gate has stopped using the CPU's time-stamp counter (TSC), and uses CLOCK_BOOTTIME
-    /// instead.
-    GateClockFallback = 22,
     /// Writes were rejected or finished late: count (of rejected writes). Sent at most once a
     /// second.
-    GateRejected = 23,
+    GateRejected = 22,
 }
 
 /// Why a grant was lost.
@@ -391,6 +388,5 @@ fn fill_gate_event(out: &mut tenure_event, event: &GateEvent) -> tenure_event_ki
         GateEvent::Lost { .. } => tenure_event_kind::GateLost,
         GateEvent::SteppingDown { .. } => tenure_event_kind::GateSteppingDown,
         GateEvent::Drained { .. } => tenure_event_kind::GateDrained,
-        GateEvent::ClockFallback => tenure_event_kind::GateClockFallback,
     }
 }

@@ -471,7 +471,6 @@ pub fn event_fields(fields: &Bound<'_, PyDict>, name: &str, event: &GateEvent) -
             fields.set_item("kind", "gate_drained")?;
             fields.set_item("duration", seconds(*took_ns))
         }
-        GateEvent::ClockFallback => fields.set_item("kind", "gate_clock_fallback"),
         GateEvent::Rejected(counts) => {
             fields.set_item("kind", "gate_rejected")?;
             let rejected = PyDict::new(fields.py());

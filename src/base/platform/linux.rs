@@ -54,13 +54,6 @@ pub(crate) fn clock_origin() -> Option<Vec<u8>> {
     Some(identity)
 }
 
-/// Returns whether the kernel's clocksource is the TSC. The kernel switches to another clocksource
-/// if it finds the TSC unstable.
-pub(crate) fn is_clock_tsc() -> bool {
-    let path = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
-    fs::read_to_string(path).is_ok_and(|name| name.trim() == "tsc")
-}
-
 /// Returns an ID of this process's PID namespace, which is unique within one boot; 0 if unknown.
 pub(crate) fn pid_namespace() -> u64 {
     fs::metadata("/proc/self/ns/pid").map_or(0, |namespace| namespace.ino())

@@ -34,10 +34,6 @@ pub(crate) fn clock_origin() -> Option<Vec<u8>> {
     None
 }
 
-pub(crate) fn is_clock_tsc() -> bool {
-    false
-}
-
 pub(crate) fn pid_namespace() -> u64 {
     0
 }

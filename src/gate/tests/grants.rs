@@ -1,7 +1,6 @@
 //! Tests of grants, heartbeats, epochs and clocks.
 //!
-//! BOOTTIME is CLOCK_BOOTTIME, RAW is CLOCK_MONOTONIC_RAW, and the TSC is the CPU's time stamp
-//! counter.
+//! BOOTTIME is CLOCK_BOOTTIME, and RAW is CLOCK_MONOTONIC_RAW.
 
 use super::*;
 use crate::waiting::wait_until;
@@ -101,12 +100,12 @@ fn ttl_counts_from_send_time() {
     let sent = r.now();
     r.clock.advance(900 * MS);
     let now = r.now();
-    let reply = r.publisher.grant(1, 1_000 * MS, sent, &now.into(), &mut r.events).unwrap();
+    let reply = r.publisher.grant(1, 1_000 * MS, sent, now, &mut r.events).unwrap();
     assert_eq!((reply.accepted, reply.remaining_ns), (true, USABLE_1S - 900 * MS));
     assert_eq!(r.status().round_trip_us, Some(900_000));
     r.clock.advance(200 * MS);
     let now = r.now();
-    let reply = r.publisher.grant(2, 1_000 * MS, sent, &now.into(), &mut r.events).unwrap();
+    let reply = r.publisher.grant(2, 1_000 * MS, sent, now, &mut r.events).unwrap();
     assert_eq!((reply.accepted, reply.rejection), (false, Some(HeartbeatRejection::Expired)));
 }
 
@@ -283,67 +282,27 @@ fn conflicting_settings_are_rejected() {
     assert!("log_only".parse::<GateMode>().is_err());
 }
 
-/// Exercises the fast-path modes on the system clocks, and on the TSC if available.
+/// Exercises the fast path.
 #[test]
 fn gate_opens_and_expires_on_system_clocks() {
-    let clock = crate::base::SystemClock;
-    for policy in [ClockPolicy::Boottime, ClockPolicy::Tsc] {
-        let mut options = GateOptions::from_config(&Config::new()).unwrap();
-        options.clock = policy;
-        let setup = GateSetup {
-            name: "real".to_owned(),
-            options,
-            epochs: Arc::new(MemoryEpochs::default()),
-            injected: None,
-            kernel_uses_tsc: true,
-        };
-        let mut events = Vec::new();
-        let mut publisher =
-            Publisher::new(setup, &ClockReading::now(&clock, true), &mut events).unwrap();
-        // Calibrate first: calibration plus a scheduling pause could outlast the short lease.
-        wait_until("the TSC is calibrated", || {
-            !publisher.wants_tsc()
-                || publisher.calibration.observe(&ClockReading::now(&clock, true)).is_some()
-        });
-        let start = Moment::now(&clock);
-        let now = ClockReading::now(&clock, publisher.wants_tsc());
-        publisher.grant(3, 200 * MS, now.moment, &now, &mut events).unwrap();
-        let (used, reason) = wait_until("the gate closes", || {
-            publisher.tick(&ClockReading::now(&clock, publisher.wants_tsc()), &mut events);
-            let used = publisher.status(Moment::now(&clock)).clock;
-            publisher.cell().enter().err().map(|reason| (used, reason))
-        });
-        let at = start.elapsed_ns(Moment::now(&clock));
-        assert_eq!(reason, DenialReason::Expired);
-        assert!(at > 100 * MS, "closed after {at} ns");
-        if policy == ClockPolicy::Tsc && tsc_is_invariant() && !publisher.wants_tsc() {
-            panic!("the gate disabled the TSC although the kernel uses it");
-        }
-        assert_eq!(used == "tsc", policy == ClockPolicy::Tsc && tsc_is_invariant());
-        assert!(clock.boottime_ns() > 0);
-    }
-}
-
-#[test]
-fn unusable_tsc_reports_a_fallback() {
-    let mut options = GateOptions::from_config(&Config::new()).unwrap();
-    options.clock = ClockPolicy::Tsc;
-    let clock = crate::base::SystemClock;
+    let now = || Moment::now(&crate::base::SystemClock);
     let setup = GateSetup {
-        name: "t".to_owned(),
-        options,
+        name: "real".to_owned(),
+        options: GateOptions::from_config(&Config::new()).unwrap(),
         epochs: Arc::new(MemoryEpochs::default()),
         injected: None,
-        kernel_uses_tsc: false,
     };
     let mut events = Vec::new();
-    let publisher = Publisher::new(setup, &ClockReading::now(&clock, true), &mut events).unwrap();
-    assert_eq!(events, [GateEvent::ClockFallback]);
-    let status = publisher.status(Moment::now(&clock));
-    assert_eq!(
-        (status.clock, status.clock_fallbacks, publisher.wants_tsc()),
-        ("boottime", 1, false)
-    );
+    let mut publisher = Publisher::new(setup, now(), &mut events).unwrap();
+    let start = now();
+    publisher.grant(3, 200 * MS, start, start, &mut events).unwrap();
+    let reason = wait_until("the gate closes", || {
+        publisher.tick(now(), &mut events);
+        publisher.cell().enter().err()
+    });
+    let at = start.elapsed_ns(now());
+    assert_eq!(reason, DenialReason::Expired);
+    assert!(at > 100 * MS, "closed after {at} ns");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use super::*;
-use crate::base::{Clock, Config, Error, Moment, Result, SeededRng, Status, VirtualClock};
+use crate::base::{Config, Error, Moment, Result, SeededRng, Status, VirtualClock};
 
 const MS: u64 = 1_000_000;
 /// Usable part of a 1 s TTL after the clock drift allowance.
@@ -59,10 +59,9 @@ fn rig_on(settings: &[(&str, &str)], clock: VirtualClock, epochs: Arc<FlakyEpoch
         options: GateOptions::from_config(&config).unwrap(),
         epochs: epochs.clone(),
         injected: Some(Arc::new(clock.clone())),
-        kernel_uses_tsc: false,
     };
     let mut events = Vec::new();
-    let publisher = Publisher::new(setup, &Moment::now(&clock).into(), &mut events).unwrap();
+    let publisher = Publisher::new(setup, Moment::now(&clock), &mut events).unwrap();
     GateRig { clock, epochs, publisher, events, rng: SeededRng::new(1) }
 }
 
@@ -73,7 +72,7 @@ impl GateRig {
 
     fn grant(&mut self, epoch: u64, ttl_ms: u64) -> Result<GrantReply> {
         let now = self.now();
-        self.publisher.grant(epoch, ttl_ms * MS, now, &now.into(), &mut self.events)
+        self.publisher.grant(epoch, ttl_ms * MS, now, now, &mut self.events)
     }
 
     fn heartbeat(&mut self, epoch: u64, ttl_ms: u64, nonce: Option<u64>) -> Result<HeartbeatReply> {
@@ -81,7 +80,7 @@ impl GateRig {
         self.publisher.heartbeat(
             &heartbeat,
             self.now(),
-            &self.now().into(),
+            self.now(),
             &mut self.rng,
             &mut self.events,
         )
@@ -104,7 +103,7 @@ impl GateRig {
 
     fn tick(&mut self) -> u64 {
         let now = self.now();
-        self.publisher.tick(&now.into(), &mut self.events)
+        self.publisher.tick(now, &mut self.events)
     }
 
     fn events(&mut self) -> Vec<GateEvent> {

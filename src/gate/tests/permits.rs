@@ -103,7 +103,7 @@ fn drain_waits_for_permits_and_retires_the_epoch() {
 fn drain_can_be_cancelled() {
     let mut r = rig(&[]);
     assert_eq!(
-        r.publisher.cancel_drain(&Moment::default().into(), &mut r.events).unwrap_err().status(),
+        r.publisher.cancel_drain(Moment::default(), &mut r.events).unwrap_err().status(),
         Status::Misuse
     );
     assert_eq!(
@@ -115,7 +115,7 @@ fn drain_can_be_cancelled() {
     r.publisher.begin_drain(r.now(), &mut Vec::new()).unwrap();
     assert_eq!(r.grant(2, 1_000).unwrap().rejection, Some(HeartbeatRejection::Draining));
     let now = r.now();
-    r.publisher.cancel_drain(&now.into(), &mut r.events).unwrap();
+    r.publisher.cancel_drain(now, &mut r.events).unwrap();
     assert!(r.enter().is_ok());
     assert_eq!(permit.finish(), Verdict::Held);
 }
@@ -127,7 +127,7 @@ fn idle_result_does_not_carry_over_to_the_next_drain() {
     r.publisher.begin_drain(r.now(), &mut Vec::new()).unwrap();
     assert!(r.publisher.cell().wait_idle(|| true));
     let now = r.now();
-    r.publisher.cancel_drain(&now.into(), &mut r.events).unwrap();
+    r.publisher.cancel_drain(now, &mut r.events).unwrap();
     let permit = r.enter().unwrap();
     r.publisher.begin_drain(now, &mut Vec::new()).unwrap();
     assert_eq!(r.publisher.end_drain(now, &mut r.events).unwrap_err().status(), Status::Timeout);

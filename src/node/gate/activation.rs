@@ -43,7 +43,6 @@ impl Gate {
     ) -> Result<Gate> {
         let mut safe = Config::new();
         safe.set("gate.mode", "block-write")?;
-        safe.set("gate.clock", "boottime")?;
         safe.set("gate.start_open", "false")?;
         safe.set("gate.trust_receipt", "false")?;
         let gate = Gate::open(registry, session, &gate_of_group(group), &safe)?;
@@ -114,7 +113,7 @@ impl Gate {
     /// # Errors
     /// The common errors listed at `Node`.
     pub(crate) fn begin_drain(&self) -> Result<()> {
-        self.step(|publisher, now, events| publisher.begin_drain(now.moment, events))
+        self.step(|publisher, now, events| publisher.begin_drain(now, events))
     }
 
     /// Waits for the writes in flight after [`Gate::begin_drain`]. Unlike [`Gate::drain`], this

@@ -40,10 +40,10 @@ use super::session::{Leader, LeaderView, Session};
 use super::wake::Deadline;
 use crate::base::interrupt::is_interrupted;
 use crate::base::sync::lock;
-use crate::base::{Config, Error, Key, NodeId, Result, Status, Token, platform};
+use crate::base::{Config, Error, Key, Moment, NodeId, Result, Status, Token};
 use crate::gate::{
-    ClockReading, DenialReason, GateEvent, GateMode, GateOptions, GateRef, GateSetup, GateStatus,
-    Heartbeat, HeartbeatRejection, HeartbeatReply, Permit, Publisher, SharedGate, WriteClass,
+    DenialReason, GateEvent, GateMode, GateOptions, GateRef, GateSetup, GateStatus, Heartbeat,
+    HeartbeatRejection, HeartbeatReply, Permit, Publisher, SharedGate, WriteClass,
 };
 
 /// Decides whether this process may acknowledge a write. Thread-safe; clones share the gate.
@@ -66,20 +66,10 @@ impl Gate {
         let config = context.config.with_gate_overrides(overrides)?;
         let options = GateOptions::from_config(&config)?;
         let injected = (!context.clock.is_system()).then(|| context.clock.clone());
-        let kernel_uses_tsc = injected.is_none() && platform::is_clock_tsc();
-        let setup = GateSetup {
-            name: name.to_owned(),
-            options,
-            epochs: context.epochs.clone(),
-            injected,
-            kernel_uses_tsc,
-        };
+        let setup =
+            GateSetup { name: name.to_owned(), options, epochs: context.epochs.clone(), injected };
         let mut events = Vec::new();
-        let mut publisher = Publisher::new(
-            setup,
-            &ClockReading::now(&*context.clock, kernel_uses_tsc),
-            &mut events,
-        )?;
+        let mut publisher = Publisher::new(setup, context.now(), &mut events)?;
         if registry.restored {
             publisher.invalidate(DenialReason::Restored, &mut events)?;
         }
@@ -216,7 +206,7 @@ impl Gate {
 
     fn step<R>(
         &self,
-        step: impl FnOnce(&mut Publisher, &ClockReading, &mut Vec<GateEvent>) -> Result<R>,
+        step: impl FnOnce(&mut Publisher, Moment, &mut Vec<GateEvent>) -> Result<R>,
     ) -> Result<R> {
         self.context.check()?;
         self.state.step(step)
@@ -249,8 +239,8 @@ impl Gate {
     pub fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<HeartbeatReply> {
         let (received, invalidations, needs_store) = self.step(|publisher, now, _| {
             let needs_store =
-                !publisher.is_stored(heartbeat.epoch) && publisher.accepts(heartbeat, now.moment);
-            Ok((now.moment, publisher.invalidations(), needs_store))
+                !publisher.is_stored(heartbeat.epoch) && publisher.accepts(heartbeat, now);
+            Ok((now, publisher.invalidations(), needs_store))
         })?;
         // `step` locks the publisher. Persist the epoch outside `step`, so that the lock is not
         // held during the fsync.
@@ -260,10 +250,10 @@ impl Gate {
         self.step(|publisher, now, events| {
             let rng = &mut self.context.rng();
             if self.state.is_watchdog_expired() {
-                Ok(publisher.reject_heartbeat(HeartbeatRejection::WatchdogExpired, now.moment, rng))
+                Ok(publisher.reject_heartbeat(HeartbeatRejection::WatchdogExpired, now, rng))
             } else if publisher.invalidations() != invalidations {
                 // The gate was reset while the epoch was being stored.
-                Ok(publisher.reject_heartbeat(HeartbeatRejection::UnknownNonce, now.moment, rng))
+                Ok(publisher.reject_heartbeat(HeartbeatRejection::UnknownNonce, now, rng))
             } else {
                 publisher.heartbeat(heartbeat, received, now, rng, events)
             }
@@ -284,7 +274,7 @@ impl Gate {
     /// The common errors; see [`super::Node`].
     pub fn next_nonce(&self) -> Result<u64> {
         self.step(|publisher, now, _| {
-            Ok(self.context.with_rng(|rng| publisher.next_nonce(now.moment, rng)))
+            Ok(self.context.with_rng(|rng| publisher.next_nonce(now, rng)))
         })
     }
 
@@ -436,12 +426,12 @@ impl Gate {
     ) -> Result<R> {
         self.context.check()?;
         check_may_block()?;
-        self.step(|publisher, now, events| publisher.begin_drain(now.moment, events))?;
+        self.step(|publisher, now, events| publisher.begin_drain(now, events))?;
         let deadline = Deadline::after(timeout);
         // A timeout needs no handling here: `end_drain` fails if writes are still in flight.
         self.state.cell.wait_idle(|| deadline.remaining().is_zero() || is_interrupted());
         let mut campaign = lock(&self.state.campaign);
-        self.step(|publisher, now, events| publisher.end_drain(now.moment, events))?;
+        self.step(|publisher, now, events| publisher.end_drain(now, events))?;
         Ok(take(&mut campaign))
     }
 

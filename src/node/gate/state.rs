@@ -24,8 +24,8 @@ use super::watchdog::Watchdog;
 use crate::base::sync::{Condvar, lock};
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::gate::{
-    ClockReading, DenialReason, GateEvent, GateOptions, GatePhase, GateRef, GateStatus,
-    HeartbeatRejection, OnExpiry, Publisher,
+    DenialReason, GateEvent, GateOptions, GatePhase, GateRef, GateStatus, HeartbeatRejection,
+    OnExpiry, Publisher,
 };
 use crate::ledger::{ComponentOp, GateOp, Op, Outcome, Request};
 use crate::node::context::NodeContext;
@@ -137,7 +137,7 @@ impl GateState {
     /// Runs `step` on the publisher at the current time and queues its events for the host.
     pub(super) fn step<R>(
         &self,
-        step: impl FnOnce(&mut Publisher, &ClockReading, &mut Vec<GateEvent>) -> R,
+        step: impl FnOnce(&mut Publisher, Moment, &mut Vec<GateEvent>) -> R,
     ) -> R {
         let publisher = lock(&self.publisher);
         self.step_locked(publisher, step)
@@ -146,11 +146,11 @@ impl GateState {
     fn step_locked<R>(
         &self,
         mut publisher: MutexGuard<'_, Publisher>,
-        step: impl FnOnce(&mut Publisher, &ClockReading, &mut Vec<GateEvent>) -> R,
+        step: impl FnOnce(&mut Publisher, Moment, &mut Vec<GateEvent>) -> R,
     ) -> R {
         let mut events = Vec::new();
-        let now = ClockReading::now(&*self.context.clock, publisher.wants_tsc());
-        let result = step(&mut publisher, &now, &mut events);
+        let now = self.context.now();
+        let result = step(&mut publisher, now, &mut events);
         self.apply_hard_fencing(&events);
         // Queue the events with the publisher still locked, to preserve their order.
         self.notify(&publisher, &events);
@@ -191,9 +191,7 @@ impl GateState {
                 GateEvent::AtRisk { epoch, .. }
                 | GateEvent::Drained { epoch, .. }
                 | GateEvent::Overrun { epoch, .. } => (status.phase, status.reason, epoch),
-                GateEvent::ClockFallback | GateEvent::Rejected(_) => {
-                    (status.phase, status.reason, status.epoch)
-                }
+                GateEvent::Rejected(_) => (status.phase, status.reason, status.epoch),
             };
             let (name, event) = (self.name.clone(), event.clone());
             self.context.emit(Event::Gate { name, event, phase, reason, epoch });
@@ -656,14 +654,14 @@ impl GateState {
     /// (BOOTTIME ns).
     fn end_lock_lease(&self, campaign: &GateCampaign) -> u64 {
         self.step(|publisher, now, events| {
-            let remaining_ns = publisher.remaining_ns(now.moment);
+            let remaining_ns = publisher.remaining_ns(now);
             let is_promised = campaign.promised.is_some_and(|lease| {
                 publisher.shorten(lease.epoch.0, lease.ttl_ns, lease.sent, now, events)
             });
             if !is_promised && let Err(error) = publisher.revoke(DenialReason::Expired, events) {
                 log!(debug, self, %error, "cannot drop the gate's lease");
             }
-            now.moment.boottime_ns.saturating_add(remaining_ns)
+            now.boottime_ns.saturating_add(remaining_ns)
         })
     }
 
@@ -711,9 +709,9 @@ impl GateState {
         let mut campaign = lock(&self.campaign);
         *lock(&self.hold_rejection) = None;
         let until_ns = self.step(|publisher, now, events| {
-            let remaining_ns = publisher.remaining_ns(now.moment);
+            let remaining_ns = publisher.remaining_ns(now);
             close_gate(publisher, events);
-            now.moment.boottime_ns.saturating_add(remaining_ns)
+            now.boottime_ns.saturating_add(remaining_ns)
         });
         lock(&self.pending_releases).extend(campaign.take().map(|campaign| (campaign, until_ns)));
     }

@@ -305,7 +305,6 @@ fn step_down_events_are_delivered_in_order() {
             GateEvent::SteppingDown { .. } => "stepping_down",
             GateEvent::Drained { .. } => "drained",
             GateEvent::Overrun { .. } => "overrun",
-            GateEvent::ClockFallback => "clock_fallback",
             GateEvent::Rejected(_) => "rejected",
         };
         // The timing of rejection summaries is not under test.

@@ -10,8 +10,8 @@ use std::time::Instant;
 
 use tenure::base::{Config, Moment, SystemClock};
 use tenure::gate::{
-    ClockReading, GateMode, GateOptions, GateRef, GateSetup, MemoryEpochs, Permit, Publisher,
-    SLOTS, Verdict, WriteClass,
+    GateMode, GateOptions, GateRef, GateSetup, MemoryEpochs, Permit, Publisher, SLOTS, Verdict,
+    WriteClass,
 };
 
 use crate::waiting::{LIMIT, wait_until};
@@ -27,13 +27,12 @@ fn gate(settings: &[(&str, &str)]) -> Publisher {
         options: GateOptions::from_config(&config).unwrap(),
         epochs: Arc::new(MemoryEpochs::default()),
         injected: None,
-        kernel_uses_tsc: true,
     };
-    Publisher::new(setup, &ClockReading::now(&SystemClock, true), &mut Vec::new()).unwrap()
+    Publisher::new(setup, now(), &mut Vec::new()).unwrap()
 }
 
-fn now(publisher: &Publisher) -> ClockReading {
-    ClockReading::now(&SystemClock, publisher.wants_tsc())
+fn now() -> Moment {
+    Moment::now(&SystemClock)
 }
 
 #[derive(Default)]
@@ -87,9 +86,10 @@ fn timeout() -> impl Fn() -> bool + Copy {
     move || start.elapsed() > *LIMIT
 }
 
-fn stress(clock: &str) {
+#[test]
+fn drain_excludes_writers() {
     let mut events = Vec::new();
-    let mut publisher = gate(&[("gate.clock", clock), ("gate.refresh_window_ms", "10000")]);
+    let mut publisher = gate(&[("gate.refresh_window_ms", "10000")]);
     let world = Arc::new(World::default());
     let writers: Vec<_> = (0..2)
         .map(|_| {
@@ -97,23 +97,16 @@ fn stress(clock: &str) {
             std::thread::spawn(move || world.write(cell))
         })
         .collect();
-    let tsc = clock == "tsc" && tenure::gate::tsc_is_invariant();
-    let mut tsc_used = false;
     for epoch in 1..=100u64 {
-        let now = self::now(&publisher);
-        assert!(
-            publisher.grant(epoch, 60_000_000_000, now.moment, &now, &mut events).unwrap().accepted
-        );
+        let now = self::now();
+        assert!(publisher.grant(epoch, 60_000_000_000, now, now, &mut events).unwrap().accepted);
         let before = world.held.load(SeqCst);
         wait_until("the writers make progress", || {
-            publisher.tick(&self::now(&publisher), &mut events);
-            tsc_used |= publisher.status(now.moment).clock == "tsc";
-            // Calibrating the TSC takes longer than a few quick epochs.
-            let calibrating = epoch == 50 && tsc && !tsc_used;
+            publisher.tick(self::now(), &mut events);
             let handed_off = world.remote.load(SeqCst) > 0;
-            world.held.load(SeqCst) >= before + 20 && handed_off && !calibrating
+            world.held.load(SeqCst) >= before + 20 && handed_off
         });
-        publisher.begin_drain(now.moment, &mut Vec::new()).unwrap();
+        publisher.begin_drain(now, &mut Vec::new()).unwrap();
         assert!(
             publisher.cell().wait_idle(timeout()),
             "{} in flight",
@@ -129,17 +122,6 @@ fn stress(clock: &str) {
     assert_eq!(count(&world.violations), 0, "writes continued after a drain");
     assert_eq!(publisher.cell().in_flight(), 0);
     assert_eq!(count(&world.uncertain), 0, "every epoch ended with a drain");
-    assert_eq!(tsc_used, tsc);
-}
-
-#[test]
-fn drain_excludes_writers() {
-    stress("boottime");
-}
-
-#[test]
-fn drain_excludes_writers_with_the_tsc_clock() {
-    stress("tsc");
 }
 
 #[derive(Default)]
@@ -179,7 +161,7 @@ fn frozen_log_is_stable_after_a_grace_period() {
     let mut wait_for_progress = |count: &AtomicU64| {
         let before = count.load(SeqCst);
         wait_until("the writers make progress", || {
-            publisher.tick(&now(&publisher), &mut Vec::new());
+            publisher.tick(now(), &mut Vec::new());
             count.load(SeqCst) >= before + 20
         });
     };
@@ -203,10 +185,10 @@ const SECOND: u64 = 1_000_000_000;
 type Step = (&'static str, fn(&mut Publisher));
 
 fn grant(publisher: &mut Publisher, epoch: u64) {
-    let now = now(publisher);
+    let now = now();
     // A rejected grant also leaves a state worth comparing.
-    let _ = publisher.grant(epoch, 3_600 * SECOND, now.moment, &now, &mut Vec::new());
-    publisher.tick(&now, &mut Vec::new());
+    let _ = publisher.grant(epoch, 3_600 * SECOND, now, now, &mut Vec::new());
+    publisher.tick(now, &mut Vec::new());
 }
 
 const STEPS: [Step; 13] = [
@@ -228,7 +210,7 @@ const STEPS: [Step; 13] = [
     ("close", |publisher| publisher.close(&mut Vec::new())),
     ("poison", |publisher| publisher.poison(&mut Vec::new())),
     ("tick", |publisher| {
-        publisher.tick(&now(publisher), &mut Vec::new());
+        publisher.tick(now(), &mut Vec::new());
     }),
 ];
 
@@ -295,7 +277,7 @@ fn writes_are_counted_with_more_threads_than_slots() {
     assert_eq!(publisher.cell().in_flight(), THREADS as u64);
     publisher.begin_drain(Moment::now(&SystemClock), &mut Vec::new()).unwrap();
     assert!(publisher.end_drain(Moment::now(&SystemClock), &mut Vec::new()).is_err());
-    publisher.tick(&now(&publisher), &mut Vec::new());
+    publisher.tick(now(), &mut Vec::new());
     go.wait();
     for thread in threads {
         assert_eq!(thread.join().unwrap(), Ok(Verdict::Held));
