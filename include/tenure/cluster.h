@@ -214,34 +214,6 @@ int32_t tenure_node_gate_leases(tenure_node node,
                                 tenure_error *err);
 
 /**
- * Makes the holder of a gate's lease drain its gate and transfer the lease. Waits for the
- * transfer. If `to` already holds the lease, the call succeeds without a transfer.
- *
- * @param node Node handle.
- * @param gate Lease key or gate name.
- * @param to Name of a queued candidate, or empty for the first candidate in the queue.
- * @param timeout_ms Time that the holder has for the whole switchover, in ms. After that time, the
- *   request expires.
- * @param out_epoch Receives the new holder's epoch. May be NULL.
- * @param out_downtime_us Receives the time for which writes were rejected, in microseconds. May be
- *   NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_UNSAFE if there is no candidate; #TENURE_ERR_INVALID_ARGUMENT if no gate
- *   holds the lease or `to` is not a candidate; #TENURE_ERR_BUSY if a switchover is in progress;
- *   #TENURE_ERR_CANCELLED if the holder failed to transfer the lease; #TENURE_ERR_TIMEOUT if the
- *   holder did not respond; #TENURE_ERR_MISUSE for a replica group's lease, or if the node uses an
- *   external lock service. Otherwise #TENURE_OK or a common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_node_switchover(tenure_node node,
-                               tenure_bytes gate,
-                               tenure_bytes to,
-                               uint64_t timeout_ms,
-                               uint64_t *out_epoch,
-                               uint64_t *out_downtime_us,
-                               tenure_error *err);
-
-/**
  * Handles an HTTP health probe or operator request in the same way as the built-in listener (the
  * setting `ops_listen`). Works on any node. docs/operations/probes.md lists the paths. The host is
  * responsible for access control. In addition, a drain request must always carry a token. The

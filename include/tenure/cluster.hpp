@@ -58,16 +58,6 @@ class Admin {
   Result<std::string> gate_leases() const {
     return detail::get_text(tenure_node_gate_leases, node_);
   }
-  /// Transfers a gate's lease to the node `to`, or to the next candidate if `to` is empty. `gate`
-  /// is a lease key or a gate name. Returns the new epoch.
-  Result<uint64_t> switchover(std::string_view gate, std::string_view to,
-                              milliseconds timeout) const {
-    uint64_t epoch = 0;
-    const auto done =
-        detail::call(tenure_node_switchover, node_, gate, to, timeout, &epoch, nullptr);
-    if (!done) return done.error();
-    return epoch;
-  }
   /// Handles an HTTP request and returns the complete response. See tenure_node_ops().
   Result<std::string> ops(std::string_view method, std::string_view target,
                           std::string_view headers = {}) const {

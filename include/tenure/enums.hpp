@@ -128,8 +128,7 @@ enum class EventKind : int32_t {
   GateSteppingDown = 19,
   GateDrained = 20,
   GateOverrun = 21,
-  GateClockFallback = 22,
-  GateRejected = 23,
+  GateRejected = 22,
 };
 
 /// See #tenure_loss_reason in tenure/node.h.

@@ -87,15 +87,10 @@ enum tenure_event_kind
    */
   TENURE_EVENT_KIND_GATE_OVERRUN = 21,
   /**
-   * The gate has stopped using the CPU's time-stamp counter (TSC), and uses CLOCK_BOOTTIME
-   * instead.
-   */
-  TENURE_EVENT_KIND_GATE_CLOCK_FALLBACK = 22,
-  /**
    * Writes were rejected or finished late: count (of rejected writes). Sent at most once a
    * second.
    */
-  TENURE_EVENT_KIND_GATE_REJECTED = 23,
+  TENURE_EVENT_KIND_GATE_REJECTED = 22,
 };
 #ifndef __cplusplus
 #if __STDC_VERSION__ >= 202311L

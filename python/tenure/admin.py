@@ -8,7 +8,7 @@ from tenure._base.noncopyable import NonCopyable
 from tenure._locks.grant import BaseNode
 from tenure.errors import MisuseError
 from tenure.statements import StatementResult, Statements
-from tenure.types import ClientUsage, Duration, GateLease, GossipKeyAction, Key, Member, Switchover
+from tenure.types import ClientUsage, Duration, GateLease, GossipKeyAction, Member
 
 __all__ = ["Admin"]
 
@@ -53,30 +53,6 @@ class Admin(NonCopyable):
             )
             for row in rows
         ]
-
-    def switchover(
-        self, gate: Key, to: str | None = None, *, timeout: Duration = 30.0
-    ) -> Switchover:
-        """Transfers a gate's lease to another node, and waits for completion.
-
-        ``gate`` is a lease key or a gate name. The lease goes to the node ``to``, or by default to
-        the next candidate. The holder drains its gate first, so the successor need not wait for the
-        lease to expire. The former holder then campaigns again. ``timeout`` covers the whole
-        operation; if the holder has not started the transfer by then, the request is discarded.
-
-        These exceptions mean that nothing was changed:
-
-        - ``InvalidArgumentError``: no gate holds the lease, or ``to`` is not a candidate.
-        - ``UnsafeError``: there are no candidates.
-        - ``BusyError``: another switchover is in progress.
-        - ``MisuseError``: the lease belongs to a replica group.
-        - ``ForbiddenError``: the client lacks the ``admin`` permission.
-
-        ``CancelledError`` means that the holder kept the lease. Its message gives the reason.
-        ``OperationTimeout`` means that the holder did not respond.
-        """
-        key, holder, epoch, downtime = self._node._open.switchover(gate, to, timeout)
-        return Switchover(key.decode(errors="replace"), holder, epoch, downtime)
 
     def remove_member(self, name: str, *, force: bool = False) -> None:
         """Removes a member from the cluster permanently. Its data directory can never rejoin.

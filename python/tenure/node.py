@@ -250,7 +250,7 @@ class Node(LocksAndElections, BaseNode):
 
     @property
     def admin(self) -> tenure.admin.Admin:
-        """Administrative operations: membership, ACL, switchover and SQL statements."""
+        """Administrative operations: membership, ACL and SQL statements."""
         return tenure.admin.Admin(self)
 
     @property

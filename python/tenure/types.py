@@ -229,19 +229,6 @@ class GateLease:
 
 
 @dataclasses.dataclass(frozen=True)
-class Switchover:
-    """Result of ``node.admin.switchover()``."""
-
-    key: str
-    """Key of the lock that backs the lease."""
-    holder: str
-    """Name of the new holder."""
-    epoch: int
-    downtime: float
-    """Seconds from when the old holder stopped admitting writes until the new one had the lease."""
-
-
-@dataclasses.dataclass(frozen=True)
 class ClientUsage:
     """One client's resource usage."""
 

@@ -179,11 +179,7 @@ impl SessionEvent {
                     *force_after_ms,
                 ),
             ),
-            // Clients learn about switchover commands through a watch.
-            Event::Changed(_)
-            | Event::Recorded(_)
-            | Event::Wake { .. }
-            | Event::SwitchoverRequested { .. } => {
+            Event::Changed(_) | Event::Recorded(_) | Event::Wake { .. } => {
                 return None;
             }
         })

@@ -88,7 +88,6 @@ impl OutcomeDelivery {
                 | Event::SessionEnded { .. }
                 | Event::Wake { .. }
                 | Event::Recorded(_)
-                | Event::SwitchoverRequested { .. }
                 | Event::RevokeRequested { .. }
                 | Event::Changed(_) => {
                     outbox.items.push_back(OutboxItem::Event(event));

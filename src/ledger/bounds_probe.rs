@@ -13,7 +13,7 @@ use super::catalog::{
 };
 use super::command::{Op, REVOKE_REASON_MAX, Request, Spec};
 use super::components::ComponentOp;
-use super::gates::{GateOp, HANDOVER_RECORD_MAX, SWITCHOVER_FAILURE_MAX, SwitchoverResult};
+use super::gates::{GateOp, HANDOVER_RECORD_MAX};
 use super::gossip::{GOSSIP_ADDRESS_MAX, GossipOp, GossipSecret};
 use super::issued_leases::{IssuedLeaseOp, RequiredLock};
 use super::replication::{
@@ -202,10 +202,6 @@ pub(super) fn primary_op(step: PrimaryOp) -> Op {
 
 pub(super) fn gates(op: GateOp) -> Op {
     Op::Component(ComponentOp::Gates(op))
-}
-
-fn switchover_report(result: SwitchoverResult) -> Op {
-    gates(GateOp::Report { lease_key: key(0), command_id: 1, result })
 }
 
 pub(super) fn catalog(op: CatalogOp) -> Op {
@@ -825,24 +821,6 @@ pub(crate) const FIELDS: &[BoundedField] = &[
             let (lease_key, token) = (key(0), Token(1));
             gates(GateOp::SetRecord { lease_key, token, sequence: 0, record: vec![1; n] })
         },
-    },
-    BoundedField {
-        name: "to",
-        max: NODE_ID_MAX,
-        op: |n| {
-            let (lease_key, timeout_ms, nonce) = (key(0), 1_000, n as u128);
-            gates(GateOp::Switchover { lease_key, to: text(n), timeout_ms, nonce })
-        },
-    },
-    BoundedField {
-        name: "to",
-        max: NODE_ID_MAX,
-        op: |n| switchover_report(SwitchoverResult::HandedOver { to: text(n), downtime_us: 1 }),
-    },
-    BoundedField {
-        name: "failure",
-        max: SWITCHOVER_FAILURE_MAX,
-        op: |n| switchover_report(SwitchoverResult::Failed(text(n))),
     },
     BoundedField {
         name: "kinds",

@@ -299,8 +299,6 @@ pub struct ComponentContext<'a> {
     pub(super) changed_topics: Vec<String>,
     /// Events to append to the history after the operation.
     pub(super) history_events: Vec<HistoryEvent>,
-    /// The session to which the operation issued a switchover command.
-    pub(super) switchover_session: Option<SessionId>,
 }
 
 impl ComponentContext<'_> {

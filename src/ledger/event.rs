@@ -75,9 +75,4 @@ pub enum Event {
     },
     /// The history has recorded an event that belongs in the node's log.
     Recorded(Box<HistoryEntry>),
-    /// A switchover command was issued to a session. The session's node must fetch the command.
-    SwitchoverRequested {
-        /// The session that holds the gate's lease.
-        session: SessionId,
-    },
 }

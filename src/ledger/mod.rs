@@ -66,9 +66,7 @@ pub use command::{
 pub use components::{ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult};
 pub use event::Event;
 pub use gates::{
-    CampaignedLease, GATES_WATCH_KEY, GateOp, GateOutcome, GateQuery, GateQueryResult,
-    GateRejection, HANDOVER_RECORD_MAX, SWITCHOVER_FAILURE_MAX, SwitchoverCommand,
-    SwitchoverResult,
+    CampaignedLease, GateOp, GateOutcome, GateQuery, GateQueryResult, HANDOVER_RECORD_MAX,
 };
 pub use history::{
     AuditedOp, CommandSource, HISTORY_WATCH_KEY, HistoryEntry, HistoryEvent, HistoryKind,

@@ -1,16 +1,16 @@
-//! Queries that know their result type: `engine.read(CommandsFor(session))`.
+//! Queries that know their result type: `engine.read(HandoverRecordOf(key))`.
 //!
 //! Each component's own query type is a [`TypedQuery`]. If that type is an enum, a struct in this
 //! module pairs one of its variants with the matching variant of the result.
 
-use crate::base::{Error, Key, Result, SessionId, Status};
+use crate::base::{Error, Key, Result, Status};
 
 use super::acl::{AclQuery, AclQueryResult, ClientUsage};
 use super::catalog::{
     CatalogBatches, CatalogChangeRow, CatalogHostRow, CatalogObjects, CatalogPosition,
     CatalogQuery, CatalogQueryResult,
 };
-use super::gates::{CampaignedLease, GateQuery, GateQueryResult, SwitchoverCommand};
+use super::gates::{CampaignedLease, GateQuery, GateQueryResult};
 use super::reads::{Query, QueryResult};
 use super::replication::{
     GroupId, PageCursor, ProgressPage, ReplicationQuery, ReplicationQueryResult, TablePage,
@@ -67,22 +67,6 @@ typed_query!(|_: AclUsage| -> Vec<ClientUsage> {
     AclQueryResult::Usage(usage) => usage,
 });
 
-/// Returns the latest switchover command for a lease.
-pub struct LatestCommand(pub Key);
-
-typed_query!(|query: LatestCommand| -> Option<SwitchoverCommand> {
-    GateQuery::Command(query.0);
-    GateQueryResult::Commands(mut commands) => commands.pop(),
-});
-
-/// Returns the unexpired switchover commands that a session has not yet accepted.
-pub struct CommandsFor(pub SessionId);
-
-typed_query!(|query: CommandsFor| -> Vec<SwitchoverCommand> {
-    GateQuery::CommandsFor(query.0);
-    GateQueryResult::Commands(commands) => commands,
-});
-
 /// Returns a lease's handover record.
 pub struct HandoverRecordOf(pub Key);
 
@@ -92,15 +76,13 @@ typed_query!(|query: HandoverRecordOf| -> Vec<u8> {
 });
 
 /// Returns the first page of [`GateQuery::Leases`].
-pub struct LeasesNamed {
-    /// The lease key or gate name to match; empty matches all.
-    pub name: Vec<u8>,
+pub struct GateLeases {
     /// Maximum number of leases.
     pub limit: u64,
 }
 
-typed_query!(|query: LeasesNamed| -> Vec<CampaignedLease> {
-    GateQuery::Leases { name: query.name, after: None, limit: query.limit };
+typed_query!(|query: GateLeases| -> Vec<CampaignedLease> {
+    GateQuery::Leases { after: None, limit: query.limit };
     GateQueryResult::Leases(leases) => leases,
 });
 

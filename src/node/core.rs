@@ -321,11 +321,6 @@ impl EventSink for NodeEventSink {
                 }
             }
             ledger::Event::Wake { session } => core.context.subsystems.schedules_changed(session),
-            ledger::Event::SwitchoverRequested { session } => {
-                if core.gates.notify_switchover(session) {
-                    core.context.wake.raise();
-                }
-            }
             // A local request receives these outcomes through its own completion callback.
             ledger::Event::Granted { .. } | ledger::Event::WaitEnded { .. } => {}
             ledger::Event::RevokeRequested { session, key, token, by, reason, force_after_ms } => {

@@ -53,7 +53,6 @@ pub(super) fn step(core: &Arc<NodeCore>, now: Moment) -> u64 {
     if core.context.check().is_err() {
         return next;
     }
-    core.gates.poll_switchovers(&core.context);
     if !core.gates.release_idle_leases() {
         next = next.min(IN_FLIGHT_POLL_INTERVAL_NS);
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::context::NodeContext;
-use super::switchover::read_gate_leases;
+use super::gate_leases::read_gate_leases;
 use crate::base::escape::escape;
 use crate::base::{Result, json};
 use crate::engine::{ClusterEngine, LedgerReader, LocalLedger};

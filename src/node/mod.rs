@@ -28,6 +28,7 @@ pub(crate) mod exit_lock;
 #[cfg(feature = "cluster")]
 mod exit_watch;
 pub(crate) mod gate;
+mod gate_leases;
 mod granter;
 mod history;
 mod keeper;
@@ -56,7 +57,6 @@ pub(crate) mod session;
 mod status;
 mod stores;
 pub(crate) mod subsystems;
-mod switchover;
 pub(crate) mod table_feed;
 #[cfg(test)]
 mod tests;
@@ -102,6 +102,7 @@ pub use delivery::{EventListener, in_callback, set_in_callback};
 pub use drain::DrainReport;
 pub use event::{Event, LossReason};
 pub use gate::{Gate, PendingGrant};
+pub use gate_leases::{GateLease, LeaseState};
 pub use granter::{Granter, IssuedLease, LeaseGrant};
 pub use history::{EventLevel, EventScope, RecentEvent};
 #[cfg(feature = "cluster")]
@@ -119,7 +120,6 @@ pub use readiness::NotReady;
 pub use report::{NodeMetrics, NodeReport, ProcessInfo};
 pub use session::{AcquireId, Election, Grant, Leader, Leadership, Session};
 pub use status::{AclMode, LockServiceStatus, NodeLifecycle, NodeStatus};
-pub use switchover::{GateLease, LeaseState, Switchover};
 pub use watch::{Watch, WatchEvent, WatchListener, WatchedHolder};
 
 use std::any::Any;

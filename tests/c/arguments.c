@@ -408,14 +408,6 @@ static void nodes(void) {
              tenure_node_gate_leases(n, &o.text, &o.needed, err));
   BAD_OUTPUT(b, n, tenure_node_gate_leases(node, b, n, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_switchover(n, text("g"), empty, 1, &o.number, &o.number, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_switchover(node, empty, empty, 1, &o.number, &o.number, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_switchover(node, text("g"), not_utf8, 1, &o.number, &o.number, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_switchover(node, text("no gate"), empty, 1, &o.number, &o.number, err));
-  BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_node_ops(n, text("GET"), text("/health"), empty, &o.text, &o.needed,
                              err));
   BAD_OUTPUT(b, n, tenure_node_ops(node, text("GET"), text("/health"), empty, b, n, err));

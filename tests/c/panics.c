@@ -127,7 +127,6 @@ int main(void) {
   POISONS(tenure_node_set_acl(node, empty, err));
   POISONS(tenure_node_client_usage(node, fresh(&buf), &needed, err));
   POISONS(tenure_node_gate_leases(node, fresh(&buf), &needed, err));
-  POISONS(tenure_node_switchover(node, key, empty, 0, NULL, NULL, err));
   POISONS(tenure_node_ops(node, text("GET"), text("/health"), empty, fresh(&buf), &needed, err));
   POISONS(tenure_statements_open(node, &opened, err));
   POISONS(tenure_statements_execute(statements, key, fresh(&buf), NULL, err));

@@ -115,8 +115,6 @@ static void locks() {
   CHECK(!rejected && rejected.error().status() == tenure::Status::InvalidArgument);
   CHECK(must(session.force_release("s", 0ms)));
   CHECK(must(tenure::Admin(node).gate_leases()).front() == '[');
-  CHECK(tenure::Admin(node).switchover("no gate", "", 1s).error().status() ==
-        tenure::Status::InvalidArgument);
   CHECK(!must(node.locks("", 10)).empty() ||
         must(session.release_all()) == 0);
   must(other.close());

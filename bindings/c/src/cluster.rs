@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use tenure::base::Error;
 use tenure::base::ids::NODE_ID_MAX;
-use tenure::base::key::KEY_MAX;
 use tenure::node::{ACL_MAX, MemberHealth};
 
-use crate::args::{OutParameter, bytes, text};
+use crate::args::text;
 use crate::base::tenure_bytes;
 use crate::error::ErrorOut;
 use crate::guard::{guard_blocking, guard_clone};
@@ -273,50 +272,5 @@ pub unsafe extern "C" fn tenure_node_gate_leases(
         let leases = json(&n.node.gate_leases()?)?;
         // SAFETY: guaranteed by the caller.
         unsafe { out.put(&leases) }
-    })
-}
-
-/// Makes the holder of a gate's lease drain its gate and transfer the lease. Waits for the
-/// transfer. If `to` already holds the lease, the call succeeds without a transfer.
-///
-/// @param node Node handle.
-/// @param gate Lease key or gate name.
-/// @param to Name of a queued candidate, or empty for the first candidate in the queue.
-/// @param timeout_ms Time that the holder has for the whole switchover, in ms. After that time, the
-///   request expires.
-/// @param out_epoch Receives the new holder's epoch. May be NULL.
-/// @param out_downtime_us Receives the time for which writes were rejected, in microseconds. May be
-///   NULL.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_UNSAFE if there is no candidate; #TENURE_ERR_INVALID_ARGUMENT if no gate
-///   holds the lease or `to` is not a candidate; #TENURE_ERR_BUSY if a switchover is in progress;
-///   #TENURE_ERR_CANCELLED if the holder failed to transfer the lease; #TENURE_ERR_TIMEOUT if the
-///   holder did not respond; #TENURE_ERR_MISUSE for a replica group's lease, or if the node uses an
-///   external lock service. Otherwise #TENURE_OK or a common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_node_switchover(
-    node: tenure_node,
-    gate: tenure_bytes,
-    to: tenure_bytes,
-    timeout_ms: u64,
-    out_epoch: *mut u64,
-    out_downtime_us: *mut u64,
-    err: ErrorOut,
-) -> i32 {
-    guard_clone(node.id, err, |n: NodeObject| {
-        let epoch = OutParameter::optional(out_epoch, "out_epoch")?;
-        let downtime_us = OutParameter::optional(out_downtime_us, "out_downtime_us")?;
-        check_may_block()?;
-        // SAFETY: guaranteed by the caller.
-        let (gate, to) = unsafe { (bytes(gate, "gate", KEY_MAX)?, text(to, "to", NODE_ID_MAX)?) };
-        let to = Some(to).filter(|name| !name.is_empty());
-        let result = n.node.switchover(gate, to, Duration::from_millis(timeout_ms))?;
-        // SAFETY: guaranteed by the caller.
-        unsafe {
-            epoch.set(result.epoch);
-            downtime_us.set(u64::try_from(result.downtime.as_micros()).unwrap_or(u64::MAX));
-        }
-        Ok(())
     })
 }

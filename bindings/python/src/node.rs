@@ -146,21 +146,6 @@ impl Node {
         to_json(py, &leases)
     }
 
-    /// Transfers a gate's lease. Returns the lease key, the new holder, the epoch, and the write
-    /// downtime in seconds.
-    fn switchover<'py>(
-        &self,
-        py: Python<'py>,
-        gate: &Bound<'py, PyAny>,
-        to: Option<String>,
-        timeout: &Bound<'py, PyAny>,
-    ) -> PyResult<(Bound<'py, PyBytes>, String, u64, f64)> {
-        let (gate, timeout) = (args::bytes("gate", gate)?, args::duration("timeout", timeout)?);
-        let result = self.call(py, |n| n.switchover(gate, to.as_deref(), timeout))?;
-        let key = PyBytes::new(py, result.key.as_bytes());
-        Ok((key, result.holder, result.epoch, result.downtime.as_secs_f64()))
-    }
-
     /// Transfers Raft leadership to another member.
     fn transfer_leader(&self, py: Python<'_>, to: Option<String>) -> PyResult<()> {
         self.call(py, |n| n.transfer_leader(to.as_deref()))

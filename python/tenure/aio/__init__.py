@@ -65,7 +65,6 @@ from tenure.types import (
     OpsResponse,
     Peer,
     PeerChange,
-    Switchover,
 )
 
 _MAX_CANCELLED_CLAIMS = 64
@@ -447,16 +446,6 @@ class Admin(NonCopyable):
         See :meth:`tenure.admin.Admin.gate_leases`.
         """
         return await self._node._run(self._node._sync.admin.gate_leases)
-
-    async def switchover(
-        self, gate: Key, to: str | None = None, *, timeout: Duration = 30.0
-    ) -> Switchover:
-        """Transfers a gate's lease to another node, and waits for completion.
-
-        Cancelling the call does not cancel the switchover. See
-        :meth:`tenure.admin.Admin.switchover`.
-        """
-        return await to_thread(self._node._sync.admin.switchover, gate, to, timeout=timeout)
 
     async def remove_member(self, name: str, *, force: bool = False) -> None:
         """Removes a member from the cluster permanently. Its data directory can never rejoin.

@@ -10,7 +10,7 @@ use super::super::claims::ClaimOp;
 use super::super::command::{Op, Request};
 use super::super::component::LedgerAccess;
 use super::super::components::{ComponentOp, ComponentQuery};
-use super::super::gates::{GATES_WATCH_KEY, GateOp, GateQuery};
+use super::super::gates::{GateOp, GateQuery};
 use super::super::gossip::{GOSSIP_WATCH_KEY, GossipOp};
 use super::super::history::HISTORY_WATCH_KEY;
 use super::super::issued_leases::IssuedLeaseOp;
@@ -114,12 +114,6 @@ impl AclTable {
                 GateOp::Campaign { lease_key, .. }
                 | GateOp::Deregister { lease_key }
                 | GateOp::SetRecord { lease_key, .. } => require_lock(lease_key),
-                GateOp::Switchover { .. } => self.require(client, Permission::Admin, ALL),
-                // On apply, the ledger checks that the switchover command is addressed to this
-                // session.
-                GateOp::Accept { lease_key, .. } | GateOp::Report { lease_key, .. } => {
-                    self.unless_own(sender, || require_lock(lease_key))
-                }
             },
             Op::Component(ComponentOp::Catalog(op)) => match op {
                 CatalogOp::Open { .. } | CatalogOp::Close { .. } => {
@@ -266,7 +260,7 @@ impl AclTable {
             // These keys expose only a revision number, so any client that has some permission may
             // watch them.
             KeyPattern::Key(key)
-                if [HISTORY_WATCH_KEY, GATES_WATCH_KEY, GOSSIP_WATCH_KEY, ROUTES_WATCH_KEY]
+                if [HISTORY_WATCH_KEY, GOSSIP_WATCH_KEY, ROUTES_WATCH_KEY]
                     .contains(&key.as_bytes())
                     && self.has_any_permission(client) =>
             {

@@ -77,9 +77,9 @@ impl Ledger {
                 let infos = lock(&components.claims).infos(&readable, limit, now);
                 QueryResult::Component(ComponentResult::Claims(ClaimPage { claims: infos }))
             }
-            Query::Component(ComponentQuery::Gates(GateQuery::Leases { name, after, limit })) => {
+            Query::Component(ComponentQuery::Gates(GateQuery::Leases { after, limit })) => {
                 let (readable, limit) = (acl.readable(client, ALL), limit_to_usize(*limit));
-                let leases = lock(&components.gates).leases(&readable, name, after.as_ref(), limit);
+                let leases = lock(&components.gates).leases(&readable, after.as_ref(), limit);
                 QueryResult::Component(ComponentResult::Gates(GateQueryResult::Leases(leases)))
             }
             Query::Lock(_)
@@ -101,9 +101,6 @@ fn remove_unreadable(acl: &AclTable, client: Option<&str>, result: &mut QueryRes
             page.entries.retain(|entry| {
                 entry.event.name.as_ref().is_some_and(|name| can_read(name.as_bytes()))
             });
-        }
-        QueryResult::Component(ComponentResult::Gates(GateQueryResult::Commands(commands))) => {
-            commands.retain(|command| can_read(command.lease_key.as_bytes()));
         }
         QueryResult::Component(ComponentResult::Catalog(result)) => {
             // A catalog host must apply every change, so it reads all objects.

@@ -124,8 +124,8 @@ pub(in crate::ledger) fn has_succeeded(outcome: Outcome) -> bool {
         ),
         Outcome::Rejected(_)
         | Outcome::Component(
-            ComponentOutcome::Routes(ReplicationOutcome::Rejected(_))
-            | ComponentOutcome::Gates(GateOutcome::Rejected(_))
+            ComponentOutcome::Replication(ReplicationOutcome::Rejected(_))
+            | ComponentOutcome::Gates(GateOutcome::NotHolder)
             | ComponentOutcome::Gossip(GossipOutcome::Rejected(_))
             | ComponentOutcome::Catalog(CatalogOutcome::Rejected { .. }),
         ) => false,

@@ -75,10 +75,6 @@ fn component_event(op: &ComponentOp) -> Option<HistoryEvent> {
         ComponentOp::Routes(ReplicationOp::Rebalance { command, .. }) => {
             HistoryEvent { kind: HistoryKind::Rebalance, ..route_event(command, false) }
         }
-        ComponentOp::Gates(GateOp::Switchover { lease_key, to, .. }) => {
-            let to = option("to", Some(to).filter(|to| !to.is_empty()));
-            event(Some(lease_key.clone()), format!("gate switchover {lease_key}{to}"))
-        }
         ComponentOp::Gossip(GossipOp::Keys(op)) => event(None, gossip_command(op)),
         ComponentOp::Schedules(op) => {
             let (name, command) = schedule_command(op)?;
@@ -99,11 +95,7 @@ fn component_event(op: &ComponentOp) -> Option<HistoryEvent> {
             | ReplicationOp::Primary { .. },
         )
         | ComponentOp::Gates(
-            GateOp::Campaign { .. }
-            | GateOp::Accept { .. }
-            | GateOp::Report { .. }
-            | GateOp::SetRecord { .. }
-            | GateOp::Deregister { .. },
+            GateOp::Campaign { .. } | GateOp::SetRecord { .. } | GateOp::Deregister { .. },
         )
         | ComponentOp::Catalog(
             CatalogOp::Open { .. } | CatalogOp::Report { .. } | CatalogOp::Close { .. },

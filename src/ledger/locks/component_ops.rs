@@ -99,7 +99,6 @@ impl OpContext<'_> {
             lock_effects: Vec::new(),
             changed_topics: Vec::new(),
             history_events: Vec::new(),
-            switchover_session: None,
         };
         let before = state.watch_revision();
         let result = action(&mut state, &mut cx);
@@ -125,8 +124,6 @@ impl OpContext<'_> {
         to_wake.sort_unstable();
         to_wake.dedup();
         self.events.extend(to_wake.into_iter().map(|session| Event::Wake { session }));
-        self.events
-            .extend(cx.switchover_session.map(|session| Event::SwitchoverRequested { session }));
         result
     }
 

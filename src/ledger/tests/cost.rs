@@ -281,18 +281,10 @@ fn operations() -> Vec<CostRow<Op>> {
 
         Component(C::Gates(GateOp::Campaign { .. })) =>
             probe::gates(GateOp::Campaign { lease_key: key("shared"), gate: text() });
-        Component(C::Gates(GateOp::Switchover { .. })) => probe::gates(GateOp::Switchover {
-            lease_key: key("shared"), to: text(), timeout_ms: 1_000, nonce: 1,
-        });
-        Component(C::Gates(GateOp::Accept { .. })) =>
-            probe::gates(GateOp::Accept { lease_key: key("shared"), command_id: 1 });
         Component(C::Gates(GateOp::Deregister { .. })) =>
             probe::gates(GateOp::Deregister { lease_key: key("shared") });
         Component(C::Gates(GateOp::SetRecord { .. })) => probe::gates(GateOp::SetRecord {
             lease_key: key("shared"), token: Token(1), sequence: 0, record: text().into_bytes(),
-        });
-        Component(C::Gates(GateOp::Report { .. })) => probe::gates(GateOp::Report {
-            lease_key: key("shared"), command_id: 1, result: SwitchoverResult::Failed(text()),
         });
 
         Component(C::Catalog(CatalogOp::Open { .. })) => probe::catalog(CatalogOp::Open {
@@ -372,13 +364,9 @@ fn queries() -> Vec<CostRow<Query>> {
         Component(C::Gossip(_)) => Component(C::Gossip(GossipQuery { after: 0 }));
 
         Component(C::Gates(GateQuery::Leases { .. })) =>
-            Component(C::Gates(GateQuery::Leases { name: Vec::new(), after: None, limit: 10 }));
-        Component(C::Gates(GateQuery::Command(_))) =>
-            Component(C::Gates(GateQuery::Command(key("k"))));
+            Component(C::Gates(GateQuery::Leases { after: None, limit: 10 }));
         Component(C::Gates(GateQuery::Record(_))) =>
             Component(C::Gates(GateQuery::Record(key("k"))));
-        Component(C::Gates(GateQuery::CommandsFor(_))) =>
-            Component(C::Gates(GateQuery::CommandsFor(SESSION)));
 
         Component(C::Catalog(CatalogQuery::Batches(_))) =>
             Component(C::Catalog(CatalogQuery::Batches(0)));

@@ -153,21 +153,6 @@ impl Gate {
         }
     }
 
-    /// Like [`Gate::resign_to`], but the gate remains a candidate for the lease. Returns the write
-    /// downtime: the time from the start of the drain until the successor held the lease.
-    ///
-    /// # Errors
-    /// See [`Gate::resign_to`].
-    pub(super) fn timed_transfer_to(&self, to: &str, timeout: Duration) -> Result<Duration> {
-        self.check_successor(to)?;
-        let started = self.context.now();
-        let grant = self.drain_then(timeout, |campaign| campaign.as_mut()?.take_grant(0))?;
-        let transferred = self.transfer_lease(grant, to);
-        let downtime_ns = started.elapsed_ns(self.context.now());
-        self.context.wake.raise();
-        transferred.map(|()| Duration::from_nanos(downtime_ns))
-    }
-
     /// Returns the token of the gate's lease, whether or not the lease has been activated.
     pub(crate) fn lease_token(&self) -> Option<Token> {
         self.state.lease_token()

@@ -21,15 +21,15 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use super::Gate;
 use super::campaign::{GateCampaign, OnGrant};
 use super::state::GateState;
-use super::{Gate, execute_gate_op};
 use crate::base::interrupt::is_interrupted;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, SessionId, Status, Token};
 use crate::engine::LedgerReader;
 use crate::ledger::queries::HandoverRecordOf;
-use crate::ledger::{GateOp, GateOutcome, HANDOVER_RECORD_MAX, Op, Outcome};
+use crate::ledger::{ComponentOutcome, GateOp, GateOutcome, HANDOVER_RECORD_MAX, Op, Outcome};
 use crate::node::convert::unexpected;
 use crate::node::delivery::check_may_block;
 use crate::node::wake::Deadline;
@@ -37,7 +37,7 @@ use crate::node::wake::Deadline;
 /// Interval at which a waiting caller checks whether it was interrupted or the gate was shut down.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Error text for a node drain or switchover of a lease that was acquired with [`Gate::campaign`].
+/// Error text for a node drain of a lease that was acquired with [`Gate::campaign`].
 /// Only the host can hand over such a lease, because the host must first store the final handover
 /// record.
 pub(super) const FINAL_RECORD_NEEDED: &str = "the lease has a handover record, which only the \
@@ -192,7 +192,12 @@ impl Gate {
             None => {
                 let sequence = self.state.record_sequence.fetch_add(1, SeqCst);
                 let op = GateOp::SetRecord { lease_key, token, sequence, record };
-                execute_gate_op(&self.state.session, op)? == GateOutcome::Done
+                match self.context.engine.execute_op(self.state.session.id(), op)? {
+                    Outcome::Component(ComponentOutcome::Gates(outcome)) => {
+                        outcome == GateOutcome::Done
+                    }
+                    other => return Err(unexpected(other)),
+                }
             }
         };
         if is_stored {

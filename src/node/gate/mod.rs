@@ -19,7 +19,6 @@ mod handover;
 mod hold;
 mod registry;
 mod state;
-mod switchover;
 #[cfg(test)]
 mod tests;
 mod watchdog;
@@ -27,7 +26,6 @@ mod watchdog;
 pub(crate) use self::activation::{gate_of_group, group_of_gate};
 pub use self::handover::PendingGrant;
 pub(crate) use self::registry::GateRegistry;
-pub(super) use self::switchover::execute_gate_op;
 
 use std::sync::Arc;
 use std::time::Duration;

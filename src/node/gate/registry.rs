@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
 use super::epoch_writer::EpochWriter;
 use super::state::GateState;
-use super::switchover::SwitchoverInbox;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status, Token};
 use crate::gate::DenialReason;
@@ -20,7 +19,6 @@ pub(crate) struct GateRegistry {
     open: RwLock<BTreeMap<String, Arc<GateState>>>,
     pub(super) leases: Arc<GateLeaseIndex>,
     pub(super) epoch_writer: Arc<EpochWriter>,
-    pub(super) switchovers: SwitchoverInbox,
     /// Gates that must wait for in-flight writes before releasing their leases. Includes gates that
     /// have been shut down.
     releasing: Mutex<Vec<Arc<GateState>>>,
@@ -35,7 +33,6 @@ impl GateRegistry {
             open: RwLock::default(),
             leases: Arc::default(),
             epoch_writer: Arc::default(),
-            switchovers: SwitchoverInbox::default(),
             releasing: Mutex::default(),
             restored,
         }
@@ -197,10 +194,6 @@ impl GateLeaseIndex {
     pub(super) fn add(self: &Arc<Self>, token: Token, gate: &Arc<GateState>) -> GateLeaseEntry {
         lock(&self.0).insert(token, Arc::downgrade(gate));
         GateLeaseEntry { index: self.clone(), token }
-    }
-
-    pub(super) fn has_any(&self) -> bool {
-        !lock(&self.0).is_empty()
     }
 
     pub(super) fn gate_of(&self, token: Token) -> Option<Arc<GateState>> {

@@ -318,60 +318,6 @@ fn lease_is_handed_over_to_the_named_successor() {
     assert_eq!(next_grant().unwrap().0, "b");
 }
 
-/// Steps the node until `call` returns on another thread. No virtual time passes.
-fn while_stepping<R: Send>(v: &VirtualNode, call: impl FnOnce() -> R + Send) -> R {
-    std::thread::scope(|s| {
-        let caller = s.spawn(call);
-        wait_until("the call returns", || {
-            v.node.step();
-            caller.is_finished()
-        });
-        caller.join().unwrap()
-    })
-}
-
-#[test]
-fn operator_switchover_transfers_the_lease() {
-    let v = VirtualNode::new();
-    let gate = open(&v, &[]);
-    gate.hold(b"orders/master", Duration::from_secs(10)).unwrap();
-    v.advance(20);
-    let first = gate.check().unwrap();
-    let switch =
-        |name: &[u8], to, timeout| while_stepping(&v, || v.node.switchover(name, to, timeout));
-    let error_status = |name: &[u8], to| switch(name, to, *LIMIT).unwrap_err().status();
-    assert_eq!(error_status(b"master", None), Status::Unsafe, "there is no candidate");
-    assert_eq!(error_status(b"no gate", None), Status::InvalidArgument);
-    assert_eq!(error_status(b"tenure/group/g1", None), Status::Misuse);
-
-    let peer = v.node.open_session("peer", Duration::from_secs(60)).unwrap();
-    let (tx, rx) = mpsc::channel();
-    let granted = Box::new(move |token| tx.send(token).unwrap());
-    peer.submit_acquire(b"orders/master", &LockOptions::default(), None, granted).unwrap();
-    assert_eq!(error_status(b"master", Some("another")), Status::InvalidArgument);
-    let same = switch(b"master", Some("n1"), *LIMIT).unwrap();
-    assert_eq!((same.epoch, same.downtime), (first, Duration::ZERO), "n1 already holds the lease");
-
-    // A write that outlasts the timeout cancels the switchover.
-    let permit = gate.enter().unwrap();
-    let cancelled = switch(b"master", None, Duration::from_millis(50)).unwrap_err();
-    assert_eq!(cancelled.status(), Status::Cancelled);
-    assert!(cancelled.message().contains("1 writes are still in flight"), "{cancelled}");
-    assert_eq!(gate.check().unwrap(), first, "writes are admitted again");
-    assert_eq!(permit.finish(), Verdict::Held);
-
-    let done = switch(b"orders/master", None, *LIMIT).unwrap();
-    assert!(gate.check().is_err());
-    v.node.dispatch(100).unwrap();
-    assert_eq!(rx.try_recv().unwrap().unwrap().0, done.epoch);
-    assert!(done.holder == "peer" && done.epoch > first);
-    // The former holder is a candidate again.
-    v.advance(20);
-    let leases = v.node.gate_leases().unwrap();
-    assert_eq!((leases[0].gate.as_str(), leases[0].state.as_str()), ("master", "held"));
-    assert_eq!(leases[0].candidates, ["n1"]);
-}
-
 #[test]
 fn reset_releases_the_lease_and_keeps_the_gate_closed() {
     let v = VirtualNode::new();

@@ -64,9 +64,6 @@ def test_gate_and_node_names_can_be_pasted_back(address):
             "gates"
         ]
         assert (shown["name"], shown["lease_key"], shown["node"]) == names
-        for name in names[:2]:
-            same = tenure_command("gate", "switchover", name, "--to", row["holder"], *at)
-            assert same.stdout.startswith(rf"db\x271 holds lease\xff, epoch {row['epoch']};")
 
 
 def test_names_of_nodes_and_gates_cannot_contain_an_escape_sequence():

@@ -95,7 +95,6 @@ def test_suggested_commands_exist() -> None:
     assert {
         ("README.md", "group", "create"),
         ("deploy/tenure@.service", "node", "--config"),
-        ("src/node/switchover.rs", "group", "switchover"),
         ("src/status/alerts.rs", "group", "alter"),
         ("src/http/page/work.js", "schedule", "resume"),
     } <= {(file, *arguments[:2]) for file, arguments in found}

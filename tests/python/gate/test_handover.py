@@ -138,19 +138,6 @@ def test_preempted_holder_closes_before_its_successor_opens(candidate):
         old.set_record(epoch, b"too late")
 
 
-@pytest.mark.suite("integration")
-def test_operator_cannot_bypass_the_hosts_final_record(service):
-    with tenure.connect(service.address) as old, tenure.connect(service.address) as new:
-        gate = old.gate()
-        gate.campaign(KEY)
-        open_gate(gate, b"timeline 1")
-        new.gate().campaign(KEY)
-        wait_until(lambda: new.holder(KEY).waiters)
-        with pytest.raises(tenure.Error, match="start the switchover in the host"):
-            new.admin.switchover(KEY)
-        assert gate.status()["drains"] == 0
-
-
 def test_record_survives_a_restart_until_it_is_deleted(tmp_path):
     for expected, record in [(b"", b"\0\xff" * 128), (b"\0\xff" * 128, b""), (b"", b"")]:
         with tenure.Node(data_dir=tmp_path / "data") as node:

@@ -348,8 +348,8 @@ def test_group_is_administered_from_the_command_line(group):
     )
     assert group.ok("group", "switchover", "orders", "--to", "a").startswith("a is the primary")
     group.wait_healthy()
-    for name, primary in (("orders", "b"), ("g/orders", "a")):
-        (value,) = values(group.ok("gate", "switchover", name, "--json"))
+    for primary in "ba":
+        (value,) = values(group.ok("group", "switchover", "orders", "--json"))
         assert (value["group"], value["primary"]) == ("orders", primary)
         group.wait_healthy()
     assert "Switchover of group orders from b to a completed" in group.ok("events")

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import re
 import signal
-import subprocess
 
 import psycopg
 import pytest
 
 from pgservers import Workload, paused
-from shell import COMMAND
-from waiting import LIMIT, wait_until
+from waiting import wait_until
 
 pytestmark = pytest.mark.suite("postgres")
 on_both_services = pytest.mark.parametrize("lease_service", ["tenure", "etcd"], indirect=True)
@@ -140,24 +138,6 @@ def test_switchover_to_a_lagging_standby_is_rejected(start_pair):
         old.start()
         load.wait(old, acknowledged=True)
         wait_until(lambda: new.log.count(MISSING_WAL) >= 2)
-        load.wait(old, acknowledged=True)
-    assert not load.acknowledged(new)
-    assert not load.lost(old)
-
-
-def test_tenure_switchover_is_rejected(start_pair, lease_service):
-    old, new = start_pair()
-    command = [*COMMAND, "gate", "switchover", old.status()["lease_key"]]
-    command += ["--connect", lease_service.address]
-
-    def is_rejected():
-        result = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT, check=False)
-        assert result.returncode != 0
-        return re.search("start the switchover in the host|no candidate", result.stderr)
-
-    with Workload(old, new) as load, new.disconnected("replication"):
-        load.wait(old, acknowledged=True)
-        wait_until(is_rejected)
         load.wait(old, acknowledged=True)
     assert not load.acknowledged(new)
     assert not load.lost(old)

@@ -56,7 +56,6 @@ CALLS = [
     "node.issued_leases()",
     "node.once('job', time.time())",
     "node.admin.gate_leases()",
-    "node.admin.switchover('g', timeout=600)",
     "node.admin.transfer_leader()",
     "node.admin.remove_member('x')",
     "node.admin.join_token_create('x')",
@@ -97,7 +96,6 @@ BLOCKING_CALLS = {
     "node drain": (
         "node.ops('/health/drain?timeout=600', 'POST', {'Authorization': 'Bearer ' + 'x' * 16})"
     ),
-    "switchover": "node.admin.switchover('primary', timeout=600)",
     "catalog change": "commit()",
     "epoch fence": "fence.enter(2, timeout=600)",
     "orchestrator close with a running handler": "orch.close(timeout=600)",

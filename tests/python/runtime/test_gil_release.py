@@ -107,7 +107,6 @@ OTHER_BLOCKING_METHODS = {
     "transfer_leader",
     "remove_member",
     "ops",
-    "switchover",
 }
 
 

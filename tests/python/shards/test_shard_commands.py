@@ -70,18 +70,17 @@ def test_shards_are_migrated(db, run):
 
 
 def test_switchover_changes_the_primary_of_a_group(db, run):
-    """For a group, switchover is a shard command, so it considers only in-sync replicas."""
     first = primaries(db["s1"].node)["g1"]
     (other,) = {"s1", "s2"} - {first}
-    switched = run("gate", "switchover", "tenure/group/g1", "--json")
+    switched = run("group", "switchover", "g1", "--json")
     assert switched.returncode == 0, switched.stderr
     (value,) = values(switched.stdout)
     assert value["primary"] == other
     wait_until(lambda: primaries(db["s1"].node)["g1"] == other, "the routing table is updated")
-    back = run("gate", "switchover", "tenure/group/g1", "--to", first)
+    back = run("group", "switchover", "g1", "--to", first)
     assert back.stdout.startswith(f"{first} is the primary of g1, epoch "), back.stderr
     assert int(back.stdout.split()[-1]) > value["epoch"]
-    unknown_node = run("gate", "switchover", "tenure/group/g1", "--to", "s9")
+    unknown_node = run("group", "switchover", "g1", "--to", "s9")
     assert unknown_node.returncode == 64
     assert " is not in the group" in unknown_node.stderr
 

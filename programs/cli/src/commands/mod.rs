@@ -64,7 +64,7 @@ pub enum Command {
     /// List and force-release locks
     #[command(subcommand)]
     Locks(locks::Action),
-    /// List gate leases, and hand a lease over to another node
+    /// List gate leases
     #[command(subcommand)]
     Gate(gate::Action),
     /// Show and change the ACL (client permissions and quotas)

@@ -113,12 +113,6 @@ fn protected() -> Vec<(Permission, Op)> {
     let spec = Spec::default();
     let orch = |op| (Permission::Schedule, Op::from(op));
     let gates = |op| Op::Component(ComponentOp::Gates(op));
-    let switch = GateOp::Switchover {
-        lease_key: key.clone(),
-        to: String::new(),
-        timeout_ms: 1_000,
-        nonce: 1,
-    };
     vec![
         (
             Permission::Lock,
@@ -156,7 +150,6 @@ fn protected() -> Vec<(Permission, Op)> {
                 record: vec![1],
             }),
         ),
-        (Permission::Admin, gates(switch)),
         (Permission::Revoke, Op::ForceRelease { key: key.clone(), token: None, delay_ms: None }),
         (
             Permission::Revoke,

@@ -106,7 +106,6 @@ impl ModelState {
             lock_effects: Vec::new(),
             changed_topics: Vec::new(),
             history_events: Vec::new(),
-            switchover_session: None,
         };
         let outcome = catalog.apply(&op, &mut cx).unwrap();
         self.catalog = Rc::new(catalog);

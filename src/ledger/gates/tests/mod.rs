@@ -1,13 +1,12 @@
-//! Tests for switchover commands, applied one log entry at a time.
+//! Tests for handover records, applied one log entry at a time.
 
 use super::super::{
-    ComponentOp, ComponentOutcome, HistoryKind, Ledger, LogEntry, LogId, Op, Outcome, Params,
-    Query, QueryResult, RenewalMode, Request, Restore, Spec, Stamp,
+    ComponentOp, ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Query,
+    QueryResult, RenewalMode, Request, Restore, Spec, Stamp,
 };
-use super::{GateOp, GateOutcome, GateRejection, SwitchoverResult};
+use super::{GateOp, GateOutcome};
 use crate::base::{Key, SessionId, Token};
-use crate::ledger::queries::{HandoverRecordOf, LatestCommand};
-use crate::ledger::{HistoryQuery, HistoryRange};
+use crate::ledger::queries::HandoverRecordOf;
 
 /// A ledger with a manual clock, in which session `a` holds the lease.
 struct GatesFixture {
@@ -57,85 +56,6 @@ impl GatesFixture {
         let op = GateOp::Campaign { lease_key: lease_key(), gate: "master".into() };
         assert_eq!(self.execute(self.holder, op), GateOutcome::Done);
     }
-
-    fn request_switchover(&mut self, nonce: u128) -> GateOutcome {
-        let (to, timeout_ms) = ("b".into(), 1_000);
-        self.execute(
-            self.other,
-            GateOp::Switchover { lease_key: lease_key(), to, timeout_ms, nonce },
-        )
-    }
-
-    fn accept(&mut self, session: SessionId, command_id: u64) -> GateOutcome {
-        self.execute(session, GateOp::Accept { lease_key: lease_key(), command_id })
-    }
-
-    fn result(&self) -> Option<SwitchoverResult> {
-        self.ledger.read(LatestCommand(lease_key())).unwrap().unwrap().result
-    }
-
-    fn history(&self) -> Vec<HistoryKind> {
-        let page = self.ledger.read(HistoryQuery::Range(HistoryRange::latest(100))).unwrap();
-        page.entries.iter().map(|entry| entry.event.kind).collect()
-    }
-}
-
-const STALE: GateOutcome = GateOutcome::Rejected(GateRejection::StaleCommand);
-
-#[test]
-fn switchover_command_expires_after_its_deadline() {
-    let mut fixture = GatesFixture::new();
-    assert_eq!(
-        fixture.request_switchover(1),
-        GateOutcome::Rejected(GateRejection::NoGate),
-        "a plain lock"
-    );
-    fixture.campaign();
-    let GateOutcome::Issued { command_id: first } = fixture.request_switchover(2) else {
-        panic!("no command")
-    };
-    assert_eq!(
-        fixture.request_switchover(2),
-        GateOutcome::Issued { command_id: first },
-        "a repeated request"
-    );
-    assert_eq!(fixture.request_switchover(3), GateOutcome::Rejected(GateRejection::InProgress));
-    assert_eq!(fixture.accept(fixture.other, first), STALE, "addressed to another session");
-    fixture.ticks_ms += 1_000;
-    assert_eq!(fixture.accept(fixture.holder, first), STALE);
-
-    let GateOutcome::Issued { command_id: second } = fixture.request_switchover(4) else {
-        panic!("no command")
-    };
-    assert_eq!(fixture.accept(fixture.holder, first), STALE);
-    assert_eq!(
-        fixture.accept(fixture.holder, second),
-        GateOutcome::Accepted { remaining_ms: 1_000 }
-    );
-    // A result that is reported after the deadline is still recorded.
-    fixture.ticks_ms += 1_500;
-    let result = SwitchoverResult::HandedOver { to: "b".into(), downtime_us: 7 };
-    fixture.execute(
-        fixture.holder,
-        GateOp::Report { lease_key: lease_key(), command_id: second, result: result.clone() },
-    );
-    assert_eq!(fixture.result(), Some(result));
-    assert_eq!(fixture.history(), [HistoryKind::HandedOver { downtime_us: 7, after_fault: false }]);
-}
-
-#[test]
-fn switchover_command_fails_with_its_holder_and_survives_a_snapshot() {
-    let mut fixture = GatesFixture::new();
-    fixture.campaign();
-    assert!(matches!(fixture.request_switchover(1), GateOutcome::Issued { .. }));
-    let mut restore = Restore::new();
-    fixture.ledger.snapshot(&mut |part| restore.push(part)).unwrap();
-    let copy = restore.finish().unwrap();
-    assert_eq!(copy.state_hash().unwrap(), fixture.ledger.state_hash().unwrap());
-    fixture.ledger = copy;
-    fixture.apply(fixture.holder, Op::CloseSession);
-    assert!(matches!(fixture.result(), Some(SwitchoverResult::Failed(_))));
-    assert_eq!(fixture.request_switchover(2), GateOutcome::Rejected(GateRejection::NoGate));
 }
 
 #[test]
@@ -152,7 +72,7 @@ fn only_the_current_grant_can_store_the_handover_record() {
         sequence,
         record: record.to_vec(),
     };
-    let rejected = GateOutcome::Rejected(GateRejection::NotHolder);
+    let rejected = GateOutcome::NotHolder;
     assert_eq!(fixture.execute(holder, set(token, 1, b"stored")), GateOutcome::Done);
     assert_eq!(fixture.execute(holder, set(token, 0, b"delayed")), GateOutcome::Done);
     assert_eq!(fixture.execute(other, set(token, 2, b"another session")), rejected);

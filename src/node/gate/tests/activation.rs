@@ -175,16 +175,15 @@ fn campaign_can_restart_immediately_after_withdrawal() {
 }
 
 #[test]
-fn former_holder_can_be_reelected_after_transfer() {
+fn former_holder_can_be_reelected_after_a_drain() {
     let fixture = GateFixture::new();
     let (gate, elected) = fixture.gate();
     let first = elected.try_recv().unwrap();
     gate.activate_lease(first).unwrap();
-    assert_eq!(gate.timed_transfer_to("peer", TIMEOUT).unwrap_err().status(), Status::Unavailable);
-    assert!(gate.enter().is_ok(), "the gate was not drained");
     let peer = fixture.peer();
     let peer_grant = request_lease(&peer, &gate);
-    gate.timed_transfer_to("peer", TIMEOUT).unwrap();
+    gate.release_drained().unwrap();
+    fixture.advance(20);
     let peer_grant = peer_grant.try_recv().unwrap();
     fixture.advance(5_000);
     assert!(gate.enter().is_err() && elected.try_recv().is_err());
