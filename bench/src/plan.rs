@@ -8,7 +8,7 @@ use tenure::ledger::replication::{
     GroupConfig, GroupId, GroupReplica, GroupRow, GroupSettings, HostSpec, NodeRow, NodeSpec,
     ReplicationMode, ReplicationTable, ShardRange, TableRow, TableSettings,
 };
-use tenure::replication::{Balancer, GroupPrimary, LoadReport, ShardLoad, ShardOptions};
+use tenure::replication::{Balancer, GroupPrimary, LoadReport, ReplicationOptions, ShardLoad};
 
 use crate::report::{median, report, target};
 
@@ -79,7 +79,7 @@ pub fn run() {
         let hottest = range.shards().map(load).collect();
         loads.insert(format!("n{group}"), LoadReport { hottest, ..LoadReport::default() });
     }
-    let mut balancer = Balancer::new(ShardOptions::default());
+    let mut balancer = Balancer::new(ReplicationOptions::default());
     let mut commands = 0;
     let mut times: Vec<f64> = (0..ROUNDS)
         .map(|round| {

@@ -6,7 +6,7 @@
  *
  * Changes need the `admin` permission, and a rejected call changes nothing. An unknown name yields
  * #TENURE_ERR_INVALID_ARGUMENT. After a forced recovery, changes fail with #TENURE_ERR_UNSAFE
- * until tenure_shards_confirm().
+ * until tenure_groups_confirm().
  *
  * A call that would discard a better copy of the data fails with #TENURE_ERR_UNSAFE, and its
  * message shows what would be lost. Pass TENURE_GROUPS_FORCE to accept that loss.
@@ -259,6 +259,16 @@ int32_t tenure_groups_pause(tenure_node node, tenure_bytes group, tenure_error *
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_groups_resume(tenure_node node, tenure_bytes group, tenure_error *err);
+
+/**
+ * After a forced recovery, confirms and unfreezes the replication table.
+ *
+ * @param node Node handle.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE if the table is not frozen. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_groups_confirm(tenure_node node, tenure_error *err);
 
 /**
  * Elects a server's replica in a group whose election is blocked, and waits until the group has a

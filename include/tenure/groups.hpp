@@ -113,6 +113,8 @@ class Groups {
   Result<void> resume(std::string_view group) const {
     return detail::call(tenure_groups_resume, node_, group);
   }
+  /// After a forced recovery, confirms and unfreezes the replication table.
+  Result<void> confirm() const { return detail::call(tenure_groups_confirm, node_); }
   /// Ends a blocked election in favor of `server`, or of the furthest running replica, and loses
   /// the writes that it lacks. Returns the new primary.
   Result<std::string> accept_loss(std::string_view group, std::optional<std::string_view> server,

@@ -811,17 +811,6 @@ int32_t tenure_shards_assign(struct tenure_shards shards,
                              tenure_error *err);
 
 /**
- * After a forced recovery, confirms and unfreezes the routing table.
- *
- * @param shards Shards handle.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the routing table is not frozen. Otherwise #TENURE_OK or a common
- *   error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_shards_confirm(struct tenure_shards shards, tenure_error *err);
-
-/**
  * Reports what the rebalancer would do in a scenario, as a JSON object with `changes`, `notes`,
  * and the `rejections` that the scenario would meet. Changes nothing.
  *

@@ -362,8 +362,6 @@ class [[nodiscard]] Shards {
   Result<void> assign(std::string_view ranges, std::string_view group) {
     return detail::call(tenure_shards_assign, get(), ranges, group);
   }
-  /// After a forced recovery, confirms and unfreezes the routing table.
-  Result<void> confirm() { return detail::call(tenure_shards_confirm, get()); }
   /// @}
 
   /// @name Status reports, as JSON

@@ -8,7 +8,8 @@ The methods have the names of the subcommands of ``tenure group`` and ``tenure s
     node.servers.wait("a")
 
 They work on any member or client, and on any thread. Every method blocks. A client needs permission
-to read the routing table, and for changes also ``admin``. A method raises ``InvalidArgumentError``
+to read the replication table, and for changes also ``admin``. A method raises
+``InvalidArgumentError``
 for an unknown or invalid name, ``UnsafeError`` if the change would endanger a group, and
 ``BusyError`` if it conflicts with a migration. A rejected call changes nothing.
 
@@ -53,7 +54,7 @@ class ServerStatus(TypedDict):
 
     name: str
     rev: int
-    """Revision of the routing table at which the server last changed."""
+    """Revision of the replication table at which the server last changed."""
     address: str
     """Address at which the application's clients reach the server."""
     failsafe_address: str | None
@@ -242,6 +243,10 @@ class Groups(NonCopyable):
     def resume(self, group: str) -> None:
         """Resumes a group's automatic failover and repair. Does nothing unless it is paused."""
         self._core.resume(group)
+
+    def confirm(self) -> None:
+        """After a forced recovery, confirms and unfreezes the replication table."""
+        self._core.confirm()
 
     def status(self, group: str) -> GroupStatus:
         """Returns a group's status. The read is linearizable."""

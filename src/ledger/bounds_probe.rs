@@ -159,45 +159,50 @@ pub(super) fn join(kinds: Vec<String>, labels: BTreeMap<String, String>) -> Op {
     Op::from(OrchOp::Join { kinds, labels, version: 0, capacity: 0, now_ms: 1 })
 }
 
-pub(super) fn routes(op: ReplicationOp) -> Op {
-    Op::Component(ComponentOp::Routes(op))
+pub(super) fn replication(op: ReplicationOp) -> Op {
+    Op::Component(ComponentOp::Replication(op))
 }
 
-pub(super) fn join_routes(mut spec: NodeSpec) -> Op {
+pub(super) fn join_table(mut spec: NodeSpec) -> Op {
     if spec.hosts.is_empty() {
         spec.hosts.push(HostSpec::default());
     }
     spec.hosts.iter_mut().for_each(|host| host.modes = ReplicationMode::ALL.to_vec());
-    routes(ReplicationOp::Join { spec: Box::new(spec), exited: None })
+    replication(ReplicationOp::Join { spec: Box::new(spec), exited: None })
 }
 
 fn join_with_host(host: HostSpec) -> Op {
-    join_routes(NodeSpec { hosts: vec![host], ..NodeSpec::default() })
+    join_table(NodeSpec { hosts: vec![host], ..NodeSpec::default() })
 }
 
 fn join_with_endpoint(address: String, identity: String) -> Op {
-    join_routes(NodeSpec {
+    join_table(NodeSpec {
         failsafe: Some(FailsafeEndpoint { address, identity }),
         ..NodeSpec::default()
     })
 }
 
 fn join_with_error(error: CallbackError) -> Op {
-    join_routes(NodeSpec { errors: vec![error], ..NodeSpec::default() })
+    join_table(NodeSpec { errors: vec![error], ..NodeSpec::default() })
 }
 
 pub(super) fn position_reports(count: usize) -> Op {
     let position = ReplicaPosition::Empty;
     let report = PositionReport::new(GroupId(1), position);
-    routes(ReplicationOp::Report { process: 0, seq: 1, seen_rev: 0, reports: vec![report; count] })
+    replication(ReplicationOp::Report {
+        process: 0,
+        seq: 1,
+        seen_rev: 0,
+        reports: vec![report; count],
+    })
 }
 
 pub(super) fn route_command(command: ReplicationCommand) -> Op {
-    routes(ReplicationOp::Command { command, expected: None, force: false })
+    replication(ReplicationOp::Command { command, expected: None, force: false })
 }
 
 pub(super) fn primary_op(step: PrimaryOp) -> Op {
-    routes(ReplicationOp::Primary { lock: RequiredLock { key: key(0), token: LOCK }, step })
+    replication(ReplicationOp::Primary { lock: RequiredLock { key: key(0), token: LOCK }, step })
 }
 
 pub(super) fn gates(op: GateOp) -> Op {
@@ -325,15 +330,13 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         max: NODE_LABELS_MAX,
         op: |n| {
             let labels = names(n).map(|name| (name, String::new())).collect();
-            join_routes(NodeSpec { labels, ..NodeSpec::default() })
+            join_table(NodeSpec { labels, ..NodeSpec::default() })
         },
     },
     BoundedField {
         name: "labels",
         max: NODE_TEXT_MAX,
-        op: |n| {
-            join_routes(NodeSpec { labels: [(text(n), text(n))].into(), ..NodeSpec::default() })
-        },
+        op: |n| join_table(NodeSpec { labels: [(text(n), text(n))].into(), ..NodeSpec::default() }),
     },
     BoundedField {
         name: "group",
@@ -344,7 +347,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         name: "errors",
         max: CALLBACK_ERRORS_MAX,
         op: |n| {
-            join_routes(NodeSpec {
+            join_table(NodeSpec {
                 errors: vec![CallbackError::default(); n],
                 ..NodeSpec::default()
             })
@@ -368,7 +371,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "group",
         max: GROUP_NAME_MAX,
-        op: |n| routes(ReplicationOp::Dropped(text(n))),
+        op: |n| replication(ReplicationOp::Dropped(text(n))),
     },
     BoundedField {
         name: "primary",
@@ -408,7 +411,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
                 group: Some(format!("g{index:06}")),
                 ..HostSpec::default()
             });
-            join_routes(NodeSpec { hosts: hosts.collect(), ..NodeSpec::default() })
+            join_table(NodeSpec { hosts: hosts.collect(), ..NodeSpec::default() })
         },
     },
     BoundedField {

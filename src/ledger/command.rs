@@ -240,7 +240,7 @@ pub enum Op {
         /// queue receives the lock.
         to: String,
     },
-    /// An operation on a component of the ledger, such as the routing table or the catalog. A
+    /// An operation on a component of the ledger, such as the replication table or the catalog. A
     /// request with a sequence number requires a session. For other requests, the component decides
     /// whether a session is required.
     Component(ComponentOp),

@@ -22,7 +22,7 @@ use super::issued_leases::{IssuedLeases, RequiredLock};
 use super::queries::{TypedQuery, unexpected};
 use super::reads::{Query, QueryResult};
 use super::rejection::Rejection;
-use super::replication::Routes;
+use super::replication::ReplicationState;
 use super::schedules::OrchestratorState;
 
 /// Builds the context for a component operation and applies the operation.
@@ -217,7 +217,7 @@ components! {
     0 => IssuedLeases(issued_leases: IssuedLeases),
     1 => Schedules(schedules: OrchestratorState),
     2 => Acl(acl: Acl),
-    3 => Routes(routes: Routes),
+    3 => Replication(replication: ReplicationState),
     4 => Claims(claims: Claims),
     5 => History(history: History),
     6 => Gates(gates: GateCampaigns),

@@ -1,7 +1,7 @@
 //! The requests that the leader still accepts while its disk space is low.
 //!
 //! Requests that grow the state are rejected, with two exceptions. A retry adds nothing. And a node
-//! in the routing table must be able to return after a restart: otherwise its groups would stay
+//! in the replication table must be able to return after a restart: otherwise its groups would stay
 //! down for as long as the disk is full. What such a node adds replaces what its previous process
 //! had.
 
@@ -28,8 +28,8 @@ impl Ledger {
             Op::OpenSession { name, .. } => name.clone(),
             _ => self.common.session_name(request.session),
         };
-        let routes = lock(&self.common.components.routes);
-        let table = routes.table();
+        let replication = lock(&self.common.components.replication);
+        let table = replication.table();
         if !table.nodes.contains_key(&name) {
             return false;
         }
@@ -49,7 +49,7 @@ impl Ledger {
 fn is_registration(op: &ComponentOp) -> bool {
     matches!(
         op,
-        ComponentOp::Routes(ReplicationOp::Join { .. })
+        ComponentOp::Replication(ReplicationOp::Join { .. })
             | ComponentOp::Gossip(GossipOp::Join { .. })
     )
 }

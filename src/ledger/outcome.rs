@@ -152,7 +152,7 @@ pub enum Outcome {
     /// `HandOver` found no eligible single-key waiter with the given name, or the caller's gate
     /// lease has been revoked. Nothing was changed.
     NoSuccessor,
-    /// The outcome of an operation on a component of the ledger, such as the routing table.
+    /// The outcome of an operation on a component of the ledger, such as the replication table.
     Component(ComponentOutcome),
 }
 
@@ -168,11 +168,11 @@ impl Outcome {
                     current: Token(0),
                 }))
             }
-            Outcome::Component(ComponentOutcome::Routes(ReplicationOutcome::Rejected(
+            Outcome::Component(ComponentOutcome::Replication(ReplicationOutcome::Rejected(
                 ReplicationRejection::NotPrimary { .. },
             ))) => {
                 let rejection = ReplicationRejection::NotPrimary { current: None };
-                Outcome::Component(ComponentOutcome::Routes(ReplicationOutcome::Rejected(
+                Outcome::Component(ComponentOutcome::Replication(ReplicationOutcome::Rejected(
                     rejection,
                 )))
             }

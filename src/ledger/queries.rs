@@ -156,16 +156,16 @@ typed_query!(|_: CatalogCheckers| -> Vec<String> {
     CatalogQueryResult::Names(names) => names,
 });
 
-/// Returns the page of the routing table that starts after a cursor; `None` for the first page.
-pub struct RoutesAfter(pub Option<PageCursor>);
+/// Returns the page of the replication table that starts after a cursor; `None` for the first page.
+pub struct TableChangesAfter(pub Option<PageCursor>);
 
-typed_query!(|query: RoutesAfter| -> TablePage {
+typed_query!(|query: TableChangesAfter| -> TablePage {
     ReplicationQuery::Page(query.0);
     ReplicationQueryResult::Rows(page) => page,
 });
 
-/// Returns the rows of the routing table that changed after a revision; `None` if the caller must
-/// read the whole table.
+/// Returns the rows of the replication table that changed after a revision; `None` if the caller
+/// must read the whole table.
 pub struct RouteChanges(pub u64);
 
 typed_query!(|query: RouteChanges| -> Option<TablePage> {
@@ -181,10 +181,10 @@ typed_query!(|scope: TableScope| -> Option<TablePage> {
     ReplicationQueryResult::Compacted => None,
 });
 
-/// Returns an empty page, which carries the routing table's revision and the ledger time.
-pub struct RoutesRevision;
+/// Returns an empty page, which carries the replication table's revision and the ledger time.
+pub struct TableRevision;
 
-typed_query!(|_: RoutesRevision| -> TablePage {
+typed_query!(|_: TableRevision| -> TablePage {
     ReplicationQuery::Revision;
     ReplicationQueryResult::Rows(page) => page,
 });

@@ -38,7 +38,7 @@ pub enum Query {
         /// Maximum number of grants.
         limit: u64,
     },
-    /// A query of a component of the ledger, such as the routing table or the catalog.
+    /// A query of a component of the ledger, such as the replication table or the catalog.
     Component(ComponentQuery),
     /// The locks with the most waiters.
     Busiest {

@@ -412,7 +412,7 @@ impl Ledger {
 
     /// Calls `read` with the replication table.
     pub(crate) fn with_table<R>(&self, read: impl FnOnce(&ReplicationTable) -> R) -> R {
-        read(lock(&self.common.components.routes).table())
+        read(lock(&self.common.components.replication).table())
     }
 
     /// Executes a typed query.

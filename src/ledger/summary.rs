@@ -32,7 +32,7 @@ impl Ledger {
     /// Returns counts of the ledger's contents.
     pub fn summary(&self) -> LedgerSummary {
         let (counts, components) = (self.counts(), &self.common.components);
-        let routes = lock(&components.routes);
+        let replication = lock(&components.replication);
         LedgerSummary {
             last_token: counts.last_token,
             sessions: counts.sessions,
@@ -41,8 +41,8 @@ impl Ledger {
             schedules: lock(&components.schedules).schedule_count(),
             jobs: lock(&components.claims).job_count(),
             catalog_objects: lock(&components.catalog).object_count(),
-            groups: routes.table().groups.len(),
-            shards: routes.table().settings.shards,
+            groups: replication.table().groups.len(),
+            shards: replication.table().settings.shards,
         }
     }
 }

@@ -202,10 +202,10 @@ pub struct HolderChange {
 }
 
 impl HolderChange {
-    /// Returns whether the key is the watch key of a ledger component, such as the routing table.
-    /// Such a key has no real holder: `holder` is a placeholder with session 0, and its token is
-    /// the component's revision. Because the holder is not real, only watches of that exact key
-    /// receive the change. Prefix watches do not.
+    /// Returns whether the key is the watch key of a ledger component, such as the replication
+    /// table. Such a key has no real holder: `holder` is a placeholder with session 0, and its
+    /// token is the component's revision. Because the holder is not real, only watches of that
+    /// exact key receive the change. Prefix watches do not.
     pub(crate) fn is_revision(&self) -> bool {
         self.holder.as_ref().is_some_and(|holder| holder.session.0 == 0 && holder.name.is_empty())
     }

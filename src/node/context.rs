@@ -60,7 +60,7 @@ pub(crate) struct NodeContext {
     pub(super) releases_in_flight: AtomicUsize,
     pub(super) denials: DenialLog,
     /// Set while a shard host, the component that serves this node's shards, is running.
-    pub(crate) has_shard_host: AtomicBool,
+    pub(crate) has_replication_hosts: AtomicBool,
     /// Set when the machine is restored or cloned, until the hosts have registered as new ones.
     pub(crate) has_restored_hosts: AtomicBool,
     /// Set when a closing host gives up on the ledger. Until it passes, the node's `close` does not
@@ -73,7 +73,7 @@ pub(crate) struct NodeContext {
     pub(crate) draining: AtomicBool,
     /// Why the `ops_listen` endpoint is not serving health probes, if the endpoint has failed.
     pub(super) ops_listen_error: OnceLock<Arc<Mutex<Option<String>>>>,
-    /// This node's state in the routing table, if it runs a shard host.
+    /// This node's state in the replication table, if it runs a shard host.
     pub(crate) shard_node_state: Mutex<Option<NodeState>>,
     /// The groups whose primary is this node, and cannot store writes.
     pub(crate) unwritable_groups: Mutex<BTreeSet<String>>,
@@ -131,7 +131,7 @@ impl NodeContext {
             releases_in_flight: AtomicUsize::new(0),
             urgent_sessions: Mutex::default(),
             denials: DenialLog::default(),
-            has_shard_host: AtomicBool::new(false),
+            has_replication_hosts: AtomicBool::new(false),
             has_restored_hosts: AtomicBool::new(false),
             ledger_gone_until: Mutex::default(),
             routing_version: Default::default(),

@@ -1,9 +1,9 @@
-//! Keeps a node's local copy of the routing table current by reading the changes.
+//! Keeps a node's local copy of the replication table current by reading the changes.
 
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::{Error, Result, Status};
 use crate::engine::{Engine, KeyWatch, LedgerReader};
-use crate::ledger::queries::{ProgressOf, RouteChanges, RoutesAfter};
+use crate::ledger::queries::{ProgressOf, RouteChanges, TableChangesAfter};
 use crate::ledger::replication::{GroupId, ProgressPage, REPORTS_MAX, TablePage, TableRow};
 use crate::ledger::{HolderChange, KeyPattern};
 
@@ -74,7 +74,7 @@ impl LockFeed {
     }
 }
 
-/// An update to a copy of the routing table.
+/// An update to a copy of the replication table.
 pub(crate) enum TableUpdate<C> {
     /// The rows that have changed.
     Changes(TablePage),
@@ -98,19 +98,19 @@ pub(crate) fn read_table<C: Default>(
     // between pages. To make the copy consistent, finally apply all changes that were made since
     // the first page was read.
     let mut copy = C::default();
-    let mut page = ledger.read(RoutesAfter(None))?;
+    let mut page = ledger.read(TableChangesAfter(None))?;
     let since = page.rev;
     loop {
         page.rows.into_iter().for_each(|row| put(&mut copy, row));
         if page.next.is_none() {
             break;
         }
-        page = ledger.read(RoutesAfter(page.next))?;
+        page = ledger.read(TableChangesAfter(page.next))?;
     }
     let Some(mut page) = ledger.read(RouteChanges(since))? else {
         return Err(Error::new(
             Status::Unavailable,
-            "cannot read the routing table: it changes faster than this node can read it; retry",
+            "cannot read the replication table: it changes faster than it can be read; retry",
         ));
     };
     std::mem::take(&mut page.rows).into_iter().for_each(|row| put(&mut copy, row));

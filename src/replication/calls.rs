@@ -52,8 +52,8 @@ pub(super) enum CallCompletion {
 }
 
 /// Limits a state machine to one call in flight. After the state machine has submitted a change to
-/// the ledger, the next call waits until the local routing table shows that change. `K` identifies
-/// the kind of call.
+/// the ledger, the next call waits until the local replication table shows that change. `K`
+/// identifies the kind of call.
 #[derive(Debug)]
 pub(super) struct CallPacer<K> {
     pub(super) call: Option<(CallId, K)>,

@@ -9,7 +9,7 @@ use super::exchange::{PromiseExchange, ReceivedPromise, RequestBatch};
 use super::group::acks::WritePath;
 use super::group::registration::LocalHost;
 use super::latency::LedgerLatency;
-use super::options::ShardOptions;
+use super::options::ReplicationOptions;
 use crate::base::text::truncated;
 use crate::base::{LedgerTime, LocalTime, SessionId, Token};
 use crate::ledger::RequiredLock;
@@ -70,7 +70,7 @@ pub(super) struct PollContext<'a> {
     /// The current host's ID, unless the table shows another host. It outlasts the session.
     pub(super) replica_id: Option<ReplicaId>,
     pub(super) session_ttl: Duration,
-    pub(super) options: &'a ShardOptions,
+    pub(super) options: &'a ReplicationOptions,
     pub(super) table: &'a ReplicationTable,
     pub(super) latency: &'a LedgerLatency,
     /// The shortest interval at which a state machine needs to know that the ledger responds.

@@ -1,5 +1,5 @@
-//! [`ReplicationDriver`]: a node's copy of the routing table, and the state machines that act on
-//! it.
+//! [`ReplicationDriver`]: a node's copy of the replication table, and the state machines that act
+//! on it.
 //!
 //! The *driver* runs the node's replica groups and shard migrations. It does no I/O: it returns
 //! commands for the node to execute, and receives their results. A node has one `ReplicaMachine`
@@ -25,7 +25,7 @@ use super::group::acks::{AckRule, WritePath};
 use super::group::failover::ReplicaMachine;
 use super::group::registration::NodeRegistration;
 use super::latency::LedgerLatency;
-use super::options::ShardOptions;
+use super::options::ReplicationOptions;
 use super::reports::ReportSender;
 use super::shard::cleanup::ShardCleanup;
 use super::shard::migration::MigrationMachine;
@@ -50,7 +50,7 @@ pub struct ImportTicket {
 #[derive(Debug, Default)]
 pub struct ReplicationDriver {
     name: String,
-    options: ShardOptions,
+    options: ReplicationOptions,
     table: ReplicationTable,
     /// Both clocks at the last table read; `None` until the first read.
     clock: Option<(LedgerTime, LocalTime)>,
@@ -81,7 +81,7 @@ pub struct ReplicationDriver {
     source_epochs: BTreeMap<u64, Token>,
 }
 
-impl ShardOptions {
+impl ReplicationOptions {
     /// Returns what a node declares about a host with these options. See [`HostSpec::group`].
     pub fn host_spec(
         &self,
@@ -116,7 +116,7 @@ impl ShardOptions {
 
 impl ReplicationDriver {
     /// Creates the driver for the node `name`, which registers as `spec`.
-    pub fn new(name: &str, options: ShardOptions, spec: NodeSpec) -> ReplicationDriver {
+    pub fn new(name: &str, options: ReplicationOptions, spec: NodeSpec) -> ReplicationDriver {
         let registration = NodeRegistration::new(spec);
         ReplicationDriver {
             name: name.to_owned(),
@@ -535,8 +535,8 @@ impl ReplicationDriver {
             CallLane::Node if self.reports.pacer.awaits(call) => {
                 let completed = self.reports.pacer.complete(call, completion, now);
                 let recorded = completed.filter(|(_, result)| result.is_success());
-                // Reports do not depend on the routing table, so the next batch need not wait for
-                // the local table to catch up.
+                // Reports do not depend on the replication table, so the next batch need not wait
+                // for the local table to catch up.
                 self.reports.pacer.rev = None;
                 for (name, sent) in recorded.into_iter().flat_map(|(reports, _)| reports) {
                     if let Some(machine) = self.groups.get_mut(&name) {

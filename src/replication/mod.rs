@@ -1,13 +1,13 @@
 //! Replica groups and shards.
 //!
 //! [`Replica`] gives a database automatic failover within one group. [`Shards`] also divides the
-//! data into *shards*, numbered partitions that migrate between groups. The *routing table* in the
-//! ledger records the groups and the shards that they own. [`Groups`] and [`Servers`] administer
-//! them. The "common errors" are listed on [`crate::Node`].
+//! data into *shards*, numbered partitions that migrate between groups. The *replication table* in
+//! the ledger records the groups and the shards that they own. [`Groups`] and [`Servers`]
+//! administer them. The "common errors" are listed on [`crate::Node`].
 //!
-//! Only `runtime` has threads, clocks and I/O. The driver takes routing table rows, call results
-//! and the time as inputs, and returns commands. The same code therefore runs in a real node and in
-//! a simulation that kills primaries at every step.
+//! Only `runtime` has threads, clocks and I/O. The driver takes replication table rows, call
+//! results and the time as inputs, and returns commands. The same code therefore runs in a real
+//! node and in a simulation that kills primaries at every step.
 
 mod calls;
 mod command;
@@ -41,7 +41,7 @@ pub use driver::{ImportTicket, ReplicationDriver};
 pub use explain::ExplainSubject;
 #[doc(hidden)]
 pub use group::acks::{AckRule, AckTracker, WriteActivity, WriteKind, WritePath};
-pub use options::{ReplicaOptions, ShardOptions};
+pub use options::{ReplicaOptions, ReplicationOptions};
 pub use runtime::*;
 #[doc(hidden)]
 pub use shard::balance::{BalancePlan, Balancer};

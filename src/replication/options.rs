@@ -38,10 +38,11 @@ impl Default for ReplicaOptions {
     }
 }
 
-/// Options of a shard host: those of [`ReplicaOptions`], and those of migration and rebalancing.
+/// Options of a node's replication service: those of [`ReplicaOptions`], and those of migration and
+/// rebalancing, which only a shard host sets.
 #[derive(Clone, Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct ShardOptions {
+pub struct ReplicationOptions {
     /// Address at which the host's clients reach this node. Other nodes also replicate from it.
     pub address: String,
     /// Node labels. A group's replicas are spread across distinct values of `zone`.
@@ -94,15 +95,15 @@ pub struct ShardOptions {
     pub balance_cpu: f32,
 }
 
-impl Default for ShardOptions {
-    fn default() -> ShardOptions {
+impl Default for ReplicationOptions {
+    fn default() -> ReplicationOptions {
         ReplicaOptions::default().into()
     }
 }
 
-impl From<ReplicaOptions> for ShardOptions {
-    fn from(replica: ReplicaOptions) -> ShardOptions {
-        ShardOptions {
+impl From<ReplicaOptions> for ReplicationOptions {
+    fn from(replica: ReplicaOptions) -> ReplicationOptions {
+        ReplicationOptions {
             address: replica.address,
             labels: replica.labels,
             priority: replica.priority,
@@ -126,7 +127,7 @@ impl From<ReplicaOptions> for ShardOptions {
     }
 }
 
-impl ShardOptions {
+impl ReplicationOptions {
     /// Returns the maximum write pause of any cutover attempt. The result is never below `pause`.
     pub(super) fn max_pause(&self) -> Duration {
         self.pause_max.max(self.pause)

@@ -63,8 +63,8 @@ fn describe_choice(Suggestion { node, loss, overridden }: &Suggestion) -> String
 pub(super) fn frozen_problem(message: &str) -> Problem {
     let effect = "starts the elections, and loses the writes on servers that the table omits";
     let problem = ProblemCode::Frozen.with(message);
-    let problem = problem.and("first compare the routing table with the data on the servers");
-    problem.suggest("tenure shard confirm".to_owned(), effect)
+    let problem = problem.and("first compare the replication table with the data on the servers");
+    problem.suggest("tenure group confirm".to_owned(), effect)
 }
 
 /// Says why a primary that cannot serve still has its role.
@@ -137,7 +137,7 @@ pub(super) fn why_no_primary(
     }
     if table.settings.frozen {
         return frozen_problem(&format!(
-            "no primary: the routing table is frozen after a cluster recovery; {positions}"
+            "no primary: the replication table is frozen after a cluster recovery; {positions}"
         ));
     }
     let Some(blocker) = table.election_blocker(group, progress) else {

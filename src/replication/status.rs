@@ -34,7 +34,7 @@ pub enum GroupState {
     Electing,
     /// The reports so far allow no safe election, or all servers are down.
     Blocked,
-    /// No election is held until an operator confirms the routing table.
+    /// No election is held until an operator confirms the replication table.
     Frozen,
 }
 
@@ -183,7 +183,7 @@ impl ReplicaRole {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProblemCode {
-    /// The routing table is frozen after a forced recovery.
+    /// The replication table is frozen after a forced recovery.
     Frozen,
     /// The primary has lost its lease, and no election has started yet.
     LeaseLost,
@@ -558,7 +558,7 @@ impl MigrationSubject {
     }
 }
 
-/// The migrations that the routing table knows.
+/// The migrations that the replication table knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Migrations {
     /// The migrations in progress, oldest first.
@@ -567,7 +567,7 @@ pub struct Migrations {
     pub ended: Vec<MigrationStatus>,
 }
 
-/// The routing table and the groups' primaries at one time.
+/// The replication table and the groups' primaries at one time.
 #[derive(Clone, Copy)]
 pub(crate) struct TableView<'a> {
     pub(crate) table: &'a ReplicationTable,

@@ -149,7 +149,7 @@ impl ClientService {
         {
             self.watches.cancel_forbidden(&acl);
         }
-        for (connection, batch) in self.sessions.route_events(events) {
+        for (connection, batch) in self.sessions.replication_events(events) {
             for part in client::event_batches(&batch) {
                 let sent = client::encode_events(part)
                     .and_then(|bytes| connection.send_event(EVENTS, &bytes));

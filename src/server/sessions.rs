@@ -66,7 +66,7 @@ impl ClientSessions {
     }
 
     /// Groups client events by destination connection, and removes terminated sessions.
-    pub fn route_events(&self, events: &[Event]) -> Vec<(Connection, Vec<SessionEvent>)> {
+    pub fn replication_events(&self, events: &[Event]) -> Vec<(Connection, Vec<SessionEvent>)> {
         let mut inner = self.inner();
         if inner.listeners_by_session.is_empty() {
             return Vec::new();

@@ -65,7 +65,7 @@ use crate::ledger::replication::{
     ReplicationOutcome, ShardRange, TablePage, TableRow, group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
-use crate::replication::{MigrationEvent, ShardOptions};
+use crate::replication::{MigrationEvent, ReplicationOptions};
 use crate::sweep::sweep;
 
 /// Minimum number of crash points that the seeds of `make test-all PARTS=sim` must cover in total.
@@ -78,16 +78,16 @@ const PROMOTIONS: [&str; 4] =
 /// They must also cover writes that only promises have allowed.
 const PROMISED: &str = "write on promises";
 
-fn short_timeouts() -> ShardOptions {
-    ShardOptions {
+fn short_timeouts() -> ReplicationOptions {
+    ReplicationOptions {
         unreachable: Duration::from_millis(3_000),
         callback_timeout: Duration::from_millis(3_000),
-        ..ShardOptions::default()
+        ..ReplicationOptions::default()
     }
 }
 
 /// Creates three groups on five machines, and waits until each has a primary.
-fn three_groups(seed: u64, options: ShardOptions, mode: ReplicationMode) -> Cluster {
+fn three_groups(seed: u64, options: ReplicationOptions, mode: ReplicationMode) -> Cluster {
     let mut c = Cluster::new(seed, 5, options);
     c.create_group(1, &[1, 2, 3], mode);
     c.create_group(2, &[3, 4], mode);
@@ -100,7 +100,7 @@ fn three_groups(seed: u64, options: ShardOptions, mode: ReplicationMode) -> Clus
 }
 
 /// Creates two groups on disjoint machines, with a lag limit of 20 s.
-fn two_groups(options: ShardOptions) -> Cluster {
+fn two_groups(options: ReplicationOptions) -> Cluster {
     let mut c = Cluster::new(1, 3, options);
     c.group_config = GroupConfig::new().lag_limit(Duration::from_secs(20));
     c.create_group(1, &[1, 2], Sync);
@@ -225,7 +225,7 @@ fn migrations_complete_or_roll_back_at_every_crash_point() {
 
 #[test]
 fn migration_pauses_writes_only_briefly() {
-    let mut c = three_groups(1, ShardOptions::default(), Sync);
+    let mut c = three_groups(1, ReplicationOptions::default(), Sync);
     c.start_writers(2_000);
     c.run_for(500_000);
     c.checks.max_ack_gap_us = Default::default();
@@ -246,7 +246,7 @@ fn migration_pauses_writes_only_briefly() {
 #[test]
 fn failover_loses_no_acknowledged_write() {
     for seed in 0..3 {
-        let mut c = three_groups(seed, ShardOptions::default(), Sync);
+        let mut c = three_groups(seed, ReplicationOptions::default(), Sync);
         c.start_writers(5_000);
         c.run_for(1_000_000);
         let primary = c.primary_of("g1").unwrap();
@@ -266,7 +266,7 @@ fn failover_loses_no_acknowledged_write() {
 fn cutover_and_unfence_are_mutually_exclusive() {
     let mut seen = BTreeSet::new();
     for seed in 0..12 {
-        let mut c = three_groups(seed, ShardOptions::default(), Sync);
+        let mut c = three_groups(seed, ReplicationOptions::default(), Sync);
         c.start_writers(10_000);
         let id = c.execute(migrate("g2", 0, 0)).unwrap();
         c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MigrationStep::Fence));
@@ -284,7 +284,7 @@ fn cutover_and_unfence_are_mutually_exclusive() {
             c.apply_route_op(session, ReplicationOp::Primary { lock: lease_lock.clone(), step });
         let unfenced = matches!(
             outcome,
-            Outcome::Component(ComponentOutcome::Routes(ReplicationOutcome::Done { .. }))
+            Outcome::Component(ComponentOutcome::Replication(ReplicationOutcome::Done { .. }))
         );
         let is_cut_over = c.table.owner(0) != Some(GroupId(1));
         assert_ne!(unfenced, is_cut_over, "seed {seed}: {outcome:?}");
@@ -328,7 +328,7 @@ fn cutover_and_unfence_are_mutually_exclusive() {
 #[test]
 fn successor_keeps_the_fence() {
     for seed in 0..3 {
-        let mut c = three_groups(seed, ShardOptions::default(), Sync);
+        let mut c = three_groups(seed, ReplicationOptions::default(), Sync);
         c.start_writers(5_000);
         let id = c.execute(migrate("g2", 0, 0)).unwrap();
         c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MigrationStep::Fence));
@@ -348,7 +348,7 @@ fn successor_keeps_the_fence() {
 
 #[test]
 fn lost_cutover_response_creates_no_second_owner() {
-    let mut c = two_groups(ShardOptions::default());
+    let mut c = two_groups(ReplicationOptions::default());
     c.start_writers(5_000);
     let id = c.execute(migrate("g2", 0, 0)).unwrap();
     c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MigrationStep::Fence));
@@ -374,7 +374,7 @@ fn lost_cutover_response_creates_no_second_owner() {
 
 #[test]
 fn abort_leaves_no_new_replica_and_no_data() {
-    let mut c = three_groups(1, ShardOptions::default(), Sync);
+    let mut c = three_groups(1, ReplicationOptions::default(), Sync);
     c.start_writers(10_000);
     // The new_replica, n5, lags too much to be admitted to the in-sync set.
     (c.host_params.copy_us, c.machines[4].replication_lag_us) = (3_000_000, 700_000);
@@ -401,7 +401,7 @@ fn abort_leaves_no_new_replica_and_no_data() {
 #[test]
 fn unreachable_target_aborts_in_30_s() {
     for is_dead in [false, true] {
-        let mut c = three_groups(1, ShardOptions::default(), Sync);
+        let mut c = three_groups(1, ReplicationOptions::default(), Sync);
         c.host_params.copy_us = 10_000_000;
         let id = c.execute(migrate("g2", 0, 0)).unwrap();
         c.run_for(500_000);
@@ -424,7 +424,7 @@ fn unreachable_target_aborts_in_30_s() {
 #[test]
 fn hot_shard_aborts_with_pause_exceeded() {
     // Case 1: writes take longer than any allowed write pause.
-    let mut c = three_groups(1, ShardOptions::default(), Sync);
+    let mut c = three_groups(1, ReplicationOptions::default(), Sync);
     c.start_writers(50_000);
     c.host_params.write_us = 10_000_000;
     let id = c.execute(migrate("g2", 0, 0)).unwrap();
@@ -438,7 +438,7 @@ fn hot_shard_aborts_with_pause_exceeded() {
         finished.row.note.as_ref().unwrap()
     );
     // Case 2: the target never confirms the final writes.
-    let mut c = two_groups(ShardOptions::default());
+    let mut c = two_groups(ReplicationOptions::default());
     c.machines[0].callback_faults.insert("copy_finish", CallbackFault::Again);
     let id = c.execute(migrate("g2", 0, 0)).unwrap();
     c.run_until("migrations finished", 60_000_000, |c| c.table.migrations.is_empty());
@@ -448,9 +448,9 @@ fn hot_shard_aborts_with_pause_exceeded() {
     // 3 s. It then pauses writes only if the target could catch up in the longest allowed pause.
     for (copy_lag_us, attempts, wait_us) in [(1_000_000, 1, 3_000_000), (5_000_000, 0, 50_000_000)]
     {
-        let mut c = two_groups(ShardOptions {
+        let mut c = two_groups(ReplicationOptions {
             abort_after: Duration::from_millis(50_000),
-            ..ShardOptions::default()
+            ..ReplicationOptions::default()
         });
         (c.host_params.batch_us, c.host_params.copy_lag_us) = (200_000, copy_lag_us);
         // Write often, so that the target cannot catch up during a gap between writes.
@@ -475,7 +475,7 @@ fn hot_shard_aborts_with_pause_exceeded() {
 
 #[test]
 fn writes_wait_until_lagging_replica_leaves_in_sync_set() {
-    let mut c = three_groups(1, ShardOptions::default(), Sync);
+    let mut c = three_groups(1, ReplicationOptions::default(), Sync);
     c.start_writers(5_000);
     c.run_for(1_000_000);
     let primary = c.primary_of("g1").unwrap();
@@ -511,7 +511,7 @@ fn last_replica_becomes_primary_once_another_catches_up() {
 #[test]
 fn no_write_is_acknowledged_below_min_in_sync() {
     // Both followers become unreachable. Excluding one would not let writes complete.
-    let mut c = three_groups(1, ShardOptions::default(), Sync);
+    let mut c = three_groups(1, ReplicationOptions::default(), Sync);
     c.start_writers(5_000);
     c.run_for(1_000_000);
     let primary = c.primary_of("g1").unwrap();
@@ -530,7 +530,7 @@ fn no_write_is_acknowledged_below_min_in_sync() {
 #[ignore = "slow"]
 fn three_hour_copy_is_not_aborted() {
     const HOUR_US: u64 = 3_600_000_000;
-    let mut c = two_groups(ShardOptions::default());
+    let mut c = two_groups(ReplicationOptions::default());
     (c.host_params.copy_us, c.host_params.batch_us) = (3 * HOUR_US, 5_000_000);
     let id = c.execute(migrate("g2", 0, 0)).unwrap();
     let elapsed_us =
@@ -542,7 +542,7 @@ fn three_hour_copy_is_not_aborted() {
 #[test]
 #[ignore = "slow"]
 fn stalled_migration_aborts_after_an_hour() {
-    let mut c = two_groups(ShardOptions::default());
+    let mut c = two_groups(ReplicationOptions::default());
     (c.host_params.copy_us, c.host_params.batch_us) = (u64::MAX, 5_000_000);
     let id = c.execute(migrate("g2", 0, 0)).unwrap();
     c.run_until("migrations finished", 4_000_000_000, |c| c.table.migrations.is_empty());
@@ -554,10 +554,10 @@ fn stalled_migration_aborts_after_an_hour() {
 
 #[test]
 fn new_primary_reports_each_open_migration_once() {
-    let options = ShardOptions {
+    let options = ReplicationOptions {
         copies: 3,
         abort_after: Duration::from_millis(30_000),
-        ..ShardOptions::default()
+        ..ReplicationOptions::default()
     };
     let mut c = two_groups(options);
     // The first migration makes progress once and then stalls. Its `abort_after_ms` limit expires
@@ -587,7 +587,8 @@ fn new_primary_reports_each_open_migration_once() {
 
 #[test]
 fn invalid_row_blocks_only_its_own_migration() {
-    let mut c = three_groups(1, ShardOptions { copies: 1, ..ShardOptions::default() }, Sync);
+    let mut c =
+        three_groups(1, ReplicationOptions { copies: 1, ..ReplicationOptions::default() }, Sync);
     c.start_writers(10_000);
     let invalid = c.execute(migrate("g2", 0, 0)).unwrap();
     let valid = c.execute(migrate("g2", 1, 1)).unwrap();

@@ -11,8 +11,8 @@ use crate::base::{Error, Result, Status};
 use crate::node::{Node, Session};
 use crate::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
 use crate::replication::{
-    BalanceMode, MigrationStatus, PlanScenario, PlannedChange, ReadLevel, ShardOptions, ShardPlan,
-    parse_ranges,
+    BalanceMode, MigrationStatus, PlanScenario, PlannedChange, ReadLevel, ReplicationOptions,
+    ShardPlan, parse_ranges,
 };
 
 /// Reason that holders see when an operator revokes a lock.
@@ -28,7 +28,7 @@ const SESSION_TTL: Duration = Duration::from_secs(30);
 /// Any error from the cluster.
 pub(super) fn execute_command(node: &Node, statement: &AdminStatement) -> Result<Vec<Row>> {
     let state = |name: &str, state: &str| vec![vec![SqlValue::text(name), SqlValue::text(state)]];
-    let shards = || node.shards(None, &ShardOptions::default());
+    let shards = || node.shards(None, &ReplicationOptions::default());
 
     Ok(match statement {
         AdminStatement::DrainNode(name) => {

@@ -18,7 +18,8 @@ pub mod view;
 pub use self::format::format_duration;
 pub(crate) use self::overview::next_ticks;
 pub use self::overview::{
-    BusyLock, GroupOverview, LedgerOverview, NodeCallbackError, RouteOverview, ScheduleOverview,
+    BusyLock, GroupOverview, LedgerOverview, NodeCallbackError, ReplicationOverview,
+    ScheduleOverview,
 };
 pub(crate) use self::reader::LevelReader;
 pub use self::timeline::{GroupHistory, TimelineSpan};
@@ -421,12 +422,12 @@ fn members(
 /// Adds counts, locks, schedules, hosts, groups, shards and events from the ledger.
 fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
     status.ledger_known =
-        overview.waiting.is_some() && overview.orchestrator.is_some() && overview.routes.is_some();
+        overview.waiting.is_some() && overview.orchestrator.is_some() && overview.table.is_some();
     status.counts = CountsRow {
         locks: Some(overview.held),
         waiting: overview.waiting,
         runs: overview.orchestrator.as_ref().map(|orchestrator| orchestrator.runs),
-        groups: overview.routes.as_ref().map(|routes| routes.group_count),
+        groups: overview.table.as_ref().map(|table| table.group_count),
         last_token: Some(overview.last_token),
     };
     if let Some(counts) = overview.orchestrator.map(|orchestrator| orchestrator.counts) {
@@ -446,12 +447,12 @@ fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
     status.events = newest(known.chain(recorded));
     let now_ms = status.now_ms as i64;
     status.schedules = overview.schedules.into_iter().map(|s| schedule_row(s, now_ms)).collect();
-    if let Some(routes) = overview.routes {
-        status.migrations = routes.migrations.iter().map(migration_row).collect();
-        status.shards = (routes.shards != 0).then(|| shard_map(&routes, &status.members));
-        status.groups = Some(routes.statuses);
-        status.group_histories = routes.histories;
-        status.callback_errors = Some(routes.callback_errors);
+    if let Some(table) = overview.table {
+        status.migrations = table.migrations.iter().map(migration_row).collect();
+        status.shards = (table.shards != 0).then(|| shard_map(&table, &status.members));
+        status.groups = Some(table.statuses);
+        status.group_histories = table.histories;
+        status.callback_errors = Some(table.callback_errors);
     }
 }
 
@@ -588,44 +589,44 @@ fn migration_row(row: &MigrationStatus) -> MigrationRow {
     }
 }
 
-fn shard_map(routes: &RouteOverview, members: &[MemberRow]) -> ShardMap {
-    let mut nodes: Vec<String> = routes.groups.iter().flat_map(|g| g.replicas.clone()).collect();
+fn shard_map(table: &ReplicationOverview, members: &[MemberRow]) -> ShardMap {
+    let mut nodes: Vec<String> = table.groups.iter().flat_map(|g| g.replicas.clone()).collect();
     nodes.sort();
     nodes.dedup();
     let index_of = |node: &String| nodes.binary_search(node).ok();
     // Each column's label and group index.
-    let (columns, groups): (Vec<String>, Vec<Option<usize>>) = if routes.owners.is_empty() {
-        let groups = routes.groups.iter().enumerate();
+    let (columns, groups): (Vec<String>, Vec<Option<usize>>) = if table.owners.is_empty() {
+        let groups = table.groups.iter().enumerate();
         groups.map(|(at, group)| (group.name.clone(), Some(at))).unzip()
     } else {
-        routes.owners.iter().enumerate().map(|(shard, at)| (shard.to_string(), *at)).unzip()
+        table.owners.iter().enumerate().map(|(shard, at)| (shard.to_string(), *at)).unzip()
     };
-    let group = |at: &Option<usize>| at.and_then(|at| routes.groups.get(at));
+    let group = |at: &Option<usize>| at.and_then(|at| table.groups.get(at));
     let owner = groups.iter().map(|at| index_of(group(at)?.primary.as_ref()?)).collect();
     let replicas = groups.iter().map(|at| {
         group(at).map_or(Vec::new(), |g| g.replicas.iter().filter_map(index_of).collect())
     });
     let mut moving = BTreeMap::new();
-    for row in &routes.migrations {
+    for row in &table.migrations {
         let MigrationSubject::Shards { shards, from, to } = &row.subject else { continue };
-        let to = routes.groups.iter().find(|group| group.name == *to);
+        let to = table.groups.iter().find(|group| group.name == *to);
         let Some(to) = to.and_then(|group| index_of(group.primary.as_ref()?)) else { continue };
         let is_migrating = |shard: u32| shards.iter().any(|range| range.shards().contains(&shard));
         let migrating = columns.iter().enumerate().filter(|(at, column)| {
-            if routes.owners.is_empty() { *column == from } else { is_migrating(*at as u32) }
+            if table.owners.is_empty() { *column == from } else { is_migrating(*at as u32) }
         });
         moving.extend(migrating.map(|(at, _)| (at, to)));
     }
-    let replica_statuses = routes.statuses.iter().flat_map(|group| &group.replicas);
+    let replica_statuses = table.statuses.iter().flat_map(|group| &group.replicas);
     let down = replica_statuses.filter(|replica| !replica.alive).map(|replica| &replica.node);
     let unreachable = members.iter().filter(|m| m.is_unreachable()).map(|member| &member.name);
     ShardMap {
-        count: routes.shards,
+        count: table.shards,
         owner,
         replicas: replicas.collect(),
         moving,
         lost: down.chain(unreachable).find_map(index_of),
-        groups: routes.owners.is_empty().then_some(columns),
+        groups: table.owners.is_empty().then_some(columns),
         members: nodes,
     }
 }

@@ -31,8 +31,8 @@ const OVERVIEW_RECORDS_MAX: u32 = 12;
 /// Maximum number of upcoming ticks (scheduled fire times) per schedule, in addition to the next
 /// one.
 const OVERVIEW_TICKS_MAX: usize = 48;
-/// Maximum length of `RouteOverview::groups`. This is also the largest shard count for which the
-/// overview lists the owner of each shard.
+/// Maximum length of `ReplicationOverview::groups`. This is also the largest shard count for which
+/// the overview lists the owner of each shard.
 const OVERVIEW_GROUPS_MAX: usize = 64;
 /// Length beyond which the lists of an overview omit healthy groups and past callback errors.
 pub(super) const OVERVIEW_STATUSES_MAX: usize = 200;
@@ -62,7 +62,7 @@ pub struct ScheduleOverview {
     pub blocked_reason: Option<String>,
 }
 
-/// A group of nodes that replicate the same shards, in a [`RouteOverview`].
+/// A group of nodes that replicate the same shards, in a [`ReplicationOverview`].
 #[derive(Clone, Debug, Default)]
 pub struct GroupOverview {
     /// Name of the group.
@@ -75,7 +75,7 @@ pub struct GroupOverview {
     pub shards: u32,
 }
 
-/// The last error of a host callback on one node, in a [`RouteOverview`].
+/// The last error of a host callback on one node, in a [`ReplicationOverview`].
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct NodeCallbackError {
     /// Name of the node.
@@ -87,7 +87,7 @@ pub struct NodeCallbackError {
 
 /// Replica groups and shards of the host's database, in a [`LedgerOverview`].
 #[derive(Clone, Debug, Default)]
-pub struct RouteOverview {
+pub struct ReplicationOverview {
     /// Number of shards; 0 if none are defined.
     pub shards: u32,
     /// For each shard, the index of its owner in `groups`. Empty if there are more than 64 shards.
@@ -123,7 +123,7 @@ pub struct LedgerOverview {
     /// The first 200 schedules.
     pub schedules: Vec<ScheduleOverview>,
     /// The groups and shards; `None` if they cannot be read.
-    pub routes: Option<RouteOverview>,
+    pub table: Option<ReplicationOverview>,
     /// The latest events of the history, oldest first.
     pub events: Vec<LedgerEvent>,
     /// The catalog hosts: the processes that have opened the schema catalog.
@@ -161,7 +161,7 @@ impl Node {
             busiest: busiest.unwrap_or_default(),
             schedules: schedules.unwrap_or_default(),
             orchestrator,
-            routes: self.routes(&ledger).ok(),
+            table: self.table(&ledger).ok(),
             events: read_events(&ledger, HistoryRange::latest(EVENTS_SHOWN as u64))
                 .unwrap_or_default()
                 .events,
@@ -169,7 +169,7 @@ impl Node {
         })
     }
 
-    fn routes(&self, ledger: &LocalLedger<'_>) -> Result<RouteOverview> {
+    fn table(&self, ledger: &LocalLedger<'_>) -> Result<ReplicationOverview> {
         let snapshot = RoutingSnapshot::read(self, ledger)?;
         let view = snapshot.view();
         let table = view.table;
@@ -204,7 +204,7 @@ impl Node {
         let shards = table.settings.shards;
         let group_index = |owner: GroupId| listed.iter().position(|group| group.id == owner);
         let listed_shards = if shards as usize <= OVERVIEW_GROUPS_MAX { 0..shards } else { 0..0 };
-        Ok(RouteOverview {
+        Ok(ReplicationOverview {
             shards,
             owners: listed_shards.map(|shard| table.owner(shard).and_then(group_index)).collect(),
             groups: groups.collect(),

@@ -41,6 +41,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_drop(n, g, 0, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_pause(n, g, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_resume(n, g, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_confirm(n, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_add(n, g, a, NO_BYTES, 0, &o.id, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_remove(n, g, a, &o.id, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_wait(n, 1, 0, err));

@@ -81,7 +81,6 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait(g, 1, 0, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_balance(g, TENURE_BALANCE_MODE_ON, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_assign(g, text("0"), g1, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_confirm(g, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_plan(g, false, NULL, 0, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_explain(g, empty, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_explain_migration(g, 1, &o.text, NULL, err));

@@ -231,6 +231,7 @@ static void failover_needs_an_eligible_replica(void) {
   CHECK(strcmp(result, "b") == 0);
   WAIT_UNTIL(role_of(&a) == TENURE_REPLICA_ROLE_REPLICA);
   OK(tenure_groups_resume(admin, db, err));
+  CHECK_STATUS(TENURE_ERR_MISUSE, tenure_groups_confirm(admin, err));
   CHECK(reports("\"paused\":false"));
 }
 

@@ -22,6 +22,7 @@ int main(void) {
   POISONS(tenure_groups_drop(node, g, 0, err));
   POISONS(tenure_groups_pause(node, g, err));
   POISONS(tenure_groups_resume(node, g, err));
+  POISONS(tenure_groups_confirm(node, err));
   POISONS(tenure_groups_add(node, g, a, NO_BYTES, 0, NULL, err));
   POISONS(tenure_groups_remove(node, g, a, NULL, err));
   POISONS(tenure_groups_wait(node, 1, 0, err));

@@ -42,7 +42,6 @@ int main(void) {
   POISONS(tenure_shards_wait(s, 1, 0, err));
   POISONS(tenure_shards_balance(s, TENURE_BALANCE_MODE_ON, err));
   POISONS(tenure_shards_assign(s, text("0"), g1, err));
-  POISONS(tenure_shards_confirm(s, err));
   POISONS(tenure_shards_plan(s, false, NULL, 0, fresh(&buf), &needed, err));
   POISONS(tenure_shards_explain(s, empty, fresh(&buf), &needed, err));
   POISONS(tenure_shards_explain_migration(s, 1, fresh(&buf), &needed, err));

@@ -52,7 +52,6 @@ int main(void) {
   OK(tenure_shards_balance(s, TENURE_BALANCE_MODE_NOW, err));
   /* There has been no forced recovery. */
   CHECK_STATUS(TENURE_ERR_MISUSE, tenure_shards_assign(s, shard, target, err));
-  CHECK_STATUS(TENURE_ERR_MISUSE, tenure_shards_confirm(s, err));
 
   OK(tenure_shards_report_link(s, source, true, err));
   OK(tenure_shards_report_unhealthy(s, text("disk full"), err));

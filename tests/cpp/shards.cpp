@@ -202,7 +202,6 @@ static void administer(tenure::Shards& admin, MemoryHost& host) {
   CHECK(admin.balance(tenure::BalanceMode::Off));
   // There has been no forced recovery.
   CHECK(admin.assign("8", "g2").error().status() == tenure::Status::Misuse);
-  CHECK(admin.confirm().error().status() == tenure::Status::Misuse);
 }
 
 int main() {

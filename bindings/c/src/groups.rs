@@ -3,7 +3,7 @@
 //!
 //! Changes need the `admin` permission, and a rejected call changes nothing. An unknown name yields
 //! #TENURE_ERR_INVALID_ARGUMENT. After a forced recovery, changes fail with #TENURE_ERR_UNSAFE
-//! until tenure_shards_confirm().
+//! until tenure_groups_confirm().
 //!
 //! A call that would discard a better copy of the data fails with #TENURE_ERR_UNSAFE, and its
 //! message shows what would be lost. Pass TENURE_GROUPS_FORCE to accept that loss.
@@ -357,6 +357,17 @@ pub unsafe extern "C" fn tenure_groups_resume(
         let group = unsafe { text(group, "group", NAME_MAX)? };
         n.node.groups().resume(group)
     })
+}
+
+/// After a forced recovery, confirms and unfreezes the replication table.
+///
+/// @param node Node handle.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_MISUSE if the table is not frozen. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub extern "C" fn tenure_groups_confirm(node: tenure_node, err: ErrorOut) -> i32 {
+    guard_blocking(node.id, err, |n: NodeObject| n.node.groups().confirm())
 }
 
 /// Elects a server's replica in a group whose election is blocked, and waits until the group has a

@@ -175,18 +175,6 @@ pub unsafe extern "C" fn tenure_shards_assign(
     })
 }
 
-/// After a forced recovery, confirms and unfreezes the routing table.
-///
-/// @param shards Shards handle.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE if the routing table is not frozen. Otherwise #TENURE_OK or a common
-///   error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_confirm(shards: tenure_shards, err: ErrorOut) -> i32 {
-    guard_blocking(shards.id, err, |s: ShardsObject| s.0.confirm())
-}
-
 /// Reports what the rebalancer would do in a scenario, as a JSON object with `changes`, `notes`,
 /// and the `rejections` that the scenario would meet. Changes nothing.
 ///

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tenure::base::Result;
-use tenure::replication::{LoadWeights, ShardHost, ShardOptions, Shards};
+use tenure::replication::{LoadWeights, ReplicationOptions, ShardHost, Shards};
 
 use crate::args::{
     OutParameter, duration_or, given, optional_text, options, reserved, sized, text,
@@ -375,16 +375,16 @@ pub unsafe extern "C" fn tenure_shards_resign(
 
 /// # Safety
 /// As [`options`].
-unsafe fn options_from_c(opts: *const tenure_shards_opts) -> Result<ShardOptions> {
+unsafe fn options_from_c(opts: *const tenure_shards_opts) -> Result<ReplicationOptions> {
     // SAFETY: guaranteed by the caller.
     unsafe {
         let Some(o) = options(opts, "opts", SHARDS_OPTS_MIN_SIZE)? else {
-            return Ok(ShardOptions::default());
+            return Ok(ReplicationOptions::default());
         };
         reserved("opts", &[u64::from(o.reserved0)])?;
-        let default = ShardOptions::default();
+        let default = ReplicationOptions::default();
         let fraction = |value: f32, default| given(f64::from(value)).map_or(default, |v| v as f32);
-        Ok(ShardOptions {
+        Ok(ReplicationOptions {
             address: string_from_c(o.address, "opts.address")?,
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
             weight: given(o.weight).unwrap_or(default.weight),

@@ -140,6 +140,10 @@ impl Groups {
         self.0.call(py, |groups| groups.resume(group))
     }
 
+    fn confirm(&self, py: Python<'_>) -> PyResult<()> {
+        self.0.call(py, |groups| groups.confirm())
+    }
+
     fn status(&self, py: Python<'_>, group: &str) -> PyResult<String> {
         to_json(py, &self.0.call(py, |groups| groups.status(group))?)
     }

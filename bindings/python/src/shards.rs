@@ -9,7 +9,7 @@ use tenure::gate::{RouteDenial, RouteRef};
 use tenure::node;
 use tenure::replication::{
     BalanceMode, ExplainSubject, LogPosition, PlanScenario, ReadDecision, ReadLevel, ReadTicket,
-    Redirect, RouteGroup, RouteRange, RouteReplica, ShardHost, ShardLocation, ShardOptions,
+    Redirect, ReplicationOptions, RouteGroup, RouteRange, RouteReplica, ShardHost, ShardLocation,
     ShardOwner, Shards as Core, parse_ranges,
 };
 
@@ -83,7 +83,7 @@ impl Shards {
         plug: Option<&ShardPlug>,
         options: &str,
     ) -> PyResult<Shards> {
-        let options = ShardOptions::from_json(options).map_err(|e| raise(py, &e))?;
+        let options = ReplicationOptions::from_json(options).map_err(|e| raise(py, &e))?;
         let host = plug.map(|plug| plug.host() as Arc<dyn ShardHost>);
         let open = || py.detach(|| node.shards(host, &options));
         let inner = guard(py, |reason| node.poison(reason), open)?;
@@ -151,10 +151,6 @@ impl Shards {
 
     fn assign(&self, py: Python<'_>, shards: &str, group: &str) -> PyResult<()> {
         self.inner.call(py, |s| s.assign(&parse_ranges(shards)?, group))
-    }
-
-    fn confirm(&self, py: Python<'_>) -> PyResult<()> {
-        self.inner.call(py, Core::confirm)
     }
 
     /// Waits for a migration to finish.

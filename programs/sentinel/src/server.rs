@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 use tenure::node::{ChainExpiry, Node};
-use tenure::replication::ShardOptions;
+use tenure::replication::ReplicationOptions;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, broadcast, watch};
@@ -125,7 +125,7 @@ impl Server {
         if let Some(tls) = shared.tls.clone() {
             spawn("sentinel-expiry", move || ChainExpiry::monitor(|| tls.borrow().expiry))?;
         }
-        let shards = node.shards(None, &ShardOptions::default());
+        let shards = node.shards(None, &ReplicationOptions::default());
         let shards = shards.map_err(|error| error.message().to_owned())?;
         let tracker =
             Tracker { groups: node.groups(), shards, view, events: shared.events.clone() };

@@ -17,7 +17,7 @@ const READ_PAUSE: Duration = Duration::from_millis(10);
 
 pub struct Tracker {
     pub groups: Groups,
-    /// Notifies of changes to the routing table.
+    /// Notifies of changes to the replication table.
     pub shards: Shards,
     pub view: watch::Sender<Arc<View>>,
     pub events: broadcast::Sender<Arc<[Event]>>,

@@ -123,6 +123,10 @@ class Groups(NonCopyable):
         """Resumes a group's automatic failover and repair. Does nothing unless it is paused."""
         await to_thread(self._sync.resume, group)
 
+    async def confirm(self) -> None:
+        """After a forced recovery, confirms and unfreezes the replication table."""
+        await to_thread(self._sync.confirm)
+
     async def status(self, group: str) -> GroupStatus:
         """Returns a group's status. The read is linearizable."""
         return await to_thread(self._sync.status, group)

@@ -262,13 +262,6 @@ class Shards(NonCopyable):
         """
         await to_thread(self._sync.assign, shards, group)
 
-    async def confirm(self) -> None:
-        """After a forced recovery, confirms and unfreezes the routing table.
-
-        See :meth:`tenure.shards.Shards.confirm`.
-        """
-        await to_thread(self._sync.confirm)
-
     async def plan(
         self, *, balance: bool = False, decommission: str | Iterable[str] = ()
     ) -> ShardPlan:

@@ -131,7 +131,7 @@ class ShardLocation(NamedTuple):
 
 
 class RouteReplica(NamedTuple):
-    """A replica, as this node's copy of the routing table describes it."""
+    """A replica, as this node's copy of the replication table describes it."""
 
     node: str
     address: str
@@ -255,8 +255,8 @@ class GroupStatus(GroupSettings):
     """Whether the group has a primary, and if not, why.
 
     A group is ``blocked`` if the reports so far allow no safe election, and ``frozen`` until an
-    operator confirms the routing table after a forced recovery. A ``suspended`` primary has lost
-    its lease, and resumes unless an election starts first.
+    operator confirms the replication table after a forced recovery. A ``suspended`` primary has
+    lost its lease, and resumes unless an election starts first.
     """
     primary: str | None
     """The primary, if one has been promoted and holds the lease or serves on promises."""
@@ -291,7 +291,7 @@ class GroupStatus(GroupSettings):
     """Number of shards that the group owns."""
     unsafe_options: list[str]
     rev: int
-    """Revision of the routing table at which the group last changed."""
+    """Revision of the replication table at which the group last changed."""
     replicas: list[ReplicaStatus]
     """The replicas, including the primary."""
     problems: list[Problem]

@@ -591,13 +591,6 @@ class Shards(NonCopyable):
         """
         self._core.assign(shards, group)
 
-    def confirm(self) -> None:
-        """After a forced recovery, confirms and unfreezes the routing table.
-
-        Raises ``MisuseError`` if the routing table is not frozen.
-        """
-        self._core.confirm()
-
     def plan(self, *, balance: bool = False, decommission: str | Iterable[str] = ()) -> ShardPlan:
         """Returns what the rebalancer would do. It changes nothing.
 

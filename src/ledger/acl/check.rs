@@ -20,7 +20,7 @@ use super::super::state::Ledger;
 use super::super::view::KeyPattern;
 use super::op::AclOp;
 use super::table::{AclTable, Permission};
-use crate::ledger::replication::{ROUTES_WATCH_KEY, is_shard_host_lock};
+use crate::ledger::replication::{REPLICATION_WATCH_KEY, is_shard_host_lock};
 
 /// The empty prefix, which denotes all names.
 pub(super) const ALL: &[u8] = b"";
@@ -100,7 +100,7 @@ impl AclTable {
             }
             Op::Component(ComponentOp::Schedules(op)) => self.check_schedule_op(client, op),
             Op::Component(ComponentOp::Acl(_)) => self.require(client, Permission::Admin, ALL),
-            Op::Component(ComponentOp::Routes(op)) => self.check_route_op(sender, op),
+            Op::Component(ComponentOp::Replication(op)) => self.check_route_op(sender, op),
             Op::Component(ComponentOp::Claims(ClaimOp::Claim { job, .. })) => require_lock(job),
             Op::Component(ComponentOp::Gossip(op)) => match op {
                 GossipOp::Join { .. } => self.require(client, Permission::Lock, GOSSIP_WATCH_KEY),
@@ -227,7 +227,7 @@ impl AclTable {
             Query::Component(ComponentQuery::Gossip(_)) => {
                 self.require(client, Permission::Lock, GOSSIP_WATCH_KEY)
             }
-            Query::Component(ComponentQuery::Routes(query)) => {
+            Query::Component(ComponentQuery::Replication(query)) => {
                 self.check_route_query(client, query)
             }
             Query::Component(ComponentQuery::Gates(GateQuery::Record(lease_key))) => {
@@ -260,13 +260,13 @@ impl AclTable {
             // These keys expose only a revision number, so any client that has some permission may
             // watch them.
             KeyPattern::Key(key)
-                if [HISTORY_WATCH_KEY, GOSSIP_WATCH_KEY, ROUTES_WATCH_KEY]
+                if [HISTORY_WATCH_KEY, GOSSIP_WATCH_KEY, REPLICATION_WATCH_KEY]
                     .contains(&key.as_bytes())
                     && self.has_any_permission(client) =>
             {
                 Ok(())
             }
-            KeyPattern::Key(key) if key.as_bytes().starts_with(ROUTES_WATCH_KEY) => {
+            KeyPattern::Key(key) if key.as_bytes().starts_with(REPLICATION_WATCH_KEY) => {
                 self.check_scope_watch(client, key)
             }
             KeyPattern::Key(key) => self.require(client, Permission::Read, key.as_bytes()),

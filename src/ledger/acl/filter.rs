@@ -15,10 +15,10 @@ use super::super::components::{ComponentQuery, ComponentResult};
 use super::super::gates::{GateQuery, GateQueryResult};
 use super::super::issued_leases::{IssuedLeasePage, IssuedLeaseQuery};
 use super::super::reads::{Query, QueryResult};
-use super::super::replication::ROUTES_WATCH_KEY;
+use super::super::replication::REPLICATION_WATCH_KEY;
 use super::super::state::Ledger;
 use super::check::ALL;
-use super::groups::VisibleRoutes;
+use super::groups::VisibleRows;
 use super::table::{AclTable, Permission};
 
 impl Ledger {
@@ -35,13 +35,13 @@ impl Ledger {
         if !acl.allows(client, Permission::Read, ALL) {
             remove_unreadable(acl, client, &mut result);
         }
-        if let Query::Component(ComponentQuery::Routes(query)) = query
-            && let QueryResult::Component(ComponentResult::Routes(result)) = &mut result
-            && !acl.allows(client, Permission::Read, ROUTES_WATCH_KEY)
+        if let Query::Component(ComponentQuery::Replication(query)) = query
+            && let QueryResult::Component(ComponentResult::Replication(result)) = &mut result
+            && !acl.allows(client, Permission::Read, REPLICATION_WATCH_KEY)
         {
-            let routes = lock(&self.common.components.routes);
+            let replication = lock(&self.common.components.replication);
             let readable = acl.groups(client, Permission::Read);
-            VisibleRoutes { table: routes.table(), client, readable }.filter(query, result);
+            VisibleRows { table: replication.table(), client, readable }.filter(query, result);
         }
         result
     }
@@ -128,7 +128,7 @@ fn remove_unreadable(acl: &AclTable, client: Option<&str>, result: &mut QueryRes
             | ComponentResult::Gates(GateQueryResult::Record(_)),
         )
         // Filtered by `query_as`.
-        | QueryResult::Component(ComponentResult::Routes(_))
+        | QueryResult::Component(ComponentResult::Replication(_))
         // Contains no names.
         | QueryResult::Counts(_) => {}
     }

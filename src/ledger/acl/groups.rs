@@ -14,7 +14,7 @@ use crate::ledger::Ledger;
 use crate::ledger::component::LedgerAccess;
 use crate::ledger::replication::{
     BALANCER_KEY, FinishedMigration, GROUP_LOCK_PREFIX, GroupId, GroupSet, LOAD_LOCK_PREFIX,
-    NodeRow, ROUTES_WATCH_KEY, ReplicationOp, ReplicationQuery, ReplicationQueryResult,
+    NodeRow, REPLICATION_WATCH_KEY, ReplicationOp, ReplicationQuery, ReplicationQueryResult,
     ReplicationTable, TableRow, group_of, scope_watch_key,
 };
 
@@ -39,9 +39,9 @@ impl RequestSender<'_> {
 impl AclTable {
     /// Checks that this ACL would leave every serving group the servers that it needs.
     pub(crate) fn check_keeps_groups(&self, ledger: &Ledger) -> Result<()> {
-        let routes = lock(&ledger.common.components.routes);
-        for group in routes.table().groups.values() {
-            if let Some(servers) = routes.table().needed_servers_excluded_by(self, group) {
+        let replication = lock(&ledger.common.components.replication);
+        for group in replication.table().groups.values() {
+            if let Some(servers) = replication.table().needed_servers_excluded_by(self, group) {
                 let (name, servers) = (&group.name, servers.join(", "));
                 let reason = format_args!(
                     "group {name} cannot serve or fail over if it loses {servers}; grant `serve` \
@@ -70,7 +70,7 @@ impl AclTable {
                 self.require_server(client, spec.hosted_groups())?;
                 if spec.stores_shards() {
                     // Such a server redirects requests to any group, and balances by load.
-                    self.require(client, Permission::Read, ROUTES_WATCH_KEY)?;
+                    self.require(client, Permission::Read, REPLICATION_WATCH_KEY)?;
                     self.require(client, Permission::Read, LOAD_LOCK_PREFIX)?;
                 }
                 Ok(())
@@ -168,7 +168,7 @@ impl AclTable {
         query: &ReplicationQuery,
     ) -> Result<()> {
         if *query == ReplicationQuery::Revision
-            || self.allows(client, Permission::Read, ROUTES_WATCH_KEY)
+            || self.allows(client, Permission::Read, REPLICATION_WATCH_KEY)
             || !self.groups(client, Permission::Read).is_empty()
         {
             return Ok(());
@@ -176,7 +176,7 @@ impl AclTable {
         if let ReplicationQuery::Scope(scope) = query {
             return Err(missing_serve(client, scope.groups.keys().next().map(String::as_str)));
         }
-        self.require(client, Permission::Read, ROUTES_WATCH_KEY)
+        self.require(client, Permission::Read, REPLICATION_WATCH_KEY)
     }
 
     pub(super) fn check_scope_watch(&self, client: Option<&str>, key: &Key) -> Result<()> {
@@ -184,19 +184,19 @@ impl AclTable {
         if is_own && self.has_any_permission(client) {
             return Ok(());
         }
-        self.require(client, Permission::Read, ROUTES_WATCH_KEY)
+        self.require(client, Permission::Read, REPLICATION_WATCH_KEY)
     }
 }
 
-/// The part of the routing table that a client without `read` on the whole table sees.
-pub(super) struct VisibleRoutes<'a> {
+/// The part of the replication table that a client without `read` on the whole table sees.
+pub(super) struct VisibleRows<'a> {
     pub(super) table: &'a ReplicationTable,
     pub(super) client: Option<&'a str>,
     /// The groups on which the client has `read`.
     pub(super) readable: GroupSet,
 }
 
-impl VisibleRoutes<'_> {
+impl VisibleRows<'_> {
     pub(super) fn filter(&self, query: &ReplicationQuery, result: &mut ReplicationQueryResult) {
         let is_deleted_node = |row: &TableRow| matches!(row, TableRow::NodeDeleted(_));
         match result {

@@ -13,7 +13,7 @@
 //! |---|---|
 //! | `table`, `state` | the parsed ACL, and the component that stores it |
 //! | `check` | the permission that each operation, query and watch requires |
-//! | `groups` | the same for replica groups, and the part of the routing table that a client sees |
+//! | `groups` | the same for replica groups, and the groups and servers that a client sees |
 //! | `filter` | removes from query results what a client may not read |
 //! | `quotas` | quotas for sessions, locks and wait queues |
 //! | `charges` | quotas for the tables of the components |

@@ -106,7 +106,7 @@ impl AclTable {
     pub(crate) fn caller(&self, client: Option<&str>, op: &Op) -> Option<Caller> {
         let Op::Component(op) = op else { return None };
         // A later ACL must be able to tell an anonymous server from a member.
-        let is_join = matches!(op, ComponentOp::Routes(ReplicationOp::Join { .. }));
+        let is_join = matches!(op, ComponentOp::Replication(ReplicationOp::Join { .. }));
         if client.is_none() && self.allows_all() && !is_join {
             return None;
         }

@@ -69,11 +69,11 @@ fn component_event(op: &ComponentOp) -> Option<HistoryEvent> {
         ComponentOp::Acl(AclOp::Set(text)) if text.is_empty() => event(None, "acl remove".into()),
         ComponentOp::Acl(AclOp::Set(_)) => event(None, "acl set".into()),
         ComponentOp::Acl(AclOp::SetDefault(_)) => event(None, "acl set from acl_file".into()),
-        ComponentOp::Routes(ReplicationOp::Command { command, force, .. }) => {
-            route_event(command, *force)
+        ComponentOp::Replication(ReplicationOp::Command { command, force, .. }) => {
+            replication_event(command, *force)
         }
-        ComponentOp::Routes(ReplicationOp::Rebalance { command, .. }) => {
-            HistoryEvent { kind: HistoryKind::Rebalance, ..route_event(command, false) }
+        ComponentOp::Replication(ReplicationOp::Rebalance { command, .. }) => {
+            HistoryEvent { kind: HistoryKind::Rebalance, ..replication_event(command, false) }
         }
         ComponentOp::Gossip(GossipOp::Keys(op)) => event(None, gossip_command(op)),
         ComponentOp::Schedules(op) => {
@@ -85,7 +85,7 @@ fn component_event(op: &ComponentOp) -> Option<HistoryEvent> {
             let steps: Vec<String> = steps.iter().filter_map(catalog_command).collect();
             event(None, format!("catalog commit{}", remark(&steps.join("; "))))
         }
-        ComponentOp::Routes(
+        ComponentOp::Replication(
             ReplicationOp::Join { .. }
             | ReplicationOp::Leave(_)
             | ReplicationOp::Observe(_)
@@ -178,7 +178,7 @@ fn settings(config: &GroupConfig) -> String {
     remark(&values.join(", "))
 }
 
-fn route_event(command: &ReplicationCommand, is_forced: bool) -> HistoryEvent {
+fn replication_event(command: &ReplicationCommand, is_forced: bool) -> HistoryEvent {
     let on_group = |verb: &str, group: &str, arguments: &str| {
         (group_lock_key(group), format!("group {verb} {group}{arguments}"))
     };
@@ -228,7 +228,7 @@ fn route_event(command: &ReplicationCommand, is_forced: bool) -> HistoryEvent {
         ReplicationCommand::Abort(id) => (None, format!("shard abort {id}")),
         ReplicationCommand::Balance(true) => (None, "shard balance on".to_owned()),
         ReplicationCommand::Balance(false) => (None, "shard balance off".to_owned()),
-        ReplicationCommand::Confirm => (None, "shard confirm".to_owned()),
+        ReplicationCommand::Confirm => (None, "group confirm".to_owned()),
         ReplicationCommand::Evacuate(node) => (None, format!("server evacuate {node}")),
         ReplicationCommand::Restore(node) => (None, format!("server restore {node}")),
         ReplicationCommand::Decommission(nodes) => {

@@ -211,8 +211,8 @@ impl CommonState {
     }
 
     /// Returns whether a session may be granted a lock whose key is reserved (starts with
-    /// `tenure/`). Every component of the ledger, such as the routing table, is consulted, and the
-    /// most restrictive result applies.
+    /// `tenure/`). Every component of the ledger, such as the replication table, is consulted, and
+    /// the most restrictive result applies.
     #[cold]
     pub(crate) fn eligibility(&self, key: &Key, session: SessionId) -> Eligibility {
         let rules =

@@ -195,12 +195,12 @@ impl OpContext<'_> {
         has_changed
     }
 
-    /// Notifies the routing table that the current operation has changed the ACL.
-    fn apply_acl_to_routes(&mut self) {
-        let routes = &self.common.components.routes;
+    /// Notifies the replication table that the current operation has changed the ACL.
+    fn apply_acl_to_groups(&mut self) {
+        let replication = &self.common.components.replication;
         let acl = lock(&self.common.components.acl).server_table();
-        self.with_component(routes, SessionId(0), None, LockReads::NONE, |routes, cx| {
-            routes.apply_acl(&acl, cx);
+        self.with_component(replication, SessionId(0), None, LockReads::NONE, |replication, cx| {
+            replication.apply_acl(&acl, cx);
         });
     }
 
@@ -252,7 +252,7 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
             return self.execute(&request);
         };
         // The command is listed before its effects, with the state that it found.
-        lock(&common.components.routes).add_group_state(&mut event);
+        lock(&common.components.replication).add_group_state(&mut event);
         let seq = lock(&common.components.history).next_seq();
         let outcome = self.execute(&request);
         if has_succeeded(outcome) {
@@ -275,7 +275,7 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
             .run(op, &mut SessionRunner { stripes: self, session, caller })
             .map_or_else(Outcome::Rejected, Outcome::Component);
         if old_acl.is_some_and(|old| old != server_acl()) {
-            self.cx.apply_acl_to_routes();
+            self.cx.apply_acl_to_groups();
         }
         outcome
     }

@@ -16,7 +16,7 @@ use super::stripe::Stripe;
 impl CommonState {
     /// If `key` is a component's watch key, returns a placeholder holder whose token is the
     /// component's revision. This lets lock watches also report changes to a component, such as the
-    /// routing table.
+    /// replication table.
     fn component_holder(&self, key: KeyRef<'_>) -> Option<FirstHolder> {
         let mut watched =
             self.components.all().filter_map(|component| lock(component).watch_revision());

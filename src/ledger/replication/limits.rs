@@ -1,5 +1,5 @@
-//! Validation of routing table operations for all front ends, done before an operation enters the
-//! Raft log.
+//! Validation of replication table operations for all front ends, done before an operation enters
+//! the Raft log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

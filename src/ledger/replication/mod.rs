@@ -1,4 +1,4 @@
-//! The routing table: replica groups, the shards that they store, and migrations.
+//! The replication table: replica groups, the shards that they store, and migrations.
 //!
 //! The host database stores and replicates the data. The ledger decides which replica of a group
 //! becomes primary, and which group owns each shard. As in Kafka, each group has a set of in-sync
@@ -18,7 +18,7 @@
 //!   That process can acquire it again for as long as the group is serving in its epoch.
 //! - A replica joins the in-sync set only when the primary admits it, or when that replica itself
 //!   becomes primary. There are two exceptions, which mark every replica as in sync: the first
-//!   election of a group that has no data, and a forced recovery (see `Routes::freeze`).
+//!   election of a group that has no data, and a forced recovery (see `ReplicationState::freeze`).
 //! - From `Fence` until `Cutover` or `Unfence`, a migrating shard stays fenced against writes, even
 //!   across a failover.
 //! - A group that owns shards cannot be deleted, nor can a node that has replicas.
@@ -74,7 +74,7 @@ pub use permissions::{ClientKind, GroupSet, ServerPermissions};
 pub use row::{PageCursor, TableRow, TableSettings};
 pub use scope::TableScope;
 pub use shard::range::{ShardOwner, ShardRange, format_ranges, parse_ranges};
-pub use state::{Routes, RoutesImage};
+pub use state::{ReplicationImage, ReplicationState};
 pub use table::ReplicationTable;
 
 use crate::base::Key;
@@ -123,7 +123,7 @@ pub const HISTORY_MAX: usize = 256;
 pub const GROUP_LOCK_PREFIX: &[u8] = b"tenure/group/";
 /// Watch key that fires on every change to the table. Watchers receive the table's revision in
 /// place of a fencing token.
-pub const ROUTES_WATCH_KEY: &[u8] = b"tenure/routes";
+pub const REPLICATION_WATCH_KEY: &[u8] = b"tenure/replication";
 
 /// Key prefix of the load report locks. A node publishes its load in the metadata of such a lock.
 pub const LOAD_LOCK_PREFIX: &[u8] = b"tenure/load/";
@@ -148,7 +148,7 @@ pub fn group_lock_key(group: &str) -> Option<Key> {
 
 /// Returns the watch key that fires when the [`TableScope`] of a node's replica hosts changes.
 pub fn scope_watch_key(node: &str) -> Vec<u8> {
-    [ROUTES_WATCH_KEY, b"/", node.as_bytes()].concat()
+    [REPLICATION_WATCH_KEY, b"/", node.as_bytes()].concat()
 }
 
 /// Returns the name of the group that a lock belongs to; `None` if it is not a group lock.

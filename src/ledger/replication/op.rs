@@ -1,4 +1,4 @@
-//! Routing table operations, queries and their results.
+//! Replication table operations, queries and their results.
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ impl PositionReport {
     }
 }
 
-/// An operation on the routing table.
+/// An operation on the replication table.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ReplicationOp {
     /// Registers the calling session's node, or updates its row.
@@ -667,7 +667,7 @@ pub enum ReplicationRejection {
     UndeclaredData,
 }
 
-/// Result of an operation on the routing table.
+/// Result of an operation on the replication table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ReplicationOutcome {
     /// The operation is complete.
@@ -691,7 +691,7 @@ pub enum ReplicationOutcome {
 
 pub(super) type ChangeResult = Result<ReplicationOutcome, ReplicationRejection>;
 
-/// A query of the routing table.
+/// A query of the replication table.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ReplicationQuery {
     /// One page of rows, in a fixed order, starting after the cursor; `None` for the first page.
@@ -733,7 +733,7 @@ impl ProgressPage {
     }
 }
 
-/// A set of rows read from the routing table.
+/// A set of rows read from the replication table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct TablePage {
     /// Table revision at which the rows were read.

@@ -1,4 +1,4 @@
-//! What the ACL allows each server, as the routing table records it.
+//! What the ACL allows each server, as the replication table records it.
 //!
 //! A member checks the sender of a request, but placements and elections also choose servers that
 //! have sent nothing. Each server's row therefore holds its permissions. The ledger derives them

@@ -1,4 +1,4 @@
-//! Rows of the routing table. Snapshots and query results both use these row types.
+//! Rows of the replication table. Snapshots and query results both use these row types.
 
 use super::{FinishedMigration, GroupId, GroupRow, Migration, NodeRow, ShardRange};
 use crate::base::tagged::{Decode, Encode};

@@ -1,4 +1,4 @@
-//! [`TableScope`]: the part of the routing table that a node's replica hosts need.
+//! [`TableScope`]: the part of the replication table that a node's replica hosts need.
 //!
 //! Such a node reads and watches only its own groups and their servers, so that its cost does not
 //! depend on the size of the fleet.

@@ -1,4 +1,4 @@
-//! [`Routes`]: the routing table's state machine, a component of the ledger.
+//! [`ReplicationState`]: the replication table's state machine, a component of the ledger.
 
 use std::collections::VecDeque;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use super::super::rejection::Rejection;
 use super::{
     ClientKind, FinishedMigration, GroupId, GroupPhase, GroupProgress, GroupRow, GroupSet,
     Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow, PageCursor,
-    ProcessIdentity, ProgressPage, PromiseUse, REPORTS_MAX, ROUTES_WATCH_KEY, ReplicaId,
+    ProcessIdentity, ProgressPage, PromiseUse, REPLICATION_WATCH_KEY, REPORTS_MAX, ReplicaId,
     ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationQuery,
     ReplicationQueryResult, ReplicationRejection, ReplicationTable, ShardRange, TablePage,
     TableRow, TableSettings, group_lock_key, group_of, limits,
@@ -43,9 +43,9 @@ enum RowKey {
     Shards(ShardRange),
 }
 
-/// The routing table, a log of its recent changes, and the replicas' positions.
+/// The replication table, a log of its recent changes, and the replicas' positions.
 #[derive(Debug, Default)]
-pub struct Routes {
+pub struct ReplicationState {
     pub(super) table: ReplicationTable,
     /// Reported positions, by group ID.
     pub(super) progress: BTreeMap<GroupId, GroupProgress>,
@@ -57,9 +57,9 @@ pub struct Routes {
     compacted_rev: u64,
 }
 
-/// One snapshot part of [`Routes`].
+/// One snapshot part of [`ReplicationState`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum RoutesImage {
+pub enum ReplicationImage {
     /// Rows of the table.
     #[n(0)]
     Rows(#[n(0)] Vec<TableRow>),
@@ -95,7 +95,7 @@ impl TableEffects {
 
 /// Context of one operation on the table. Tracks the rows that the operation changes.
 pub(super) struct TableChange<'a> {
-    pub(super) routes: &'a mut Routes,
+    pub(super) replication: &'a mut ReplicationState,
     pub(super) now: LedgerTime,
     /// The table's new revision if the operation changes anything.
     pub(super) rev: u64,
@@ -111,7 +111,7 @@ pub(super) struct TableChange<'a> {
 
 impl TableChange<'_> {
     pub(super) fn table(&self) -> &ReplicationTable {
-        &self.routes.table
+        &self.replication.table
     }
 
     pub(super) fn last_token(&self) -> Token {
@@ -140,30 +140,30 @@ impl TableChange<'_> {
     pub(super) fn progress(&mut self, group: GroupId) -> &mut GroupProgress {
         self.touched.insert(group);
         let new = || GroupProgress { group, ..GroupProgress::default() };
-        self.routes.progress.entry(group).or_insert_with(new)
+        self.replication.progress.entry(group).or_insert_with(new)
     }
 
     /// Sets or clears the time at which [`TableChange::on_timer`] is called for a group.
     pub(super) fn set_timer(&mut self, group: GroupId, timer: Option<LedgerTime>) {
         if let Some(old) = std::mem::replace(&mut self.progress(group).timer, timer) {
-            self.routes.timers.remove(&(old, group));
+            self.replication.timers.remove(&(old, group));
         }
-        self.routes.timers.extend(timer.map(|at| (at, group)));
+        self.replication.timers.extend(timer.map(|at| (at, group)));
     }
 
     fn log_change(&mut self, key: RowKey) {
         self.changed = true;
-        self.routes.changes.push_back((self.rev, key));
-        while self.routes.changes.len() > CHANGE_LOG_MAX {
-            if let Some((rev, _)) = self.routes.changes.pop_front() {
-                self.routes.compacted_rev = rev;
+        self.replication.changes.push_back((self.rev, key));
+        while self.replication.changes.len() > CHANGE_LOG_MAX {
+            if let Some((rev, _)) = self.replication.changes.pop_front() {
+                self.replication.compacted_rev = rev;
             }
         }
     }
 
     /// Notifies the replica hosts of a group.
     fn notify_hosts(&mut self, id: GroupId) {
-        let table = &self.routes.table;
+        let table = &self.replication.table;
         if let Some(group) = table.groups.get(&id) {
             self.effects.changed_scopes.extend(table.replica_hosts(&group.name).cloned());
         }
@@ -172,7 +172,7 @@ impl TableChange<'_> {
     /// Ends a freeze.
     pub(super) fn unfreeze(&mut self) {
         self.settings().frozen = false;
-        self.effects.changed_scopes.extend(self.routes.table.nodes.keys().cloned());
+        self.effects.changed_scopes.extend(self.replication.table.nodes.keys().cloned());
     }
 
     /// Grants a group's lock after the operation, if a session that waits for it has become
@@ -183,13 +183,13 @@ impl TableChange<'_> {
 
     pub(super) fn settings(&mut self) -> &mut TableSettings {
         self.log_change(RowKey::Settings);
-        &mut self.routes.table.settings
+        &mut self.replication.table.settings
     }
 
     /// Sets the number of shards.
     pub(super) fn define(&mut self, shards: u32) {
         let settings = TableSettings { shards, ..*self.settings() };
-        self.routes.table.put(TableRow::Settings(settings));
+        self.replication.table.put(TableRow::Settings(settings));
     }
 
     pub(super) fn put_node(&mut self, row: NodeRow) {
@@ -208,11 +208,11 @@ impl TableChange<'_> {
             self.notify_hosts(id);
         }
         self.effects.changed_scopes.insert(row.name.clone());
-        self.routes.table.put(TableRow::Node(NodeRow { changed_rev: self.rev, ..row }));
+        self.replication.table.put(TableRow::Node(NodeRow { changed_rev: self.rev, ..row }));
     }
 
     pub(super) fn remove_node(&mut self, name: String) {
-        self.routes.table.put(TableRow::NodeDeleted(name.clone()));
+        self.replication.table.put(TableRow::NodeDeleted(name.clone()));
         self.effects.changed_scopes.insert(name.clone());
         self.log_change(RowKey::Node(name));
     }
@@ -242,7 +242,9 @@ impl TableChange<'_> {
         self.log_change(RowKey::Group(id));
         self.touched.insert(id);
         let old = self.table().groups.get(&id).cloned();
-        self.routes.table.put(TableRow::Group(GroupRow { changed_rev: self.rev, ..row.clone() }));
+        self.replication
+            .table
+            .put(TableRow::Group(GroupRow { changed_rev: self.rev, ..row.clone() }));
         if let Some(old) = old {
             self.record_row_change(&old, &row);
         }
@@ -269,8 +271,8 @@ impl TableChange<'_> {
         self.log_change(RowKey::Group(id));
         self.notify_hosts(id);
         self.set_timer(id, None);
-        self.routes.progress.remove(&id);
-        self.routes.table.put(TableRow::GroupDeleted(id));
+        self.replication.progress.remove(&id);
+        self.replication.table.put(TableRow::GroupDeleted(id));
     }
 
     pub(super) fn put_migration(&mut self, row: Migration) {
@@ -293,7 +295,7 @@ impl TableChange<'_> {
         }
         self.log_change(RowKey::Migration(row.id));
         self.notify_hosts(row.group());
-        self.routes.table.put(TableRow::Migration(Migration { rev: self.rev, ..row }));
+        self.replication.table.put(TableRow::Migration(Migration { rev: self.rev, ..row }));
     }
 
     pub(super) fn finish_migration(&mut self, row: Migration, end: MigrationOutcome) {
@@ -302,27 +304,27 @@ impl TableChange<'_> {
         self.log_change(RowKey::Finished(row.id));
         self.notify_hosts(row.group());
         self.record_migration(&row, end);
-        self.routes.table.migrations.remove(&row.id);
+        self.replication.table.migrations.remove(&row.id);
         let row = Migration { rev: self.rev, ..row };
-        self.routes.table.add_to_history(FinishedMigration { row, end, ended_at: self.now });
+        self.replication.table.add_to_history(FinishedMigration { row, end, ended_at: self.now });
     }
 
     pub(super) fn set_owner(&mut self, range: ShardRange, group: GroupId) {
         debug_assert!(self.table().groups.contains_key(&group), "a shard's owner must exist");
         debug_assert!(range.last < self.table().settings.shards, "the shards must exist");
         self.log_change(RowKey::Shards(range));
-        self.routes.table.set_owner(range, group);
+        self.replication.table.set_owner(range, group);
     }
 
     /// Returns the result of a successful operation.
     pub(super) fn done(&self) -> ReplicationOutcome {
         ReplicationOutcome::Done {
-            rev: if self.changed { self.rev } else { self.routes.table.rev },
+            rev: if self.changed { self.rev } else { self.replication.table.rev },
         }
     }
 }
 
-impl Routes {
+impl ReplicationState {
     pub(in crate::ledger) fn table(&self) -> &ReplicationTable {
         &self.table
     }
@@ -335,7 +337,7 @@ impl Routes {
         let update = |change: &mut TableChange<'_>| {
             change.update_permissions(acl);
             change.changed = true;
-            change.effects.changed_scopes.extend(change.routes.table.nodes.keys().cloned());
+            change.effects.changed_scopes.extend(change.replication.table.nodes.keys().cloned());
         };
         self.change(LedgerTime::from_millis(cx.now), Some(cx.ledger), update).1.apply(cx);
         // Clients may now see other rows, so they must read the table again.
@@ -430,7 +432,7 @@ impl Routes {
         let rev = self.table.rev + 1;
         let effects = TableEffects::default();
         let mut change = TableChange {
-            routes: self,
+            replication: self,
             now,
             rev,
             ledger,
@@ -591,12 +593,12 @@ impl Routes {
     }
 }
 
-impl Component for Routes {
+impl Component for ReplicationState {
     type Op = ReplicationOp;
     type Outcome = ReplicationOutcome;
     type Query = ReplicationQuery;
     type QueryResult = ReplicationQueryResult;
-    type Image = RoutesImage;
+    type Image = ReplicationImage;
 
     fn check(op: &ReplicationOp) -> Result<()> {
         limits::check_op(op)
@@ -772,23 +774,25 @@ impl Component for Routes {
             return Ok(());
         }
         split(self.progress.values().cloned(), REPORTS_MAX, |part| {
-            out(RoutesImage::Progress(part))
+            out(ReplicationImage::Progress(part))
         })?;
         let mut after = None;
         loop {
             let page = self.page(after.as_ref(), LedgerTime::default());
-            out(RoutesImage::Rows(page.rows))?;
+            out(ReplicationImage::Rows(page.rows))?;
             match page.next {
                 Some(cursor) => after = Some(cursor),
-                None => return out(RoutesImage::Rows(vec![TableRow::Revision(self.table.rev)])),
+                None => {
+                    return out(ReplicationImage::Rows(vec![TableRow::Revision(self.table.rev)]));
+                }
             }
         }
     }
 
     fn load_snapshot_part(&mut self, image: Self::Image) {
         match image {
-            RoutesImage::Rows(rows) => rows.into_iter().for_each(|row| self.table.put(row)),
-            RoutesImage::Progress(groups) => {
+            ReplicationImage::Rows(rows) => rows.into_iter().for_each(|row| self.table.put(row)),
+            ReplicationImage::Progress(groups) => {
                 for progress in groups {
                     self.timers.extend(progress.timer.map(|at| (at, progress.group)));
                     self.progress.insert(progress.group, progress);
@@ -821,7 +825,7 @@ impl Component for Routes {
     }
 
     fn watch_revision(&self) -> Option<(&'static [u8], u64)> {
-        Some((ROUTES_WATCH_KEY, self.table.rev))
+        Some((REPLICATION_WATCH_KEY, self.table.rev))
     }
 
     fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
@@ -840,7 +844,7 @@ impl Component for Routes {
             change.remove_dead_sessions(&|session| ledger.is_session_alive(session, now));
             // Read the timers only now, because the removal can end an election and set a new
             // timer.
-            let due = change.routes.timers.iter().take_while(|(at, _)| *at <= change.now);
+            let due = change.replication.timers.iter().take_while(|(at, _)| *at <= change.now);
             let due: Vec<GroupId> = due.take(limit as usize).map(|(_, group)| *group).collect();
             due.into_iter().for_each(|group| change.on_timer(group));
         });
@@ -864,10 +868,11 @@ impl ReplicationTable {
         command: &ReplicationCommand,
         now: LedgerTime,
     ) -> std::result::Result<ReplicationTable, ReplicationRejection> {
-        let mut routes = Routes { table: self.clone(), ..Routes::default() };
+        let mut replication =
+            ReplicationState { table: self.clone(), ..ReplicationState::default() };
         let next_id = || self.last_migration_id().map_or(1, |last| last + 1);
         let (outcome, _) =
-            routes.change(now, None, |change| change.execute(command, None, true, &next_id));
-        outcome.map(|_| routes.table)
+            replication.change(now, None, |change| change.execute(command, None, true, &next_id));
+        outcome.map(|_| replication.table)
     }
 }

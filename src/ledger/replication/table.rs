@@ -10,7 +10,7 @@ use super::{
     TableRow, TableSettings,
 };
 
-/// The routing table.
+/// The replication table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicationTable {
     /// Revision, incremented by every change.

@@ -253,25 +253,27 @@ fn operations() -> Vec<CostRow<Op>> {
         Component(C::Acl(AclOp::SetDefault(_))) => AclOp::SetDefault("ops * admin".into()).into();
         Component(C::Claims(ClaimOp::Claim { .. })) => ScaledLedger::claim("job");
 
-        Component(C::Routes(ReplicationOp::Join { .. })) => probe::join_routes(NodeSpec::default());
-        Component(C::Routes(ReplicationOp::Report { .. })) => probe::position_reports(1);
-        Component(C::Routes(ReplicationOp::OpenElection { .. })) =>
-            probe::routes(ReplicationOp::OpenElection {
+        Component(C::Replication(ReplicationOp::Join { .. })) =>
+            probe::join_table(NodeSpec::default());
+        Component(C::Replication(ReplicationOp::Report { .. })) => probe::position_reports(1);
+        Component(C::Replication(ReplicationOp::OpenElection { .. })) =>
+            probe::replication(ReplicationOp::OpenElection {
                 group: GroupId(1), round: 1, is_ledger_slow: false,
             });
-        Component(C::Routes(ReplicationOp::Dropped(_))) =>
-            probe::routes(ReplicationOp::Dropped(text()));
-        Component(C::Routes(ReplicationOp::Observe(_))) =>
-            probe::routes(ReplicationOp::Observe(vec![ProcessObservation {
+        Component(C::Replication(ReplicationOp::Dropped(_))) =>
+            probe::replication(ReplicationOp::Dropped(text()));
+        Component(C::Replication(ReplicationOp::Observe(_))) =>
+            probe::replication(ReplicationOp::Observe(vec![ProcessObservation {
                 node: text(), lock: ExitLock::default(), state: ProcessState::Exited,
             }]));
-        Component(C::Routes(ReplicationOp::Leave(_))) => probe::routes(ReplicationOp::Leave(0));
-        Component(C::Routes(ReplicationOp::Command { .. })) =>
+        Component(C::Replication(ReplicationOp::Leave(_))) =>
+            probe::replication(ReplicationOp::Leave(0));
+        Component(C::Replication(ReplicationOp::Command { .. })) =>
             probe::route_command(ReplicationCommand::DefineShards { number: 16, owners: vec![] });
-        Component(C::Routes(ReplicationOp::Primary { .. })) =>
+        Component(C::Replication(ReplicationOp::Primary { .. })) =>
             probe::primary_op(PrimaryOp::CancelSwitchover(text()));
-        Component(C::Routes(ReplicationOp::Rebalance { .. })) =>
-            probe::routes(ReplicationOp::Rebalance {
+        Component(C::Replication(ReplicationOp::Rebalance { .. })) =>
+            probe::replication(ReplicationOp::Rebalance {
                 lock: f.granter.clone(), command: ReplicationCommand::Confirm, expected: 0,
             });
 
@@ -351,16 +353,16 @@ fn queries() -> Vec<CostRow<Query>> {
             Component(C::Schedules(OrchQuery::Runs { limit: 10 }));
         Component(C::Schedules(OrchQuery::Status)) => Component(C::Schedules(OrchQuery::Status));
 
-        Component(C::Routes(ReplicationQuery::Page(_))) =>
-            Component(C::Routes(ReplicationQuery::Page(None)));
-        Component(C::Routes(ReplicationQuery::Changes(_))) =>
-            Component(C::Routes(ReplicationQuery::Changes(0)));
-        Component(C::Routes(ReplicationQuery::Revision)) =>
-            Component(C::Routes(ReplicationQuery::Revision));
-        Component(C::Routes(ReplicationQuery::Scope(_))) =>
-            Component(C::Routes(ReplicationQuery::Scope(Default::default())));
-        Component(C::Routes(ReplicationQuery::Progress(_))) =>
-            Component(C::Routes(ReplicationQuery::Progress(vec![GroupId(1)])));
+        Component(C::Replication(ReplicationQuery::Page(_))) =>
+            Component(C::Replication(ReplicationQuery::Page(None)));
+        Component(C::Replication(ReplicationQuery::Changes(_))) =>
+            Component(C::Replication(ReplicationQuery::Changes(0)));
+        Component(C::Replication(ReplicationQuery::Revision)) =>
+            Component(C::Replication(ReplicationQuery::Revision));
+        Component(C::Replication(ReplicationQuery::Scope(_))) =>
+            Component(C::Replication(ReplicationQuery::Scope(Default::default())));
+        Component(C::Replication(ReplicationQuery::Progress(_))) =>
+            Component(C::Replication(ReplicationQuery::Progress(vec![GroupId(1)])));
         Component(C::Gossip(_)) => Component(C::Gossip(GossipQuery { after: 0 }));
 
         Component(C::Gates(GateQuery::Leases { .. })) =>
@@ -451,7 +453,7 @@ fn create_group(fixture: &mut ScaledLedger, name: &str) -> u64 {
             session_ttl: Duration::from_millis(TTL_MS.into()),
             ..NodeSpec::default()
         };
-        fixture.apply(session, probe::join_routes(spec));
+        fixture.apply(session, probe::join_table(spec));
         servers.push(format!("client-{}", fixture.last_secret));
     }
     let op = probe::route_command(ReplicationCommand::CreateGroup(GroupSpec::new(name, servers)));
@@ -459,7 +461,7 @@ fn create_group(fixture: &mut ScaledLedger, name: &str) -> u64 {
     assert!(
         matches!(
             outcome,
-            Outcome::Component(ComponentOutcome::Routes(ReplicationOutcome::Done { .. }))
+            Outcome::Component(ComponentOutcome::Replication(ReplicationOutcome::Done { .. }))
         ),
         "{outcome:?}"
     );

@@ -196,9 +196,9 @@ impl NodePeers {
         self.service.now_ms()
     }
 
-    /// Returns the latest routing table revision known to gossip.
-    pub(crate) fn routes_rev(&self) -> u64 {
-        self.directory.routes_rev()
+    /// Returns the latest replication table revision known to gossip.
+    pub(crate) fn table_rev(&self) -> u64 {
+        self.directory.table_rev()
     }
 
     /// Fault injection: drops all further change notifications from the ledger.

@@ -4,8 +4,8 @@
 //!
 //! Datagrams carry the sender's directory revision, so a process that missed a notification learns
 //! from its peers that its copy is stale. The directory revision is the sum of the revisions of the
-//! participant list and of the shard routing table. Both only increase, so a higher sum means that
-//! the sender has a newer version of at least one of the two.
+//! participant list and of the shard replication table. Both only increase, so a higher sum means
+//! that the sender has a newer version of at least one of the two.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -23,7 +23,7 @@ use crate::ledger::gossip::{
     GOSSIP_HOSTS_MAX, GOSSIP_WATCH_KEY, GossipKeys, GossipOp, GossipOutcome, GossipQuery,
     GossipRow, ParticipantStatus,
 };
-use crate::ledger::queries::RoutesRevision;
+use crate::ledger::queries::TableRevision;
 use crate::ledger::replication;
 use crate::ledger::{ComponentOutcome, KeyPattern, Outcome, Request};
 use crate::node::convert::unexpected;
@@ -111,7 +111,7 @@ impl HostList {
 type Departures = VecDeque<(u64, (String, u64, Departure))>;
 
 struct MirrorState {
-    /// Watches on the participant list and the routing table.
+    /// Watches on the participant list and the replication table.
     changes: [LockFeed; 2],
     list: HostList,
     departed: Departures,
@@ -130,8 +130,8 @@ pub(in crate::node) struct DirectoryMirror {
     address: String,
     state: Mutex<MirrorState>,
     directory: watch::Sender<Arc<Directory>>,
-    /// The revision of the routing table at the last read.
-    routes_rev: AtomicU64,
+    /// The revision of the replication table at the last read.
+    table_rev: AtomicU64,
     /// Set if the directory must be reread even without a change notification.
     is_stale: AtomicBool,
     /// Wakes the task.
@@ -152,7 +152,7 @@ impl DirectoryMirror {
             LockFeed::new(KeyPattern::Key(key), Arc::new(move || notify.notify_one()))
         };
         let changes =
-            [Key::new(GOSSIP_WATCH_KEY)?, Key::new(replication::ROUTES_WATCH_KEY)?].map(feed);
+            [Key::new(GOSSIP_WATCH_KEY)?, Key::new(replication::REPLICATION_WATCH_KEY)?].map(feed);
         let mirror = Arc::new(DirectoryMirror {
             session: session.clone(),
             address,
@@ -165,7 +165,7 @@ impl DirectoryMirror {
                 last_read_us: 0,
             }),
             directory: watch::Sender::new(Arc::default()),
-            routes_rev: AtomicU64::new(0),
+            table_rev: AtomicU64::new(0),
             is_stale: AtomicBool::new(true),
             wakeup: wakeup.clone(),
             closed: AtomicBool::new(false),
@@ -178,9 +178,9 @@ impl DirectoryMirror {
         self.directory.subscribe()
     }
 
-    /// Returns the latest routing table revision known to this process.
-    pub(super) fn routes_rev(&self) -> u64 {
-        self.routes_rev.load(SeqCst)
+    /// Returns the latest replication table revision known to this process.
+    pub(super) fn table_rev(&self) -> u64 {
+        self.table_rev.load(SeqCst)
     }
 
     /// Schedules a directory read, for example because a peer has a newer revision.
@@ -267,8 +267,8 @@ impl DirectoryMirror {
         if !is_stale && changes.iter().all(|changes| changes.as_ref().is_some_and(Vec::is_empty)) {
             return Ok(());
         }
-        let updated = engine.read(RoutesRevision).and_then(|page| {
-            self.routes_rev.store(page.rev, SeqCst);
+        let updated = engine.read(TableRevision).and_then(|page| {
+            self.table_rev.store(page.rev, SeqCst);
             state.list.update(engine)
         });
         let departed = updated.inspect_err(|_| self.is_stale.store(true, SeqCst))?;
@@ -284,7 +284,7 @@ impl DirectoryMirror {
     fn publish(&self, state: &MirrorState) {
         let keys = &state.list.keys;
         self.directory.send_replace(Arc::new(Directory {
-            rev: state.list.rev + self.routes_rev(),
+            rev: state.list.rev + self.table_rev(),
             hosts: state.list.hosts.values().cloned().collect(),
             departed: state.departed.iter().map(|(_, departed)| departed.clone()).collect(),
             keys: KeyRing {

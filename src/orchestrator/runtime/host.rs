@@ -282,8 +282,8 @@ impl Orchestrator {
     /// takes longer than 5 s, the last known targets stay in use, and the status and health reports
     /// show the error. The schedule has no targets until the first successful call.
     ///
-    /// Without a callback, the targets are the groups in the [routing table](crate::replication),
-    /// and each run executes on an in-sync replica.
+    /// Without a callback, the targets are the groups in the [replication
+    /// table](crate::replication), and each run executes on an in-sync replica.
     ///
     /// # Errors
     /// [`crate::base::Status::Closed`], [`crate::base::Status::Poisoned`].

@@ -23,9 +23,9 @@
 //! - For each group, this module runs the `follow`, `promote` and `position` callbacks one at a
 //!   time, even if a callback misses its deadline. A position that is reported in an election was
 //!   therefore read after the host finished detaching.
-//! - A host detaches if the routing table shows another host in its place. A cloned or replaced
+//! - A host detaches if the replication table shows another host in its place. A cloned or replaced
 //!   process thus neither serves nor confirms records. The end of a session changes no role.
-//! - The gate opens only once the local routing table includes this node's promotion. The table
+//! - The gate opens only once the local replication table includes this node's promotion. The table
 //!   then also includes every change by the previous primaries: the replicas that they admitted to
 //!   the in-sync set, and the write fences that they set for shard migrations.
 //! - The gate closes before the lease and the promises expire, so a deposed primary cannot
@@ -790,8 +790,8 @@ impl ReplicaMachine {
     }
 
     /// Detaches the host. Called when another host has registered in its place, or when its replica
-    /// has been removed (`is_removed`). For a removed replica, also deletes the data if the routing
-    /// table lists that data for deletion.
+    /// has been removed (`is_removed`). For a removed replica, also deletes the data if the
+    /// replication table lists that data for deletion.
     fn retire(&mut self, is_removed: bool, context: &mut PollContext<'_>) {
         self.withdraw(context);
         // If this is a copy of a machine, the original may still have its gate open.

@@ -1,4 +1,4 @@
-//! [`NodeRegistration`]: keeps a node's row in the routing table up to date.
+//! [`NodeRegistration`]: keeps a node's row in the replication table up to date.
 
 use std::time::Duration;
 

@@ -22,8 +22,8 @@ pub(crate) const URGENT_INTERVAL: Duration = Duration::from_millis(1);
 const IMPORT_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum interval between reads while a replica of the group is catching up.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(250);
-/// Interval between reads just after the group's row in the routing table has changed. The interval
-/// doubles after each read, up to the regular reporting interval
+/// Interval between reads just after the group's row in the replication table has changed. The
+/// interval doubles after each read, up to the regular reporting interval
 /// (`GroupSettings::report_interval`).
 const FIRST_INTERVAL: Duration = Duration::from_millis(4);
 

@@ -3,8 +3,8 @@
 //! Every node publishes its load as the metadata of a lock that it holds. The nodes also compete
 //! for the rebalancer lock. Its holder reads the loads, makes a plan, and submits the plan's
 //! commands to the ledger. Each command carries the token of the rebalancer lock, and the revision
-//! of the routing table that the plan was based on. The ledger can therefore reject a command if
-//! its sender has lost the lock, or if the affected table rows have changed since that revision.
+//! of the replication table that the plan was based on. The ledger can therefore reject a command
+//! if its sender has lost the lock, or if the affected table rows have changed since that revision.
 //! With an ACL, each set of groups has its own lock; see `ledger::replication::permissions`.
 //!
 //! The work runs as tasks on the shard worker pool, because calls to the ledger may block.

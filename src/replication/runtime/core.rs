@@ -1,8 +1,8 @@
-//! The I/O layer around [`ReplicationDriver`]: keeps the node's copy of the routing table current,
-//! polls the driver, and publishes the routing entries (each shard's gate and state) that the
-//! host's writers read.
+//! The I/O layer around [`ReplicationDriver`]: keeps the node's copy of the replication table
+//! current, polls the driver, and publishes the routing entries (each shard's gate and state) that
+//! the host's writers read.
 //!
-//! One thread, `tenure-shards`, calls [`ReplicationCore::round`] in a loop; each call is a *round*.
+//! One thread, `tenure-groups`, calls [`ReplicationCore::round`] in a loop; each call is a *round*.
 //! The `execute` module runs the driver's commands. Commands that may block run on the
 //! `tenure-replica` worker pool.
 
@@ -27,7 +27,7 @@ use crate::base::sync::{Condvar, lock};
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Error, Key, LedgerTime, LocalTime, Result, SessionId, Status, Token, interrupt};
 use crate::engine::{Engine, LedgerReader};
-use crate::ledger::queries::RoutesRevision;
+use crate::ledger::queries::TableRevision;
 use crate::ledger::replication::{
     ClientKind, FailsafeEndpoint, GroupId, NodeRow, NodeSpec, ProcessIdentity, ReplicationOp,
     ReplicationOutcome, ReplicationRejection, ReplicationTable,
@@ -44,7 +44,7 @@ use crate::node::session::Session;
 use crate::node::table_feed::LockFeed;
 use crate::node::wake::{Deadline, WakeSignal};
 use crate::replication::{
-    CallId, CallResult, DriverCommand, ReplicationDriver, ShardOptions, TableView,
+    CallId, CallResult, DriverCommand, ReplicationDriver, ReplicationOptions, TableView,
 };
 
 /// Maximum sleep between rounds.
@@ -58,7 +58,7 @@ pub(super) enum DriverInput {
     Completed(CallId, CallResult),
 }
 
-/// State written by the `tenure-shards` thread and read by callers.
+/// State written by the `tenure-groups` thread and read by callers.
 pub(super) struct ReplicationState {
     pub(super) driver: ReplicationDriver,
     pub(super) hints: PrimaryHints,
@@ -137,7 +137,7 @@ pub(super) struct ReplicationCore {
     pub(super) is_scoped: bool,
     /// `None` without a host or without `failsafe_listen`.
     pub(super) links: Option<Arc<ServerLinks>>,
-    pub(super) options: ShardOptions,
+    pub(super) options: ReplicationOptions,
     pub(super) state: Arc<Mutex<ReplicationState>>,
     pub(super) balance: BalanceRunner,
     /// Signalled after each round.
@@ -148,7 +148,7 @@ pub(super) struct ReplicationCore {
     pub(super) recent_progress: RecentProgress,
     /// See [`ProcessIdentity::id`].
     process: u64,
-    /// Watch on the routing table.
+    /// Watch on the replication table.
     pub(super) table_feed: Mutex<LockFeed>,
     /// The pool has no thread limit, so that slow callbacks delay nothing else. The driver limits
     /// the number of jobs to a few per group and migration.
@@ -172,7 +172,7 @@ impl ReplicationCore {
     pub(super) fn new(
         node: &Node,
         hosts: ServiceHosts<'_>,
-        options: &ShardOptions,
+        options: &ReplicationOptions,
     ) -> Result<ReplicationCore> {
         let session = &node.session();
         let wake: Arc<WakeSignal> = Arc::default();
@@ -187,7 +187,7 @@ impl ReplicationCore {
         let watched = if is_scoped {
             Key::new(&replication::scope_watch_key(session.name()))?
         } else {
-            Key::new(replication::ROUTES_WATCH_KEY)?
+            Key::new(replication::REPLICATION_WATCH_KEY)?
         };
         let exits = ExitTracker::new(session, host.is_some());
         let id = session.context.with_rng(|rng| rng.next_u64()).max(1);
@@ -246,7 +246,7 @@ impl ReplicationCore {
         })
     }
 
-    /// Drops all further notifications from the routing table watch.
+    /// Drops all further notifications from the replication table watch.
     #[cfg(test)]
     pub(super) fn drop_notifications(&self) -> Result<()> {
         *lock(&self.table_feed) = LockFeed::disconnected()?;
@@ -276,7 +276,7 @@ impl ReplicationCore {
             }
             let remaining = deadline.remaining();
             if remaining.is_zero() {
-                let reason = "timed out reading the routing table";
+                let reason = "timed out reading the replication table";
                 let timeout = || Error::new(Status::Unavailable, reason);
                 return Err(state.refresh.error.clone().unwrap_or_else(timeout));
             }
@@ -354,7 +354,7 @@ impl ReplicationCore {
     pub(super) fn catch_up(&self) -> Result<LedgerTime> {
         check_may_block()?;
         self.session.context.check()?;
-        let page = self.engine().read(RoutesRevision)?;
+        let page = self.engine().read(TableRevision)?;
         self.wait_for_revision(page.rev)?;
         Ok(page.clock)
     }
@@ -415,7 +415,7 @@ impl ReplicationCore {
         lock(&self.state).gates.get(group).cloned()
     }
 
-    /// Executes an operation on the routing table.
+    /// Executes an operation on the replication table.
     ///
     /// # Errors
     /// Any engine error.
@@ -682,10 +682,10 @@ fn check_secured(unsecured: &[String]) -> Result<()> {
     Err(Error::new(Status::Timeout, message))
 }
 
-/// Extracts the routing table's result from a ledger response.
+/// Extracts the replication table's result from a ledger response.
 pub(super) fn outcome(result: Result<Outcome>) -> Result<ReplicationOutcome> {
     match result? {
-        Outcome::Component(ComponentOutcome::Routes(outcome)) => Ok(outcome),
+        Outcome::Component(ComponentOutcome::Replication(outcome)) => Ok(outcome),
         other => Err(unexpected(other)),
     }
 }

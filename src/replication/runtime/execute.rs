@@ -13,7 +13,7 @@ use super::open_host::OpenHost;
 use crate::base::sync::lock;
 use crate::base::{Error, LocalTime, Result, Status, Token};
 use crate::engine::LedgerReader;
-use crate::ledger::queries::RoutesRevision;
+use crate::ledger::queries::TableRevision;
 use crate::ledger::replication::{FailsafeEndpoint, ReplicationOp};
 use crate::ledger::{ComponentOp, Op, Request, replication};
 use crate::node::event::Event;
@@ -73,7 +73,7 @@ impl ReplicationCore {
                     self.request_promises(call, &to, request, timeout)
                 }
                 DriverCommand::Ping(call) => self.spawn(call, |core| {
-                    core.engine().read(RoutesRevision).map(|_| CallResult::Done)
+                    core.engine().read(TableRevision).map(|_| CallResult::Done)
                 }),
                 DriverCommand::Open { call, group, epoch, token } => match self.open_gate(&group) {
                     Ok(gate) if token == epoch => opens.push((call, gate, epoch)),
@@ -314,7 +314,7 @@ impl ReplicationCore {
     fn submit(self: &Arc<Self>, call: CallId, op: ReplicationOp) {
         let core = Arc::downgrade(self);
         let session = self.session.id();
-        let request = Request { session, seq: 0, op: Op::Component(ComponentOp::Routes(op)) };
+        let request = Request { session, seq: 0, op: Op::Component(ComponentOp::Replication(op)) };
         let done = move |result| {
             if let Some(core) = core.upgrade() {
                 core.complete(call, outcome(result).map(CallResult::Submitted));

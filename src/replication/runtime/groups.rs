@@ -1,4 +1,4 @@
-//! What a node knows about its groups from its own copy of the routing table, and resignation.
+//! What a node knows about its groups from its own copy of the replication table, and resignation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ impl ReplicationCore {
         let is_loaded =
             |state: &ReplicationState| state.refresh.loaded_groups.contains(group).then_some(());
         if self.wait_for(self.session.request_timeout(), is_loaded)?.is_none() {
-            return Err(Error::new(Status::Unavailable, "timed out reading the routing table"));
+            return Err(Error::new(Status::Unavailable, "timed out reading the replication table"));
         }
         let page = self.progress(ExplainSubject::Group(group))?;
         self.wait_for_revision(page.rev)?;

@@ -123,7 +123,7 @@ impl PrimaryHints {
 
     /// Returns whether gossip reports a table revision above `rev`.
     pub(super) fn has_newer_table(&self, rev: u64) -> bool {
-        self.peers.as_ref().is_some_and(|peers| peers.routes_rev() > rev)
+        self.peers.as_ref().is_some_and(|peers| peers.table_rev() > rev)
     }
 }
 

@@ -1,12 +1,12 @@
-//! The callbacks that a host database implements, and validation of `ShardOptions`.
+//! The callbacks that a host database implements, and validation of `ReplicationOptions`.
 
 use std::sync::Arc;
 
 use crate::base::{Error, Result, Status, json};
 use crate::ledger::replication::{ReplicaPosition, ReplicationMode, ShardRange};
 use crate::replication::{
-    CopyOutcome, CopyProgress, LoadWeights, NodeLoad, ReplicaOptions, ShardCopy, ShardOptions,
-    Upstream,
+    CopyOutcome, CopyProgress, LoadWeights, NodeLoad, ReplicaOptions, ReplicationOptions,
+    ShardCopy, Upstream,
 };
 
 /// A database that replicates its own log. These three callbacks are all that automatic failover
@@ -127,7 +127,7 @@ pub trait ShardHost: ReplicaHost {
     fn drop_group(&self, group: &str) -> Result<()>;
 
     /// Returns this node's load for the rebalancer; `None` if unknown. Called every
-    /// [`ShardOptions::balance_interval`], concurrently with other calls.
+    /// [`ReplicationOptions::balance_interval`], concurrently with other calls.
     ///
     /// # Errors
     /// After any error, the previous load report remains in effect.
@@ -175,7 +175,7 @@ impl HostKind {
 }
 
 impl ReplicaOptions {
-    /// Parses options like [`ShardOptions::from_json`].
+    /// Parses options like [`ReplicationOptions::from_json`].
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`], naming the invalid field.
@@ -184,14 +184,14 @@ impl ReplicaOptions {
     }
 }
 
-impl ShardOptions {
+impl ReplicationOptions {
     /// Parses options from a JSON object. Missing fields take their defaults, and empty input is
     /// treated as an empty object.
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`], naming the invalid field.
-    pub fn from_json(text: &str) -> Result<ShardOptions> {
-        let options: ShardOptions = json::parse_options("options", text)?;
+    pub fn from_json(text: &str) -> Result<ReplicationOptions> {
+        let options: ReplicationOptions = json::parse_options("options", text)?;
         options.check()?;
         Ok(options)
     }
@@ -251,7 +251,7 @@ mod tests {
         for name in
             ["pause_ms", "pause_max_ms", "unreachable_ms", "callback_timeout_ms", "balance_ms"]
         {
-            let parse = |ms: u64| ShardOptions::from_json(&format!(r#"{{"{name}": {ms}}}"#));
+            let parse = |ms: u64| ReplicationOptions::from_json(&format!(r#"{{"{name}": {ms}}}"#));
             parse(u32::MAX.into()).unwrap();
             let error = parse(u64::from(u32::MAX) + 1).unwrap_err();
             assert!(error.message().contains(name), "{error}");

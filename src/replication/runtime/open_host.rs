@@ -10,7 +10,7 @@ use crate::base::{Result, Status};
 use crate::ledger::replication::{HostSpec, Persistence, ReplicaId, ReplicationMode};
 use crate::node::Gate;
 use crate::node::session::Session;
-use crate::replication::ShardOptions;
+use crate::replication::ReplicationOptions;
 
 #[derive(Default)]
 struct CallbackCount {
@@ -47,7 +47,7 @@ impl OpenHost {
     pub(super) fn new(
         session: &Session,
         kind: HostKind,
-        options: &ShardOptions,
+        options: &ReplicationOptions,
     ) -> Result<OpenHost> {
         let declared = kind.replica().modes();
         let modes = ReplicationMode::ALL.iter().copied().filter(|mode| declared.contains(mode));

@@ -1,4 +1,4 @@
-//! Keeps a node's copy of the routing table current.
+//! Keeps a node's copy of the replication table current.
 //!
 //! The reads run in the worker pool. They block while the ledger is unavailable, which is when the
 //! driver must keep collecting promises.

@@ -16,7 +16,7 @@ use crate::ledger::replication::{LogPosition, Persistence, REPLICA_HOSTS_MAX};
 use crate::node::delivery::check_may_block;
 use crate::node::wake::Deadline;
 use crate::node::{Gate, Node};
-use crate::replication::{GroupStatus, ReplicaOptions, ReplicaRole, ShardOptions};
+use crate::replication::{GroupStatus, ReplicaOptions, ReplicaRole, ReplicationOptions};
 
 /// This node's replica of one group. Clones share the same state and may be used from any thread.
 /// Dropping the last clone closes the replica without a switchover. The group then behaves as if
@@ -86,7 +86,7 @@ impl Drop for OpenReplica {
 }
 
 /// Checks that a node that already has replicas can open one of `group`.
-fn check_addition(core: &ReplicationCore, group: &str, options: &ShardOptions) -> Result<()> {
+fn check_addition(core: &ReplicationCore, group: &str, options: &ReplicationOptions) -> Result<()> {
     let hosts = &lock(&core.state).replica_hosts;
     if hosts.contains_key(group) {
         return Err(Error::new(
@@ -134,7 +134,7 @@ impl Node {
         NodeId::from_argument("group", group)?;
         let host = HostKind::Replica { group: group.to_owned(), host };
         self.0.context.check()?;
-        let options = ShardOptions::from(options.clone());
+        let options = ReplicationOptions::from(options.clone());
         let mut host = OpenHost::new(&self.session(), host, &options)?;
         let shared = self.attached::<SharedService>();
         let mut current = lock(&shared.0);
@@ -264,8 +264,8 @@ impl Replica {
     }
 
     /// Returns the group's primary, which may be this node; `None` if no reachable primary is
-    /// known. The result comes from a local copy of the routing table that may be stale, so use the
-    /// result only to redirect clients. Never blocks.
+    /// known. The result comes from a local copy of the replication table that may be stale, so use
+    /// the result only to redirect clients. Never blocks.
     pub fn primary(&self) -> Option<ShardLocation> {
         lock(&self.core().ok()?.state).locate_group(&self.group).ok()
     }
@@ -278,8 +278,8 @@ impl Replica {
         self.core()?.role(&self.group)
     }
 
-    /// Returns the group's replicas on other nodes, from the local copy of the routing table. Never
-    /// blocks.
+    /// Returns the group's replicas on other nodes, from the local copy of the replication table.
+    /// Never blocks.
     ///
     /// # Errors
     /// The common errors; see [`Node`].

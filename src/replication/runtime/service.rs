@@ -16,9 +16,9 @@ use crate::node::Node;
 use crate::node::delivery::check_may_block;
 use crate::node::subsystems::NodeSubsystem;
 use crate::node::wake::{Deadline, WakeSignal};
-use crate::replication::{GroupStatus, ShardOptions};
+use crate::replication::{GroupStatus, ReplicationOptions};
 
-/// A *round* is one iteration of the `tenure-shards` thread. If a round takes longer than this
+/// A *round* is one iteration of the `tenure-groups` thread. If a round takes longer than this
 /// duration, the thread pauses before the next round.
 const SHORT_ROUND: Duration = Duration::from_millis(5);
 
@@ -66,13 +66,13 @@ impl ReplicationService {
     pub(super) fn open(
         node: &Node,
         hosts: ServiceHosts<'_>,
-        options: &ShardOptions,
+        options: &ReplicationOptions,
     ) -> Result<Arc<ReplicationService>> {
         let context = &node.0.context;
 
         context.check()?;
         options.check()?;
-        context.engine.check_can_store("shards")?;
+        context.engine.check_can_store("replica groups")?;
         let has_host = !matches!(hosts, ServiceHosts::None);
 
         if has_host && context.config.number("gate.watchdog_timeout_ms")? != 0 {
@@ -82,7 +82,7 @@ impl ReplicationService {
                  from the node's settings, and set it on the gates that need it",
             ));
         }
-        if has_host && context.has_shard_host.swap(true, SeqCst) {
+        if has_host && context.has_replication_hosts.swap(true, SeqCst) {
             return Err(Error::new(
                 Status::Misuse,
                 "cannot add a host: the node already has a replica host or a shard host",
@@ -93,7 +93,7 @@ impl ReplicationService {
             let core = Arc::new(core);
             let weak = Arc::downgrade(&core);
             let wake = core.wake.clone();
-            let thread = process::spawn("tenure-shards", move || run_loop(&weak, &wake))?;
+            let thread = process::spawn("tenure-groups", move || run_loop(&weak, &wake))?;
             Ok(Arc::new(ReplicationService {
                 core,
                 thread: Mutex::new(Some(thread)),
@@ -101,7 +101,7 @@ impl ReplicationService {
             }))
         });
         if opened.is_err() && has_host {
-            context.has_shard_host.store(false, SeqCst);
+            context.has_replication_hosts.store(false, SeqCst);
         }
         let opened = opened?;
         opened.core.serve_requests();
@@ -163,7 +163,7 @@ impl ReplicationService {
         self.core.wake.stop();
         let secured = self.core.shutdown();
         if self.core.has_hosts() {
-            self.core.session.context.has_shard_host.store(false, SeqCst);
+            self.core.session.context.has_replication_hosts.store(false, SeqCst);
         }
         secured
     }
@@ -209,7 +209,7 @@ impl Drop for ReplicationService {
     }
 }
 
-/// Main loop of the `tenure-shards` thread. It holds a strong reference to the shared state,
+/// Main loop of the `tenure-groups` thread. It holds a strong reference to the shared state,
 /// `ReplicationCore`, only during a round.
 fn run_loop(core: &Weak<ReplicationCore>, wake: &WakeSignal) {
     loop {

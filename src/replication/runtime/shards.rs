@@ -12,7 +12,7 @@ use crate::base::{Error, Result, Status};
 use crate::gate::{GroupGate, RouteRef};
 use crate::ledger::replication::Persistence;
 use crate::node::{Node, check_not_forked};
-use crate::replication::ShardOptions;
+use crate::replication::ReplicationOptions;
 
 /// A handle to the node's shards. Clones share the same state and may be used from any thread.
 /// Dropping the last clone closes the handle without a switchover. The node's groups then behave as
@@ -32,7 +32,7 @@ impl Node {
     pub fn shards(
         &self,
         host: Option<Arc<dyn ShardHost>>,
-        options: &ShardOptions,
+        options: &ReplicationOptions,
     ) -> Result<Shards> {
         self.0.context.check()?;
         let open =

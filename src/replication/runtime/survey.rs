@@ -1,8 +1,8 @@
 //! Finds the primaries without a quorum, by asking the servers.
 //!
 //! A member that reaches no quorum cannot tell whether the cluster is down, or has gone on without
-//! it. Its copy of the routing table is current in the first case, and may name a deposed primary
-//! in the second. Only a server whose gate is open is certain to be the primary.
+//! it. Its copy of the replication table is current in the first case, and may name a deposed
+//! primary in the second. Only a server whose gate is open is certain to be the primary.
 //!
 //! A request is a group's name. The response is the epoch, as 8 big-endian bytes.
 

@@ -27,7 +27,7 @@ use crate::ledger::replication::{
     NodeState, Placement, Replacement, ReplicaChange, ReplicationCommand, ReplicationTable,
 };
 use crate::replication::context::GroupPrimary;
-use crate::replication::options::ShardOptions;
+use crate::replication::options::ReplicationOptions;
 
 /// Maximum number of commands in one plan.
 const MAX_COMMANDS: usize = 512;
@@ -46,7 +46,7 @@ pub struct BalancePlan {
 /// The rebalancer's planner. Keeps load estimates and cooldowns between rounds.
 #[derive(Clone, Debug, Default)]
 pub struct Balancer {
-    options: ShardOptions,
+    options: ReplicationOptions,
     /// For each node that has no session, the ledger time at which the rebalancer first noticed
     /// this.
     down_since: BTreeMap<String, LedgerTime>,
@@ -177,7 +177,7 @@ impl<'a> BalanceRound<'a> {
 
 impl Balancer {
     /// Creates a rebalancer with no history.
-    pub fn new(options: ShardOptions) -> Balancer {
+    pub fn new(options: ReplicationOptions) -> Balancer {
         Balancer { options, ..Balancer::default() }
     }
 

@@ -7,7 +7,7 @@
 //! - A margin for measurement noise is subtracted from the imbalance, so noise alone rarely moves
 //!   anything.
 
-use crate::replication::options::ShardOptions;
+use crate::replication::options::ReplicationOptions;
 use std::collections::BTreeSet;
 
 /// Number of standard deviations of noise subtracted from an imbalance.
@@ -170,7 +170,7 @@ impl LoadBins<'_> {
     /// lower than the source's by more than the minimum gap.
     pub(crate) fn balance(
         mut self,
-        &ShardOptions { balance_start: start, balance_stop: stop, .. }: &ShardOptions,
+        &ReplicationOptions { balance_start: start, balance_stop: stop, .. }: &ReplicationOptions,
         is_active: &mut bool,
         mut choose: impl FnMut(&LoadBins<'_>, usize, f64) -> Option<LoadTransfer>,
     ) {

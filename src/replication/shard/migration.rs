@@ -57,7 +57,7 @@ use crate::replication::command::{
     MigrationNotice, ShardCopy,
 };
 use crate::replication::context::{PollContext, truncate_note};
-use crate::replication::options::ShardOptions;
+use crate::replication::options::ReplicationOptions;
 
 /// Interval between `copy_poll` callbacks while the existing data is being copied.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -180,7 +180,12 @@ impl CopyTracker {
 
     /// Evaluates the last poll result. Returns whether to fence the shards now, given a pause
     /// budget of `budget` for copying the remaining writes.
-    fn should_fence(&mut self, budget: Duration, options: &ShardOptions, now: LocalTime) -> bool {
+    fn should_fence(
+        &mut self,
+        budget: Duration,
+        options: &ReplicationOptions,
+        now: LocalTime,
+    ) -> bool {
         if !std::mem::take(&mut self.has_new_lag) || !self.progress.reachable {
             return false;
         }
@@ -760,7 +765,7 @@ fn is_fully_replicated(group: GroupId, context: &PollContext<'_>) -> bool {
 }
 
 /// Returns the pause budget of the current cutover attempt.
-fn pause_budget(row: &Migration, options: &ShardOptions) -> Duration {
+fn pause_budget(row: &Migration, options: &ReplicationOptions) -> Duration {
     let first = row.max_pause.unwrap_or(options.pause);
     let doublings = (row.attempt / ATTEMPTS_PER_DOUBLING).min(16);
     first.saturating_mul(1 << doublings).min(options.max_pause().max(first))

@@ -22,7 +22,7 @@ use crate::ledger::replication::{
     ReplicationCommand, ShardRange,
 };
 use crate::replication::context::GroupPrimary;
-use crate::replication::options::ShardOptions;
+use crate::replication::options::ReplicationOptions;
 
 /// Load estimates and cooldowns, kept between rounds.
 #[derive(Clone, Debug, Default)]
@@ -66,7 +66,7 @@ impl LoadSpreader {
     /// Updates the load estimates from the nodes' reports, and updates the cooldowns.
     pub(crate) fn observe(
         &mut self,
-        options: &ShardOptions,
+        options: &ReplicationOptions,
         round: &BalanceRound<'_>,
         primaries: &BTreeMap<String, GroupPrimary>,
         loads: &BTreeMap<String, LoadReport>,
@@ -97,7 +97,7 @@ impl LoadSpreader {
     /// Returns why a node is overloaded, if it is: high CPU utilization or a rise in latency.
     fn overload_reason(
         &self,
-        options: &ShardOptions,
+        options: &ReplicationOptions,
         name: &str,
         report: &LoadReport,
     ) -> Option<String> {
@@ -122,7 +122,7 @@ impl LoadSpreader {
 
     /// Starts a cooldown for everything that is migrating or has just migrated, including
     /// migrations started by an operator.
-    fn update_cooldowns(&mut self, options: &ShardOptions, round: &BalanceRound<'_>) {
+    fn update_cooldowns(&mut self, options: &ReplicationOptions, round: &BalanceRound<'_>) {
         let table = round.table;
         let now = round.now;
         let cooldown = options.cooldown();
@@ -146,7 +146,7 @@ impl LoadSpreader {
     }
 
     /// Adds the load balancing commands to the plan.
-    pub(crate) fn spread(&mut self, options: &ShardOptions, round: &mut BalanceRound<'_>) {
+    pub(crate) fn spread(&mut self, options: &ReplicationOptions, round: &mut BalanceRound<'_>) {
         round.plan.notes.extend(self.overloaded.values().cloned());
         let mut groups = self.loaded_groups(round);
         self.spread_primaries(options, round, &groups);
@@ -247,7 +247,7 @@ impl LoadSpreader {
     /// Plans switchovers to other in-sync replicas.
     fn spread_primaries(
         &mut self,
-        options: &ShardOptions,
+        options: &ReplicationOptions,
         round: &mut BalanceRound<'_>,
         groups: &[LoadedGroup<'_>],
     ) {
@@ -301,7 +301,7 @@ impl LoadSpreader {
     /// Plans shard migrations between groups.
     fn spread_shards(
         &mut self,
-        options: &ShardOptions,
+        options: &ReplicationOptions,
         round: &mut BalanceRound<'_>,
         groups: &mut [LoadedGroup<'_>],
     ) {
@@ -341,7 +341,7 @@ impl LoadSpreader {
     /// Plans replica migrations between nodes.
     fn spread_replicas(
         &mut self,
-        options: &ShardOptions,
+        options: &ReplicationOptions,
         round: &mut BalanceRound<'_>,
         groups: &[LoadedGroup<'_>],
     ) {

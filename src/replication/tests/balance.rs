@@ -13,7 +13,8 @@ use crate::ledger::replication::{
     TableRow, TableSettings,
 };
 use crate::replication::{
-    BalancePlan, Balancer, GroupPrimary, LoadReport, LoadWeights, NodeLoad, ShardLoad, ShardOptions,
+    BalancePlan, Balancer, GroupPrimary, LoadReport, LoadWeights, NodeLoad, ReplicationOptions,
+    ShardLoad,
 };
 
 /// Interval between rounds, in ms.
@@ -53,7 +54,7 @@ impl BalanceModel {
             table,
             primaries: BTreeMap::new(),
             loads: BTreeMap::new(),
-            balancer: Balancer::new(ShardOptions::default()),
+            balancer: Balancer::new(ReplicationOptions::default()),
             now: LedgerTime::from_millis(1_000_000),
         }
     }
@@ -249,7 +250,7 @@ impl SteadyLoad {
 /// Creates a rebalancer that measures load by request rate only.
 fn request_rate_balancer() -> Balancer {
     let weights = LoadWeights { bytes: 0.0, requests: 1.0, cpu: 0.0, count: 0.0 };
-    Balancer::new(ShardOptions { balance_weights: weights, ..ShardOptions::default() })
+    Balancer::new(ReplicationOptions { balance_weights: weights, ..ReplicationOptions::default() })
 }
 
 /// Result of 100 rounds under a steady load.

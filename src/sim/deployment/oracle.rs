@@ -67,15 +67,15 @@ impl Service {
     }
 }
 
-fn query_routes(ledger: &Ledger, query: ReplicationQuery) -> ReplicationQueryResult {
-    match ledger.query(&Query::Component(ComponentQuery::Routes(query))) {
-        QueryResult::Component(ComponentResult::Routes(result)) => result,
+fn query_table(ledger: &Ledger, query: ReplicationQuery) -> ReplicationQueryResult {
+    match ledger.query(&Query::Component(ComponentQuery::Replication(query))) {
+        QueryResult::Component(ComponentResult::Replication(result)) => result,
         other => panic!("{other:?}"),
     }
 }
 
 pub fn read_group(ledger: &Ledger) -> Option<(GroupRow, GroupProgress)> {
-    let ReplicationQueryResult::Rows(page) = query_routes(ledger, ReplicationQuery::Page(None))
+    let ReplicationQueryResult::Rows(page) = query_table(ledger, ReplicationQuery::Page(None))
     else {
         return None;
     };
@@ -83,7 +83,7 @@ pub fn read_group(ledger: &Ledger) -> Option<(GroupRow, GroupProgress)> {
         TableRow::Group(group) if group.name == GROUP => Some(group),
         _ => None,
     })?;
-    match query_routes(ledger, ReplicationQuery::Progress(vec![group.id])) {
+    match query_table(ledger, ReplicationQuery::Progress(vec![group.id])) {
         ReplicationQueryResult::Progress(mut page) => Some((group, page.groups.pop()?)),
         other => panic!("{other:?}"),
     }

@@ -26,7 +26,7 @@ use crate::ledger::{
     HistoryQuery, HistoryRange, Ledger, LogEntry, LogId, Op, Outcome, Params, Query, QueryResult,
     Request, Stamp,
 };
-use crate::replication::{GroupPrimary, MigrationNotice, ShardOptions};
+use crate::replication::{GroupPrimary, MigrationNotice, ReplicationOptions};
 
 /// Number of shards.
 pub const SHARDS: u32 = 8;
@@ -67,7 +67,7 @@ pub struct Cluster {
     pub has_failsafe: bool,
     /// Set while clients are generating writes.
     pub is_writing: bool,
-    pub options: ShardOptions,
+    pub options: ReplicationOptions,
     /// The settings with which `create_group` creates a group.
     pub group_config: GroupConfig,
     pub host_params: HostParams,
@@ -96,7 +96,7 @@ pub fn group_spec(number: u32, replicas: &[usize], mode: ReplicationMode) -> Gro
 }
 
 impl Cluster {
-    pub fn new(seed: u64, machines: usize, options: ShardOptions) -> Cluster {
+    pub fn new(seed: u64, machines: usize, options: ReplicationOptions) -> Cluster {
         let mut rng = SeededRng::new(seed);
         let machines = (1..=machines).map(|n| Machine::new(n, &mut rng)).collect();
         let mut cluster = Cluster {
@@ -118,7 +118,7 @@ impl Cluster {
             role_changes: 0,
             has_failsafe: false,
             is_writing: false,
-            options: ShardOptions { max_groups: None, ..options },
+            options: ReplicationOptions { max_groups: None, ..options },
             group_config: GroupConfig::new(),
             host_params: HostParams::default(),
             drops_responses: false,
@@ -298,7 +298,7 @@ impl Cluster {
         self.route_ops += 1;
         self.has_fault_report |=
             matches!(op, ReplicationOp::Primary { step: PrimaryOp::SetFault { .. }, .. });
-        self.apply(session, Op::Component(ComponentOp::Routes(op)))
+        self.apply(session, Op::Component(ComponentOp::Replication(op)))
     }
 
     /// Executes an operator command. Returns the migration ID, or 0 if it starts no migration.
@@ -314,7 +314,7 @@ impl Cluster {
         match self
             .apply_route_op(SessionId(0), ReplicationOp::Command { command, expected: None, force })
         {
-            Outcome::Component(ComponentOutcome::Routes(outcome)) => match outcome {
+            Outcome::Component(ComponentOutcome::Replication(outcome)) => match outcome {
                 ReplicationOutcome::Done { .. } => Ok(0),
                 ReplicationOutcome::Migrating { id } => Ok(id),
                 ReplicationOutcome::Rejected(reason) => Err(reason),
@@ -325,22 +325,23 @@ impl Cluster {
 
     /// Returns the table's changes after revision `since`, or `None` if there are too many changes.
     pub fn changes(&self, since: u64) -> Option<TablePage> {
-        let query = Query::Component(ComponentQuery::Routes(ReplicationQuery::Changes(since)));
+        let query = Query::Component(ComponentQuery::Replication(ReplicationQuery::Changes(since)));
         match self.ledger.query(&query) {
-            QueryResult::Component(ComponentResult::Routes(ReplicationQueryResult::Rows(page))) => {
-                Some(page)
-            }
+            QueryResult::Component(ComponentResult::Replication(ReplicationQueryResult::Rows(
+                page,
+            ))) => Some(page),
             _ => None,
         }
     }
 
     /// Returns the reported positions of the groups with these IDs.
     pub fn query_progress(&self, groups: Vec<GroupId>) -> ProgressPage {
-        let query = Query::Component(ComponentQuery::Routes(ReplicationQuery::Progress(groups)));
+        let query =
+            Query::Component(ComponentQuery::Replication(ReplicationQuery::Progress(groups)));
         match self.ledger.query(&query) {
-            QueryResult::Component(ComponentResult::Routes(ReplicationQueryResult::Progress(
-                page,
-            ))) => page,
+            QueryResult::Component(ComponentResult::Replication(
+                ReplicationQueryResult::Progress(page),
+            )) => page,
             other => panic!("{other:?}"),
         }
     }
@@ -358,9 +359,10 @@ impl Cluster {
 
     /// Reads the whole table again, after the ledger has been replaced.
     pub fn reload_table(&mut self) {
-        let query = Query::Component(ComponentQuery::Routes(ReplicationQuery::Page(None)));
-        let QueryResult::Component(ComponentResult::Routes(ReplicationQueryResult::Rows(page))) =
-            self.ledger.query(&query)
+        let query = Query::Component(ComponentQuery::Replication(ReplicationQuery::Page(None)));
+        let QueryResult::Component(ComponentResult::Replication(ReplicationQueryResult::Rows(
+            page,
+        ))) = self.ledger.query(&query)
         else {
             panic!("no page")
         };

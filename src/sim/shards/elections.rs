@@ -11,7 +11,7 @@ use crate::ledger::replication::{
     ElectionBlocker, GroupConfig, GroupPhase, GroupSpec, Persistence, ReplicationCommand,
     ReplicationRejection,
 };
-use crate::replication::ShardOptions;
+use crate::replication::ReplicationOptions;
 
 impl Cluster {
     /// Waits for an election to open, and returns how long it takes.
@@ -469,7 +469,7 @@ fn witness_beats_a_longer_log_from_another_deployment() {
 
 #[test]
 fn epochs_of_a_new_group_start_above_every_reported_one() {
-    let mut c = Cluster::new(1, 2, ShardOptions::default());
+    let mut c = Cluster::new(1, 2, ReplicationOptions::default());
     c.define("");
     c.forge_log(0, 1, 5);
     c.forge_log(1, 9_000, 5);

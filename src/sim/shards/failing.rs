@@ -171,7 +171,7 @@ fn primary_without_a_successor_is_kept_until_an_operator_accepts_the_loss() {
     let session = c.group().replicas[0].session.unwrap();
     assert_eq!(
         c.apply_route_op(session, ReplicationOp::Primary { lock, step: PrimaryOp::StepDown }),
-        Outcome::Component(ComponentOutcome::Routes(ReplicationOutcome::Rejected(
+        Outcome::Component(ComponentOutcome::Replication(ReplicationOutcome::Rejected(
             ReplicationRejection::NoSuccessor
         )))
     );

@@ -14,12 +14,12 @@ use crate::ledger::replication::{
     ReplicationCommand, ReplicationRejection,
 };
 use crate::ledger::{Outcome, Restore};
-use crate::replication::ShardOptions;
+use crate::replication::ReplicationOptions;
 
 /// Like [`one_group`], with failsafe armed and two spare machines. The primary's clock is slow and
 /// the others are fast, which is the worst case.
 pub fn armed_group(size: usize, mode: ReplicationMode) -> Cluster {
-    let mut c = Cluster::new(1, size + 2, ShardOptions::default());
+    let mut c = Cluster::new(1, size + 2, ReplicationOptions::default());
     c.define("");
     c.has_failsafe = true;
     for machine in 0..size + 2 {

@@ -11,7 +11,7 @@ use super::scenario::{FOREVER, SECOND, spec};
 use crate::base::Rng;
 use crate::ledger::replication::ReplicationMode::{Async, Sync};
 use crate::ledger::replication::{GroupReplica, GroupSpec, ReplicationCommand};
-use crate::replication::ShardOptions;
+use crate::replication::ReplicationOptions;
 use crate::sweep::sweep;
 
 /// The time within which writes must resume, for each faulty replica. It covers the failure
@@ -154,7 +154,7 @@ impl Cluster {
 fn simulate(seed: u64) -> &'static str {
     let size = [2, 3, 3, 3, 4, 5][(seed / 4 % 6) as usize];
     let mode = if seed.is_multiple_of(2) { Sync } else { Async };
-    let mut c = Cluster::new(seed, size, ShardOptions::default());
+    let mut c = Cluster::new(seed, size, ReplicationOptions::default());
     c.define("");
     if c.chance(60) {
         c.enable_failsafe();

@@ -18,7 +18,7 @@ use crate::ledger::replication::{
 };
 use crate::ledger::{ComponentOutcome, Op, Outcome, RenewalMode, Spec};
 use crate::replication::{
-    AckTracker, CallId, CallResult, DriverCommand, HostCall, ReplicationDriver, ShardOptions,
+    AckTracker, CallId, CallResult, DriverCommand, HostCall, ReplicationDriver, ReplicationOptions,
     WriteActivity, WritePath,
 };
 
@@ -256,7 +256,9 @@ impl Process {
 
 fn proposal_result(outcome: Outcome) -> CallResult {
     match outcome {
-        Outcome::Component(ComponentOutcome::Routes(outcome)) => CallResult::Submitted(outcome),
+        Outcome::Component(ComponentOutcome::Replication(outcome)) => {
+            CallResult::Submitted(outcome)
+        }
         other => CallResult::Failed(Error::new(Status::Expired, format!("{other:?}"))),
     }
 }
@@ -291,7 +293,7 @@ impl Cluster {
     /// Starts a process on a machine, unless one is running.
     pub fn start(&mut self, machine: usize) {
         let labels = BTreeMap::from([("zone".to_owned(), format!("z{}", machine % 3))]);
-        let options = ShardOptions {
+        let options = ReplicationOptions {
             address: machine.to_string(),
             labels,
             priority: self.machines[machine].priority,

@@ -9,12 +9,12 @@ use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
 use crate::ledger::replication::{
     MigrationOutcome, MigrationStep, ReplicationCommand, ReplicationRejection,
 };
-use crate::replication::ShardOptions;
+use crate::replication::ReplicationOptions;
 
 /// Creates a source group `g1` on machines 0 and 1, and a target group `g2` on machines 2 and 3.
 /// Every shard has data.
 fn source_and_target(source: ReplicationMode, target: ReplicationMode) -> Cluster {
-    let mut c = Cluster::new(1, 4, ShardOptions::default());
+    let mut c = Cluster::new(1, 4, ReplicationOptions::default());
     c.create_group(1, &[1, 2], source);
     c.create_group(2, &[3, 4], target);
     c.define("g1=0-3 g2=4-7");
@@ -110,7 +110,7 @@ fn target_rejects_a_deposed_source() {
 
 #[test]
 fn conflicting_commands_are_rejected() {
-    let mut c = three_groups(1, ShardOptions::default(), Sync);
+    let mut c = three_groups(1, ReplicationOptions::default(), Sync);
     let id = c.execute(migrate("g2", 0, 1)).unwrap();
     assert_eq!(c.execute(migrate("g3", 1, 2)), Err(ReplicationRejection::Busy { id }));
     assert_eq!(c.execute(migrate("g3", 2, 3)), Err(ReplicationRejection::SeveralGroups));
@@ -122,7 +122,7 @@ fn conflicting_commands_are_rejected() {
 
 #[test]
 fn slow_deletions_stall_no_other_group() {
-    let mut c = three_groups(1, ShardOptions::default(), Sync);
+    let mut c = three_groups(1, ReplicationOptions::default(), Sync);
     for machine in &mut c.machines {
         machine.callback_faults.insert("drop_shards", CallbackFault::Slow(60_000_000));
     }

@@ -14,7 +14,7 @@ use crate::ledger::replication::{
     ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationRejection, group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
-use crate::replication::ShardOptions;
+use crate::replication::ReplicationOptions;
 
 // ---- detach, then report -----------------------------------------------------------------------
 
@@ -232,7 +232,7 @@ fn async_failover_loses_no_more_than_it_reports() {
 #[test]
 fn replica_that_never_connected_is_not_in_sync() {
     for mode in [Sync, Async] {
-        let mut c = Cluster::new(1, 2, ShardOptions::default());
+        let mut c = Cluster::new(1, 2, ReplicationOptions::default());
         c.define("");
         c.load_data(0, "g1", 1);
         c.cut_replication(1);
@@ -301,7 +301,9 @@ fn ledger_rejects_stale_changes_to_the_in_sync_set() {
         let outcome = c.apply_route_op(session, ReplicationOp::Primary { lock, step });
         assert_eq!(
             outcome,
-            Outcome::Component(ComponentOutcome::Routes(ReplicationOutcome::Rejected(rejection)))
+            Outcome::Component(ComponentOutcome::Replication(ReplicationOutcome::Rejected(
+                rejection
+            )))
         );
     }
 }
@@ -423,7 +425,7 @@ fn clone_is_rejected_while_the_original_runs() {
 #[test]
 fn new_group_with_data_waits_for_its_first_primary_to_be_named() {
     for mode in [Sync, Async] {
-        let mut c = Cluster::new(1, 3, ShardOptions::default());
+        let mut c = Cluster::new(1, 3, ReplicationOptions::default());
         c.define("");
         c.load_data(1, "g1", 3);
         c.load_data(2, "g1", 9);
@@ -444,7 +446,7 @@ fn new_group_with_data_waits_for_its_first_primary_to_be_named() {
 
 #[test]
 fn adopted_server_keeps_its_data_of_shards_that_another_group_owns() {
-    let mut c = Cluster::new(1, 2, ShardOptions::default());
+    let mut c = Cluster::new(1, 2, ReplicationOptions::default());
     c.load_data(0, "g1", 1);
     c.create_group(2, &[2], Sync);
     let spec = GroupSpec { primary: Some("n1".into()), ..group_spec(1, &[1], Sync) };

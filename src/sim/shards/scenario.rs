@@ -10,7 +10,7 @@ use crate::ledger::replication::{
     ElectionBlocker, GroupConfig, GroupPhase, GroupRow, GroupSpec, ReplicationCommand,
     ReplicationMode, ReplicationRejection, UNSAFE_WAIT,
 };
-use crate::replication::ShardOptions;
+use crate::replication::ReplicationOptions;
 
 pub const SECOND: u64 = 1_000_000;
 pub const FOREVER: u64 = u64::MAX / 2;
@@ -25,7 +25,7 @@ pub fn spec(size: usize, mode: ReplicationMode) -> GroupSpec {
 /// Creates one group with data, and one spare machine. The group's floor is at the end of that
 /// data.
 pub fn one_group(size: usize, mode: ReplicationMode) -> Cluster {
-    let mut c = Cluster::new(1, size + 1, ShardOptions::default());
+    let mut c = Cluster::new(1, size + 1, ReplicationOptions::default());
     c.define("");
     c.execute(ReplicationCommand::CreateGroup(spec(size, mode))).unwrap();
     c.await_convergence();

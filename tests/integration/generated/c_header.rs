@@ -329,7 +329,7 @@ fn documented_defaults_are_those_of_the_core() {
             body.lines().filter_map(|line| line.split_once("Default: ")?.1.strip_suffix('.'));
         assert_eq!(format!("({})", Vec::from_iter(defaults).join(", ")), expected, "{name}");
     };
-    let o = tenure::replication::ShardOptions::default();
+    let o = tenure::replication::ReplicationOptions::default();
     let w = o.balance_weights;
     let times = (
         o.weight,

@@ -8,8 +8,8 @@ use tenure::base::{Result, Status};
 use tenure::node::Node;
 use tenure::replication::{
     CopyOutcome, CopyProgress, GroupConfig, GroupSpec, GroupStatus, LogPosition, NodeLoad, Replica,
-    ReplicaHost, ReplicaOptions, ReplicaPosition, ReplicationMode, ServerStatus, ShardCopy,
-    ShardHost, ShardLoad, ShardOptions, ShardRange, Shards, Upstream, parse_ranges,
+    ReplicaHost, ReplicaOptions, ReplicaPosition, ReplicationMode, ReplicationOptions,
+    ServerStatus, ShardCopy, ShardHost, ShardLoad, ShardRange, Shards, Upstream, parse_ranges,
 };
 
 use crate::real_time::{stall_tolerant, unique_address};
@@ -224,7 +224,7 @@ impl<H> Drop for Server<H> {
 /// A one-member cluster that stores the routing table. Servers connect to it as clients.
 pub struct Cluster {
     address: String,
-    options: ShardOptions,
+    options: ReplicationOptions,
     network: Arc<Network>,
     pub operator: Shards,
     pub member: Node,
@@ -250,7 +250,7 @@ pub fn create(node: &Node, name: &str, replicas: &[&str], config: GroupConfig) {
 
 impl Cluster {
     /// Starts the member, and defines 16 shards.
-    pub fn new(options: ShardOptions) -> Cluster {
+    pub fn new(options: ReplicationOptions) -> Cluster {
         let (address, data_dir) = (unique_address(), tempfile::tempdir().unwrap());
         let member = open_node(&[
             ("node_id", "m"),
@@ -258,7 +258,7 @@ impl Cluster {
             ("peers", &format!("m={address}")),
             ("data_dir", &data_dir.path().to_string_lossy()),
         ]);
-        let operator = member.shards(None, &ShardOptions::default()).unwrap();
+        let operator = member.shards(None, &ReplicationOptions::default()).unwrap();
         // A busy machine may stall a server for longer than an ordinary lease.
 
         let network = Arc::<Network>::default();
@@ -271,17 +271,18 @@ impl Cluster {
         Cluster { address, options, network, operator, member, _data_dir: data_dir }
     }
 
-    fn open(&self, name: &str) -> (Node, Arc<MemoryHost>, ShardOptions) {
+    fn open(&self, name: &str) -> (Node, Arc<MemoryHost>, ReplicationOptions) {
         let node = open_node(&[("node_id", name), ("connect", &self.address)]);
         let (name, network) = (name.to_owned(), self.network.clone());
-        let options = ShardOptions { address: format!("{name}:6379"), ..self.options.clone() };
+        let options =
+            ReplicationOptions { address: format!("{name}:6379"), ..self.options.clone() };
         (node, Arc::new(MemoryHost { name, network, ..MemoryHost::default() }), options)
     }
 
     /// Opens a replica of the group `g`, without starting it.
     pub fn open_replica(&self, name: &str) -> Server<Replica> {
         let (node, host, options) = self.open(name);
-        let ShardOptions { address, callback_timeout, .. } = options;
+        let ReplicationOptions { address, callback_timeout, .. } = options;
         let options = ReplicaOptions { address, callback_timeout, ..ReplicaOptions::default() };
         let handle = node.replica("g", host.clone(), &options).unwrap();
         let replica = handle.clone();

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use tenure::base::Status;
 use tenure::gate::{RouteDenial, Verdict};
 use tenure::node::Event;
-use tenure::replication::{GroupConfig, Redirect, ShardOptions, Shards};
+use tenure::replication::{GroupConfig, Redirect, ReplicationOptions, Shards};
 
 use super::cluster::{Cluster, Server, scaled};
 use crate::waiting::{LIMIT, wait_until};
@@ -13,7 +13,8 @@ use crate::waiting::{LIMIT, wait_until};
 /// Starts `g1` with shards 0-7 on the server `a`, and `g2` with shards 8-15 on `b`.
 fn two_groups() -> (Cluster, [Server<Shards>; 2]) {
     let pause = scaled(30_000);
-    let options = ShardOptions { pause, callback_timeout: pause, ..ShardOptions::default() };
+    let options =
+        ReplicationOptions { pause, callback_timeout: pause, ..ReplicationOptions::default() };
     let cluster = Cluster::new(options);
     let servers = ["a", "b"].map(|name| cluster.start(name));
     cluster.create("g1", &["a"], GroupConfig::new());
@@ -98,7 +99,7 @@ fn held_request_is_woken_by_a_routing_event() {
 
 #[test]
 fn slow_deletions_stall_nothing_else() {
-    let options = ShardOptions { max_groups: None, ..ShardOptions::default() };
+    let options = ReplicationOptions { max_groups: None, ..ReplicationOptions::default() };
     let cluster = Cluster::new(options);
     let a = cluster.start("a");
     let _blocked = a.host.block("drop_shards");

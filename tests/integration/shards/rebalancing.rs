@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use tenure::replication::{
-    BalanceMode, GroupConfig, LoadWeights, NodeState, PlanScenario, ShardOptions,
+    BalanceMode, GroupConfig, LoadWeights, NodeState, PlanScenario, ReplicationOptions,
 };
 
 use super::cluster::Cluster;
 use crate::waiting::{LIMIT, wait_until};
 
 /// Returns the options of a server that can store any number of groups.
-fn unlimited() -> ShardOptions {
-    ShardOptions { max_groups: None, ..ShardOptions::default() }
+fn unlimited() -> ReplicationOptions {
+    ReplicationOptions { max_groups: None, ..ReplicationOptions::default() }
 }
 
 impl Cluster {
@@ -30,7 +30,8 @@ impl Cluster {
 #[test]
 fn replicas_of_decommissioned_or_dead_nodes_are_replaced() {
     let config = GroupConfig::new().replace_after(Duration::from_millis(500));
-    let options = ShardOptions { balance_interval: Duration::from_millis(300), ..unlimited() };
+    let options =
+        ReplicationOptions { balance_interval: Duration::from_millis(300), ..unlimited() };
     let cluster = Cluster::new(options);
     let [one, _two, three] = ["s1", "s2", "s3"].map(|name| cluster.start(name));
     cluster.create("g1", &["s1", "s2"], config.clone());
@@ -73,7 +74,7 @@ fn replicas_of_decommissioned_or_dead_nodes_are_replaced() {
 #[test]
 fn new_node_gets_shards_before_the_next_balance_round() {
     let options =
-        ShardOptions { balance_interval: Duration::from_millis(3_600_000), ..unlimited() };
+        ReplicationOptions { balance_interval: Duration::from_millis(3_600_000), ..unlimited() };
     let cluster = Cluster::new(options);
     let _one = cluster.start("s1");
     for group in 0..4 {
@@ -90,7 +91,7 @@ fn new_node_gets_shards_before_the_next_balance_round() {
 #[test]
 fn hot_shard_is_migrated_automatically() {
     let weights = LoadWeights { bytes: 0.0, requests: 1.0, cpu: 0.0, count: 0.0 };
-    let options = ShardOptions {
+    let options = ReplicationOptions {
         balance_interval: Duration::from_millis(200),
         balance_weights: weights,
         ..unlimited()

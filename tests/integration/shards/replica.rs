@@ -9,7 +9,7 @@ use tenure::gate::{GroupPermit, Verdict};
 use tenure::ledger::HistoryRange;
 use tenure::replication::ReplicationMode::{Async, Sync};
 use tenure::replication::{
-    BalanceMode, CallbackError, GroupConfig, Replica, ReplicationMode, ShardOptions,
+    BalanceMode, CallbackError, GroupConfig, Replica, ReplicationMode, ReplicationOptions,
 };
 
 use super::cluster::{Cluster, Server, scaled};
@@ -29,7 +29,7 @@ fn pair(mode: ReplicationMode, config: GroupConfig) -> (Cluster, [Server<Replica
         Sync => config.min_in_sync(2),
         Async => config.lag_limit(scaled(30_000)),
     };
-    let cluster = Cluster::new(ShardOptions::default());
+    let cluster = Cluster::new(ReplicationOptions::default());
     let servers = ["a", "b"].map(|name| cluster.open_replica(name));
     servers.iter().for_each(|server| server.handle.start().unwrap());
     cluster.create("g", &["a", "b"], config.mode(mode));
@@ -83,7 +83,7 @@ fn wait_for_error(
 
 #[test]
 fn host_is_called_only_between_start_and_join() {
-    let cluster = Cluster::new(ShardOptions::default());
+    let cluster = Cluster::new(ReplicationOptions::default());
     let a = cluster.open_replica("a");
     assert_eq!(a.handle.status().unwrap_err().status(), Status::NotFound);
     // Waits for further rounds of the background thread.
@@ -112,7 +112,7 @@ fn host_is_called_only_between_start_and_join() {
 
 #[test]
 fn existing_data_is_adopted_only_from_the_named_primary() {
-    let cluster = Cluster::new(ShardOptions::default());
+    let cluster = Cluster::new(ReplicationOptions::default());
     let [a, b] = ["a", "b"].map(|name| cluster.open_replica(name));
     b.host.append("g", 0);
     [&a, &b].iter().for_each(|server| server.handle.start().unwrap());
@@ -161,7 +161,7 @@ fn sync_write_finishes_when_the_replica_confirms_it() {
 #[test]
 fn furthest_replica_takes_over_after_a_crash() {
     for mode in MODES {
-        let cluster = Cluster::new(ShardOptions::default());
+        let cluster = Cluster::new(ReplicationOptions::default());
         let [a, b, c] = ["a", "b", "c"].map(|name| cluster.open_replica(name));
         [&a, &b, &c].iter().for_each(|server| server.handle.start().unwrap());
         cluster.create("g", &["a", "b", "c"], patient().mode(mode));
@@ -289,7 +289,7 @@ fn close_without_a_successor_protects_the_last_writes() {
 
 #[test]
 fn winner_that_cannot_promote_steps_down_and_shows_its_error() {
-    let cluster = Cluster::new(ShardOptions::default());
+    let cluster = Cluster::new(ReplicationOptions::default());
     let [a, b] = ["a", "b"].map(|name| cluster.open_replica(name));
     a.host.fail("promote", Status::Io);
     b.host.fail("promote", Status::Again);
@@ -303,7 +303,8 @@ fn winner_that_cannot_promote_steps_down_and_shows_its_error() {
 
 #[test]
 fn hung_callback_is_reported_and_never_overlaps_another() {
-    let options = ShardOptions { callback_timeout: scaled(1_000), ..ShardOptions::default() };
+    let options =
+        ReplicationOptions { callback_timeout: scaled(1_000), ..ReplicationOptions::default() };
     let cluster = Cluster::new(options);
     let a = cluster.open_replica("a");
     let blocked = a.host.block("follow");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tenure::base::Status;
 use tenure::gate::{RouteDenial, Verdict};
 use tenure::node::Node;
-use tenure::replication::{GroupConfig, ShardOptions, Shards, parse_ranges};
+use tenure::replication::{GroupConfig, ReplicationOptions, Shards, parse_ranges};
 
 use super::cluster::{MemoryHost, create};
 use crate::real_time::stall_tolerant;
@@ -15,8 +15,11 @@ fn open(host: &Arc<MemoryHost>) -> (Node, Shards) {
     let mut config = stall_tolerant();
     config.set("node_id", "n1").unwrap();
     let node = Node::open(&config).unwrap();
-    let options =
-        ShardOptions { address: "n1:6379".into(), max_groups: Some(2), ..ShardOptions::default() };
+    let options = ReplicationOptions {
+        address: "n1:6379".into(),
+        max_groups: Some(2),
+        ..ReplicationOptions::default()
+    };
     let shards = node.shards(Some(host.clone()), &options).unwrap();
     shards.start().unwrap();
     (node, shards)
@@ -85,9 +88,9 @@ fn rejected_commands_report_the_reason() {
     assert!(unknown.message().contains("group"));
     assert!(node.servers().evacuate("x").unwrap_err().message().contains("x is not registered"));
     assert_eq!(shards.wait(99, *LIMIT).unwrap_err().status(), Status::InvalidArgument);
-    let other = node.shards(Some(host.clone()), &ShardOptions::default());
+    let other = node.shards(Some(host.clone()), &ReplicationOptions::default());
     assert_eq!(other.unwrap_err().status(), Status::Misuse, "a node has one host");
-    let reader = node.shards(None, &ShardOptions::default()).unwrap();
+    let reader = node.shards(None, &ReplicationOptions::default()).unwrap();
     assert_eq!(reader.ranges().unwrap().len(), 1);
     assert_eq!(reader.routes().unwrap_err().status(), Status::Misuse);
 }

@@ -85,7 +85,7 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
                     lambda: any(entry["code"] == "frozen" for entry in shards.explain()),
                     "the shards are reported as frozen",
                 )
-                assert tenure_command("shard", "confirm", *at).returncode == 0
+                assert tenure_command("group", "confirm", *at).returncode == 0
                 wait_until(lambda: not shards.explain(), "nothing is blocked")
 
             for path in (tmp_path / "kept").iterdir():

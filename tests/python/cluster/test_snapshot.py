@@ -274,8 +274,8 @@ def test_shards_that_moved_after_the_snapshot_are_assigned_and_confirmed(tmp_pat
     file, address, moved = tmp_path / "snapshot", free_address(), f"0-{HALF}"
     key = "b"  # Its slot is in the lower half.
 
-    def shard(*arguments):
-        result = tenure_command("shard", *arguments, "--json", "--connect", address, **SLOW_MACHINE)
+    def shard(*arguments, noun="shard"):
+        result = tenure_command(noun, *arguments, "--json", "--connect", address, **SLOW_MACHINE)
         assert result.returncode == 0, result
         return values(result.stdout)[-1]
 
@@ -293,14 +293,14 @@ def test_shards_that_moved_after_the_snapshot_are_assigned_and_confirmed(tmp_pat
             assert [row["group"] for row in shard("list")["ranges"]] == ["g1", "g2"]
             if interface == "command":
                 assert shard("assign", moved, "g2") == {"assigned": moved, "group": "g2"}
-                assert shard("confirm") == {"confirmed": True}
+                assert shard("confirm", noun="group") == {"confirmed": True}
             else:
                 with (
                     tenure.connect(address, request_timeout=LIMIT) as node,
                     node.shards() as shards,
                 ):
                     shards.assign(moved, "g2")
-                    shards.confirm()
+                    node.groups.confirm()
             assert {row["group"] for row in shard("list")["ranges"]} == {"g2"}
             assert db.get(key) == 2
             db.put(key, 3)

@@ -232,7 +232,7 @@ def test_restore_of_old_members_shows_the_positions_and_claims_no_bound(group, t
     poll(shows_positions, "the status shows the position of every running server")
     assert group.status()["state"] == "frozen"
     last_epoch = end_of(group["c"])["epoch"]
-    group.command("shard", "confirm")
+    group.command("group", "confirm")
     group.wait_for_writes(on="ab")
     assert group.lost()
     assert group.promotion_after(last_epoch)["max_loss_ms"] is None

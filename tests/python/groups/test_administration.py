@@ -212,7 +212,7 @@ async def test_shard_operations(api, client, admin, db):
     with pytest.raises(tenure.MisuseError, match="not frozen"):
         await api(shards.assign("0-9", "g1"))
     with pytest.raises(tenure.MisuseError, match="not frozen"):
-        await api(shards.confirm())
+        await api(client.groups.confirm())
     for mode in ("on", "off", "now"):
         await api(shards.balance(mode))
 

@@ -221,7 +221,7 @@ def test_backup_is_restored_after_all_volumes_are_lost(deployment, tmp_path):
         join_token = deployment.tenure("member", "join-token", name).strip()
         kubelet.secrets["tenure-join"] = {"token": join_token.encode()}
         deployment.start(name)
-    deployment.tenure("shard", "confirm")
+    deployment.tenure("group", "confirm")
     deployment.wait_until_healthy()
     assert deployment.tenure("acl", "show").strip() == acl
     assert deployment.next_token() > token

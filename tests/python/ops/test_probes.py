@@ -292,7 +292,7 @@ def test_drain_requires_the_ops_token(tmp_path, token_file):
 
 @pytest.mark.suite("integration")
 def test_evacuated_or_decommissioned_server_is_not_ready(tmp_path):
-    """A server learns its state from the routing table."""
+    """A server learns its state from the replication table."""
     with two_groups(tmp_path) as db:
         node, admin = db["s2"].node, db["s1"].node
 

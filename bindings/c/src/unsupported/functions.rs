@@ -30,6 +30,7 @@ unsupported!(tenure_groups_switchover(Handle, Bytes, Bytes, u32, u64, Address, A
 unsupported!(tenure_groups_failover(Handle, Bytes, Bytes, u32, u64, Address, Address));
 unsupported!(tenure_groups_pause(Handle, Bytes));
 unsupported!(tenure_groups_resume(Handle, Bytes));
+unsupported!(tenure_groups_confirm(Handle));
 unsupported!(tenure_groups_accept_loss(Handle, Bytes, Bytes, u32, u64, Address, Address));
 unsupported!(tenure_groups_status(Handle, Bytes, Address, Address));
 unsupported!(tenure_groups_history(Handle, Bytes, u32, Address, Address));
@@ -91,7 +92,6 @@ unsupported!(tenure_shards_abort(Handle, u64));
 unsupported!(tenure_shards_wait(Handle, u64, u64));
 unsupported!(tenure_shards_balance(Handle, i32));
 unsupported!(tenure_shards_assign(Handle, Bytes, Bytes));
-unsupported!(tenure_shards_confirm(Handle));
 unsupported!(tenure_shards_plan(Handle, bool, Address, usize, Address, Address));
 unsupported!(tenure_shards_explain(Handle, Bytes, Address, Address));
 unsupported!(tenure_shards_explain_migration(Handle, u64, Address, Address));

@@ -31,11 +31,11 @@ const RESTORE_PROCEDURE: &str = r#"To restore a cluster of three members:
     tenure node --node-id c --data-dir data/c --listen 127.0.0.1:7003 \
       --seeds 127.0.0.1:7001 --join-token "$(tenure member join-token c)" &
 
-4. The routing table is frozen. Compare it with the data on the servers,
+4. The replication table is frozen. Compare it with the data on the servers,
    correct it with `tenure shard assign`, and confirm it, even if it is empty:
 
     tenure shard list
-    tenure shard confirm
+    tenure group confirm
 
 Use your own names, directories and addresses. With TLS, add each member's
 --config to its commands, and an administrator's --config to the others.
@@ -170,7 +170,7 @@ fn restore(args: &RestoreArgs, context: &Context) -> Result<()> {
         format!("node {node} of cluster {cluster}, incarnation {}", member.incarnation),
         format!("last token: {}", member.last_token),
         format!("{node} is the only member; do not restore the snapshot on any other"),
-        "start it, add the other members and confirm the routing table: see `tenure snapshot \
+        "start it, add the other members and confirm the replication table: see `tenure snapshot \
          restore --help`"
             .to_owned(),
     ];

@@ -207,7 +207,7 @@ fn no_operation_is_admitted_without_a_permission() {
             Op::Client(_)
                 | Op::Audited(_)
                 | Op::Component(ComponentOp::History(_) | ComponentOp::Acl(AclOp::SetDefault(_)))
-                | Op::Component(ComponentOp::Routes(ReplicationOp::Observe(_)))
+                | Op::Component(ComponentOp::Replication(ReplicationOp::Observe(_)))
         );
         for session in [SessionId(0), SessionId(1)] {
             let expected = match op {

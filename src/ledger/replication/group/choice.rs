@@ -32,7 +32,7 @@ impl TableChange<'_> {
         node: &str,
     ) -> Result<(), ReplicationRejection> {
         let position = self.table().host(group, node).and_then(|host| host.position);
-        if let Some(progress) = self.routes.progress.get(&group.id)
+        if let Some(progress) = self.replication.progress.get(&group.id)
             && let Some(position @ ReplicaPosition::At(log)) = position
             && !self.is_forced
         {
@@ -56,7 +56,7 @@ impl TableChange<'_> {
         group: &GroupRow,
         node: &str,
     ) -> Result<(), ReplicationRejection> {
-        let Some(progress) = self.routes.progress.get(&group.id) else { return Ok(()) };
+        let Some(progress) = self.replication.progress.get(&group.id) else { return Ok(()) };
         let copies = ElectionTally::new(self.table(), group, progress).copies_at_stake();
         let has_data = copies.reporter(node).is_some_and(|reporter| reporter.rank.has_data());
         let is_as_good = |other: &String| {

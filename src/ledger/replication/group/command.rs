@@ -157,7 +157,7 @@ impl TableChange<'_> {
         // A group that is about to complete a failover counts as serving.
         let is_serving = group.phase != GroupPhase::Electing
             || self
-                .routes
+                .replication
                 .progress
                 .get(&id)
                 .is_some_and(|progress| progress.enough_since.is_some());

@@ -17,7 +17,7 @@ use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     AbortReason, ElectionBlocker, FailureKind, GroupPhase, GroupReplica, GroupRow, HostStage,
     Migration, MigrationOutcome, NodeRow, NodeState, PrimaryElect, Promotion, PromotionCause,
-    ReplicaPosition, ReplicationTable, Routes, format_ranges, group_lock_key,
+    ReplicaPosition, ReplicationState, ReplicationTable, format_ranges, group_lock_key,
 };
 
 /// Number of failovers whose times a group remembers.
@@ -109,7 +109,7 @@ impl EventSummary {
     }
 }
 
-impl Routes {
+impl ReplicationState {
     /// If an event concerns a group, adds the group's last primary, epoch and positions.
     pub(in crate::ledger) fn add_group_state(&self, event: &mut HistoryEvent) {
         let Some(group) = event.group().and_then(|name| self.table.group(name)) else { return };
@@ -147,7 +147,7 @@ impl TableChange<'_> {
     pub(crate) fn record(&mut self, group: &GroupRow, mut event: HistoryEvent) {
         let now = self.now;
         self.progress(group.id).events.add(event.kind, now);
-        self.routes.add_group_state(&mut event);
+        self.replication.add_group_state(&mut event);
         self.effects.events.push(event);
     }
 

@@ -1,7 +1,7 @@
 //! The log positions that replicas report, and the floor that the ledger derives from them.
 //!
 //! Positions change several times a second under load. They are therefore stored outside the
-//! routing table, and a report changes neither the table's revision nor any node's copy of the
+//! replication table, and a report changes neither the table's revision nor any node's copy of the
 //! table. Primaries and operators read the positions with
 //! [`crate::ledger::replication::ReplicationQuery::Progress`].
 

@@ -178,7 +178,7 @@ impl ElectionRule {
     pub fn loss_reason(self) -> &'static str {
         match self {
             ElectionRule::Regular => "every in-sync replica had restarted or lost records",
-            ElectionRule::Restored => "the routing table was restored from an older state",
+            ElectionRule::Restored => "the replication table was restored from an older state",
             ElectionRule::ColdStart => "cold start: every replica had lost records",
             ElectionRule::UnknownPositions => "no in-sync replica knew its position",
             ElectionRule::Unclean => "unclean election",

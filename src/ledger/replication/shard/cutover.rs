@@ -151,7 +151,7 @@ impl TableChange<'_> {
     /// replica that was admitted a moment ago can still be behind the floor.
     fn has_imports_on_all_replicas(&self, id: GroupId) -> bool {
         let Some((group, progress)) =
-            self.table().groups.get(&id).zip(self.routes.progress.get(&id))
+            self.table().groups.get(&id).zip(self.replication.progress.get(&id))
         else {
             return false;
         };

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::fixture::{RoutesFixture, TTL_MS};
+use super::fixture::{TTL_MS, TableFixture};
 use crate::base::{Rng, SeededRng};
 use crate::ledger::replication::*;
 use crate::ledger::{Op, Outcome, RequiredLock, Spec};
@@ -21,8 +21,8 @@ fn migrate(to: &str, first: u32, last: u32) -> ReplicationCommand {
 }
 
 /// Creates two groups of two replicas each, with primaries n1 and n3.
-fn two_groups() -> RoutesFixture {
-    let mut c = RoutesFixture::new(5);
+fn two_groups() -> TableFixture {
+    let mut c = TableFixture::new(5);
     c.group(1, &["n1", "n2"]);
     c.group(2, &["n3", "n4"]);
     c.define(16, "g1=0-7 g2=8-15").unwrap();
@@ -122,7 +122,7 @@ fn removed_replica_occupies_its_node_until_the_data_is_dropped() {
 
 #[test]
 fn dropping_a_group_that_never_had_a_primary_deletes_no_data() {
-    let mut c = RoutesFixture::new(2);
+    let mut c = TableFixture::new(2);
     c.create(1, &["n1"], GroupSpec::default()).unwrap();
     c.bootstrap(2, &["n2"], GroupSpec::default());
     for group in ["g1", "g2"] {
@@ -133,7 +133,7 @@ fn dropping_a_group_that_never_had_a_primary_deletes_no_data() {
 
 #[test]
 fn replica_host_joins_only_its_own_group_and_owns_no_shards() {
-    let mut c = RoutesFixture::new(1);
+    let mut c = TableFixture::new(1);
     c.join_with("n1", c.spec_with("n1", |host| host.group = Some("g1".into()))).unwrap();
     assert_eq!(c.create(2, &["n1"], GroupSpec::default()), Err(ReplicationRejection::WrongHost));
     c.define(16, "").unwrap();
@@ -145,7 +145,7 @@ fn replica_host_joins_only_its_own_group_and_owns_no_shards() {
 #[test]
 fn first_group_owns_all_shards_and_gives_them_up_only_in_a_migration() {
     for is_defined_first in [true, false] {
-        let mut c = RoutesFixture::new(2);
+        let mut c = TableFixture::new(2);
         if is_defined_first {
             c.define(16, "").unwrap();
         }
@@ -160,7 +160,7 @@ fn first_group_owns_all_shards_and_gives_them_up_only_in_a_migration() {
 
 #[test]
 fn second_group_with_data_must_be_declared_as_an_owner() {
-    let mut c = RoutesFixture::new(3);
+    let mut c = TableFixture::new(3);
     let mut adopt = |number, node: &str| {
         c.join_with(node, c.spec_with(node, |host| host.has_data = true)).unwrap();
         c.create(
@@ -300,12 +300,12 @@ fn rebalance_requires_the_balancer_lock() {
     };
     let rejected =
         ReplicationOutcome::Rejected(ReplicationRejection::NotPrimary { current: Some(token) });
-    assert_eq!(c.routes("n2", rebalance(migrate("g2", 0, 3))), rejected);
+    assert_eq!(c.replication("n2", rebalance(migrate("g2", 0, 3))), rejected);
     assert!(matches!(
-        c.routes("n1", rebalance(migrate("g2", 0, 3))),
+        c.replication("n1", rebalance(migrate("g2", 0, 3))),
         ReplicationOutcome::Migrating { .. }
     ));
-    let check = <Routes as crate::ledger::component::Component>::check;
+    let check = <ReplicationState as crate::ledger::component::Component>::check;
     assert!(check(&rebalance(migrate("g2", 0, 3))).is_ok());
     assert!(check(&rebalance(ReplicationCommand::Decommission(vec!["n1".into()]))).is_err());
 }
@@ -487,7 +487,7 @@ fn incremental_copy_matches_the_table() {
 
 #[test]
 fn recovered_table_is_frozen_until_confirmed() {
-    let mut c = RoutesFixture::new(2);
+    let mut c = TableFixture::new(2);
     c.group(1, &["n1"]);
     c.group(2, &["n2"]);
     c.define(16, "g1=0-7 g2=8-15").unwrap();
@@ -547,7 +547,7 @@ fn only_an_identical_creation_is_a_retry() {
         config: GroupConfig::new().mode(ReplicationMode::Sync),
         ..GroupSpec::new("g1", ["n1", "n2"])
     };
-    let mut c = RoutesFixture::new(3);
+    let mut c = TableFixture::new(3);
     let create = |spec: &GroupSpec| ReplicationCommand::CreateGroup(spec.clone());
     c.execute(create(&original)).unwrap();
     let mut variants = vec![
@@ -655,7 +655,7 @@ fn finished_replacement_can_be_repeated_but_not_varied_or_aborted() {
 fn host_never_joins_a_group_that_it_cannot_serve() {
     use ReplicationMode::{Async, Sync};
     let mut c = two_groups();
-    let only_async = |c: &RoutesFixture, node| c.spec_with(node, |host| host.modes = vec![Async]);
+    let only_async = |c: &TableFixture, node| c.spec_with(node, |host| host.modes = vec![Async]);
     let mismatch = ReplicationRejection::UnsupportedMode(Sync);
     assert_eq!(c.join_with("n2", only_async(&c, "n2")), Err(mismatch));
     c.join_with("n5", only_async(&c, "n5")).unwrap();

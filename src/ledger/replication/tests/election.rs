@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::fixture::{MAX_LOSS_MS, PROMOTION_TIMEOUT_MS, RoutesFixture, TTL_MS};
+use super::fixture::{MAX_LOSS_MS, PROMOTION_TIMEOUT_MS, TTL_MS, TableFixture};
 use crate::base::time::millis;
 use crate::ledger::replication::ReplicaPosition::{At, Empty, Resyncing, Unknown};
 use crate::ledger::replication::ReplicationMode::{Async, Sync};
@@ -18,8 +18,8 @@ use crate::ledger::{HistoryQuery, HistoryRange};
 const NODES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 
 /// Bootstraps a group on the first `size` nodes. Its primary is `n1`.
-fn serving(mode: ReplicationMode, size: usize) -> RoutesFixture {
-    let mut c = RoutesFixture::new(NODES.len());
+fn serving(mode: ReplicationMode, size: usize) -> TableFixture {
+    let mut c = TableFixture::new(NODES.len());
     c.bootstrap(
         1,
         &NODES[..size],
@@ -28,7 +28,7 @@ fn serving(mode: ReplicationMode, size: usize) -> RoutesFixture {
     c
 }
 
-impl RoutesFixture {
+impl TableFixture {
     /// Returns a position in the epoch of the last promoted primary.
     fn at(&self, offset: u64) -> LogPosition {
         LogPosition { epoch: self.row(1).epoch().unwrap_or_default().0, offset }
@@ -79,7 +79,7 @@ fn missing(nodes: &[&str]) -> ElectionBlocker {
 
 #[test]
 fn only_the_winner_acquires_the_lease() {
-    let mut c = RoutesFixture::new(3);
+    let mut c = TableFixture::new(3);
     c.create(1, &["n1", "n2"], GroupSpec::default()).unwrap();
     for node in ["n3", "n2", "n1"] {
         assert!(matches!(c.campaign(1, node), Outcome::Queued { .. }), "{node}");
@@ -97,7 +97,7 @@ fn only_the_winner_acquires_the_lease() {
 
 #[test]
 fn new_group_with_data_needs_a_first_primary_that_has_it() {
-    let mut c = RoutesFixture::new(3);
+    let mut c = TableFixture::new(3);
     c.create(1, &["n1", "n2"], GroupSpec::default()).unwrap();
     c.report(1, "n1", Empty);
     c.report(1, "n2", At(LogPosition::default()));
@@ -299,7 +299,7 @@ fn async_election_needs_the_old_members_until_a_change_is_confirmed() {
 fn handover_is_rejected_after_the_switchover_was_cancelled() {
     let mut c = serving(Sync, 2);
     let request = || PrimaryOp::RequestSwitchover("n2".into());
-    let hand_over = |c: &RoutesFixture| PrimaryOp::HandOver {
+    let hand_over = |c: &TableFixture| PrimaryOp::HandOver {
         position: c.at(5),
         pause: Duration::from_micros(0),
         rev: c.row(1).rev,
@@ -317,19 +317,19 @@ fn handover_is_rejected_after_the_switchover_was_cancelled() {
 
 #[test]
 fn ledger_restored_at_any_step_of_an_election_behaves_identically() {
-    let steps: [fn(&mut RoutesFixture); 10] = [
+    let steps: [fn(&mut TableFixture); 10] = [
         |c| _ = c.alter(GroupConfig::new().unclean_election(true)),
         |c| c.report_offsets(&[("n1", 9), ("n2", 7), ("n3", 8)]),
         |c| ["n2", "n3"].iter().for_each(|node| c.restart(node)),
         |c| _ = c.campaign(1, "n2"),
-        RoutesFixture::lose_primary,
+        TableFixture::lose_primary,
         |c| c.report_offsets(&[("n2", 7)]),
         |c| c.advance(millis(UNSAFE_WAIT)),
         |c| c.advance(millis(REPORT_WAIT) - 1),
         |c| c.advance(1),
         |c| c.promote(1),
     ];
-    let state = |c: &RoutesFixture| {
+    let state = |c: &TableFixture| {
         (c.table(), c.progress(1), c.ledger.next_deadline(), c.ledger.state_hash().unwrap())
     };
     let (mut original, mut copies) = (serving(Sync, 3), Vec::new());
@@ -442,7 +442,7 @@ fn frozen_table_collects_reports_but_elects_only_once_confirmed() {
     assert_eq!(c.elected(1), "n2");
 }
 
-impl RoutesFixture {
+impl TableFixture {
     /// Registers a host with a single log for `g1`.
     fn offer(&mut self, node: &str, position: ReplicaPosition) {
         let spec = self.spec_with(node, |host| {
@@ -456,8 +456,8 @@ impl RoutesFixture {
 #[test]
 fn command_that_would_discard_a_better_copy_needs_force() {
     const FURTHER: ReplicaPosition = At(LogPosition { epoch: 900, offset: 9 });
-    fn create_with_first_primary(position: ReplicaPosition) -> (RoutesFixture, ReplicationCommand) {
-        let mut c = RoutesFixture::new(2);
+    fn create_with_first_primary(position: ReplicaPosition) -> (TableFixture, ReplicationCommand) {
+        let mut c = TableFixture::new(2);
         c.offer("n1", position);
         c.offer("n2", FURTHER);
         let spec = GroupSpec { primary: Some("n1".into()), ..GroupSpec::new("g1", ["n1", "n2"]) };
@@ -472,7 +472,7 @@ fn command_that_would_discard_a_better_copy_needs_force() {
     cases.push((c, create));
 
     for start in [Empty, At(LogPosition { epoch: 900, offset: 1 })] {
-        let mut c = RoutesFixture::new(2);
+        let mut c = TableFixture::new(2);
         c.create(1, &["n1"], GroupSpec { primary: Some("n1".into()), ..GroupSpec::default() })
             .unwrap();
         c.report(1, "n1", start);
@@ -515,7 +515,7 @@ fn command_that_would_discard_a_better_copy_needs_force() {
 
 #[test]
 fn election_checks_the_first_primary_again() {
-    let mut c = RoutesFixture::new(2);
+    let mut c = TableFixture::new(2);
     let spec = GroupSpec { primary: Some("n1".into()), ..GroupSpec::new("g1", ["n1", "n2"]) };
     c.execute(ReplicationCommand::CreateGroup(spec.clone())).unwrap();
     c.report_offsets(&[("n1", 5)]);

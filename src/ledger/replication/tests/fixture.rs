@@ -1,4 +1,4 @@
-//! [`RoutesFixture`]: a ledger that the routing table tests drive one operation at a time.
+//! [`TableFixture`]: a ledger that the replication table tests drive one operation at a time.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ pub(super) fn exit_lock(process: u64) -> ExitLock {
 }
 
 /// A ledger with a session for each node.
-pub(super) struct RoutesFixture {
+pub(super) struct TableFixture {
     pub(super) ledger: Ledger,
     ticks_ms: u64,
     pub(super) sessions: BTreeMap<String, SessionId>,
@@ -30,10 +30,10 @@ pub(super) struct RoutesFixture {
     pub(super) primaries: BTreeMap<String, (SessionId, Token)>,
 }
 
-impl RoutesFixture {
+impl TableFixture {
     /// Creates a cluster with nodes `n1`, `n2`, ...
-    pub(super) fn new(nodes: usize) -> RoutesFixture {
-        let mut cluster = RoutesFixture {
+    pub(super) fn new(nodes: usize) -> TableFixture {
+        let mut cluster = TableFixture {
             ledger: Ledger::new(Params::default()),
             ticks_ms: 1_000,
             sessions: BTreeMap::new(),
@@ -97,7 +97,7 @@ impl RoutesFixture {
         }
     }
 
-    /// Like [`RoutesFixture::spec`], with a change to the host.
+    /// Like [`TableFixture::spec`], with a change to the host.
     pub(super) fn spec_with(&self, name: &str, change: impl FnOnce(&mut HostSpec)) -> NodeSpec {
         let mut spec = self.spec(name);
         change(&mut spec.hosts[0]);
@@ -131,11 +131,11 @@ impl RoutesFixture {
     }
 
     /// Returns a copy of the fixture whose ledger was restored from a snapshot.
-    pub(super) fn restored(&self) -> RoutesFixture {
+    pub(super) fn restored(&self) -> TableFixture {
         let mut restore = Restore::new();
         self.ledger.snapshot(&mut |part| restore.push(part)).unwrap();
         let (sessions, primaries) = (self.sessions.clone(), self.primaries.clone());
-        RoutesFixture {
+        TableFixture {
             ledger: restore.finish().unwrap(),
             ticks_ms: self.ticks_ms,
             sessions,
@@ -148,7 +148,7 @@ impl RoutesFixture {
         by: &str,
         op: ReplicationOp,
     ) -> Result<(), ReplicationRejection> {
-        match self.routes(by, op) {
+        match self.replication(by, op) {
             ReplicationOutcome::Rejected(reason) => Err(reason),
             _ => Ok(()),
         }
@@ -159,10 +159,10 @@ impl RoutesFixture {
         assert_eq!(self.apply(session, Op::CloseSession), Outcome::Closed);
     }
 
-    pub(super) fn routes(&mut self, by: &str, op: ReplicationOp) -> ReplicationOutcome {
+    pub(super) fn replication(&mut self, by: &str, op: ReplicationOp) -> ReplicationOutcome {
         let session = self.sessions.get(by).copied().unwrap_or_default();
-        match self.apply(session, Op::Component(ComponentOp::Routes(op))) {
-            Outcome::Component(ComponentOutcome::Routes(outcome)) => outcome,
+        match self.apply(session, Op::Component(ComponentOp::Replication(op))) {
+            Outcome::Component(ComponentOutcome::Replication(outcome)) => outcome,
             other => panic!("{other:?}"),
         }
     }
@@ -171,7 +171,8 @@ impl RoutesFixture {
         &mut self,
         command: ReplicationCommand,
     ) -> Result<u64, ReplicationRejection> {
-        match self.routes("", ReplicationOp::Command { command, expected: None, force: false }) {
+        match self.replication("", ReplicationOp::Command { command, expected: None, force: false })
+        {
             ReplicationOutcome::Done { .. } => Ok(0),
             ReplicationOutcome::Migrating { id } => Ok(id),
             ReplicationOutcome::Rejected(reason) => Err(reason),
@@ -346,9 +347,9 @@ impl RoutesFixture {
     }
 
     pub(super) fn query(&self, query: ReplicationQuery) -> ReplicationQueryResult {
-        let query = Query::Component(ComponentQuery::Routes(query));
+        let query = Query::Component(ComponentQuery::Replication(query));
         match self.ledger.query(&query) {
-            QueryResult::Component(ComponentResult::Routes(result)) => result,
+            QueryResult::Component(ComponentResult::Replication(result)) => result,
             other => panic!("{other:?}"),
         }
     }

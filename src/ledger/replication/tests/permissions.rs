@@ -1,7 +1,7 @@
 //! The servers n1 and n2 of group g1, and n3 and n4 of group g2, belong to different tenants.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
-use super::fixture::RoutesFixture;
+use super::fixture::TableFixture;
 use crate::base::{Key, SessionId, Status, Token};
 use crate::ledger::replication::*;
 use crate::ledger::{
@@ -22,10 +22,10 @@ n3  * lock
 n6  * lock
 ";
 
-impl RoutesFixture {
+impl TableFixture {
     /// Registers six servers as clients.
-    fn clients() -> RoutesFixture {
-        let mut c = RoutesFixture::new(6);
+    fn clients() -> TableFixture {
+        let mut c = TableFixture::new(6);
         for name in Vec::from_iter(c.sessions.keys().cloned()) {
             let join = ReplicationOp::Join { spec: Box::new(c.spec(&name)), exited: None };
             c.as_client(&name, join.into()).unwrap();
@@ -33,8 +33,8 @@ impl RoutesFixture {
         c
     }
 
-    fn tenants() -> RoutesFixture {
-        let mut c = RoutesFixture::clients();
+    fn tenants() -> TableFixture {
+        let mut c = TableFixture::clients();
         c.set_acl(ACL);
         c.group(1, &["n1", "n2"]);
         c.group(2, &["n3", "n4"]);
@@ -72,7 +72,7 @@ impl RoutesFixture {
         let (lock, command) = (RequiredLock { key, token }, command.clone());
         let outcome = c
             .as_client(name, ReplicationOp::Rebalance { lock, command, expected: u64::MAX }.into());
-        let Ok(Outcome::Component(ComponentOutcome::Routes(outcome))) = outcome else {
+        let Ok(Outcome::Component(ComponentOutcome::Replication(outcome))) = outcome else {
             panic!("{outcome:?}")
         };
         let ReplicationOutcome::Rejected(reason) = outcome else { return true };
@@ -99,7 +99,7 @@ fn migrate(shard: u32, to: &str) -> ReplicationCommand {
 
 #[test]
 fn operations_on_another_group_do_not_reach_the_log() {
-    let mut c = RoutesFixture::tenants();
+    let mut c = TableFixture::tenants();
     let key = group_lock_key("g1").unwrap();
     let lock = RequiredLock { key: key.clone(), token: Token(1) };
     for op in [
@@ -122,7 +122,7 @@ fn operations_on_another_group_do_not_reach_the_log() {
 
 #[test]
 fn rebalancer_needs_a_permission_on_every_group_that_it_touches() {
-    let mut c = RoutesFixture::tenants();
+    let mut c = TableFixture::tenants();
     let remove = ReplicaChange::Remove("n2".into());
     for command in [
         add("g1", "n5"),
@@ -133,7 +133,7 @@ fn rebalancer_needs_a_permission_on_every_group_that_it_touches() {
     }
     let abort = ReplicationCommand::Abort(c.execute(add("g1", "n5")).unwrap());
     assert!(c.may_rebalance("n1", &abort) && !c.may_rebalance("n3", &abort));
-    let mut c = RoutesFixture::tenants();
+    let mut c = TableFixture::tenants();
     for command in [migrate(0, "g2"), migrate(4, "g1")] {
         c.set_acl(ACL);
         assert!(!c.may_rebalance("n3", &command), "{command:?}");
@@ -146,7 +146,7 @@ fn rebalancer_needs_a_permission_on_every_group_that_it_touches() {
 
 #[test]
 fn no_client_reports_an_exit() {
-    let mut c = RoutesFixture::tenants();
+    let mut c = TableFixture::tenants();
     let lock = c.table().nodes["n1"].spec.process.exit_lock.unwrap();
     let seen = ProcessObservation { node: "n1".into(), lock, state: ProcessState::Exited };
     for acl in [ACL, "* * admin", ""] {
@@ -158,7 +158,7 @@ fn no_client_reports_an_exit() {
 
 #[test]
 fn only_an_operator_adds_a_server_that_has_lock_but_not_serve() {
-    let mut c = RoutesFixture::tenants();
+    let mut c = TableFixture::tenants();
     assert!(!c.may_rebalance("n1", &add("g1", "n6")));
     assert_eq!(c.execute(add("g2", "n5")), Err(ReplicationRejection::NotPermitted));
     c.execute(add("g1", "n6")).unwrap();
@@ -167,7 +167,7 @@ fn only_an_operator_adds_a_server_that_has_lock_but_not_serve() {
 
 #[test]
 fn former_rebalancer_cannot_block_its_successor() {
-    let mut c = RoutesFixture::tenants();
+    let mut c = TableFixture::tenants();
     c.as_client("n5", acquire(&c.balancer_key("n1"))).unwrap();
     c.set_acl(&ACL.replace("n5", "n6"));
     assert!(c.may_rebalance("n1", &add("g1", "n6")));
@@ -175,8 +175,8 @@ fn former_rebalancer_cannot_block_its_successor() {
 
 #[test]
 fn placement_follows_the_default_acl_until_one_is_set() {
-    let mut c = RoutesFixture::tenants();
-    let spare = |c: &RoutesFixture| {
+    let mut c = TableFixture::tenants();
+    let spare = |c: &TableFixture| {
         Placement::new(&c.table(), []).choose(&c.row(1), &[]).unwrap().name.clone()
     };
     c.apply(SessionId(0), AclOp::SetDefault(ACL.replace("n5", "n6")).into());
@@ -188,7 +188,7 @@ fn placement_follows_the_default_acl_until_one_is_set() {
 
 #[test]
 fn primary_without_a_permission_is_deposed_only_if_it_has_a_successor() {
-    let mut c = RoutesFixture::tenants();
+    let mut c = TableFixture::tenants();
     let position =
         ReplicaPosition::At(LogPosition { epoch: c.row(1).epoch().unwrap().0, offset: 0 });
     c.report(1, "n2", position);
@@ -202,7 +202,7 @@ fn primary_without_a_permission_is_deposed_only_if_it_has_a_successor() {
 
 #[test]
 fn server_reads_only_its_own_groups() {
-    let mut c = RoutesFixture::tenants();
+    let mut c = TableFixture::tenants();
     c.set_acl(&ACL.replace("*   tenure/ read", ""));
     let since = c.table().rev;
     c.execute(add("g1", "n5")).unwrap();
@@ -213,7 +213,7 @@ fn server_reads_only_its_own_groups() {
         ReplicationQuery::Scope(scope),
         ReplicationQuery::Progress(vec![GroupId(1)]),
     ] {
-        let query = Query::Component(ComponentQuery::Routes(query));
+        let query = Query::Component(ComponentQuery::Replication(query));
         let sees_g1 = |client| {
             let seen = format!("{:?}", c.ledger.query_as(&c.ledger.acl(), Some(client), &query));
             ["g1", "n1", "n2", "n5"].iter().any(|name| seen.contains(name))
@@ -224,13 +224,13 @@ fn server_reads_only_its_own_groups() {
 
 #[test]
 fn acl_may_exclude_only_servers_that_a_group_can_spare() {
-    let accepts = |c: &RoutesFixture, kept: &[&str]| {
+    let accepts = |c: &TableFixture, kept: &[&str]| {
         let rules = Vec::from_iter(kept.iter().map(|name| format!("{name} tenure/group/g1 serve")));
         let acl = AclTable::parse(&format!("ops * admin\n{}", rules.join("\n"))).unwrap();
         acl.check_keeps_groups(&c.ledger).is_ok()
     };
     for &mode in ReplicationMode::ALL {
-        let mut c = RoutesFixture::clients();
+        let mut c = TableFixture::clients();
         let spec = GroupSpec { config: GroupConfig::new().mode(mode), ..GroupSpec::default() };
         c.bootstrap(1, &["n1", "n2", "n3"], spec);
         assert!(accepts(&c, &["n1", "n2"]) && accepts(&c, &["n2", "n3"]), "{mode:?}");
@@ -244,7 +244,7 @@ fn acl_may_exclude_only_servers_that_a_group_can_spare() {
 
 #[test]
 fn choice_of_a_server_ends_with_its_permission() {
-    let mut c = RoutesFixture::clients();
+    let mut c = TableFixture::clients();
     let spec = GroupSpec { primary: Some("n1".into()), ..GroupSpec::default() };
     c.create(1, &["n1", "n2"], spec).unwrap();
     c.report(1, "n1", ReplicaPosition::Empty);
@@ -255,7 +255,7 @@ fn choice_of_a_server_ends_with_its_permission() {
 
 #[test]
 fn default_acl_that_does_not_apply_leaves_the_table_alone() {
-    let mut c = RoutesFixture::tenants();
+    let mut c = TableFixture::tenants();
     let rev = c.table().rev;
     c.apply(SessionId(0), AclOp::SetDefault(String::new()).into());
     assert_eq!(c.table().rev, rev);
@@ -266,7 +266,7 @@ fn default_acl_that_does_not_apply_leaves_the_table_alone() {
 #[ignore = "slow"]
 fn shard_migrations_cannot_block_a_repair() {
     let last = MIGRATIONS_MAX as u32;
-    let mut c = RoutesFixture::new(4);
+    let mut c = TableFixture::new(4);
     c.group(1, &["n1"]);
     c.define(last + 1, "").unwrap();
     c.bootstrap(2, &["n2"], GroupSpec::default());

@@ -39,8 +39,8 @@ fn named_nodes(command: &ReplicationCommand) -> Vec<&str> {
     }
 }
 
-/// Lists the command's nodes that are missing from the routing table. If no node is missing, lists
-/// all the nodes that the command names.
+/// Lists the command's nodes that are missing from the replication table. If no node is missing,
+/// lists all the nodes that the command names.
 fn missing_nodes(command: &ReplicationCommand, table: &ReplicationTable) -> String {
     let named = named_nodes(command);
     let mut missing = named.clone();
@@ -255,7 +255,7 @@ pub(crate) fn rejection_error(
     };
     match reason {
         ReplicationRejection::Changed { rev } => {
-            let message = format!("the routing table changed at revision {rev}; read it again");
+            let message = format!("the replication table changed at revision {rev}; read it again");
             error(Status::Conflict, message).with_token(rev)
         }
         ReplicationRejection::Stale => {
@@ -341,7 +341,8 @@ pub(crate) fn rejection_error(
         ReplicationRejection::NameInUse => error(
             Status::Refused,
             "another process is registered under this node ID; stop it, or give each server of the \
-             cluster its own node_id, even in different groups (after a crash, registration succeeds once the old session has expired)"
+             cluster its own node_id, even in different groups (after a crash, registration \
+                 succeeds once the old session has expired)"
                 .to_owned(),
         ),
         ReplicationRejection::StillDropping => error(
@@ -486,16 +487,16 @@ pub(crate) fn rejection_error(
         }
         ReplicationRejection::Full => error(
             Status::Limit,
-            "the routing table has reached its limit of groups, nodes or migrations".to_owned(),
+            "the replication table has reached its limit of groups, nodes or migrations".to_owned(),
         ),
         ReplicationRejection::Frozen => error(
             Status::Unsafe,
-            "the routing table is frozen after a cluster recovery; compare it with the data on \
-             the servers, then run `tenure shard confirm`"
+            "the replication table is frozen after a cluster recovery; compare it with the data on \
+             the servers, then run `tenure group confirm`"
                 .to_owned(),
         ),
         ReplicationRejection::NotFrozen => {
-            error(Status::Misuse, "the routing table is not frozen".to_owned())
+            error(Status::Misuse, "the replication table is not frozen".to_owned())
         }
     }
 }

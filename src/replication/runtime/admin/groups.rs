@@ -201,6 +201,14 @@ impl Groups {
         self.execute(ReplicationCommand::Pause(group.to_owned())).map(drop)
     }
 
+    /// After a forced recovery, confirms and unfreezes the replication table.
+    ///
+    /// # Errors
+    /// [`Status::Misuse`] if the table is not frozen.
+    pub fn confirm(&self) -> Result<()> {
+        self.execute(ReplicationCommand::Confirm).map(drop)
+    }
+
     /// Ends a [`Groups::pause`]. Idempotent.
     ///
     /// # Errors

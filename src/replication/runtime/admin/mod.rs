@@ -29,7 +29,7 @@ use crate::replication::{ExplainSubject, Explanation, TableView};
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Executes commands and reads the routing table, without a thread or a watch.
+/// Executes commands and reads the replication table, without a thread or a watch.
 #[derive(Clone, Debug)]
 struct Administrator(Node);
 

@@ -172,14 +172,6 @@ impl Shards {
             .map(drop)
     }
 
-    /// After a forced recovery, confirms and unfreezes the routing table.
-    ///
-    /// # Errors
-    /// [`Status::Misuse`] if the routing table is not frozen.
-    pub fn confirm(&self) -> Result<()> {
-        self.execute(ReplicationCommand::Confirm).map(drop)
-    }
-
     /// Like [`super::Groups::wait`]. Afterwards, this handle's routing includes the result.
     ///
     /// # Errors

@@ -13,14 +13,14 @@ use std::time::Duration;
 use crate::base::{Config, Result, SessionId, Status, Token};
 use crate::engine::LedgerReader;
 use crate::gossip::{PeerState, sample_update};
-use crate::ledger::queries::RoutesAfter;
+use crate::ledger::queries::TableChangesAfter;
 use crate::ledger::replication::{NodeState, TableRow};
 use crate::net::DatagramSealer;
 use crate::node::peers::HostList;
 use crate::node::{LockOptions, Node};
 use crate::replication::{
     CopyOutcome, CopyProgress, GroupConfig, GroupSpec, LogPosition, ReplicaHost, ReplicaPosition,
-    ReplicationMode, ShardCopy, ShardHost, ShardOptions, ShardRange, Shards, Upstream,
+    ReplicationMode, ReplicationOptions, ShardCopy, ShardHost, ShardRange, Shards, Upstream,
 };
 use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
@@ -114,7 +114,7 @@ impl SmallCluster {
             .map(|(name, specific)| (name, open(name, specific, gossip)))
             .into();
         // A busy machine may stall a server for longer than the default lease TTL.
-        let options = ShardOptions { max_groups: Some(2), ..ShardOptions::default() };
+        let options = ReplicationOptions { max_groups: Some(2), ..ReplicationOptions::default() };
         let server = nodes["s"].shards(Some(Arc::new(IdleHost::default())), &options).unwrap();
         server.start().unwrap();
         let router = nodes["r"].shards(None, &options).unwrap();
@@ -164,7 +164,7 @@ fn open(name: &str, specific: &[(&str, &str)], gossip: &[(&str, &str)]) -> Node 
 }
 
 fn rows(node: &Node) -> Vec<TableRow> {
-    node.0.context.engine.read(RoutesAfter(None)).unwrap().rows
+    node.0.context.engine.read(TableChangesAfter(None)).unwrap().rows
 }
 
 /// A registered peer with valid gossip keys that sends arbitrary claims.
@@ -287,7 +287,7 @@ fn table_changes_arrive_despite_lost_notifications() {
     let local_rev = || cluster.server.0.core.with_state(|state| state.view().table.rev).unwrap();
     wait_until("the command", || cluster.nodes["r"].servers().evacuate("s").ok());
     let rev = cluster.router.0.core.with_state(|state| state.view().table.rev).unwrap();
-    wait_until("the peers' revision", || peers.routes_rev() >= rev);
+    wait_until("the peers' revision", || peers.table_rev() >= rev);
     wait_until("the rows", || local_rev() >= rev);
     let states = rows(&cluster.nodes["m"]).into_iter().filter_map(|row| match row {
         TableRow::Node(row) if row.name == "s" => Some(row.state),

@@ -154,6 +154,8 @@ pub enum Action {
         #[command(flatten)]
         wait: MigrationWait,
     },
+    /// After a recovery or a restore, confirm the replication table, so that elections can start
+    Confirm,
     /// Delete a group that owns no shards; servers that use sharding delete the group's data
     ///
     /// If the group's failsafe has been armed, the command waits until a server confirms that the
@@ -212,7 +214,8 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
         Action::Alter { group, settings } => alter(group, &settings.0, groups, out),
         Action::Switchover { group, to, force, timeout } => {
             let groups = &client.groups().force(*force);
-            switch_over(group.as_str(), to.as_ref().map(Id::as_str), *timeout, groups, out)
+            groups.switchover(group.as_str(), to.as_ref().map(Id::as_str), *timeout)?;
+            print_primary(group.as_str(), groups, out)
         }
         Action::Failover { group, to, force, timeout } => {
             let groups = &client.groups().force(*force);
@@ -242,23 +245,17 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
             let migration = groups.remove(group.as_str(), node.as_str())?;
             wait.report(migration, "the node is not a replica", groups, out)
         }
+        Action::Confirm => {
+            groups.confirm()?;
+            let text = "replication table confirmed; the groups will elect primaries";
+            out.value(&json!({ "confirmed": true }), text)?;
+            Ok(Exit::SUCCESS)
+        }
         Action::Drop { group, force } => {
             client.groups().force(*force).drop(group.as_str())?;
             print_change("dropped", group, out)
         }
     }
-}
-
-/// Switches a group over to `to`, or to any in-sync replica, and prints its new primary.
-pub(super) fn switch_over(
-    group: &str,
-    to: Option<&str>,
-    timeout: Duration,
-    groups: &Groups,
-    out: &Output,
-) -> Result<Exit> {
-    groups.switchover(group, to, timeout)?;
-    print_primary(group, groups, out)
 }
 
 fn create(args: &Create, groups: &Groups, servers: &Servers, out: &Output) -> Result<Exit> {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::json;
 use tenure::replication::{
-    BalanceMode, ExplainSubject, Explanation, Groups, PlanScenario, PlannedChange, ShardOptions,
-    ShardOwner, Shards, format_ranges, parse_ranges,
+    BalanceMode, ExplainSubject, Explanation, Groups, PlanScenario, PlannedChange,
+    ReplicationOptions, ShardOwner, Shards, format_ranges, parse_ranges,
 };
 
 use crate::context::Context;
@@ -79,8 +79,6 @@ pub enum Action {
         /// The group that has their data
         group: Id,
     },
-    /// After a recovery, confirm and unfreeze the routing table
-    Confirm,
 }
 
 #[derive(Clone, Copy, clap::ValueEnum)]
@@ -132,7 +130,7 @@ impl MigrationWait {
 
 pub fn run(action: Action, context: &Context) -> Result<Exit> {
     let (client, out) = (context.connect()?, &context.out);
-    let shards = &client.shards(None, &ShardOptions::default())?;
+    let shards = &client.shards(None, &ReplicationOptions::default())?;
     match &action {
         Action::List => list::print(&client, shards, out)?,
         Action::Explain { name } => explain(name.as_ref(), shards, out)?,
@@ -160,11 +158,6 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
         Action::Balance { mode } => balance(*mode, shards, out)?,
 
         Action::Assign { shards: ranges, group } => assign(ranges, group, shards, out)?,
-        Action::Confirm => {
-            shards.confirm()?;
-            let text = "routing table confirmed; the groups will elect primaries";
-            out.value(&json!({ "confirmed": true }), text)?;
-        }
     }
     Ok(Exit::SUCCESS)
 }
