@@ -234,6 +234,7 @@ groups:
         annotations:
           summary: "Schedule {{ $labels.subject }} missed a tick, or has no worker"
           runbook_url: *runbook_url
+      # Experimental: this alert may change in any release.
       - alert: TenureMigrationStalled
         expr: max by (job, id, node, subject) (tenure_alert_active{id="migration_stalled"})
         for: 5m
@@ -241,6 +242,7 @@ groups:
         annotations:
           summary: "Migration {{ $labels.subject }} is stalled"
           runbook_url: *runbook_url
+      # Experimental: this alert may change in any release.
       - alert: TenureHostStalled
         expr: max by (job, id, node, subject) (tenure_alert_active{id="host_stalled"})
         for: 1m
@@ -248,6 +250,7 @@ groups:
         annotations:
           summary: "{{ $labels.node }} cannot apply a catalog change"
           runbook_url: *runbook_url
+      # Experimental: this alert may change in any release.
       - alert: TenureCatalogCheckHung
         expr: max by (job, id, node, subject) (tenure_alert_active{id="catalog_check_hung"})
         for: 1m

@@ -67,8 +67,9 @@ pub const SETTINGS: &[Setting] = &[
         name: "boot_id_path",
         value_type: SettingType::Text("path"),
         default: "/proc/sys/kernel/random/boot_id",
-        description: "File that contains the kernel's boot ID. If the ID changes while the node is \
-                      running, the process has been moved to another machine, and its gates close.",
+        description: "Only for tests. File that contains the kernel's boot ID. If the ID changes \
+                      while the node is running, the process has been moved to another machine, \
+                      and its gates close.",
     },
     Setting {
         name: "bootstrap_expect",
@@ -310,57 +311,60 @@ pub const SETTINGS: &[Setting] = &[
         name: "gossip_advertise",
         value_type: SettingType::Text("host:port"),
         default: "",
-        description: "UDP address that other processes use to reach this process. Defaults to the \
-                      `gossip_listen` address.",
+        description: "Experimental. UDP address that other processes use to reach this process. \
+                      Defaults to the `gossip_listen` address.",
     },
     Setting {
         name: "gossip_direct_ms",
         value_type: SettingType::Number(5, 60_000),
         default: "300",
-        description: "Timeout of a direct probe, after which indirect probes start. The sum of \
-                      this and `gossip_indirect_ms` must be less than `gossip_interval_ms`.",
+        description: "Experimental. Timeout of a direct probe, after which indirect probes start. \
+                      The sum of this and `gossip_indirect_ms` must be less than \
+                      `gossip_interval_ms`.",
     },
     Setting {
         name: "gossip_indirect_ms",
         value_type: SettingType::Number(5, 60_000),
         default: "300",
-        description: "Timeout of the indirect probes, after which the process is suspected.",
+        description: "Experimental. Timeout of the indirect probes, after which the process is \
+                      suspected.",
     },
     Setting {
         name: "gossip_indirect_probes",
         value_type: SettingType::Number(0, 8),
         default: "3",
-        description: "Number of peers that probe a process indirectly after a direct probe times \
-                      out.",
+        description: "Experimental. Number of peers that probe a process indirectly after a direct \
+                      probe times out.",
     },
     Setting {
         name: "gossip_interval_ms",
         value_type: SettingType::Number(50, 60_000),
         default: "1000",
-        description: "Interval between probes. Each process probes one peer per interval.",
+        description: "Experimental. Interval between probes. Each process probes one peer per \
+                      interval.",
     },
     Setting {
         name: "gossip_listen",
         value_type: SettingType::Text("host:port"),
         default: "",
-        description: "UDP address for gossip failure detection. Gossip results are only hints; see \
-                      `docs/operations/membership.md`. Requires `listen` or `connect`. If unset, \
-                      gossip is disabled.",
+        description: "Experimental. UDP address for gossip failure detection. Gossip results are \
+                      only hints; see `docs/operations/membership.md`. Requires `listen` or \
+                      `connect`. If unset, gossip is disabled.",
     },
     Setting {
         name: "gossip_suspicion",
         value_type: SettingType::Number(1, 20),
         default: "4",
-        description: "Suspicion timeout, in probe intervals. A suspected process that does not \
-                      refute the suspicion in time is declared dead. The timeout is scaled up in \
-                      clusters of more than 10 processes.",
+        description: "Experimental. Suspicion timeout, in probe intervals. A suspected process \
+                      that does not refute the suspicion in time is declared dead. The timeout is \
+                      scaled up in clusters of more than 10 processes.",
     },
     Setting {
         name: "gossip_suspicion_min_ms",
         value_type: SettingType::Number(10, 600_000),
         default: "2000",
-        description: "Minimum suspicion timeout. Must be at least the sum of `gossip_direct_ms` \
-                      and `gossip_indirect_ms`.",
+        description: "Experimental. Minimum suspicion timeout. Must be at least the sum of \
+                      `gossip_direct_ms` and `gossip_indirect_ms`.",
     },
     Setting {
         name: "granter_trust_receipt",
@@ -550,10 +554,11 @@ pub const SETTINGS: &[Setting] = &[
         // snapshot need not read the log from disk.
         value_type: SettingType::Number(1 << 16, 8 << 20),
         default: "8388608",
-        description: "Log growth, in bytes, after which a durable node writes a snapshot and \
-                      truncates its log. If the previous snapshot is larger than this value, the \
-                      snapshot's size is the threshold instead. A node that is low on disk space \
-                      writes a snapshot earlier, and so does one with many small log entries.",
+        description: "Only for tests. Log growth, in bytes, after which a durable node writes a \
+                      snapshot and truncates its log. If the previous snapshot is larger than this \
+                      value, the snapshot's size is the threshold instead. A node that is low on \
+                      disk space writes a snapshot earlier, and so does one with many small log \
+                      entries.",
     },
     Setting {
         name: "take_over",
@@ -600,15 +605,15 @@ pub const SETTINGS: &[Setting] = &[
         name: "vmgenid_path",
         value_type: SettingType::Text("path"),
         default: "/sys/firmware/qemu_fw_cfg/by_name/etc/vmgenid_guid/raw",
-        description: "File that contains the VM generation ID, if the hypervisor provides one. A \
-                      change means that the machine was restored or cloned: gates close, and only \
-                      a higher epoch reopens them.",
+        description: "File that contains the VM generation ID, if the hypervisor \
+                      provides one. A change means that the machine was restored or cloned: gates \
+                      close, and only a higher epoch reopens them.",
     },
     Setting {
         name: "wal_segment_bytes",
         value_type: SettingType::Number(1 << 16, 1 << 30),
         default: "2097152",
-        description: "Size of each preallocated write-ahead log segment, in bytes.",
+        description: "Only for tests. Size of each preallocated write-ahead log segment, in bytes.",
     },
 ];
 

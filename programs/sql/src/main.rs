@@ -64,7 +64,8 @@ struct ServeArgs {
 
 impl Program for Command {
     const NAME: &str = "tenure-sql";
-    const ABOUT: &str = "Serve a Tenure cluster's tables over the PostgreSQL wire protocol";
+    const ABOUT: &str =
+        "Serve a Tenure cluster's tables over the PostgreSQL wire protocol (experimental)";
     const AFTER_HELP: &str = "\
 Exit statuses:
   0   Success

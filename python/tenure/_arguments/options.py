@@ -29,8 +29,8 @@ class NodeOptions(TypedDict, total=False):
     the `listen_clients` address.
     """
     boot_id_path: Path | None
-    """File that contains the kernel's boot ID. If the ID changes while the node is running, the
-    process has been moved to another machine, and its gates close.
+    """Only for tests. File that contains the kernel's boot ID. If the ID changes while the node
+    is running, the process has been moved to another machine, and its gates close.
     """
     bootstrap_expect: int | None
     """Number of initial members to wait for before bootstrapping a cluster from `seeds`, which
@@ -73,7 +73,8 @@ class NodeOptions(TypedDict, total=False):
     """
     delivery: Literal["thread", "fd"] | None
     """Where completion and event callbacks run: on the library's thread (`thread`), or inside
-    the host's dispatch call once the event file descriptor is readable (`fd`).
+    the host's dispatch call once the event file descriptor is readable (`fd`). With `fd`,
+    verdict callbacks too run only inside the host's own calls.
     """
     election_max: Duration | None
     """Upper bound of the random part of the election timeout. The whole timeout is the sum of
@@ -115,11 +116,6 @@ class NodeOptions(TypedDict, total=False):
     data directories. The newly bootstrapped cluster issues tokens from this value plus
     4294967296 (2^32), so that fenced resources accept the new tokens. 0 means there was no
     previous cluster. Must be the same on all initial members.
-    """
-    gate_clock: Literal["boottime", "tsc"] | None
-    """Clock source for deadline checks on the write path. `tsc` is an unsafe option: it requires
-    an invariant TSC, does not itself count time spent suspended, and falls back to `boottime`
-    if the two clocks disagree.
     """
     gate_drain_budget: Duration | None
     """How long before lease expiry the gate starts to reject new writes, so that in-flight
@@ -172,35 +168,37 @@ class NodeOptions(TypedDict, total=False):
     """
     gate_watchdog_timeout_ms: int | None
     gossip_advertise: str | None
-    """UDP address that other processes use to reach this process. Defaults to the
+    """Experimental. UDP address that other processes use to reach this process. Defaults to the
     `gossip_listen` address.
     """
     gossip_direct: Duration | None
-    """Timeout of a direct probe, after which indirect probes start. The sum of this and
-    `gossip_indirect_ms` must be less than `gossip_interval_ms`.
+    """Experimental. Timeout of a direct probe, after which indirect probes start. The sum of
+    this and `gossip_indirect_ms` must be less than `gossip_interval_ms`.
     """
     gossip_direct_ms: int | None
     gossip_indirect: Duration | None
-    """Timeout of the indirect probes, after which the process is suspected."""
+    """Experimental. Timeout of the indirect probes, after which the process is suspected."""
     gossip_indirect_ms: int | None
     gossip_indirect_probes: int | None
-    """Number of peers that probe a process indirectly after a direct probe times out."""
+    """Experimental. Number of peers that probe a process indirectly after a direct probe times
+    out.
+    """
     gossip_interval: Duration | None
-    """Interval between probes. Each process probes one peer per interval."""
+    """Experimental. Interval between probes. Each process probes one peer per interval."""
     gossip_interval_ms: int | None
     gossip_listen: str | None
-    """UDP address for gossip failure detection. Gossip results are only hints; see
+    """Experimental. UDP address for gossip failure detection. Gossip results are only hints; see
     `docs/operations/membership.md`. Requires `listen` or `connect`. If unset, gossip is
     disabled.
     """
     gossip_suspicion: int | None
-    """Suspicion timeout, in probe intervals. A suspected process that does not refute the
-    suspicion in time is declared dead. The timeout is scaled up in clusters of more than 10
-    processes.
+    """Experimental. Suspicion timeout, in probe intervals. A suspected process that does not
+    refute the suspicion in time is declared dead. The timeout is scaled up in clusters of
+    more than 10 processes.
     """
     gossip_suspicion_min: Duration | None
-    """Minimum suspicion timeout. Must be at least the sum of `gossip_direct_ms` and
-    `gossip_indirect_ms`.
+    """Experimental. Minimum suspicion timeout. Must be at least the sum of `gossip_direct_ms`
+    and `gossip_indirect_ms`.
     """
     gossip_suspicion_min_ms: int | None
     granter_trust_receipt: bool | None
@@ -305,10 +303,10 @@ class NodeOptions(TypedDict, total=False):
     """TTL of the node's default session. The session is renewed every third of its TTL."""
     session_ttl_ms: int | None
     snapshot_bytes: int | None
-    """Log growth, in bytes, after which a durable node writes a snapshot and truncates its log.
-    If the previous snapshot is larger than this value, the snapshot's size is the threshold
-    instead. A node that is low on disk space writes a snapshot earlier, and so does one with
-    many small log entries.
+    """Only for tests. Log growth, in bytes, after which a durable node writes a snapshot and
+    truncates its log. If the previous snapshot is larger than this value, the snapshot's size
+    is the threshold instead. A node that is low on disk space writes a snapshot earlier, and
+    so does one with many small log entries.
     """
     take_over: Literal["off", "release", "keep"] | None
     """What a durable node does with the session left by its crashed predecessor, provided that
@@ -339,17 +337,12 @@ class NodeOptions(TypedDict, total=False):
     them.
     """
     wal_segment_bytes: int | None
-    """Size of each preallocated write-ahead log segment, in bytes."""
+    """Only for tests. Size of each preallocated write-ahead log segment, in bytes."""
 
 
 class GateOptions(TypedDict, total=False):
     """Settings of a gate: ``node.gate("writes", refresh_window=0.5)``."""
 
-    clock: Literal["boottime", "tsc"] | None
-    """Clock source for deadline checks on the write path. `tsc` is an unsafe option: it requires
-    an invariant TSC, does not itself count time spent suspended, and falls back to `boottime`
-    if the two clocks disagree.
-    """
     drain_budget: Duration | None
     """How long before lease expiry the gate starts to reject new writes, so that in-flight
     writes can finish. 0 means a tenth of the lease TTL.

@@ -243,7 +243,7 @@ fn settings_reference_is_current() {
         "# Settings\n\n\
          Generated from `src/base/config.rs`; `make fix` rewrites it.\n\n\
          A setting has a name and a string value. Both are the same in C (`tenure_node_opts`),\n\
-         C++, Rust (`Config::set`) and configuration files. A file has one `name = value` per\n\
+         C++ and configuration files. A file has one `name = value` per\n\
          line, and `#` starts a comment line. A malformed or out-of-range value is rejected\n\
          with an error that names the setting, and the previous value is kept.\n\n\
          The `tenure` command also reads each setting from a variable: `gate.mode` is\n\
@@ -253,6 +253,8 @@ fn settings_reference_is_current() {
          suffix, as seconds or a `timedelta`: `session_ttl=2.5` equals `session_ttl_ms=2500`.\n\n\
          A `gate.*` setting on a node is the default for all its gates. To override it for one\n\
          gate in Python, omit the prefix: `node.gate(\"writes\", refresh_window=0.5)`.\n\n\
+         Settings that are marked as experimental, or as only for tests, may\n\
+         [change in any release](versioning.md).\n\n\
          | name | accepts | default | what it does |\n|---|---|---|---|\n",
     );
     for s in SETTINGS {

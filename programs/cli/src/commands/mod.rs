@@ -76,7 +76,7 @@ pub enum Command {
     /// servers.
     #[command(subcommand)]
     Cert(cert::Action),
-    /// Show the gossip peers, and manage the gossip encryption keys
+    /// Show the gossip peers, and manage their keys (experimental)
     #[command(subcommand)]
     Gossip(gossip::Action),
     /// Recover from permanent quorum loss, using one surviving member
@@ -96,7 +96,7 @@ pub enum Command {
     /// Create replica groups, which fail over automatically, and switch their primaries
     #[command(subcommand)]
     Group(group::Action),
-    /// Show and change shard placement
+    /// Show and change shard placement (experimental)
     #[command(subcommand)]
     Shard(shard::Action),
     /// List database servers, take them out of service, and restart them
@@ -107,7 +107,7 @@ pub enum Command {
     Schedule(schedule::Action),
 
     // Tools.
-    /// Execute statements such as SHOW LOCKS
+    /// Execute statements such as SHOW LOCKS (experimental)
     Exec(exec::Args),
     /// Check that Tenure works on this machine
     Doctor(doctor::Args),
