@@ -1,5 +1,5 @@
 # Builds and tests the artifacts of a tag, and attaches them to a draft release. Publishing the
-# draft, and uploading to PyPI and crates.io, are manual steps; see CONTRIBUTING.md.
+# draft, and uploading to PyPI, are manual steps; see CONTRIBUTING.md.
 name: release
 
 on:

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Builds the source packages and the binaries for some CPUs, and puts them into dist/.
+# Builds the source package and the binaries for some CPUs, and puts them into dist/.
 # Usage: dist.sh VENV PROFILE CPU..., where PROFILE is dist, or dev to test the packaging.
 #
 # A later run keeps the finished steps, unless the source or the profile has changed. Within a step,
@@ -50,10 +50,6 @@ fingerprint() {
 
 build_source() {
   cp LICENSE-THIRD-PARTY "$out"
-  # Git ignores the notices, so cargo regards them as an uncommitted change. `make release-check`
-  # compiles the crate.
-  cargo package -q --locked -p tenure --allow-dirty --no-verify --target-dir "$work"
-  cp "$work/package/tenure-$version.crate" "$out"
   "$venv/bin/maturin" sdist -o "$out"
 }
 

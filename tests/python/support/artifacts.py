@@ -69,9 +69,8 @@ AARCH64 = Cpu("aarch64", "arm64", "ld-linux-aarch64.so.1")
 CPUS = [X86_64, AARCH64]
 
 SDIST = f"tenure-{VERSION}.tar.gz"
-CRATE = f"tenure-{VERSION}.crate"
 BINARY_ARTIFACTS = [name for cpu in CPUS for name in (cpu.wheel, cpu.tarball, *cpu.debian_packages)]
-ARTIFACTS = [*BINARY_ARTIFACTS, SDIST, CRATE]
+ARTIFACTS = [*BINARY_ARTIFACTS, SDIST]
 
 
 def artifact(name: str) -> Path:
