@@ -11,7 +11,7 @@ inline double median(std::vector<double> samples) {
 }
 
 // Prints one result, computed from `n` samples, as a JSON line. The strings are not escaped.
-inline void report(const char *name, const char *unit, double ours, const char *reference,
+inline void report(const char* name, const char* unit, double ours, const char* reference,
                    double ref, size_t n) {
   char ratio[32] = "null";
   if (ref != 0) std::snprintf(ratio, sizeof ratio, "%.4f", ours / ref);

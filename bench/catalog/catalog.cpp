@@ -30,7 +30,7 @@ double ns_since(Clock::time_point start) {
 // A host that discards every batch.
 class Host final : public tenure::CatalogHost {
  public:
-  tenure::Result<void> apply(const tenure::CatalogBatch &) override { return {}; }
+  tenure::Result<void> apply(const tenure::CatalogBatch&) override { return {}; }
 };
 
 // -- Leases ---------------------------------------------------------------------------------------
@@ -67,7 +67,7 @@ void leases(int rounds) {
 
 const std::array<std::string, 3> kNames = {"a", "b", "c"};
 
-tenure::Node member(size_t index, const std::string &directory) {
+tenure::Node member(size_t index, const std::string& directory) {
   const std::string port = std::to_string(10'000 + getpgrp() % 5'000 * 4);
   std::string peers;
   std::vector<std::string> addresses;
@@ -92,7 +92,7 @@ tenure::Node member(size_t index, const std::string &directory) {
 
 // Measures the time for a change to converge on three members, alternating with a lock acquisition
 // as the reference. Every member is a catalog host, and this process is the Raft leader.
-void commits(int rounds, const std::string &directory) {
+void commits(int rounds, const std::string& directory) {
   std::vector<pid_t> children;
   for (size_t index : {size_t{1}, size_t{2}}) {
     const pid_t child = fork();
@@ -174,21 +174,21 @@ void objects() {
       }
       change.commit(milliseconds(60'000)).value();
     }
-    report("catalog memory, 100 000 objects of 1 KiB", "MB", resident_mb() - before,
-           "target", 160, 1);
+    report("catalog memory, 100 000 objects of 1 KiB", "MB", resident_mb() - before, "target", 160,
+           1);
     catalog.close(milliseconds(60'000)).value();
   }
   const Clock::time_point start = Clock::now();
   const tenure::Catalog catalog = tenure::Catalog::open(node, host, "collection").value();
   tenure::Catalog::Lease lease = catalog.lease().value();
   lease.get("collection", "c99999").value();
-  report("catch-up of an empty host, 100 000 objects", "ms", ns_since(start) / 1e6, "target",
-         2'000, 1);
+  report("catch-up of an empty host, 100 000 objects", "ms", ns_since(start) / 1e6, "target", 2'000,
+         1);
 }
 
 }  // namespace
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   const std::string mode = argc == 4 ? argv[1] : "";
   const int rounds = argc == 4 ? std::atoi(argv[2]) : 0;
   if (mode == "leases" && rounds > 0) {

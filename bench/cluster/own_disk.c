@@ -8,7 +8,7 @@ int fdatasync(int fd) {
   (void)fd;
   static _Thread_local struct timespec time;
   if (time.tv_nsec == 0) {
-    const char *text = getenv("SYNC_NS");
+    const char* text = getenv("SYNC_NS");
     time.tv_nsec = text ? atol(text) : 0;
     prctl(PR_SET_TIMERSLACK, 1);
   }

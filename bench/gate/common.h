@@ -35,11 +35,11 @@ inline void pin(int cpu) {
 
 // Prevents the compiler from optimizing away the computation of `value`.
 template <class T>
-inline void keep(T const &value) {
+inline void keep(T const& value) {
   asm volatile("" : : "r,m"(value) : "memory");
 }
 
-[[noreturn]] inline void fail(const char *message) {
+[[noreturn]] inline void fail(const char* message) {
   fprintf(stderr, "%s\n", message);
   std::_Exit(1);
 }
@@ -56,34 +56,32 @@ bool eventually(int seconds, Condition condition) {
 
 // The benchmarks occupy every core, and can delay the node's thread.
 inline tenure::Node open_node() {
-  return tenure::Node::open(
-             {{"node_id", "a"}, {"gate.refresh_window_ms", "10000"}})
-      .value();
+  return tenure::Node::open({{"node_id", "a"}, {"gate.refresh_window_ms", "10000"}}).value();
 }
 
 // Gives the gate a lease under a new epoch. The lease outlasts the benchmark.
-inline void grant(tenure::Gate &gate) {
+inline void grant(tenure::Gate& gate) {
   static uint64_t epoch = 0;
   if (!gate.heartbeat({++epoch, std::chrono::minutes(5), gate.next_nonce().value()})->accepted)
     fail("a heartbeat was rejected");
 }
 
-inline tenure::Gate open_gate(tenure::Node &node, const char *mode = "block-write") {
+inline tenure::Gate open_gate(tenure::Node& node, const char* mode = "block-write") {
   tenure::Gate gate = node.gate(mode, {{"gate.mode", mode}}).value();
   grant(gate);
   return gate;
 }
 
 // Shares the gate through a new mapping, and returns that.
-inline void *share(tenure::Gate &gate, uint32_t slots) {
-  void *memory = mmap(nullptr, tenure::SharedGate::size(slots), PROT_READ | PROT_WRITE,
+inline void* share(tenure::Gate& gate, uint32_t slots) {
+  void* memory = mmap(nullptr, tenure::SharedGate::size(slots), PROT_READ | PROT_WRITE,
                       MAP_SHARED | MAP_ANONYMOUS, -1, 0);
   gate.share(tenure::SharedGate::init(memory, slots).value()).value();
   return memory;
 }
 
 // Drains the gate. Returns the elapsed nanoseconds, or 0 on failure.
-inline uint64_t timed_drain(tenure::Gate &gate) {
+inline uint64_t timed_drain(tenure::Gate& gate) {
   const uint64_t start = now_ns(CLOCK_MONOTONIC);
   return gate.drain(std::chrono::seconds(1)) ? now_ns(CLOCK_MONOTONIC) - start : 0;
 }

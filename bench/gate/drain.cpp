@@ -21,15 +21,13 @@ static void spin_ns(uint64_t ns) {
 struct Counter {
   static inline std::atomic<int64_t> n{0};
   static inline std::atomic<bool> closed{false};
-  static bool enter(tenure_permit *) {
+  static bool enter(tenure_permit*) {
     n.fetch_add(1, std::memory_order_seq_cst);
     if (!closed.load(std::memory_order_seq_cst)) return true;
     n.fetch_sub(1, std::memory_order_release);
     return false;
   }
-  static bool finish(tenure_permit *) {
-    return n.fetch_sub(1, std::memory_order_release), true;
-  }
+  static bool finish(tenure_permit*) { return n.fetch_sub(1, std::memory_order_release), true; }
   static uint64_t drain() {
     uint64_t start = now_ns(CLOCK_MONOTONIC);
     closed.store(true, std::memory_order_seq_cst);
@@ -40,11 +38,11 @@ struct Counter {
 };
 
 struct Gate {
-  static inline tenure::Gate *gate = nullptr;
-  static bool enter(tenure_permit *permit) {
+  static inline tenure::Gate* gate = nullptr;
+  static bool enter(tenure_permit* permit) {
     return tenure_gate_enter(gate->ref(), permit) == TENURE_REASON_NONE;
   }
-  static bool finish(tenure_permit *permit) {
+  static bool finish(tenure_permit* permit) {
     return tenure_permit_finish(permit, 0) == TENURE_VERDICT_HELD;
   }
   static uint64_t drain() { return timed_drain(*gate); }
@@ -110,7 +108,7 @@ static Results run(uint64_t write_ns, int drains) {
   return results;
 }
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   const int drains = argc > 1 ? atoi(argv[1]) : 4000;
   tenure::Node node = open_node();
   tenure::Gate gate = open_gate(node);
@@ -134,7 +132,7 @@ int main(int argc, char **argv) {
     report(name, "writes", double(ours.late), "target", 0, size_t(drains));
     if (ours.late || ours.failed)
       exit_code = 1, fprintf(stderr, "late %llu, failed %llu\n", (unsigned long long)ours.late,
-                       (unsigned long long)ours.failed);
+                             (unsigned long long)ours.failed);
   }
   return exit_code;
 }

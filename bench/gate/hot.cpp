@@ -7,7 +7,7 @@
 #include "common.h"
 
 static const tenure_gate_ref *g_disabled, *g_log_only, *g_boottime;
-static void *g_shared;
+static void* g_shared;
 // Each benchmark thread stands for one worker process.
 static thread_local uint32_t worker_slot;
 
@@ -37,7 +37,7 @@ static bool counted_enter() {
   return false;
 }
 
-__attribute__((always_inline)) static inline void guarded_write(const tenure_gate_ref *gate) {
+__attribute__((always_inline)) static inline void guarded_write(const tenure_gate_ref* gate) {
   tenure_permit permit;
   int entered = tenure_gate_enter(gate, &permit);
   keep(entered);
@@ -55,7 +55,7 @@ __attribute__((always_inline)) static inline void shared_write() {
   keep(verdict);
 }
 
-__attribute__((always_inline)) static inline void check_gate(const tenure_gate_ref *gate) {
+__attribute__((always_inline)) static inline void check_gate(const tenure_gate_ref* gate) {
   int open = tenure_gate_check(gate, nullptr);
   keep(open);
 }
@@ -109,7 +109,7 @@ static double timed(Loop loop, uint64_t n) {
   return double(now_ns(CLOCK_MONOTONIC_RAW) - start) / double(n);
 }
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   const int rounds = argc > 1 ? atoi(argv[1]) : 301;
   tenure::Node node = open_node();
   tenure::Gate disabled = open_gate(node, "disabled"), log_only = open_gate(node, "log-only");
@@ -173,8 +173,7 @@ int main(int argc, char **argv) {
          "atomic deadline + steady_clock, once", m1(PR_ONCE), k);
   report("guarded write, boottime", "ns", m1(BOOT_WRITE),
          "atomic deadline + steady_clock, twice (PR #3397)", m1(PR_TWICE), k);
-  report("guarded write, boottime, 2 threads", "ns", m2(BOOT_WRITE), "1 thread",
-         m1(BOOT_WRITE), k);
+  report("guarded write, boottime, 2 threads", "ns", m2(BOOT_WRITE), "1 thread", m1(BOOT_WRITE), k);
   report("guarded write, shared gate", "ns", m1(SHARED_WRITE), "in-process gate", m1(BOOT_WRITE),
          k);
   report("guarded write, shared gate, 2 workers", "ns", m2(SHARED_WRITE),

@@ -5,11 +5,11 @@
 
 #include "common.h"
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   const int drains = argc > 1 ? atoi(argv[1]) : 1000;
   tenure::Node node = open_node();
   tenure::Gate gate = open_gate(node);
-  void *shared = share(gate, 1000);
+  void* shared = share(gate, 1000);
   const pid_t worker = fork();
   if (worker < 0) return perror("fork"), 1;
   for (tenure_permit permit; worker == 0;) {

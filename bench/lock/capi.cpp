@@ -15,9 +15,9 @@
 #include "tenure.h"
 
 extern "C" {
-void *reference_new(size_t stripes, const uint64_t *held, const uint64_t *work, size_t keys);
-void reference_free(void *table);
-double reference_slice(void *table, size_t id, uint64_t *seed, size_t pairs);
+void* reference_new(size_t stripes, const uint64_t* held, const uint64_t* work, size_t keys);
+void reference_free(void* table);
+double reference_slice(void* table, size_t id, uint64_t* seed, size_t pairs);
 }
 
 namespace {
@@ -30,7 +30,7 @@ uint64_t now_ns() {
   return uint64_t(t.tv_sec) * 1000000000ull + uint64_t(t.tv_nsec);
 }
 
-uint64_t rng(uint64_t &s) {
+uint64_t rng(uint64_t& s) {
   s ^= s << 13;
   s ^= s >> 7;
   s ^= s << 17;
@@ -61,9 +61,9 @@ struct Names {
 struct Ours {
   tenure_node node;
   tenure_session session, others;
-  const std::vector<uint64_t> &work;
+  const std::vector<uint64_t>& work;
 
-  explicit Ours(const Names &names) : work(names.work) {
+  explicit Ours(const Names& names) : work(names.work) {
     must(tenure_node_open(nullptr, &node, nullptr));
     must(tenure_node_session(node, &session, nullptr));
     must(tenure_session_open(node, {"others", 6}, 86'400'000, &others, nullptr));
@@ -77,7 +77,7 @@ struct Ours {
   }
   // With TENURE_LOCK_MANUAL in `flags` the grant is not renewed, as in the baseline. With 0, the
   // default, the library renews and monitors it.
-  double slice(size_t id, uint64_t &seed, uint32_t flags) const {
+  double slice(size_t id, uint64_t& seed, uint32_t flags) const {
     tenure_lock_opts opts = TENURE_LOCK_OPTS_INIT;
     opts.flags = flags;
     const uint64_t start = now_ns();
@@ -92,12 +92,12 @@ struct Ours {
   }
 };
 
-using Slice = std::function<double(size_t, uint64_t &)>;
+using Slice = std::function<double(size_t, uint64_t&)>;
 
 // Returns the nanoseconds per acquire and release of each table, with one thread and with two. The
 // single-threaded slices run first, because the others leave half of a table in another CPU's
 // cache.
-std::vector<std::pair<double, double>> run(const std::vector<Slice> &tables, int rounds) {
+std::vector<std::pair<double, double>> run(const std::vector<Slice>& tables, int rounds) {
   std::vector<std::vector<double>> one(tables.size()), two(tables.size());
   std::atomic<int> turn{0}, ready{0}, done{0};
   std::atomic<bool> stop{false};
@@ -145,17 +145,17 @@ std::vector<std::pair<double, double>> run(const std::vector<Slice> &tables, int
 
 }  // namespace
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   const int rounds = (argc > 1 ? std::atoi(argv[1]) : 301) * 10;
   const Names names(1000);
   const Ours ours(names);
   void *single = reference_new(1, names.held.data(), names.work.data(), 1000),
        *striped = reference_new(64, names.held.data(), names.work.data(), 1000);
-  const auto reference = [](void *table) {
-    return [table](size_t id, uint64_t &seed) { return reference_slice(table, id, &seed, kPairs); };
+  const auto reference = [](void* table) {
+    return [table](size_t id, uint64_t& seed) { return reference_slice(table, id, &seed, kPairs); };
   };
   const auto through_c = [&](uint32_t flags) {
-    return [&ours, flags](size_t id, uint64_t &seed) { return ours.slice(id, seed, flags); };
+    return [&ours, flags](size_t id, uint64_t& seed) { return ours.slice(id, seed, flags); };
   };
   const auto t = run(
       {through_c(TENURE_LOCK_MANUAL), through_c(0), reference(single), reference(striped)}, rounds);

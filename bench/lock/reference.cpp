@@ -23,7 +23,7 @@ uint64_t now_ns() {
   return uint64_t(t.tv_sec) * 1000000000ull + uint64_t(t.tv_nsec);
 }
 
-uint64_t rng(uint64_t &s) {
+uint64_t rng(uint64_t& s) {
   s ^= s << 13;
   s ^= s >> 7;
   s ^= s << 17;
@@ -31,7 +31,7 @@ uint64_t rng(uint64_t &s) {
 }
 
 struct Hash {
-  size_t operator()(const Key &k) const {
+  size_t operator()(const Key& k) const {
     __uint128_t m = __uint128_t(k[0] ^ 0x9e3779b97f4a7c15ull) * (k[1] ^ 0xe7037ed1a0b428dbull);
     return size_t(m) ^ size_t(m >> 64);
   }
@@ -49,11 +49,11 @@ struct Table {
 
   explicit Table(size_t n) : stripes(n) {}
 
-  Stripe &stripe_for(const Key &k) { return stripes[(Hash()(k) >> 48) & (stripes.size() - 1)]; }
+  Stripe& stripe_for(const Key& k) { return stripes[(Hash()(k) >> 48) & (stripes.size() - 1)]; }
 
-  uint64_t acquire(const Key &k, uint64_t owner, uint64_t ttl) {
+  uint64_t acquire(const Key& k, uint64_t owner, uint64_t ttl) {
     uint64_t now = now_ns();
-    Stripe &s = stripe_for(k);
+    Stripe& s = stripe_for(k);
     std::lock_guard<std::mutex> l(s.mu);
     auto inserted = s.map.try_emplace(k);
     if (!inserted.second && inserted.first->second.deadline > now) return 0;
@@ -61,8 +61,8 @@ struct Table {
     return s.next;
   }
 
-  bool release(const Key &k, uint64_t token) {
-    Stripe &s = stripe_for(k);
+  bool release(const Key& k, uint64_t token) {
+    Stripe& s = stripe_for(k);
     std::lock_guard<std::mutex> l(s.mu);
     auto it = s.map.find(k);
     if (it == s.map.end() || it->second.token != token) return false;
@@ -73,9 +73,9 @@ struct Table {
 
 }  // namespace
 
-extern "C" void *reference_new(size_t stripes, const uint64_t *held, const uint64_t *work,
+extern "C" void* reference_new(size_t stripes, const uint64_t* held, const uint64_t* work,
                                size_t keys) {
-  Table *t = new Table(stripes);
+  Table* t = new Table(stripes);
   for (size_t i = 0; i < keys; i++) {
     if (!t->acquire({held[2 * i], held[2 * i + 1]}, 1, 1000000000000ull)) abort();
     t->work.push_back({work[2 * i], work[2 * i + 1]});
@@ -83,14 +83,14 @@ extern "C" void *reference_new(size_t stripes, const uint64_t *held, const uint6
   return t;
 }
 
-extern "C" void reference_free(void *table) { delete static_cast<Table *>(table); }
+extern "C" void reference_free(void* table) { delete static_cast<Table*>(table); }
 
 // Returns the mean nanoseconds per acquire and release. Thread `id` uses its own half of the keys.
-extern "C" double reference_slice(void *table, size_t id, uint64_t *seed, size_t pairs) {
-  Table *t = static_cast<Table *>(table);
+extern "C" double reference_slice(void* table, size_t id, uint64_t* seed, size_t pairs) {
+  Table* t = static_cast<Table*>(table);
   uint64_t start = now_ns();
   for (size_t i = 0; i < pairs; i++) {
-    const Key &k = t->work[(rng(*seed) % (t->work.size() / 2)) * 2 + id];
+    const Key& k = t->work[(rng(*seed) % (t->work.size() / 2)) * 2 + id];
     uint64_t token = t->acquire(k, 2, 10000000000ull);
     if (!token || !t->release(k, token)) abort();
   }

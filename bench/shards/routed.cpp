@@ -14,7 +14,7 @@ inline uint32_t draw(uint32_t shards) {
   return uint32_t(state >> 11) & (shards - 1);
 }
 
-__attribute__((noinline)) uint64_t gated(const tenure_gate_ref *plain, uint32_t shards,
+__attribute__((noinline)) uint64_t gated(const tenure_gate_ref* plain, uint32_t shards,
                                          uint64_t n) {
   const uint64_t start = now_ns(CLOCK_MONOTONIC_RAW);
   for (uint64_t i = 0; i < n; i++) {
@@ -27,7 +27,7 @@ __attribute__((noinline)) uint64_t gated(const tenure_gate_ref *plain, uint32_t 
   return now_ns(CLOCK_MONOTONIC_RAW) - start;
 }
 
-__attribute__((noinline)) uint64_t routed(const tenure_routes *routes, uint32_t shards,
+__attribute__((noinline)) uint64_t routed(const tenure_routes* routes, uint32_t shards,
                                           uint64_t n) {
   const uint64_t start = now_ns(CLOCK_MONOTONIC_RAW);
   for (uint64_t i = 0; i < n; i++) {
@@ -41,29 +41,28 @@ __attribute__((noinline)) uint64_t routed(const tenure_routes *routes, uint32_t 
 
 }  // namespace
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   const int rounds = argc > 1 ? atoi(argv[1]) : 301;
   const uint64_t n = 4000;
   pin(0);
-    for (const uint32_t shards : {16384u, 1u << 20}) {
-      tenure::Node node = open_node();
-      const tenure::Gate gate = open_gate(node);
-      auto service = tenure::Shards::open(node, std::make_shared<IdleHost>()).value();
-      service.start().value();
-      service.define(shards).value();
-      tenure::GroupOptions group;
-      wait_until([&] { return bool(node.groups().create("db", {"a"}, group)); });
-      wait_until([&] { return bool(service.enter(shards - 1)); });
-      const tenure_gate_ref *plain = gate.ref();
-      const tenure_routes *routes = service.routes().table();
-      std::vector<double> ours, reference;
-      for (int r = 0; r < rounds; r++) {
-        reference.push_back(double(gated(plain, shards, n)) / double(n));
-        ours.push_back(double(routed(routes, shards, n)) / double(n));
-      }
-      char text[96];
-      snprintf(text, sizeof text, "routed write, %u shards, random access", shards);
-      report(text, "ns", median(ours), "gated write", median(reference),
-             size_t(rounds));
+  for (const uint32_t shards : {16384u, 1u << 20}) {
+    tenure::Node node = open_node();
+    const tenure::Gate gate = open_gate(node);
+    auto service = tenure::Shards::open(node, std::make_shared<IdleHost>()).value();
+    service.start().value();
+    service.define(shards).value();
+    tenure::GroupOptions group;
+    wait_until([&] { return bool(node.groups().create("db", {"a"}, group)); });
+    wait_until([&] { return bool(service.enter(shards - 1)); });
+    const tenure_gate_ref* plain = gate.ref();
+    const tenure_routes* routes = service.routes().table();
+    std::vector<double> ours, reference;
+    for (int r = 0; r < rounds; r++) {
+      reference.push_back(double(gated(plain, shards, n)) / double(n));
+      ours.push_back(double(routed(routes, shards, n)) / double(n));
+    }
+    char text[96];
+    snprintf(text, sizeof text, "routed write, %u shards, random access", shards);
+    report(text, "ns", median(ours), "gated write", median(reference), size_t(rounds));
   }
 }

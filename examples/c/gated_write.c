@@ -4,7 +4,7 @@
 #include <stdio.h>
 #include <tenure.h>
 
-static int failed(const tenure_error *err) {
+static int failed(const tenure_error* err) {
   fprintf(stderr, "%s\n", err->message);
   return 1;
 }
@@ -13,7 +13,7 @@ int main(void) {
   tenure_bytes lease_key = {"primary", 7};
   tenure_node node;
   tenure_gate gate;
-  const tenure_gate_ref *ref;
+  const tenure_gate_ref* ref;
   tenure_permit permit;
   tenure_error err;
 

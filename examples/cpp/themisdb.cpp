@@ -11,8 +11,11 @@ static volatile std::sig_atomic_t stopping = 0;
 int main(int argc, char** argv) {
   if (argc != 3) return std::cerr << "usage: server NAME ADDRESS\n", 64;
   const std::string name = argv[1], peers = "a=127.0.0.1:7001,b=127.0.0.1:7002,c=127.0.0.1:7003";
-  auto node = tenure::Node::open({{"node_id", name}, {"data_dir", "themis-" + name},
-                                  {"listen", argv[2]}, {"peers", peers}}).value();
+  auto node = tenure::Node::open({{"node_id", name},
+                                  {"data_dir", "themis-" + name},
+                                  {"listen", argv[2]},
+                                  {"peers", peers}})
+                  .value();
   node.wait_ready(10min).value();
   std::shared_ptr<tenure::DistributedLock> lock = tenure::ClusterLock::open(node, name).value();
 
@@ -28,11 +31,15 @@ int main(int argc, char** argv) {
 
   tenure::DatabaseMaintenanceOrchestrator orchestrator(node);
   orchestrator.setDistributedLock(lock).value();
-  orchestrator.registerTaskHandler("compaction", [&](const auto& task) -> tenure::Result<void> {
-    std::cout << name << " runs " << task.idempotency_key() << std::endl;
-    if (task.stop_reason(3s) == tenure::StopReason::None) return {};  // 3 s of work
-    return tenure::Error(tenure::Status::Cancelled, "interrupted");
-  }).value();
+  orchestrator
+      .registerTaskHandler("compaction",
+                           [&](const auto& task) -> tenure::Result<void> {
+                             std::cout << name << " runs " << task.idempotency_key() << std::endl;
+                             if (task.stop_reason(3s) == tenure::StopReason::None)
+                               return {};  // 3 s of work
+                             return tenure::Error(tenure::Status::Cancelled, "interrupted");
+                           })
+      .value();
   orchestrator.start().value();
   const auto created = orchestrator.createSchedule("compact", R"({
     "name": "Compaction", "tasks": ["compaction"], "enforce_window": false,

@@ -85,8 +85,14 @@ struct CatalogHostCalls {
       batch.effects.reserve(b->effect_count);
       for (size_t i = 0; i < b->effect_count; i++) {
         const tenure_catalog_effect& e = b->effects[i];
-        CatalogEffect effect{static_cast<CatalogAction>(e.action), e.id, e.parent, e.version,
-                             view(e.kind), view(e.name), view(e.former_name), std::nullopt};
+        CatalogEffect effect{static_cast<CatalogAction>(e.action),
+                             e.id,
+                             e.parent,
+                             e.version,
+                             view(e.kind),
+                             view(e.name),
+                             view(e.former_name),
+                             std::nullopt};
         if (e.payload.ptr != nullptr) effect.payload = view(e.payload);
         batch.effects.push_back(effect);
       }
@@ -206,9 +212,7 @@ class [[nodiscard]] Catalog {
     }
     /// Ends the lease. Call it after the transaction takes effect. Acknowledge the transaction only
     /// if this call succeeds.
-    Result<void> finish() {
-      return detail::call(tenure_catalog_lease_finish, handle_.get());
-    }
+    Result<void> finish() { return detail::call(tenure_catalog_lease_finish, handle_.get()); }
 
    private:
     friend class Catalog;

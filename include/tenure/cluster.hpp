@@ -29,8 +29,8 @@ class Admin {
       if (m.log_end != UINT64_MAX) member.log_end = m.log_end;
       return member;
     };
-    return detail::get_list<std::vector<Member>, tenure_member>(
-        convert, tenure_node_members, node_);
+    return detail::get_list<std::vector<Member>, tenure_member>(convert, tenure_node_members,
+                                                                node_);
   }
   /// Transfers Raft leadership to a voter; by default the one with the longest log.
   Result<void> transfer_leader(std::string_view to = {}) const {

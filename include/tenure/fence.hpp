@@ -60,16 +60,16 @@ class [[nodiscard]] EpochFence {
   }
   /// Opens an existing file.
   static Result<EpochFence> open(std::string_view path) {
-    return detail::get<EpochFence, tenure_epoch_fence>(
-        tenure_epoch_fence_open_abi, TENURE_ABI_VERSION, path);
+    return detail::get<EpochFence, tenure_epoch_fence>(tenure_epoch_fence_open_abi,
+                                                       TENURE_ABI_VERSION, path);
   }
   /// Takes ownership of a handle.
   explicit EpochFence(tenure_epoch_fence handle) noexcept : handle_(handle) {}
 
   /// Admits a write, after waiting for writes of lower epochs.
   Result<EpochPass> enter(std::string_view resource, uint64_t epoch, milliseconds timeout) {
-    return detail::get<EpochPass, tenure_epoch_pass>(
-        tenure_epoch_fence_enter, get(), resource, epoch, timeout);
+    return detail::get<EpochPass, tenure_epoch_pass>(tenure_epoch_fence_enter, get(), resource,
+                                                     epoch, timeout);
   }
   /// Returns the highest epoch admitted to a resource, or 0.
   Result<uint64_t> highest(std::string_view resource) const {

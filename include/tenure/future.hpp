@@ -10,8 +10,10 @@
 namespace tenure {
 
 /// Starts Session::acquire() without blocking.
-[[nodiscard]] inline std::future<Result<Grant>> acquire_future(
-    Session& session, std::string_view key, milliseconds timeout, const LockOptions& options = {}) {
+[[nodiscard]] inline std::future<Result<Grant>> acquire_future(Session& session,
+                                                               std::string_view key,
+                                                               milliseconds timeout,
+                                                               const LockOptions& options = {}) {
   auto promise = std::make_shared<std::promise<Result<Grant>>>();
   auto future = promise->get_future();
   auto started = session.acquire_async(key, timeout, options, [promise](Result<Grant> result) {

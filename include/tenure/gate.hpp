@@ -198,10 +198,21 @@ class [[nodiscard]] Gate : public GateRef {
     std::optional<Leader> leader;
     if (s.leader.len != 0)
       leader = Leader{detail::copy(s.leader), detail::copy(s.leader_metadata), s.leader_epoch};
-    return GateStatus{static_cast<GatePhase>(s.phase), static_cast<DenialReason>(s.reason),
-                      static_cast<GateMode>(s.mode), s.epoch, s.epoch_seen,
-                      detail::from_ms(s.remaining_ms), s.grants, s.renewals, s.losses, s.permits,
-                      s.in_flight, s.rejected, s.passed, s.uncertain, std::move(leader),
+    return GateStatus{static_cast<GatePhase>(s.phase),
+                      static_cast<DenialReason>(s.reason),
+                      static_cast<GateMode>(s.mode),
+                      s.epoch,
+                      s.epoch_seen,
+                      detail::from_ms(s.remaining_ms),
+                      s.grants,
+                      s.renewals,
+                      s.losses,
+                      s.permits,
+                      s.in_flight,
+                      s.rejected,
+                      s.passed,
+                      s.uncertain,
+                      std::move(leader),
                       detail::copy(s.json)};
   }
   tenure_gate get() const noexcept { return handle_.get(); }

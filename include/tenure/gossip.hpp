@@ -34,8 +34,9 @@ class Gossip {
   /// Lists the gossip peers.
   Result<std::vector<Peer>> peers() const {
     const auto convert = [](const tenure_peer& p) {
-      return Peer{detail::copy(p.node), detail::copy(p.address), static_cast<PeerState>(p.state),
-                  p.incarnation, detail::from_ms(p.since_ms), p.breaker_open};
+      return Peer{
+          detail::copy(p.node), detail::copy(p.address),     static_cast<PeerState>(p.state),
+          p.incarnation,        detail::from_ms(p.since_ms), p.breaker_open};
     };
     return detail::get_list<std::vector<Peer>, tenure_peer>(convert, tenure_node_peers, node_);
   }

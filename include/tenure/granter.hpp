@@ -29,8 +29,8 @@ class [[nodiscard]] Granter {
   /// Acquires the granter's lock.
   static Result<Granter> open(const Node& node, std::string_view lock, milliseconds ttl,
                               milliseconds timeout) {
-    return detail::get<Granter, tenure_granter>(
-        tenure_granter_open, node.get(), lock, ttl, timeout);
+    return detail::get<Granter, tenure_granter>(tenure_granter_open, node.get(), lock, ttl,
+                                                timeout);
   }
   /// Takes ownership of a handle.
   explicit Granter(tenure_granter handle) noexcept : handle_(handle) {}
@@ -58,8 +58,8 @@ class [[nodiscard]] Granter {
   Result<LeaseGrant> heartbeat(std::string_view key, milliseconds ttl,
                                std::optional<uint64_t> nonce) {
     detail::Owned<tenure_lease_grant> out;
-    const auto done = detail::call(
-        tenure_granter_heartbeat, get(), key, ttl, nonce ? &*nonce : nullptr, &out.data);
+    const auto done = detail::call(tenure_granter_heartbeat, get(), key, ttl,
+                                   nonce ? &*nonce : nullptr, &out.data);
     if (!done) return done.error();
     return LeaseGrant{detail::copy(out.data->holder), {out.data->heartbeat.epoch, ttl, nonce}};
   }
@@ -77,8 +77,12 @@ class [[nodiscard]] Granter {
 /// Lists all issued leases under a prefix, sorted by key.
 inline Result<std::vector<IssuedLease>> issued_leases(const Node& node, std::string_view prefix) {
   const auto convert = [](const tenure_issued_lease& l) {
-    return IssuedLease{detail::copy(l.key), detail::copy(l.holder), l.epoch, l.term,
-                       detail::from_ms(l.remaining_ms), l.acknowledged};
+    return IssuedLease{detail::copy(l.key),
+                       detail::copy(l.holder),
+                       l.epoch,
+                       l.term,
+                       detail::from_ms(l.remaining_ms),
+                       l.acknowledged};
   };
   return detail::get_list<std::vector<IssuedLease>, tenure_issued_lease>(
       convert, tenure_node_issued_leases, node.get(), prefix);

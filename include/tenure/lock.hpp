@@ -68,8 +68,8 @@ class [[nodiscard]] Grant {
   bool lost() const noexcept { return remaining() == milliseconds::zero(); }
   /// Returns the remaining time, or Status::Expired if it is below `minimum`. Does not block.
   Result<milliseconds> require_ttl(milliseconds minimum) const {
-    return detail::get<milliseconds, uint64_t>(
-        tenure_session_require_ttl, session_, key_, token_, minimum);
+    return detail::get<milliseconds, uint64_t>(tenure_session_require_ttl, session_, key_, token_,
+                                               minimum);
   }
   /// Returns why the grant was lost; LossReason::None while it is held.
   Result<LossReason> loss_reason() const {
@@ -140,8 +140,16 @@ struct Operation {
 namespace detail {
 
 inline Holder holder_from_c(const tenure_holder& h) {
-  return {copy(h.node), copy(h.metadata), h.session, h.token, from_ms(h.remaining_ms),
-          from_ms(h.elapsed_ms), static_cast<LockMode>(h.mode), h.units, h.limit, h.waiters};
+  return {copy(h.node),
+          copy(h.metadata),
+          h.session,
+          h.token,
+          from_ms(h.remaining_ms),
+          from_ms(h.elapsed_ms),
+          static_cast<LockMode>(h.mode),
+          h.units,
+          h.limit,
+          h.waiters};
 }
 
 inline std::vector<Holder> holders_from_c(const tenure_holder* const* first, size_t count) {
@@ -175,15 +183,14 @@ class [[nodiscard]] Session {
   }
   /// Atomically acquires all the locks or none.
   Result<Grants> acquire_all(const std::vector<std::string_view>& keys,
-                                         milliseconds timeout = forever,
-                                         const LockOptions& options = {}) {
+                             milliseconds timeout = forever, const LockOptions& options = {}) {
     const tenure_lock_opts o = options.raw();
     const size_t count = keys.size();
     std::vector<tenure_bytes> raw;
     for (const auto key : keys) raw.push_back(detail::bytes(key));
     std::vector<uint64_t> tokens(count);
-    const auto done = detail::call(
-        tenure_session_acquire_all, get(), raw.data(), count, &o, timeout, tokens.data());
+    const auto done = detail::call(tenure_session_acquire_all, get(), raw.data(), count, &o,
+                                   timeout, tokens.data());
     if (!done) return done.error();
     Grants grants;
     for (size_t i = 0; i < count; i++) grants.emplace_back(get(), std::string(keys[i]), tokens[i]);
@@ -211,8 +218,8 @@ class [[nodiscard]] Session {
     const tenure_lock_opts o = options.raw();
     auto* pending = new Pending{get(), std::string(key), std::move(done)};
     Operation op{};
-    auto started = detail::call(
-        tenure_session_acquire_async, get(), key, &o, timeout, complete, pending, &op.id);
+    auto started = detail::call(tenure_session_acquire_async, get(), key, &o, timeout, complete,
+                                pending, &op.id);
     if (started) return op;
     delete pending;
     return started.error();
@@ -283,8 +290,7 @@ class [[nodiscard]] Session {
     const auto convert = [&](const tenure_grant& g) {
       return Grant(get(), detail::copy(g.key), g.token);
     };
-    return detail::get_list<Grants, tenure_grant>(
-        convert, tenure_session_inherited, get());
+    return detail::get_list<Grants, tenure_grant>(convert, tenure_session_inherited, get());
   }
   /// Closes the session, and leaves the locks that are still held to expire.
   /// The default session cannot be closed.

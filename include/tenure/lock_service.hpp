@@ -10,13 +10,13 @@ namespace tenure {
 
 /// Features of a lock service. See #tenure_lock_service.
 struct Capabilities {
-  bool fencing = false;             ///< See TENURE_LOCK_SERVICE_FENCING.
-  bool renew = false;               ///< Whether LockService::renew() is implemented.
-  bool wait = false;                ///< Whether LockService::acquire() is implemented.
-  bool fair = false;                ///< See TENURE_LOCK_SERVICE_FAIR.
-  bool linearizable_reads = false;  ///< Whether LockService::holder() is linearizable.
-  milliseconds ttl_granularity{1};  ///< TTLs are rounded up to a multiple of this.
-  milliseconds ttl_min{1};          ///< TTLs are raised to at least this.
+  bool fencing = false;              ///< See TENURE_LOCK_SERVICE_FENCING.
+  bool renew = false;                ///< Whether LockService::renew() is implemented.
+  bool wait = false;                 ///< Whether LockService::acquire() is implemented.
+  bool fair = false;                 ///< See TENURE_LOCK_SERVICE_FAIR.
+  bool linearizable_reads = false;   ///< Whether LockService::holder() is linearizable.
+  milliseconds ttl_granularity{1};   ///< TTLs are rounded up to a multiple of this.
+  milliseconds ttl_min{1};           ///< TTLs are raised to at least this.
   milliseconds ttl_max{86'400'000};  ///< Longer TTLs are rejected.
 };
 
@@ -160,8 +160,8 @@ inline Result<Node> open_with_service(std::shared_ptr<LockService> service,
   if (!service) return Error(Status::InvalidArgument, "cannot open the node: the service is null");
   return detail::with_node_opts(settings, config, [&](const tenure_node_opts* opts) {
     return detail::with_service(std::move(service), [&](const tenure_lock_service* table) {
-      return detail::get<Node, tenure_node>(
-          tenure_node_open_with_service_abi, TENURE_ABI_VERSION, opts, table);
+      return detail::get<Node, tenure_node>(tenure_node_open_with_service_abi, TENURE_ABI_VERSION,
+                                            opts, table);
     });
   });
 }

@@ -178,8 +178,8 @@ class [[nodiscard]] Node {
   /// session inherits the old session's locks. See tenure_node_take_over().
   Result<Session> take_over(std::string_view name, milliseconds ttl, std::string_view secret,
                             bool keep) {
-    return detail::get<Session, tenure_session>(
-        tenure_node_take_over, get(), name, ttl, secret, keep);
+    return detail::get<Session, tenure_session>(tenure_node_take_over, get(), name, ttl, secret,
+                                                keep);
   }
   /// Opens a gate, with `gate.*` settings that override the node's.
   Result<Gate> gate(std::string_view name, const Settings& settings = {}) {
@@ -215,8 +215,8 @@ class [[nodiscard]] Node {
     const auto convert = [](const tenure_lock_info& l) {
       return LockInfo{detail::copy(l.key), detail::holders_from_c(l.holders, l.holder_count)};
     };
-    return detail::get_list<std::vector<LockInfo>, tenure_lock_info>(
-        convert, tenure_node_locks, get(), prefix, after, limit);
+    return detail::get_list<std::vector<LockInfo>, tenure_lock_info>(convert, tenure_node_locks,
+                                                                     get(), prefix, after, limit);
   }
   /// Claims one tick of a job and returns a fencing token. Only one caller can claim a tick; all
   /// other callers get Status::Busy. The call also fails with Status::Busy if a later tick has been

@@ -123,8 +123,8 @@ class [[nodiscard]] Orchestrator {
     const auto labels = detail::pairs_to_c(options.labels);
     tenure_orchestrator_opts opts = options;
     detail::borrow(labels, opts.labels, opts.label_count);
-    return detail::get<Orchestrator, tenure_orchestrator>(
-        tenure_orchestrator_open, node.get(), &opts);
+    return detail::get<Orchestrator, tenure_orchestrator>(tenure_orchestrator_open, node.get(),
+                                                          &opts);
   }
   /// Takes ownership of a handle.
   explicit Orchestrator(tenure_orchestrator handle) noexcept : handle_(handle) {}
@@ -151,8 +151,8 @@ class [[nodiscard]] Orchestrator {
     if (!topology)
       return detail::call(tenure_orchestrator_set_topology, get(), nullptr, nullptr, nullptr);
     return transfer(std::move(topology), [&](Topology* user) {
-      return detail::call(
-          tenure_orchestrator_set_topology, get(), &list_targets, user, &detail::destroy<Topology>);
+      return detail::call(tenure_orchestrator_set_topology, get(), &list_targets, user,
+                          &detail::destroy<Topology>);
     });
   }
   /// Sets a lock to acquire around each run on this node. Null removes the lock.
@@ -204,8 +204,8 @@ class [[nodiscard]] Orchestrator {
   /// the number of runs.
   Result<uint64_t> backfill(std::string_view id, int64_t first_ms, int64_t last_ms,
                             std::string_view target = {}) {
-    return detail::get<uint64_t>(
-        tenure_orchestrator_backfill, get(), id, target, first_ms, last_ms);
+    return detail::get<uint64_t>(tenure_orchestrator_backfill, get(), id, target, first_ms,
+                                 last_ms);
   }
   Result<void> cancel(uint64_t run, std::string_view reason = {}) {
     return detail::call(tenure_orchestrator_cancel, get(), run, reason);

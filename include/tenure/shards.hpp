@@ -113,8 +113,14 @@ struct ShardHostCalls : ReplicaHostCalls<ShardHost> {
     return {first, first + count};
   }
   static ShardCopy copy(const tenure_shard_copy* c) {
-    return {c->id, ranges(c->ranges, c->range_count), view(c->from), c->epoch, view(c->to),
-            view(c->target), view(c->address), c->target_epoch};
+    return {c->id,
+            ranges(c->ranges, c->range_count),
+            view(c->from),
+            c->epoch,
+            view(c->to),
+            view(c->target),
+            view(c->address),
+            c->target_epoch};
   }
 
   static int32_t copy_begin(void* u, const tenure_shard_copy* c, tenure_error* err) noexcept {
@@ -138,8 +144,8 @@ struct ShardHostCalls : ReplicaHostCalls<ShardHost> {
   }
   static int32_t copy_end(void* u, const tenure_shard_copy* c, int32_t outcome,
                           tenure_error* err) noexcept {
-    return run_callback(
-        err, [&] { return of(u).copy_end(copy(c), static_cast<CopyOutcome>(outcome)); });
+    return run_callback(err,
+                        [&] { return of(u).copy_end(copy(c), static_cast<CopyOutcome>(outcome)); });
   }
   static int32_t drop_shards(void* u, tenure_bytes group, const tenure_shard_range* first,
                              size_t count, tenure_error* err) noexcept {

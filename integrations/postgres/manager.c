@@ -77,8 +77,8 @@ static char* run_command(int* status) {
 static TimestampTz parse_start_time(const char* output) {
   char text[64];
   const char* field = strstr(output, JSON_FIELD);
-  int count = field ? sscanf(field, JSON_FIELD " : \"%63[^\"]", text)
-                    : sscanf(output, "%63[^\n]", text);
+  int count =
+      field ? sscanf(field, JSON_FIELD " : \"%63[^\"]", text) : sscanf(output, "%63[^\n]", text);
   if (count != 1) return 0;
   volatile TimestampTz time = 0;
   MemoryContext context = CurrentMemoryContext;

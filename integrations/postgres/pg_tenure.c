@@ -251,10 +251,9 @@ static void define_settings(void) {
   DefineCustomEnumVariable("tenure.mode", "Sets what happens to a commit without the lease.", NULL,
                            &configured_mode, MODE_BLOCK_WRITE, modes, PGC_SIGHUP, 0, NULL,
                            assign_mode, NULL);
-  DefineCustomStringVariable("tenure.manager_command",
-                             "Sets the shell command that queries the failover manager.", NULL,
-                             &manager_command, "", PGC_SIGHUP, GUC_SUPERUSER_ONLY, NULL, NULL,
-                             NULL);
+  DefineCustomStringVariable(
+      "tenure.manager_command", "Sets the shell command that queries the failover manager.", NULL,
+      &manager_command, "", PGC_SIGHUP, GUC_SUPERUSER_ONLY, NULL, NULL, NULL);
   DefineCustomStringVariable("tenure.config_file", "Sets the file that contains Tenure's settings.",
                              NULL, &config_file, "/etc/tenure/postgres.conf", PGC_POSTMASTER,
                              GUC_SUPERUSER_ONLY, NULL, NULL, NULL);

@@ -20,8 +20,9 @@
 
 #include "pg_tenure.h"
 
-#define RECORD_FORMAT                                                                      \
-  "epoch=" UINT64_FORMAT " system=" UINT64_FORMAT " timeline=%u begin=%X/%X min_lsn=%X/%X" \
+#define RECORD_FORMAT                             \
+  "epoch=" UINT64_FORMAT " system=" UINT64_FORMAT \
+  " timeline=%u begin=%X/%X min_lsn=%X/%X"        \
   " started=" INT64_FORMAT " node="
 
 static HandoverRecord own;

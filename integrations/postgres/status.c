@@ -15,11 +15,14 @@
 // A standby may be about to replay the WAL that it lacks.
 #define PRE_PROMOTE_RETRY_MS 3000
 
-static const char* const STATE_NAMES[STATE_COUNT] = {
-    [STATE_UNKNOWN] = "unknown",         [STATE_MISCONFIGURED] = "misconfigured",
-    [STATE_UNAVAILABLE] = "unavailable", [STATE_UNAUTHORIZED] = "unauthorized",
-    [STATE_STALE] = "stale",             [STATE_STANDBY] = "standby",
-    [STATE_WAITING] = "waiting",         [STATE_HOLDING] = "holding"};
+static const char* const STATE_NAMES[STATE_COUNT] = {[STATE_UNKNOWN] = "unknown",
+                                                     [STATE_MISCONFIGURED] = "misconfigured",
+                                                     [STATE_UNAVAILABLE] = "unavailable",
+                                                     [STATE_UNAUTHORIZED] = "unauthorized",
+                                                     [STATE_STALE] = "stale",
+                                                     [STATE_STANDBY] = "standby",
+                                                     [STATE_WAITING] = "waiting",
+                                                     [STATE_HOLDING] = "holding"};
 
 // Text from other programs may be invalid in the database's encoding.
 static void copy_ascii(char* target, const char* text, size_t size) {

@@ -15,30 +15,30 @@ static struct outputs {
   bool flag;
   uint8_t secret[TENURE_SECRET_SIZE];
   int32_t reason;
-  char *text;
-  tenure_holder *holder;
-  tenure_contenders *contenders;
-  const tenure_lock_info **locks;
-  const tenure_grant **grants;
-  const tenure_member **members;
-  const tenure_peer **peers;
-  const struct tenure_gate_ref *ref;
+  char* text;
+  tenure_holder* holder;
+  tenure_contenders* contenders;
+  const tenure_lock_info** locks;
+  const tenure_grant** grants;
+  const tenure_member** members;
+  const tenure_peer** peers;
+  const struct tenure_gate_ref* ref;
   tenure_node node;
   tenure_session session;
   tenure_gate gate;
   tenure_statements statements;
   tenure_heartbeat_reply reply;
-  tenure_gate_status *status;
+  tenure_gate_status* status;
 } o, canary;
 
 /* Copies the lock table's counters from the node status. */
-static void read_table_counters(char *out, size_t size) {
-  static char *json;
+static void read_table_counters(char* out, size_t size) {
+  static char* json;
   size_t needed;
   OK(tenure_node_status(node, fresh(&json), &needed, err));
-  const char *from = strstr(json, "\"sessions\":");
+  const char* from = strstr(json, "\"sessions\":");
   CHECK(from != NULL);
-  const char *to = strstr(from, "\"last_token\":");
+  const char* to = strstr(from, "\"last_token\":");
   CHECK(to != NULL);
   to = strchr(to, ',');
   CHECK(to != NULL && (size_t)(to - from) < size);
@@ -66,7 +66,7 @@ static int rejections;
 #define REJECTED(want, call)                                                                    \
   do {                                                                                          \
     tenure_error rejected_err;                                                                  \
-    tenure_error *const err = &rejected_err;                                                    \
+    tenure_error* const err = &rejected_err;                                                    \
     memset(err, 0xee, sizeof *err);                                                             \
     const int32_t got = (call);                                                                 \
     if (got != (want)) {                                                                        \
@@ -128,79 +128,112 @@ static tenure_bytes null_with_length, empty, too_long, huge, not_utf8, key;
 /* Tries a call with bad string outputs: NULL, or a misaligned length pointer. */
 #define BAD_OUTPUT(b, n, call)                   \
   do {                                           \
-    char **b = NULL;                             \
-    size_t *n = &o.needed;                       \
+    char** b = NULL;                             \
+    size_t* n = &o.needed;                       \
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, call); \
     b = &o.text;                                 \
-    n = (size_t *)((char *)&o.needed + 1);       \
+    n = (size_t*)((char*)&o.needed + 1);         \
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, call); \
   } while (0)
 
 /* Tries a call with bad options: unknown flags or mode, and bad reserved fields, sizes, TTL, units
  * and metadata. */
-#define BAD_OPTS(call)                                                                \
-  do {                                                                                \
-    struct {                                                                          \
-      tenure_lock_opts first;                                                         \
-      uint64_t more[4];                                                               \
-    } big = {TENURE_LOCK_OPTS_INIT, {0, 0, 0, 1}};                                    \
-    for (int opt_i = 0; opt_i < 18; opt_i++) {                                        \
-      tenure_lock_opts opts = TENURE_LOCK_OPTS_INIT;                                  \
-      const tenure_lock_opts *p = &opts;                                              \
-      switch (opt_i) {                                                                \
-        case 0: opts.struct_size = 0; break;                                          \
-        case 1: opts.struct_size = sizeof opts - 1; break;                            \
-        case 2: opts.struct_size = UINT32_MAX; break;                                 \
-        case 3: opts.flags = 4; break;                                                \
-        case 4: opts.flags = UINT32_MAX; break;                                       \
-        case 5: opts.mode = 3; break;                                                 \
-        case 6: opts.mode = -1; break;                                                \
-        case 7: opts.ttl_ms = TENURE_ZERO; break;                                     \
-        case 8: opts.ttl_ms = 99; break;                                              \
-        case 9: opts.ttl_ms = UINT64_MAX; break;                                      \
-        case 10: opts.lock_delay_ms = UINT64_MAX; break;                              \
-        case 11: opts.reserved0 = 1; break;                                           \
-        case 12: opts.units = 2; break;                                               \
-        case 13: opts.metadata = null_with_length; break;                             \
-        case 14: opts.metadata = too_long; break;                                     \
-        case 15:                                                                      \
-          opts.mode = TENURE_LOCK_MODE_SEMAPHORE, opts.units = TENURE_ZERO;           \
-          break;                                                                      \
-        case 16: opts.mode = TENURE_LOCK_MODE_SEMAPHORE; opts.units = 2; break;       \
-        case 17:                                                                      \
-          /* a field of a newer header that is not 0 */                               \
-          big.first.struct_size = sizeof big;                                         \
-          p = &big.first;                                                             \
-          break;                                                                      \
-      }                                                                               \
-      REJECTED(TENURE_ERR_INVALID_ARGUMENT, call);                                    \
-    }                                                                                 \
-    {                                                                                 \
-      const tenure_lock_opts *p = (const tenure_lock_opts *)((const char *)&big + 1); \
-      REJECTED(TENURE_ERR_INVALID_ARGUMENT, call);                                    \
-    }                                                                                 \
+#define BAD_OPTS(call)                                                              \
+  do {                                                                              \
+    struct {                                                                        \
+      tenure_lock_opts first;                                                       \
+      uint64_t more[4];                                                             \
+    } big = {TENURE_LOCK_OPTS_INIT, {0, 0, 0, 1}};                                  \
+    for (int opt_i = 0; opt_i < 18; opt_i++) {                                      \
+      tenure_lock_opts opts = TENURE_LOCK_OPTS_INIT;                                \
+      const tenure_lock_opts* p = &opts;                                            \
+      switch (opt_i) {                                                              \
+        case 0:                                                                     \
+          opts.struct_size = 0;                                                     \
+          break;                                                                    \
+        case 1:                                                                     \
+          opts.struct_size = sizeof opts - 1;                                       \
+          break;                                                                    \
+        case 2:                                                                     \
+          opts.struct_size = UINT32_MAX;                                            \
+          break;                                                                    \
+        case 3:                                                                     \
+          opts.flags = 4;                                                           \
+          break;                                                                    \
+        case 4:                                                                     \
+          opts.flags = UINT32_MAX;                                                  \
+          break;                                                                    \
+        case 5:                                                                     \
+          opts.mode = 3;                                                            \
+          break;                                                                    \
+        case 6:                                                                     \
+          opts.mode = -1;                                                           \
+          break;                                                                    \
+        case 7:                                                                     \
+          opts.ttl_ms = TENURE_ZERO;                                                \
+          break;                                                                    \
+        case 8:                                                                     \
+          opts.ttl_ms = 99;                                                         \
+          break;                                                                    \
+        case 9:                                                                     \
+          opts.ttl_ms = UINT64_MAX;                                                 \
+          break;                                                                    \
+        case 10:                                                                    \
+          opts.lock_delay_ms = UINT64_MAX;                                          \
+          break;                                                                    \
+        case 11:                                                                    \
+          opts.reserved0 = 1;                                                       \
+          break;                                                                    \
+        case 12:                                                                    \
+          opts.units = 2;                                                           \
+          break;                                                                    \
+        case 13:                                                                    \
+          opts.metadata = null_with_length;                                         \
+          break;                                                                    \
+        case 14:                                                                    \
+          opts.metadata = too_long;                                                 \
+          break;                                                                    \
+        case 15:                                                                    \
+          opts.mode = TENURE_LOCK_MODE_SEMAPHORE, opts.units = TENURE_ZERO;         \
+          break;                                                                    \
+        case 16:                                                                    \
+          opts.mode = TENURE_LOCK_MODE_SEMAPHORE;                                   \
+          opts.units = 2;                                                           \
+          break;                                                                    \
+        case 17:                                                                    \
+          /* a field of a newer header that is not 0 */                             \
+          big.first.struct_size = sizeof big;                                       \
+          p = &big.first;                                                           \
+          break;                                                                    \
+      }                                                                             \
+      REJECTED(TENURE_ERR_INVALID_ARGUMENT, call);                                  \
+    }                                                                               \
+    {                                                                               \
+      const tenure_lock_opts* p = (const tenure_lock_opts*)((const char*)&big + 1); \
+      REJECTED(TENURE_ERR_INVALID_ARGUMENT, call);                                  \
+    }                                                                               \
   } while (0)
 
-static void unexpected_completion(void *user, int32_t status, uint64_t token,
-                                  const tenure_error *e) {
+static void unexpected_completion(void* user, int32_t status, uint64_t token,
+                                  const tenure_error* e) {
   (void)user, (void)status, (void)token, (void)e;
   fprintf(stderr, "a callback of a rejected call ran\n");
   exit(1);
 }
 
-static void unexpected_peer_change(void *user, const tenure_peer_change *change) {
+static void unexpected_peer_change(void* user, const tenure_peer_change* change) {
   (void)user, (void)change;
   fprintf(stderr, "a callback of a rejected watch ran\n");
   exit(1);
 }
 
-static void unexpected_event(void *user, const tenure_event *event) {
+static void unexpected_event(void* user, const tenure_event* event) {
   (void)user, (void)event;
   fprintf(stderr, "a callback of a rejected subscription ran\n");
   exit(1);
 }
 
-static const tenure_node_opts *setting(tenure_bytes name, tenure_bytes value) {
+static const tenure_node_opts* setting(tenure_bytes name, tenure_bytes value) {
   static tenure_pair pair;
   static tenure_node_opts opts = TENURE_NODE_OPTS_INIT;
   pair.name = name, pair.value = value;
@@ -215,14 +248,14 @@ static void settings(void) {
   REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_node_open_abi(other, NULL, &o.node, err));
   REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_connect_abi(0, text("127.0.0.1:1"), NULL, &o.node, err));
   REJECTED(TENURE_ERR_ABI_MISMATCH,
-          tenure_node_open_with_service_abi(other, NULL, NULL, &o.node, err));
+           tenure_node_open_with_service_abi(other, NULL, NULL, &o.node, err));
   REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_epoch_fence_open_abi(other, key, NULL, err));
   BAD_TEXT(OPEN(setting(t, text("disabled"))));
   BAD_TEXT(OPEN(setting(text("data_dir"), t)));
   REJECTED(TENURE_ERR_UNKNOWN_OPTION, OPEN(setting(text("gate.mod"), text("disabled"))));
   REJECTED(TENURE_ERR_UNKNOWN_OPTION, OPEN(setting(empty, text("x"))));
   REJECTED(TENURE_ERR_UNKNOWN_OPTION, OPEN(configured("gate.mode = disabled\nx = y")));
-  const char *const invalid[] = {"gate.mode = off",
+  const char* const invalid[] = {"gate.mode = off",
                                  "gate.mode disabled",
                                  "session_ttl_ms = 0",
                                  "session_ttl_ms = 18446744073709551615",
@@ -231,7 +264,7 @@ static void settings(void) {
   for (size_t i = 0; i < sizeof invalid / sizeof invalid[0]; i++)
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(configured("%s", invalid[i])));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_connect(text("127.0.0.1:1"), configured("connect = 127.0.0.1:2"), &o.node, err));
+           tenure_connect(text("127.0.0.1:1"), configured("connect = 127.0.0.1:2"), &o.node, err));
   tenure_node_opts opts = TENURE_NODE_OPTS_INIT;
   BAD_TEXT((opts.config = t, OPEN(&opts)));
   opts.config = empty, opts.setting_count = 1;
@@ -246,26 +279,25 @@ static void settings(void) {
   tenure_free(NULL);
 }
 
-static int32_t unavailable_acquire(void *user, tenure_bytes k, uint64_t ttl_ms, uint64_t timeout_ms,
-                          uint64_t *out, tenure_error *e) {
+static int32_t unavailable_acquire(void* user, tenure_bytes k, uint64_t ttl_ms, uint64_t timeout_ms,
+                                   uint64_t* out, tenure_error* e) {
   (void)user, (void)k, (void)ttl_ms, (void)timeout_ms, (void)out, (void)e;
   return TENURE_ERR_UNAVAILABLE;
 }
 
-static int32_t unavailable_release(void *user, tenure_bytes k, uint64_t token, uint64_t timeout_ms,
-                          tenure_error *e) {
+static int32_t unavailable_release(void* user, tenure_bytes k, uint64_t token, uint64_t timeout_ms,
+                                   tenure_error* e) {
   (void)user, (void)k, (void)token, (void)timeout_ms, (void)e;
   return TENURE_ERR_UNAVAILABLE;
 }
 
-static int32_t unavailable_holder(void *user, tenure_bytes k, uint64_t timeout_ms,
-                                  tenure_lock_holder *out,
-                         tenure_error *e) {
+static int32_t unavailable_holder(void* user, tenure_bytes k, uint64_t timeout_ms,
+                                  tenure_lock_holder* out, tenure_error* e) {
   (void)user, (void)k, (void)timeout_ms, (void)out, (void)e;
   return TENURE_ERR_UNAVAILABLE;
 }
 
-static void never_freed(void *user) {
+static void never_freed(void* user) {
   (void)user;
   fprintf(stderr, "a service was freed although it was rejected\n");
   exit(1);
@@ -279,29 +311,61 @@ static void services(void) {
   } big = {TENURE_LOCK_SERVICE_INIT, 1};
   for (int i = 0; i < 17; i++) {
     tenure_lock_service s = TENURE_LOCK_SERVICE_INIT;
-    const tenure_lock_service *p = &s;
+    const tenure_lock_service* p = &s;
     s.node_id = text("svc");
     s.try_acquire = unavailable_acquire;
     s.release = unavailable_release;
     s.holder = unavailable_holder;
     s.free = never_freed;
     switch (i) {
-      case 0: s.struct_size = 0; break;
-      case 1: s.struct_size = sizeof s - 1; break;
-      case 2: s.struct_size = UINT32_MAX; break;
-      case 3: s.capabilities = 8; break;
-      case 4: s.try_acquire = NULL; break;
-      case 5: s.release = NULL; break;
-      case 6: s.holder = NULL; break;
-      case 7: s.reserved[3] = 1; break;
-      case 8: s.node_id = empty; break;
-      case 9: s.node_id = null_with_length; break;
-      case 10: s.node_id = huge; break;
-      case 11: s.node_id = not_utf8; break;
-      case 12: s.node_id = text("with space"); break;
-      case 13: s.ttl_min_ms = 10, s.ttl_max_ms = 9; break;
-      case 14: s.capabilities = TENURE_LOCK_SERVICE_FAIR; break;
-      case 15: p = (const tenure_lock_service *)((const char *)&s + 1); break;
+      case 0:
+        s.struct_size = 0;
+        break;
+      case 1:
+        s.struct_size = sizeof s - 1;
+        break;
+      case 2:
+        s.struct_size = UINT32_MAX;
+        break;
+      case 3:
+        s.capabilities = 8;
+        break;
+      case 4:
+        s.try_acquire = NULL;
+        break;
+      case 5:
+        s.release = NULL;
+        break;
+      case 6:
+        s.holder = NULL;
+        break;
+      case 7:
+        s.reserved[3] = 1;
+        break;
+      case 8:
+        s.node_id = empty;
+        break;
+      case 9:
+        s.node_id = null_with_length;
+        break;
+      case 10:
+        s.node_id = huge;
+        break;
+      case 11:
+        s.node_id = not_utf8;
+        break;
+      case 12:
+        s.node_id = text("with space");
+        break;
+      case 13:
+        s.ttl_min_ms = 10, s.ttl_max_ms = 9;
+        break;
+      case 14:
+        s.capabilities = TENURE_LOCK_SERVICE_FAIR;
+        break;
+      case 15:
+        p = (const tenure_lock_service*)((const char*)&s + 1);
+        break;
       case 16:
         big.first = s;
         big.first.struct_size = sizeof big;
@@ -322,7 +386,7 @@ static void services(void) {
 static void nodes(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_open(NULL, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_open(NULL, (tenure_node *)((char *)&o.node + 1), err));
+           tenure_node_open(NULL, (tenure_node*)((char*)&o.node + 1), err));
   BAD_TEXT(tenure_connect(t, NULL, &o.node, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_connect(empty, NULL, &o.node, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_connect(text("nowhere"), NULL, &o.node, err));
@@ -332,29 +396,27 @@ static void nodes(void) {
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_close(n, 0, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_session(n, &o.session, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_session(node, NULL, err));
-  BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_id(n, &o.text, &o.needed, err));
+  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_id(n, &o.text, &o.needed, err));
   BAD_OUTPUT(b, n, tenure_node_id(node, b, n, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_node_setting(n, text("connect"), &o.text, &o.needed, err));
   BAD_OUTPUT(b, n, tenure_node_setting(node, text("connect"), b, n, err));
   REJECTED(TENURE_ERR_UNKNOWN_OPTION,
            tenure_node_setting(node, text("conect"), &o.text, &o.needed, err));
-  BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_status(n, &o.text, &o.needed, err));
+  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_status(n, &o.text, &o.needed, err));
   BAD_OUTPUT(b, n, tenure_node_status(node, b, n, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_node_locks(n, empty, empty, 10, &o.locks, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
            tenure_node_locks(node, empty, empty, 10, NULL, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_locks(node, empty, empty, 0, &o.locks, &o.needed, err));
+           tenure_node_locks(node, empty, empty, 0, &o.locks, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_locks(node, empty, empty, SIZE_MAX, &o.locks, &o.needed, err));
+           tenure_node_locks(node, empty, empty, SIZE_MAX, &o.locks, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_locks(node, huge, empty, 10, &o.locks, &o.needed, err));
+           tenure_node_locks(node, huge, empty, 10, &o.locks, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_locks(node, null_with_length, empty, 10, &o.locks, &o.needed, err));
+           tenure_node_locks(node, null_with_length, empty, 10, &o.locks, &o.needed, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_once(n, key, 1, &o.token, err));
   BAD_KEY(tenure_node_once(node, k, 1, &o.token, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_once(node, key, INT64_MAX, &o.token, err));
@@ -363,7 +425,7 @@ static void nodes(void) {
              tenure_node_job_ticks(n, empty, 10, &o.text, &o.needed, err));
   BAD_OUTPUT(b, n, tenure_node_job_ticks(node, empty, 10, b, n, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_job_ticks(node, huge, 10, &o.text, &o.needed, err));
+           tenure_node_job_ticks(node, huge, 10, &o.text, &o.needed, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_node_subscribe(n, unexpected_event, NULL, &o.number, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_subscribe(node, NULL, NULL, &o.number, err));
@@ -373,8 +435,7 @@ static void nodes(void) {
   REJECTED(TENURE_ERR_MISUSE, tenure_node_event_fd(node, &o.fd, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_event_fd(node, NULL, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_wait_ready(n, 1, err));
-  BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_members(n, &o.members, &o.needed, err));
+  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_members(n, &o.members, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_members(node, NULL, &o.needed, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_node_members(node, &o.members, &o.needed, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_transfer_leader(n, empty, err));
@@ -388,11 +449,10 @@ static void nodes(void) {
   BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_node_join_token_create(n, text("b"), 60000, &o.text, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_join_token_create(node, huge, 60000, &o.text, &o.needed, err));
+           tenure_node_join_token_create(node, huge, 60000, &o.text, &o.needed, err));
   REJECTED(TENURE_ERR_MISUSE,
-          tenure_node_join_token_create(node, text("b"), 60000, &o.text, &o.needed, err));
-  BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_acl(n, &o.text, &o.needed, err));
+           tenure_node_join_token_create(node, text("b"), 60000, &o.text, &o.needed, err));
+  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_acl(n, &o.text, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_acl(node, NULL, &o.needed, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_node_acl(node, &o.text, &o.needed, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_set_acl(n, empty, err));
@@ -401,18 +461,15 @@ static void nodes(void) {
   REJECTED(TENURE_ERR_MISUSE, tenure_node_set_acl(node, empty, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_node_client_usage(n, &o.text, &o.needed, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_client_usage(node, NULL, &o.needed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_client_usage(node, NULL, &o.needed, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_node_client_usage(node, &o.text, &o.needed, err));
-  BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_gate_leases(n, &o.text, &o.needed, err));
+  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_gate_leases(n, &o.text, &o.needed, err));
   BAD_OUTPUT(b, n, tenure_node_gate_leases(node, b, n, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_ops(n, text("GET"), text("/health"), empty, &o.text, &o.needed,
-                             err));
+             tenure_node_ops(n, text("GET"), text("/health"), empty, &o.text, &o.needed, err));
   BAD_OUTPUT(b, n, tenure_node_ops(node, text("GET"), text("/health"), empty, b, n, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_ops(node, text("GET"), not_utf8, empty, &o.text, &o.needed, err));
+           tenure_node_ops(node, text("GET"), not_utf8, empty, &o.text, &o.needed, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_statements_open(n, &o.statements, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_statements_open(node, NULL, err));
   tenure_statements statements;
@@ -423,9 +480,9 @@ static void nodes(void) {
   BAD_HANDLE(tenure_statements, x, statements, stale_statements,
              tenure_statements_execute(x, text("SHOW LOCKS"), &o.text, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_statements_execute(statements, not_utf8, &o.text, NULL, err));
+           tenure_statements_execute(statements, not_utf8, &o.text, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_statements_execute(statements, text("SHOW"), &o.text, NULL, err));
+           tenure_statements_execute(statements, text("SHOW"), &o.text, NULL, err));
   char long_statement[260] = "DROP INDEX ";
   memset(long_statement + strlen(long_statement), 'x', 240);
   tenure_error truncated;
@@ -436,8 +493,7 @@ static void nodes(void) {
   BAD_OUTPUT(b, n, tenure_statements_execute(statements, text("SHOW LOCKS"), b, n, err));
   tenure_statements_free(statements);
   tenure_statements_free((tenure_statements){0});
-  BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_peers(n, &o.peers, &o.needed, err));
+  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_peers(n, &o.peers, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_peers(node, NULL, &o.needed, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_node_peers(node, &o.peers, &o.needed, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
@@ -449,12 +505,12 @@ static void nodes(void) {
              tenure_node_gossip_key(n, TENURE_GOSSIP_KEY_ROTATE, 0, &o.key, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_gossip_key(node, 0, 0, &o.key, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_gossip_key(node, TENURE_GOSSIP_KEY_ROTATE, 1, &o.key, err));
+           tenure_node_gossip_key(node, TENURE_GOSSIP_KEY_ROTATE, 1, &o.key, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_node_gossip_key(node, TENURE_GOSSIP_KEY_USE, 1, &o.key, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_dispatch(n, 1, &o.needed, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_node_dispatch(node, 1, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_job_ticks(node, empty, SIZE_MAX, &o.text, NULL, err));
+           tenure_node_job_ticks(node, empty, SIZE_MAX, &o.text, NULL, err));
 }
 
 static void sessions(void) {
@@ -463,10 +519,10 @@ static void sessions(void) {
   BAD_TEXT(tenure_session_open(node, t, 10000, &o.session, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_open(node, empty, 10000, &o.session, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_open(node, text("a b"), 10000, &o.session, err));
+           tenure_session_open(node, text("a b"), 10000, &o.session, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_open(node, text("x"), 0, &o.session, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_open(node, text("x"), UINT64_MAX, &o.session, err));
+           tenure_session_open(node, text("x"), UINT64_MAX, &o.session, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_open(node, text("x"), 10000, NULL, err));
   BAD_HANDLE(tenure_session, s, session, stale_session, tenure_session_close(s, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_session_close(session, err));
@@ -477,7 +533,7 @@ static void sessions(void) {
   BAD_OPTS(tenure_session_try_acquire(session, key, p, &o.token, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_try_acquire(session, key, NULL, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_try_acquire(session, key, NULL, (uint64_t *)((char *)&o.token + 1), err));
+           tenure_session_try_acquire(session, key, NULL, (uint64_t*)((char*)&o.token + 1), err));
   REJECTED(TENURE_ERR_BUSY,
            tenure_session_try_acquire(session, text("taken"), NULL, &o.token, err));
 
@@ -492,41 +548,41 @@ static void sessions(void) {
              tenure_session_acquire_all(s, two, 2, NULL, 0, o.tokens, err));
   BAD_OPTS(tenure_session_acquire_all(session, two, 2, p, 0, o.tokens, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_acquire_all(session, NULL, 2, NULL, 0, o.tokens, err));
+           tenure_session_acquire_all(session, NULL, 2, NULL, 0, o.tokens, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_acquire_all(session, two, 0, NULL, 0, o.tokens, err));
+           tenure_session_acquire_all(session, two, 0, NULL, 0, o.tokens, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_acquire_all(session, two, SIZE_MAX, NULL, 0, o.tokens, err));
+           tenure_session_acquire_all(session, two, SIZE_MAX, NULL, 0, o.tokens, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_acquire_all(session, two, 2, NULL, 0, NULL, err));
+           tenure_session_acquire_all(session, two, 2, NULL, 0, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_acquire_all(session, twice, 2, NULL, 0, o.tokens, err));
+           tenure_session_acquire_all(session, twice, 2, NULL, 0, o.tokens, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_acquire_all(session, (const tenure_bytes *)((const char *)two + 1), 1,
-                                     NULL, 0, o.tokens, err));
+           tenure_session_acquire_all(session, (const tenure_bytes*)((const char*)two + 1), 1, NULL,
+                                      0, o.tokens, err));
   {
     const tenure_bytes bad[2] = {key, null_with_length};
     REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-            tenure_session_acquire_all(session, bad, 2, NULL, 0, o.tokens, err));
+             tenure_session_acquire_all(session, bad, 2, NULL, 0, o.tokens, err));
     const tenure_bytes taken[2] = {key, text("taken")};
     REJECTED(TENURE_ERR_BUSY,
              tenure_session_acquire_all(session, taken, 2, NULL, 0, o.tokens, err));
   }
 
-  BAD_HANDLE(tenure_session, s, session, stale_session,
-             tenure_session_acquire_async(s, key, NULL, 0, unexpected_completion, NULL, &o.number,
-                                          err));
+  BAD_HANDLE(
+      tenure_session, s, session, stale_session,
+      tenure_session_acquire_async(s, key, NULL, 0, unexpected_completion, NULL, &o.number, err));
   BAD_KEY(tenure_session_acquire_async(session, k, NULL, 0, unexpected_completion, NULL, &o.number,
                                        err));
   BAD_OPTS(tenure_session_acquire_async(session, key, p, 0, unexpected_completion, NULL, &o.number,
                                         err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_acquire_async(session, key, NULL, 0, NULL, NULL, &o.number, err));
+           tenure_session_acquire_async(session, key, NULL, 0, NULL, NULL, &o.number, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_release_async(s, key, 1, unexpected_completion, NULL, err));
   BAD_KEY(tenure_session_release_async(session, k, 1, unexpected_completion, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_release_async(session, key, 1, NULL, NULL, err));
+           tenure_session_release_async(session, key, 1, NULL, NULL, err));
   BAD_HANDLE(tenure_session, s, session, stale_session, tenure_session_cancel(s, 1, &o.flag, err));
 
   BAD_HANDLE(tenure_session, s, session, stale_session, tenure_session_release(s, key, 1, err));
@@ -539,53 +595,48 @@ static void sessions(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
            tenure_session_renew(session, key, 1, 0, &o.remaining, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_renew(session, key, 1, UINT64_MAX, &o.remaining, err));
+           tenure_session_renew(session, key, 1, UINT64_MAX, &o.remaining, err));
   REJECTED(TENURE_ERR_NOT_HOLDER, tenure_session_renew(session, key, 1, 1000, &o.remaining, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_release_all(s, &o.number, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_release_all(session, (uint64_t *)((char *)&o.number + 1), err));
+           tenure_session_release_all(session, (uint64_t*)((char*)&o.number + 1), err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_force_release(s, key, 0, &o.flag, err));
   BAD_KEY(tenure_session_force_release(session, k, 0, &o.flag, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_force_release(session, text("taken"), UINT64_MAX, &o.flag, err));
-  BAD_HANDLE(
-      tenure_session, s, session, stale_session,
-      tenure_session_holder(s, key, &o.holder, err));
+           tenure_session_force_release(session, text("taken"), UINT64_MAX, &o.flag, err));
+  BAD_HANDLE(tenure_session, s, session, stale_session,
+             tenure_session_holder(s, key, &o.holder, err));
   BAD_KEY(tenure_session_holder(session, k, &o.holder, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_holder(session, key, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_holder(session, key, NULL, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_remaining(s, key, 1, &o.remaining, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_remaining(session, key, 1, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_remaining(session, huge, 1, &o.remaining, err));
+           tenure_session_remaining(session, huge, 1, &o.remaining, err));
 
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_revoke(s, key, 0, empty, 0, &o.number, err));
   BAD_KEY(tenure_session_revoke(session, k, 0, empty, 0, &o.number, err));
   BAD_TEXT(tenure_session_revoke(session, key, 0, t, 0, &o.number, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_revoke(session, key, 0, empty, UINT64_MAX - 1, &o.number, err));
+           tenure_session_revoke(session, key, 0, empty, UINT64_MAX - 1, &o.number, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_contenders(s, key, &o.contenders, err));
   BAD_KEY(tenure_session_contenders(session, k, &o.contenders, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_contenders(session, key, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_contenders(session, key, NULL, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
-             tenure_session_holder_local(s, key, &o.holder,
-                                         &o.number, &o.remaining, err));
-  BAD_KEY(tenure_session_holder_local(session, k, &o.holder,
-                                      &o.number, &o.remaining, err));
+             tenure_session_holder_local(s, key, &o.holder, &o.number, &o.remaining, err));
+  BAD_KEY(tenure_session_holder_local(session, k, &o.holder, &o.number, &o.remaining, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_holder_local(session, key, NULL, &o.number, &o.remaining, err));
+           tenure_session_holder_local(session, key, NULL, &o.number, &o.remaining, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_annotate(s, key, 1, empty, err));
   BAD_KEY(tenure_session_annotate(session, k, 1, empty, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_annotate(session, key, 1, huge, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_annotate(session, key, 1, null_with_length, err));
+           tenure_session_annotate(session, key, 1, null_with_length, err));
   REJECTED(TENURE_ERR_NOT_HOLDER, tenure_session_annotate(session, key, 1, empty, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_require_ttl(s, key, 1, 0, &o.remaining, err));
@@ -593,10 +644,8 @@ static void sessions(void) {
   REJECTED(TENURE_ERR_EXPIRED, tenure_session_require_ttl(session, key, 1, 0, &o.remaining, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_loss_reason(s, 1, &o.reason, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_session_loss_reason(session, 1, NULL, err));
-  BAD_HANDLE(tenure_session, s, session, stale_session,
-             tenure_session_secret(s, o.secret, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_loss_reason(session, 1, NULL, err));
+  BAD_HANDLE(tenure_session, s, session, stale_session, tenure_session_secret(s, o.secret, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_secret(session, NULL, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_inherited(s, &o.grants, &o.needed, err));
@@ -608,39 +657,38 @@ static void sessions(void) {
                tenure_node_take_over(n, text("t"), 1000, secret, true, &o.session, err));
     BAD_TEXT(tenure_node_take_over(node, t, 1000, secret, true, &o.session, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-            tenure_node_take_over(node, text("t"), 0, secret, true, &o.session, err));
+             tenure_node_take_over(node, text("t"), 0, secret, true, &o.session, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-            tenure_node_take_over(node, text("t"), 1000, short_secret, true, &o.session, err));
+             tenure_node_take_over(node, text("t"), 1000, short_secret, true, &o.session, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-            tenure_node_take_over(node, text("t"), 1000, huge, true, &o.session, err));
+             tenure_node_take_over(node, text("t"), 1000, huge, true, &o.session, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-            tenure_node_take_over(node, text("t"), 1000, secret, true, NULL, err));
+             tenure_node_take_over(node, text("t"), 1000, secret, true, NULL, err));
     REJECTED(TENURE_ERR_EXPIRED,
-            tenure_node_take_over(node, text("t"), 1000, secret, true, &o.session, err));
+             tenure_node_take_over(node, text("t"), 1000, secret, true, &o.session, err));
   }
   BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_node_watch(n, key, 0, unexpected_event, NULL, &o.number, err));
   BAD_KEY(tenure_node_watch(node, k, 0, unexpected_event, NULL, &o.number, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_watch(node, key, 2, unexpected_event, NULL, &o.number, err));
+           tenure_node_watch(node, key, 2, unexpected_event, NULL, &o.number, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
            tenure_node_watch(node, key, 0, NULL, NULL, &o.number, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_watch(node, huge, TENURE_WATCH_PREFIX, unexpected_event, NULL, &o.number,
-                            err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_watch(node, huge, TENURE_WATCH_PREFIX,
+                                                          unexpected_event, NULL, &o.number, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_unwatch(n, 1, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_unwatch(node, 99, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_election_campaign(s, key, empty, 1000, 0, &o.token, err));
   BAD_KEY(tenure_election_campaign(session, k, empty, 1000, 0, &o.token, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_election_campaign(session, key, huge, 1000, 0, &o.token, err));
+           tenure_election_campaign(session, key, huge, 1000, 0, &o.token, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_election_campaign(session, key, empty, 0, 0, &o.token, err));
+           tenure_election_campaign(session, key, empty, 0, 0, &o.token, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_election_campaign(session, key, empty, 1000, 0, NULL, err));
+           tenure_election_campaign(session, key, empty, 1000, 0, NULL, err));
   REJECTED(TENURE_ERR_BUSY,
-          tenure_election_campaign(session, text("taken"), empty, 1000, 0, &o.token, err));
+           tenure_election_campaign(session, text("taken"), empty, 1000, 0, &o.token, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_election_proclaim(s, key, 1, empty, err));
   BAD_KEY(tenure_election_proclaim(session, k, 1, empty, err));
@@ -649,8 +697,7 @@ static void sessions(void) {
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_election_leader(s, key, &o.holder, err));
   BAD_KEY(tenure_election_leader(session, k, &o.holder, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_election_leader(session, key, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_election_leader(session, key, NULL, err));
   BAD_HANDLE(tenure_session, s, session, stale_session, tenure_election_resign(s, key, 1, err));
   BAD_KEY(tenure_election_resign(session, k, 1, err));
   REJECTED(TENURE_ERR_NOT_HOLDER, tenure_election_resign(session, key, 1, err));
@@ -687,15 +734,33 @@ static void gates(void) {
   for (int i = 0; i < 9; i++) {
     tenure_heartbeat bad = heartbeat;
     switch (i) {
-      case 0: bad.struct_size = 0; break;
-      case 1: bad.struct_size = sizeof bad - 1; break;
-      case 2: bad.struct_size = UINT32_MAX; break;
-      case 3: bad.flags = 2; break;
-      case 4: bad.reserved[0] = 1; break;
-      case 5: bad.ttl_ms = 0; break;
-      case 6: bad.epoch = 0; break;
-      case 7: bad.epoch = UINT64_MAX; break;
-      case 8: bad.nonce = 1; break;
+      case 0:
+        bad.struct_size = 0;
+        break;
+      case 1:
+        bad.struct_size = sizeof bad - 1;
+        break;
+      case 2:
+        bad.struct_size = UINT32_MAX;
+        break;
+      case 3:
+        bad.flags = 2;
+        break;
+      case 4:
+        bad.reserved[0] = 1;
+        break;
+      case 5:
+        bad.ttl_ms = 0;
+        break;
+      case 6:
+        bad.epoch = 0;
+        break;
+      case 7:
+        bad.epoch = UINT64_MAX;
+        break;
+      case 8:
+        bad.nonce = 1;
+        break;
     }
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_heartbeat(gate, &bad, &o.reply, err));
   }
@@ -734,8 +799,7 @@ static void gates(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_record(gate, NO_BYTES, NULL, &o.needed, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate,
              tenure_gate_record(g, text("k"), &o.text, &o.needed, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-           tenure_gate_record(gate, text("k"), NULL, &o.needed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_record(gate, text("k"), NULL, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
            tenure_gate_record(gate, null_with_length, &o.text, &o.needed, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_set_record(g, 1, empty, err));
@@ -773,7 +837,7 @@ static void gates(void) {
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_status_of(g, &o.status, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_status_of(gate, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-           tenure_gate_status_of(gate, (void *)((char *)&o.status + 1), err));
+           tenure_gate_status_of(gate, (void*)((char*)&o.status + 1), err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_close(g, err));
 
   CHECK(strcmp(tenure_reason_name(TENURE_REASON_EXPIRED), "expired") == 0);

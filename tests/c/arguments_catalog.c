@@ -17,19 +17,19 @@ static struct {
     CHECK(memcmp(&o, &canary, sizeof o) == 0); \
   } while (0)
 
-static int32_t apply(void *user, const tenure_catalog_batch *batch, tenure_error *err) {
+static int32_t apply(void* user, const tenure_catalog_batch* batch, tenure_error* err) {
   (void)err;
   CHECK(batch->struct_size >= sizeof *batch && batch->position.len == 24);
-  __atomic_fetch_add((int *)user, 1, __ATOMIC_SEQ_CST);
+  __atomic_fetch_add((int*)user, 1, __ATOMIC_SEQ_CST);
   return TENURE_OK;
 }
 
-static void never_freed(void *user) {
+static void never_freed(void* user) {
   (void)user;
   CHECK(!"a host was freed although it was rejected");
 }
 
-static void freed(void *user) { __atomic_fetch_add((int *)user, 1000, __ATOMIC_SEQ_CST); }
+static void freed(void* user) { __atomic_fetch_add((int*)user, 1000, __ATOMIC_SEQ_CST); }
 
 int main(void) {
   static char long_text[70000];
@@ -103,23 +103,45 @@ int main(void) {
 
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_begin(catalog, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_add(change, NULL, err));
-  const tenure_catalog_step *misaligned = (const tenure_catalog_step *)((const char *)&step + 1);
+  const tenure_catalog_step* misaligned = (const tenure_catalog_step*)((const char*)&step + 1);
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_add(change, misaligned, err));
   for (int i = 0; i <= 10; i++) {
     tenure_catalog_step wrong = TENURE_CATALOG_STEP_INIT;
     wrong.action = TENURE_CATALOG_ACTION_CREATE, wrong.kind = kind, wrong.name = name;
     switch (i) {
-      case 0: wrong.action = 0; break;
-      case 1: wrong.flags = 4; break;
-      case 2: wrong.flags = TENURE_CATALOG_CASCADE; break;
-      case 3: wrong.kind = text("Collection"); break;
-      case 4: wrong.kind = not_utf8; break;
-      case 5: wrong.name = NO_BYTES; break;
-      case 6: wrong.name = null_with_length; break;
-      case 7: wrong.payload = too_long; break;
-      case 8: wrong.parent = huge; break;
-      case 9: wrong.new_name = not_utf8; break;
-      case 10: wrong.reserved[2] = 1; break;
+      case 0:
+        wrong.action = 0;
+        break;
+      case 1:
+        wrong.flags = 4;
+        break;
+      case 2:
+        wrong.flags = TENURE_CATALOG_CASCADE;
+        break;
+      case 3:
+        wrong.kind = text("Collection");
+        break;
+      case 4:
+        wrong.kind = not_utf8;
+        break;
+      case 5:
+        wrong.name = NO_BYTES;
+        break;
+      case 6:
+        wrong.name = null_with_length;
+        break;
+      case 7:
+        wrong.payload = too_long;
+        break;
+      case 8:
+        wrong.parent = huge;
+        break;
+      case 9:
+        wrong.new_name = not_utf8;
+        break;
+      case 10:
+        wrong.reserved[2] = 1;
+        break;
     }
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_add(change, &wrong, err));
   }
@@ -148,9 +170,9 @@ int main(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_lease_replaced(lease, NULL, err));
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
     REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-            tenure_catalog_lease_get(lease, bad[i], name, &o.object, err));
+             tenure_catalog_lease_get(lease, bad[i], name, &o.object, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-            tenure_catalog_lease_child(lease, kind, bad[i], 0, &o.object, err));
+             tenure_catalog_lease_child(lease, kind, bad[i], 0, &o.object, err));
   }
   OK(tenure_catalog_lease_finish(lease, err));
   REJECTED(TENURE_ERR_BAD_HANDLE, tenure_catalog_lease_finish(lease, err));

@@ -16,7 +16,7 @@ static struct {
     CHECK(memcmp(&o, &canary, sizeof o) == 0); \
   } while (0)
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   static char long_text[5000];
   const tenure_bytes none = {NULL, 0}, null_with_length = {NULL, 5}, huge = {long_text, SIZE_MAX},
                      not_utf8 = {"\xff\xfe", 2};
@@ -34,15 +34,15 @@ int main(int argc, char **argv) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_epoch_admit(none, 1, NULL, &o.raised, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_epoch_admit(none, 0, &o.record, &o.raised, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_epoch_admit(none, UINT64_MAX, &o.record, &o.raised, err));
+           tenure_epoch_admit(none, UINT64_MAX, &o.record, &o.raised, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_epoch_admit(null_with_length, 1, &o.record, &o.raised, err));
+           tenure_epoch_admit(null_with_length, 1, &o.record, &o.raised, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_epoch_admit(huge, 1, &o.record, &o.raised, err));
   REJECTED(TENURE_ERR_DATA_CORRUPT,
-          tenure_epoch_admit(text("not a record"), 1, &o.record, &o.raised, err));
+           tenure_epoch_admit(text("not a record"), 1, &o.record, &o.raised, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_epoch_read(none, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_epoch_read(none, (uint64_t *)((char *)&o.epoch + 1), err));
+           tenure_epoch_read(none, (uint64_t*)((char*)&o.epoch + 1), err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_epoch_read(huge, &o.epoch, err));
   REJECTED(TENURE_ERR_DATA_CORRUPT, tenure_epoch_read(text("x"), &o.epoch, err));
 
@@ -73,15 +73,15 @@ int main(int argc, char **argv) {
   }
   for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
     REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-            tenure_epoch_fence_enter(fence, names[i], 1, 0, &o.pass, err));
+             tenure_epoch_fence_enter(fence, names[i], 1, 0, &o.pass, err));
   }
   for (size_t i = 0; i < 3; i++)
     REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-            tenure_epoch_fence_highest(fence, names[i], &o.epoch, err));
+             tenure_epoch_fence_highest(fence, names[i], &o.epoch, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_epoch_fence_highest(fence, none, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_epoch_fence_enter(fence, none, 0, 0, &o.pass, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_epoch_fence_enter(fence, none, UINT64_C(1) << 63, 0, &o.pass, err));
+           tenure_epoch_fence_enter(fence, none, UINT64_C(1) << 63, 0, &o.pass, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_epoch_fence_enter(fence, none, 1, 0, NULL, err));
   tenure_epoch_pass_free(pass);
   tenure_epoch_fence_free(fence);

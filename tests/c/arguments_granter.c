@@ -4,11 +4,11 @@
 
 static struct {
   tenure_granter granter;
-  tenure_lease_grant *grant;
+  tenure_lease_grant* grant;
   uint64_t number;
   size_t needed;
   bool flag;
-  const tenure_issued_lease **leases;
+  const tenure_issued_lease** leases;
 } o, canary;
 
 #define REJECTED(want, call)                   \
@@ -40,12 +40,12 @@ int main(void) {
 
   for (size_t i = 0; i < 4; i++) {
     REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-            tenure_granter_open(node, keys[i], 1000, 0, &o.granter, err));
+             tenure_granter_open(node, keys[i], 1000, 0, &o.granter, err));
   }
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
            tenure_granter_open(node, lease_key, 99, 0, &o.granter, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_granter_open(node, lease_key, UINT64_MAX, 0, &o.granter, err));
+           tenure_granter_open(node, lease_key, UINT64_MAX, 0, &o.granter, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_granter_open(node, lease_key, 1000, 0, NULL, err));
   OK(tenure_granter_open(node, text("controller"), 60000, 0, &granter, err));
   OK(tenure_granter_promote(granter, lease_key, text("a"), 0, &epoch, err));
@@ -65,8 +65,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_granter_acknowledge(g, lease_key, 1, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_granter_resign(g, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_granter_open(n, lease_key, 1000, 0, &o.granter, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE,
-            tenure_node_issued_leases(n, empty, &o.leases, &o.needed, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_node_issued_leases(n, empty, &o.leases, &o.needed, err));
     tenure_granter_free(g);
   }
   for (size_t i = 0; i < 4; i++) {
@@ -78,24 +77,24 @@ int main(void) {
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, PROMOTE(granter, lease_key, holders[i]));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_granter_term(granter, NULL, &o.flag, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_granter_promote(granter, lease_key, text("a"), 1, &o.number, err));
+           tenure_granter_promote(granter, lease_key, text("a"), 1, &o.number, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_granter_promote(granter, lease_key, text("a"), UINT64_MAX, &o.number, err));
+           tenure_granter_promote(granter, lease_key, text("a"), UINT64_MAX, &o.number, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_granter_promote(granter, lease_key, text("a"), 0, NULL, err));
+           tenure_granter_promote(granter, lease_key, text("a"), 0, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, HEARTBEAT(granter, lease_key, 0, &nonce));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, HEARTBEAT(granter, lease_key, UINT64_MAX, &nonce));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, HEARTBEAT(granter, lease_key, 1000, NULL));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          HEARTBEAT(granter, lease_key, 1000, (const uint64_t *)((const char *)&nonce + 1)));
+           HEARTBEAT(granter, lease_key, 1000, (const uint64_t*)((const char*)&nonce + 1)));
   REJECTED(TENURE_ERR_NOT_HOLDER, HEARTBEAT(granter, text("nobody's"), 1000, &nonce));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_granter_heartbeat(granter, lease_key, 1000, &nonce, NULL, err));
+           tenure_granter_heartbeat(granter, lease_key, 1000, &nonce, NULL, err));
   REJECTED(TENURE_ERR_NOT_HOLDER, tenure_granter_acknowledge(granter, lease_key, 9, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_issued_leases(node, huge, &o.leases, &o.needed, err));
+           tenure_node_issued_leases(node, huge, &o.leases, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_issued_leases(node, empty, NULL, &o.needed, err));
+           tenure_node_issued_leases(node, empty, NULL, &o.needed, err));
   tenure_granter_free(granter);
   REJECTED(TENURE_ERR_BAD_HANDLE, TERM(granter));
   OK(tenure_node_close(node, TENURE_FOREVER, err));

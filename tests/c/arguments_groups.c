@@ -4,7 +4,7 @@
 
 static struct {
   uint64_t id;
-  char *text;
+  char* text;
   size_t length;
 } o, canary;
 
@@ -88,7 +88,7 @@ int main(void) {
   INVALID(tenure_groups_alter(node, g, twice, 2, err));
   INVALID(tenure_groups_alter(node, g, &fixed, 1, err));
   INVALID(tenure_groups_alter(node, g, NULL, 0, err));
-  INVALID(tenure_groups_add(node, g, a, NO_BYTES, 0, (uint64_t *)((char *)&o.id + 1), err));
+  INVALID(tenure_groups_add(node, g, a, NO_BYTES, 0, (uint64_t*)((char*)&o.id + 1), err));
   INVALID(tenure_groups_drop(node, g, unknown_flag, err));
   INVALID(tenure_groups_add(node, g, a, NO_BYTES, unknown_flag, &o.id, err));
   INVALID(tenure_groups_switchover(node, g, a, unknown_flag, 0, &o.text, &o.length, err));
@@ -102,7 +102,7 @@ int main(void) {
   INVALID(tenure_servers_list(node, NULL, &o.length, err));
 
   OK(tenure_groups_drop(node, g, TENURE_GROUPS_FORCE, err));
-  char *history = NULL;
+  char* history = NULL;
   OK(tenure_groups_history(node, g, 50, &history, NULL, err));
   CHECK(strstr(history, "ran: group drop") != NULL);
   tenure_free(history);

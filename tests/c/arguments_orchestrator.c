@@ -8,7 +8,7 @@ static struct {
   uint64_t number;
   size_t needed;
   int32_t stop;
-  char *text;
+  char* text;
 } o, canary;
 
 static uint64_t live_task;
@@ -29,24 +29,24 @@ static uint64_t live_task;
 #define BACKFILL(x, id, target) tenure_orchestrator_backfill(x, id, target, 0, 1, &o.number, err)
 #define REGISTER(x, kind) tenure_orchestrator_task(x, kind, work, NULL, never_freed, 0, err)
 
-static void never_freed(void *user) {
+static void never_freed(void* user) {
   (void)user;
   CHECK(!"a handler was freed although it was rejected");
 }
 
-static int32_t precondition(void *user, tenure_bytes schedule, tenure_bytes target,
-                            tenure_error *e) {
+static int32_t precondition(void* user, tenure_bytes schedule, tenure_bytes target,
+                            tenure_error* e) {
   (void)user, (void)schedule, (void)target, (void)e;
   return TENURE_OK;
 }
 
-static int32_t topology(void *user, tenure_bytes schedule, tenure_target_fn add, void *targets,
-                        tenure_error *e) {
+static int32_t topology(void* user, tenure_bytes schedule, tenure_target_fn add, void* targets,
+                        tenure_error* e) {
   (void)user, (void)schedule, (void)add, (void)targets, (void)e;
   return TENURE_OK;
 }
 
-static int32_t work(void *user, tenure_task task, tenure_error *e) {
+static int32_t work(void* user, tenure_task task, tenure_error* e) {
   (void)e;
   char long_text[5000];
   int32_t reason = 0;
@@ -58,9 +58,9 @@ static int32_t work(void *user, tenure_task task, tenure_error *e) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_get_info(task, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_stop_reason(task, 0, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_task_stop_reason(task, 0, (int32_t*)((char*)&reason + 1), err));
+           tenure_task_stop_reason(task, 0, (int32_t*)((char*)&reason + 1), err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_task_check(task, (uint64_t *)((char *)&o.number + 1), err));
+           tenure_task_check(task, (uint64_t*)((char*)&o.number + 1), err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_progress(task, 1001, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_checkpoint(task, NULL, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_save_checkpoint(task, huge, err));
@@ -118,7 +118,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_get(g, text("s"), &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_schedules(g, empty, 1, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE,
-            tenure_orchestrator_history(g, text("s"), 1, &o.text, NULL, err));
+             tenure_orchestrator_history(g, text("s"), 1, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_run(g, 1, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_runs(g, 1, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_status(g, &o.text, NULL, err));
@@ -129,7 +129,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_themis_job(g, 1, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_themis_jobs(g, true, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE,
-            tenure_orchestrator_next_fires(g, text("s"), 1, NULL, NULL, err));
+             tenure_orchestrator_next_fires(g, text("s"), 1, NULL, NULL, err));
     tenure_orchestrator_free(g);
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_get_info(t, &o.info, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_stop_reason(t, 1000, &o.stop, err));
@@ -167,7 +167,7 @@ int main(void) {
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, BACKFILL(x, text("s"), bad[i]));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_cancel(x, 1, bad[i], err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-            tenure_orchestrator_history(x, bad[i], 1, &o.text, NULL, err));
+             tenure_orchestrator_history(x, bad[i], 1, &o.text, NULL, err));
   }
   for (int i = 0; i < 4; i++) {
     tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
@@ -176,7 +176,7 @@ int main(void) {
     if (i == 2) opts.wall_offset_ms = 99999999999;
     if (i == 3) opts.label_count = 1;
     REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-            tenure_orchestrator_open(node, &opts, &o.orchestrator, err));
+             tenure_orchestrator_open(node, &opts, &o.orchestrator, err));
   }
   /* Invalid fields, and fields that the schedule would ignore. */
   for (int i = 0; i < 9; i++) {
@@ -196,21 +196,21 @@ int main(void) {
   }
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_open(node, NULL, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_orchestrator_task(x, text("k"), NULL, NULL, never_freed, 0, err));
+           tenure_orchestrator_task(x, text("k"), NULL, NULL, never_freed, 0, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_orchestrator_task(x, text("k"), work, NULL, never_freed, 2, err));
+           tenure_orchestrator_task(x, text("k"), work, NULL, never_freed, 2, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_orchestrator_add_precondition(x, NULL, NULL, never_freed, err));
+           tenure_orchestrator_add_precondition(x, NULL, NULL, never_freed, err));
   OK(tenure_orchestrator_set_topology(x, NULL, NULL, never_freed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, REGISTER(x, empty));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, REGISTER(x, text("a b")));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, PUT(x, NULL));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          PUT_THEMIS(x, text("{\"id\": \"t\", \"name\": \"\", \"tasks\": [\"work\"]}")));
+           PUT_THEMIS(x, text("{\"id\": \"t\", \"name\": \"\", \"tasks\": [\"work\"]}")));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_orchestrator_schedule(x, schedule, 0, (uint64_t *)((char *)&o.number + 1), err));
+           tenure_orchestrator_schedule(x, schedule, 0, (uint64_t*)((char*)&o.number + 1), err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          REPLACE_THEMIS(x, text("nobody"), text("{\"name\": \"n\", \"tasks\": [\"work\"]}")));
+           REPLACE_THEMIS(x, text("nobody"), text("{\"name\": \"n\", \"tasks\": [\"work\"]}")));
   tenure_lock_service service = TENURE_LOCK_SERVICE_INIT;
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_distributed_lock(x, &service, err));
   service.struct_size = 8;
@@ -219,12 +219,11 @@ int main(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, REMOVE(x, text("nobody")));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_run_now(x, text("s"), NULL, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_cancel(x, 99, empty, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_orchestrator_status(x, NULL, &o.needed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_status(x, NULL, &o.needed, err));
 
   /* The handler exercises the task functions. The task handle is invalid after the run. */
   uint64_t run = 0;
-  static char *json;
+  static char* json;
   size_t needed;
   OK(tenure_orchestrator_run_now(x, text("s"), NULL, &run, err));
   WAIT_UNTIL((tenure_orchestrator_run(x, run, fresh(&json), &needed, NULL),

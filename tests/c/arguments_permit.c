@@ -1,12 +1,12 @@
 /* Like arguments.c, for the write path: nothing invalid admits or acknowledges a write. */
 #include "common.h"
 
-static void count_uncertain(void *user, int32_t verdict) {
+static void count_uncertain(void* user, int32_t verdict) {
   CHECK(verdict == TENURE_VERDICT_UNCERTAIN);
-  ++*(int *)user;
+  ++*(int*)user;
 }
 
-static void check_borrow_is_unusable(tenure_borrow *borrow) {
+static void check_borrow_is_unusable(tenure_borrow* borrow) {
   CHECK(tenure_borrow_precommit(borrow) != TENURE_REASON_NONE);
   CHECK(tenure_borrow_gate(borrow) == NULL);
   tenure_borrow_written(borrow, 1);
@@ -15,7 +15,7 @@ static void check_borrow_is_unusable(tenure_borrow *borrow) {
   tenure_borrow_leave(borrow);
 }
 
-static void check_permit_is_unusable(tenure_permit *permit) {
+static void check_permit_is_unusable(tenure_permit* permit) {
   tenure_borrow borrow;
   int32_t verdict = TENURE_VERDICT_HELD;
   int calls = 0;
@@ -46,10 +46,10 @@ static void check_permit_is_unusable(tenure_permit *permit) {
   } while (0)
 
 int main(void) {
-  const tenure_gate_ref *gate = tenure_gate_standalone();
+  const tenure_gate_ref* gate = tenure_gate_standalone();
   tenure_permit permit = {0};
   tenure_borrow borrow = {0};
-  void *const misaligned = (char *)&permit + 1;
+  void* const misaligned = (char*)&permit + 1;
   check_permit_is_unusable(&permit);
   check_permit_is_unusable(NULL);
   check_permit_is_unusable(misaligned);

@@ -4,11 +4,11 @@
 
 static struct {
   tenure_replica replica;
-  const tenure_gate_ref *gate;
-  tenure_location *primary;
-  const tenure_replica_peer **peers;
+  const tenure_gate_ref* gate;
+  tenure_location* primary;
+  const tenure_replica_peer** peers;
   int32_t role;
-  char *text;
+  char* text;
   size_t length;
 } o, canary;
 
@@ -20,7 +20,7 @@ static struct {
 #define INVALID(call) REJECTED(TENURE_ERR_INVALID_ARGUMENT, call)
 #define OPEN(n, group, host, opts) tenure_replica_open(n, group, host, opts, &o.replica, err)
 
-static void count_free(void *user) { ++*(int *)user; }
+static void count_free(void* user) { ++*(int*)user; }
 
 int main(void) {
   const tenure_bytes db = text("db"), bad[] = {{NULL, 5}, {"x", SIZE_MAX}, {"\xff\xfe", 2}};

@@ -4,16 +4,16 @@
 
 static struct {
   tenure_shards shards;
-  const struct tenure_routes *routes;
-  const tenure_gate_ref *gate;
+  const struct tenure_routes* routes;
+  const tenure_gate_ref* gate;
   tenure_read read;
   uint64_t id;
   size_t needed;
   int32_t decision;
-  char *text;
-  const tenure_replica_peer **peers;
-  tenure_location *location;
-  tenure_routing *routing;
+  char* text;
+  const tenure_replica_peer** peers;
+  tenure_location* location;
+  tenure_routing* routing;
   tenure_permit permit;
 } o, canary;
 
@@ -32,7 +32,7 @@ static struct {
 #define READ_REQUEST(s, peer) tenure_shards_read_index_request(s, peer, &o.text, &o.needed, err)
 #define READ_RESPOND(s, q) tenure_shards_read_index_respond(s, q, &o.text, &o.needed, err)
 
-static void never_freed(void *user) {
+static void never_freed(void* user) {
   (void)user;
   CHECK(!"a host was freed although it was rejected");
 }
@@ -146,7 +146,7 @@ int main(void) {
   REJECTED(TENURE_ERR_TIMEOUT, tenure_shards_wait_routing(s, UINT64_MAX, 1, &o.id, err));
   INVALID(MIGRATE(empty, g1, NULL));
   INVALID(MIGRATE(text("4-3"), g1, NULL));
-  INVALID(MIGRATE(text("0"), g1, (uint64_t *)((char *)&o.id + 1)));
+  INVALID(MIGRATE(text("0"), g1, (uint64_t*)((char*)&o.id + 1)));
   INVALID(tenure_shards_balance(s, 0, err));
   INVALID(tenure_shards_plan(s, false, NULL, 1, &o.text, NULL, err));
   INVALID(tenure_shards_explain(s, text(""), &o.text, NULL, err));
@@ -166,11 +166,10 @@ int main(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), &o.gate, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_shards_migrate(s, text("0"), g1, NULL, (uint64_t *)((char *)&o.id + 1), err));
+           tenure_shards_migrate(s, text("0"), g1, NULL, (uint64_t*)((char*)&o.id + 1), err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_wait(s, 99, 0, err));
   OK(tenure_shards_wait(s, 0, 0, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_shards_ranges(s, NULL, &o.needed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_ranges(s, NULL, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, LOCATE(s, 16));
   REJECTED(TENURE_ERR_UNAVAILABLE, LOCATE(s, 0));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_locate(s, 0, NULL, err));

@@ -24,7 +24,7 @@ static inline uint64_t now_ms(void) {
 
 /* Upper bound on any wait: one minute, times TENURE_TEST_TIME_SCALE. */
 static inline uint64_t wait_limit_ms(void) {
-  const char *scale = getenv("TENURE_TEST_TIME_SCALE");
+  const char* scale = getenv("TENURE_TEST_TIME_SCALE");
   return (uint64_t)(60000 * (scale ? atof(scale) : 1));
 }
 

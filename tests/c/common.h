@@ -21,7 +21,7 @@
 #define CHECK_STATUS(want, call)                                                            \
   do {                                                                                      \
     tenure_error check_err;                                                                 \
-    tenure_error *const err = &check_err;                                                   \
+    tenure_error* const err = &check_err;                                                   \
     const int32_t check_got = (call);                                                       \
     if (check_got != (want)) {                                                              \
       fprintf(stderr, "%s:%d: %s\n  returned %s (%s), not %s\n", __FILE__, __LINE__, #call, \
@@ -33,7 +33,7 @@
 /* Checks that a call succeeds. The call must use `err` as its error argument. */
 #define OK(call) CHECK_STATUS(TENURE_OK, call)
 
-static inline tenure_bytes text(const char *s) {
+static inline tenure_bytes text(const char* s) {
   tenure_bytes b;
   b.ptr = s;
   b.len = strlen(s);
@@ -42,7 +42,7 @@ static inline tenure_bytes text(const char *s) {
 
 static const tenure_bytes NO_BYTES = {NULL, 0};
 
-static inline bool equals(tenure_bytes b, const char *s) {
+static inline bool equals(tenure_bytes b, const char* s) {
   return b.len == strlen(s) && memcmp(b.ptr, s, b.len) == 0;
 }
 
@@ -50,15 +50,15 @@ static inline bool equals(tenure_bytes b, const char *s) {
 #define fresh(result) (tenure_free(*(result)), *(result) = NULL, (result))
 
 /* Returns a gate's status, which is valid until the next call. */
-static inline const tenure_gate_status *status_of(tenure_gate gate) {
-  static tenure_gate_status *status;
+static inline const tenure_gate_status* status_of(tenure_gate gate) {
+  static tenure_gate_status* status;
   OK(tenure_gate_status_of(gate, fresh(&status), err));
   return status;
 }
 
 /* Returns node options that apply these `name = value` lines. They are valid until the next call.
  */
-static inline const tenure_node_opts *configured(const char *format, ...) {
+static inline const tenure_node_opts* configured(const char* format, ...) {
   static __thread char lines[4096];
   static __thread tenure_node_opts opts = TENURE_NODE_OPTS_INIT;
   va_list rest;
@@ -70,7 +70,7 @@ static inline const tenure_node_opts *configured(const char *format, ...) {
 }
 
 /* Returns a singleton schedule with one task, which it stores in `task`. */
-static inline tenure_schedule singleton(const char *id, const char *kind, tenure_task_spec *task) {
+static inline tenure_schedule singleton(const char* id, const char* kind, tenure_task_spec* task) {
   const tenure_task_spec defaults = TENURE_TASK_SPEC_INIT;
   tenure_schedule schedule = TENURE_SCHEDULE_INIT;
   *task = defaults;
@@ -84,7 +84,7 @@ static inline tenure_schedule singleton(const char *id, const char *kind, tenure
 }
 
 /* Creates a singleton schedule with one task. */
-static inline void put_singleton(tenure_orchestrator x, const char *id, const char *kind) {
+static inline void put_singleton(tenure_orchestrator x, const char* id, const char* kind) {
   tenure_task_spec task;
   const tenure_schedule schedule = singleton(id, kind, &task);
   OK(tenure_orchestrator_schedule(x, &schedule, 0, NULL, err));
@@ -101,11 +101,11 @@ static inline tenure_orchestrator open_orchestrator(tenure_node node) {
 
 /* If set, open_node() creates a data directory for each node here. Otherwise nodes are
  * in-memory. */
-static const char *data_root;
+static const char* data_root;
 
 /* Opens a node with these settings: name, value, ..., NULL. The other settings tolerate long
  * stalls, such as those under valgrind. With the defaults, a stall of one second closes a gate. */
-static inline tenure_node open_node(const char *name, ...) {
+static inline tenure_node open_node(const char* name, ...) {
   tenure_pair settings[16];
   tenure_node_opts opts = TENURE_NODE_OPTS_INIT;
   tenure_node node = {0};
@@ -116,9 +116,9 @@ static inline tenure_node open_node(const char *name, ...) {
       "request_timeout_ms = 60000\n"
       "session_ttl_ms = 60000\n");
   va_start(rest, name);
-  for (; name != NULL; name = va_arg(rest, const char *)) {
+  for (; name != NULL; name = va_arg(rest, const char*)) {
     settings[opts.setting_count].name = text(name);
-    settings[opts.setting_count++].value = text(va_arg(rest, const char *));
+    settings[opts.setting_count++].value = text(va_arg(rest, const char*));
   }
   va_end(rest);
   if (data_root) {

@@ -5,7 +5,7 @@
 #include "common.h"
 
 /* A member's directory is unlocked as soon as close returns, even if handles still exist. */
-static void reopen_member(const char *base) {
+static void reopen_member(const char* base) {
   char path[1024], listen[64], peers[80];
   snprintf(path, sizeof path, "%s/member", base);
   /* No other process uses this loopback address, so its ports are free. */
@@ -13,7 +13,7 @@ static void reopen_member(const char *base) {
   snprintf(listen, sizeof listen, "127.%d.%d.%d:7000", 64 + (pid >> 16) % 128, (pid >> 8) % 256,
            pid % 256);
   snprintf(peers, sizeof peers, "a=%s", listen);
-  const tenure_node_opts *c =
+  const tenure_node_opts* c =
       configured("data_dir = %s\nnode_id = a\nlisten = %s\npeers = %s", path, listen, peers);
   tenure_node first, second;
   OK(tenure_node_open(c, &first, err));
@@ -24,12 +24,12 @@ static void reopen_member(const char *base) {
   tenure_node_free(first);
 }
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   CHECK(argc == 2);
-  const char *base = argv[1];
+  const char* base = argv[1];
   char path[1024];
   snprintf(path, sizeof path, "%s/missing", base);
-  const tenure_node_opts *c = configured("data_dir = %s\ndata_dir_create = false", path);
+  const tenure_node_opts* c = configured("data_dir = %s\ndata_dir_create = false", path);
   tenure_node n = {77};
   tenure_error e;
   const int32_t lost = tenure_node_open(c, &n, &e);
@@ -42,7 +42,7 @@ int main(int argc, char **argv) {
   CHECK(deeper == TENURE_ERR_IO && e.os_errno == ENOENT && n.id == 77);
   /* The path is a regular file. */
   snprintf(path, sizeof path, "%s/file", base);
-  FILE *f = fopen(path, "w");
+  FILE* f = fopen(path, "w");
   CHECK(f != NULL && fputs("x", f) >= 0 && fclose(f) == 0);
   c = configured("data_dir = %s\ndata_dir_create = false", path);
   const int32_t file = tenure_node_open(c, &n, &e);

@@ -16,23 +16,23 @@
     }                                                                         \
   } while (0)
 
-static const char *path;
+static const char* path;
 static pthread_barrier_t used, unloaded;
 
 /* Looks up a function. POSIX lets dlsym() fill a function pointer through an object pointer. */
-static void find(void *lib, const char *name, void *out_function) {
-  void *found = dlsym(lib, name);
+static void find(void* lib, const char* name, void* out_function) {
+  void* found = dlsym(lib, name);
   if (!found) fprintf(stderr, "%s: %s\n", name, dlerror());
   CHECK(found != NULL);
-  *(void **)out_function = found;
+  *(void**)out_function = found;
 }
 
-static void use(void *lib) {
-  __typeof__(tenure_node_open_abi) *open;
-  __typeof__(tenure_node_session) *session;
-  __typeof__(tenure_session_try_acquire) *acquire;
-  __typeof__(tenure_node_close) *close;
-  __typeof__(tenure_node_free) *release;
+static void use(void* lib) {
+  __typeof__(tenure_node_open_abi)* open;
+  __typeof__(tenure_node_session)* session;
+  __typeof__(tenure_session_try_acquire)* acquire;
+  __typeof__(tenure_node_close)* close;
+  __typeof__(tenure_node_free)* release;
   find(lib, "tenure_node_open_abi", &open);
   find(lib, "tenure_node_session", &session);
   find(lib, "tenure_session_try_acquire", &acquire);
@@ -48,19 +48,19 @@ static void use(void *lib) {
   release(n);
 }
 
-static void *other_thread(void *lib) {
+static void* other_thread(void* lib) {
   use(lib);
   pthread_barrier_wait(&used);
   pthread_barrier_wait(&unloaded);
   return NULL;
 }
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   CHECK(argc == 2);
   path = argv[1];
   CHECK(pthread_barrier_init(&used, NULL, 2) == 0 && pthread_barrier_init(&unloaded, NULL, 2) == 0);
   for (int i = 0; i < 10; i++) {
-    void *lib = dlopen(path, RTLD_NOW | RTLD_LOCAL);
+    void* lib = dlopen(path, RTLD_NOW | RTLD_LOCAL);
     if (!lib) fprintf(stderr, "%s\n", dlerror());
     CHECK(lib != NULL);
     pthread_t t;

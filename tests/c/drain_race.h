@@ -6,11 +6,11 @@
 
 #include "common.h"
 
-static const tenure_gate_ref *ref;
+static const tenure_gate_ref* ref;
 static uint64_t written;
 static int stop, drained, late;
 
-static void *writer(void *unused) {
+static void* writer(void* unused) {
   (void)unused;
   while (!__atomic_load_n(&stop, __ATOMIC_SEQ_CST)) {
     tenure_permit permit;

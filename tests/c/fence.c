@@ -4,7 +4,7 @@
 
 #include "common.h"
 
-static tenure_bytes record_bytes(const tenure_epoch_record *r) {
+static tenure_bytes record_bytes(const tenure_epoch_record* r) {
   tenure_bytes b;
   b.ptr = r->bytes;
   b.len = sizeof r->bytes;
@@ -34,7 +34,7 @@ static void records(void) {
                tenure_epoch_admit(record_bytes(&second), 10, &first, NULL, err));
 }
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   tenure_epoch_fence fence, again;
   tenure_epoch_pass old, pass;
   tenure_error e;

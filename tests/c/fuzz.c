@@ -20,7 +20,7 @@ typedef struct {
   const uint8_t *at, *end;
 } source;
 
-static uint64_t next(source *s) {
+static uint64_t next(source* s) {
   if (s->at != NULL) {
     s->state = 0;
     for (int i = 0; i < 2 && s->at < s->end; i++) s->state = s->state << 8 | *s->at++;
@@ -31,14 +31,18 @@ static uint64_t next(source *s) {
   return z ^ (z >> 31);
 }
 
-static uint64_t some_handle(source *s) {
+static uint64_t some_handle(source* s) {
   const uint64_t r = next(s);
   const uint64_t h = __atomic_load_n(&pool[r % POOL], __ATOMIC_SEQ_CST);
   switch (r >> 60) {
-    case 0: return next(s);
-    case 1: return h ^ (UINT64_C(1) << (r >> 32) % 64);
-    case 2: return 0;
-    default: return h;
+    case 0:
+      return next(s);
+    case 1:
+      return h ^ (UINT64_C(1) << (r >> 32) % 64);
+    case 2:
+      return 0;
+    default:
+      return h;
   }
 }
 
@@ -56,65 +60,91 @@ static void release(uint64_t h) {
 
 /* Stores a handle in a random pool slot. Frees the slot's previous handle, even if another thread
  * is using it. */
-static void keep(source *s, uint64_t h) {
+static void keep(source* s, uint64_t h) {
   release(__atomic_exchange_n(&pool[next(s) % POOL], h, __ATOMIC_SEQ_CST));
 }
 
-static void on_done(void *user, int32_t status, uint64_t token, const tenure_error *e) {
+static void on_done(void* user, int32_t status, uint64_t token, const tenure_error* e) {
   (void)user, (void)status, (void)token, (void)e;
 }
 
-static void on_event(void *user, const tenure_event *e) { (void)user, (void)e; }
+static void on_event(void* user, const tenure_event* e) { (void)user, (void)e; }
 
-static void on_verdict(void *user, int32_t verdict) { (void)user, (void)verdict; }
+static void on_verdict(void* user, int32_t verdict) { (void)user, (void)verdict; }
 
-static int32_t call_replica(source *s, tenure_node n, tenure_bytes name, tenure_error *e) {
+static int32_t call_replica(source* s, tenure_node n, tenure_bytes name, tenure_error* e) {
   const tenure_replica_host host = idle_host();
   const tenure_log_position position = {next(s) % 3, next(s) % 3};
   tenure_replica r = {some_handle(s)};
   tenure_permit permit = {0};
-  tenure_location *primary = NULL;
+  tenure_location* primary = NULL;
   int32_t status = TENURE_OK;
   switch (next(s) % 14) {
     case 0:
       status = tenure_replica_open(n, name, &host, NULL, &r, e);
       if (status == TENURE_OK) keep(s, r.id);
       break;
-    case 1: status = tenure_replica_start(r, e); break;
-    case 2: status = tenure_replica_primary(r, &primary, e); break;
-    case 3: status = tenure_replica_confirmed(r, next(s) % 3, position, e); break;
-    case 4: tenure_permit_finish_at(&permit, 1, next(s) % 3); break;
-    case 5: tenure_permit_finish_async(&permit, 0, on_verdict, NULL); break;
-    case 6: status = tenure_replica_close(r, next(s) % 3, e); break;
-    case 7: tenure_replica_free(r); break;
-    case 8: status = tenure_replica_report_unhealthy(r, name, e); break;
-    case 9: status = tenure_replica_report_healthy(r, e); break;
-    case 10: status = tenure_replica_report_link(r, next(s) % 2 == 0, e); break;
-    case 11: status = tenure_replica_set_priority(r, next(s), e); break;
-    case 12: status = tenure_replica_set_persistence(r, name, e); break;
-    case 13: status = tenure_replica_wait_registered(r, next(s) % 3, e); break;
+    case 1:
+      status = tenure_replica_start(r, e);
+      break;
+    case 2:
+      status = tenure_replica_primary(r, &primary, e);
+      break;
+    case 3:
+      status = tenure_replica_confirmed(r, next(s) % 3, position, e);
+      break;
+    case 4:
+      tenure_permit_finish_at(&permit, 1, next(s) % 3);
+      break;
+    case 5:
+      tenure_permit_finish_async(&permit, 0, on_verdict, NULL);
+      break;
+    case 6:
+      status = tenure_replica_close(r, next(s) % 3, e);
+      break;
+    case 7:
+      tenure_replica_free(r);
+      break;
+    case 8:
+      status = tenure_replica_report_unhealthy(r, name, e);
+      break;
+    case 9:
+      status = tenure_replica_report_healthy(r, e);
+      break;
+    case 10:
+      status = tenure_replica_report_link(r, next(s) % 2 == 0, e);
+      break;
+    case 11:
+      status = tenure_replica_set_priority(r, next(s), e);
+      break;
+    case 12:
+      status = tenure_replica_set_persistence(r, name, e);
+      break;
+    case 13:
+      status = tenure_replica_wait_registered(r, next(s) % 3, e);
+      break;
   }
   tenure_free(primary);
   return status;
 }
 
-static void call(source *s) {
+static void call(source* s) {
   char name[2] = {(char)('a' + next(s) % 6), 0}, *text_out = NULL;
   const tenure_bytes key = text(name);
   const tenure_pair setting = {text("gate.trust_receipt"), text(next(s) % 8 ? "true" : "x")};
   tenure_node_opts node_opts = TENURE_NODE_OPTS_INIT;
   tenure_gate_opts gate_opts = TENURE_GATE_OPTS_INIT;
-  tenure_holder *holder = NULL;
-  const tenure_lock_info **locks = NULL;
-  tenure_gate_status *gate_status = NULL;
-  tenure_contenders *contenders = NULL;
+  tenure_holder* holder = NULL;
+  const tenure_lock_info** locks = NULL;
+  tenure_gate_status* gate_status = NULL;
+  tenure_contenders* contenders = NULL;
   const tenure_node n = {some_handle(s)};
   const tenure_session ses = {some_handle(s)};
   const tenure_gate g = {some_handle(s)};
   tenure_lock_opts opts = TENURE_LOCK_OPTS_INIT;
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
-  const struct tenure_gate_ref *ref = NULL;
+  const struct tenure_gate_ref* ref = NULL;
   uint64_t number = 0, tokens[2];
   size_t needed;
   bool flag;
@@ -129,47 +159,85 @@ static void call(source *s) {
   node_opts.setting_count = gate_opts.setting_count = 1;
   h.epoch = next(s) % 50, h.ttl_ms = next(s) % 3000;
   switch (next(s) % 44) {
-    case 0: status = tenure_gate_wait(g, next(s) % 3, &number, &e); break;
-    case 1: status = tenure_gate_status_of(g, &gate_status, &e); break;
-    case 2: status = tenure_session_contenders(ses, key, &contenders, &e); break;
-    case 3: status = tenure_session_holder_local(ses, key, &holder, NULL, NULL, &e); break;
-    case 4: status = tenure_gate_ping_watchdog(g, &e); break;
+    case 0:
+      status = tenure_gate_wait(g, next(s) % 3, &number, &e);
+      break;
+    case 1:
+      status = tenure_gate_status_of(g, &gate_status, &e);
+      break;
+    case 2:
+      status = tenure_session_contenders(ses, key, &contenders, &e);
+      break;
+    case 3:
+      status = tenure_session_holder_local(ses, key, &holder, NULL, NULL, &e);
+      break;
+    case 4:
+      status = tenure_gate_ping_watchdog(g, &e);
+      break;
     case 5: {
       tenure_node opened;
       status = tenure_node_open(next(s) % 2 ? &node_opts : NULL, &opened, &e);
       if (status == TENURE_OK) keep(s, opened.id);
       break;
     }
-    case 6: if (next(s) % 8 == 0) status = tenure_node_close(n, next(s) % 20, &e); break;
-    case 7: if (next(s) % 4 == 0) tenure_node_free(n); break;
+    case 6:
+      if (next(s) % 8 == 0) status = tenure_node_close(n, next(s) % 20, &e);
+      break;
+    case 7:
+      if (next(s) % 4 == 0) tenure_node_free(n);
+      break;
     case 8: {
       tenure_session opened;
       status = tenure_node_session(n, &opened, &e);
       if (status == TENURE_OK) keep(s, opened.id);
       break;
     }
-    case 9: status = tenure_node_id(n, &text_out, &needed, &e); break;
-    case 10: status = tenure_node_status(n, &text_out, &needed, &e); break;
-    case 11: status = tenure_node_locks(n, key, key, 5, &locks, &needed, &e); break;
-    case 12: status = tenure_node_subscribe(n, on_event, NULL, &number, &e); break;
-    case 13: status = tenure_node_unsubscribe(n, next(s) % 9, &e); break;
-    case 14: status = tenure_node_event_fd(n, &fd, &e); break;
-    case 15: status = tenure_node_dispatch(n, 3, &needed, &e); break;
-    case 16: status = call_replica(s, n, key, &e); break;
+    case 9:
+      status = tenure_node_id(n, &text_out, &needed, &e);
+      break;
+    case 10:
+      status = tenure_node_status(n, &text_out, &needed, &e);
+      break;
+    case 11:
+      status = tenure_node_locks(n, key, key, 5, &locks, &needed, &e);
+      break;
+    case 12:
+      status = tenure_node_subscribe(n, on_event, NULL, &number, &e);
+      break;
+    case 13:
+      status = tenure_node_unsubscribe(n, next(s) % 9, &e);
+      break;
+    case 14:
+      status = tenure_node_event_fd(n, &fd, &e);
+      break;
+    case 15:
+      status = tenure_node_dispatch(n, 3, &needed, &e);
+      break;
+    case 16:
+      status = call_replica(s, n, key, &e);
+      break;
     case 17: {
       tenure_session opened;
       status = tenure_session_open(n, key, 200 + next(s) % 400, &opened, &e);
       if (status == TENURE_OK) keep(s, opened.id);
       break;
     }
-    case 18: status = tenure_session_close(ses, &e); break;
-    case 19: tenure_session_free(ses); break;
-    case 20: status = call_replica(s, n, key, &e); break;
+    case 18:
+      status = tenure_session_close(ses, &e);
+      break;
+    case 19:
+      tenure_session_free(ses);
+      break;
+    case 20:
+      status = call_replica(s, n, key, &e);
+      break;
     case 21:
     case 22:
       status = tenure_session_try_acquire(ses, key, next(s) % 2 ? &opts : NULL, &number, &e);
       break;
-    case 23: status = tenure_session_acquire(ses, key, NULL, next(s) % 3, &number, &e); break;
+    case 23:
+      status = tenure_session_acquire(ses, key, NULL, next(s) % 3, &number, &e);
+      break;
     case 24: {
       const tenure_bytes two[2] = {key, text("b")};
       status = tenure_session_acquire_all(ses, two, 2, &opts, next(s) % 3, tokens, &e);
@@ -183,16 +251,30 @@ static void call(source *s) {
     case 27:
       status = tenure_session_release_async(ses, key, next(s) % 5000, on_done, NULL, &e);
       break;
-    case 28: status = tenure_session_cancel(ses, next(s) % 100, &flag, &e); break;
-    case 29: status = tenure_session_release(ses, key, next(s) % 5000, &e); break;
-    case 30: tenure_session_release_later(ses, key, next(s) % 5000); break;
-    case 31: status = tenure_session_renew(ses, key, next(s) % 5000, 200, &number, &e); break;
-    case 32: status = tenure_session_release_all(ses, &number, &e); break;
-    case 33: status = tenure_session_force_release(ses, key, next(s) % 5, &flag, &e); break;
+    case 28:
+      status = tenure_session_cancel(ses, next(s) % 100, &flag, &e);
+      break;
+    case 29:
+      status = tenure_session_release(ses, key, next(s) % 5000, &e);
+      break;
+    case 30:
+      tenure_session_release_later(ses, key, next(s) % 5000);
+      break;
+    case 31:
+      status = tenure_session_renew(ses, key, next(s) % 5000, 200, &number, &e);
+      break;
+    case 32:
+      status = tenure_session_release_all(ses, &number, &e);
+      break;
+    case 33:
+      status = tenure_session_force_release(ses, key, next(s) % 5, &flag, &e);
+      break;
     case 34:
       status = tenure_session_holder(ses, key, &holder, &e);
       break;
-    case 35: status = tenure_session_remaining(ses, key, next(s) % 5000, &number, &e); break;
+    case 35:
+      status = tenure_session_remaining(ses, key, next(s) % 5000, &number, &e);
+      break;
     case 36: {
       tenure_gate opened;
       status = tenure_gate_open(n, key, &gate_opts, &opened, &e);
@@ -206,12 +288,16 @@ static void call(source *s) {
         tenure_permit_finish(&p, 0);
       break;
     }
-    case 38: status = tenure_gate_heartbeat(g, &h, &r, &e); break;
+    case 38:
+      status = tenure_gate_heartbeat(g, &h, &r, &e);
+      break;
     case 39:
       status =
           next(s) % 2 ? tenure_gate_observe(g, next(s) % 60, key, &e) : tenure_gate_reset(g, &e);
       break;
-    case 40: status = tenure_gate_hold(g, key, 300, NO_BYTES, &e); break;
+    case 40:
+      status = tenure_gate_hold(g, key, 300, NO_BYTES, &e);
+      break;
     case 41:
       status = next(s) % 2 ? tenure_gate_drain(g, next(s) % 3, &e)
                            : tenure_gate_resign(g, NO_BYTES, next(s) % 3, &e);
@@ -250,7 +336,7 @@ static void free_all(void) {
 }
 
 /* Runs the calls that `data` selects. The limit of 400 bounds the run time of an input. */
-int tenure_fuzz_calls(const uint8_t *data, size_t size) {
+int tenure_fuzz_calls(const uint8_t* data, size_t size) {
   source s = {0, data, data + size};
   for (int i = 0; s.at < s.end && i < 400; i++) call(&s);
   free_all();
@@ -261,22 +347,22 @@ int tenure_fuzz_calls(const uint8_t *data, size_t size) {
 static uint64_t seed;
 static unsigned long calls_each = 3000;
 
-static void *run(void *user) {
+static void* run(void* user) {
   source s = {seed + (uint64_t)(uintptr_t)user, NULL, NULL};
   for (unsigned long i = 0; i < calls_each; i++) call(&s);
   return NULL;
 }
 
-static void try_file(const char *path) {
+static void try_file(const char* path) {
   static uint8_t data[1 << 16];
-  FILE *file = fopen(path, "rb");
+  FILE* file = fopen(path, "rb");
   CHECK(file != NULL);
   const size_t size = fread(data, 1, sizeof data, file);
   fclose(file);
   tenure_fuzz_calls(data, size);
 }
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   if (argc > 1 && strcmp(argv[1], "-") == 0) {
     for (int i = 2; i < argc; i++) try_file(argv[i]);
     return 0;
@@ -289,7 +375,7 @@ int main(int argc, char **argv) {
   fflush(stdout);
   pthread_t threads[THREADS];
   for (uintptr_t i = 0; i < THREADS; i++)
-    CHECK(pthread_create(&threads[i], NULL, run, (void *)i) == 0);
+    CHECK(pthread_create(&threads[i], NULL, run, (void*)i) == 0);
   for (int i = 0; i < THREADS; i++) CHECK(pthread_join(threads[i], NULL) == 0);
   free_all();
   return 0;

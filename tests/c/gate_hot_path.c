@@ -9,10 +9,10 @@
 #include "common.h"
 
 static __thread size_t allocations;
-void *__libc_malloc(size_t size);
-void *malloc(size_t size) { return allocations++, __libc_malloc(size); }
+void* __libc_malloc(size_t size);
+void* malloc(size_t size) { return allocations++, __libc_malloc(size); }
 
-static bool write_twice(const tenure_gate_ref *gate) {
+static bool write_twice(const tenure_gate_ref* gate) {
   tenure_permit plain, bound;
   tenure_borrow borrow;
   tenure_gate_enter(gate, &plain);
@@ -42,7 +42,7 @@ static void forbid_system_calls(void) {
 int main(void) {
   const tenure_node node = open_node(NULL);
   tenure_gate gate;
-  const tenure_gate_ref *ref;
+  const tenure_gate_ref* ref;
   uint64_t epoch;
   OK(tenure_gate_open(node, text("writes"), NULL, &gate, err));
   OK(tenure_gate_ref_of(gate, &ref, err));

@@ -5,7 +5,7 @@
 #include "common.h"
 
 static tenure_heartbeat_reply send_heartbeat(tenure_gate gate, uint64_t epoch, uint64_t ttl_ms,
-                                   uint64_t nonce) {
+                                             uint64_t nonce) {
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
   h.epoch = epoch, h.ttl_ms = ttl_ms, h.nonce = nonce;
@@ -17,7 +17,7 @@ static tenure_heartbeat_reply send_heartbeat(tenure_gate gate, uint64_t epoch, u
 
 static void heartbeats(tenure_node node) {
   tenure_gate gate;
-  const tenure_gate_ref *ref;
+  const tenure_gate_ref* ref;
   tenure_permit p;
   uint64_t nonce, epoch = 0;
   OK(tenure_gate_open(node, text("pushed"), NULL, &gate, err));
@@ -69,8 +69,7 @@ static void heartbeats(tenure_node node) {
   CHECK(strstr(state.json.ptr, "\"name\":\"pushed\"") && strstr(state.json.ptr, "\"uncertain\""));
   CHECK(state.phase == TENURE_GATE_PHASE_CLOSED && state.mode == TENURE_GATE_MODE_BLOCK_WRITE &&
         state.reason == TENURE_REASON_NEVER_GRANTED);
-  CHECK(state.epoch_seen == 8 && state.grants == 1 &&
-        state.remaining_ms == 0 && state.passed != 0);
+  CHECK(state.epoch_seen == 8 && state.grants == 1 && state.remaining_ms == 0 && state.passed != 0);
   OK(tenure_gate_close(gate, err));
   OK(tenure_gate_close(gate, err));
   tenure_gate_free(gate);
@@ -80,7 +79,7 @@ static void heartbeats(tenure_node node) {
 
 static void held_lease(tenure_node node) {
   tenure_gate gate;
-  const tenure_gate_ref *ref;
+  const tenure_gate_ref* ref;
   tenure_permit p;
   uint64_t epoch = 0;
   OK(tenure_gate_open(node, text("held"), NULL, &gate, err));
@@ -90,7 +89,7 @@ static void held_lease(tenure_node node) {
   OK(tenure_gate_hold(gate, text("lease"), 60000, NO_BYTES, err));
   CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_hold(gate, text("lease"), 60000, NO_BYTES, err));
   OK(tenure_gate_wait(gate, wait_limit_ms(), &epoch, err));
-  tenure_holder *holder = NULL;
+  tenure_holder* holder = NULL;
   OK(tenure_session_holder(session_of(node), text("lease"), &holder, err));
   CHECK(holder->token == epoch && equals(holder->node, "gates"));
 
@@ -113,8 +112,8 @@ static void held_lease(tenure_node node) {
 
 /* If `held`, returns whether the lease holder advertises `address`. Otherwise returns whether the
  * lease has no holder. */
-static int holder_is(tenure_gate gate, const char *address, int held) {
-  const tenure_gate_status *status = status_of(gate);
+static int holder_is(tenure_gate gate, const char* address, int held) {
+  const tenure_gate_status* status = status_of(gate);
   return status->leader_epoch == 0 ? !held : held && equals(status->leader_metadata, address);
 }
 
@@ -145,7 +144,7 @@ static void closed_while_campaigning(void) {
   tenure_session other;
   tenure_gate gate;
   uint64_t token;
-  static const tenure_lock_info **locks;
+  static const tenure_lock_info** locks;
   size_t count;
   OK(tenure_session_open(node, text("incumbent"), 60000, &other, err));
   OK(tenure_session_try_acquire(other, text("taken"), NULL, &token, err));
@@ -181,7 +180,7 @@ static void record_rejects_hold(void) {
   tenure_node_free(node);
 }
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   if (argc > 1) data_root = argv[1];
   tenure_node node = open_node("node_id", "gates", NULL);
   heartbeats(node);

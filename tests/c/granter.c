@@ -5,9 +5,9 @@ int main(void) {
   tenure_node controller = open_node(NULL), server = open_node(NULL);
   tenure_granter first, second;
   tenure_gate gate;
-  const tenure_gate_ref *ref;
-  tenure_lease_grant *grant;
-  const tenure_issued_lease **leases;
+  const tenure_gate_ref* ref;
+  tenure_lease_grant* grant;
+  const tenure_issued_lease** leases;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
   tenure_error e;
   uint64_t epoch = 0, nonce = 0, term = 0, later = 0;
@@ -42,9 +42,8 @@ int main(void) {
   CHECK(e.token == 5 && e.retry_after_ms + elapsed > 55000 && e.retry_after_ms < 62000 &&
         epoch == 5);
   /* A heartbeat without a nonce requires the unsafe option granter_trust_receipt. */
-  CHECK_STATUS(
-      TENURE_ERR_INVALID_ARGUMENT,
-      tenure_granter_heartbeat(first, shard, 60000, NULL, &grant, err));
+  CHECK_STATUS(TENURE_ERR_INVALID_ARGUMENT,
+               tenure_granter_heartbeat(first, shard, 60000, NULL, &grant, err));
 
   /* A deposed granter cannot extend a lease, and its successor honors the leases it issued. */
   bool was_held = false;

@@ -8,7 +8,7 @@
 /* A server's log holds promotion records, which are replicated at once, and client writes, which
  * never are. */
 typedef struct server {
-  const char *name;
+  const char* name;
   tenure_node node;
   tenure_replica replica;
   bool is_never_primary, has_long_session, is_freed;
@@ -17,12 +17,12 @@ typedef struct server {
 
 static server a = {.name = "a"}, b = {.name = "b"}, c = {.name = "c"}, d = {.name = "d"};
 static const tenure_bytes db = {"db", 2};
-static const char *address;
+static const char* address;
 static tenure_node admin;
-static char *result;
+static char* result;
 
-static int32_t position(void *user, tenure_bytes group, tenure_position *out, tenure_error *err) {
-  const server *s = user;
+static int32_t position(void* user, tenure_bytes group, tenure_position* out, tenure_error* err) {
+  const server* s = user;
   (void)group, (void)err;
   out->epoch = __atomic_load_n(&s->epoch, __ATOMIC_SEQ_CST);
   out->offset = out->epoch + __atomic_load_n(&s->writes, __ATOMIC_SEQ_CST);
@@ -30,40 +30,40 @@ static int32_t position(void *user, tenure_bytes group, tenure_position *out, te
   return TENURE_OK;
 }
 
-static int32_t promote(void *user, tenure_bytes group, uint64_t epoch, tenure_error *err) {
+static int32_t promote(void* user, tenure_bytes group, uint64_t epoch, tenure_error* err) {
   (void)group, (void)err;
-  __atomic_store_n(&((server *)user)->epoch, epoch, __ATOMIC_SEQ_CST);
+  __atomic_store_n(&((server*)user)->epoch, epoch, __ATOMIC_SEQ_CST);
   return TENURE_OK;
 }
 
-static int32_t follow(void *user, tenure_bytes group, const tenure_upstream *primary,
-                      uint64_t epoch, tenure_error *err) {
+static int32_t follow(void* user, tenure_bytes group, const tenure_upstream* primary,
+                      uint64_t epoch, tenure_error* err) {
   (void)group, (void)err;
-  if (primary != NULL) __atomic_store_n(&((server *)user)->epoch, epoch, __ATOMIC_SEQ_CST);
+  if (primary != NULL) __atomic_store_n(&((server*)user)->epoch, epoch, __ATOMIC_SEQ_CST);
   return TENURE_OK;
 }
 
-static void free_host(void *user) { ((server *)user)->is_freed = true; }
+static void free_host(void* user) { ((server*)user)->is_freed = true; }
 
-static bool servers_report(const char *expected) {
+static bool servers_report(const char* expected) {
   OK(tenure_servers_list(admin, fresh(&result), NULL, err));
   return strstr(result, expected) != NULL;
 }
 
-static bool is_registered(const server *s) {
+static bool is_registered(const server* s) {
   char field[16];
   snprintf(field, sizeof field, "\"name\":\"%s\"", s->name);
   return servers_report(field);
 }
 
-static void start(server *s) {
+static void start(server* s) {
   tenure_replica_host host = TENURE_REPLICA_HOST_INIT;
   tenure_replica_opts opts = TENURE_REPLICA_OPTS_INIT;
   host.modes = TENURE_REPLICATION_MODE_ASYNC, host.user = s, host.free = free_host;
   host.position = position, host.follow = follow, host.promote = promote;
   opts.address = text(s->name);
   if (s->is_never_primary) opts.priority = TENURE_ZERO;
-  const char *const session =
+  const char* const session =
       s->has_long_session ? "session_ttl_ms = 60000\ngate.refresh_window_ms = 10000" : "";
   OK(tenure_connect(text(address), configured("node_id = %s\n%s", s->name, session), &s->node,
                     err));
@@ -73,25 +73,25 @@ static void start(server *s) {
   WAIT_UNTIL(is_registered(s));
 }
 
-static void crash(server *s) {
+static void crash(server* s) {
   tenure_replica_free(s->replica);
   OK(tenure_node_close(s->node, wait_limit_ms(), err));
   tenure_node_free(s->node);
 }
 
-static bool reports(const char *expected) {
+static bool reports(const char* expected) {
   OK(tenure_groups_status(admin, db, fresh(&result), NULL, err));
   return strstr(result, expected) != NULL;
 }
 
-static int32_t role_of(const server *s) {
+static int32_t role_of(const server* s) {
   int32_t role;
   OK(tenure_replica_role_of(s->replica, &role, err));
   return role;
 }
 
-static bool has_only_peer(const server *s, const char *name) {
-  static const tenure_replica_peer **peers;
+static bool has_only_peer(const server* s, const char* name) {
+  static const tenure_replica_peer** peers;
   size_t count;
   OK(tenure_replica_peers(s->replica, fresh(&peers), &count, err));
   return count == 1 && equals(peers[0]->node, name) && equals(peers[0]->address, name) &&
@@ -241,7 +241,7 @@ static void close_reports_writes_that_may_be_lost(void) {
   static server e = {.name = "e", .is_never_primary = true, .has_long_session = true};
   const tenure_pair ttl = {text("lease_ttl_ms"), text("60000")};
   tenure_group_spec spec = TENURE_GROUP_SPEC_INIT;
-  const tenure_gate_ref *gate;
+  const tenure_gate_ref* gate;
   tenure_permit permit;
   d.has_long_session = true;
   start(&d), start(&e);
@@ -275,10 +275,10 @@ static void failover(void) {
   close_reports_writes_that_may_be_lost();
 }
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   CHECK(argc == 4);
   address = argv[2];
-  const char *const settings = "node_id = m\ndata_dir = %s/m\nlisten = %s\npeers = m=%s";
+  const char* const settings = "node_id = m\ndata_dir = %s/m\nlisten = %s\npeers = m=%s";
   OK(tenure_node_open(configured(settings, argv[1], address, address), &admin, err));
   if (strcmp(argv[3], "failover") == 0)
     failover();

@@ -4,18 +4,18 @@
 
 #include "common.h"
 
-static int32_t position(void *user, tenure_bytes group, tenure_position *out, tenure_error *err) {
+static int32_t position(void* user, tenure_bytes group, tenure_position* out, tenure_error* err) {
   (void)user, (void)group, (void)out, (void)err;
   return TENURE_ERR_AGAIN;
 }
 
-static int32_t follow(void *user, tenure_bytes group, const tenure_upstream *primary,
-                      uint64_t epoch, tenure_error *err) {
+static int32_t follow(void* user, tenure_bytes group, const tenure_upstream* primary,
+                      uint64_t epoch, tenure_error* err) {
   (void)user, (void)group, (void)primary, (void)epoch, (void)err;
   return TENURE_OK;
 }
 
-static int32_t promote(void *user, tenure_bytes group, uint64_t epoch, tenure_error *err) {
+static int32_t promote(void* user, tenure_bytes group, uint64_t epoch, tenure_error* err) {
   (void)user, (void)group, (void)epoch, (void)err;
   return TENURE_OK;
 }

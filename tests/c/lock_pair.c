@@ -6,7 +6,7 @@
 
 static uint64_t held[NAMES][2], wanted[NAMES][2];
 
-static uint64_t next(uint64_t *seed) {
+static uint64_t next(uint64_t* seed) {
   *seed ^= *seed << 13;
   *seed ^= *seed >> 7;
   return *seed ^= *seed << 17;
@@ -36,7 +36,7 @@ __attribute__((noinline)) void measured(tenure_session session, unsigned long co
   pairs(session, count);
 }
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   const unsigned long count = strtoul(argc > 1 ? argv[1] : "1", NULL, 10);
   uint64_t seed = 2, token;
   tenure_node node;

@@ -7,16 +7,16 @@
 /* The epoch of each group, `1` and `2`. Every log has at most its promotion record. */
 static uint64_t epochs[2];
 
-static uint64_t *epoch_of(tenure_bytes group) { return &epochs[*(const char *)group.ptr - '1']; }
+static uint64_t* epoch_of(tenure_bytes group) { return &epochs[*(const char*)group.ptr - '1']; }
 
-static int32_t position(void *user, tenure_bytes group, tenure_position *out, tenure_error *err) {
+static int32_t position(void* user, tenure_bytes group, tenure_position* out, tenure_error* err) {
   (void)user, (void)err;
   out->epoch = group.len != 0 ? __atomic_load_n(epoch_of(group), __ATOMIC_SEQ_CST) : 0;
   out->kind = out->epoch != 0 ? TENURE_POSITION_KIND_AT : TENURE_POSITION_KIND_EMPTY;
   return TENURE_OK;
 }
 
-static int32_t promote(void *user, tenure_bytes group, uint64_t epoch, tenure_error *err) {
+static int32_t promote(void* user, tenure_bytes group, uint64_t epoch, tenure_error* err) {
   (void)user, (void)err;
   __atomic_store_n(epoch_of(group), epoch, __ATOMIC_SEQ_CST);
   return TENURE_OK;
@@ -25,18 +25,18 @@ static int32_t promote(void *user, tenure_bytes group, uint64_t epoch, tenure_er
 #pragma GCC diagnostic push
 #pragma GCC diagnostic ignored "-Wunused-parameter"
 #define SUCCEEDS(name, ...) \
-  static int32_t name(void *user, __VA_ARGS__, tenure_error *err) { return TENURE_OK; }
-SUCCEEDS(follow, tenure_bytes group, const tenure_upstream *primary, uint64_t epoch)
-SUCCEEDS(copy_begin, const tenure_shard_copy *copy)
-SUCCEEDS(copy_poll, const tenure_shard_copy *copy, tenure_copy_progress *out)
-SUCCEEDS(copy_finish, const tenure_shard_copy *copy, uint64_t offset)
-SUCCEEDS(copy_end, const tenure_shard_copy *copy, int32_t outcome)
-SUCCEEDS(drop_shards, tenure_bytes group, const tenure_shard_range *ranges, size_t count)
+  static int32_t name(void* user, __VA_ARGS__, tenure_error* err) { return TENURE_OK; }
+SUCCEEDS(follow, tenure_bytes group, const tenure_upstream* primary, uint64_t epoch)
+SUCCEEDS(copy_begin, const tenure_shard_copy* copy)
+SUCCEEDS(copy_poll, const tenure_shard_copy* copy, tenure_copy_progress* out)
+SUCCEEDS(copy_finish, const tenure_shard_copy* copy, uint64_t offset)
+SUCCEEDS(copy_end, const tenure_shard_copy* copy, int32_t outcome)
+SUCCEEDS(drop_shards, tenure_bytes group, const tenure_shard_range* ranges, size_t count)
 SUCCEEDS(drop_group, tenure_bytes group)
 #pragma GCC diagnostic pop
 
 /* Opens a node that migrates shard 0 from group `1` to group `2`, and admits a batch. */
-static tenure_node open_migrating_node(tenure_shards *s, tenure_permit *permit) {
+static tenure_node open_migrating_node(tenure_shards* s, tenure_permit* permit) {
   const tenure_node node = open_node("node_id", "n", NULL);
   const tenure_bytes name = text("n");
   const tenure_pair lease_ttl = {text("lease_ttl_ms"), text("60000")};

@@ -6,11 +6,11 @@
 
 #include "common.h"
 
-static void write_under(const char *directory, uint64_t epoch) {
+static void write_under(const char* directory, uint64_t epoch) {
   tenure_node node = open_node("data_dir", directory, NULL);
   tenure_heartbeat heartbeat = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply reply = TENURE_HEARTBEAT_REPLY_INIT;
-  const tenure_gate_ref *ref;
+  const tenure_gate_ref* ref;
   tenure_permit permit;
   tenure_error error;
   tenure_gate gate;
@@ -33,8 +33,8 @@ static void write_under(const char *directory, uint64_t epoch) {
   _exit(0);
 }
 
-static void check_omitted(const char *directory) {
-  static const char *const settings[] = {"connect", "listen", "seeds", "ops_listen"};
+static void check_omitted(const char* directory) {
+  static const char* const settings[] = {"connect", "listen", "seeds", "ops_listen"};
   tenure_node memory = open_node(NULL), durable = open_node("data_dir", directory, NULL), node;
   const tenure_shards no_shards = {0};
   tenure_error error;
@@ -56,7 +56,7 @@ static void check_omitted(const char *directory) {
   OK(tenure_node_close(memory, 60000, err));
 }
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   CHECK(argc >= 3);
   if (strcmp(argv[1], "write") == 0) write_under(argv[2], strtoull(argv[3], NULL, 10));
   check_omitted(argv[2]);

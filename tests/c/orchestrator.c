@@ -9,28 +9,28 @@ static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static tenure_task deferred_task;
 static int done, freed, started, stopped;
 
-static int value(int *counter) {
+static int value(int* counter) {
   pthread_mutex_lock(&mutex);
   const int v = *counter;
   pthread_mutex_unlock(&mutex);
   return v;
 }
 
-static void add(int *counter, int n) {
+static void add(int* counter, int n) {
   pthread_mutex_lock(&mutex);
   *counter += n;
   pthread_mutex_unlock(&mutex);
 }
 
-static int is(tenure_bytes b, const char *s) {
+static int is(tenure_bytes b, const char* s) {
   return b.len == strlen(s) && memcmp(b.ptr, s, b.len) == 0;
 }
 
-static int32_t work(void *user, tenure_task task, tenure_error *e) {
+static int32_t work(void* user, tenure_task task, tenure_error* e) {
   tenure_task_info info = TENURE_TASK_INFO_INIT;
   uint64_t remaining = 0;
   int32_t reason = -1;
-  static char *saved;
+  static char* saved;
   size_t needed = 0;
   OK(tenure_task_get_info(task, &info, err));
   CHECK(is(info.schedule, "s") && is(info.target, "") && is(info.kind, "work") &&
@@ -58,13 +58,13 @@ static int32_t work(void *user, tenure_task task, tenure_error *e) {
   return TENURE_OK;
 }
 
-static int32_t fail(void *user, tenure_task task, tenure_error *e) {
+static int32_t fail(void* user, tenure_task task, tenure_error* e) {
   (void)user, (void)task;
   strcpy(e->message, "disk full");
   return -1;
 }
 
-static int32_t wait_for_cancel(void *user, tenure_task task, tenure_error *e) {
+static int32_t wait_for_cancel(void* user, tenure_task task, tenure_error* e) {
   (void)e;
   int32_t reason = TENURE_STOP_REASON_NONE;
   add(&started, 1);
@@ -74,7 +74,7 @@ static int32_t wait_for_cancel(void *user, tenure_task task, tenure_error *e) {
   return TENURE_ERR_CANCELLED;
 }
 
-static int32_t defer(void *user, tenure_task task, tenure_error *e) {
+static int32_t defer(void* user, tenure_task task, tenure_error* e) {
   (void)user, (void)e;
   pthread_mutex_lock(&mutex);
   deferred_task = task;
@@ -82,19 +82,18 @@ static int32_t defer(void *user, tenure_task task, tenure_error *e) {
   return TENURE_OK;
 }
 
-static void on_free(void *user) { add(user, 1); }
+static void on_free(void* user) { add(user, 1); }
 
-static int run_contains(uint64_t run, const char *expected) {
-  static char *json;
+static int run_contains(uint64_t run, const char* expected) {
+  static char* json;
   size_t needed;
-  OK(tenure_orchestrator_run(orchestrator, run, fresh(&json), &needed,
-                             err));
+  OK(tenure_orchestrator_run(orchestrator, run, fresh(&json), &needed, err));
   return strstr(json, expected) != NULL;
 }
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   tenure_error e;
-  static char *json;
+  static char* json;
   size_t needed;
   uint64_t revision = 0, other = 0, run = 0, again = 0, count = 0;
   data_root = argc > 1 ? argv[1] : NULL;
@@ -106,9 +105,9 @@ int main(int argc, char **argv) {
   OK(tenure_orchestrator_task(orchestrator, text("work"), work, &done, on_free, 0, err));
   OK(tenure_orchestrator_task(orchestrator, text("fail"), fail, NULL, NULL, 0, err));
   OK(tenure_orchestrator_task(orchestrator, text("longer"), wait_for_cancel, &stopped, NULL, 0,
-                                  err));
-  OK(tenure_orchestrator_task(orchestrator, text("later"), defer, NULL, NULL,
-                                  TENURE_TASK_DEFERRED, err));
+                              err));
+  OK(tenure_orchestrator_task(orchestrator, text("later"), defer, NULL, NULL, TENURE_TASK_DEFERRED,
+                              err));
 
   /* Changing a schedule requires its current revision. A failed task is retried and sees its
    * checkpoint. */
@@ -144,20 +143,19 @@ int main(int argc, char **argv) {
   for (int freed_unfinished = 0; freed_unfinished < 2; freed_unfinished++) {
     OK(tenure_orchestrator_run_now(orchestrator, text("d"), NULL, &run, err));
     tenure_task task = {0};
-    WAIT_UNTIL(
-        (pthread_mutex_lock(&mutex), task = deferred_task, pthread_mutex_unlock(&mutex),
-         task.id != 0));
+    WAIT_UNTIL((pthread_mutex_lock(&mutex), task = deferred_task, pthread_mutex_unlock(&mutex),
+                task.id != 0));
     deferred_task.id = 0;
     CHECK(run_contains(run, "\"state\":\"running\""));
     if (!freed_unfinished) OK(tenure_task_finish(task, TENURE_OK, text(""), err));
     tenure_task_free(task);
-    WAIT_UNTIL(run_contains(run, freed_unfinished
-                            ? "\"state\":\"failed\"" : "\"state\":\"succeeded\""));
+    WAIT_UNTIL(
+        run_contains(run, freed_unfinished ? "\"state\":\"failed\"" : "\"state\":\"succeeded\""));
     CHECK_STATUS(TENURE_ERR_BAD_HANDLE, tenure_task_check(task, NULL, err));
   }
 
   /* Queries, and changes to a schedule. */
-  int64_t *ticks;
+  int64_t* ticks;
   s = singleton("c", "nobody", &spec);
   s.cron = text("0 3 * * *");
   OK(tenure_orchestrator_schedule(orchestrator, &s, 0, NULL, err));
@@ -179,8 +177,7 @@ int main(int argc, char **argv) {
   OK(tenure_orchestrator_resume(orchestrator, text(""), err));
   OK(tenure_orchestrator_enable(orchestrator, text("c"), false, err));
   OK(tenure_orchestrator_set_budget(orchestrator, text("io"), 4, err));
-  OK(tenure_orchestrator_status(orchestrator, fresh(&json), &needed,
-                             err));
+  OK(tenure_orchestrator_status(orchestrator, fresh(&json), &needed, err));
   CHECK(strstr(json, "\"io\":{\"limit\":4,\"used\":0}") != NULL);
   OK(tenure_orchestrator_handlers(orchestrator, fresh(&json), &needed, err));
   CHECK(strcmp(json, "[\"fail\",\"later\",\"longer\",\"work\"]") == 0);
@@ -193,10 +190,8 @@ int main(int argc, char **argv) {
                        text("{\"id\": \"t\", \"name\": \"Nightly\", \"frequency\": \"weekly\", "
                             "\"tasks\": [\"work\"]}"),
                        0, NULL, err));
-  OK(tenure_themis_patch(orchestrator, text("t"), text("{\"enabled\": false}"),
-                                      &revision, err));
-  OK(tenure_themis_schedule(orchestrator, text("t"), fresh(&json), &needed,
-                             err));
+  OK(tenure_themis_patch(orchestrator, text("t"), text("{\"enabled\": false}"), &revision, err));
+  OK(tenure_themis_schedule(orchestrator, text("t"), fresh(&json), &needed, err));
   CHECK(strstr(json, "\"cron_expression\":\"0 2 * * 0\"") != NULL &&
         strstr(json, "\"enabled\":false") != NULL);
 

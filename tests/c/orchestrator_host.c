@@ -8,28 +8,28 @@ static tenure_orchestrator orchestrator;
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static int full, checks, ran[3], topology, freed;
 
-static int value(int *counter) {
+static int value(int* counter) {
   pthread_mutex_lock(&mutex);
   const int v = *counter;
   pthread_mutex_unlock(&mutex);
   return v;
 }
 
-static void set(int *counter, int v) {
+static void set(int* counter, int v) {
   pthread_mutex_lock(&mutex);
   *counter = v;
   pthread_mutex_unlock(&mutex);
 }
 
-static void add(int *counter) { set(counter, value(counter) + 1); }
+static void add(int* counter) { set(counter, value(counter) + 1); }
 
-static void on_free(void *user) { (void)user, add(&freed); }
+static void on_free(void* user) { (void)user, add(&freed); }
 
-static int is(tenure_bytes b, const char *s) {
+static int is(tenure_bytes b, const char* s) {
   return b.len == strlen(s) && memcmp(b.ptr, s, b.len) == 0;
 }
 
-static int32_t work(void *user, tenure_task task, tenure_error *e) {
+static int32_t work(void* user, tenure_task task, tenure_error* e) {
   (void)user, (void)e;
   tenure_task_info info = TENURE_TASK_INFO_INIT;
   OK(tenure_task_get_info(task, &info, err));
@@ -38,7 +38,7 @@ static int32_t work(void *user, tenure_task task, tenure_error *e) {
   return TENURE_OK;
 }
 
-static int32_t check_disk(void *user, tenure_bytes schedule, tenure_bytes target, tenure_error *e) {
+static int32_t check_disk(void* user, tenure_bytes schedule, tenure_bytes target, tenure_error* e) {
   CHECK(is(schedule, "s") || is(schedule, "targets"));
   CHECK(is(schedule, "targets") ? target.len == 1 : target.len == 0);
   CHECK(e->message[0] == 0);
@@ -50,8 +50,8 @@ static int32_t check_disk(void *user, tenure_bytes schedule, tenure_bytes target
 
 enum { OWNERS, FAILS, TWICE, INVALID_UTF8, MISALIGNED, TOO_MANY };
 
-static int32_t list(void *user, tenure_bytes schedule, tenure_target_fn add_target, void *targets,
-                      tenure_error *e) {
+static int32_t list(void* user, tenure_bytes schedule, tenure_target_fn add_target, void* targets,
+                    tenure_error* e) {
   const tenure_bytes here[] = {text("elsewhere"), text("n1")}, other[] = {text("elsewhere")},
                      not_utf8[] = {{"\xff", 1}};
   CHECK(is(schedule, "targets"));
@@ -75,7 +75,7 @@ static int32_t list(void *user, tenure_bytes schedule, tenure_target_fn add_targ
       return TENURE_OK;
     case MISALIGNED:
       CHECK(add_target(targets, text("a"), NULL, 1) == TENURE_ERR_INVALID_ARGUMENT);
-      CHECK(add_target(targets, text("a"), (const tenure_bytes *)((const char *)here + 1), 1) ==
+      CHECK(add_target(targets, text("a"), (const tenure_bytes*)((const char*)here + 1), 1) ==
             TENURE_ERR_INVALID_ARGUMENT);
       return TENURE_OK;
     default:
@@ -84,8 +84,8 @@ static int32_t list(void *user, tenure_bytes schedule, tenure_target_fn add_targ
   }
 }
 
-static int report_contains(const char *report, uint64_t run, const char *expected) {
-  static char *json;
+static int report_contains(const char* report, uint64_t run, const char* expected) {
+  static char* json;
   if (strcmp(report, "run") == 0)
     OK(tenure_orchestrator_run(orchestrator, run, fresh(&json), NULL, err));
   else if (strcmp(report, "health") == 0)
@@ -127,7 +127,7 @@ int main(void) {
   /* After a failure the orchestrator keeps the last known targets and reports the error. */
   const struct {
     int scenario;
-    const char *expected;
+    const char* expected;
   } wrong[] = {{FAILS, "catalog unavailable"},
                {TWICE, "twice"},
                {INVALID_UTF8, "node"},

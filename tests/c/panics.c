@@ -6,29 +6,29 @@ static tenure_node node;
 static tenure_session session;
 static tenure_gate gate;
 static tenure_statements statements;
-static const tenure_gate_ref *ref;
+static const tenure_gate_ref* ref;
 static int panics, panic_lines;
 
-static void on_line(void *user, int32_t level, tenure_bytes target, tenure_bytes message) {
+static void on_line(void* user, int32_t level, tenure_bytes target, tenure_bytes message) {
   (void)user, (void)message;
   if (level == TENURE_LOG_LEVEL_ERROR && target.len == 13 &&
       memcmp(target.ptr, "tenure::panic", 13) == 0)
     __atomic_fetch_add(&panic_lines, 1, __ATOMIC_SEQ_CST);
 }
 
-static void on_done(void *user, int32_t status, uint64_t token, const tenure_error *e) {
+static void on_done(void* user, int32_t status, uint64_t token, const tenure_error* e) {
   (void)status, (void)token, (void)e;
-  __atomic_fetch_add((int *)user, 1, __ATOMIC_SEQ_CST);
+  __atomic_fetch_add((int*)user, 1, __ATOMIC_SEQ_CST);
 }
 
-static void on_event(void *user, const tenure_event *e) {
+static void on_event(void* user, const tenure_event* e) {
   (void)e;
-  __atomic_fetch_add((int *)user, 1, __ATOMIC_SEQ_CST);
+  __atomic_fetch_add((int*)user, 1, __ATOMIC_SEQ_CST);
 }
 
-static void on_peer(void *user, const tenure_peer_change *c) {
+static void on_peer(void* user, const tenure_peer_change* c) {
   (void)c;
-  __atomic_fetch_add((int *)user, 1, __ATOMIC_SEQ_CST);
+  __atomic_fetch_add((int*)user, 1, __ATOMIC_SEQ_CST);
 }
 
 static void set_up(void) {
@@ -70,13 +70,13 @@ static void tear_down(void) {
 #define POISONS(call)                                                                         \
   do {                                                                                        \
     uint64_t poisoned_token;                                                                  \
-    static char *poisoned_json;                                                               \
+    static char* poisoned_json;                                                               \
     size_t poisoned_needed;                                                                   \
     set_up();                                                                                 \
     PANICS(call);                                                                             \
     CHECK_STATUS(TENURE_ERR_POISONED,                                                         \
                  tenure_session_try_acquire(session, text("x"), NULL, &poisoned_token, err)); \
-    CHECK(tenure_gate_check(ref, NULL) == TENURE_REASON_POISONED);                           \
+    CHECK(tenure_gate_check(ref, NULL) == TENURE_REASON_POISONED);                            \
     OK(tenure_node_status(node, fresh(&poisoned_json), &poisoned_needed, err));               \
     CHECK(strstr(poisoned_json, "\"state\":\"poisoned\"") != NULL);                           \
     tear_down();                                                                              \
@@ -87,11 +87,11 @@ int main(void) {
   tenure_session s;
   tenure_statements opened;
   tenure_gate g;
-  const struct tenure_gate_ref *p;
-  tenure_holder *holder;
+  const struct tenure_gate_ref* p;
+  tenure_holder* holder;
   uint8_t secret[TENURE_SECRET_SIZE];
   int32_t reason;
-  static char *buf;
+  static char* buf;
   size_t needed;
   uint64_t number, token;
   bool flag;
@@ -150,8 +150,7 @@ int main(void) {
   POISONS(tenure_session_remaining(session, key, 1, &number, err));
   POISONS(tenure_session_revoke(session, key, 0, empty, 0, &number, err));
   POISONS(tenure_session_contenders(session, key, NULL, err));
-  POISONS(tenure_session_holder_local(session, key, &holder, &number,
-                                      &number, err));
+  POISONS(tenure_session_holder_local(session, key, &holder, &number, &number, err));
   POISONS(tenure_session_annotate(session, key, 1, empty, err));
   POISONS(tenure_session_require_ttl(session, key, 1, 0, &number, err));
   POISONS(tenure_session_loss_reason(session, 1, &reason, err));

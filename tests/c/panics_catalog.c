@@ -1,7 +1,7 @@
 /* Like panics.c, for the catalog functions. Requires the `inject` feature. */
 #include "common.h"
 
-static int32_t apply(void *user, const tenure_catalog_batch *batch, tenure_error *err) {
+static int32_t apply(void* user, const tenure_catalog_batch* batch, tenure_error* err) {
   (void)user, (void)batch, (void)err;
   return TENURE_OK;
 }

@@ -8,7 +8,7 @@
     tenure_test_inject(0, 0);             \
   } while (0)
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   const tenure_bytes none = {NULL, 0};
   tenure_epoch_record record;
   tenure_epoch_fence fence, second;

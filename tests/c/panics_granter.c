@@ -19,11 +19,11 @@ int main(void) {
   const tenure_bytes empty = {NULL, 0};
   tenure_node node;
   tenure_granter granter, other;
-  tenure_lease_grant *grant;
+  tenure_lease_grant* grant;
   uint64_t number;
   const uint64_t nonce = 1;
   size_t needed;
-  const tenure_issued_lease **leases;
+  const tenure_issued_lease** leases;
   POISONS(tenure_granter_open(node, text("k"), 1000, 0, &other, err));
   POISONS(tenure_granter_term(granter, &number, NULL, err));
   POISONS(tenure_granter_promote(granter, text("o"), text("a"), 0, &number, err));

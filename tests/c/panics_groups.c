@@ -16,7 +16,7 @@ int main(void) {
   const tenure_bytes g = text("g"), a = text("a");
   const tenure_pair size = {text("size"), text("1")};
   const tenure_group_spec spec = TENURE_GROUP_SPEC_INIT;
-  char *json;
+  char* json;
   POISONS(tenure_groups_create(node, &spec, err));
   POISONS(tenure_groups_alter(node, g, &size, 1, err));
   POISONS(tenure_groups_drop(node, g, 0, err));

@@ -29,12 +29,12 @@ static atomic_int working;
 
 /* Injects a panic into each task function. Injection is process-wide, and the run is reported as
  * failed before this handler returns, so the next injection must wait until `working` is 0. */
-static int32_t work(void *user, tenure_task task, tenure_error *e) {
+static int32_t work(void* user, tenure_task task, tenure_error* e) {
   (void)user, (void)e;
   tenure_task_info info = TENURE_TASK_INFO_INIT;
   int32_t reason;
   size_t needed;
-  static char *buf;
+  static char* buf;
   atomic_fetch_add(&working, 1);
   FAILS(tenure_task_get_info(task, &info, err));
   FAILS(tenure_task_stop_reason(task, 0, &reason, err));
@@ -56,15 +56,15 @@ static int32_t work(void *user, tenure_task task, tenure_error *e) {
 }
 
 /* Postpones every run, so that none starts before it is cancelled. */
-static int32_t precondition(void *user, tenure_bytes id, tenure_bytes target, tenure_error *e) {
+static int32_t precondition(void* user, tenure_bytes id, tenure_bytes target, tenure_error* e) {
   (void)user, (void)id, (void)target;
   strcpy(e->message, "never");
   return TENURE_ERR_UNAVAILABLE;
 }
 
 /* Reports one target. The orchestrator accepts it only after panic injection stops. */
-static int32_t topology(void *user, tenure_bytes id, tenure_target_fn add, void *targets,
-                        tenure_error *e) {
+static int32_t topology(void* user, tenure_bytes id, tenure_target_fn add, void* targets,
+                        tenure_error* e) {
   (void)user, (void)id, (void)e;
   const int panics = panicking;
   if (panics) tenure_test_inject(1, 0);
@@ -74,9 +74,9 @@ static int32_t topology(void *user, tenure_bytes id, tenure_target_fn add, void 
   return TENURE_OK;
 }
 
-static int report_contains(tenure_orchestrator x, const char *report, uint64_t run,
-                           const char *expected) {
-  static char *json;
+static int report_contains(tenure_orchestrator x, const char* report, uint64_t run,
+                           const char* expected) {
+  static char* json;
   if (strcmp(report, "run") == 0)
     OK(tenure_orchestrator_run(x, run, fresh(&json), NULL, err));
   else if (strcmp(report, "health") == 0)
@@ -116,13 +116,12 @@ static void callback_panics(tenure_orchestrator x) {
 
 static void run_until_failed(tenure_orchestrator x, uint32_t callbacks) {
   uint64_t run = 0;
-  static char *json;
+  static char* json;
   size_t needed;
   tenure_test_inject(0, callbacks);
   OK(tenure_orchestrator_run_now(x, text("s"), NULL, &run, err));
   WAIT_UNTIL(
-      (tenure_orchestrator_run(x, run, fresh(&json), &needed, NULL),
-       strstr(json, "\"failed\"")));
+      (tenure_orchestrator_run(x, run, fresh(&json), &needed, NULL), strstr(json, "\"failed\"")));
   WAIT_UNTIL(atomic_load(&working) == 0);
   tenure_test_inject(0, 0);
 }
@@ -135,7 +134,7 @@ int main(void) {
   tenure_orchestrator x, other;
   uint64_t number;
   size_t needed;
-  static char *buf;
+  static char* buf;
   POISONS(tenure_orchestrator_open(node, NULL, &other, err));
   POISONS(tenure_orchestrator_close(x, 0, err));
   POISONS(tenure_orchestrator_task(x, text("k"), work, NULL, NULL, 0, err));

@@ -17,11 +17,11 @@
 int main(void) {
   const tenure_replica_host host = idle_host();
   const tenure_log_position start = {0, 0};
-  const tenure_gate_ref *gate;
-  tenure_location *primary;
+  const tenure_gate_ref* gate;
+  tenure_location* primary;
   tenure_node node;
   tenure_replica r, other;
-  char *json;
+  char* json;
   POISONS(tenure_replica_open(node, text("db"), &host, NULL, &other, err));
   POISONS(tenure_replica_start(r, err));
   POISONS(tenure_replica_role_of(r, NULL, err));

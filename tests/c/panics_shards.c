@@ -14,24 +14,24 @@
     tenure_node_free(node);                                                        \
   } while (0)
 
-static void store_verdict(void *user, int32_t verdict) { *(int32_t *)user = verdict; }
+static void store_verdict(void* user, int32_t verdict) { *(int32_t*)user = verdict; }
 
 int main(void) {
   const tenure_bytes empty = {NULL, 0}, g1 = text("g1");
   tenure_node node;
   tenure_shards s, other;
-  const struct tenure_routes *routes;
-  const tenure_gate_ref *gate;
+  const struct tenure_routes* routes;
+  const tenure_gate_ref* gate;
   tenure_read read = {0, 0};
   const tenure_log_position start = {0, 0};
   tenure_permit permit = {0};
   tenure_permit copy;
-  tenure_location *location;
-  tenure_routing *routing;
+  tenure_location* location;
+  tenure_routing* routing;
   int32_t decision;
   uint64_t id;
   size_t needed;
-  static char *buf;
+  static char* buf;
   POISONS(tenure_shards_open(node, NULL, NULL, &other, err));
   POISONS(tenure_shards_close(s, 0, err));
   POISONS(tenure_shards_routes(s, &routes, err));

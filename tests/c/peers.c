@@ -2,9 +2,9 @@
  * until stdin is closed. Usage: peers ADDRESSES GOSSIP_ADDRESS PEER */
 #include "common.h"
 
-static const char *watched;
+static const char* watched;
 
-static void on_change(void *user, const tenure_peer_change *change) {
+static void on_change(void* user, const tenure_peer_change* change) {
   (void)user;
   if (change->node.len != strlen(watched) || memcmp(change->node.ptr, watched, change->node.len))
     return;
@@ -12,17 +12,17 @@ static void on_change(void *user, const tenure_peer_change *change) {
   fflush(stdout);
 }
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   tenure_node node;
   uint64_t watch;
   if (argc != 4) return 2;
   watched = argv[3];
   /* Long timeouts, so that a slow peer is never suspected during the test. */
-  const tenure_node_opts *config =
-      configured("node_id = c\ngossip_listen = %s\ngossip_interval_ms = 60000\n"
-                 "gossip_direct_ms = 25000\ngossip_indirect_ms = 25000\n"
-                 "gossip_suspicion_min_ms = 60000",
-                 argv[2]);
+  const tenure_node_opts* config = configured(
+      "node_id = c\ngossip_listen = %s\ngossip_interval_ms = 60000\n"
+      "gossip_direct_ms = 25000\ngossip_indirect_ms = 25000\n"
+      "gossip_suspicion_min_ms = 60000",
+      argv[2]);
   OK(tenure_connect(text(argv[1]), config, &node, err));
   OK(tenure_node_wait_ready(node, 60000, err));
   OK(tenure_node_watch_peers(node, on_change, NULL, &watch, err));

@@ -12,7 +12,7 @@
 #define EXPORT __attribute__((visibility("default")))
 
 struct row {
-  struct row *next;
+  struct row* next;
   size_t len;
   unsigned char key[1024];
   char node[72];
@@ -25,7 +25,7 @@ struct service {
 
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static pthread_cond_t changed = PTHREAD_COND_INITIALIZER;
-static struct row *rows;
+static struct row* rows;
 static uint64_t last_token;
 static int live;
 
@@ -36,8 +36,8 @@ static uint64_t now_ms(clockid_t id) {
 }
 
 /* Returns the row of a key, and creates it if there is none. Rows are never freed. */
-static struct row *row_of(tenure_bytes key) {
-  struct row *r;
+static struct row* row_of(tenure_bytes key) {
+  struct row* r;
   for (r = rows; r != NULL; r = r->next)
     if (r->len == key.len && memcmp(r->key, key.ptr, key.len) == 0) return r;
   r = calloc(1, sizeof *r);
@@ -49,9 +49,9 @@ static struct row *row_of(tenure_bytes key) {
   return r;
 }
 
-static bool held(const struct row *r) { return r->end_ms > now_ms(CLOCK_MONOTONIC); }
+static bool held(const struct row* r) { return r->end_ms > now_ms(CLOCK_MONOTONIC); }
 
-static int32_t take(struct service *s, struct row *r, uint64_t ttl_ms, uint64_t *out_token) {
+static int32_t take(struct service* s, struct row* r, uint64_t ttl_ms, uint64_t* out_token) {
   if (r == NULL) return TENURE_ERR_LIMIT;
   if (held(r)) {
     *out_token = r->token;
@@ -64,8 +64,8 @@ static int32_t take(struct service *s, struct row *r, uint64_t ttl_ms, uint64_t 
   return TENURE_OK;
 }
 
-static int32_t try_acquire(void *user, tenure_bytes key, uint64_t ttl_ms, uint64_t timeout_ms,
-                           uint64_t *out_token, tenure_error *err) {
+static int32_t try_acquire(void* user, tenure_bytes key, uint64_t ttl_ms, uint64_t timeout_ms,
+                           uint64_t* out_token, tenure_error* err) {
   (void)timeout_ms;
   if (key.len >= 5 && memcmp(key.ptr, "fails", 5) == 0) {
     strcpy(err->message, "the table is full");
@@ -78,12 +78,12 @@ static int32_t try_acquire(void *user, tenure_bytes key, uint64_t ttl_ms, uint64
   return status;
 }
 
-static int32_t acquire(void *user, tenure_bytes key, uint64_t ttl_ms, uint64_t wait_ms,
-                       uint64_t *out_token, tenure_error *err) {
+static int32_t acquire(void* user, tenure_bytes key, uint64_t ttl_ms, uint64_t wait_ms,
+                       uint64_t* out_token, tenure_error* err) {
   (void)err;
   const uint64_t end = now_ms(CLOCK_MONOTONIC) + wait_ms;
   pthread_mutex_lock(&mutex);
-  struct row *r = row_of(key);
+  struct row* r = row_of(key);
   int32_t status;
   while ((status = take(user, r, ttl_ms, out_token)) == TENURE_ERR_BUSY &&
          now_ms(CLOCK_MONOTONIC) < end) {
@@ -98,7 +98,7 @@ static int32_t acquire(void *user, tenure_bytes key, uint64_t ttl_ms, uint64_t w
 
 static int32_t end_or_extend(tenure_bytes key, uint64_t token, uint64_t ttl_ms) {
   pthread_mutex_lock(&mutex);
-  struct row *r = row_of(key);
+  struct row* r = row_of(key);
   int32_t status = TENURE_ERR_NOT_HOLDER;
   if (r != NULL && held(r) && r->token == token) {
     r->end_ms = ttl_ms == 0 ? 0 : now_ms(CLOCK_MONOTONIC) + ttl_ms;
@@ -109,24 +109,24 @@ static int32_t end_or_extend(tenure_bytes key, uint64_t token, uint64_t ttl_ms) 
   return status;
 }
 
-static int32_t release(void *user, tenure_bytes key, uint64_t token, uint64_t timeout_ms,
-                       tenure_error *err) {
+static int32_t release(void* user, tenure_bytes key, uint64_t token, uint64_t timeout_ms,
+                       tenure_error* err) {
   (void)user, (void)timeout_ms, (void)err;
   return end_or_extend(key, token, 0);
 }
 
-static int32_t renew(void *user, tenure_bytes key, uint64_t token, uint64_t ttl_ms,
-                     uint64_t timeout_ms, tenure_error *err) {
+static int32_t renew(void* user, tenure_bytes key, uint64_t token, uint64_t ttl_ms,
+                     uint64_t timeout_ms, tenure_error* err) {
   (void)user, (void)timeout_ms, (void)err;
   return end_or_extend(key, token, ttl_ms);
 }
 
-static int32_t holder(void *user, tenure_bytes key, uint64_t timeout_ms, tenure_lock_holder *out,
-                      tenure_error *err) {
+static int32_t holder(void* user, tenure_bytes key, uint64_t timeout_ms, tenure_lock_holder* out,
+                      tenure_error* err) {
   (void)user, (void)timeout_ms, (void)err;
   int32_t status = TENURE_ERR_NOT_HOLDER;
   pthread_mutex_lock(&mutex);
-  const struct row *r = row_of(key);
+  const struct row* r = row_of(key);
   if (r != NULL && held(r)) {
     memcpy(out->node, r->node, sizeof r->node);
     out->token = r->token;
@@ -137,7 +137,7 @@ static int32_t holder(void *user, tenure_bytes key, uint64_t timeout_ms, tenure_
   return status;
 }
 
-static void free_service(void *user) {
+static void free_service(void* user) {
   __atomic_sub_fetch(&live, 1, __ATOMIC_SEQ_CST);
   free(user);
 }
@@ -145,8 +145,8 @@ static void free_service(void *user) {
 /* Returns the number of services that the library has not yet freed. */
 EXPORT int plugin_live(void) { return __atomic_load_n(&live, __ATOMIC_SEQ_CST); }
 
-EXPORT int32_t plugin_open(const char *node_id, tenure_node *out_node, tenure_error *err) {
-  struct service *s = calloc(1, sizeof *s);
+EXPORT int32_t plugin_open(const char* node_id, tenure_node* out_node, tenure_error* err) {
+  struct service* s = calloc(1, sizeof *s);
   if (s == NULL) return TENURE_ERR_LIMIT;
   strncpy(s->node, node_id, sizeof s->node - 1);
   tenure_lock_service table = TENURE_LOCK_SERVICE_INIT;

@@ -16,23 +16,23 @@
 
 #include "common.h"
 
-static void on_line(void *user, int32_t level, tenure_bytes target, tenure_bytes message) {
+static void on_line(void* user, int32_t level, tenure_bytes target, tenure_bytes message) {
   (void)user, (void)level, (void)target, (void)message;
 }
 
-static void on_event(void *user, const tenure_event *event) { (void)user, (void)event; }
+static void on_event(void* user, const tenure_event* event) { (void)user, (void)event; }
 
-static void on_done(void *user, int32_t status, uint64_t token, const tenure_error *e) {
+static void on_done(void* user, int32_t status, uint64_t token, const tenure_error* e) {
   (void)status, (void)token, (void)e;
-  __atomic_store_n((int *)user, 1, __ATOMIC_SEQ_CST);
+  __atomic_store_n((int*)user, 1, __ATOMIC_SEQ_CST);
 }
 
 /* Opens a node and uses everything that starts a thread or opens a descriptor. */
-static tenure_node busy_node(const char *data_dir, const char *delivery) {
+static tenure_node busy_node(const char* data_dir, const char* delivery) {
   tenure_node node = data_dir ? open_node("delivery", delivery, "data_dir", data_dir, NULL)
                               : open_node("delivery", delivery, NULL);
   tenure_gate gate;
-  const tenure_gate_ref *ref;
+  const tenure_gate_ref* ref;
   uint64_t token;
   OK(tenure_log_set(TENURE_LOG_LEVEL_TRACE, on_line, NULL, err));
   OK(tenure_node_subscribe(node, on_event, NULL, NULL, err));
@@ -44,10 +44,10 @@ static tenure_node busy_node(const char *data_dir, const char *delivery) {
   return node;
 }
 
-static uint64_t field(const char *path, const char *name) {
+static uint64_t field(const char* path, const char* name) {
   char line[256];
   uint64_t value = 0;
-  FILE *f = fopen(path, "r");
+  FILE* f = fopen(path, "r");
   CHECK(f != NULL);
   while (fgets(line, sizeof line, f))
     if (strncmp(line, name, strlen(name)) == 0) value = strtoull(line + strlen(name), NULL, 16);
@@ -56,10 +56,10 @@ static uint64_t field(const char *path, const char *name) {
 }
 
 /* Reads the name of thread `task` from /proc, and returns whether it is a library thread. */
-static bool is_library_thread(const char *task, char name[64]) {
+static bool is_library_thread(const char* task, char name[64]) {
   char path[512];
   snprintf(path, sizeof path, "/proc/self/task/%s/comm", task);
-  FILE *f = fopen(path, "r");
+  FILE* f = fopen(path, "r");
   CHECK(f != NULL && fgets(name, 64, f) != NULL);
   fclose(f);
   return strncmp(name, "tenure-", 7) == 0;
@@ -72,9 +72,9 @@ static int threads(void) {
   tenure_node node = busy_node(NULL, "thread");
   CHECK(field("/proc/self/status", "SigBlk:") == own_mask);
   int others = 0;
-  DIR *dir = opendir("/proc/self/task");
+  DIR* dir = opendir("/proc/self/task");
   CHECK(dir != NULL);
-  for (struct dirent *d; (d = readdir(dir));) {
+  for (struct dirent* d; (d = readdir(dir));) {
     if (d->d_name[0] == '.' || atoi(d->d_name) == getpid()) continue;
     char path[512], name[64] = "";
     /* A thread sets its own name, and has its creator's name until it first runs. */
@@ -98,7 +98,7 @@ static int threads(void) {
   return 0;
 }
 
-static int fds(const char *directory) {
+static int fds(const char* directory) {
   /* Like a daemon, the host closes descriptors 0 to 2. A file that it opens later becomes its
    * stderr. */
   const int out = fcntl(2, F_DUPFD_CLOEXEC, 100);
@@ -110,9 +110,9 @@ static int fds(const char *directory) {
   snprintf(path, sizeof path, "%s/data", directory);
   tenure_node node = busy_node(path, "fd");
   int library_fds = 0;
-  DIR *dir = opendir("/proc/self/fd");
+  DIR* dir = opendir("/proc/self/fd");
   CHECK(dir != NULL);
-  for (struct dirent *d; (d = readdir(dir));) {
+  for (struct dirent* d; (d = readdir(dir));) {
     const int fd = atoi(d->d_name);
     if (d->d_name[0] == '.' || fd == dirfd(dir) || (fd < 1024 && before[fd])) continue;
     const int flags = fcntl(fd, F_GETFD);
@@ -155,7 +155,7 @@ static int fds(const char *directory) {
 }
 
 /* The host closes all descriptors above 2, as some daemons do, and then opens its own files. */
-static int closed(const char *directory) {
+static int closed(const char* directory) {
   char path[1024], own[4096], found[4096];
   snprintf(path, sizeof path, "%s/data", directory);
   tenure_node node = busy_node(path, "fd");
@@ -163,7 +163,7 @@ static int closed(const char *directory) {
   tenure_error e = {0};
   uint64_t token;
   int victims[64];
-  static char *json;
+  static char* json;
   size_t needed;
   memset(own, 'h', sizeof own);
   for (int fd = 3; fd < 1024; fd++) close(fd);
@@ -202,20 +202,20 @@ static void do_not_wipe(int error_code) {
       BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | (unsigned)error_code),
       BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
   };
-  const struct sock_fprog program = {sizeof rules / sizeof rules[0], (struct sock_filter *)rules};
+  const struct sock_fprog program = {sizeof rules / sizeof rules[0], (struct sock_filter*)rules};
   CHECK(prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 &&
         prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program) == 0);
-  void *const page = mmap(NULL, 4096, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+  void* const page = mmap(NULL, 4096, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
   CHECK(page != MAP_FAILED && madvise(page, 4096, 18) == (error_code ? -1 : 0));
 }
 
 static int in_child(tenure_node node, tenure_session session, tenure_gate gate,
-                    const tenure_gate_ref *ref) {
+                    const tenure_gate_ref* ref) {
   tenure_permit p;
   uint64_t token = 42;
-  static char *buf;
+  static char* buf;
   size_t needed;
-  const struct tenure_gate_ref *again;
+  const struct tenure_gate_ref* again;
   CHECK_STATUS(TENURE_ERR_FORKED,
                tenure_session_try_acquire(session, text("mine"), NULL, &token, err));
   CHECK_STATUS(TENURE_ERR_FORKED,
@@ -245,9 +245,9 @@ static int in_child(tenure_node node, tenure_session session, tenure_gate gate,
   return 0;
 }
 
-static void *hammer(void *user) {
+static void* hammer(void* user) {
   /* Keeps the library's mutexes busy, so that fork() catches them in varying states. */
-  tenure_node node = *(tenure_node *)user;
+  tenure_node node = *(tenure_node*)user;
   for (;;) {
     tenure_session s;
     uint64_t token;
@@ -258,12 +258,12 @@ static void *hammer(void *user) {
   }
 }
 
-static int forks(const char *wipe) {
+static int forks(const char* wipe) {
   if (wipe) do_not_wipe(strcmp(wipe, "rejected") == 0 ? EINVAL : 0);
   tenure_node node = busy_node(NULL, "thread"), other = open_node(NULL);
   tenure_session session = session_of(node);
   tenure_gate gate;
-  const tenure_gate_ref *ref;
+  const tenure_gate_ref* ref;
   tenure_permit p;
   uint64_t nonce, token;
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
@@ -276,7 +276,7 @@ static int forks(const char *wipe) {
   CHECK(r.accepted && tenure_gate_enter(ref, &p) == TENURE_REASON_NONE &&
         tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
 
-  static char *json;
+  static char* json;
   size_t needed;
   OK(tenure_node_status(node, fresh(&json), &needed, err));
   CHECK((strstr(json, "fork: gates stay open") != NULL) ==
@@ -337,7 +337,7 @@ static int exits(void) {
   return 0;
 }
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   CHECK(argc >= 2);
   if (strcmp(argv[1], "threads") == 0) return threads();
   if (strcmp(argv[1], "fds") == 0 && argc == 3) return fds(argv[2]);

@@ -12,10 +12,10 @@ typedef struct server {
   char name[2];
   tenure_node node;
   tenure_replica replica;
-  const tenure_gate_ref *gate;
+  const tenure_gate_ref* gate;
   /* Guarded by `mutex`. */
   tenure_log_position log;
-  struct server *upstream;
+  struct server* upstream;
   uint64_t replica_id;
   bool is_started, is_serving, is_stalled, is_freed;
   int promotions;
@@ -32,15 +32,15 @@ static bool is_stopping;
     pthread_mutex_unlock(&mutex); \
   } while (0)
 
-static server *enter_callback(void *user, tenure_bytes group) {
-  server *s = user;
+static server* enter_callback(void* user, tenure_bytes group) {
+  server* s = user;
   pthread_mutex_lock(&mutex);
   CHECK(s->is_started && !s->is_freed && equals(group, "db"));
   return s;
 }
 
-static int32_t position(void *user, tenure_bytes group, tenure_position *out, tenure_error *err) {
-  server *s = enter_callback(user, group);
+static int32_t position(void* user, tenure_bytes group, tenure_position* out, tenure_error* err) {
+  server* s = enter_callback(user, group);
   (void)err;
   out->kind = s->log.offset == 0 ? TENURE_POSITION_KIND_EMPTY : TENURE_POSITION_KIND_AT;
   out->epoch = s->log.epoch, out->offset = s->log.offset;
@@ -48,13 +48,13 @@ static int32_t position(void *user, tenure_bytes group, tenure_position *out, te
   return TENURE_OK;
 }
 
-static int32_t follow(void *user, tenure_bytes group, const tenure_upstream *primary,
-                      uint64_t epoch, tenure_error *err) {
-  server *s = enter_callback(user, group);
+static int32_t follow(void* user, tenure_bytes group, const tenure_upstream* primary,
+                      uint64_t epoch, tenure_error* err) {
+  server* s = enter_callback(user, group);
   (void)err;
   s->is_serving = false, s->upstream = NULL;
   if (primary != NULL) {
-    s->upstream = &servers[*(const char *)primary->node.ptr - 'a'];
+    s->upstream = &servers[*(const char*)primary->node.ptr - 'a'];
     s->replica_id = primary->replica_id;
     CHECK(equals(primary->address, s->upstream->name) && s->upstream->log.epoch >= epoch);
   }
@@ -62,8 +62,8 @@ static int32_t follow(void *user, tenure_bytes group, const tenure_upstream *pri
   return TENURE_OK;
 }
 
-static int32_t promote(void *user, tenure_bytes group, uint64_t epoch, tenure_error *err) {
-  server *s = enter_callback(user, group);
+static int32_t promote(void* user, tenure_bytes group, uint64_t epoch, tenure_error* err) {
+  server* s = enter_callback(user, group);
   const bool is_ready = s->promotions++ > 0;
   CHECK(tenure_replica_close(s->replica, 0, err) == TENURE_ERR_WOULD_DEADLOCK);
   if (is_ready) {
@@ -74,15 +74,15 @@ static int32_t promote(void *user, tenure_bytes group, uint64_t epoch, tenure_er
   return is_ready ? TENURE_OK : TENURE_ERR_AGAIN;
 }
 
-static void free_host(void *user) {
-  server *s = user;
+static void free_host(void* user) {
+  server* s = user;
   LOCKED(CHECK(!s->is_freed); s->is_freed = true; s->is_serving = false; s->upstream = NULL);
 }
 
-static void *replicate(void *unused) {
+static void* replicate(void* unused) {
   const struct timespec pause = {0, 1000000};
   for (unsigned i = 0; !__atomic_load_n(&is_stopping, __ATOMIC_SEQ_CST); i++) {
-    server *s = &servers[i % SERVERS];
+    server* s = &servers[i % SERVERS];
     pthread_mutex_lock(&mutex);
     if (s->upstream != NULL && s->upstream->is_serving && !s->is_stalled) {
       s->log = s->upstream->log;
@@ -95,7 +95,7 @@ static void *replicate(void *unused) {
   return unused;
 }
 
-static void open_server(server *s, char name, const char *address) {
+static void open_server(server* s, char name, const char* address) {
   tenure_replica_host host = TENURE_REPLICA_HOST_INIT;
   tenure_replica_opts opts = TENURE_REPLICA_OPTS_INIT;
   s->name[0] = name;
@@ -106,41 +106,42 @@ static void open_server(server *s, char name, const char *address) {
   /* A slow machine must not cause a failover of its own. */
   opts.callback_timeout_ms = 60000;
   /* The unsafe gate settings must have no effect on a group. */
-  const char *const settings = "node_id = %c\nsession_ttl_ms = 60000\n"
-                               "request_timeout_ms = 60000\ngate.refresh_window_ms = 10000\n"
-                               "gate.mode = log-only\ngate.start_open = true";
+  const char* const settings =
+      "node_id = %c\nsession_ttl_ms = 60000\n"
+      "request_timeout_ms = 60000\ngate.refresh_window_ms = 10000\n"
+      "gate.mode = log-only\ngate.start_open = true";
   OK(tenure_connect(text(address), configured(settings, name), &s->node, err));
   OK(tenure_node_wait_ready(s->node, wait_limit_ms(), err));
   OK(tenure_replica_open(s->node, text("db"), &host, &opts, &s->replica, err));
   OK(tenure_replica_gate(s->replica, &s->gate, err));
 }
 
-static bool is_open(const server *s) {
+static bool is_open(const server* s) {
   return tenure_gate_check(s->gate, NULL) == TENURE_REASON_NONE;
 }
 
-static bool is_healthy(const server *s) {
-  static char *json;
+static bool is_healthy(const server* s) {
+  static char* json;
   OK(tenure_replica_status(s->replica, fresh(&json), NULL, err));
   return strstr(json, "\"problems\":[]") && !strstr(json, "\"in_sync\":false") &&
          !strstr(json, "\"proven\":false");
 }
 
-static bool redirects_to(const server *s, const server *primary) {
-  static tenure_location *found;
+static bool redirects_to(const server* s, const server* primary) {
+  static tenure_location* found;
   OK(tenure_replica_primary(s->replica, fresh(&found), err));
   return found != NULL && equals(found->address, primary->name) && equals(found->group, "db");
 }
 
 /* Appends a record, and returns its offset. The caller finishes the permit. */
-static uint64_t append(server *s, tenure_permit *permit) {
+static uint64_t append(server* s, tenure_permit* permit) {
   uint64_t offset;
   CHECK(tenure_gate_enter(s->gate, permit) == TENURE_REASON_NONE);
   LOCKED(CHECK(permit->epoch == s->log.epoch); offset = ++s->log.offset);
   return offset;
 }
 
-static uint64_t write_and_wait(server *s) {
+static uint64_t write_and_wait(server* s) {
   tenure_permit permit;
   const uint64_t offset = append(s, &permit);
   CHECK(tenure_permit_finish_at(&permit, offset, wait_limit_ms()) == TENURE_VERDICT_HELD);
@@ -148,11 +149,11 @@ static uint64_t write_and_wait(server *s) {
   return offset;
 }
 
-static void store_verdict(void *user, int32_t verdict) {
-  CHECK(__atomic_exchange_n((int32_t *)user, verdict, __ATOMIC_SEQ_CST) == -1);
+static void store_verdict(void* user, int32_t verdict) {
+  CHECK(__atomic_exchange_n((int32_t*)user, verdict, __ATOMIC_SEQ_CST) == -1);
 }
 
-static void write_async(server *s, int32_t *verdict) {
+static void write_async(server* s, int32_t* verdict) {
   tenure_permit permit;
   const uint64_t offset = append(s, &permit);
   *verdict = -1;
@@ -160,7 +161,7 @@ static void write_async(server *s, int32_t *verdict) {
   tenure_permit_finish_async(&permit, TENURE_FOREVER, store_verdict, verdict);
 }
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   server *const a = &servers[0], *const b = &servers[1], *const c = &servers[2];
   const tenure_bytes names[SERVERS] = {text("a"), text("b"), text("c")};
   tenure_permit permit;
@@ -169,10 +170,10 @@ int main(int argc, char **argv) {
   tenure_group_spec group = TENURE_GROUP_SPEC_INIT;
   tenure_node ledger;
   pthread_t replicator;
-  char *successor = NULL;
+  char* successor = NULL;
   int32_t verdict;
   CHECK(argc == 3);
-  const char *const settings = "node_id = m\ndata_dir = %s/m\nlisten = %s\npeers = m=%s";
+  const char* const settings = "node_id = m\ndata_dir = %s/m\nlisten = %s\npeers = m=%s";
   OK(tenure_node_open(configured(settings, argv[1], argv[2], argv[2]), &ledger, err));
   for (int i = 0; i < SERVERS; i++) open_server(&servers[i], (char)('a' + i), argv[2]);
   CHECK(pthread_create(&replicator, NULL, replicate, NULL) == 0);

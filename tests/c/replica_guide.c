@@ -3,19 +3,19 @@
 #include "common.h"
 
 /* The fake database is one atomic epoch: its log holds only promotion records, one per epoch. */
-static uint64_t last_epoch(void *db) { return __atomic_load_n((uint64_t *)db, __ATOMIC_SEQ_CST); }
+static uint64_t last_epoch(void* db) { return __atomic_load_n((uint64_t*)db, __ATOMIC_SEQ_CST); }
 
-static bool db_is_empty(void *db) { return last_epoch(db) == 0; }
-static bool db_is_applying(void *db) { return false; }
-static void db_detach(void *db) {}
-static void db_replicate_from(void *db, tenure_bytes address, uint64_t replica_id) {}
+static bool db_is_empty(void* db) { return last_epoch(db) == 0; }
+static bool db_is_applying(void* db) { return false; }
+static void db_detach(void* db) {}
+static void db_replicate_from(void* db, tenure_bytes address, uint64_t replica_id) {}
 
-static void db_end_of_log(void *db, uint64_t *epoch, uint64_t *offset) {
+static void db_end_of_log(void* db, uint64_t* epoch, uint64_t* offset) {
   *epoch = *offset = last_epoch(db);
 }
 
-static void db_start_epoch(void *db, uint64_t epoch) {
-  __atomic_store_n((uint64_t *)db, epoch, __ATOMIC_SEQ_CST);
+static void db_start_epoch(void* db, uint64_t epoch) {
+  __atomic_store_n((uint64_t*)db, epoch, __ATOMIC_SEQ_CST);
 }
 
 #include "snippet_0.inc"
@@ -25,7 +25,7 @@ int main(void) {
   const tenure_bytes name = text("a");
   tenure_group_spec group = TENURE_GROUP_SPEC_INIT;
   tenure_replica replica;
-  const tenure_gate_ref *gate;
+  const tenure_gate_ref* gate;
   uint64_t db = 0;
   OK(join(node, &db, &replica, err));
   OK(tenure_replica_gate(replica, &gate, err));

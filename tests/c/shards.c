@@ -2,7 +2,7 @@
 #include "migration.h"
 
 static bool is_unhealthy(tenure_node node) {
-  static char *json;
+  static char* json;
   OK(tenure_servers_list(node, fresh(&json), NULL, err));
   return strstr(json, "\"unhealthy\":\"disk full\"") != NULL;
 }
@@ -10,10 +10,10 @@ static bool is_unhealthy(tenure_node node) {
 int main(void) {
   const tenure_bytes shard = text("0"), source = text("1"), target = text("2"), server = text("n");
   const uint64_t max_pause_ms = 500;
-  static char *json;
+  static char* json;
   tenure_shards s;
   tenure_permit copy;
-  const tenure_replica_peer **peers;
+  const tenure_replica_peer** peers;
   uint64_t first, second;
   size_t count;
   int32_t role;

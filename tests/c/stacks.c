@@ -6,13 +6,13 @@
 
 #define STACK (64u << 10)
 
-static const char *address;
+static const char* address;
 
 static void locks(tenure_node node) {
   tenure_session own, other;
   uint64_t token, tokens[2];
   const tenure_bytes keys[2] = {text("a"), text("b")};
-  static const tenure_lock_info **held;
+  static const tenure_lock_info** held;
   size_t needed;
   OK(tenure_node_wait_ready(node, 60000, err));
   OK(tenure_node_session(node, &own, err));
@@ -28,7 +28,7 @@ static void locks(tenure_node node) {
 
 static void gates(tenure_node node) {
   tenure_gate gate;
-  const tenure_gate_ref *ref;
+  const tenure_gate_ref* ref;
   tenure_permit p;
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
@@ -47,7 +47,7 @@ static void gates(tenure_node node) {
 static void schedules(tenure_node node) {
   tenure_orchestrator orchestrator;
   uint64_t revision;
-  int64_t *ticks;
+  int64_t* ticks;
   size_t count;
   tenure_task_spec task;
   tenure_schedule nightly = singleton("nightly", "x", &task);
@@ -69,24 +69,24 @@ static void use(tenure_node node) {
   tenure_node_free(node);
 }
 
-static void *in_memory(void *unused) {
+static void* in_memory(void* unused) {
   (void)unused;
   use(open_node(NULL));
   return NULL;
 }
 
-static void *on_disk(void *directory) {
+static void* on_disk(void* directory) {
   char path[1024];
-  snprintf(path, sizeof path, "%s/durable", (const char *)directory);
+  snprintf(path, sizeof path, "%s/durable", (const char*)directory);
   use(open_node("data_dir", path, NULL));
   return NULL;
 }
 
 /* Uses a single-member cluster and a client of it. */
-static void *in_a_cluster(void *directory) {
+static void* in_a_cluster(void* directory) {
   char path[1024], peers[256];
   tenure_node member, client;
-  snprintf(path, sizeof path, "%s/member", (const char *)directory);
+  snprintf(path, sizeof path, "%s/member", (const char*)directory);
   snprintf(peers, sizeof peers, "a=%s", address);
   member = open_node("node_id", "a", "data_dir", path, "listen", address, "peers", peers, NULL);
   OK(tenure_node_wait_ready(member, 60000, err));
@@ -96,8 +96,8 @@ static void *in_a_cluster(void *directory) {
   return NULL;
 }
 
-int main(int argc, char **argv) {
-  void *(*const all[])(void *) = {in_memory, on_disk, in_a_cluster};
+int main(int argc, char** argv) {
+  void* (*const all[])(void*) = {in_memory, on_disk, in_a_cluster};
   CHECK(argc == 3);
   address = argv[2];
   for (size_t i = 0; i < sizeof all / sizeof all[0]; i++) {

@@ -6,7 +6,7 @@
 
 #include "common.h"
 
-static tenure_session open_session(tenure_node node, const char *name) {
+static tenure_session open_session(tenure_node node, const char* name) {
   tenure_session s;
   OK(tenure_session_open(node, text(name), 60000, &s, err));
   return s;
@@ -25,9 +25,9 @@ static void one_thread(void) {
         e.flags == TENURE_IS_RETRIABLE);
   CHECK(tenure_session_acquire(b, text("k"), NULL, 20, &t2, &e) == TENURE_ERR_TIMEOUT);
 
-  static char *json;
-  static tenure_holder *holder;
-  static const tenure_lock_info **locks;
+  static char* json;
+  static tenure_holder* holder;
+  static const tenure_lock_info** locks;
   size_t needed;
   OK(tenure_session_holder(b, text("k"), fresh(&holder), err));
   CHECK(equals(holder->node, "one") && holder->token == t1 && holder->remaining_ms > 0 &&
@@ -140,8 +140,8 @@ struct completion {
   int32_t in_callback[8];
 };
 
-static void on_done(void *user, int32_t status, uint64_t token, const tenure_error *e) {
-  struct completion *x = user;
+static void on_done(void* user, int32_t status, uint64_t token, const tenure_error* e) {
+  struct completion* x = user;
   x->status = status;
   x->token = token;
   x->thread = pthread_self();
@@ -150,9 +150,9 @@ static void on_done(void *user, int32_t status, uint64_t token, const tenure_err
 }
 
 /* Inside a callback, calls that block or close are rejected. Other calls are allowed. */
-static void on_done_try_blocking(void *user, int32_t status, uint64_t token,
-                                    const tenure_error *e) {
-  struct completion *x = user;
+static void on_done_try_blocking(void* user, int32_t status, uint64_t token,
+                                 const tenure_error* e) {
+  struct completion* x = user;
   uint64_t t, remaining;
   tenure_session s;
   tenure_node n;
@@ -266,23 +266,28 @@ struct event_counts {
   tenure_node node;
 };
 
-static void on_event(void *user, const tenure_event *e) {
-  struct event_counts *x = user;
+static void on_event(void* user, const tenure_event* e) {
+  struct event_counts* x = user;
   CHECK(e->struct_size == sizeof *e);
   switch (e->kind) {
-    case TENURE_EVENT_KIND_AT_RISK: atomic_fetch_add(&x->at_risk, 1); break;
+    case TENURE_EVENT_KIND_AT_RISK:
+      atomic_fetch_add(&x->at_risk, 1);
+      break;
     case TENURE_EVENT_KIND_LOST:
       CHECK(e->key.len > 0 && e->loss_reason == TENURE_LOSS_REASON_FORCED);
       atomic_store(&x->token, e->token);
       atomic_fetch_add(&x->lost, 1);
       break;
-    case TENURE_EVENT_KIND_POISONED: atomic_fetch_add(&x->poisoned, 1); break;
-    default: CHECK(!"unknown event kind");
+    case TENURE_EVENT_KIND_POISONED:
+      atomic_fetch_add(&x->poisoned, 1);
+      break;
+    default:
+      CHECK(!"unknown event kind");
   }
 }
 
-static void on_event_once(void *user, const tenure_event *e) {
-  struct event_counts *x = user;
+static void on_event_once(void* user, const tenure_event* e) {
+  struct event_counts* x = user;
   on_event(user, e);
   CHECK(tenure_node_unsubscribe(x->node, x->number, NULL) == TENURE_OK);
 }
@@ -318,8 +323,8 @@ struct watch_state {
   char name[16], text[16];
 };
 
-static void on_watch(void *user, const tenure_event *e) {
-  struct watch_state *x = user;
+static void on_watch(void* user, const tenure_event* e) {
+  struct watch_state* x = user;
   CHECK(e->name.len < sizeof x->name && e->text.len < sizeof x->text);
   if (e->kind == TENURE_EVENT_KIND_FREED) atomic_fetch_add(&x->freed, 1);
   if (e->kind != TENURE_EVENT_KIND_HELD && e->kind != TENURE_EVENT_KIND_REVOKE_REQUESTED) return;
@@ -334,15 +339,14 @@ static void watches(void) {
   tenure_session a = session_of(node), b = open_session(node, "two");
   struct watch_state one = {0}, all = {0}, holder = {0};
   uint64_t w1, w2, sub, t, number, remaining;
-  static tenure_holder *found;
-  static tenure_contenders *contenders;
-  const tenure_grant **grants;
+  static tenure_holder* found;
+  static tenure_contenders* contenders;
+  const tenure_grant** grants;
   int32_t loss;
   size_t needed;
   OK(tenure_node_watch(node, text("e"), 0, on_watch, &one, &w1, err));
   WAIT_UNTIL(atomic_load(&one.freed) == 1);
-  OK(tenure_node_watch(node, NO_BYTES, TENURE_WATCH_PREFIX, on_watch, &all, &w2,
-                       err));
+  OK(tenure_node_watch(node, NO_BYTES, TENURE_WATCH_PREFIX, on_watch, &all, &w2, err));
   OK(tenure_node_subscribe(node, on_watch, &holder, &sub, err));
 
   /* An election: campaign, proclaim, leader and contenders. */
@@ -410,8 +414,8 @@ static void watches(void) {
 
 static atomic_int lines;
 
-static void on_line(void *user, int32_t level, tenure_bytes target, tenure_bytes message) {
-  CHECK(user == (void *)&lines && level >= 1 && level <= 5 && target.len > 0);
+static void on_line(void* user, int32_t level, tenure_bytes target, tenure_bytes message) {
+  CHECK(user == (void*)&lines && level >= 1 && level <= 5 && target.len > 0);
   CHECK(memchr(message.ptr, '\n', message.len) == NULL);
   atomic_fetch_add(&lines, 1);
 }
@@ -433,7 +437,7 @@ static void logging(void) {
   CHECK(atomic_load(&lines) == before);
 }
 
-int main(int argc, char **argv) {
+int main(int argc, char** argv) {
   if (argc > 1) data_root = argv[1];
   one_thread();
   callbacks();

@@ -211,10 +211,10 @@ struct Primary {
     return replica->status().value().find(text) != std::string::npos;
   }
 
-  tenure::Node node = tenure::Node::open({{"node_id", "a"},
-                                          {"session_ttl_ms", "60000"},
-                                          {"gate.refresh_window_ms", "10000"}})
-                          .value();
+  tenure::Node node =
+      tenure::Node::open(
+          {{"node_id", "a"}, {"session_ttl_ms", "60000"}, {"gate.refresh_window_ms", "10000"}})
+          .value();
   std::shared_ptr<Database> host = std::make_shared<Database>();
   std::optional<tenure::Replica> replica;
 };
@@ -394,8 +394,10 @@ static void what_bypasses_the_wal_is_rejected() {
     prepared.write_policy = rocksdb::WRITE_PREPARED;
     rocksdb::DB* plain = nullptr;
     rocksdb::TransactionDB* transactional = nullptr;
-    if (i < 2) CHECK(rocksdb::DB::Open(options, new_path(), &plain).ok());
-    else CHECK(rocksdb::TransactionDB::Open(options, prepared, new_path(), &transactional).ok());
+    if (i < 2)
+      CHECK(rocksdb::DB::Open(options, new_path(), &plain).ok());
+    else
+      CHECK(rocksdb::TransactionDB::Open(options, prepared, new_path(), &transactional).ok());
     const std::unique_ptr<rocksdb::DB> db(i < 2 ? plain : transactional);
     CHECK(GatedDB().open(db.get(), db->DefaultColumnFamily()).IsNotSupported());
   }
@@ -414,8 +416,10 @@ static void reader_leaves_the_files_of_the_owner_alone() {
   CHECK(rocksdb::WriteStringToFile(options.env, "", marker).ok());
   for (const bool is_secondary : {false, true}) {
     rocksdb::DB* raw = nullptr;
-    if (is_secondary) CHECK(rocksdb::DB::OpenAsSecondary(options, path, new_path(), &raw).ok());
-    else CHECK(rocksdb::DB::OpenForReadOnly(options, path, &raw).ok());
+    if (is_secondary)
+      CHECK(rocksdb::DB::OpenAsSecondary(options, path, new_path(), &raw).ok());
+    else
+      CHECK(rocksdb::DB::OpenForReadOnly(options, path, &raw).ok());
     const std::unique_ptr<rocksdb::DB> reader(raw);
     CHECK(GatedDB().open(reader.get(), reader->DefaultColumnFamily()).IsNotSupported());
     CHECK(options.env->FileExists(marker).ok());

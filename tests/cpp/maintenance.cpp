@@ -161,52 +161,43 @@ int main() {
         ran++;
         return {};
       }));
-  CHECK(o.registerTaskHandler("consistency_check",
-                              [](const tenure::Task&) -> tenure::Result<void> {
-                                return tenure::Error(tenure::Status::Internal, "broken");
-                              }));
+  CHECK(o.registerTaskHandler("consistency_check", [](const tenure::Task&) -> tenure::Result<void> {
+    return tenure::Error(tenure::Status::Internal, "broken");
+  }));
   CHECK(o.start() && o.start() && o.isRunning());
 
   // Schedules.
   auto a = o.createSchedule(
-      "a",
-      R"({"id": "a", "name": "A", "frequency": "weekly", "tasks": ["storage_compaction"], )"
-      R"("created_by": "ann", "tenant_id": "t"})");
+      "a", R"({"id": "a", "name": "A", "frequency": "weekly", "tasks": ["storage_compaction"], )"
+           R"("created_by": "ann", "tenant_id": "t"})");
   CHECK(contains(a, "\"cron_expression\":\"0 2 * * 0\"") && contains(a, "\"enforce_window\":true"));
   auto again =
       o.createSchedule("a", R"({"id": "a", "name": "A", "tasks": ["storage_compaction"]})");
   CHECK(!again && again.error().status() == tenure::Status::Exists);
-  auto replaced = o.updateSchedule(
-      "a",
-      R"({"id": "ignored", "name": "B", "tasks": ["storage_compaction"], )"
-      R"("enforce_window": false, "tenant_id": "t"})");
+  auto replaced =
+      o.updateSchedule("a", R"({"id": "ignored", "name": "B", "tasks": ["storage_compaction"], )"
+                            R"("enforce_window": false, "tenant_id": "t"})");
   CHECK(contains(replaced, "\"name\":\"B\"") && contains(replaced, "\"created_by\":\"ann\"") &&
         contains(replaced, "\"id\":\"a\""));
-  auto cycle = o.patchSchedule(
-      "a",
-      R"({"task_dependencies": [{"task_type": "storage_compaction", )"
-      R"("depends_on": ["storage_compaction"]}]})");
+  auto cycle = o.patchSchedule("a", R"({"task_dependencies": [{"task_type": "storage_compaction", )"
+                                    R"("depends_on": ["storage_compaction"]}]})");
   CHECK(!cycle && cycle.error().status() == tenure::Status::InvalidArgument);
-  auto unknown = o.updateSchedule(
-      "a",
-      R"({"name": "B", "tasks": ["storage_compaction"], )"
-      R"("task_dependencies": [{"task_type": "storage_compaction", )"
-      R"("depends_on": ["nothing"]}]})");
+  auto unknown =
+      o.updateSchedule("a", R"({"name": "B", "tasks": ["storage_compaction"], )"
+                            R"("task_dependencies": [{"task_type": "storage_compaction", )"
+                            R"("depends_on": ["nothing"]}]})");
   CHECK(!unknown && unknown.error().status() == tenure::Status::InvalidArgument);
   CHECK(!o.createSchedule(
-      "x",
-      R"({"id": "x", "name": "X", "tasks": ["a", "b"], )"
-      R"("task_dependencies": [{"task_type": "a", "depends_on": ["b"]}, {"task_type": "b", )"
-      R"("depends_on": ["a"]}]})"));
+      "x", R"({"id": "x", "name": "X", "tasks": ["a", "b"], )"
+           R"("task_dependencies": [{"task_type": "a", "depends_on": ["b"]}, {"task_type": "b", )"
+           R"("depends_on": ["a"]}]})"));
   CHECK(!o.patchSchedule("nobody", "{}") && !o.getSchedule("nobody") &&
         !o.deleteSchedule("nobody"));
   CHECK(contains(o.listSchedules(), "\"a\"") && contains(o.listSchedules("t"), "\"a\""));
   auto none = o.listSchedules("another");
   CHECK(none && *none == "[]");
-  CHECK(o.createSchedule(
-      "busy",
-      R"({"id": "busy", "name": "B", "tasks": ["storage_compaction"], )"
-      R"("max_schedule_changes_per_interval": 2})"));
+  CHECK(o.createSchedule("busy", R"({"id": "busy", "name": "B", "tasks": ["storage_compaction"], )"
+                                 R"("max_schedule_changes_per_interval": 2})"));
   CHECK(o.patchSchedule("busy", R"({"name": "C"})"));
   auto churn = o.patchSchedule("busy", R"({"name": "D"})");
   CHECK(!churn && churn.error().status() == tenure::Status::Limit);
@@ -248,8 +239,7 @@ int main() {
   CHECK(ran == 4 && recording->acquired().size() == 3);
 
   CHECK(contains(o.listJobs(), "\"schedule_id\":\"f\"") &&
-        contains(o.getHealthReport(), "\"healthy\"") &&
-        contains(o.getStatus(), "\"counts\""));
+        contains(o.getHealthReport(), "\"healthy\"") && contains(o.getStatus(), "\"counts\""));
   auto active = o.listJobs(true);
   CHECK(active && *active == "[]");
   CHECK(contains(o.listTaskHandlers(), "\"consistency_check\"") && !o.cancelJob("no number"));

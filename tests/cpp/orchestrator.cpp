@@ -50,25 +50,25 @@ int main() {
   auto owned = std::make_shared<std::atomic<int>>(0);
   std::atomic<uint64_t> token{0};
   CHECK(orchestrator.task("compaction",
-                        [owned, &token](const tenure::Task& task) -> tenure::Result<void> {
-                          CHECK(task.schedule() == "nightly" && task.kind() == "compaction" &&
-                                task.name() == "compaction" && task.target().empty());
-                          CHECK(task.attempt() == 1 && task.run() != 0 && !task.cancelled());
-                          CHECK(task.params() == R"({"level":2})" &&
-                                task.idempotency_key().substr(0, 9) == "nightly//");
-                          CHECK(task.tick() > std::chrono::system_clock::time_point());
-                          auto remaining = task.check();
-                          CHECK(remaining && *remaining > 0ms);
-                          CHECK(task.progress(0.5) && !task.progress(1.5));
-                          auto before = task.checkpoint();
-                          CHECK(before && before->empty() &&
-                                task.save_checkpoint(std::string_view("a\0b", 3)).has_value());
-                          auto after = task.checkpoint();
-                          CHECK(after && after->size() == 3 && task.pace(1));
-                          token = task.token();
-                          ++*owned;
-                          return {};
-                        }));
+                          [owned, &token](const tenure::Task& task) -> tenure::Result<void> {
+                            CHECK(task.schedule() == "nightly" && task.kind() == "compaction" &&
+                                  task.name() == "compaction" && task.target().empty());
+                            CHECK(task.attempt() == 1 && task.run() != 0 && !task.cancelled());
+                            CHECK(task.params() == R"({"level":2})" &&
+                                  task.idempotency_key().substr(0, 9) == "nightly//");
+                            CHECK(task.tick() > std::chrono::system_clock::time_point());
+                            auto remaining = task.check();
+                            CHECK(remaining && *remaining > 0ms);
+                            CHECK(task.progress(0.5) && !task.progress(1.5));
+                            auto before = task.checkpoint();
+                            CHECK(before && before->empty() &&
+                                  task.save_checkpoint(std::string_view("a\0b", 3)).has_value());
+                            auto after = task.checkpoint();
+                            CHECK(after && after->size() == 3 && task.pace(1));
+                            token = task.token();
+                            ++*owned;
+                            return {};
+                          }));
   auto nightly = singleton("nightly", "compaction");
   nightly.cron = "0 3 * * *";
   CHECK(orchestrator.schedule(nightly, 0));
@@ -121,8 +121,8 @@ int main() {
   std::atomic<int> stage{0};
   auto captured = std::make_shared<int>(0);
   CHECK(orchestrator.add_precondition(
-      [&stage, captured](std::string_view schedule, std::string_view target)
-      -> tenure::Result<void> {
+      [&stage, captured](std::string_view schedule,
+                         std::string_view target) -> tenure::Result<void> {
         if (schedule != "g") return {};
         CHECK(target.empty());
         if (stage == 0) return tenure::Error(tenure::Status::Io, "disk 12 % free");

@@ -195,10 +195,10 @@ static void default_handles_reject_writes() {
 
 int main() {
   default_handles_reject_writes();
-  Node node = Node::open({{"node_id", "a"},
-                          {"session_ttl_ms", "60000"},
-                          {"gate.refresh_window_ms", "10000"}})
-                  .value();
+  Node node =
+      Node::open(
+          {{"node_id", "a"}, {"session_ttl_ms", "60000"}, {"gate.refresh_window_ms", "10000"}})
+          .value();
   Gate gate = node.gate("writes").value();
   client_cannot_borrow_a_permit_without_a_lease(gate);
   grant(gate, 1);

@@ -84,7 +84,7 @@ class Service final : public tenure::LockService {
     const Row* row = table().held(key);
     if (row == nullptr) return LockHolder{};
     return LockHolder{row->node, row->token,
-                std::chrono::duration_cast<milliseconds>(row->end - Clock::now())};
+                      std::chrono::duration_cast<milliseconds>(row->end - Clock::now())};
   }
 
  private:

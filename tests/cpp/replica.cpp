@@ -271,10 +271,10 @@ static void callback_may_destroy_its_replica() {
 }
 
 static void replicas_of_one_node_are_independent() {
-  auto node = tenure::Node::open({{"node_id", "n"},
-                                  {"session_ttl_ms", "60000"},
-                                  {"gate.refresh_window_ms", "10000"}})
-                  .value();
+  auto node =
+      tenure::Node::open(
+          {{"node_id", "n"}, {"session_ttl_ms", "60000"}, {"gate.refresh_window_ms", "10000"}})
+          .value();
   tenure::GroupOptions options;
   options.settings = {{"lease_ttl_ms", "60000"}};
   std::map<std::string, std::shared_ptr<Log>> logs;

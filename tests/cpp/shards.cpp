@@ -205,8 +205,8 @@ static void administer(tenure::Shards& admin, MemoryHost& host) {
 }
 
 int main() {
-  auto node = tenure::Node::open({{"node_id", "c++"}, {"gate.refresh_window_ms", "10000"},
-                                  {"session_ttl_ms", "60000"}});
+  auto node = tenure::Node::open(
+      {{"node_id", "c++"}, {"gate.refresh_window_ms", "10000"}, {"session_ttl_ms", "60000"}});
   CHECK(node);
   std::atomic<uint64_t> announced{0};
   const auto subscription = node->subscribe([&](const tenure::Event& event) {

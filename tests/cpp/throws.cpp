@@ -57,8 +57,7 @@ int main(int, char** argv) {
   uint64_t token, run;
   bool released;
   CHECK(!tenure_log_set(TENURE_LOG_LEVEL_INFO, on_line, nullptr, &err));
-  CHECK(!tenure_node_open(nullptr, &node, &err) &&
-        !tenure_node_session(node, &session, &err));
+  CHECK(!tenure_node_open(nullptr, &node, &err) && !tenure_node_session(node, &session, &err));
 
   CHECK(!tenure_node_subscribe(node, on_event, nullptr, nullptr, &err) &&
         !tenure_node_watch(node, text("k"), 0, on_event, nullptr, nullptr, &err));
@@ -73,8 +72,7 @@ int main(int, char** argv) {
   tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
   opts.ramp_up_ms = TENURE_ZERO;
   CHECK(!tenure_orchestrator_open(node, &opts, &orchestrator, &err));
-  CHECK(
-      !tenure_orchestrator_task(orchestrator, text("bad"), on_task, nullptr, on_free, 0, &err));
+  CHECK(!tenure_orchestrator_task(orchestrator, text("bad"), on_task, nullptr, on_free, 0, &err));
   tenure_task_spec task = TENURE_TASK_SPEC_INIT;
   task.kind = text("bad");
   tenure_schedule schedule = TENURE_SCHEDULE_INIT;
@@ -92,8 +90,8 @@ int main(int, char** argv) {
     return found;
   };
   WAIT_UNTIL(contains("the handler threw an exception"));
-  CHECK(!tenure_orchestrator_add_precondition(orchestrator, on_precondition, nullptr, nullptr,
-                                              &err));
+  CHECK(
+      !tenure_orchestrator_add_precondition(orchestrator, on_precondition, nullptr, nullptr, &err));
   CHECK(!tenure_orchestrator_run_now(orchestrator, text("s"), NULL, &run, &err));
   WAIT_UNTIL(contains("the precondition threw an exception"));
   CHECK(!tenure_orchestrator_close(orchestrator, 60000, &err));

@@ -115,8 +115,7 @@ static void locks() {
   CHECK(!rejected && rejected.error().status() == tenure::Status::InvalidArgument);
   CHECK(must(session.force_release("s", 0ms)));
   CHECK(must(tenure::Admin(node).gate_leases()).front() == '[');
-  CHECK(!must(node.locks("", 10)).empty() ||
-        must(session.release_all()) == 0);
+  CHECK(!must(node.locks("", 10)).empty() || must(session.release_all()) == 0);
   must(other.close());
   const std::string ready = must(tenure::Admin(node).ops("GET", "/health/ready", "Accept: */*"));
   CHECK(ready.rfind("HTTP/1.1 200 OK\r\n", 0) == 0 &&
@@ -168,9 +167,8 @@ static void asynchronous() {
   auto future = tenure::acquire_future(session, "k", 10s);
   auto grant = must(future.get());
   CHECK(grant.token() > token);
-  auto waiting =
-      must(other.acquire_async("k", tenure::forever, {},
-                               [&](tenure::Result<tenure::Grant> outcome) {
+  auto waiting = must(
+      other.acquire_async("k", tenure::forever, {}, [&](tenure::Result<tenure::Grant> outcome) {
         CHECK(!outcome && outcome.error().status() == tenure::Status::Cancelled);
         calls++;
       }));
@@ -239,8 +237,8 @@ static void watches() {
   const auto record = [&](const tenure::Event& e) {
     const std::lock_guard<std::mutex> lock(mutex);
     states.push_back(e.kind == tenure::EventKind::Freed
-                       ? std::string("free")
-                       : std::string(e.name) + ":" + std::string(e.text));
+                         ? std::string("free")
+                         : std::string(e.name) + ":" + std::string(e.text));
   };
   const auto last = [&](const std::string& wanted) {
     WAIT_UNTIL([&] {

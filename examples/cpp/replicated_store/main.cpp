@@ -25,9 +25,7 @@ void check(const rocksdb::Status& status) {
 
 class Store : public tenure::ReplicaHost {
  public:
-  Store() {
-    check(open());
-  }
+  Store() { check(open()); }
 
   // Lets Tenure call position(), follow() and promote().
   void join(tenure::Replica& replica) {
@@ -177,9 +175,9 @@ class Store : public tenure::ReplicaHost {
     Message response;
     try {
       const tenure::LogPosition end = gated_.position().log;
-      response = rpc::call(primary.address, {"pull", to_string(epoch),
-                                             to_string(primary.replica_id), to_string(end.epoch),
-                                             to_string(end.offset)});
+      response =
+          rpc::call(primary.address, {"pull", to_string(epoch), to_string(primary.replica_id),
+                                      to_string(end.epoch), to_string(end.offset)});
       if (response.at(0) == "checkpoint") {
         const std::lock_guard lock(reopen_mutex_);
         return check(gated_.resync(epoch, [&] { return install_checkpoint(response); }));

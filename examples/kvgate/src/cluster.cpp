@@ -83,7 +83,7 @@ bool Cluster::save(std::string& error) const {
   bool ok = fd >= 0;
   if (ok) {
     ok = ::write(fd, content.data(), content.size()) == static_cast<ssize_t>(content.size()) &&
-           ::fsync(fd) == 0;
+         ::fsync(fd) == 0;
     ::close(fd);
   }
   ok = ok && std::rename(temporary.c_str(), file_.c_str()) == 0;

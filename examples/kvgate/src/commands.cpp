@@ -57,8 +57,7 @@ bool find_slot(Server& server, const std::vector<std::string_view>& keys, int& s
 
 // Checks slot ownership against the topology (not used in a group). Appends a redirect or an error
 // and returns false if this node does not serve the slot.
-bool serves(Server& server, const Connection& connection, int slot, bool writes,
-            std::string& out) {
+bool serves(Server& server, const Connection& connection, int slot, bool writes, std::string& out) {
   if (server.group() != nullptr || slot == kNoSlot) return true;
   ClusterNode owner;
   if (server.cluster().version() < 0) {
@@ -74,8 +73,8 @@ bool serves(Server& server, const Connection& connection, int slot, bool writes,
   ClusterNode me;
   const bool is_replica_of_owner = server.cluster().me(me) && me.primary_id == owner.id;
   if (!writes && connection.reads_from_replica && is_replica_of_owner) return true;
-  reply_error(out, "MOVED " + std::to_string(slot) + " " + owner.host + ":" +
-                       std::to_string(owner.port));
+  reply_error(
+      out, "MOVED " + std::to_string(slot) + " " + owner.host + ":" + std::to_string(owner.port));
   return false;
 }
 
@@ -207,7 +206,7 @@ bool run_unit(Server& server, Connection& connection, const std::vector<Step>& s
     return true;
   }
   WriteOutcome outcome = access ? access->commit(unit.batch())
-                                      : server.storage().commit(unit.batch(), WriteClass::kClient);
+                                : server.storage().commit(unit.batch(), WriteClass::kClient);
   if (access && outcome.kind == WriteOutcome::Kind::kRejected)
     return redirect(server, connection, slot);
   if (indexes) indexes->finish(outcome);

@@ -250,8 +250,7 @@ void heartbeat(Call& call) {
   HeartbeatRequest request;
   if (!parse_heartbeat(call, request)) return;
   Gatekeeper& gate = call.server.gate();
-  const bool for_us =
-      request.node_id.empty() || request.node_id == call.server.cluster().my_id();
+  const bool for_us = request.node_id.empty() || request.node_id == call.server.cluster().my_id();
   const HeartbeatReply reply = for_us
                                    ? gate.heartbeat(request.heartbeat)
                                    : gate.heartbeat_for(request.node_id, request.heartbeat.epoch);

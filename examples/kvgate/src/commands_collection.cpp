@@ -154,14 +154,10 @@ void lrange(Call& call) {
 
 const std::vector<CommandSpec>& collection_commands() {
   static const std::vector<CommandSpec> commands = {
-      {"hset", -4, kWrites, 1, 1, 1, hset},
-      {"hget", 3, kReads, 1, 1, 1, hget},
-      {"hdel", -3, kWrites, 1, 1, 1, hdel},
-      {"hlen", 2, kReads, 1, 1, 1, hlen},
-      {"hgetall", 2, kReads, 1, 1, 1, hgetall},
-      {"lpush", -3, kWrites, 1, 1, 1, lpush},
-      {"rpush", -3, kWrites, 1, 1, 1, rpush},
-      {"llen", 2, kReads, 1, 1, 1, llen},
+      {"hset", -4, kWrites, 1, 1, 1, hset},     {"hget", 3, kReads, 1, 1, 1, hget},
+      {"hdel", -3, kWrites, 1, 1, 1, hdel},     {"hlen", 2, kReads, 1, 1, 1, hlen},
+      {"hgetall", 2, kReads, 1, 1, 1, hgetall}, {"lpush", -3, kWrites, 1, 1, 1, lpush},
+      {"rpush", -3, kWrites, 1, 1, 1, rpush},   {"llen", 2, kReads, 1, 1, 1, llen},
       {"lrange", 4, kReads, 1, 1, 1, lrange},
   };
   return commands;

@@ -53,8 +53,7 @@ void index_get(Call& call) {
   }
   const Index* const index = lease->find(call.args[1]);
   if (index == nullptr || !index->readable) {
-    reply_error(call.out, index == nullptr ? "ERR no such index"
-                                           : "ERR the index is being built");
+    reply_error(call.out, index == nullptr ? "ERR no such index" : "ERR the index is being built");
     return;
   }
   std::string keys;

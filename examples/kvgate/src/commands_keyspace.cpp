@@ -61,14 +61,14 @@ void scan(Call& call) {
   int64_t slot = 0;
   uint64_t count = 10;
   std::string pattern = "*";
-  bool ok = parse_int(call.args[1], slot) && slot >= 0 && slot < kSlots &&
-              call.args.size() % 2 == 0;
+  bool ok =
+      parse_int(call.args[1], slot) && slot >= 0 && slot < kSlots && call.args.size() % 2 == 0;
   for (size_t i = 2; ok && i < call.args.size(); i += 2) {
     if (equals_ignoring_case(call.args[i], "match")) {
       pattern = call.args[i + 1];
     } else {
       ok = equals_ignoring_case(call.args[i], "count") && parse_uint(call.args[i + 1], count) &&
-             count > 0;
+           count > 0;
     }
   }
   if (!ok) {

@@ -92,7 +92,7 @@ void describe_command(const CommandSpec& spec, std::string& out) {
   reply_bulk(out, spec.name);
   reply_integer(out, spec.arity);
   reply_array(out, 1);
-  reply_simple(out, (spec.flags & kWrites) != 0 ? "write"
+  reply_simple(out, (spec.flags & kWrites) != 0  ? "write"
                     : (spec.flags & kReads) != 0 ? "readonly"
                                                  : "admin");
   reply_integer(out, spec.first_key);
@@ -259,8 +259,7 @@ void psync(Call& call) {
 void import_slots(Call& call) {
   ImportRequest request;
   if (!call.server.sharded() || !parse_uint(call.args[1], request.migration) ||
-      !parse_uint(call.args[2], request.epoch) ||
-      !parse_slot_list(call.args[3], request.slots)) {
+      !parse_uint(call.args[2], request.epoch) || !parse_slot_list(call.args[3], request.slots)) {
     reply_error(call.out, "ERR IMPORTSLOTS is an internal command for slot migration");
     return;
   }

@@ -34,15 +34,15 @@ struct Connection {
 
   std::string out;
   size_t out_sent = 0;
-  uint32_t watched = 0;   // registered epoll events
-  bool closing = false;   // close as soon as `out` has been sent
-  bool broken = false;    // close now
+  uint32_t watched = 0;  // registered epoll events
+  bool closing = false;  // close as soon as `out` has been sent
+  bool broken = false;   // close now
 
   bool in_multi = false;
   bool multi_failed = false;  // a queued command was invalid, so EXEC will abort
   std::vector<Args> queued;
 
-  uint64_t last_epoch = 0;  // epoch of this connection's last acknowledged write
+  uint64_t last_epoch = 0;          // epoch of this connection's last acknowledged write
   bool reads_from_replica = false;  // READONLY: a replica may serve reads of its primary's slots
 
   void end_multi() {

@@ -27,10 +27,14 @@ uint64_t read_u64(std::string_view bytes) {
 
 const char* name_of(ValueType type) {
   switch (type) {
-    case ValueType::kNone: return "none";
-    case ValueType::kString: return "string";
-    case ValueType::kHash: return "hash";
-    case ValueType::kList: return "list";
+    case ValueType::kNone:
+      return "none";
+    case ValueType::kString:
+      return "string";
+    case ValueType::kHash:
+      return "hash";
+    case ValueType::kList:
+      return "list";
   }
   return "none";
 }

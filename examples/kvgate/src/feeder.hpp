@@ -25,7 +25,7 @@ class Feeder;
 struct FeedRequest {
   uint64_t next = 0;
   std::string proof;
-  std::string peer;  // address of the replica, which identifies it
+  std::string peer;         // address of the replica, which identifies it
   uint64_t replica_id = 0;  // the ID that Tenure gave the replica's process; 0 outside a group
 };
 

@@ -11,12 +11,18 @@ namespace {
 
 const char* rejection_name(tenure::HeartbeatRejection rejection) {
   switch (rejection) {
-    case tenure::HeartbeatRejection::None: return "";
-    case tenure::HeartbeatRejection::NoNonce: return "no_nonce";
-    case tenure::HeartbeatRejection::UnknownNonce: return "unknown_nonce";
-    case tenure::HeartbeatRejection::Expired: return "expired";
-    case tenure::HeartbeatRejection::Draining: return "draining";
-    case tenure::HeartbeatRejection::WatchdogExpired: return "watchdog_expired";
+    case tenure::HeartbeatRejection::None:
+      return "";
+    case tenure::HeartbeatRejection::NoNonce:
+      return "no_nonce";
+    case tenure::HeartbeatRejection::UnknownNonce:
+      return "unknown_nonce";
+    case tenure::HeartbeatRejection::Expired:
+      return "expired";
+    case tenure::HeartbeatRejection::Draining:
+      return "draining";
+    case tenure::HeartbeatRejection::WatchdogExpired:
+      return "watchdog_expired";
   }
   return "unknown";
 }
@@ -28,7 +34,7 @@ void log_from_library(tenure::LogLevel level, std::string_view target, std::stri
   text += message;
   log_line(level <= tenure::LogLevel::Error  ? LogLevel::kError
            : level == tenure::LogLevel::Warn ? LogLevel::kWarning
-                                            : LogLevel::kInfo,
+                                             : LogLevel::kInfo,
            text);
 }
 
@@ -50,8 +56,8 @@ bool Gatekeeper::open(const GateSettings& settings, std::string& error) {
   node_id_ = *id;
   if (settings.in_group) return true;
   const char* const trust = settings.trust_receipt ? "true" : "false";
-  tenure::Result<tenure::Gate> gate = node_->gate(
-      "primary", {{"gate.mode", settings.mode}, {"gate.trust_receipt", trust}});
+  tenure::Result<tenure::Gate> gate =
+      node_->gate("primary", {{"gate.mode", settings.mode}, {"gate.trust_receipt", trust}});
   if (!succeeded(gate, error)) return false;
   gate_.emplace(std::move(*gate));
   blocks_.store(settings.mode == "block-write");

@@ -81,9 +81,10 @@ struct Section {
 };
 
 constexpr Section kSections[] = {
-    {"Server", server_section},   {"Clients", clients_section}, {"Stats", stats_section},
-    {"Replication", replication_section}, {"Cluster", cluster_section},
-    {"Lease", lease_section},     {"Member", member_section}, {"Shards", shards_section},
+    {"Server", server_section},     {"Clients", clients_section},
+    {"Stats", stats_section},       {"Replication", replication_section},
+    {"Cluster", cluster_section},   {"Lease", lease_section},
+    {"Member", member_section},     {"Shards", shards_section},
     {"Keyspace", keyspace_section},
 };
 
@@ -94,8 +95,8 @@ std::string describe(Server& server, const std::string& section) {
   // request, and that request runs on the admin lane.
   if (server.sharded() && equals_ignoring_case(section, "migrations"))
     return "# Migrations\r\n" + server.sharding().describe_migrations();
-  const bool all = section.empty() || section == "all" || section == "default" ||
-                   section == "everything";
+  const bool all =
+      section.empty() || section == "all" || section == "default" || section == "everything";
   std::string text;
   for (const Section& candidate : kSections) {
     if (!all && !equals_ignoring_case(section, candidate.name)) continue;

@@ -70,13 +70,20 @@ class JsonReader {
   // Tenure uses \u escapes only for control characters, so one byte suffices.
   char escaped(char c) {
     switch (c) {
-      case 'n': return '\n';
-      case 't': return '\t';
-      case 'r': return '\r';
-      case 'b': return '\b';
-      case 'f': return '\f';
-      case 'u': break;
-      default: return c;
+      case 'n':
+        return '\n';
+      case 't':
+        return '\t';
+      case 'r':
+        return '\r';
+      case 'b':
+        return '\b';
+      case 'f':
+        return '\f';
+      case 'u':
+        break;
+      default:
+        return c;
     }
     const std::string digits(json_.substr(at_, 4));
     at_ += digits.size();

@@ -17,8 +17,8 @@
 
 namespace {
 
-using kvgate::LogLevel;
 using kvgate::log_line;
+using kvgate::LogLevel;
 
 // Forks into the background. Only the background process returns: with the write end of a pipe, on
 // which it reports that the server is ready. The foreground process waits for that report, then

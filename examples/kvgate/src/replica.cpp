@@ -250,11 +250,10 @@ bool Replica::install_snapshot(Link& link, const Args& frame) {
   const bool is_elected = connected_.epoch != 0;
   if (!is_elected && local.epoch != 0 && remote < local) {
     rejected_.fetch_add(1);
-    log_line(LogLevel::kWarning, "rejected a full sync: the snapshot (epoch " + frame[1] +
-                                     ", sequence " + frame[2] +
-                                     ") is behind the local log (epoch " +
-                                     std::to_string(local.epoch) + ", sequence " +
-                                     std::to_string(local.offset) + ")");
+    log_line(LogLevel::kWarning,
+             "rejected a full sync: the snapshot (epoch " + frame[1] + ", sequence " + frame[2] +
+                 ") is behind the local log (epoch " + std::to_string(local.epoch) + ", sequence " +
+                 std::to_string(local.offset) + ")");
     return false;
   }
   const std::string incoming = server_.directory() + "/incoming";

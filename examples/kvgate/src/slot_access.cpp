@@ -28,9 +28,9 @@ WriteOutcome SlotAccess::commit(rocksdb::WriteBatch* batch) {
   uint64_t stamp = 0;
   // The reply of a command that changes nothing depends on what it has read.
   if (permit_) permit_->permit().nothing_written();
-  const bool held = permit_ ? permit_->permit().finish() == tenure::Verdict::Held
-                            : server_.group()->may_read(slot_, from_replica_, stamp) &&
-                                  stamp == stamp_;
+  const bool held = permit_
+                        ? permit_->permit().finish() == tenure::Verdict::Held
+                        : server_.group()->may_read(slot_, from_replica_, stamp) && stamp == stamp_;
   WriteOutcome outcome;
   if (!held) outcome.kind = WriteOutcome::Kind::kRejected;
   return outcome;

@@ -84,8 +84,8 @@ class SlotSender {
   std::condition_variable changed_;
   bool connected_ = false;
   bool finished_ = false;
-  uint64_t sent_ = 0;    // bytes on this connection
-  uint64_t acked_ = 0;   // of these, bytes that the target has confirmed
+  uint64_t sent_ = 0;   // bytes on this connection
+  uint64_t acked_ = 0;  // of these, bytes that the target has confirmed
   // For each value of `sent_`, the log position that the target has once it acknowledges that much.
   std::deque<std::pair<uint64_t, uint64_t>> unconfirmed_;
   std::optional<uint64_t> confirmed_;  // empty until the target has all keys

@@ -363,8 +363,8 @@ bool Storage::replace(const std::string& path, uint64_t min_epoch, std::string& 
     }
   }
   if (epoch < min_epoch) {
-    error = "snapshot epoch " + std::to_string(epoch) + " is behind epoch " +
-            std::to_string(min_epoch);
+    error =
+        "snapshot epoch " + std::to_string(epoch) + " is behind epoch " + std::to_string(min_epoch);
     return false;
   }
   std::unique_lock<std::shared_mutex> exclusive(use_mutex_);

@@ -28,7 +28,7 @@ namespace kvgate {
 struct WriteOutcome {
   enum class Kind {
     kAcknowledged,
-    kRejected,    // the gate was closed: nothing was written
+    kRejected,   // the gate was closed: nothing was written
     kUncertain,  // written, but the lease was lost or too few replicas acknowledged it
     kFailed,     // RocksDB reported an error
   };
@@ -187,8 +187,7 @@ class Storage {
   // Reopens the database after its directory was replaced. Exits the process on failure.
   void reopen_database();
   bool write_format_marker(std::string& error);
-  rocksdb::Status write(rocksdb::WriteBatch* batch, Admission& admission,
-                        WriteClass write_class);
+  rocksdb::Status write(rocksdb::WriteBatch* batch, Admission& admission, WriteClass write_class);
   // Records the result of a write or a sync, which has put the log on disk up to `synced`.
   rocksdb::Status record_result(const rocksdb::Status& status, uint64_t synced);
   void cache_fingerprint(uint64_t sequence, std::string_view batch);

@@ -77,7 +77,9 @@ class GatedDB {
   /// open(), the position is *resyncing*, and reads and writes return `Aborted`.
   void close() {
     const bool was_open = is_open_.exchange(false);
-    { const std::lock_guard wait(readers_); }
+    {
+      const std::lock_guard wait(readers_);
+    }
     wait_for_writes();
     if (was_open) store_marker();
   }
@@ -280,7 +282,9 @@ class GatedDB {
     // Wait for slow reads without the lock, so that they do not delay a change of role.
     pending_resyncs_++;
     change.unlock();
-    { const std::lock_guard wait(readers_); }
+    {
+      const std::lock_guard wait(readers_);
+    }
     change.lock();
     const bool is_wanted = is_following(epoch);
     if (is_wanted) close();
