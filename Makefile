@@ -65,6 +65,7 @@ lint: ## check format, lints, types and licenses
 fix: ## format the sources and regenerate the generated files
 	@$(SETUP)
 	@cargo fmt --all
+	@git ls-files -z '*.[ch]' '*.[ch]pp' | xargs -0 $(VENV)/bin/clang-format -i
 	@$(VENV)/bin/ruff check -q --fix-only $(PYTHON_SOURCES)
 	@$(VENV)/bin/ruff format -q $(PYTHON_SOURCES)
 	@UPDATE_GENERATED=1 cargo test -q --tests -- generated:: \

@@ -33,7 +33,7 @@ tests/c/asan.sh "$built/libtenure.a" >"$target/c.log" 2>&1 || { tail -60 "$targe
 # A second environment with the instrumented extension, which borrows the tools of VENV.
 rm -rf "$target/python" "$target/venv" "$target/reports"
 mkdir -p "$target/python" "$target/reports"
-cp -r python/tenure "$target/python/"
+cp -R python/tenure "$target/python/"
 install -m 755 "$built/lib_core.so" "$target/python/tenure/_core.abi3.so"
 "$venv/bin/python" -m venv --without-pip "$target/venv"
 printf '%s\n' "$target/python" "$(site "$venv")" >"$(site "$target/venv")/asan.pth"

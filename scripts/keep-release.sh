@@ -14,7 +14,7 @@ if [ ! -e "$package/tenure/_core.abi3.so" ]; then
   scripts/progress.sh cargo build -p tenure-python --manifest-path "$source/Cargo.toml" \
     --target-dir "$target/old-releases/build"
   mkdir -p "$package"
-  cp -r "$source/python/tenure" "$package/"
+  cp -R "$source/python/tenure" "$package/"
   install -m 755 "$target/old-releases/build/debug/lib_core.so" "$package/tenure/_core.abi3.so"
   rm -rf "$source"
 fi

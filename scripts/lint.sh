@@ -9,6 +9,9 @@ echo "lint: format and types"
 cargo fmt --all --check
 "$bin/ruff" check -q "$@"
 "$bin/ruff" format -q --check "$@"
+git ls-files -z '*.[ch]' '*.[ch]pp' | xargs -0 "$bin/clang-format" --dry-run --Werror
+git grep -lzE '^(#!/bin/(ba)?sh|# shellcheck shell=bash)$' -- ':!*.md' ':!*.py' |
+  xargs -0 "$bin/shellcheck" --external-sources
 "$bin/python" -m mypy --no-error-summary
 
 echo "lint: mutants"

@@ -3,7 +3,7 @@
 # and duration, everything that was skipped, with the reason, and how to replay each failure.
 # Usage: test-all.sh PART...
 set -uo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/.." || exit
 logs=${CARGO_TARGET_DIR:-target}/test-all
 rm -rf "$logs"
 mkdir -p "$logs"

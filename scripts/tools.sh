@@ -88,7 +88,7 @@ for group in "$@"; do
       echo "${packages[*]}" >"$tools/node/clients/.content"
       ;;
     debian)
-      options=(--variant=minbase --include=g++,pkgconf bookworm)
+      options=(--variant=minbase "--include=g++,pkgconf" bookworm)
       ! is_current debian "${options[@]}" || continue
       echo "setup: installing a Debian root"
       rm -rf --one-file-system "$tools/debian"

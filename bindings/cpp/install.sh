@@ -42,7 +42,7 @@ lib=$to/$libdir
 # Strips a temporary copy and renames it, so that no program loads a partially written file.
 install_binary() {
   install -m "$1" "$2" "$3.new"
-  [ -z "$strip" ] || $strip $4 "$3.new"
+  [ -z "$strip" ] || $strip "$4" "$3.new"
   mv -f "$3.new" "$3"
 }
 install -d "$lib/pkgconfig" "$lib/cmake/tenure" "$to/include/tenure/rocksdb"

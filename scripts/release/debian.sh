@@ -9,7 +9,7 @@ output=$3
 libdir=usr/lib/$1-linux-gnu
 declare -A architectures=([x86_64]=amd64 [aarch64]=arm64)
 architecture=${architectures[$1]}
-version=$VERSION-1
+version=${VERSION:?}-1
 soname=$(readlink "$work/all/$libdir/libtenure.so")
 abi=${soname#libtenure.so.}
 runtime=libtenure$abi

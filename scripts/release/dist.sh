@@ -79,7 +79,7 @@ stage() {
     STRIP=$binutils-strip LD=$binutils-ld OBJCOPY=$binutils-objcopy AR=$binutils-ar \
     PROGRAMS="tenure-sql tenure" bindings/cpp/install.sh /usr "$binaries"
   install -D -m 644 -t "$examples" deploy/{alerts.yml,grafana.json,tenure@.service}
-  cp -r deploy/redis "$examples"
+  cp -R deploy/redis "$examples"
   sed -i -e "s|&runbook_url \"|&$source_url/|" -e '/^# Before you install/,/^#$/d' \
     "$examples/alerts.yml"
 }
@@ -101,7 +101,7 @@ build_tarball() {
   local tree=$scratch/$name
   stage "$1" "$scratch" lib
   mv "$scratch/usr" "$tree"
-  add_redis_module "$1" "$tree" lib '$$ORIGIN/..'
+  add_redis_module "$1" "$tree" lib "\$\$ORIGIN/.."
   SOURCE_URL=$source_url scripts/release/tarball.sh "$tree" "$out/$name.tar.gz"
 }
 

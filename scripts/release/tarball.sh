@@ -12,7 +12,7 @@ documents=$tree/share/doc/tenure
 cd "$(dirname "$0")/../.."
 
 # The user may unpack the tarball anywhere.
-sed -i 's|^prefix=.*|prefix=${pcfiledir}/../..|' "$tree/lib/pkgconfig/tenure.pc"
+sed -i "s|^prefix=.*|prefix=\${pcfiledir}/../..|" "$tree/lib/pkgconfig/tenure.pc"
 install -m 644 bindings/cpp/tarball.cmake "$tree/CMakeLists.txt"
 install -D -m 644 -t "$documents" LICENSE-* CHANGELOG.md
 sed "s|](\.\./\.\./|]($SOURCE_URL/|g" bindings/cpp/README.md >"$documents/README.md"

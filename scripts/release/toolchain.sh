@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Sourced by dist.sh. Makes cargo build stripped binaries that run on glibc 2.17 and contain no
 # paths of the build machine. `tools.sh compilers` installs the compilers.
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")

@@ -21,11 +21,11 @@ library=$target/$triple/debug/libtenure.a
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 
-flags="-g -O1 -fsanitize=thread -D_GNU_SOURCE -DTENURE_ENABLE_INJECT -I$root/include"
+flags=(-g -O1 -fsanitize=thread -D_GNU_SOURCE -DTENURE_ENABLE_INJECT -I"$root/include")
 build() { # NAME SOURCE [LIBRARY...]
   case $2 in
-    *.c) cc -std=c11 $flags -c "$2" -o "$out/$1.o" ;;
-    *) c++ -std=c++17 $flags -c "$2" -o "$out/$1.o" ;;
+    *.c) cc -std=c11 "${flags[@]}" -c "$2" -o "$out/$1.o" ;;
+    *) c++ -std=c++17 "${flags[@]}" -c "$2" -o "$out/$1.o" ;;
   esac
   c++ "$out/$1.o" "$library" -Wl,--whole-archive "$runtime" -Wl,--no-whole-archive -o "$out/$1" \
     -rdynamic "${@:3}" -lgcc_s -lutil -lrt -lpthread -lm -ldl -lc
