@@ -43,7 +43,7 @@ struct Gate {
     return tenure_gate_enter(gate->ref(), permit) == TENURE_REASON_NONE;
   }
   static bool finish(tenure_permit* permit) {
-    return tenure_permit_finish(permit, 0) == TENURE_VERDICT_HELD;
+    return tenure_permit_finish(permit) == TENURE_VERDICT_HELD;
   }
   static uint64_t drain() { return timed_drain(*gate); }
   static void reopen() { grant(*gate); }

@@ -58,10 +58,9 @@ int main(int argc, char** argv) {
   compare("write to an async group, bound and borrowed", [gate](uint64_t offset) {
     tenure::Permit permit = gate.enter();
     if (!permit.bind()) return false;
-    permit.nothing_written();
     tenure::Borrow borrow = gate.borrow_bound();
     keep(borrow.epoch());
     borrow.written(offset);
-    return permit.finish() == tenure::Verdict::Held;
+    return permit.finish_observed(offset) == tenure::Verdict::Held;
   });
 }

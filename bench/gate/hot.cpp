@@ -42,7 +42,7 @@ __attribute__((always_inline)) static inline void guarded_write(const tenure_gat
   int entered = tenure_gate_enter(gate, &permit);
   keep(entered);
   asm volatile("" ::: "memory");
-  int verdict = tenure_permit_finish(&permit, 0);
+  int verdict = tenure_permit_finish(&permit);
   keep(verdict);
 }
 
@@ -51,7 +51,7 @@ __attribute__((always_inline)) static inline void shared_write() {
   int entered = tenure_shared_gate_enter(g_shared, worker_slot, &permit);
   keep(entered);
   asm volatile("" ::: "memory");
-  int verdict = tenure_permit_finish(&permit, 0);
+  int verdict = tenure_permit_finish(&permit);
   keep(verdict);
 }
 

@@ -16,7 +16,7 @@ int main(int argc, char** argv) {
     if (tenure_shared_gate_enter(shared, 0, &permit) != TENURE_REASON_NONE) continue;
     for (const uint64_t end = now_ns(CLOCK_MONOTONIC) + 100000; now_ns(CLOCK_MONOTONIC) < end;) {
     }
-    keep(tenure_permit_finish(&permit, 0));
+    keep(tenure_permit_finish(&permit));
   }
   std::vector<double> latencies_ms;
   for (int i = 0; i < drains; i++) {

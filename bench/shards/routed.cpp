@@ -22,7 +22,7 @@ __attribute__((noinline)) uint64_t gated(const tenure_gate_ref* plain, uint32_t 
     keep(draw(shards));
     keep(tenure_gate_enter(plain, &permit));
     asm volatile("" ::: "memory");
-    keep(tenure_permit_finish(&permit, 0));
+    keep(tenure_permit_finish(&permit));
   }
   return now_ns(CLOCK_MONOTONIC_RAW) - start;
 }

@@ -28,7 +28,7 @@ int main(void) {
 
   if (tenure_gate_enter(ref, &permit) != TENURE_REASON_NONE) return 1; /* not the primary */
   printf("write x=1\n"); /* the storage engine stores permit.epoch with the write */
-  if (tenure_permit_finish(&permit, 0) == TENURE_VERDICT_HELD) printf("acknowledged\n");
+  if (tenure_permit_finish(&permit) == TENURE_VERDICT_HELD) printf("acknowledged\n");
 
   /* A successor need not wait for the lease to expire. */
   tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, 1000, NULL);

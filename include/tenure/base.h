@@ -70,11 +70,18 @@
 #define TENURE_VERSION_NUMBER 1000
 #define TENURE_VERSION_STRING "0.1.0"
 
+/** Makes the compiler warn if the result of a function is ignored. */
+#if defined(__GNUC__)
+#define TENURE_MUST_USE __attribute__((warn_unused_result))
+#else
+#define TENURE_MUST_USE
+#endif
+
 /**
  * ABI version. It changes only when compiled programs would break. Opening a node or a fence fails
  * with #TENURE_ERR_ABI_MISMATCH unless the header and the library agree on it.
  */
-#define TENURE_ABI_VERSION 4
+#define TENURE_ABI_VERSION 1
 
 /**
  * A timeout that never expires.

@@ -18,22 +18,25 @@
  *     report_unknown_outcome(client);
  * @endcode
  *
- * Guarantee. A write whose verdict is #TENURE_VERDICT_HELD completed while the lease was provably
- * valid, and has the replication that its group's mode requires. A write can still reach storage
- * or a replica after the lease has expired. Such a write carries the old epoch, and is rejected
- * wherever the new epoch is known; see tenure_gate_check_epoch().
+ * Take the permit before the request reads anything. Every reply that depends on the data needs a
+ * verdict, even "not found" or "key exists": it may depend on a write that no replica has. Such a
+ * request ends with tenure_permit_finish_observed().
+ *
+ * Guarantee. A request whose verdict is #TENURE_VERDICT_HELD completed while the lease was
+ * provably valid, and the log up to its offset has the replication that the group's mode requires.
+ * A write can still reach storage or a replica after the lease has expired. Such a write carries
+ * the old epoch, and is rejected wherever the new epoch is known; see tenure_gate_check_epoch().
  *
  * Ownership. Whoever enters the gate owns the permit, and must end it: by finishing it, or with
  * tenure_permit_leave() or tenure_permit_storage_failed(). Ending it again, or ending a zeroed
  * permit, is harmless and yields #TENURE_VERDICT_UNCERTAIN. Only the owner gets a verdict. A
- * storage layer borrows the permit, and records what it has written. A permit that is not borrowed
- * may be moved with memcpy(), if the original is not used again. Never use two copies of a permit
- * or a borrow.
+ * storage layer borrows the permit, and records what it has written. Permits and borrows may
+ * end in any order, and may be moved with memcpy() if the original is not used again.
  *
  * Threads. Any thread may use any gate. A permit or a borrow belongs to one thread at a time.
  * Unless a write must wait for replicas, no function locks, allocates or makes a system call,
- * except in a thread's first write, in its first binding of a gate, and to log a misuse. All may
- * be called from a callback. None is async-signal-safe.
+ * except in a thread's first write, when it lends or binds more permits at once than ever before,
+ * and to log a misuse. All may be called from a callback. None is async-signal-safe.
  *
  * fork(). In a forked child, the parent's gates reject writes with #TENURE_REASON_FORKED, and
  * in-flight writes are uncertain. The child may open its own gates, or use a shared gate; see
@@ -66,7 +69,8 @@ typedef struct tenure_gate_ref tenure_gate_ref;
 /**
  * Receives the #tenure_verdict of a write, exactly once and with no library lock held. The
  * callback runs inside the call that finishes the write, inside the call that records a replica's
- * confirmation, or on a library thread. It should not block, and must not call longjmp or exit its
+ * confirmation, or on a library thread. With `delivery = fd`, it runs in tenure_node_dispatch() or
+ * tenure_node_close() instead of on a library thread. It must not block, call longjmp or exit its
  * thread.
  */
 typedef void (*tenure_write_fn)(void *user, int32_t verdict);
@@ -88,9 +92,8 @@ typedef struct tenure_permit {
 } tenure_permit;
 
 /**
- * One write under a permit that someone else owns. End the borrow before the permit ends or moves;
- * otherwise the verdict is uncertain. The permit's memory must outlive the borrow, and the
- * permit must not end, move or be bound while another thread is in a call on the borrow.
+ * One write under a permit that someone else owns. If the permit ends first, its verdict is
+ * uncertain, and a drain still waits for the borrow.
  */
 typedef struct tenure_borrow {
   /**
@@ -195,67 +198,76 @@ int32_t tenure_permit_precommit(tenure_permit *permit);
 int32_t tenure_permit_check(tenure_permit *permit);
 
 /**
- * Records a write of the owner. The highest offset counts.
+ * Ends a permit of a plain gate, and returns the verdict. Call it after the write is complete. In
+ * a replica group, a verdict needs an offset, so this one is always uncertain.
  *
  * @param permit The permit.
- * @param offset End of the write in the local log, or any later offset.
+ * @return #TENURE_VERDICT_HELD if the write may be acknowledged, or #TENURE_VERDICT_UNCERTAIN.
  * @note Non-blocking.
  */
-void tenure_permit_written(tenure_permit *permit, uint64_t offset);
+TENURE_MUST_USE int32_t tenure_permit_finish(tenure_permit *permit);
 
 /**
- * Records that the owner itself adds nothing to the log. This erases no recorded offset, and does
- * not end the permit.
+ * Ends the permit of a request that has added to the log, and returns the verdict.
+ *
+ * In `sync` mode, the call waits until all in-sync replicas have confirmed `offset`. In `async`
+ * mode, it waits only if the write would exceed the loss bound, until the lagging replicas have
+ * left the in-sync set. A plain gate ignores the offset.
  *
  * @param permit The permit.
- * @note Non-blocking.
- */
-void tenure_permit_nothing_written(tenure_permit *permit);
-
-/**
- * Ends a permit, and returns the verdict. Call it after the write is complete and, in an `fsync`
- * group, on disk.
- *
- * In a replica group, the verdict is uncertain unless the owner and every borrower have recorded
- * an offset or "nothing written". In `sync` mode, the call waits until all in-sync replicas have
- * confirmed the highest offset. In `async` mode, it waits only if the write would exceed the loss
- * bound, until the lagging replicas have left the in-sync set.
- *
- * @param permit The permit.
+ * @param offset An offset of the local log that covers all that the request has read or written,
+ *   such as the end of the log after the request. In an `fsync` group, it must be on disk.
  * @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
- * @return #TENURE_VERDICT_HELD if the write may be acknowledged. Otherwise, as after the timeout
+ * @return #TENURE_VERDICT_HELD if the request may be acknowledged. Otherwise, as after the timeout
  *   or a lost lease, #TENURE_VERDICT_UNCERTAIN.
- * @note May block in a replica group. Event and log callbacks must not block, so there a write
- *   that must wait is uncertain; use tenure_permit_finish_async() instead.
+ * @note May block in a replica group. Event, log and verdict callbacks must not block, so there a
+ *   request that must wait is uncertain; use tenure_permit_finish_async() instead.
  */
-int32_t tenure_permit_finish(tenure_permit *permit, uint64_t timeout_ms);
+TENURE_MUST_USE
+int32_t tenure_permit_finish_at(tenure_permit *permit,
+                                uint64_t offset,
+                                uint64_t timeout_ms);
 
 /**
- * Calls tenure_permit_written(), and then tenure_permit_finish().
+ * Like tenure_permit_finish_at(), if the owner itself has added nothing to the log; its borrowers
+ * may have. The wait is the same, but the call is no evidence that storage works.
  *
  * @param permit The permit.
- * @param offset End of the write in the local log, or any later offset.
+ * @param offset See tenure_permit_finish_at().
  * @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
  * @return A #tenure_verdict.
- * @note May block, like tenure_permit_finish().
+ * @note May block, like tenure_permit_finish_at().
  */
-int32_t tenure_permit_finish_at(tenure_permit *permit, uint64_t offset, uint64_t timeout_ms);
+TENURE_MUST_USE
+int32_t tenure_permit_finish_observed(tenure_permit *permit,
+                                      uint64_t offset,
+                                      uint64_t timeout_ms);
 
 /**
- * Like tenure_permit_finish(), but does nothing if the write must wait for replicas. The caller
- * then needs to allocate the state of a callback only for such writes.
+ * Finishes a permit, unless its request must wait for replicas. The caller of
+ * tenure_permit_finish_async() then needs to allocate the state of a callback only for such
+ * requests.
  *
  * @param permit The permit.
+ * @param offset See tenure_permit_finish_at().
+ * @param has_written Whether the owner itself has added to the log.
  * @param out_verdict Receives a #tenure_verdict, which is uncertain if the permit has not ended.
  * @return Whether the permit has ended, which says nothing about its verdict.
  * @note Non-blocking.
  */
-bool tenure_permit_try_finish(tenure_permit *permit, int32_t *out_verdict);
+TENURE_MUST_USE
+bool tenure_permit_try_finish(tenure_permit *permit,
+                              uint64_t offset,
+                              bool has_written,
+                              int32_t *out_verdict);
 
 /**
- * Like tenure_permit_finish(), but passes the verdict to a callback instead of blocking.
+ * Like tenure_permit_finish_at() or tenure_permit_finish_observed(), but passes the verdict to a
+ * callback instead of blocking.
  *
  * @param permit The permit. Its memory may be reused once this function returns or `done` runs.
+ * @param offset See tenure_permit_finish_at().
+ * @param has_written Whether the owner itself has added to the log.
  * @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
  * @param done Receives the verdict, possibly before this function returns. If it is NULL, the
  *   permit is released and an error is logged.
@@ -263,6 +275,8 @@ bool tenure_permit_try_finish(tenure_permit *permit, int32_t *out_verdict);
  * @note Non-blocking.
  */
 void tenure_permit_finish_async(tenure_permit *permit,
+                                uint64_t offset,
+                                bool has_written,
                                 uint64_t timeout_ms,
                                 tenure_write_fn done,
                                 void *user);
@@ -311,8 +325,7 @@ int32_t tenure_permit_borrow(tenure_permit *permit, int32_t purpose, tenure_borr
 int32_t tenure_permit_bind(tenure_permit *permit);
 
 /**
- * Like tenure_permit_borrow(), for the permit of `gate` that is bound to the calling thread. End
- * the borrow before that thread exits.
+ * Like tenure_permit_borrow(), for the permit of `gate` that is bound to the calling thread.
  *
  * @param gate The gate.
  * @param purpose A #tenure_borrow_for.
@@ -355,12 +368,13 @@ void tenure_borrow_written(tenure_borrow *borrow, uint64_t offset);
  * Ends a borrow that has added nothing to the log.
  *
  * @param borrow The borrow.
+ * @param offset An offset of the local log that covers what the borrower has read.
  * @note Non-blocking.
  */
-void tenure_borrow_nothing_written(tenure_borrow *borrow);
+void tenure_borrow_observed(tenure_borrow *borrow, uint64_t offset);
 
 /**
- * Ends a borrow without saying what it has written. In a replica group, the owner's verdict is
+ * Ends a borrow whose write was rejected or abandoned. In a replica group, the owner's verdict is
  * then uncertain.
  *
  * @param borrow The borrow.

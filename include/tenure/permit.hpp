@@ -5,9 +5,9 @@
 ///     std::string execute(Command& command) {
 ///       tenure::Permit permit = gate.enter();
 ///       if (!permit) return rejected(permit.reason_name());
-///       permit.nothing_written();                 // this layer leaves the writing to store()
-///       std::string reply = command.run(permit);  // calls store(batch, permit.borrow())
-///       return permit.finish() == tenure::Verdict::Held ? reply : unknown_outcome();
+///       std::string reply = command.run(permit);  // may call store(batch, permit.borrow())
+///       const tenure::Verdict verdict = permit.finish_observed(db->end_of_log());
+///       return verdict == tenure::Verdict::Held ? reply : unknown_outcome();
 ///     }
 ///     Status store(Batch& batch, tenure::Borrow borrow) {
 ///       if (!borrow.precommit()) return rejected(borrow.reason_name());
@@ -24,7 +24,7 @@
 
 namespace tenure {
 
-/// How long Permit::finish() waits for replicas by default.
+/// How long Permit::finish_at() waits for replicas by default.
 inline constexpr milliseconds default_write_timeout{5'000};
 
 /// Returns the stable name of a reason, such as "expired".
@@ -95,8 +95,8 @@ void deliver_verdict(void* user, int32_t verdict) noexcept {
 
 }  // namespace detail
 
-/// One write under a Permit that the caller owns. It has no verdict. Like a reference, it must
-/// not outlive the Permit object that has lent it, even if that has been moved. Like a Permit, it
+/// One write under a Permit that the caller owns. It has no verdict. The Permit may move or end
+/// meanwhile. Like a Permit, it
 /// has `operator bool`, `reason()`, `reason_name()`, `epoch()` and `precommit()`. If it is
 /// destroyed without having ended, a group's verdict is uncertain.
 class [[nodiscard]] Borrow
@@ -111,9 +111,9 @@ class [[nodiscard]] Borrow
   void written(uint64_t offset) noexcept {
     if (end()) tenure_borrow_written(&raw_, offset);
   }
-  /// Ends a borrow that has added nothing to the log.
-  void nothing_written() noexcept {
-    if (end()) tenure_borrow_nothing_written(&raw_);
+  /// Ends a borrow that has added nothing to the log. `offset` covers what it has read.
+  void observed(uint64_t offset) noexcept {
+    if (end()) tenure_borrow_observed(&raw_, offset);
   }
   /// Ends a write that storage could not complete. See tenure_borrow_storage_failed().
   void storage_failed() noexcept {
@@ -154,43 +154,36 @@ class [[nodiscard]] Permit
   /// Returns whether the lease is valid now. See tenure_permit_check().
   bool check() noexcept { return tenure_permit_check(&raw_) == TENURE_REASON_NONE; }
 
-  /// Records a write of the owner, which ends at `offset` in the local log.
-  void written(uint64_t offset) noexcept { tenure_permit_written(&raw_, offset); }
-  /// Records that the owner itself adds nothing to the log. Its borrowers still may.
-  void nothing_written() noexcept { tenure_permit_nothing_written(&raw_); }
-
-  /// Ends the permit. Acknowledge its writes only after Verdict::Held. In a replica group, first
-  /// call written() or nothing_written(). See tenure_permit_finish().
-  /// @param timeout Maximum wait for replicas.
-  [[nodiscard]] Verdict finish(milliseconds timeout = default_write_timeout) noexcept {
-    if (!end()) return Verdict::Uncertain;
-    return static_cast<Verdict>(tenure_permit_finish(&raw_, detail::ms(timeout)));
+  /// Ends a permit of a plain gate. Acknowledge its writes only after Verdict::Held. In a replica
+  /// group, the verdict is always uncertain.
+  [[nodiscard]] Verdict finish() noexcept {
+    return end() ? static_cast<Verdict>(tenure_permit_finish(&raw_)) : Verdict::Uncertain;
   }
-  /// Calls written(), and then finish().
+  /// Ends the permit of a request that has added to the log. Acknowledge it only after
+  /// Verdict::Held. See tenure_permit_finish_at().
+  /// @param offset Covers all that the request has read or written.
+  /// @param timeout Maximum wait for replicas.
   [[nodiscard]] Verdict finish_at(uint64_t offset,
                                   milliseconds timeout = default_write_timeout) noexcept {
     if (!end()) return Verdict::Uncertain;
     return static_cast<Verdict>(tenure_permit_finish_at(&raw_, offset, detail::ms(timeout)));
   }
-  /// Like finish(), but returns at once. Calls `done(Verdict)` exactly once, possibly before this
-  /// function returns. See #tenure_write_fn.
-  template <class F>
-  void finish_async(milliseconds timeout, F done) {
-    int32_t verdict = TENURE_VERDICT_UNCERTAIN;
-    if (tenure_permit_try_finish(&raw_, &verdict)) {
-      end();
-      return detail::run_detached([&] { done(static_cast<Verdict>(verdict)); });
-    }
-    // Allocate first, so that the destructor releases the permit if this throws.
-    F* const user = new F(std::move(done));
-    end();
-    tenure_permit_finish_async(&raw_, detail::ms(timeout), &detail::deliver_verdict<F>, user);
+  /// Like finish_at(), if the owner itself has added nothing to the log; its borrowers may have.
+  [[nodiscard]] Verdict finish_observed(uint64_t offset,
+                                        milliseconds timeout = default_write_timeout) noexcept {
+    if (!end()) return Verdict::Uncertain;
+    return static_cast<Verdict>(tenure_permit_finish_observed(&raw_, offset, detail::ms(timeout)));
   }
-  /// Calls written(), and then finish_async().
+  /// Like finish_at(), but returns at once. Calls `done(Verdict)` exactly once, possibly before
+  /// this function returns. See #tenure_write_fn.
   template <class F>
   void finish_at_async(uint64_t offset, milliseconds timeout, F done) {
-    written(offset);
-    finish_async(timeout, std::move(done));
+    finish_async(offset, true, timeout, std::move(done));
+  }
+  /// Like finish_observed(), in the manner of finish_at_async().
+  template <class F>
+  void finish_observed_async(uint64_t offset, milliseconds timeout, F done) {
+    finish_async(offset, false, timeout, std::move(done));
   }
   /// Ends a write that storage could not complete. See tenure_permit_storage_failed().
   void storage_failed() noexcept {
@@ -204,6 +197,20 @@ class [[nodiscard]] Permit
   friend class SharedGate;
   template <class Open>
   Permit(std::in_place_t tag, Open open) noexcept : WriteGuard(tag, open) {}
+
+  template <class F>
+  void finish_async(uint64_t offset, bool has_written, milliseconds timeout, F done) {
+    int32_t verdict = TENURE_VERDICT_UNCERTAIN;
+    if (tenure_permit_try_finish(&raw_, offset, has_written, &verdict)) {
+      end();
+      return detail::run_detached([&] { done(static_cast<Verdict>(verdict)); });
+    }
+    // Allocate first, so that the destructor releases the permit if this throws.
+    F* const user = new F(std::move(done));
+    end();
+    tenure_permit_finish_async(&raw_, offset, has_written, detail::ms(timeout),
+                               &detail::deliver_verdict<F>, user);
+  }
 };
 
 /// A copyable reference to a gate, from a Gate or from Replica::gate(). It never dangles: after the

@@ -122,7 +122,7 @@ static void begin_commit(void) {
 static void end_commit(void) {
   if (!has_permit) return;
   has_permit = false;
-  if (tenure_permit_finish(&permit, 0) == TENURE_VERDICT_HELD && !is_sync_wait_cancelled) return;
+  if (tenure_permit_finish(&permit) == TENURE_VERDICT_HELD && !is_sync_wait_cancelled) return;
   const char* cause = is_sync_wait_cancelled ? "its wait for synchronous replication was cancelled"
                                              : "the lease may have expired before it completed";
   if (shared->mode != MODE_BLOCK_WRITE) {

@@ -43,11 +43,13 @@ static void release_permit(RedisModuleCtx* ctx) {
     gate_look_for_writes(ctx);
   // Reading the offset in every iteration would be too slow, so pass an upper bound. No replica
   // ever confirms it, so this could not acknowledge an unreplicated write even in a `sync` group.
-  if (has_written)
-    tenure_permit_written(&permit, UINT64_MAX);
-  else
-    tenure_permit_nothing_written(&permit);
-  const bool is_held = tenure_permit_finish(&permit, FINISH_TIMEOUT_MS) == TENURE_VERDICT_HELD;
+  // An iteration without a write needs only the lease. An observation at that bound would make an
+  // idle server seem busy, and what the iteration has read was finished under an earlier permit.
+  const bool is_held =
+      has_written
+          ? tenure_permit_finish_at(&permit, UINT64_MAX, FINISH_TIMEOUT_MS) == TENURE_VERDICT_HELD
+          : tenure_permit_check(&permit) == TENURE_REASON_NONE;
+  tenure_permit_leave(&permit);
   has_permit = has_written = false;
   if (!is_held) gate_disconnect_clients(ctx);
 }

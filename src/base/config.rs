@@ -146,7 +146,8 @@ pub const SETTINGS: &[Setting] = &[
         default: "thread",
         description: "Where completion and event callbacks run: on the library's thread \
                       (`thread`), or inside the host's dispatch call once the event file \
-                      descriptor is readable (`fd`).",
+                      descriptor is readable (`fd`). With `fd`, verdict callbacks too run only \
+                      inside the host's own calls.",
     },
     Setting {
         name: "election_max_ms",

@@ -201,6 +201,9 @@ pub struct GateCell<P: Platform = NativePlatform> {
     pub phase: P::U32,
     /// Sequence number of the most recently started drain.
     pub drain: P::U32,
+    /// Identifies the copy of the library that assigns this gate's slots to threads; 0 if none
+    /// does.
+    pub library: P::U64,
     /// One of [`kind`]. It never changes once the gate exists.
     pub kind: P::U32,
     /// 1 if writers must issue a memory fence because membarrier(2) is unavailable.
@@ -225,6 +228,8 @@ pub struct GateCell<P: Platform = NativePlatform> {
     pub awaits_write: P::U32,
     /// The epoch in which this node is the primary of an `async` group, or 0.
     pub async_epoch: P::U64,
+    /// The highest offset that requests have observed without waiting. A replica group resets it.
+    pub observed: P::U64,
     /// Rejected writes, indexed by [`DenialReason`].
     pub rejected: [P::U64; 16],
     /// Writes admitted only because the gate is in log-only mode.
@@ -283,6 +288,7 @@ impl<P: Platform> GateCell<P> {
             clock: P::U64::new(0),
             phase: P::U32::new(0),
             drain: P::U32::new(0),
+            library: P::U64::new(0),
             kind: P::U32::new(kind::BOOTTIME),
             needs_memory_fence: P::U32::new(0),
             reason: P::U32::new(DenialReason::NeverGranted as u32),
@@ -293,6 +299,7 @@ impl<P: Platform> GateCell<P> {
             shared_slots: P::U32::new(0),
             awaits_write: P::U32::new(0),
             async_epoch: P::U64::new(0),
+            observed: P::U64::new(0),
             rejected: std::array::from_fn(|_| P::U64::new(0)),
             passed: P::U64::new(0),
             uncertain: P::U64::new(0),

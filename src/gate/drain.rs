@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::fence;
 use std::time::Duration;
 
-use super::cell::mode;
+use super::cell::{PHASE, mode};
 use super::permit::GateRef;
 use super::{platform, protocol, stats};
 use crate::base::{Error, Result, Status, thread};
@@ -83,6 +83,17 @@ impl GateRef {
             cell.idle.store(drain, Release);
         }
         idle
+    }
+
+    /// Returns the phase in which no new permit is counted, and the number of its permits.
+    pub(crate) fn old_permits(self) -> (u32, u64) {
+        let phase = self.fields().phase.load(Relaxed) ^ PHASE;
+        (phase, stats::in_flight_of(self, phase))
+    }
+
+    /// Makes the current permits the old ones. It must not overlap with [`GateRef::grace`].
+    pub(crate) fn flip_phase(self) {
+        self.fields().phase.fetch_xor(PHASE, Relaxed);
     }
 
     /// Waits for all currently outstanding permits, without blocking new writes. Times out when

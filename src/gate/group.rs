@@ -16,12 +16,56 @@ use crate::base::interrupt::{receive_within, uninterruptible};
 
 /// Receives the verdict of a write. It is called exactly once, with no library lock held: on the
 /// thread that finishes the write, on the thread that calls `confirmed`, or on a library thread.
+/// With `delivery = fd`, `dispatch` takes the place of the library thread.
 pub type WriteCallback = Box<dyn FnOnce(Verdict) + Send>;
+
+/// What a request has done with the local log. The offset covers all that it has read or written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogAccess {
+    /// The request has added to the log, which shows that storage works.
+    Written(u64),
+    /// The request has only read. Its reply can still depend on a write that no replica has.
+    Observed(u64),
+}
+
+impl LogAccess {
+    /// Creates the access of a request that ends at `offset`.
+    pub fn new(offset: u64, has_written: bool) -> LogAccess {
+        if has_written { LogAccess::Written(offset) } else { LogAccess::Observed(offset) }
+    }
+
+    /// Returns the offset that the replicas must confirm.
+    pub fn offset(self) -> u64 {
+        let (LogAccess::Written(offset) | LogAccess::Observed(offset)) = self;
+        offset
+    }
+
+    /// Returns whether the request has added to the log.
+    pub fn has_written(self) -> bool {
+        matches!(self, LogAccess::Written(_))
+    }
+}
+
+/// Who waits for a verdict.
+pub(crate) enum VerdictReceiver {
+    /// A blocked thread, which must not depend on the delivery of callbacks.
+    Thread(mpsc::SyncSender<Verdict>),
+    Callback(WriteCallback),
+}
+
+impl VerdictReceiver {
+    pub(crate) fn send(self, verdict: Verdict) {
+        match self {
+            VerdictReceiver::Thread(sender) => _ = sender.send(verdict),
+            VerdictReceiver::Callback(done) => done(verdict),
+        }
+    }
+}
 
 /// Holds a group's writes until its replicas have confirmed them.
 pub(crate) trait ReplicaWaiter: Send + Sync {
-    /// Takes over a client's write that ends at `offset`. Does not block.
-    fn submit(&self, permit: Permit, offset: u64, timeout: Duration, done: WriteCallback);
+    /// Takes over a client's request. Does not block.
+    fn submit(&self, permit: Permit, access: LogAccess, timeout: Duration, done: VerdictReceiver);
 
     /// Poisons the group's node.
     fn poison_node(&self, reason: &str);
@@ -52,14 +96,20 @@ impl GateRef {
     /// Returns whether a write of `epoch` waits for no replica, and if so, tells the group about
     /// the write.
     #[inline]
-    pub fn record_async(self, epoch: u64) -> bool {
+    pub fn record_async(self, epoch: u64, access: LogAccess) -> bool {
         let cell = self.fields();
         if cell.async_epoch.load(Acquire) != epoch {
             return false;
         }
         // Only the first write after each poll stores, so the writers keep sharing the cache line.
-        if cell.awaits_write.load(Relaxed) != 0 {
-            cell.awaits_write.store(0, Release);
+        match access {
+            LogAccess::Written(_) if cell.awaits_write.load(Relaxed) != 0 => {
+                cell.awaits_write.store(0, Release);
+            }
+            LogAccess::Observed(offset) if offset > cell.observed.load(Relaxed) => {
+                cell.observed.fetch_max(offset, Release);
+            }
+            _ => {}
         }
         true
     }
@@ -85,6 +135,11 @@ impl GateRef {
     /// Returns whether a write may have finished without waiting since the last call.
     pub(crate) fn take_written(self) -> bool {
         self.fields().awaits_write.swap(1, AcqRel) == 0
+    }
+
+    /// Returns the highest offset that was observed without waiting since the last call.
+    pub(crate) fn take_observed(self) -> Option<u64> {
+        Some(self.fields().observed.swap(0, AcqRel)).filter(|offset| *offset != 0)
     }
 
     /// Returns the number of writes that have ended with [`GroupPermit::storage_failed`].
@@ -203,31 +258,34 @@ impl GroupPermit {
     /// `timeout` expires or the lease is lost.
     #[inline]
     pub fn finish_at(self, offset: u64, timeout: Duration) -> Verdict {
-        if self.record_async() {
-            return self.0.finish();
-        }
-        wait_for_verdict(timeout, |done| self.submit(offset, timeout, done))
+        self.finish_with(LogAccess::Written(offset), timeout)
     }
 
-    /// Like [`GroupPermit::finish_at`], but returns immediately and passes the verdict to `done`;
+    /// Like [`GroupPermit::finish_at`], for a request that may have only read.
+    #[inline]
+    pub fn finish_with(self, access: LogAccess, timeout: Duration) -> Verdict {
+        if self.record_async(access) {
+            return self.0.finish();
+        }
+        wait_for_verdict(timeout, |done| self.submit(access, timeout, done))
+    }
+
+    /// Like [`GroupPermit::finish_with`], but returns immediately and passes the verdict to `done`;
     /// see [`WriteCallback`]. A timeout is normally detected within one reporting interval (250 ms
     /// by default).
     #[inline]
-    pub fn finish_at_async(
+    pub fn finish_async(
         self,
-        offset: u64,
+        access: LogAccess,
         timeout: Duration,
         done: impl FnOnce(Verdict) + Send + 'static,
     ) {
-        if self.record_async() {
+        if self.record_async(access) {
             done(self.0.finish());
         } else {
-            self.submit(offset, timeout, Box::new(done));
+            self.submit(access, timeout, VerdictReceiver::Callback(Box::new(done)));
         }
     }
-
-    /// Releases the permit of a request that has added nothing to the log.
-    pub fn nothing_written(self) {}
 
     /// Releases the permit of a write that the host's storage could not complete. The gate counts
     /// and logs the failure. The write must not be acknowledged. A primary whose writes all fail
@@ -252,24 +310,24 @@ impl GroupPermit {
     }
 
     #[inline]
-    fn record_async(&self) -> bool {
-        self.0.gate().is_some_and(|gate| gate.record_async(self.epoch()))
+    fn record_async(&self, access: LogAccess) -> bool {
+        self.0.gate().is_some_and(|gate| gate.record_async(self.epoch(), access))
     }
 
-    fn submit(self, offset: u64, timeout: Duration, done: WriteCallback) {
+    fn submit(self, access: LogAccess, timeout: Duration, done: VerdictReceiver) {
         match self.gate().and_then(GroupGate::waiter) {
-            Some(waiter) => waiter.submit(self.0, offset, timeout, done),
+            Some(waiter) => waiter.submit(self.0, access, timeout, done),
             None => {
                 drop(self);
-                done(Verdict::Uncertain);
+                done.send(Verdict::Uncertain);
             }
         }
     }
 }
 
-/// Passes a callback to `submit`, and waits up to `timeout` until that callback has a verdict.
-pub(crate) fn wait_for_verdict(timeout: Duration, submit: impl FnOnce(WriteCallback)) -> Verdict {
+/// Passes a receiver to `submit`, and waits up to `timeout` for its verdict.
+pub(crate) fn wait_for_verdict(timeout: Duration, submit: impl FnOnce(VerdictReceiver)) -> Verdict {
     let (sender, receiver) = mpsc::sync_channel(1);
-    submit(Box::new(move |verdict| _ = sender.send(verdict)));
+    submit(VerdictReceiver::Thread(sender));
     uninterruptible(|| receive_within(&receiver, timeout)).unwrap_or(Verdict::Uncertain)
 }

@@ -64,8 +64,8 @@ pub use cell::{
 };
 pub use epochs::{EpochStore, MemoryEpochs};
 pub use event::{GateEvent, RejectionCounts};
-pub use group::{GroupGate, GroupPermit, WriteCallback};
-pub(crate) use group::{ReplicaWaiter, wait_for_verdict};
+pub use group::{GroupGate, GroupPermit, LogAccess, WriteCallback};
+pub(crate) use group::{ReplicaWaiter, VerdictReceiver, wait_for_verdict};
 pub use lease::{GrantReply, Heartbeat, HeartbeatRejection, HeartbeatReply};
 pub use options::{GateMode, GateOptions, OnExpiry};
 pub use permit::{GateRef, Permit, PermitView, Verdict};
@@ -74,5 +74,4 @@ pub use publisher::{GateSetup, Publisher};
 pub use region::is_wiped_by_kernel;
 pub use route::{ROUTED_GATES, RouteDenial, RoutePermit, RoutePublisher, RouteRef, RouteState};
 pub use shared::{SHARED_SLOTS_MAX, SharedGate};
-pub(crate) use stats::PermitSnapshot;
 pub use stats::{GatePhase, GateStatus};

@@ -5,8 +5,8 @@
 use std::ptr::NonNull;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
-use super::cell::{DenialReason, GateCell, WriteClass, mode};
-use super::{region, writer};
+use super::cell::{DenialReason, GateCell, PHASE, WriteClass, mode};
+use super::{region, threads, writer};
 
 /// A writer's handle to a gate. It is cheap to copy and never dangles, because gate memory is never
 /// unmapped.
@@ -59,6 +59,17 @@ impl GateRef {
     #[inline(always)]
     pub(super) fn shared_slots(self) -> u32 {
         self.fields().shared_slots.load(Relaxed)
+    }
+
+    /// Returns whether this copy of the library assigns the gate's slots to threads.
+    #[inline(always)]
+    pub(super) fn is_indexed_here(self) -> bool {
+        self.fields().library.load(Relaxed) == threads::library()
+    }
+
+    /// Returns whether another copy of the library in this process has created the gate.
+    pub fn is_foreign(self) -> bool {
+        self.fields().library.load(Relaxed) != 0 && !self.is_indexed_here()
     }
 
     /// Returns the shared gate to which this gate publishes its lease. This method keeps returning
@@ -213,6 +224,11 @@ impl Permit {
     #[inline]
     pub fn gate(&self) -> Option<GateRef> {
         self.0.cell()
+    }
+
+    /// Returns the set of counters in which the permit is counted.
+    pub(crate) fn phase(&self) -> u32 {
+        self.0.slot & PHASE
     }
 
     /// Returns the verdict the write would get if it completed now. Call this immediately before

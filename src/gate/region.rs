@@ -64,6 +64,8 @@ pub(super) fn map() -> Result<GateRef> {
     let cell = base.cast::<GateCell>();
     // SAFETY: the mapping is page-aligned, writable and large enough. Zeroed slots are valid.
     unsafe { cell.write(GateCell::new()) };
+    // SAFETY: the cell has just been initialised.
+    unsafe { &*cell }.library.store(threads::library(), Relaxed);
     register(cell);
     // SAFETY: the pointer is non-null, and the cell is initialised and never unmapped.
     Ok(unsafe { GateRef::from_ptr(NonNull::new_unchecked(cell)) })
@@ -180,11 +182,11 @@ pub(super) fn counters(cell: GateRef, offset: u32) -> &'static PermitCounters {
 #[inline(always)]
 pub(super) fn own_counters(cell: GateRef, phase: u32) -> Option<(u32, &'static PermitCounters)> {
     let index = threads::claimed_index();
-    if !(1..=SLOTS as u32).contains(&index) || cell.shared_slots() != 0 {
+    if !(1..=SLOTS as u32).contains(&index) || !cell.is_indexed_here() {
         return None;
     }
     let offset = offset_of(index) + (phase & PHASE);
-    // SAFETY: a gate that is not shared has `SLOTS` slots, in a permanent mapping.
+    // SAFETY: such a gate has `SLOTS` slots, in a permanent mapping.
     Some((offset, unsafe { &*cell.as_ptr().byte_add(offset as usize).cast::<PermitCounters>() }))
 }
 

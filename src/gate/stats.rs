@@ -140,29 +140,6 @@ pub(super) fn in_flight(cell: GateRef) -> u64 {
     counters(cell).map(protocol::in_flight).fold(0, u64::wrapping_add)
 }
 
-/// The permits that were in flight at one time. Unlike a grace period, this costs writers nothing.
-/// It is only a hint: a thread's later permits can hide an earlier one that has not ended.
-#[derive(Default)]
-pub(crate) struct PermitSnapshot(Vec<(&'static PermitCounters, u64)>);
-
-impl PermitSnapshot {
-    pub(crate) fn take(cell: GateRef) -> PermitSnapshot {
-        let busy = counters(cell).filter(|counters| protocol::in_flight(counters) != 0);
-        PermitSnapshot(busy.map(|counters| (counters, ended(counters))).collect())
-    }
-
-    /// Returns whether a thread that had a permit has not ended any since.
-    pub(crate) fn is_stalled(&self) -> bool {
-        self.0.iter().any(|(counters, before)| {
-            ended(counters) == *before && protocol::in_flight(counters) != 0
-        })
-    }
-}
-
-fn ended(counters: &PermitCounters) -> u64 {
-    counters.left.load(Relaxed).wrapping_add(counters.left_remote.load(Relaxed))
-}
-
 /// Returns the total number of permits issued.
 pub(super) fn permits(cell: GateRef) -> u64 {
     counters(cell).map(|c| c.entered.load(Relaxed)).fold(0, u64::wrapping_add)

@@ -57,6 +57,12 @@ pub(super) fn claimed_index() -> u32 {
     INDEX.try_with(Local::get).unwrap_or(0)
 }
 
+/// Identifies this copy of the library. Another copy gives the same indices to other threads.
+#[inline(always)]
+pub(super) fn library() -> u64 {
+    (&raw const TABLE).addr() as u64
+}
+
 /// The highest index in use, stripes included.
 pub(super) fn highest() -> u32 {
     HIGHEST.load(SeqCst)

@@ -110,6 +110,13 @@ fn try_confirm(cell: GateRef, permit: &RawPermit) -> Option<()> {
 /// # Errors
 /// The reason the write was rejected.
 pub(super) fn enter(cell: GateRef, class: WriteClass) -> Result<RawPermit, DenialReason> {
+    if cell.is_foreign() {
+        tracing::error!(
+            "cannot enter the gate: another copy of the library has created it; link Tenure into \
+             the process only once"
+        );
+        return Err(DenialReason::Closed);
+    }
     enter_slot(cell, class, threads::thread_index)
 }
 
@@ -276,7 +283,7 @@ pub(super) fn leave(permit: &mut RawPermit) {
 /// Returns the permit's counters, or `None` if it is untracked.
 fn permit_slot(cell: GateRef, permit: &RawPermit) -> Option<SlotAccess<'static, NativePlatform>> {
     (permit.slot != 0).then(|| {
-        let own = cell.shared_slots() == 0
+        let own = cell.is_indexed_here()
             && permit.slot & !PHASE == region::offset_of(threads::thread_index());
         slot_access(cell, permit.slot, own)
     })

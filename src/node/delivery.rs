@@ -157,7 +157,7 @@ impl HostDelivery {
     /// Starts the delivery thread, if this mode uses one. Must be called before queueing anything
     /// that the host waits for.
     pub(super) fn start(&self) -> Result<()> {
-        if self.shared.fd.is_some() {
+        if self.is_polled() {
             return Ok(());
         }
         self.thread.get_or_try_init(|| {
@@ -165,6 +165,10 @@ impl HostDelivery {
             process::spawn("tenure-deliver", move || shared.run()).map(|t| Mutex::new(Some(t)))
         })?;
         Ok(())
+    }
+
+    pub(super) fn is_polled(&self) -> bool {
+        self.shared.fd.is_some()
     }
 
     pub(super) fn complete(&self, f: Box<dyn FnOnce() + Send>) {

@@ -10,7 +10,7 @@ static void check_borrow_is_unusable(tenure_borrow* borrow) {
   CHECK(tenure_borrow_precommit(borrow) != TENURE_REASON_NONE);
   CHECK(tenure_borrow_gate(borrow) == NULL);
   tenure_borrow_written(borrow, 1);
-  tenure_borrow_nothing_written(borrow);
+  tenure_borrow_observed(borrow, 1);
   tenure_borrow_storage_failed(borrow);
   tenure_borrow_leave(borrow);
 }
@@ -26,12 +26,11 @@ static void check_permit_is_unusable(tenure_permit* permit) {
   CHECK(tenure_route_extend(NULL, 0, permit) != TENURE_REASON_NONE);
   CHECK(tenure_permit_borrow(permit, TENURE_BORROW_FOR_ANY_WRITE, &borrow) != TENURE_REASON_NONE);
   check_borrow_is_unusable(&borrow);
-  tenure_permit_nothing_written(permit);
-  tenure_permit_written(permit, 1);
-  CHECK(tenure_permit_finish(permit, TENURE_FOREVER) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_permit_finish(permit) == TENURE_VERDICT_UNCERTAIN);
   CHECK(tenure_permit_finish_at(permit, 1, TENURE_FOREVER) == TENURE_VERDICT_UNCERTAIN);
-  CHECK(tenure_permit_try_finish(permit, &verdict) && verdict == TENURE_VERDICT_UNCERTAIN);
-  tenure_permit_finish_async(permit, TENURE_FOREVER, count_uncertain, &calls);
+  CHECK(tenure_permit_finish_observed(permit, 1, TENURE_FOREVER) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_permit_try_finish(permit, 1, true, &verdict) && verdict == TENURE_VERDICT_UNCERTAIN);
+  tenure_permit_finish_async(permit, 1, true, TENURE_FOREVER, count_uncertain, &calls);
   CHECK(calls == 1);
   tenure_permit_storage_failed(permit);
   tenure_permit_leave(permit);
@@ -74,16 +73,16 @@ int main(void) {
   CHECK(tenure_gate_enter(gate, &permit) == TENURE_REASON_NONE);
   CHECK(tenure_permit_borrow(&permit, 77, &borrow) == TENURE_REASON_MISUSE);
   CHECK(tenure_permit_borrow(&permit, 0, NULL) == TENURE_REASON_MISUSE);
-  CHECK(!tenure_permit_try_finish(&permit, NULL));
-  CHECK(tenure_permit_finish(&permit, 0) == TENURE_VERDICT_HELD);
+  CHECK(!tenure_permit_try_finish(&permit, 1, true, NULL));
+  CHECK(tenure_permit_finish(&permit) == TENURE_VERDICT_HELD);
   check_permit_is_unusable(&permit);
 
   CHECK(tenure_gate_enter(gate, &permit) == TENURE_REASON_NONE);
-  CHECK(tenure_permit_finish(&permit, 0) == TENURE_VERDICT_HELD);
+  CHECK(tenure_permit_finish_observed(&permit, 1, 0) == TENURE_VERDICT_HELD);
   check_permit_is_unusable(&permit);
 
   CHECK(tenure_gate_enter(gate, &permit) == TENURE_REASON_NONE);
-  tenure_permit_finish_async(&permit, 0, NULL, NULL);
+  tenure_permit_finish_async(&permit, 1, true, 0, NULL, NULL);
   check_permit_is_unusable(&permit);
   return 0;
 }

@@ -42,8 +42,7 @@ static void check_copy_permit(void) {
   tenure_permit copy;
   const tenure_node node = open_migrating_node(&s, &copy);
   /* A batch always has an offset. */
-  tenure_permit_nothing_written(&copy);
-  CHECK(tenure_permit_finish(&copy, wait_limit_ms()) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_permit_finish(&copy) == TENURE_VERDICT_UNCERTAIN);
   tenure_shards_free(s);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);

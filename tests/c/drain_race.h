@@ -19,7 +19,8 @@ static void* writer(void* unused) {
     if (__atomic_load_n(&drained, __ATOMIC_SEQ_CST)) __atomic_store_n(&late, 1, __ATOMIC_SEQ_CST);
     __atomic_fetch_add(&written, 1, __ATOMIC_RELAXED);
     if (__atomic_load_n(&drained, __ATOMIC_SEQ_CST)) __atomic_store_n(&late, 1, __ATOMIC_SEQ_CST);
-    (void)tenure_permit_finish(&permit, 0);
+    const int32_t verdict = tenure_permit_finish(&permit);
+    (void)verdict;
   }
   return NULL;
 }

@@ -94,10 +94,10 @@ static int32_t call_replica(source* s, tenure_node n, tenure_bytes name, tenure_
       status = tenure_replica_confirmed(r, next(s) % 3, position, e);
       break;
     case 4:
-      tenure_permit_finish_at(&permit, 1, next(s) % 3);
+      on_verdict(NULL, tenure_permit_finish_at(&permit, 1, next(s) % 3));
       break;
     case 5:
-      tenure_permit_finish_async(&permit, 0, on_verdict, NULL);
+      tenure_permit_finish_async(&permit, 1, next(s) % 2, 0, on_verdict, NULL);
       break;
     case 6:
       status = tenure_replica_close(r, next(s) % 3, e);
@@ -285,7 +285,7 @@ static void call(source* s) {
       status = tenure_gate_ref_of(g, &ref, &e);
       tenure_permit p;
       if (status == TENURE_OK && tenure_gate_enter(ref, &p) == TENURE_REASON_NONE)
-        tenure_permit_finish(&p, 0);
+        on_verdict(NULL, tenure_permit_finish(&p));
       break;
     }
     case 38:

@@ -21,8 +21,8 @@ static bool write_twice(const tenure_gate_ref* gate) {
   tenure_gate_borrow_bound(gate, TENURE_BORROW_FOR_CLIENT_WRITE, &borrow);
   tenure_borrow_precommit(&borrow);
   tenure_borrow_written(&borrow, 1);
-  return tenure_permit_finish(&plain, 0) == TENURE_VERDICT_HELD &&
-         tenure_permit_finish(&bound, 0) == TENURE_VERDICT_HELD;
+  return tenure_permit_finish(&plain) == TENURE_VERDICT_HELD &&
+         tenure_permit_finish(&bound) == TENURE_VERDICT_HELD;
 }
 
 /* Kills the process at this thread's next system call. Some machines read the clock with one. */

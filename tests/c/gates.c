@@ -34,8 +34,8 @@ static void heartbeats(tenure_node node) {
         r.rejection == TENURE_HEARTBEAT_REJECTION_NONE);
   CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE && p.epoch == 7);
   CHECK(tenure_permit_precommit(&p) == TENURE_REASON_NONE);
-  CHECK(tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
-  CHECK(tenure_permit_finish(&p, 0) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_permit_finish(&p) == TENURE_VERDICT_HELD);
+  CHECK(tenure_permit_finish(&p) == TENURE_VERDICT_UNCERTAIN);
   CHECK(tenure_gate_check(ref, &epoch) == TENURE_REASON_NONE && epoch == 7);
   CHECK(tenure_gate_check_epoch(ref, 7) == 0 && tenure_gate_check_epoch(ref, 6) == 7);
 
@@ -48,17 +48,17 @@ static void heartbeats(tenure_node node) {
   /* Another node's higher epoch closes the gate during a write. */
   CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE);
   OK(tenure_gate_observe(gate, 8, text("other"), err));
-  CHECK(tenure_permit_finish(&p, 0) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_permit_finish(&p) == TENURE_VERDICT_UNCERTAIN);
   CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_SUPERSEDED);
 
   /* The mode can change at run time. */
   OK(tenure_gate_set_mode(gate, TENURE_GATE_MODE_LOG_ONLY, err));
   CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE && p.epoch == 0 &&
-        tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
+        tenure_permit_finish(&p) == TENURE_VERDICT_HELD);
   CHECK(tenure_gate_check(ref, &epoch) == TENURE_REASON_NONE && epoch == 0);
   OK(tenure_gate_set_mode(gate, TENURE_GATE_MODE_DISABLED, err));
   CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE && p.epoch == 0 &&
-        tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
+        tenure_permit_finish(&p) == TENURE_VERDICT_HELD);
   CHECK(tenure_gate_check(ref, &epoch) == TENURE_REASON_NONE && epoch == 0);
   OK(tenure_gate_set_mode(gate, TENURE_GATE_MODE_BLOCK_WRITE, err));
   CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_SUPERSEDED);
@@ -100,7 +100,7 @@ static void held_lease(tenure_node node) {
   CHECK(tenure_gate_enter(ref, &late) == TENURE_REASON_DRAINING);
   OK(tenure_gate_cancel_drain(gate, err));
   WAIT_UNTIL(tenure_gate_check(ref, NULL) == TENURE_REASON_NONE);
-  CHECK(tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
+  CHECK(tenure_permit_finish(&p) == TENURE_VERDICT_HELD);
   CHECK_STATUS(TENURE_ERR_UNAVAILABLE, tenure_gate_resign(gate, text("nobody"), 60000, err));
   CHECK(tenure_gate_check(ref, NULL) == TENURE_REASON_NONE);
   OK(tenure_gate_resign(gate, NO_BYTES, 60000, err));

@@ -27,7 +27,7 @@ static void write_under(const char* directory, uint64_t epoch) {
   } else {
     CHECK(tenure_gate_enter(ref, &permit) == TENURE_REASON_NONE);
     printf("wrote under %" PRIu64 "\n", permit.epoch);
-    CHECK(tenure_permit_finish(&permit, 0) == TENURE_VERDICT_HELD);
+    CHECK(tenure_permit_finish(&permit) == TENURE_VERDICT_HELD);
   }
   fflush(stdout);
   _exit(0);

@@ -76,10 +76,9 @@ int main(void) {
     node = open_migrating_node(&s, &copy);
     OK(tenure_shards_gate(s, text("2"), &gate, err));
     WAIT_UNTIL(tenure_gate_enter(gate, &permit) == TENURE_REASON_NONE);
-    tenure_permit_written(&permit, 1);
     tenure_test_inject(1, 0);
-    if (i == 0) verdict = tenure_permit_finish(&permit, 0);
-    if (i == 1) tenure_permit_finish_async(&permit, 0, store_verdict, &verdict);
+    if (i == 0) verdict = tenure_permit_finish_at(&permit, 1, 0);
+    if (i == 1) tenure_permit_finish_async(&permit, 1, true, 0, store_verdict, &verdict);
     if (i == 2) verdict = tenure_permit_finish_at(&copy, 1, 0);
     tenure_test_inject(0, 0);
     CHECK(verdict == TENURE_VERDICT_UNCERTAIN);

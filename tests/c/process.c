@@ -274,7 +274,7 @@ static int forks(const char* wipe) {
   h.epoch = 1, h.ttl_ms = 300000, h.nonce = nonce, h.flags = TENURE_HEARTBEAT_NONCE;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
   CHECK(r.accepted && tenure_gate_enter(ref, &p) == TENURE_REASON_NONE &&
-        tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
+        tenure_permit_finish(&p) == TENURE_VERDICT_HELD);
 
   static char* json;
   size_t needed;
@@ -300,7 +300,7 @@ static int forks(const char* wipe) {
   }
   /* The parent is not affected. */
   CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE &&
-        tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
+        tenure_permit_finish(&p) == TENURE_VERDICT_HELD);
   OK(tenure_session_try_acquire(session, text("mine"), NULL, &token, err));
   OK(tenure_node_close(other, TENURE_FOREVER, err));
   CHECK(pthread_join(t, NULL) == 0);

@@ -157,8 +157,7 @@ static void write_async(server* s, int32_t* verdict) {
   tenure_permit permit;
   const uint64_t offset = append(s, &permit);
   *verdict = -1;
-  tenure_permit_written(&permit, offset);
-  tenure_permit_finish_async(&permit, TENURE_FOREVER, store_verdict, verdict);
+  tenure_permit_finish_async(&permit, offset, true, TENURE_FOREVER, store_verdict, verdict);
 }
 
 int main(int argc, char** argv) {
@@ -195,9 +194,12 @@ int main(int argc, char** argv) {
   LOCKED(b->is_stalled = c->is_stalled = true);
   write_async(a, &verdict);
   append(a, &permit);
-  CHECK(tenure_permit_finish(&permit, 0) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_permit_finish(&permit) == TENURE_VERDICT_UNCERTAIN);
   const uint64_t unconfirmed = append(a, &permit);
   CHECK(tenure_permit_finish_at(&permit, unconfirmed, 20) == TENURE_VERDICT_UNCERTAIN);
+  /* A retry finds that write, and changes nothing. */
+  CHECK(tenure_gate_enter(a->gate, &permit) == TENURE_REASON_NONE);
+  CHECK(tenure_permit_finish_observed(&permit, unconfirmed, 20) == TENURE_VERDICT_UNCERTAIN);
   CHECK(__atomic_load_n(&verdict, __ATOMIC_SEQ_CST) == -1);
   LOCKED(b->is_stalled = c->is_stalled = false);
   WAIT_UNTIL(__atomic_load_n(&verdict, __ATOMIC_SEQ_CST) == TENURE_VERDICT_HELD);
@@ -206,8 +208,7 @@ int main(int argc, char** argv) {
   append(a, &permit);
   tenure_permit_storage_failed(&permit);
   append(a, &permit);
-  tenure_permit_written(&permit, 0);
-  tenure_permit_finish_async(&permit, 0, NULL, NULL);
+  tenure_permit_finish_async(&permit, 0, true, 0, NULL, NULL);
   WAIT_UNTIL(is_healthy(a));
   acknowledged = write_and_wait(a);
   CHECK_STATUS(TENURE_ERR_NOT_HOLDER,

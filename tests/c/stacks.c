@@ -38,7 +38,7 @@ static void gates(tenure_node node) {
   h.epoch = 1, h.ttl_ms = 60000, h.flags = TENURE_HEARTBEAT_NONCE;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
   CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE &&
-        tenure_permit_finish(&p, 0) == TENURE_VERDICT_HELD);
+        tenure_permit_finish(&p) == TENURE_VERDICT_HELD);
   OK(tenure_gate_drain(gate, 60000, err));
   OK(tenure_gate_close(gate, err));
   tenure_gate_free(gate);

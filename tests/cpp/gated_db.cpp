@@ -201,12 +201,7 @@ struct Primary {
     WAIT_UNTIL(node.groups().create("g", {"a"}, group).has_value());
     WAIT_UNTIL(replica->gate().check());
   }
-  // Takes the permit of a command that leaves all writing to the database.
-  tenure::Permit enter() const {
-    tenure::Permit permit = replica->gate().enter();
-    permit.nothing_written();
-    return permit;
-  }
+  tenure::Permit enter() const { return replica->gate().enter(); }
   bool reports(const char* text) const {
     return replica->status().value().find(text) != std::string::npos;
   }
@@ -231,7 +226,7 @@ static void starts_detached_and_writes_nothing() {
   WriteBatch batch = put("k"), empty;
   CHECK(d.set("k").IsAborted() && d.write_in(1).IsAborted());
   CHECK(d.gated.replicate({}, &batch).IsAborted() && !d.gated.may_serve_replicas());
-  CHECK(d.gated.write({}, &empty).ok());
+  CHECK(d.gated.write({}, &empty).IsAborted());
   CHECK(d.reopen(d.path).ok() && d.gated.position().kind == tenure::PositionKind::Empty);
 }
 
@@ -343,7 +338,7 @@ static void what_cannot_be_replicated_is_rejected() {
   d.gated.promote(1).value();
   WriteBatch marker;
   CHECK(marker.PutLogData("for the replicas").ok());
-  CHECK(d.gated.write({}, &marker).IsNotSupported() && d.write_in(1, marker).IsNotSupported());
+  CHECK(d.write_in(1, marker).IsNotSupported());
 }
 
 static void writes_are_synced_as_the_group_promises() {
@@ -612,8 +607,11 @@ static void group_gates_the_writes() {
   tenure::Permit command = primary.enter();
   CHECK(d.set("a", {}, &command).ok() && d.set("b", no_wal, &command).IsNotSupported());
   CHECK(d.set("c", {}, &command).ok());
-  CHECK(command.finish(60s) == tenure::Verdict::Held && !d.has("b"));
+  CHECK(d.gated.finish(command) == tenure::Verdict::Held && !d.has("b"));
   CHECK(d.set("k", {}, &command).IsAborted());
+  const LogPosition end = d.end();
+  WriteBatch empty;
+  CHECK(d.gated.write({}, &empty).ok() && d.end() == end && d.gated.end_of_log() == end.offset);
   check_replicates(d);
 
   // The gate closes while the role remains, as it does for a primary that is partitioned.
@@ -632,10 +630,10 @@ static void storage_failures_reach_the_group() {
   primary.host->disk.is_broken = true;
   const auto is_reported = [&] {
     // A command that writes nothing must not hide the failures.
-    CHECK(primary.enter().finish(60s) == tenure::Verdict::Held);
+    CHECK(primary.enter().finish_observed(0, 60s) == tenure::Verdict::Held);
     tenure::Permit command = primary.enter();
     CHECK(!primary.host->set("k", {}, &command).ok());
-    CHECK(command.finish(60s) == tenure::Verdict::Uncertain);
+    CHECK(command.finish_observed(0, 60s) == tenure::Verdict::Uncertain);
     return primary.reports("writes fail in storage");
   };
   WAIT_UNTIL(is_reported());
@@ -651,7 +649,7 @@ static void transactions_that_cannot_commit() {
     // A conflict is no storage failure, so the command may retry under the same permit.
     tenure::Permit command = primary.enter();
     CHECK(d.set("k").ok() && d.gated.commit(failing.get(), command.borrow()).IsBusy());
-    CHECK(d.set("k", {}, &command).ok() && command.finish(60s) == tenure::Verdict::Held);
+    CHECK(d.set("k", {}, &command).ok() && d.gated.finish(command) == tenure::Verdict::Held);
   } else {
     CHECK(failing->SetName("xid").ok() && failing->Prepare().ok());
     WriteBatch prepared = *failing->GetWriteBatch()->GetWriteBatch();
@@ -661,7 +659,7 @@ static void transactions_that_cannot_commit() {
   }
   primary.replica.reset();
   CHECK(d.gated.commit(late.get()).IsAborted() && late->Rollback().ok() && !d.has("late"));
-  CHECK(d.gated.commit(read_only.get()).ok());
+  CHECK(d.gated.commit(read_only.get()).IsAborted() && read_only->Rollback().ok());
 }
 
 static void transaction_does_not_survive_a_time_as_replica() {

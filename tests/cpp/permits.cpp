@@ -2,7 +2,9 @@
 // replica.cpp tests the wait for replicas.
 #include <tenure/replica.hpp>
 
+#include <algorithm>
 #include <atomic>
+#include <functional>
 #include <thread>
 
 #include "../c/check.h"
@@ -30,13 +32,11 @@ class Host final : public ReplicaHost {
   std::atomic<uint64_t> epoch_{0};
 };
 
-static bool is_held(Permit& permit) { return permit.finish(kLimit) == Verdict::Held; }
+static bool is_held(Permit& permit) { return permit.finish_observed(1, kLimit) == Verdict::Held; }
 
-// Returns a permit whose owner leaves the writing to its borrowers.
 static Permit command(GateRef gate) {
   Permit permit = gate.enter();
   CHECK(permit);
-  permit.nothing_written();
   return permit;
 }
 
@@ -53,10 +53,10 @@ static void only_the_first_finish_is_held(GateRef gate) {
   CHECK(!borrow && !is_held(permit) && is_held(moved) && !is_held(moved) && !moved.borrow());
 }
 
-static void group_needs_a_record_from_every_party(GateRef gate) {
+static void group_needs_an_offset_from_every_party(GateRef gate) {
   Permit silent = gate.enter();
   silent.borrow().written(1);
-  CHECK(is_held(silent) == !gate.in_group());
+  CHECK((silent.finish() == Verdict::Held) == !gate.in_group());
 
   Permit lender = command(gate);
   lender.borrow().leave();
@@ -64,7 +64,7 @@ static void group_needs_a_record_from_every_party(GateRef gate) {
   CHECK(is_held(lender) == !gate.in_group());
 
   Permit reader = command(gate);
-  reader.borrow().nothing_written();
+  reader.borrow().observed(1);
   CHECK(is_held(reader));
 }
 
@@ -83,13 +83,56 @@ static void open_borrow_is_never_acknowledged(GateRef gate) {
   permit = command(gate);
   Borrow open = permit.borrow();
   stale.written(1);
-  CHECK(!is_held(permit) && !open.precommit());
+  CHECK(!is_held(permit));
+}
 
-  permit = command(gate);
-  Borrow orphan = permit.borrow();
-  Permit moved = std::move(permit);
-  orphan.written(1);
-  CHECK(!is_held(moved));
+static void group_commit_moves_borrowed_permits(GateRef gate) {
+  std::vector<Permit> permits;
+  std::vector<Borrow> borrows;
+  for (int i = 0; i < 100; i++) {
+    permits.push_back(command(gate));
+    borrows.push_back(permits.back().borrow());
+  }
+  for (Borrow& borrow : borrows) {
+    CHECK(borrow.precommit());
+    borrow.written(1);
+  }
+  CHECK(std::all_of(permits.begin(), permits.end(), is_held));
+}
+
+template <class T>
+static void move_and_free(std::unique_ptr<T>& object) {
+  if (object) object = std::make_unique<T>(std::move(*object));
+}
+
+// Only Valgrind sees the library touch the memory that is freed here.
+static void parties_end_in_any_order(GateRef gate) {
+  int order[] = {0, 1, 2, 3, 4, 5};
+  do {
+    auto permit = std::make_unique<Permit>(command(gate));
+    auto writer = std::make_unique<Borrow>(permit->borrow());
+    auto reader = std::make_unique<Borrow>(permit->borrow());
+    const std::function<void()> steps[] = {
+        [&] { move_and_free(permit); },
+        [&] { move_and_free(writer); },
+        [&] { CHECK(!permit || permit->bind()); },
+        [&] { std::exchange(writer, nullptr)->written(1); },
+        [&] { std::exchange(reader, nullptr)->observed(1); },
+        [&] { CHECK(is_held(*std::exchange(permit, nullptr)) == (!writer && !reader)); }};
+    for (const int step : order) steps[step]();
+  } while (std::next_permutation(std::begin(order), std::end(order)));
+}
+
+static void owner_may_end_while_borrowers_write(GateRef gate) {
+  for (int i = 0; i < 20; i++) {
+    Permit permit = command(gate);
+    std::thread storage([borrow = permit.borrow()]() mutable {
+      CHECK(borrow.precommit());
+      borrow.written(1);
+    });
+    permit.leave();
+    storage.join();
+  }
 }
 
 static void borrowers_may_run_on_other_threads(GateRef gate) {
@@ -119,11 +162,7 @@ static void thread_binds_one_permit_of_each_gate(GateRef gate) {
   Permit first = command(gate), second = command(gate), other = command(GateRef::standalone());
   CHECK(first.bind() && other.bind());
   CHECK(!second.bind() && second.reason() == DenialReason::Misuse && !is_held(second));
-
-  // The storage layer of this request finds the first permit, which would get its offset.
-  Permit unbound = command(gate);
-  gate.borrow_bound().written(1);
-  CHECK(is_held(unbound) == !gate.in_group() && is_held(first) && is_held(other));
+  CHECK(is_held(first) && is_held(other));
 }
 
 static void bound_permit_is_uncertain_on_another_thread(GateRef gate) {
@@ -135,11 +174,12 @@ static void bound_permit_is_uncertain_on_another_thread(GateRef gate) {
 }
 
 static void run_on_open_gate(GateRef gate) {
-  for (const auto test :
-       {only_the_first_finish_is_held, group_needs_a_record_from_every_party,
-        failed_borrower_stops_the_request, open_borrow_is_never_acknowledged,
-        borrowers_may_run_on_other_threads, binding_lasts_until_the_permit_ends,
-        thread_binds_one_permit_of_each_gate, bound_permit_is_uncertain_on_another_thread}) {
+  for (const auto test : {only_the_first_finish_is_held, group_needs_an_offset_from_every_party,
+                          group_commit_moves_borrowed_permits, parties_end_in_any_order,
+                          owner_may_end_while_borrowers_write, failed_borrower_stops_the_request,
+                          open_borrow_is_never_acknowledged, borrowers_may_run_on_other_threads,
+                          binding_lasts_until_the_permit_ends, thread_binds_one_permit_of_each_gate,
+                          bound_permit_is_uncertain_on_another_thread}) {
     std::thread(test, gate).join();
   }
   CHECK(!gate.enter(WriteClass::Replication));
@@ -184,6 +224,28 @@ static void drain_waits_for_a_script(Gate& gate) {
   CHECK(is_held(script) && gate.drain(kLimit));
 }
 
+static void drain_waits_for_the_borrow_of_a_cancelled_request(Gate& gate) {
+  auto request = std::make_unique<Permit>(command(gate));
+  Borrow borrow = request->borrow();
+  request.reset();
+  CHECK(gate.drain(1ms).error().status() == Status::Timeout && borrow.precommit());
+  borrow.written(1);
+  CHECK(gate.drain(kLimit));
+}
+
+// "Under a controller" in examples/kvgate/kvrocks.md.
+static void controller_sends_its_version_without_a_nonce(Node& node) {
+  Gate gate = node.gate("controlled", {{"gate.trust_receipt", "true"}}).value();
+  const auto receive = [&](uint64_t version) {
+    CHECK(gate.heartbeat({version + 1, 5min})->accepted);
+  };
+  receive(0);
+  Permit in_flight = command(gate);
+  receive(1);
+  Permit next = command(gate);
+  CHECK(!is_held(in_flight) && is_held(next));
+}
+
 static void default_handles_reject_writes() {
   Permit permit;
   CHECK(!GateRef().enter() && !GateRef().enter(WriteClass::Replication) && !GateRef().check());
@@ -206,6 +268,9 @@ int main() {
   waiting_request_admits_no_other(gate);
   grant(gate, 3);
   drain_waits_for_a_script(gate);
+  grant(gate, 4);
+  drain_waits_for_the_borrow_of_a_cancelled_request(gate);
+  controller_sends_its_version_without_a_nonce(node);
 
   for (const char* mode : {"async", "sync"}) {
     Replica replica = Replica::open(node, mode, std::make_shared<Host>()).value();

@@ -74,8 +74,10 @@ class Log final : public tenure::ReplicaHost {
 };
 
 struct Server {
-  Server(const std::string& name, const std::string& ledger, const char* group = "db")
+  Server(const std::string& name, const std::string& ledger, const char* group = "db",
+         const char* delivery = "thread")
       : node(tenure::connect(ledger, {{"node_id", name},
+                                      {"delivery", delivery},
                                       {"session_ttl_ms", "60000"},
                                       {"request_timeout_ms", "60000"},
                                       {"gate.mode", "disabled"},  // A group must ignore it.
@@ -99,9 +101,8 @@ struct Server {
   }
   uint64_t write() {
     Permit permit = gate.enter();
-    permit.nothing_written();
     const uint64_t offset = store(permit.borrow());
-    CHECK(permit.finish(kLimit) == Verdict::Held);
+    CHECK(permit.finish_observed(offset, kLimit) == Verdict::Held);
     return offset;
   }
   bool reports(std::string_view text) const {
@@ -170,7 +171,7 @@ static void group_survives_the_loss_of_its_primaries(const std::string& ledger) 
 // The replica has confirmed the log up to offset 5.
 static void no_permit_acknowledges_an_unconfirmed_write(tenure::GateRef gate) {
   const std::function<void(Permit&, uint64_t)> writers[] = {
-      [](Permit& permit, uint64_t offset) { permit.written(offset); },
+      [](Permit& permit, uint64_t offset) { permit.borrow().observed(offset); },
       [](Permit& permit, uint64_t offset) { permit.borrow().written(offset); },
       [&](Permit& permit, uint64_t offset) {
         CHECK(permit.bind());
@@ -181,35 +182,51 @@ static void no_permit_acknowledges_an_unconfirmed_write(tenure::GateRef gate) {
         CHECK(permit.bind());
         permit.borrow().written(1);
       }};
-  const std::function<Verdict(Permit&)> endings[] = {
-      [](Permit& permit) { return permit.finish(10ms); },
-      [](Permit& permit) { return permit.finish_at(1, 10ms); },
-      [](Permit& permit) {
-        std::atomic<int> verdict{-1};
-        permit.finish_async(10ms, [&](Verdict v) { verdict = int(v); });
-        WAIT_UNTIL(verdict != -1);
-        return Verdict(verdict.load());
+  std::atomic<int> received{-1};
+  const auto receive = [&](Verdict verdict) { received = int(verdict); };
+  const auto await = [&] {
+    WAIT_UNTIL(received != -1);
+    return Verdict(received.exchange(-1));
+  };
+  const std::function<Verdict(Permit, uint64_t)> endings[] = {
+      [](Permit permit, uint64_t offset) { return permit.finish_at(offset, 10ms); },
+      [](Permit permit, uint64_t offset) { return permit.finish_observed(offset, 10ms); },
+      [&](Permit permit, uint64_t offset) {
+        permit.finish_at_async(offset, 10ms, receive);
+        return await();
+      },
+      [&](Permit permit, uint64_t offset) {
+        permit.finish_observed_async(offset, 10ms, receive);
+        return await();
       }};
-  for (const auto& write : writers) {
-    for (const auto& end : endings) {
-      for (const uint64_t offset : {6, 5}) {
+  for (const auto& end : endings) {
+    for (const uint64_t offset : {6, 5}) {
+      const Verdict expected = offset == 5 ? Verdict::Held : Verdict::Uncertain;
+      CHECK(end(gate.enter(), offset) == expected);
+      for (const auto& write : writers) {
         Permit permit = gate.enter();
         write(permit, offset);
-        permit.nothing_written();
-        CHECK(permit && end(permit) == (offset == 5 ? Verdict::Held : Verdict::Uncertain));
+        CHECK(permit && end(std::move(permit), 1) == expected);
       }
     }
   }
 }
 
+// Creates a `sync` group in which only the test confirms writes. Returns the epoch.
+static uint64_t create_pair(const char* group, Server& primary, Server& replica) {
+  tenure::GroupOptions options;
+  options.primary = primary.log->name;
+  options.settings = {{"min_in_sync", "2"}, {"lease_ttl_ms", "60000"}};
+  WAIT_UNTIL(
+      bool(primary.node.groups().create(group, {primary.log->name, replica.log->name}, options)));
+  uint64_t epoch = 0;
+  WAIT_UNTIL(primary.gate.check(&epoch) && replica.log->replica_id != 0);
+  return epoch;
+}
+
 static void sync_group_acknowledges_only_confirmed_writes(const std::string& ledger) {
   Server x("x", ledger, "pair"), y("y", ledger, "pair");
-  tenure::GroupOptions options;
-  options.primary = "x";
-  options.settings = {{"min_in_sync", "2"}, {"lease_ttl_ms", "60000"}};
-  WAIT_UNTIL(bool(x.node.groups().create("pair", {"x", "y"}, options)));
-  uint64_t epoch = 0;
-  WAIT_UNTIL(x.gate.check(&epoch) && y.log->replica_id != 0);
+  const uint64_t epoch = create_pair("pair", x, y);
   x.replica->confirmed(y.log->replica_id, {epoch, 5});
   CHECK(x.gate.enter().finish_at(5, kLimit) == Verdict::Held && !y.gate.enter());
   no_permit_acknowledges_an_unconfirmed_write(x.gate);
@@ -221,8 +238,39 @@ static void sync_group_acknowledges_only_confirmed_writes(const std::string& led
   CHECK(!is_held);
   x.replica->confirmed(y.log->replica_id, {epoch, 6});
   WAIT_UNTIL(is_held);
+
+  // Waiting in this callback would stop the thread that reports the confirmations.
+  std::atomic<bool> is_rejected{false};
+  x.gate.enter().finish_at_async(7, kLimit, [&](Verdict) {
+    is_rejected = x.gate.enter().finish_at(8, 24h) == Verdict::Uncertain;
+  });
+  x.replica->confirmed(y.log->replica_id, {epoch, 7});
+  WAIT_UNTIL(is_rejected);
   tenure_replica_free(y.replica->get());
   tenure_replica_free(x.replica->get());
+}
+
+static void event_loop_gets_every_verdict_on_its_thread(const std::string& ledger) {
+  Server p("p", ledger, "polled", "fd"), q("q", ledger, "polled");
+  const uint64_t epoch = create_pair("polled", p, q);
+  std::optional<Verdict> verdict;
+  const auto receive = [&, loop = std::this_thread::get_id()](Verdict received) {
+    CHECK(std::this_thread::get_id() == loop);
+    verdict = received;
+  };
+  p.gate.enter().finish_at_async(5, kLimit, receive);
+  p.replica->confirmed(q.log->replica_id, {epoch, 5});
+  WAIT_UNTIL(p.node.dispatch(16) && verdict == Verdict::Held);
+
+  // The library's thread notices this timeout.
+  p.gate.enter().finish_at_async(6, 1ms, receive);
+  WAIT_UNTIL(p.node.dispatch(16) && verdict == Verdict::Uncertain);
+
+  // It also ends this wait, which must not need a dispatch.
+  Permit blocking = p.gate.enter();
+  std::thread dropping([&] { q.node.groups().drop("polled", true).value(); });
+  CHECK(blocking.finish_at(7, 24h) == Verdict::Uncertain);
+  dropping.join();
 }
 
 static void callbacks_run_between_start_and_destruction() {
@@ -315,4 +363,5 @@ int main(int argc, char** argv) {
   CHECK(ledger);
   group_survives_the_loss_of_its_primaries(address);
   sync_group_acknowledges_only_confirmed_writes(address);
+  event_loop_gets_every_verdict_on_its_thread(address);
 }

@@ -119,7 +119,7 @@ void gate_closes_without_its_owner(int signal) {
   WAIT_UNTIL(tenure_shared_gate_enter(shared.memory(), 0, &permit) == TENURE_REASON_NONE);
   CHECK(kill(first, signal) == 0 && waitpid(first, nullptr, WUNTRACED) == first);
   WAIT_UNTIL(tenure_permit_check(&permit) != TENURE_REASON_NONE && !shared.check());
-  CHECK(tenure_permit_finish(&permit, 0) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_permit_finish(&permit) == TENURE_VERDICT_UNCERTAIN);
   CHECK(!shared.enter(1));
 
   Owner second;

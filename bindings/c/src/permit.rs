@@ -15,22 +15,25 @@
 //!     report_unknown_outcome(client);
 //! @endcode
 //!
-//! Guarantee. A write whose verdict is #TENURE_VERDICT_HELD completed while the lease was provably
-//! valid, and has the replication that its group's mode requires. A write can still reach storage
-//! or a replica after the lease has expired. Such a write carries the old epoch, and is rejected
-//! wherever the new epoch is known; see tenure_gate_check_epoch().
+//! Take the permit before the request reads anything. Every reply that depends on the data needs a
+//! verdict, even "not found" or "key exists": it may depend on a write that no replica has. Such a
+//! request ends with tenure_permit_finish_observed().
+//!
+//! Guarantee. A request whose verdict is #TENURE_VERDICT_HELD completed while the lease was
+//! provably valid, and the log up to its offset has the replication that the group's mode requires.
+//! A write can still reach storage or a replica after the lease has expired. Such a write carries
+//! the old epoch, and is rejected wherever the new epoch is known; see tenure_gate_check_epoch().
 //!
 //! Ownership. Whoever enters the gate owns the permit, and must end it: by finishing it, or with
 //! tenure_permit_leave() or tenure_permit_storage_failed(). Ending it again, or ending a zeroed
 //! permit, is harmless and yields #TENURE_VERDICT_UNCERTAIN. Only the owner gets a verdict. A
-//! storage layer borrows the permit, and records what it has written. A permit that is not borrowed
-//! may be moved with memcpy(), if the original is not used again. Never use two copies of a permit
-//! or a borrow.
+//! storage layer borrows the permit, and records what it has written. Permits and borrows may
+//! end in any order, and may be moved with memcpy() if the original is not used again.
 //!
 //! Threads. Any thread may use any gate. A permit or a borrow belongs to one thread at a time.
 //! Unless a write must wait for replicas, no function locks, allocates or makes a system call,
-//! except in a thread's first write, in its first binding of a gate, and to log a misuse. All may
-//! be called from a callback. None is async-signal-safe.
+//! except in a thread's first write, when it lends or binds more permits at once than ever before,
+//! and to log a misuse. All may be called from a callback. None is async-signal-safe.
 //!
 //! fork(). In a forked child, the parent's gates reject writes with #TENURE_REASON_FORKED, and
 //! in-flight writes are uncertain. The child may open its own gates, or use a shared gate; see
@@ -39,14 +42,15 @@
 use std::ffi::{c_char, c_void};
 use std::time::Duration;
 
-use tenure::gate::{DenialReason, GateRef, RouteDenial, Verdict, WriteClass};
+use tenure::gate::{DenialReason, GateRef, LogAccess, RouteDenial, Verdict, WriteClass};
+use tenure::node::{in_callback, set_in_callback};
 
 use crate::args::{OutParameter, UserPointer};
 use crate::foreign;
 use crate::guard::{guard_or_poison, guard_write};
 use crate::host_slot::as_host_callback;
 use crate::log::check_may_block;
-use crate::ownership::{Borrower, Ending, Owner, Rejection, Written, borrow_bound};
+use crate::ownership::{Admission, Borrower, Ending, Owner, Rejection, borrow_bound};
 use crate::permit_args::{BorrowArg, GateArg, PermitArg};
 use crate::reason::{tenure_borrow_for, tenure_reason, verdict_to_c};
 
@@ -75,9 +79,8 @@ pub struct tenure_permit {
     pub opaque: [u64; 15],
 }
 
-/// One write under a permit that someone else owns. End the borrow before the permit ends or moves;
-/// otherwise the verdict is uncertain. The permit's memory must outlive the borrow, and the
-/// permit must not end, move or be bound while another thread is in a call on the borrow.
+/// One write under a permit that someone else owns. If the permit ends first, its verdict is
+/// uncertain, and a drain still waits for the borrow.
 #[repr(C)]
 pub struct tenure_borrow {
     /// See #tenure_permit.
@@ -96,7 +99,8 @@ const _: () = {
 
 /// Receives the #tenure_verdict of a write, exactly once and with no library lock held. The
 /// callback runs inside the call that finishes the write, inside the call that records a replica's
-/// confirmation, or on a library thread. It should not block, and must not call longjmp or exit its
+/// confirmation, or on a library thread. With `delivery = fd`, it runs in tenure_node_dispatch() or
+/// tenure_node_close() instead of on a library thread. It must not block, call longjmp or exit its
 /// thread.
 pub type tenure_write_fn = Option<unsafe extern "C-unwind" fn(user: *mut c_void, verdict: i32)>;
 
@@ -211,83 +215,81 @@ pub unsafe extern "C" fn tenure_permit_check(permit: PermitArg) -> i32 {
     permit.decide(|owner| Ok(owner.view().check()?))
 }
 
-/// Records a write of the owner. The highest offset counts.
+/// Ends a permit of a plain gate, and returns the verdict. Call it after the write is complete. In
+/// a replica group, a verdict needs an offset, so this one is always uncertain.
 ///
 /// @param permit The permit.
-/// @param offset End of the write in the local log, or any later offset.
+/// @return #TENURE_VERDICT_HELD if the write may be acknowledged, or #TENURE_VERDICT_UNCERTAIN.
 /// @note Non-blocking.
+#[must_use]
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_permit_written(permit: PermitArg, offset: u64) {
-    permit.with((), |owner| owner.record(Written::UpTo(offset)));
+pub unsafe extern "C" fn tenure_permit_finish(permit: PermitArg) -> i32 {
+    finish(permit, None, 0)
 }
 
-/// Records that the owner itself adds nothing to the log. This erases no recorded offset, and does
-/// not end the permit.
+/// Ends the permit of a request that has added to the log, and returns the verdict.
+///
+/// In `sync` mode, the call waits until all in-sync replicas have confirmed `offset`. In `async`
+/// mode, it waits only if the write would exceed the loss bound, until the lagging replicas have
+/// left the in-sync set. A plain gate ignores the offset.
 ///
 /// @param permit The permit.
-/// @note Non-blocking.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_permit_nothing_written(permit: PermitArg) {
-    permit.with((), |owner| owner.record(Written::Nothing));
-}
-
-/// Ends a permit, and returns the verdict. Call it after the write is complete and, in an `fsync`
-/// group, on disk.
-///
-/// In a replica group, the verdict is uncertain unless the owner and every borrower have recorded
-/// an offset or "nothing written". In `sync` mode, the call waits until all in-sync replicas have
-/// confirmed the highest offset. In `async` mode, it waits only if the write would exceed the loss
-/// bound, until the lagging replicas have left the in-sync set.
-///
-/// @param permit The permit.
+/// @param offset An offset of the local log that covers all that the request has read or written,
+///   such as the end of the log after the request. In an `fsync` group, it must be on disk.
 /// @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
-/// @return #TENURE_VERDICT_HELD if the write may be acknowledged. Otherwise, as after the timeout
+/// @return #TENURE_VERDICT_HELD if the request may be acknowledged. Otherwise, as after the timeout
 ///   or a lost lease, #TENURE_VERDICT_UNCERTAIN.
-/// @note May block in a replica group. Event and log callbacks must not block, so there a write
-///   that must wait is uncertain; use tenure_permit_finish_async() instead.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_permit_finish(permit: PermitArg, timeout_ms: u64) -> i32 {
-    permit.verdict(|owner| {
-        if owner.finish_plain(false) { Verdict::Held } else { finish(owner, timeout_ms) }
-    })
-}
-
-/// Calls tenure_permit_written(), and then tenure_permit_finish().
-///
-/// @param permit The permit.
-/// @param offset End of the write in the local log, or any later offset.
-/// @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
-/// @return A #tenure_verdict.
-/// @note May block, like tenure_permit_finish().
+/// @note May block in a replica group. Event, log and verdict callbacks must not block, so there a
+///   request that must wait is uncertain; use tenure_permit_finish_async() instead.
+#[must_use]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_permit_finish_at(
     permit: PermitArg,
     offset: u64,
     timeout_ms: u64,
 ) -> i32 {
-    permit.verdict(|owner| {
-        if owner.finish_plain(true) {
-            return Verdict::Held;
-        }
-        owner.record(Written::UpTo(offset));
-        finish(owner, timeout_ms)
-    })
+    finish(permit, Some(LogAccess::Written(offset)), timeout_ms)
 }
 
-/// Like tenure_permit_finish(), but does nothing if the write must wait for replicas. The caller
-/// then needs to allocate the state of a callback only for such writes.
+/// Like tenure_permit_finish_at(), if the owner itself has added nothing to the log; its borrowers
+/// may have. The wait is the same, but the call is no evidence that storage works.
 ///
 /// @param permit The permit.
+/// @param offset See tenure_permit_finish_at().
+/// @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
+/// @return A #tenure_verdict.
+/// @note May block, like tenure_permit_finish_at().
+#[must_use]
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_permit_finish_observed(
+    permit: PermitArg,
+    offset: u64,
+    timeout_ms: u64,
+) -> i32 {
+    finish(permit, Some(LogAccess::Observed(offset)), timeout_ms)
+}
+
+/// Finishes a permit, unless its request must wait for replicas. The caller of
+/// tenure_permit_finish_async() then needs to allocate the state of a callback only for such
+/// requests.
+///
+/// @param permit The permit.
+/// @param offset See tenure_permit_finish_at().
+/// @param has_written Whether the owner itself has added to the log.
 /// @param out_verdict Receives a #tenure_verdict, which is uncertain if the permit has not ended.
 /// @return Whether the permit has ended, which says nothing about its verdict.
 /// @note Non-blocking.
+#[must_use]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_permit_try_finish(
     permit: PermitArg,
+    offset: u64,
+    has_written: bool,
     out_verdict: *mut i32,
 ) -> bool {
+    let finish = |owner: &mut Owner| owner.try_finish(Some(LogAccess::new(offset, has_written)));
     let Ok(out) = OutParameter::required(out_verdict, "out_verdict") else { return false };
-    let verdict = match permit.with(Ending::Decided(Verdict::Uncertain), Owner::try_finish) {
+    let verdict = match permit.with(Ending::Decided(Verdict::Uncertain), finish) {
         Ending::Decided(verdict) => Some(verdict),
         Ending::Awaits(_) => None,
     };
@@ -296,9 +298,12 @@ pub unsafe extern "C" fn tenure_permit_try_finish(
     verdict.is_some()
 }
 
-/// Like tenure_permit_finish(), but passes the verdict to a callback instead of blocking.
+/// Like tenure_permit_finish_at() or tenure_permit_finish_observed(), but passes the verdict to a
+/// callback instead of blocking.
 ///
 /// @param permit The permit. Its memory may be reused once this function returns or `done` runs.
+/// @param offset See tenure_permit_finish_at().
+/// @param has_written Whether the owner itself has added to the log.
 /// @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
 /// @param done Receives the verdict, possibly before this function returns. If it is NULL, the
 ///   permit is released and an error is logged.
@@ -307,6 +312,8 @@ pub unsafe extern "C" fn tenure_permit_try_finish(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_permit_finish_async(
     permit: PermitArg,
+    offset: u64,
+    has_written: bool,
     timeout_ms: u64,
     done: tenure_write_fn,
     user: *mut c_void,
@@ -319,12 +326,13 @@ pub unsafe extern "C" fn tenure_permit_finish_async(
     };
     // Created outside the guards, so that the host gets its verdict even after a panic.
     let delivery = VerdictDelivery { done, user: UserPointer(user), verdict: Verdict::Uncertain };
+    let access = Some(LogAccess::new(offset, has_written));
     // The callback may free the permit's memory, so move the permit out first.
-    match permit.with(None, |owner| Some((owner.try_finish(), owner.take()))) {
+    match permit.with(None, |owner| Some((owner.try_finish(access), owner.take()))) {
         Some((Ending::Decided(verdict), _)) => delivery.send(verdict),
-        Some((Ending::Awaits(offset), owner)) => guard_wait(owner, (), |owner| {
+        Some((Ending::Awaits(access), admission)) => guard_wait(admission, (), |admission| {
             let timeout = Duration::from_millis(timeout_ms);
-            owner.submit(offset, timeout, Box::new(|verdict| delivery.send(verdict)));
+            admission.submit(access, timeout, Box::new(|verdict| delivery.send(verdict)));
         }),
         None => delivery.send(Verdict::Uncertain),
     }
@@ -382,8 +390,7 @@ pub unsafe extern "C" fn tenure_permit_bind(permit: PermitArg) -> i32 {
     permit.decide(Owner::bind)
 }
 
-/// Like tenure_permit_borrow(), for the permit of `gate` that is bound to the calling thread. End
-/// the borrow before that thread exits.
+/// Like tenure_permit_borrow(), for the permit of `gate` that is bound to the calling thread.
 ///
 /// @param gate The gate.
 /// @param purpose A #tenure_borrow_for.
@@ -426,26 +433,27 @@ pub unsafe extern "C" fn tenure_borrow_precommit(borrow: BorrowArg) -> i32 {
 /// @note Non-blocking.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_borrow_written(borrow: BorrowArg, offset: u64) {
-    borrow.with((), |borrower| borrower.end(Written::UpTo(offset)));
+    borrow.with((), |borrower| borrower.end(Some(LogAccess::Written(offset))));
 }
 
 /// Ends a borrow that has added nothing to the log.
 ///
 /// @param borrow The borrow.
+/// @param offset An offset of the local log that covers what the borrower has read.
 /// @note Non-blocking.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_borrow_nothing_written(borrow: BorrowArg) {
-    borrow.with((), |borrower| borrower.end(Written::Nothing));
+pub unsafe extern "C" fn tenure_borrow_observed(borrow: BorrowArg, offset: u64) {
+    borrow.with((), |borrower| borrower.end(Some(LogAccess::Observed(offset))));
 }
 
-/// Ends a borrow without saying what it has written. In a replica group, the owner's verdict is
+/// Ends a borrow whose write was rejected or abandoned. In a replica group, the owner's verdict is
 /// then uncertain.
 ///
 /// @param borrow The borrow.
 /// @note Non-blocking.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_borrow_leave(borrow: BorrowArg) {
-    borrow.with((), |borrower| borrower.end(Written::Unknown));
+    borrow.with((), |borrower| borrower.end(None));
 }
 
 /// Like tenure_permit_storage_failed(), but ends only the borrow. Later borrows are rejected, and
@@ -498,17 +506,27 @@ fn enter(gate: GateArg, write_class: u32, out_permit: PermitArg) -> i32 {
     })
 }
 
+#[inline(always)]
+fn finish(permit: PermitArg, access: Option<LogAccess>, timeout_ms: u64) -> i32 {
+    permit.verdict(
+        #[inline(always)]
+        |owner| {
+            if owner.finish_plain(access) { Verdict::Held } else { wait(owner, access, timeout_ms) }
+        },
+    )
+}
+
 #[cold]
 #[inline(never)]
-fn finish(owner: &mut Owner, timeout_ms: u64) -> Verdict {
-    match owner.try_finish() {
+fn wait(owner: &mut Owner, access: Option<LogAccess>, timeout_ms: u64) -> Verdict {
+    match owner.try_finish(access) {
         Ending::Decided(verdict) => verdict,
-        Ending::Awaits(offset) => guard_wait(owner.take(), Verdict::Uncertain, |owner| {
+        Ending::Awaits(access) => guard_wait(owner.take(), Verdict::Uncertain, |admission| {
             if let Err(error) = check_may_block() {
                 tracing::error!(%error, "cannot wait for replicas; use finish_async");
                 return Verdict::Uncertain;
             }
-            owner.wait(offset, Duration::from_millis(timeout_ms))
+            admission.wait(access, Duration::from_millis(timeout_ms))
         }),
     }
 }
@@ -539,14 +557,14 @@ fn needs_lease(purpose: i32) -> Result<bool, Rejection> {
 }
 
 /// Hands a write to its group. A panic poisons the group's node, and yields `fallback`.
-fn guard_wait<R>(owner: Owner, fallback: R, body: impl FnOnce(Owner) -> R) -> R {
-    let gate = owner.view().gate();
+fn guard_wait<R>(admission: Admission, fallback: R, body: impl FnOnce(Admission) -> R) -> R {
+    let gate = admission.view().gate();
     let poison = |reason: &str| {
         if let Some(gate) = gate {
             gate.poison_node(reason);
         }
     };
-    guard_or_poison(fallback, poison, || body(owner))
+    guard_or_poison(fallback, poison, || body(admission))
 }
 
 /// The host's callback for a verdict. Dropping this value runs the callback.
@@ -566,6 +584,10 @@ impl Drop for VerdictDelivery {
     fn drop(&mut self) {
         // SAFETY: the host provides the callback.
         let call = || unsafe { (self.done)(self.user.get(), verdict_to_c(self.verdict)) };
+        // This may be the thread that delivers the confirmations for which a blocking call waits.
+        let was_in_callback = in_callback();
+        set_in_callback(true);
         as_host_callback(|| foreign::call("write callback", call));
+        set_in_callback(was_in_callback);
     }
 }

@@ -14,6 +14,7 @@
 //! call on any handle destroys it. `hazard.rs` implements the protocol.
 
 use std::cell::{Cell, UnsafeCell};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::marker::PhantomData;
 use std::ops::Deref;
 use std::ptr::null_mut;
@@ -220,8 +221,15 @@ fn new_slot(list: &mut FreeList) -> Result<usize> {
         ));
         chunk_slot.store(Box::into_raw(chunk), Release);
     }
-    list.generations.push(0);
+    list.generations.push(first_generation());
     Ok(at)
+}
+
+/// Returns a number that is specific to this copy of the library, so that the handles of another
+/// copy in the process are almost certainly invalid here.
+fn first_generation() -> u32 {
+    let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&raw const CHUNK_LIST);
+    hash as u32 % (GENERATION_MAX / 2)
 }
 
 /// Invalidates a handle. Returns false if it was already invalid.

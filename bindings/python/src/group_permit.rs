@@ -7,7 +7,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use tenure::base::sync::lock;
 use tenure::base::{Error, Result, Status, interrupt};
-use tenure::gate::{self, GroupGate, Verdict, WriteCallback};
+use tenure::gate::{self, GroupGate, LogAccess, Verdict, WriteCallback};
 use tenure::replication::CopyPermit;
 
 use crate::args;
@@ -29,10 +29,10 @@ impl AdmittedWrite {
         }
     }
 
-    fn finish_at(self, offset: u64, timeout: Duration, done: WriteCallback) {
+    fn finish(self, access: LogAccess, timeout: Duration, done: WriteCallback) {
         match self {
-            AdmittedWrite::Client(permit) => permit.finish_at_async(offset, timeout, done),
-            AdmittedWrite::Copy(permit) => permit.finish_at_async(offset, timeout, done),
+            AdmittedWrite::Client(permit) => permit.finish_async(access, timeout, done),
+            AdmittedWrite::Copy(permit) => permit.finish_async(access, timeout, done),
         }
     }
 }
@@ -80,16 +80,16 @@ impl GroupPermit {
         &self,
         py: Python<'_>,
         service: &NodeBound<impl Sync>,
-        offset: u64,
+        (offset, has_written): (u64, bool),
         timeout: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;
-        let write = self.take(py)?;
+        let (write, access) = (self.take(py)?, LogAccess::new(offset, has_written));
         service.call(py, |_| {
             // The blocking `finish_at` of the `tenure` crate cannot be interrupted, so call the
             // asynchronous form and wait for its verdict here.
             let ((sender, receiver), epoch) = (sync_channel(1), write.epoch());
-            write.finish_at(offset, timeout, Box::new(move |verdict| _ = sender.send(verdict)));
+            write.finish(access, timeout, Box::new(move |verdict| _ = sender.send(verdict)));
             let verdict = interrupt::receive_within(&receiver, timeout);
             require_held(verdict.unwrap_or(Verdict::Uncertain), epoch)
         })
@@ -102,12 +102,12 @@ impl GroupPermit {
         &self,
         py: Python<'_>,
         service: &NodeBound<impl Sync>,
-        offset: u64,
+        (offset, has_written): (u64, bool),
         timeout: &Bound<'_, PyAny>,
         tag: u64,
     ) -> PyResult<bool> {
         let timeout = args::duration("timeout", timeout)?;
-        let write = self.take(py)?;
+        let (write, access) = (self.take(py)?, LogAccess::new(offset, has_written));
         service.call(py, |_| {
             // Holds the verdict if it arrives before this call returns, and `None` otherwise.
             let immediate = Arc::new(OnceLock::new());
@@ -119,7 +119,7 @@ impl GroupPermit {
                     inbox::push(InboxItem::Done { tag, outcome });
                 }
             };
-            write.finish_at(offset, timeout, Box::new(done));
+            write.finish(access, timeout, Box::new(done));
             let verdict = *immediate.get_or_init(|| None);
             verdict.map_or(Ok(false), |verdict| require_held(verdict, epoch).map(|()| true))
         })

@@ -52,10 +52,10 @@ impl Replica {
         &self,
         py: Python<'_>,
         permit: &GroupPermit,
-        offset: u64,
+        access: (u64, bool),
         timeout: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        permit.finish_at(py, &self.inner, offset, timeout)
+        permit.finish_at(py, &self.inner, access, timeout)
     }
 
     /// See [`GroupPermit::submit_finish_at`].
@@ -63,11 +63,11 @@ impl Replica {
         &self,
         py: Python<'_>,
         permit: &GroupPermit,
-        offset: u64,
+        access: (u64, bool),
         timeout: &Bound<'_, PyAny>,
         tag: u64,
     ) -> PyResult<bool> {
-        permit.submit_finish_at(py, &self.inner, offset, timeout, tag)
+        permit.submit_finish_at(py, &self.inner, access, timeout, tag)
     }
 
     /// Returns whether a write would be admitted now.

@@ -283,10 +283,10 @@ impl Shards {
         &self,
         py: Python<'_>,
         permit: &GroupPermit,
-        offset: u64,
+        access: (u64, bool),
         timeout: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        permit.finish_at(py, &self.inner, offset, timeout)
+        permit.finish_at(py, &self.inner, access, timeout)
     }
 
     /// See [`GroupPermit::submit_finish_at`].
@@ -294,11 +294,11 @@ impl Shards {
         &self,
         py: Python<'_>,
         permit: &GroupPermit,
-        offset: u64,
+        access: (u64, bool),
         timeout: &Bound<'_, PyAny>,
         tag: u64,
     ) -> PyResult<bool> {
-        permit.submit_finish_at(py, &self.inner, offset, timeout, tag)
+        permit.submit_finish_at(py, &self.inner, access, timeout, tag)
     }
 
     /// Admits a write to `shard` and `others`, which must all belong to one group, and returns the

@@ -196,6 +196,8 @@ bool run_unit(Server& server, Connection& connection, const std::vector<Step>& s
     access.emplace(server, connection, slot, writes);
     if (!access->granted()) return redirect(server, connection, slot);
   }
+  std::optional<PermittedWrites> permitted;
+  if (writes && !access) permitted.emplace(server.storage(), WriteClass::kClient);
   for (const Step& step : steps) {
     Call call{server, connection, *step.args, unit, reply};
     step.spec->run(call);
@@ -205,8 +207,9 @@ bool run_unit(Server& server, Connection& connection, const std::vector<Step>& s
     reply_error(connection.out, "ERR read failed: " + unit.read_error().ToString());
     return true;
   }
-  WriteOutcome outcome = access ? access->commit(unit.batch())
-                                : server.storage().commit(unit.batch(), WriteClass::kClient);
+  WriteOutcome outcome;
+  if (access) outcome = access->commit(unit.batch());
+  if (permitted) outcome = permitted->commit(unit.batch());
   if (access && outcome.kind == WriteOutcome::Kind::kRejected)
     return redirect(server, connection, slot);
   if (indexes) indexes->finish(outcome);
@@ -331,8 +334,7 @@ bool run_script(Server& server, Connection& connection, const Args& args) {
       return true;
     }
   }
-  // In a group, reads also need a verdict.
-  WriteOutcome outcome = wrote || access ? writes.finish() : WriteOutcome();
+  WriteOutcome outcome = writes.finish();
   if (indexes) indexes->finish(outcome);
   reply_write(server, outcome, reply, connection.out);
   return true;

@@ -211,7 +211,6 @@ bool Indexes::fill_slot(const Index& index, int slot, size_t& hashes, std::strin
     if (!db->Get(options, field_key(key, index.field), &value).IsNotFound()) keys.emplace_back(key);
     return true;
   });
-  if (keys.empty() && at->status().ok()) return true;
 
   const Storage::KeyLocks locks(server_.storage(), {keys.begin(), keys.end()});
   rocksdb::WriteBatch batch;
@@ -227,8 +226,7 @@ bool Indexes::fill_slot(const Index& index, int slot, size_t& hashes, std::strin
   }
   hashes += keys.size();
   PermittedWrites writes(server_.storage(), WriteClass::kClient, std::move(permit));
-  WriteOutcome outcome = writes.write(&batch);
-  if (outcome.ok()) outcome = writes.finish();
+  const WriteOutcome outcome = writes.commit(&batch);
   if (!outcome.ok()) error = "cannot write the index entries of slot " + std::to_string(slot);
   return outcome.ok();
 }

@@ -137,11 +137,11 @@ bool Server::check_settings(std::string& error) {
 const char* Server::finish_write(Admission& admission, uint64_t sequence) {
   const long timeout_ms = ack_timeout_ms_.load(std::memory_order_relaxed);
   feeders_.wake();
-  // In a group, finish_at() waits for the replicas.
+  // In a group, the verdict waits for the replicas. The borrows have recorded any writes.
   const long needed = min_replicas_ack_.load(std::memory_order_relaxed);
   const bool is_replicated = group_ || feeders_.wait(sequence, needed, timeout_ms);
   const std::chrono::milliseconds timeout(timeout_ms);
-  if (admission.permit().finish_at(sequence, timeout) != tenure::Verdict::Held) {
+  if (admission.permit().finish_observed(sequence, timeout) != tenure::Verdict::Held) {
     return group_ ? "the lease was lost, or the in-sync replicas did not confirm it in time"
                   : "the lease was lost before it completed";
   }

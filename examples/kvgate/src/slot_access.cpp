@@ -20,17 +20,9 @@ PermittedWrites SlotAccess::writes() {
 }
 
 WriteOutcome SlotAccess::commit(rocksdb::WriteBatch* batch) {
-  if (permit_ && batch->Count() != 0) {
-    PermittedWrites permitted = writes();
-    const WriteOutcome written = permitted.write(batch);
-    return written.ok() ? permitted.finish() : written;
-  }
+  if (permit_) return writes().commit(batch);
   uint64_t stamp = 0;
-  // The reply of a command that changes nothing depends on what it has read.
-  if (permit_) permit_->permit().nothing_written();
-  const bool held = permit_
-                        ? permit_->permit().finish() == tenure::Verdict::Held
-                        : server_.group()->may_read(slot_, from_replica_, stamp) && stamp == stamp_;
+  const bool held = server_.group()->may_read(slot_, from_replica_, stamp) && stamp == stamp_;
   WriteOutcome outcome;
   if (!held) outcome.kind = WriteOutcome::Kind::kRejected;
   return outcome;

@@ -87,9 +87,7 @@ WriteOutcome drop_slots(Storage& storage, PermittedWrites& writes,
   rocksdb::WriteBatch batch;
   const rocksdb::Status status = delete_slots(storage, slots, batch);
   if (!status.ok()) return failure(status.ToString());
-  if (batch.Count() == 0) return WriteOutcome();
-  const WriteOutcome written = writes.write(&batch);
-  return written.ok() ? writes.finish() : written;
+  return writes.commit(&batch);
 }
 
 }  // namespace kvgate

@@ -213,6 +213,7 @@ WriteOutcome PermittedWrites::write(rocksdb::WriteBatch* batch) {
   WriteOutcome outcome;
   outcome.epoch = admission_.epoch();
   const rocksdb::Status status = storage_.write(batch, admission_, class_);
+  has_written_ = true;
   if (status.ok()) return outcome;
   if (status.IsAborted() && class_ != WriteClass::kReplication) {
     const bool is_superseded = outcome.epoch != 0 && outcome.epoch < storage_.gated_.epoch();
@@ -222,7 +223,9 @@ WriteOutcome PermittedWrites::write(rocksdb::WriteBatch* batch) {
 }
 
 WriteOutcome PermittedWrites::finish() {
-  if (class_ == WriteClass::kDeferrable) {
+  if (!admission_) return rejected(admission_.reason());
+  // A client's write syncs all before it. Otherwise, the end of the log may not be on disk.
+  if (class_ == WriteClass::kDeferrable || (class_ == WriteClass::kClient && !has_written_)) {
     const rocksdb::Status synced = storage_.sync_log();
     if (!synced.ok()) {
       admission_.permit().storage_failed();
@@ -233,7 +236,8 @@ WriteOutcome PermittedWrites::finish() {
   outcome.epoch = admission_.epoch();
   const char* reason = nullptr;
   if (class_ == WriteClass::kClient || class_ == WriteClass::kDeferrable) {
-    reason = storage_.settings_.finish(admission_, storage_.db_->GetLatestSequenceNumber());
+    const std::optional<uint64_t> end = storage_.gated_.end_of_log();
+    reason = end ? storage_.settings_.finish(admission_, *end) : "storage has failed";
   } else if (admission_.permit().finish() != tenure::Verdict::Held) {
     reason = "the gate closed before it completed";
   }
@@ -243,11 +247,13 @@ WriteOutcome PermittedWrites::finish() {
   return outcome;
 }
 
+WriteOutcome PermittedWrites::commit(rocksdb::WriteBatch* batch) {
+  const WriteOutcome written = batch->Count() == 0 ? WriteOutcome() : write(batch);
+  return written.ok() ? finish() : written;
+}
+
 WriteOutcome Storage::commit(rocksdb::WriteBatch* batch, WriteClass write_class) {
-  if (batch->Count() == 0) return WriteOutcome();
-  PermittedWrites writes(*this, write_class);
-  const WriteOutcome written = writes.write(batch);
-  return written.ok() ? writes.finish() : written;
+  return PermittedWrites(*this, write_class).commit(batch);
 }
 
 WriteOutcome Storage::apply(const std::string& bytes, WriteClass write_class) {

@@ -95,7 +95,7 @@ class Storage {
   void close();
 
   // Takes a permit, writes the batch, and checks the gate again: the write is acknowledged only if
-  // the lease was valid throughout. An empty batch is never rejected.
+  // the lease was valid throughout.
   WriteOutcome commit(rocksdb::WriteBatch* batch, WriteClass write_class);
 
   // Applies a serialised batch: from a client on the primary, or from the primary on a replica. A
@@ -225,6 +225,9 @@ class PermittedWrites {
   WriteOutcome write(rocksdb::WriteBatch* batch);
   // Waits for the replicas, gets the gate's verdict, and acknowledges all writes or none.
   WriteOutcome finish();
+  // Writes the batch unless it is empty, and finishes. The reply of a request that changes nothing
+  // still depends on what it has read.
+  WriteOutcome commit(rocksdb::WriteBatch* batch);
 
  private:
   WriteOutcome rejected(const char* reason) const;
@@ -232,6 +235,7 @@ class PermittedWrites {
   Storage& storage_;
   const WriteClass class_;
   Admission admission_;
+  bool has_written_ = false;
 };
 
 // Tails the write-ahead log from a sequence number.

@@ -118,6 +118,27 @@ class GatedDB {
     }
   }
 
+  /// Returns an offset that covers all that has been read or written so far. In an `fsync` group,
+  /// it is on disk. There is none while the database is closed or has_failed().
+  std::optional<uint64_t> end_of_log() const {
+    for (;; sync_backlog()) {
+      const std::shared_lock lock(mutex_);
+      if (!is_open_) return std::nullopt;
+      const uint64_t sequence = db_->GetLatestSequenceNumber();
+      if (has_failed()) return std::nullopt;
+      if (!has_unsynced_ || !gate_.load().requires_sync()) return sequence;
+    }
+  }
+
+  /// Ends the permit of a request that has read from this database, or has lent the permit to
+  /// write() or commit(). Send its reply, even an error, only after Verdict::Held.
+  [[nodiscard]] Verdict finish(Permit& permit) const {
+    if (const std::optional<uint64_t> end = end_of_log())
+      return permit.finish_observed(*end, timeout_);
+    permit.leave();
+    return Verdict::Uncertain;
+  }
+
   /// Returns the highest epoch in the database, or 0 if it has none. Never blocks.
   uint64_t epoch() const noexcept { return epoch_; }
 
@@ -182,7 +203,8 @@ class GatedDB {
 
   /// Replaces `DB::Write()`. Takes a new permit, appends the stamp to `batch`, writes it, and
   /// finishes the permit. In an `fsync` group, the write is synced whatever the options say. An
-  /// empty batch succeeds on any server.
+  /// empty batch needs its verdict too. A request that reads first must take its own permit before
+  /// it reads.
   ///
   /// | Status | Meaning |
   /// |---|---|
@@ -193,7 +215,7 @@ class GatedDB {
   /// | `NotSupported` | Replicas could not receive it, as with `disableWAL` in a group. |
   /// | any other | The error of RocksDB. |
   rocksdb::Status write(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch) {
-    return batch->Count() == 0 ? check_empty(*batch) : write_owned({options, batch});
+    return write_owned({options, batch});
   }
 
   /// Like the previous function, under the caller's permit. It ends the borrow, and does not wait
@@ -204,8 +226,9 @@ class GatedDB {
     return write_borrowed({options, batch}, borrow);
   }
 
-  /// Replaces `Transaction::Commit()`, with the results of write(). A read-only transaction commits
-  /// on any server. The caller keeps `transaction`, and rolls it back or deletes it after an error.
+  /// Replaces `Transaction::Commit()`, with the results of write(). That includes a read-only
+  /// transaction; to end one on a replica, roll it back. The caller keeps `transaction`, and rolls
+  /// it back or deletes it after an error.
   ///
   /// A prepared transaction is `NotSupported`. No replica can read the WAL beyond its record, so
   /// it also counts as a failure; see has_failed().
@@ -220,11 +243,6 @@ class GatedDB {
       return two_phase();
     }
     rocksdb::WriteBatch* const batch = transaction->GetWriteBatch()->GetWriteBatch();
-    if (batch->Count() == 0) {
-      if (borrow) borrow->nothing_written();
-      const rocksdb::Status status = check_empty(*batch);
-      return status.ok() ? transaction->Commit() : status;
-    }
     const Write write{*transaction->GetWriteOptions(), batch, transaction};
     return borrow ? write_borrowed(write, *borrow) : write_owned(write);
   }
@@ -635,30 +653,34 @@ class GatedDB {
     if (gate.ref() == nullptr)
       return rocksdb::Status::InvalidArgument("call set_gate() before writing");
     Permit permit = gate.enter();
-    permit.nothing_written();
     Borrow borrow = permit.borrow();
-    if (rocksdb::Status status = write_borrowed(write, borrow); !status.ok()) return status;
-    return permit.finish(timeout_) == Verdict::Held ? rocksdb::Status::OK() : uncertain();
+    const rocksdb::Status status = write_borrowed(write, borrow);
+    // A conflict reveals another write, which may not be replicated.
+    if (!status.ok() && !status.IsBusy()) return status;
+    return finish(permit) == Verdict::Held ? status : uncertain();
   }
 
   rocksdb::Status write_borrowed(const Write& write, Borrow& borrow) {
     if (!borrow.precommit()) return rejected(borrow.reason_name());
     const tenure_gate_ref* const gate = gate_.load().ref();
     if (gate != nullptr && gate != borrow.gate()) {
-      borrow.nothing_written();
+      borrow.leave();
       return bad_batch("its permit is from another gate");
     }
+    // An empty batch must not hide that all real writes fail.
+    const bool has_records = write.batch->Count() != 0;
     uint64_t offset = 0;
     const rocksdb::Status status = append(write, borrow.epoch(), &offset);
     // RocksDB reports a stall as `Incomplete`, which to our caller means an unknown outcome.
     const bool is_stalled = status.IsIncomplete();
-    // An empty batch must not hide that all real writes fail. A commit clears its batch.
-    if (status.ok() && (write.transaction != nullptr || write.batch->Count() != 0)) {
+    if (status.ok() && has_records) {
       borrow.written(offset);
     } else if (is_storage_failure(status) || (is_stalled && !write.options.low_pri)) {
       borrow.storage_failed();
+    } else if (status.IsAborted()) {
+      borrow.leave();
     } else {
-      borrow.nothing_written();
+      borrow.observed(offset);
     }
     return is_stalled ? rocksdb::Status::TryAgain("write rejected", "write stall") : status;
   }
@@ -691,7 +713,10 @@ class GatedDB {
     } else if (contents.record) {
       status = put_record(write.batch, epoch_);
     }
-    if (status.ok() && write.batch->Count() == 0) return check_empty(*write.batch);
+    if (status.ok() && write.batch->Count() == 0) {
+      status = check_empty(*write.batch);
+      return status.ok() && write.transaction != nullptr ? write.transaction->Commit() : status;
+    }
     if (status.ok() && (epoch != 0 || contents.stamp)) status = put_stamp(write.batch, epoch);
     return status.ok() ? store(db_, write, epoch) : bad_batch(status.ToString());
   }

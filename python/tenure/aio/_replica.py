@@ -32,14 +32,14 @@ class Host:
 
 
 class BasePermit(NonCopyable):
-    """Permission for one write, which only ``finish_at`` allows to be acknowledged."""
+    """Permission for one request, which may be acknowledged only after it is finished."""
 
     def __init__(self, permit: _permits.BasePermit) -> None:
         self._sync = permit
 
     @property
     def epoch(self) -> int:
-        """The epoch to store with the write. It is 0 for ``replica.write(empty=True)``."""
+        """The epoch to store with the write."""
         return self._sync.epoch
 
     async def finish_at(
@@ -50,6 +50,18 @@ class BasePermit(NonCopyable):
         If the call is cancelled, the write must not be acknowledged. See
         :meth:`tenure.replica.GroupPermit.finish_at`.
         """
+        await self._finish(_permits.LogAccess(offset, has_written=True), timeout)
+
+    async def finish_observed(
+        self, offset: int, *, timeout: Duration = _permits.FINISH_TIMEOUT_S
+    ) -> None:
+        """Like :meth:`finish_at`, for a request that has itself added nothing to the log.
+
+        See :meth:`tenure.replica.GroupPermit.finish_observed`.
+        """
+        await self._finish(_permits.LogAccess(offset, has_written=False), timeout)
+
+    async def _finish(self, access: _permits.LogAccess, timeout: Duration) -> None:
         loop, arrived = asyncio.get_running_loop(), asyncio.Event()
         errors: list[Error] = []
 
@@ -60,16 +72,16 @@ class BasePermit(NonCopyable):
             with contextlib.suppress(RuntimeError):
                 loop.call_soon_threadsafe(arrived.set)
 
-        if self._sync._submit(offset, timeout, done):
+        if self._sync._submit(access, timeout, done):
             return
         if not await wait_for_event(arrived, seconds(timeout)):
             raise self._sync._timeout_error()
         if errors:
             raise errors.pop()
 
-    def nothing_written(self) -> None:
-        """Ends the permit of a request that has added nothing to the log."""
-        self._sync.nothing_written()
+    def leave(self) -> None:
+        """Ends the permit without a verdict. Nothing of the request may be acknowledged."""
+        self._sync.leave()
 
     def storage_failed(self) -> None:
         """Ends a write that storage could not complete.
@@ -150,12 +162,12 @@ class Replica(NonCopyable):
         """
         await to_thread(self._sync.wait_registered, timeout=timeout)
 
-    def write(self, *, empty: bool = False) -> GroupPermit:
+    def write(self) -> GroupPermit:
         """Admits a client's write: ``with replica.write() as permit:``.
 
         The block may contain ``await``. See :meth:`tenure.replica.Replica.write`.
         """
-        return GroupPermit(self._sync.write(empty=empty))
+        return GroupPermit(self._sync.write())
 
     def check(self) -> bool:
         """Returns whether a write would be admitted now. It takes no permit."""

@@ -56,12 +56,12 @@ class Shards(NonCopyable):
         """Registers the node and starts calling the host. No callback runs before this."""
         self._sync.start()
 
-    def enter(self, *shards: int) -> GroupPermit:
+    def enter(self, shard: int, *others: int) -> GroupPermit:
         """Admits a client's write to shards of one group: ``with shards.enter(shard) as permit:``.
 
         The block may contain ``await``. See :meth:`tenure.shards.Shards.enter`.
         """
-        return GroupPermit(self._sync.enter(*shards))
+        return GroupPermit(self._sync.enter(shard, *others))
 
     def enter_all(self, group: str) -> GroupPermit:
         """Admits a client's write to all shards of a group, such as ``FLUSHALL``.
@@ -85,7 +85,7 @@ class Shards(NonCopyable):
         See :meth:`tenure.shards.Shards.enter_copy`.
         """
         enter = partial(self._sync.enter_copy, migration, epoch, timeout=timeout)
-        return CopyPermit(await open_in_thread(enter, lambda permit: permit.nothing_written()))
+        return CopyPermit(await open_in_thread(enter, lambda permit: permit.leave()))
 
     def confirmed(self, group: str, replica_id: int, position: Position) -> None:
         """Records that a replica has the log up to ``position``.

@@ -171,7 +171,10 @@ class Store:
             permit.storage_failed()
             raise
         # In `sync` mode this waits for the replicas, which need the lock to fetch the records.
-        permit.finish_at(offset)
+        if changes:
+            permit.finish_at(offset)
+        else:
+            permit.finish_observed(offset)
 
     # Replication
 
@@ -223,7 +226,8 @@ class Store:
     def on_set(self, key: str, value: str | None) -> None:
         """Writes a key. Raises ``DeniedError`` unless this server is the primary."""
         with self.replica.write() as permit:
-            self.commit(permit, [(key, value)])
+            # A request that changes nothing may be the retry of one that no replica has.
+            self.commit(permit, [] if self.on_get(key) == value else [(key, value)])
 
     def on_get(self, key: str) -> Any:
         """Reads a key from the local log, which may be stale on a replica."""

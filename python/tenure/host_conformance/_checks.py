@@ -51,7 +51,9 @@ def checks(adapter: Adapter) -> list[Check]:
         Check(name, mode)
         for mode in adapter.modes
         for name, scenario in scenarios.items()
-        if scenario.applies(adapter) and (mode == main_mode or not scenario.once)
+        if scenario.applies(adapter)
+        and scenario.mode in (None, mode)
+        and (mode == main_mode or not scenario.once)
     ]
 
 

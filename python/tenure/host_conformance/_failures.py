@@ -15,6 +15,11 @@ class Mistake(enum.Enum):
         "finish each permit with finish_at(offset) and acknowledge only after it has succeeded; "
         "call confirmed() only with a position that the replica has persisted",
     )
+    UNCONFIRMED_RETRY = (
+        "the primary acknowledges a request that changes nothing without waiting for its replicas",
+        "take the permit before the request reads, and end it with finish_observed() at the end "
+        "of the log; a retry can see a first attempt that no replica has",
+    )
     UNGATED_WRITE = (
         "a deposed primary acknowledges writes without checking its lease",
         "get a permit from the group's gate for every write, and acknowledge the write only if "
@@ -115,7 +120,7 @@ class Mistake(enum.Enum):
     UNREPORTED_STORAGE_FAILURE = (
         "a primary whose disk has failed does not tell Tenure, and is never replaced",
         "end the permit of each failed write with storage_failed(), or call report_unhealthy(); "
-        "end a request that has written nothing with nothing_written(), not with finish_at()",
+        "end a request that has written nothing with finish_observed(), not with finish_at()",
     )
     NO_HANDOVER = (
         "a primary that shuts down does not hand its last writes to a successor",

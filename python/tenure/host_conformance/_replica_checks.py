@@ -68,6 +68,47 @@ def failover(bed: Testbed, history: History) -> None:
     history.verify(Mistake.DIVERGED_LOG)
 
 
+@scenario(g1="abc", mode="sync")
+def retried_requests(bed: Testbed, history: History) -> None:
+    """Clients repeat sets and deletes of a few keys that no replica receives, before a failover."""
+    # The values of each key, first with and then without replication. `None` deletes it.
+    plans: list[tuple[str | None, str | None]] = [("old", "new"), (None, "new")]
+    if implements(bed.adapter, "delete"):
+        plans.append(("old", None))
+    keys = {history.new_key(): plan for plan in plans}
+
+    def send(server: str, key: str, value: str | None) -> bool:
+        if value is None:
+            return bed.attempt(bed.adapter.delete, server, key)
+        return bed.attempt(bed.adapter.write, server, key, value)
+
+    def prepare() -> bool:
+        primary = bed.wait_primary("g1")
+        return all(send(primary, key, value) for key, (value, _) in keys.items() if value)
+
+    bed.wait(prepare, "a write to be acknowledged")
+    old = history.protect("g1", Mistake.WRONG_POSITION)
+    # The retries must reach the primary that has the first attempts.
+    bed.alter("g1", failure_timeout=NO_LIMIT_S)
+    bed.network.hold()
+    bed.note("held back all replication traffic")
+    with ThreadPoolExecutor(len(keys)) as pool:
+        replies = list(pool.map(lambda key: [send(old, key, keys[key][1]) for _ in range(2)], keys))
+    bed.kill(old)
+    bed.network.discard()
+    bed.wait_failover(old)
+    bed.start(old)
+    bed.wait_healthy("g1", Mistake.DIVERGED_LOG)
+    results = history.read(list(keys))
+    for (key, (_, wanted)), (first, retry) in zip(keys.items(), replies, strict=True):
+        server, value = results[key]
+        if (first or retry) and value != wanted:
+            request = "deletion" if wanted is None else "write"
+            evidence = f"{old} acknowledged a {request} of {key}, but {server} returns {value!r}"
+            mistake = Mistake.NO_REPLICA_WAIT if first else Mistake.UNCONFIRMED_RETRY
+            raise bed.failure(mistake, evidence)
+
+
 def _crash_with_tail(bed: Testbed, history: History, length: int) -> tuple[str, list[str]]:
     """Crashes the primary with ``length`` writes that no replica has. Returns it and their keys."""
     bed.wait_replicated("g1")

@@ -38,14 +38,20 @@ class Scenario:
     once: bool
     """Whether the obligation is the same in both modes, so that one mode is enough."""
     applies: Callable[[Adapter], bool]
+    mode: str | None
+    """The only mode that has the obligation."""
 
 
 def scenario(
-    *, once: bool = False, applies: Callable[[Adapter], bool] = lambda _: True, **groups: str
+    *,
+    once: bool = False,
+    mode: str | None = None,
+    applies: Callable[[Adapter], bool] = lambda _: True,
+    **groups: str,
 ) -> Callable[[_Steps], Scenario]:
     """Declares a scenario with its groups: ``g1="abc"`` is a group of the servers a, b and c."""
     servers = {group: list(names) for group, names in groups.items()}
-    return lambda steps: Scenario(steps, servers, once, applies)
+    return lambda steps: Scenario(steps, servers, once, applies, mode)
 
 
 def happens(condition: Callable[[], object], seconds: float) -> bool:

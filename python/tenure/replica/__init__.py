@@ -411,17 +411,12 @@ class Replica(NonCopyable):
         """
         self._core.wait_registered(timeout)
 
-    def write(self, *, empty: bool = False) -> GroupPermit:
+    def write(self) -> GroupPermit:
         """Admits a client's write: ``with replica.write() as permit:``. It never blocks.
 
         Store ``permit.epoch`` with the write, and call ``permit.finish_at(offset)`` inside the
         block. Raises ``DeniedError`` unless this node is the primary; see :meth:`primary`.
-
-        Pass ``empty=True`` for a transaction that writes nothing. It is admitted on any replica,
-        and its permit needs no ending. ``finish_at`` on that permit raises ``MisuseError``.
         """
-        if empty:
-            return GroupPermit(self._core, None)
         for scope in enclosing_scopes(self._core):
             if nested := scope._nest():
                 return nested

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextvars
 import sys
 from collections.abc import Iterator
-from typing import cast
+from typing import NamedTuple, cast
 
 from tenure import _core
 from tenure._base.noncopyable import NonCopyable
@@ -48,47 +48,57 @@ def enclosing_scopes(service: _core.Replica | _core.Shards) -> Iterator[GroupPer
         scope = scope._enclosing
 
 
-class BasePermit(NonCopyable):
-    """Permission for one write, which only ``finish_at`` allows to be acknowledged."""
+class LogAccess(NamedTuple):
+    """What a request has done with the log."""
 
-    def __init__(
-        self, service: _core.Replica | _core.Shards, core: _core.GroupPermit | None, epoch: int
-    ) -> None:
+    offset: int
+    has_written: bool
+
+    def merge(self, other: LogAccess) -> LogAccess:
+        return LogAccess(max(self.offset, other.offset), self.has_written or other.has_written)
+
+
+class BasePermit(NonCopyable):
+    """Permission for one request, which may be acknowledged only after it is finished."""
+
+    def __init__(self, service: _core.Replica | _core.Shards, core: _core.GroupPermit) -> None:
         self._service = service
         self._core = core
-        self._epoch = epoch
+        self._epoch = core.epoch
         self._has_ended = False
         self._has_failed = False
 
     @property
     def epoch(self) -> int:
-        """The epoch to store with the write. It is 0 for ``replica.write(empty=True)``."""
+        """The epoch to store with the write."""
         return self._epoch
 
     def finish_at(self, offset: int, *, timeout: Duration = FINISH_TIMEOUT_S) -> None:
         """Ends the write, and waits until it may be acknowledged. Ctrl-C interrupts the wait.
 
-        ``offset`` is where the write ends in the log. Before the call, the write must be in the
-        local log, and on disk if the group's ``persistence`` is ``fsync``. In a ``sync`` group, the
+        ``offset`` covers all that the request has read or written. Up to there, the local log
+        must be on disk if the group's ``persistence`` is ``fsync``. In a ``sync`` group, the
         call waits until every in-sync replica has confirmed that offset. In an ``async`` group, the
         call waits only while lagging replicas must first be removed from the in-sync set, or if the
         write is a batch copied by a migration.
 
         Raises ``UncertainError`` after ``timeout``, or if the lease was lost. The write may then
         have taken effect, but must not be acknowledged. Raises ``MisuseError`` if the permit
-        has ended, or is that of an empty transaction.
+        has ended.
         """
-        if greenlets():
-            self._finish_cooperatively(offset, timeout)
-        elif (write := self._end_at(offset)) is not None:
-            self._service.finish_at(*write, timeout)
+        self._finish(LogAccess(offset, has_written=True), timeout)
 
-    def nothing_written(self) -> None:
-        """Ends the permit of a request that has added nothing to the log.
+    def finish_observed(self, offset: int, *, timeout: Duration = FINISH_TIMEOUT_S) -> None:
+        """Like :meth:`finish_at`, for a request that has itself added nothing to the log.
 
-        Raises ``MisuseError`` if the permit has ended, or if a nested write relies on it.
+        Its reply, even "not found" or "key exists", may depend on a write that no replica has.
+        Pass the end of the log after the request's reads. The wait is the same, but the call is no
+        evidence that storage works.
         """
-        self._end()
+        self._finish(LogAccess(offset, has_written=False), timeout)
+
+    def leave(self) -> None:
+        """Ends the permit without a verdict. Nothing of the request may be acknowledged."""
         self._release()
 
     def storage_failed(self) -> None:
@@ -101,27 +111,25 @@ class BasePermit(NonCopyable):
         """
         self._end()
         self._has_failed = True
-        if self._core is not None:
-            self._core.storage_failed()
+        self._core.storage_failed()
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        is_forgotten = kind is None and not self._has_ended and self._core is not None
+        is_forgotten = kind is None and not self._has_ended
         self._release()
         if is_forgotten:
             raise MisuseError(
                 "cannot acknowledge the write: the block ended without waiting for the replicas; "
-                "call permit.finish_at(offset) inside it, or permit.nothing_written()"
+                "call permit.finish_at(offset) inside it, or permit.finish_observed(offset)"
             )
         if kind is None and self._has_failed:
             raise self._uncertain("storage has failed")
 
     def _release(self) -> None:
         self._has_ended = True
-        if self._core is not None:
-            self._core.release()
+        self._core.release()
 
     def _uncertain(self, cause: str) -> UncertainError:
         message = f"cannot acknowledge the write: {cause}; it may still take effect"
@@ -132,27 +140,28 @@ class BasePermit(NonCopyable):
             raise MisuseError("cannot finish the permit: it is already finished or released")
         self._has_ended = True
 
-    def _end_at(self, offset: int) -> tuple[_core.GroupPermit, int] | None:
-        """Ends the write. Returns the permit and the offset to wait for, if any."""
+    def _end_at(self, access: LogAccess) -> LogAccess | None:
+        """Ends the request. Returns what to wait for, if anything."""
         self._end()
-        if self._core is None:
-            raise MisuseError(
-                "cannot acknowledge the write: its transaction was admitted as empty; request a "
-                "permit for the write"
-            )
-        return self._core, offset
+        return access
 
-    def _submit(self, offset: int, timeout: Duration, done: Completion) -> bool:
+    def _finish(self, access: LogAccess, timeout: Duration) -> None:
+        if greenlets():
+            self._finish_cooperatively(access, timeout)
+        elif (awaited := self._end_at(access)) is not None:
+            self._service.finish_at(self._core, awaited, timeout)
+
+    def _submit(self, access: LogAccess, timeout: Duration, done: Completion) -> bool:
         """Starts ``finish_at`` without blocking. Returns true if there is nothing to wait for.
 
         Otherwise it returns false, and ``done`` is called later with the result.
         """
-        write = self._end_at(offset)
-        if write is None:
+        awaited = self._end_at(access)
+        if awaited is None:
             return True
         tag, is_complete = inbox().expect(done), True
         try:
-            is_complete = self._service.submit_finish_at(*write, timeout, tag)
+            is_complete = self._service.submit_finish_at(self._core, awaited, timeout, tag)
         finally:
             if is_complete:
                 inbox().forget(tag)
@@ -165,7 +174,7 @@ class BasePermit(NonCopyable):
         """
         return self._uncertain("the replicas did not confirm it in time")
 
-    def _finish_cooperatively(self, offset: int, timeout: Duration) -> None:
+    def _finish_cooperatively(self, access: LogAccess, timeout: Duration) -> None:
         # Wait in Python: a wait in the core would also block the gevent or eventlet greenlet
         # that receives the replicas' confirmations.
         arrived = Flag()
@@ -176,7 +185,7 @@ class BasePermit(NonCopyable):
                 errors.append(error)
             arrived.set()
 
-        if not self._submit(offset, timeout, done) and not arrived.wait(seconds(timeout)):
+        if not self._submit(access, timeout, done) and not arrived.wait(seconds(timeout)):
             raise self._timeout_error()
         if errors:
             raise errors.pop()
@@ -186,8 +195,9 @@ class GroupPermit(BasePermit):
     """Permission for one write to a replica group. Any thread may finish it.
 
     Call :meth:`finish_at` inside the permit's ``with`` block, and acknowledge the write only after
-    it has returned. A block that ends normally without :meth:`finish_at`, :meth:`nothing_written`
-    or :meth:`storage_failed` raises ``MisuseError``.
+    it has returned. A block that ends normally without :meth:`finish_at`, :meth:`finish_observed`,
+    :meth:`storage_failed` or :meth:`leave` raises ``MisuseError``. An exception leaves the block
+    without a verdict, so finish the permit before raising a refusal that depends on the data.
 
     A client write to the same group that starts inside the block, on the same thread or task, is
     *nested* and shares the permit. A switchover therefore cannot reject the second half of a
@@ -199,17 +209,17 @@ class GroupPermit(BasePermit):
     def __init__(
         self,
         service: _core.Replica | _core.Shards,
-        core: _core.GroupPermit | None,
+        core: _core.GroupPermit,
         *,
         covered: set[int] | None = None,
         outer: GroupPermit | None = None,
     ) -> None:
-        super().__init__(service, core, 0 if core is None else core.epoch)
+        super().__init__(service, core)
         self._outer = outer
         # The shards that have been admitted so far; None if nested writes may not share the permit.
         self._covered = covered
-        # The highest offset that nested writes have passed to `finish_at`.
-        self._nested_offset: int | None = None
+        # What the nested requests have finished with.
+        self._nested = LogAccess(0, has_written=False)
         self._open_nested = 0
         self._enclosing: GroupPermit | None = None
         self._caller: object = None
@@ -221,17 +231,7 @@ class GroupPermit(BasePermit):
 
     def precommit(self) -> bool:
         """Returns whether the lease is still valid. Call it before the first irreversible step."""
-        return not self._has_ended and (self._core is None or self._core.precommit())
-
-    def nothing_written(self) -> None:
-        super().nothing_written()
-        if self._outer is not None:
-            self._outer._open_nested -= 1
-        elif self._nested_offset is not None or self._open_nested:
-            raise MisuseError(
-                "cannot acknowledge the write: a nested write relies on this block to wait for the "
-                "replicas; end the block with permit.finish_at(offset)"
-            )
+        return not self._has_ended and self._core.precommit()
 
     def storage_failed(self) -> None:
         super().storage_failed()
@@ -263,7 +263,7 @@ class GroupPermit(BasePermit):
 
         Returns ``None`` if this permit cannot be shared, or if another group owns the shards.
         """
-        if self._core is None or self._covered is None:
+        if self._covered is None:
             return None
         if self._has_failed:
             raise self._uncertain("storage has failed")
@@ -276,16 +276,16 @@ class GroupPermit(BasePermit):
         self._open_nested += 1
         return GroupPermit(self._service, self._core, outer=self)
 
-    def _end_at(self, offset: int) -> tuple[_core.GroupPermit, int] | None:
-        write = super()._end_at(max(offset, self._nested_offset or 0))
+    def _end_at(self, access: LogAccess) -> LogAccess | None:
+        self._end()
         if self._open_nested:
             self._release()
             raise self._uncertain("a nested write has failed or has not ended")
         if self._outer is None:
-            return write
+            return access.merge(self._nested)
         if not self._outer.precommit():
             raise self._uncertain("the lease was lost, or the enclosing write has ended")
-        self._outer._nested_offset = max(offset, self._outer._nested_offset or 0)
+        self._outer._nested = self._outer._nested.merge(access)
         self._outer._open_nested -= 1
         return None
 
@@ -301,7 +301,7 @@ class CopyPermit(BasePermit):
     def __init__(
         self, service: _core.Replica | _core.Shards, core: _core.GroupPermit, group: str
     ) -> None:
-        super().__init__(service, core, core.epoch)
+        super().__init__(service, core)
         self._group = group
 
     @property

@@ -341,25 +341,23 @@ class Shards(NonCopyable):
         """
         self._core.start()
 
-    def enter(self, *shards: int) -> GroupPermit:
+    def enter(self, shard: int, *others: int) -> GroupPermit:
         """Admits a client's write to shards of one group: ``with shards.enter(shard) as permit:``.
 
         Store ``permit.epoch`` with the write, and call ``permit.finish_at(offset)`` inside the
         block; see :class:`tenure.replica.GroupPermit`. This method never blocks.
 
-        Without any shard, the transaction is empty or read-only. It is admitted on any node, and
-        its permit needs no ending. ``finish_at`` on that permit raises ``MisuseError``.
+        Name every shard that the request reads or writes, before it reads.
 
         Raises ``DeniedError`` if the write is rejected. Its ``reason`` is ``away`` if another group
         owns a shard, ``frozen`` during a cutover, ``unknown_shard``, or the reason why the group's
         gate is closed. Call :meth:`redirect` to decide what to do with the request.
         """
-        if not shards:
-            return GroupPermit(self._core, None)
+        shards = (shard, *others)
         for scope in enclosing_scopes(self._core):
             if nested := scope._nest(shards):
                 return nested
-        permit = self._core.enter(shards[0], list(shards[1:]))
+        permit = self._core.enter(shard, list(others))
         return GroupPermit(self._core, permit, covered=set(shards))
 
     def enter_all(self, group: str) -> GroupPermit:

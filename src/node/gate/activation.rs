@@ -153,6 +153,20 @@ impl Gate {
         }
     }
 
+    /// See [`super::grace::GracePeriods::turnovers`].
+    pub(crate) fn permit_turnovers(&self, excused: impl FnOnce(u32) -> u64) -> u64 {
+        self.state.grace.turnovers(self.state.cell, excused)
+    }
+
+    /// Runs a callback of the host now or, with `delivery = fd`, in the host's next `dispatch`.
+    pub(crate) fn deliver(&self, callback: impl FnOnce() + Send + 'static) {
+        if self.context.delivery.is_polled() {
+            self.context.delivery.complete(Box::new(callback));
+        } else {
+            callback();
+        }
+    }
+
     /// Returns the token of the gate's lease, whether or not the lease has been activated.
     pub(crate) fn lease_token(&self) -> Option<Token> {
         self.state.lease_token()

@@ -30,9 +30,26 @@ struct GraceCounters {
     last_started: u64,
     /// Sequence number of the last grace period completed.
     last_completed: u64,
+    /// See [`GracePeriods::turnovers`].
+    turnovers: u64,
 }
 
 impl GracePeriods {
+    /// Returns a counter that stands still while some permit does not end, whatever other permits
+    /// do. Calls in sequence form grace periods that never block and cost writers nothing.
+    /// `excused` returns the number of a phase's permits that do not count.
+    pub(super) fn turnovers(&self, cell: GateRef, excused: impl FnOnce(u32) -> u64) -> u64 {
+        let mut counters = lock(&self.counters);
+        let (phase, permits) = cell.old_permits();
+        if permits <= excused(phase) {
+            counters.turnovers += 1;
+            if !counters.running {
+                cell.flip_phase();
+            }
+        }
+        counters.turnovers
+    }
+
     /// Waits up to `timeout` for all currently outstanding permits to finish.
     pub(super) fn wait(&self, cell: GateRef, timeout: Duration) -> Result<()> {
         let deadline = Deadline::after(timeout);
@@ -63,6 +80,7 @@ impl GracePeriods {
         counters.running = false;
         if result.is_ok() {
             counters.last_completed = sequence;
+            counters.turnovers += 1;
         }
         drop(counters);
         self.finished.notify_all();

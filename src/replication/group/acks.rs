@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::Token;
+use crate::gate::LogAccess;
 use crate::ledger::replication::{LogPosition, REPLICAS_MAX, ReplicaId, ReplicationMode};
 
 /// Maximum number of replicas whose confirmations are retained. A replica may confirm a
@@ -32,15 +33,19 @@ pub struct AckRule {
 /// What the host's writers have done at a group's gate. The counters never decrease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriteActivity {
-    /// Increases whenever writes have reached the local log and have been finished.
+    /// Increases whenever finished requests depend on more of the log.
     pub finished: u64,
+    /// Increases whenever writes have reached the local log. Only this shows that storage works.
+    pub stored: u64,
     /// The end of the last write that has waited for replicas.
     pub awaited: Option<LogPosition>,
-    /// True while a write is waiting for replicas.
+    /// True while a request is waiting for replicas.
     pub is_waiting: bool,
+    /// True while one of those requests has written.
+    pub is_write_waiting: bool,
     /// Number of writes that have failed in storage.
     pub storage_failures: u64,
-    /// How long the oldest permit has been in flight, at least.
+    /// How long the oldest permit has been in flight, at least, unless it waits for replicas.
     pub oldest_permit: Duration,
     /// True if the gate admits writes.
     pub is_open: bool,
@@ -66,6 +71,13 @@ pub enum WriteKind {
     Import,
 }
 
+#[derive(Debug)]
+struct WaitingRequest<W> {
+    deadline: Duration,
+    has_written: bool,
+    handle: W,
+}
+
 /// The writes of one group that are waiting for replicas. `W` is the caller's handle to a write.
 ///
 /// The methods return the writes that have stopped waiting. Each write comes with a flag: true if
@@ -77,9 +89,13 @@ pub struct AckTracker<W> {
     rule: Option<AckRule>,
     /// The highest position that each replica's process has confirmed.
     confirmed: BTreeMap<ReplicaId, LogPosition>,
-    /// The writes and their deadlines, by kind, offset and arrival order.
-    waiting: BTreeMap<(WriteKind, u64, u64), (Duration, W)>,
+    /// The requests, by kind, offset and arrival order.
+    waiting: BTreeMap<(WriteKind, u64, u64), WaitingRequest<W>>,
     arrivals: u64,
+    finished: u64,
+    stored: u64,
+    /// The furthest position that a request has observed.
+    observed: Option<LogPosition>,
     awaited: Option<LogPosition>,
 }
 
@@ -90,6 +106,9 @@ impl<W> Default for AckTracker<W> {
             confirmed: BTreeMap::new(),
             waiting: BTreeMap::new(),
             arrivals: 0,
+            finished: 0,
+            stored: 0,
+            observed: None,
             awaited: None,
         }
     }
@@ -103,15 +122,33 @@ impl<W> AckTracker<W> {
 
     /// Records writes that have finished without a call of [`AckTracker::wait`].
     pub fn record_writes(&mut self) {
-        self.arrivals += 1;
+        self.finished += 1;
+        self.stored += 1;
+    }
+
+    /// Like [`AckTracker::record_writes`], for requests that have only read.
+    pub fn record_observation(&mut self, offset: u64) {
+        let position = self.epoch().map(|epoch| LogPosition { epoch: epoch.0, offset });
+        // Otherwise, reads on a stalled primary would make its complete replicas seem to lag.
+        if position > self.observed.max(self.awaited) {
+            self.observed = position;
+            self.finished += 1;
+        }
+    }
+
+    /// Iterates over the requests that are waiting.
+    pub fn waiting(&self) -> impl Iterator<Item = &W> {
+        self.waiting.values().map(|request| &request.handle)
     }
 
     /// Returns the part of the activity that concerns finished writes.
     pub fn activity(&self) -> WriteActivity {
         WriteActivity {
-            finished: self.arrivals,
+            finished: self.finished,
+            stored: self.stored,
             awaited: self.awaited,
             is_waiting: !self.waiting.is_empty(),
+            is_write_waiting: self.waiting.values().any(|request| request.has_written),
             ..WriteActivity::default()
         }
     }
@@ -142,25 +179,31 @@ impl<W> AckTracker<W> {
         }
     }
 
-    /// Registers a write that was admitted under `epoch` and ends at `offset`. Returns the write
+    /// Registers a request that was admitted under `epoch`. Returns the request
     /// immediately if it is already replicated (flag true), or if `epoch` is not current (flag
     /// false).
     pub fn wait(
         &mut self,
-        (epoch, offset): (Token, u64),
+        (epoch, access): (Token, LogAccess),
         kind: WriteKind,
         deadline: Duration,
         write: W,
     ) -> Option<(W, bool)> {
         let is_current = self.epoch() == Some(epoch);
+        let offset = access.offset();
         if is_current {
-            self.arrivals += 1;
+            match access {
+                LogAccess::Written(_) => self.record_writes(),
+                LogAccess::Observed(_) => self.record_observation(offset),
+            }
             self.awaited = self.awaited.max(Some(LogPosition { epoch: epoch.0, offset }));
         }
         if !is_current || self.replicated(kind) >= Some(offset) {
             return Some((write, is_current));
         }
-        self.waiting.insert((kind, offset, self.arrivals), (deadline, write));
+        self.arrivals += 1;
+        let request = WaitingRequest { deadline, has_written: access.has_written(), handle: write };
+        self.waiting.insert((kind, offset, self.arrivals), request);
         None
     }
 
@@ -187,12 +230,12 @@ impl<W> AckTracker<W> {
         let is_same_epoch = previous == self.epoch();
         let mut completed = if is_same_epoch { self.take_replicated() } else { Vec::new() };
         let is_abandoned = |deadline: Duration| !is_same_epoch || deadline <= now;
-        if self.waiting.values().any(|(deadline, _)| is_abandoned(*deadline)) {
-            for (key, (deadline, write)) in std::mem::take(&mut self.waiting) {
-                if is_abandoned(deadline) {
-                    completed.push((write, false));
+        if self.waiting.values().any(|request| is_abandoned(request.deadline)) {
+            for (key, request) in std::mem::take(&mut self.waiting) {
+                if is_abandoned(request.deadline) {
+                    completed.push((request.handle, false));
                 } else {
-                    self.waiting.insert(key, (deadline, write));
+                    self.waiting.insert(key, request);
                 }
             }
         }
@@ -205,7 +248,7 @@ impl<W> AckTracker<W> {
             let Some(offset) = self.replicated(kind) else { continue };
             let range = (kind, 0, 0)..=(kind, offset, u64::MAX);
             while let Some((&key, _)) = self.waiting.range(range.clone()).next() {
-                completed.extend(self.waiting.remove(&key).map(|(_, write)| (write, true)));
+                completed.extend(self.waiting.remove(&key).map(|request| (request.handle, true)));
             }
         }
         completed
@@ -215,6 +258,7 @@ impl<W> AckTracker<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::gate::LogAccess::{Observed, Written};
 
     fn rule(epoch: u64, replicas: &[u64]) -> AckRule {
         let replicas = Some(replicas.iter().copied().map(ReplicaId).collect());
@@ -239,8 +283,8 @@ mod tests {
     fn write_waits_for_every_replica_in_its_own_epoch() {
         let mut acks = AckTracker::default();
         acks.update(Some(rule(5, &[1, 2])), ms(0));
-        assert_eq!(acks.wait((Token(5), 0), WriteKind::Client, ms(100), "a"), None);
-        assert_eq!(acks.wait((Token(5), 9), WriteKind::Client, ms(100), "b"), None);
+        assert_eq!(acks.wait((Token(5), Written(0)), WriteKind::Client, ms(100), "a"), None);
+        assert_eq!(acks.wait((Token(5), Written(9)), WriteKind::Client, ms(100), "b"), None);
         assert_eq!(acks.confirm(ReplicaId(1), at(5, 9)), []);
         assert_eq!(acks.confirm(ReplicaId(2), at(4, 99)), [], "a diverged log");
         assert_eq!(acks.confirm(ReplicaId(3), at(5, 9)), [], "another process");
@@ -253,11 +297,26 @@ mod tests {
         let mut acks = AckTracker::default();
         let below_min = AckRule { replicas: None, ..rule(5, &[]) };
         acks.update(Some(below_min.clone()), ms(0));
-        acks.wait((Token(5), 1), WriteKind::Client, ms(100), "a");
-        acks.wait((Token(5), 2), WriteKind::Client, ms(200), "b");
+        acks.wait((Token(5), Written(1)), WriteKind::Client, ms(100), "a");
+        acks.wait((Token(5), Written(2)), WriteKind::Client, ms(200), "b");
         assert_eq!(acks.update(Some(below_min), ms(100)), [("a", false)]);
         assert_eq!(acks.update(Some(rule(6, &[])), ms(100)), [("b", false)]);
-        assert_eq!(acks.wait((Token(5), 3), WriteKind::Client, ms(200), "c"), Some(("c", false)));
+        assert_eq!(
+            acks.wait((Token(5), Written(3)), WriteKind::Client, ms(200), "c"),
+            Some(("c", false))
+        );
+    }
+
+    #[test]
+    fn observation_waits_and_counts_as_lag_but_not_as_storage() {
+        let mut acks = AckTracker::default();
+        acks.update(Some(rule(5, &[1])), ms(0));
+        for name in ["a", "b"] {
+            assert_eq!(acks.wait((Token(5), Observed(9)), WriteKind::Client, ms(100), name), None);
+        }
+        let WriteActivity { finished, stored, is_waiting, is_write_waiting, .. } = acks.activity();
+        assert_eq!((finished, stored, is_waiting, is_write_waiting), (1, 0, true, false));
+        assert_eq!(acks.confirm(ReplicaId(1), at(5, 9)), [("a", true), ("b", true)]);
     }
 
     #[test]
@@ -265,8 +324,11 @@ mod tests {
         let mut acks = AckTracker::default();
         let rule = AckRule { mode: ReplicationMode::Async, ..rule(5, &[]) };
         acks.update(Some(rule.clone()), ms(0));
-        assert_eq!(acks.wait((Token(5), 7), WriteKind::Client, ms(100), "a"), Some(("a", true)));
-        assert_eq!(acks.wait((Token(5), 8), WriteKind::Import, ms(100), "b"), None);
+        assert_eq!(
+            acks.wait((Token(5), Written(7)), WriteKind::Client, ms(100), "a"),
+            Some(("a", true))
+        );
+        assert_eq!(acks.wait((Token(5), Written(8)), WriteKind::Import, ms(100), "b"), None);
         assert_eq!(
             acks.update(Some(AckRule { floor: Some(at(5, 8)), ..rule }), ms(0)),
             [("b", true)]

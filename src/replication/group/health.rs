@@ -131,7 +131,7 @@ impl PrimaryHealth {
                 let has_lasted = group
                     .backoff
                     .is_some_and(|backoff| now - self.sound_since >= 4 * backoff.delay);
-                self.has_served = has_lasted && lag.last_write_at > Some(self.sound_since);
+                self.has_served = has_lasted && lag.last_stored_at > Some(self.sound_since);
             }
             (Some(_), None) => {
                 tracing::info!(group = group.name, "the primary can serve again");
@@ -150,7 +150,7 @@ impl PrimaryHealth {
     fn observe(&mut self, lag: &LagMeter, context: &PollContext<'_>) {
         let now = context.now;
         self.unhealthy_since = context.unhealthy.as_ref().and(self.unhealthy_since.or(Some(now)));
-        self.failures.take_if(|failures| lag.last_write_at > Some(failures.first_at));
+        self.failures.take_if(|failures| lag.last_stored_at > Some(failures.first_at));
         if self.failure_count != lag.activity.storage_failures {
             self.failure_count = lag.activity.storage_failures;
             let first_at = self.failures.map_or(now, |failures| failures.first_at);
@@ -183,10 +183,10 @@ impl PrimaryHealth {
             return Some(PrimaryFault::StorageFailing);
         }
         // A server that finishes other writes is serving, however long one transaction takes. A
-        // write that waits for replicas says nothing about the local storage.
+        // write that waits for replicas may hold a lock that the other requests need.
         if lag.activity.oldest_permit >= timeout
             && lag.idle_for(context.now) >= timeout
-            && !lag.activity.is_waiting
+            && !lag.activity.is_write_waiting
         {
             return Some(PrimaryFault::WriteStuck);
         }

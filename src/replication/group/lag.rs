@@ -65,8 +65,10 @@ pub(crate) struct LagMeter {
     promoted_at: LocalTime,
     /// The activity at the last poll.
     pub(crate) activity: WriteActivity,
-    /// When this primary last saw a write finish.
+    /// When this primary last saw a request finish that depends on more of the log.
     pub(crate) last_write_at: Option<LocalTime>,
+    /// When this primary last saw its storage complete a write.
+    pub(crate) last_stored_at: Option<LocalTime>,
     /// The last time at which this primary had no lease from the ledger.
     pub(crate) unleased_at: Option<LocalTime>,
     /// Positions that cover the writes up to each time.
@@ -86,6 +88,7 @@ impl LagMeter {
             promoted_at: context.now,
             activity: context.writes.activity(&group.name),
             last_write_at: None,
+            last_stored_at: None,
             unleased_at: None,
             history: PositionHistory::default(),
             // The log contains the writes of earlier primaries.
@@ -105,7 +108,11 @@ impl LagMeter {
         context: &PollContext<'_>,
     ) {
         let activity = context.writes.activity(&group.name);
-        if std::mem::replace(&mut self.activity, activity).finished != activity.finished {
+        let previous = std::mem::replace(&mut self.activity, activity);
+        if previous.stored != activity.stored {
+            self.last_stored_at = Some(context.now);
+        }
+        if previous.finished != activity.finished {
             self.last_write_at = Some(context.now);
             self.uncovered_at = Some(context.calls.last_call);
         }
@@ -194,9 +201,9 @@ impl LagMeter {
         !self.activity.is_waiting && self.idle_for(now) >= group.settings.report_interval()
     }
 
-    /// Returns how long no write has finished.
+    /// Returns how long storage has completed no write.
     pub(crate) fn idle_for(&self, now: LocalTime) -> Duration {
-        now - self.last_write_at.unwrap_or(self.promoted_at)
+        now - self.last_stored_at.unwrap_or(self.promoted_at)
     }
 
     /// Returns how long a replica has been stalled, or has reported that its link is down.

@@ -15,8 +15,8 @@ use super::shards::{Shards, no_replica_error};
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Result, Status, Token};
 use crate::gate::{
-    GroupGate, GroupPermit, Permit, PermitSnapshot, PermitView, ReplicaWaiter, RouteDenial,
-    Verdict, WriteCallback, WriteClass, wait_for_verdict,
+    GroupGate, GroupPermit, LogAccess, Permit, PermitView, ReplicaWaiter, RouteDenial, Verdict,
+    VerdictReceiver, WriteCallback, WriteClass, wait_for_verdict,
 };
 use crate::ledger::replication::{LogPosition, Migration, Persistence, ReplicaId, ReplicationMode};
 use crate::node::Gate;
@@ -31,14 +31,21 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(100);
 /// A write's callback with its verdict. Dropping this value runs the callback, so no code path can
 /// skip the callback.
 pub(super) struct WriteCompletion {
-    done: Option<WriteCallback>,
+    done: Option<VerdictReceiver>,
     verdict: Verdict,
+    /// Set if the verdict was reached outside a call of the host.
+    deliver_through: Option<Gate>,
 }
 
 impl Drop for WriteCompletion {
     fn drop(&mut self) {
-        if let Some(done) = self.done.take() {
-            done(self.verdict);
+        let verdict = self.verdict;
+        match (self.done.take(), &self.deliver_through) {
+            (Some(VerdictReceiver::Callback(done)), Some(gate)) => {
+                gate.deliver(move || done(verdict));
+            }
+            (Some(done), _) => done.send(verdict),
+            (None, _) => {}
         }
     }
 }
@@ -59,18 +66,18 @@ struct GroupWrites {
     clock: Arc<dyn Clock>,
     wake: Arc<WakeSignal>,
     tracker: Mutex<AckTracker<WaitingWrite>>,
-    /// The permits that were in flight at the last scan, and the time of that scan.
-    permits: Mutex<(PermitSnapshot, Duration)>,
+    /// The last value of [`Gate::permit_turnovers`], and when it changed.
+    turnover: Mutex<(u64, Duration)>,
 }
 
 impl GroupWrites {
     fn attach(gate: &Gate, clock: Arc<dyn Clock>, wake: Arc<WakeSignal>) -> Arc<GroupWrites> {
         let writes = Arc::new(GroupWrites {
+            turnover: Mutex::new((0, Duration::from_nanos(clock.monotonic_ns()))),
             gate: gate.clone(),
             clock,
             wake,
             tracker: Mutex::default(),
-            permits: Mutex::default(),
         });
         gate.cell().set_waiter(Arc::<GroupWrites>::downgrade(&writes));
         writes
@@ -82,29 +89,33 @@ impl GroupWrites {
 
     fn activity(&self) -> WriteActivity {
         let cell = self.gate.cell();
-        let oldest_permit = self.oldest_permit();
         let mut tracker = lock(&self.tracker);
         if cell.take_written() {
             tracker.record_writes();
         }
+        if let Some(offset) = cell.take_observed() {
+            tracker.record_observation(offset);
+        }
         WriteActivity {
             storage_failures: cell.storage_failures(),
-            oldest_permit,
+            oldest_permit: self.oldest_permit(&tracker),
             is_open: cell.check().is_ok(),
             ..tracker.activity()
         }
     }
 
-    fn oldest_permit(&self) -> Duration {
+    fn oldest_permit(&self, tracker: &AckTracker<WaitingWrite>) -> Duration {
         let now = self.now();
-        let (permits, scanned_at) = &mut *lock(&self.permits);
-        let age = now.saturating_sub(*scanned_at);
-        if permits.is_stalled() {
-            return age;
-        }
+        let (last, changed_at) = &mut *lock(&self.turnover);
+        let age = now.saturating_sub(*changed_at);
         if age >= SCAN_INTERVAL {
-            *permits = PermitSnapshot::take(self.gate.cell());
-            *scanned_at = now;
+            let turnovers = self.gate.permit_turnovers(|phase| {
+                tracker.waiting().filter(|(permit, _)| permit.phase() == phase).count() as u64
+            });
+            if turnovers == *last {
+                return age;
+            }
+            (*last, *changed_at) = (turnovers, now);
         }
         Duration::ZERO
     }
@@ -120,22 +131,27 @@ impl GroupWrites {
         };
         self.gate.cell().set_async_epoch(async_epoch);
         let completed = lock(&self.tracker).update(rule, self.now());
-        completed.into_iter().map(complete).collect()
+        let mut completions = Vec::from_iter(completed.into_iter().map(complete));
+        for completion in &mut completions {
+            completion.deliver_through = Some(self.gate.clone());
+        }
+        completions
     }
 
     fn wait(
         &self,
         permit: Permit,
         kind: WriteKind,
-        offset: u64,
+        access: LogAccess,
         timeout: Duration,
-        done: WriteCallback,
+        done: VerdictReceiver,
     ) {
         let epoch = Token(permit.epoch());
         let deadline = self.now().saturating_add(timeout);
-        let write = (permit, WriteCompletion { done: Some(done), verdict: Verdict::Uncertain });
+        let verdict = Verdict::Uncertain;
+        let write = (permit, WriteCompletion { done: Some(done), verdict, deliver_through: None });
         let mut tracker = lock(&self.tracker);
-        let completed = tracker.wait((epoch, offset), kind, deadline, write);
+        let completed = tracker.wait((epoch, access), kind, deadline, write);
         let needs_exclusion = tracker.is_at_bound();
         drop(tracker);
         if needs_exclusion {
@@ -146,8 +162,8 @@ impl GroupWrites {
 }
 
 impl ReplicaWaiter for GroupWrites {
-    fn submit(&self, permit: Permit, offset: u64, timeout: Duration, done: WriteCallback) {
-        self.wait(permit, WriteKind::Client, offset, timeout, done);
+    fn submit(&self, permit: Permit, access: LogAccess, timeout: Duration, done: VerdictReceiver) {
+        self.wait(permit, WriteKind::Client, access, timeout, done);
     }
 
     fn poison_node(&self, reason: &str) {
@@ -292,23 +308,27 @@ impl CopyPermit {
         &self.group
     }
 
-    /// Finishes the batch, which the host has written to its log up to `offset`, and waits until
+    /// Finishes the batch, which the host has in its log, and waits until
     /// the batch would survive a failover. Unlike a client's write, a batch waits for the replicas
     /// even in `async` mode. Confirm the batch to the source only if the result is
     /// [`Verdict::Held`].
-    pub fn finish_at(self, offset: u64, timeout: Duration) -> Verdict {
-        wait_for_verdict(timeout, |done| self.finish_at_async(offset, timeout, done))
+    pub fn finish_with(self, access: LogAccess, timeout: Duration) -> Verdict {
+        wait_for_verdict(timeout, |done| self.submit(access, timeout, done))
     }
 
-    /// Like [`CopyPermit::finish_at`], but returns at once and passes the verdict to `done`.
-    pub fn finish_at_async(self, offset: u64, timeout: Duration, done: WriteCallback) {
+    /// Like [`CopyPermit::finish_with`], but returns at once and passes the verdict to `done`.
+    pub fn finish_async(self, access: LogAccess, timeout: Duration, done: WriteCallback) {
+        self.submit(access, timeout, VerdictReceiver::Callback(done));
+    }
+
+    fn submit(self, access: LogAccess, timeout: Duration, done: VerdictReceiver) {
         let writes = self.exclusion.core.writes_of(&self.group);
         drop(self.exclusion);
         match writes {
-            Some(writes) => writes.wait(self.permit, WriteKind::Import, offset, timeout, done),
+            Some(writes) => writes.wait(self.permit, WriteKind::Import, access, timeout, done),
             None => {
                 drop(self.permit);
-                done(Verdict::Uncertain);
+                done.send(Verdict::Uncertain);
             }
         }
     }

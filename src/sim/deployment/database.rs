@@ -9,31 +9,45 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::machine::Process;
+use super::registers::{KEYS, Request, Value};
 use super::{Deployment, GROUP};
 use crate::base::simulated_machine::SimulatedMachine;
 use crate::base::sync::lock;
 use crate::base::thread::sleep;
 use crate::base::{Error, Result, Status};
-use crate::gate::Verdict;
+use crate::gate::{GroupPermit, LogAccess, Verdict};
 use crate::ledger::replication::{LogPosition, Persistence, ReplicaPosition, ReplicationMode};
 use crate::node::Node;
 use crate::replication::{Replica, ReplicaHost, ReplicaOptions, Upstream};
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Well below the lease TTL, so that a retry can reach a primary that is cut off.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 const REPLICATION_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The epoch of each record. Only one process writes in an epoch, so a position identifies a
+#[derive(Clone, Copy)]
+struct Record {
+    epoch: u64,
+    /// The shared keys after this record.
+    values: [Value; KEYS],
+}
+
+/// Only one process writes in an epoch, so a position identifies a
 /// record.
 #[derive(Clone, Default)]
-pub struct Log(Vec<u64>);
+pub struct Log(Vec<Record>);
 
 impl Log {
     pub fn end(&self) -> Option<LogPosition> {
-        Some(LogPosition { epoch: *self.0.last()?, offset: self.0.len() as u64 })
+        Some(LogPosition { epoch: self.0.last()?.epoch, offset: self.0.len() as u64 })
+    }
+
+    fn values(&self) -> [Value; KEYS] {
+        self.0.last().map_or([None; KEYS], |record| record.values)
     }
 
     fn append(&mut self, epoch: u64) -> LogPosition {
-        self.0.push(epoch);
+        self.0.push(Record { epoch, values: self.values() });
         self.end().unwrap()
     }
 
@@ -43,7 +57,7 @@ impl Log {
     }
 
     pub fn contains(&self, record: LogPosition) -> bool {
-        self.0.get(record.offset as usize - 1) == Some(&record.epoch)
+        self.0.get(record.offset as usize - 1).is_some_and(|own| own.epoch == record.epoch)
     }
 }
 
@@ -161,27 +175,74 @@ impl Server {
             });
         }
         deployment.repeat(process, |deployment, process| {
+            deployment.think(Duration::from_millis(400));
+            let (key, request) = (deployment.below(KEYS as u64), Request::random(deployment));
+            let execute =
+                || process.server.get().unwrap().execute(deployment, key as usize, request);
+            if execute() == Some(Verdict::Uncertain) {
+                deployment.counts.record("retried request");
+                execute();
+            }
+        });
+        deployment.repeat(process, |deployment, process| {
             sleep(REPLICATION_INTERVAL);
             process.server.get().unwrap().replicate(deployment, process.name);
         });
     }
 
-    fn write(&self, deployment: &Deployment, name: &str) {
-        let Ok(permit) = self.replica.gate().enter() else { return };
+    /// Waits until storage accepts a write. Returns the permit, unless the write has failed.
+    fn reach_storage(&self, deployment: &Deployment, permit: GroupPermit) -> Option<GroupPermit> {
         sleep(deployment.up_to(Duration::from_millis(20)));
         while *lock(&self.database.write_fault) == Some(WriteFault::Hang) {
             sleep(REPLICATION_INTERVAL);
         }
         self.database.wait_out_stall();
         if lock(&self.database.write_fault).is_some() {
-            return permit.storage_failed();
+            permit.storage_failed();
+            return None;
         }
-        let written_at = Instant::now();
         if *lock(&self.database.role) != Role::Primary(permit.epoch()) {
-            assert!(!permit.precommit(), "{name} was demoted during a write");
-            permit.nothing_written();
-            return;
+            assert!(!permit.precommit(), "a primary was demoted during a write");
+            return None;
         }
+        Some(permit)
+    }
+
+    /// Executes a request on a shared key. Like most databases, it writes only what changes.
+    pub fn execute(
+        &self,
+        deployment: &Deployment,
+        key: usize,
+        request: Request,
+    ) -> Option<Verdict> {
+        self.database.wait_out_stall();
+        let mut permit = self.replica.gate().enter().ok()?;
+        let current = lock(&self.database.log).values()[key];
+        if request.apply(current) != current {
+            permit = self.reach_storage(deployment, permit)?;
+        }
+        let invocation = lock(&deployment.registers).invoke(key, permit.epoch(), request);
+        let mut log = lock(&self.database.log);
+        let mut values = log.values();
+        let old = values[key];
+        values[key] = request.apply(old);
+        let has_written = values[key] != old;
+        if has_written {
+            log.0.push(Record { epoch: permit.epoch(), values });
+        }
+        let access = LogAccess::new(log.end()?.offset, has_written);
+        drop(log);
+        let verdict = permit.finish_with(access, REQUEST_TIMEOUT);
+        if verdict == Verdict::Held {
+            lock(&deployment.registers).reply(invocation, old);
+        }
+        Some(verdict)
+    }
+
+    fn write(&self, deployment: &Deployment, name: &str) {
+        let Ok(permit) = self.replica.gate().enter() else { return };
+        let Some(permit) = self.reach_storage(deployment, permit) else { return };
+        let written_at = Instant::now();
         let record = lock(&self.database.log).append(permit.epoch());
         if permit.finish_at(record.offset, WRITE_TIMEOUT) == Verdict::Held {
             deployment.trace.record(format_args!("{name} wrote {record}"));

@@ -9,7 +9,7 @@ use super::oracle::read_group;
 use super::{Deployment, GROUP};
 use crate::base::Token;
 use crate::base::sync::lock;
-use crate::ledger::replication::{GroupRow, LogPosition};
+use crate::ledger::replication::{GroupRow, LogPosition, ReplicationMode};
 use crate::ledger::{HistoryEvent, HistoryKind, HistoryQuery, HistoryRange};
 
 /// The acknowledged writes that a change of primary has lost.
@@ -102,6 +102,13 @@ impl Deployment {
     /// Checks that each loss is within the bound of one of the failovers that may have caused it.
     pub fn check_claimed_losses(&self) {
         let Some(events) = self.group_events() else { return };
+        if self.mode == ReplicationMode::Sync {
+            let lossy_epochs = events.iter().filter_map(|event| match event.kind {
+                HistoryKind::Failover { max_loss_ms } if max_loss_ms != Some(0) => event.token,
+                _ => None,
+            });
+            lock(&self.registers).check(lossy_epochs.map(|epoch| epoch.0));
+        }
         for Loss { epochs: (before, after), span } in lock(&self.writes).losses.drain(..) {
             let admits_loss = |event: &HistoryEvent| {
                 let HistoryKind::Failover { max_loss_ms } = event.kind else { return false };

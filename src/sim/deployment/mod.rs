@@ -19,6 +19,7 @@ mod faults;
 mod loss;
 mod machine;
 mod oracle;
+mod registers;
 mod tests;
 
 use std::collections::BTreeSet;
@@ -31,6 +32,7 @@ use tokio::time::{Instant, sleep};
 
 use self::loss::AcknowledgedWrites;
 use self::machine::{Machine, Process};
+use self::registers::RegisterHistory;
 use super::counts::Counts;
 use super::trace::Trace;
 use super::{RunResult, seeding};
@@ -79,6 +81,7 @@ struct Deployment {
     counts: Counts,
     trace: Trace,
     writes: Mutex<AcknowledgedWrites>,
+    registers: Mutex<RegisterHistory>,
     job_ran_at: Arc<Mutex<Option<Instant>>>,
     /// End of the latest quiet period.
     quiet_until: Mutex<Instant>,
@@ -149,6 +152,7 @@ impl Deployment {
             counts: Counts::default(),
             trace: Trace::new(),
             writes: Mutex::default(),
+            registers: Mutex::default(),
             job_ran_at: Arc::default(),
             quiet_until: Mutex::new(Instant::now()),
             acl: Mutex::default(),

@@ -11,6 +11,7 @@ use super::host::{HostRole, StorageFault};
 use super::process::{Pid, ShardAccess};
 use super::tree::EntryId;
 use crate::base::{Rng, Token};
+use crate::gate::LogAccess::Written;
 use crate::ledger::replication::{Migration, ReplicationMode};
 use crate::replication::WriteKind;
 
@@ -187,7 +188,9 @@ impl Cluster {
         let deadline = Duration::from_micros(self.now_us + WRITE_TIMEOUT_US);
         let gate = self.gate(pid, group);
         let completed = match end {
-            Some(end) => gate.acks.wait((gate.in_flight[&write.0].0, end), kind, deadline, write),
+            Some(end) => {
+                gate.acks.wait((gate.in_flight[&write.0].0, Written(end)), kind, deadline, write)
+            }
             None => Some((write, false)),
         };
         if gate.acks.is_at_bound() {

@@ -51,6 +51,15 @@ const POINTER_TYPES: &[(&str, &str)] = &[
 
 const GENERATED: &str = "Generated from bindings/c/src by `make fix`. Do not edit.";
 
+const MUST_USE: &str = "
+/** Makes the compiler warn if the result of a function is ignored. */
+#if defined(__GNUC__)
+#define TENURE_MUST_USE __attribute__((warn_unused_result))
+#else
+#define TENURE_MUST_USE
+#endif
+";
+
 fn module_path(module: &str) -> std::path::PathBuf {
     let folder = if module == "status" { "src/base" } else { "bindings/c/src" };
     root().join(format!("{folder}/{module}.rs"))
@@ -162,6 +171,7 @@ fn header(name: &str, includes: &str, modules: &str) -> String {
     }
     if name == "base" {
         text += &version_macros();
+        text += MUST_USE;
     }
     format!("{text}\n{}\n\n#endif /* {guard} */\n", declarations(modules).trim())
 }
@@ -296,6 +306,7 @@ fn every_function_documents_its_parameters_result_and_thread_rules() {
     ];
     let (mut documented, mut missing) = (0, Vec::new());
     for (doc, code) in text.split("/**").skip(1).filter_map(|block| block.split_once("*/\n")) {
+        let code = code.strip_prefix("TENURE_MUST_USE").map_or(code, str::trim_start);
         // Indented declarations are struct fields.
         let Some(rest) = types.iter().find_map(|kind| code.strip_prefix(kind)) else { continue };
         let (name, rest) = rest.split([';', '{']).next().unwrap().split_once('(').unwrap();

@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 
 use tenure::base::Status;
-use tenure::gate::{RouteDenial, Verdict};
+use tenure::gate::{LogAccess, RouteDenial, Verdict};
 use tenure::node::Event;
 use tenure::replication::{GroupConfig, Redirect, ReplicationOptions, Shards};
 
@@ -49,7 +49,7 @@ fn write_to_all_shards_excludes_a_migration() {
 
     let batch = b.handle.enter_copy(id, epoch, *LIMIT).unwrap();
     let offset = b.host.append("g2", batch.epoch());
-    assert_eq!(batch.finish_at(offset, *LIMIT), Verdict::Held);
+    assert_eq!(batch.finish_with(LogAccess::Written(offset), *LIMIT), Verdict::Held);
     drop(blocked);
     b.handle.wait(id, *LIMIT).unwrap();
     let late = b.handle.enter_copy(id, epoch, *LIMIT);

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use tenure::base::Status;
-use tenure::gate::{GroupPermit, Verdict};
+use tenure::gate::{GroupPermit, LogAccess, Verdict};
 use tenure::ledger::HistoryRange;
 use tenure::replication::ReplicationMode::{Async, Sync};
 use tenure::replication::{
@@ -57,7 +57,7 @@ impl Server<Replica> {
     fn write_async(&self, timeout: Duration) -> mpsc::Receiver<Verdict> {
         let ((permit, offset), (sender, receiver)) = (self.begin_write(), mpsc::channel());
         let done = move |verdict| sender.send(verdict).unwrap();
-        permit.finish_at_async(offset, timeout, done);
+        permit.finish_async(LogAccess::Written(offset), timeout, done);
         receiver
     }
 
@@ -132,7 +132,7 @@ fn existing_data_is_adopted_only_from_the_named_primary() {
 fn every_ending_releases_the_permit_and_storage_failures_are_counted() {
     let (_cluster, [a, _b]) = pair(Sync, patient());
     a.begin_write().0.storage_failed();
-    wait_until("an open gate", || a.handle.gate().enter().ok()).nothing_written();
+    drop(wait_until("an open gate", || a.handle.gate().enter().ok()));
     drop(a.begin_write());
     let status = a.node.gate_status("g/g").unwrap();
     assert_eq!((status.storage_failures, status.in_flight), (1, 0));

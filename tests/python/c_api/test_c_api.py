@@ -214,7 +214,7 @@ def test_daemon_logs_the_exception_of_a_callback(prefix, tmp_path):
 C_MISUSE = """#include <tenure.h>
 void f(const tenure_gate_ref *gate, tenure_permit *permit, tenure_borrow *borrow) {
   tenure_gate_enter(gate, permit); tenure_permit_borrow(permit, 0, borrow);
-  tenure_permit_finish(borrow, 0); // error
+  tenure_permit_finish(borrow); // error
   if (tenure_borrow_written(borrow, 1)) {} // error
   tenure_shards *experimental; // error
 }
@@ -249,6 +249,14 @@ def test_misuse_does_not_compile(tmp_path, name, standard, text):
     rejected = {int(line) for line in re.findall(rf"{name}:(\d+):\d+: error", result.stderr)}
     marked = {n for n, line in enumerate(text.splitlines(), 1) if line.endswith("// error")}
     assert rejected == marked, result.stderr
+
+
+@pytest.mark.parametrize("call", ["finish(p)", "finish_at(p, 1, 1)", "finish_observed(p, 1, 1)"])
+def test_ignored_verdict_draws_a_warning_in_c(tmp_path, call):
+    source = f"#include <tenure.h>\nvoid f(tenure_permit *p) {{ tenure_permit_{call}; }}"
+    (tmp_path / "ignored.c").write_text(source)
+    result = run(["cc", "-c", "-I", ROOT / "include", "ignored.c"], cwd=tmp_path)
+    assert "unused-result" in result.stderr
 
 
 def test_in_process_distributed_lock(prefix, tmp_path):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -37,6 +38,26 @@ int main(int, char** argv) {
   CHECK(!store(gate.ref()) && permit.bind() && store(gate.ref()));
 }
 """
+TWO_COPIES = """
+#include <dlfcn.h>
+#include <tenure/node.hpp>
+#include "check.h"
+#define OTHER(name) reinterpret_cast<decltype(&name)>(dlsym(copy, #name))
+int main(int, char** argv) {
+  void* copy = dlopen(argv[1], RTLD_NOW | RTLD_DEEPBIND);
+  CHECK(copy != nullptr);
+  tenure::Node node = tenure::Node::open({{"gate.refresh_window_ms", "10000"}}).value();
+  tenure::Gate gate = node.gate("writes").value();
+  gate.heartbeat({1, std::chrono::minutes(5), gate.next_nonce().value()}).value();
+  tenure_node its_own;
+  tenure_session session;
+  tenure_permit permit;
+  CHECK(OTHER(tenure_node_open_abi)(TENURE_ABI_VERSION, nullptr, &its_own, nullptr) == TENURE_OK);
+  CHECK(OTHER(tenure_node_session)(node.get(), &session, nullptr) == TENURE_ERR_BAD_HANDLE);
+  CHECK(OTHER(tenure_gate_enter)(gate.ref(), &permit) == TENURE_REASON_MISUSE);
+  CHECK(gate.enter().finish() == tenure::Verdict::Held && gate.drain(std::chrono::minutes(1)));
+}
+"""
 OTHER_RUST_LIBRARY = '#[no_mangle] pub extern "C" fn other() { println!("linked"); }'
 STATIC_HOST = """
 #include <math.h>
@@ -63,6 +84,11 @@ def test_hidden_module_with_thread_local_data_finds_a_bound_permit(prefix, tmp_p
     flags = ["-O1", "-shared", "-fPIC", "-fvisibility=hidden"]
     module = build(prefix, tmp_path / "storage.so", STORAGE_MODULE, *flags)
     run([build(prefix, tmp_path / "replica", REPLICA), module])
+
+
+def test_second_copy_of_the_library_rejects_gates_and_handles_of_the_first(prefix, tmp_path):
+    copy = shutil.copy(prefix / "lib/libtenure.so", tmp_path / "copy.so")
+    run([build(prefix, tmp_path / "server", TWO_COPIES), copy])
 
 
 @pytest.mark.suite("slow")

@@ -1,4 +1,4 @@
-"""Runs the programs in tests/c under valgrind.
+"""Runs C and C++ programs under valgrind.
 
 They must have no invalid memory access, use of uninitialized memory, or definite leak.
 """
@@ -49,10 +49,26 @@ def run_valgrind(program: Path, *arguments: str) -> subprocess.CompletedProcess[
 
 
 @pytest.mark.parametrize(
-    "name", ["layout", "arguments", "verbs", "gates", "granter", "orchestrator", "panics"]
+    "name",
+    [
+        "layout",
+        "arguments",
+        "arguments_permit",
+        "verbs",
+        "gates",
+        "granter",
+        "orchestrator",
+        "panics",
+    ],
 )
 def test_program(prefix: Path, tmp_path: Path, name: str) -> None:
     result = run_valgrind(compile_program(prefix, [f"tests/c/{name}.c"], tmp_path / name, *C))
+    assert result.returncode == 0, result.stderr[-4000:]
+
+
+def test_permits_and_borrows(prefix: Path, tmp_path: Path) -> None:
+    sources, out = ["tests/cpp/permits.cpp"], tmp_path / "permits"
+    result = run_valgrind(compile_program(prefix, sources, out, "-std=c++17", compiler="c++"))
     assert result.returncode == 0, result.stderr[-4000:]
 
 

@@ -132,7 +132,7 @@ int main(int, char** argv) {
   if (command() != "+OK" || db.written.back() != 7) return 6;
   // A write that the database rejects is not acknowledged.
   db.next = {"Aborted: epoch fenced"};
-  if (command() != "-ERR Aborted: epoch fenced") return 9;
+  if (command().rfind("-UNCERTAIN", 0) != 0) return 9;
   db.next = {};
   // The lease is lost before a command's first write, so nothing is written.
   db.written.clear();
@@ -178,10 +178,10 @@ int main() {
     batch.Put("key", "value");
     return store(gate, gated, &batch).ToString();
   };
-  CHECK(execute(gate, put) == "-READONLY never_granted" && put() != "OK");
+  CHECK(execute(gate, gated, put) == "-READONLY never_granted" && put() != "OK");
   gate.heartbeat({1, 5min, gate.next_nonce().value()}).value();
   CHECK(put() == "OK");
-  CHECK(execute(gate, [&] { return gate.drain(1ms) ? "drained" : put(); }) == "OK");
+  CHECK(execute(gate, gated, [&] { return gate.drain(1ms) ? "drained" : put(); }) == "OK");
   CHECK(put() != "OK");
   gated.close();
   delete db;

@@ -43,7 +43,7 @@ class NoReplicaWait(ShardedStore):
     def on_set(self, key, value):
         with self.shards.enter(key_slot(key)) as permit:
             self.append(permit.epoch, [(key, value)])
-            permit.nothing_written()
+            permit.leave()
 
 
 class EarlyCopyFinish(ShardedStore):
@@ -439,7 +439,7 @@ class UnreportedStorageFailure(NeverUnhealthy):
             try:
                 permit.finish_at(self.append(permit.epoch, [(key, value)]))
             except sqlite3.Error:
-                permit.nothing_written()
+                permit.leave()
                 raise
 
 
@@ -451,6 +451,18 @@ class FinishesEmptyWrite(NeverUnhealthy):
             with self.replica.write() as permit:
                 permit.finish_at(self.position("").offset)
         else:
+            super().on_set(key, value)
+
+
+class SkipsMissingKey(Store):
+    def on_set(self, key, value):
+        if value is not None or self.on_get(key) is not None:
+            super().on_set(key, value)
+
+
+class SkipsEqualValue(Store):
+    def on_set(self, key, value):
+        if value is None or self.on_get(key) != value:
             super().on_set(key, value)
 
 

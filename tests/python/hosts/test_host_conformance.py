@@ -76,6 +76,8 @@ FAULTS = [
     ("UngatedWrite", Check("paused_primary", "async"), Mistake.UNGATED_WRITE),
     ("LateWrite", Check("late_write", "async"), Mistake.LATE_WRITE),
     ("IgnoredVerdict", Check("failover", "sync"), Mistake.NO_REPLICA_WAIT),
+    ("SkipsMissingKey", Check("retried_requests", "sync"), Mistake.UNCONFIRMED_RETRY),
+    ("SkipsEqualValue", Check("retried_requests", "sync"), Mistake.UNCONFIRMED_RETRY),
     ("NoConfirmations", Check("failover", "sync"), Mistake.NO_CONFIRMATIONS),
     ("NoFirstConfirmation", Check("restarts", "sync"), Mistake.NO_CONFIRMATIONS),
     ("FinishesUnderLock", Check("failover", "sync"), Mistake.NO_CONFIRMATIONS),
@@ -185,6 +187,11 @@ def test_lost_epoch_is_noticed_however_rarely_the_kit_polls(tmp_path, monkeypatc
     monkeypatch.setattr("tenure.host_conformance._scenario.SHORT_DELAY_S", 5)
     named = mistake_of(Faulty("DeletableEpoch"), Check("delete_all", "async"), tmp_path)
     assert named is Mistake.DELETABLE_EPOCH
+
+
+@pytest.mark.suite("slow")
+def test_observations_do_not_hide_a_failed_disk(tmp_path):
+    run(Faulty("NeverUnhealthy"), Check("failed_disk", "sync"), tmp_path, timeout=LIMIT)
 
 
 @pytest.mark.suite("slow")

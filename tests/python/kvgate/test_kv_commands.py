@@ -177,10 +177,11 @@ def test_invalid_command_aborts_the_transaction(open_server: Server) -> None:
 def test_apply_batch_passes_the_gate(server: Server) -> None:
     raw = batch((stored(b"batched"), b"svalue"))
     with server.client() as client:
-        with pytest.raises(redis.ResponseError, match=BLOCKED):
-            client.execute_command("APPLYBATCH", raw)
-        assert client.execute_command("APPLYBATCH", batch()) == b"OK"  # nothing to reject
+        for blocked in (raw, batch()):
+            with pytest.raises(redis.ResponseError, match=BLOCKED):
+                client.execute_command("APPLYBATCH", blocked)
         server.grant_lease(epoch=2)
+        assert client.execute_command("APPLYBATCH", batch()) == b"OK"
         before = server.sequence()
         assert client.execute_command("APPLYBATCH", raw) == b"OK"
         assert client.get("batched") == b"value"

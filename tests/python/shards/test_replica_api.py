@@ -220,8 +220,11 @@ def test_write_is_acknowledged_only_after_its_confirmation(pair):
         pass
     with pytest.raises(KeyError), replica.write():
         raise KeyError
-    with replica.write(empty=True) as permit:
-        assert permit.epoch == 0
+    with replica.write() as permit:
+        permit.leave()
+    # A retry finds the unconfirmed write, and changes nothing.
+    with pytest.raises(tenure.UncertainError), replica.write() as permit:
+        permit.finish_observed(1, timeout=0.01)
 
     # The confirmation comes from a Python thread, which needs the GIL.
     confirmation = threading.Timer(0.05, confirm, [1])
@@ -239,10 +242,10 @@ def test_write_is_acknowledged_only_after_its_confirmation(pair):
         outer.finish_at(1, timeout=0.01)
 
     # The nested write did not wait, so the outer one must not skip the wait.
-    with pytest.raises(tenure.MisuseError, match="nested write"), replica.write() as outer:
+    with pytest.raises(tenure.UncertainError), replica.write() as outer:
         with replica.write() as nested:
             nested.finish_at(2)
-        outer.nothing_written()
+        outer.finish_observed(1, timeout=0.01)
 
 
 @pytest.mark.suite("integration")
@@ -252,11 +255,6 @@ def test_no_other_ending_looks_like_success(pair):
     with pytest.raises(tenure.UncertainError, match="storage"), replica.write() as permit:
         assert not hasattr(permit, "finish")
         permit.storage_failed()
-    with pytest.raises(tenure.MisuseError, match="empty"), replica.write(empty=True) as permit:
-        permit.finish_at(2)
-    with pytest.raises(tenure.UncertainError), replica.write(empty=True), replica.write() as inner:
-        assert not inner.nested
-        inner.finish_at(2, timeout=0.01)
 
     # The command hides a failure of its storage layer.
     for has_reported in (False, True):
@@ -270,7 +268,7 @@ def test_no_other_ending_looks_like_success(pair):
     with replica.write() as outer:
         with replica.write() as nested:
             assert nested.nested
-            nested.nothing_written()
+            nested.finish_observed(1)
         outer.finish_at(1, timeout=LIMIT)
 
 
@@ -339,7 +337,7 @@ async def test_asyncio_replica_host(member):
         with primary.write() as outer:
             writes = [asyncio.create_task(write(offset)) for offset in range(1, 201)]
             await asyncio.sleep(0)
-            outer.nothing_written()
+            outer.leave()
         assert (await primary.status())["primary"] == upstream.node
         assert not any(task.done() for task in writes)
         writes.pop().cancel()
@@ -348,6 +346,8 @@ async def test_asyncio_replica_host(member):
         await write(200)
         with pytest.raises(tenure.UncertainError):
             await write(201, 0)
+        with pytest.raises(tenure.UncertainError), primary.write() as retry:
+            await retry.finish_observed(201, timeout=0)
         with pytest.raises(tenure.UncertainError), primary.write() as outer:
             await write(201)
             await outer.finish_at(200, timeout=0)

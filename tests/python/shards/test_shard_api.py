@@ -80,7 +80,7 @@ def test_groups_elect_primaries_and_only_the_primary_admits_writes(db):
     # One permit covers several shards if they belong to the same group.
     with db[location.node].shards.enter(0, 1, HALF) as permit:
         assert permit.epoch == location.epoch
-        permit.nothing_written()
+        permit.leave()
     with pytest.raises(tenure.DeniedError, match=f"shard {HALF + 1}: owned by another group"):
         db[location.node].shards.enter(0, HALF + 1)
     with pytest.raises(tenure.DeniedError, match="no such shard"):
@@ -200,7 +200,7 @@ def test_write_to_all_shards_is_rejected_during_a_migration(db):
     assert "Input/output error" in error["message"]
     source.faults.clear()
     source.shards.wait(migration, timeout=LIMIT)
-    source.shards.enter_all("g1").nothing_written()
+    source.shards.enter_all("g1").leave()
 
 
 def test_switchover_waits_for_nested_writes(db):

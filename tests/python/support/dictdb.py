@@ -196,7 +196,7 @@ class ReplicaServer:
             value = self.values().get(key)
             if not permit.precommit():
                 raise tenure.UncertainError("the lease was lost during the read")
-            permit.nothing_written()
+            permit.leave()
         return value
 
 
@@ -455,7 +455,7 @@ def two_groups(root: Path, mode: str = "sync") -> Iterator[Database]:
 def is_open(shards: tenure.shards.Shards, group: str) -> bool:
     """Returns whether this server admits writes to a group."""
     with contextlib.suppress(tenure.DeniedError):
-        shards.enter_group(group).nothing_written()
+        shards.enter_group(group).leave()
         return True
     return False
 

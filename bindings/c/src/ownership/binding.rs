@@ -1,8 +1,7 @@
 //! The permits that are bound to this thread.
 //!
 //! The table never points to a permit, so the host may move a bound permit, and a permit that ends
-//! on the wrong thread leaves nothing dangling. An entry is reused, so only a thread's first
-//! binding of a gate allocates.
+//! on the wrong thread leaves nothing dangling. The table allocates only to grow.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use super::loan::{Borrower, Loan};
 struct Binding {
     permit: PermitView,
     is_exempt: bool,
-    /// The permit has the only other reference, for as long as it is bound.
+    /// The binding lasts while the loan has its owner.
     loan: Arc<Loan>,
 }
 
@@ -31,36 +30,24 @@ fn with_binding<R>(gate: GateRef, body: impl FnOnce(&mut Binding) -> R) -> Optio
     BINDINGS.try_with(find).ok()?
 }
 
-/// Moves a permit's loan into the table, and returns its new place.
-pub(super) fn bind(
-    permit: PermitView,
-    is_exempt: bool,
-    loan: &mut Loan,
-) -> Result<Arc<Loan>, Rejection> {
-    let gate = permit.gate().ok_or(Rejection::CLOSED)?;
-    if !has_ever_bound(gate) {
-        let entry = Binding { permit, is_exempt, loan: Arc::default() };
-        BINDINGS
-            .try_with(|bindings| bindings.borrow_mut().push(entry))
-            .map_err(|_| Rejection::misuse("cannot bind the permit: its thread is exiting"))?;
-    }
-    let bound = with_binding(gate, |entry| {
-        *Arc::get_mut(&mut entry.loan)? = std::mem::take(loan);
-        entry.loan.open();
-        entry.permit = permit;
-        entry.is_exempt = is_exempt;
-        Some(entry.loan.clone())
-    });
-    bound.flatten().ok_or_else(|| {
-        Rejection::misuse(
+pub(super) fn bind(permit: PermitView, is_exempt: bool, loan: Arc<Loan>) -> Result<(), Rejection> {
+    let insert = |bindings: &RefCell<Vec<Binding>>| {
+        let mut bindings = bindings.borrow_mut();
+        bindings.retain(|entry| entry.loan.has_owner());
+        if bindings.iter().any(|entry| entry.permit.gate() == permit.gate()) {
+            return false;
+        }
+        bindings.push(Binding { permit, is_exempt, loan });
+        true
+    };
+    match BINDINGS.try_with(insert) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Rejection::misuse(
             "cannot bind the permit: this thread has already bound a permit of the gate; with \
              fibers or coroutines, borrow explicitly",
-        )
-    })
-}
-
-pub(super) fn has_ever_bound(gate: GateRef) -> bool {
-    with_binding(gate, |_| ()).is_some()
+        )),
+        Err(_) => Err(Rejection::misuse("cannot bind the permit: its thread is exiting")),
+    }
 }
 
 pub(super) fn is_bound_here(gate: GateRef, loan: &Arc<Loan>) -> bool {
@@ -69,11 +56,11 @@ pub(super) fn is_bound_here(gate: GateRef, loan: &Arc<Loan>) -> bool {
 
 pub(crate) fn borrow_bound(gate: GateRef, needs_lease: bool) -> Result<Borrower, Rejection> {
     let borrow = |entry: &mut Binding| {
-        if Arc::strong_count(&entry.loan) == 1 {
+        if !entry.loan.has_owner() {
             return Err(Rejection::UNBOUND);
         }
         if needs_lease && entry.is_exempt {
-            return Err(entry.loan.reject_client_write());
+            return Err(entry.loan.progress.reject_client_write());
         }
         entry.loan.lend(entry.permit)
     };

@@ -1,64 +1,34 @@
 //! The state that a permit shares with its borrowers.
 
-use std::cell::Cell;
-use std::ptr::NonNull;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::mem;
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64};
+use std::sync::{Arc, Mutex};
 
-use tenure::gate::{GateRef, PermitView};
+use tenure::base::sync::lock;
+use tenure::gate::{GateRef, LogAccess, PermitView};
 
-use super::{Rejection, Written};
+use super::{Admission, Rejection};
 
-/// The fields are atomic because borrowers may run on several threads.
+/// The owner's share of [`Loan::parties`].
+const OWNER: u32 = 1 << 31;
+
+/// Whether a request may go on. Zeroed memory is a request that has not begun.
 #[derive(Default)]
-pub(super) struct Loan {
-    /// 0 while the permit has never been lent, and after it has ended.
-    id: AtomicU64,
-    /// The highest offset that a borrower has recorded, if `has_offset` is set.
-    offset: AtomicU64,
-    open_borrows: AtomicU32,
+pub(super) struct Progress {
     /// The code of the [`Rejection`] that later borrowers get, or 0.
     failure: AtomicI32,
-    has_offset: AtomicBool,
-    has_unknown_write: AtomicBool,
     has_precommitted: AtomicBool,
 }
 
-fn unique_id() -> u64 {
-    // Each thread reserves a block, so that writers do not share a cache line.
-    const BLOCK: u64 = 1 << 20;
-    static NEXT_BLOCK: AtomicU64 = AtomicU64::new(BLOCK);
-    thread_local! {
-        static NEXT: Cell<u64> = const { Cell::new(0) };
-    }
-    let mut id = NEXT.get();
-    if id.is_multiple_of(BLOCK) {
-        id = NEXT_BLOCK.fetch_add(BLOCK, Relaxed);
-    }
-    NEXT.set(id + 1);
-    id
-}
-
-impl Loan {
-    /// Lets the permit be borrowed.
-    pub(super) fn open(&self) {
-        if self.id.load(Relaxed) == 0 {
-            self.id.store(unique_id(), Relaxed);
-        }
-    }
-
-    /// Makes all borrowers stale.
-    pub(super) fn close(&self) {
-        self.id.store(0, Release);
-    }
-
+impl Progress {
     /// Makes the verdict uncertain, and rejects later borrowers.
     pub(super) fn fail(&self, rejection: Rejection) -> Rejection {
         self.failure.store(rejection.0, Relaxed);
         rejection
     }
 
-    fn check(&self) -> Result<(), Rejection> {
+    pub(super) fn check(&self) -> Result<(), Rejection> {
         match self.failure.load(Relaxed) {
             0 => Ok(()),
             code => Err(Rejection(code)),
@@ -76,16 +46,6 @@ impl Loan {
         Ok(())
     }
 
-    pub(super) fn lend(&self, permit: PermitView) -> Result<Borrower, Rejection> {
-        self.check()?;
-        let id = self.id.load(Acquire);
-        if id == 0 {
-            return Err(Rejection::CLOSED);
-        }
-        self.open_borrows.fetch_add(1, Relaxed);
-        Ok(Borrower { epoch: permit.epoch(), loan: Some(self.into()), id, permit })
-    }
-
     /// Rejects a client write that has asked for the permit of an exempt write class.
     pub(super) fn reject_client_write(&self) -> Rejection {
         self.fail(Rejection::misuse(
@@ -93,73 +53,107 @@ impl Loan {
              bootstrap, without a lease",
         ))
     }
+}
 
-    /// Returns what the borrowers have written, unless the permit must not be acknowledged.
-    pub(super) fn written(&self) -> Result<Written, Rejection> {
-        if self.open_borrows.load(Acquire) != 0 {
-            return Err(Rejection::misuse(
-                "cannot acknowledge the write: its permit is still borrowed, or was moved or bound \
-                 while it was borrowed",
-            ));
+/// The fields are atomic because borrowers may run on several threads.
+#[derive(Default)]
+pub(super) struct Loan {
+    pub(super) progress: Progress,
+    /// The number of open borrows, plus [`OWNER`] until the owner has ended.
+    parties: AtomicU32,
+    /// The highest offset that a borrower has recorded.
+    offset: AtomicU64,
+    has_written: AtomicBool,
+    has_unknown_write: AtomicBool,
+    /// Left by an owner that has ended before its borrowers. `parties` orders the two accesses, so
+    /// the mutex never waits.
+    orphan: Mutex<Admission>,
+}
+
+impl Loan {
+    pub(super) fn new(progress: Progress) -> Loan {
+        Loan { progress, parties: AtomicU32::new(OWNER), ..Loan::default() }
+    }
+
+    pub(super) fn has_owner(&self) -> bool {
+        self.parties.load(Relaxed) >= OWNER
+    }
+
+    pub(super) fn is_borrowed(&self) -> bool {
+        self.parties.load(Acquire) & !OWNER != 0
+    }
+
+    pub(super) fn lend(self: &Arc<Loan>, permit: PermitView) -> Result<Borrower, Rejection> {
+        self.progress.check()?;
+        // The owner of a bound permit can end on another thread at any time.
+        self.parties
+            .fetch_update(Relaxed, Relaxed, |parties| (parties >= OWNER).then_some(parties + 1))
+            .map_err(|_| Rejection::CLOSED)?;
+        Ok(Borrower { epoch: permit.epoch(), loan: Some(self.clone()), permit })
+    }
+
+    /// Ends the owner's part. Takes its admission if a borrow is still open.
+    pub(super) fn end_owner(&self, admission: &mut Admission) {
+        if self.parties.compare_exchange(OWNER, 0, AcqRel, Relaxed).is_err() {
+            *lock(&self.orphan) = mem::take(admission);
+            self.leave(OWNER);
         }
-        self.check()?;
+    }
+
+    fn leave(&self, share: u32) {
+        if self.parties.fetch_sub(share, AcqRel) == share {
+            *lock(&self.orphan) = Admission::default();
+        }
+    }
+
+    /// Adds what the borrowers have done to the owner's access. All borrows have ended.
+    pub(super) fn add_to(&self, own: LogAccess) -> Result<LogAccess, Rejection> {
         if self.has_unknown_write.load(Relaxed) {
-            Ok(Written::Unknown)
-        } else if self.has_offset.load(Relaxed) {
-            Ok(Written::UpTo(self.offset.load(Relaxed)))
-        } else {
-            Ok(Written::Nothing)
+            return Err(Rejection::CLOSED);
         }
+        let offset = own.offset().max(self.offset.load(Relaxed));
+        Ok(LogAccess::new(offset, own.has_written() || self.has_written.load(Relaxed)))
     }
 }
 
-/// The contents of a `tenure_borrow`. Zeroed memory is a borrow that has ended. The host keeps the
-/// memory of the permit valid, or its thread alive if it is bound, until the borrow has ended.
+/// The contents of a `tenure_borrow`. Zeroed memory is a borrow that has ended.
 #[derive(Default)]
 #[repr(C)]
 pub struct Borrower {
     epoch: u64,
-    loan: Option<NonNull<Loan>>,
-    id: u64,
+    loan: Option<Arc<Loan>>,
     permit: PermitView,
 }
 
 impl Borrower {
-    /// Returns `None` once the borrow or its permit has ended.
-    fn loan(&self) -> Option<&Loan> {
-        // SAFETY: guaranteed by the host, which owns every value of this type.
-        let loan = unsafe { self.loan?.as_ref() };
-        (loan.id.load(Acquire) == self.id).then_some(loan)
-    }
-
     pub(crate) fn gate(&self) -> Option<GateRef> {
-        self.loan().and(self.permit.gate())
+        self.loan.as_ref().and(self.permit.gate())
     }
 
     pub(crate) fn precommit(&self) -> Result<(), Rejection> {
-        self.loan().ok_or(Rejection::CLOSED)?.precommit(&self.permit)
+        self.loan.as_ref().ok_or(Rejection::CLOSED)?.progress.precommit(&self.permit)
     }
 
-    pub(crate) fn end(&mut self, written: Written) {
-        if let Some(loan) = self.loan() {
-            match written {
-                Written::Unknown => loan.has_unknown_write.store(true, Relaxed),
-                Written::Nothing => {}
-                Written::UpTo(offset) => {
-                    loan.offset.fetch_max(offset, Relaxed);
-                    loan.has_offset.store(true, Relaxed);
+    /// Ends the borrow. `None` means that its write was abandoned.
+    pub(crate) fn end(&mut self, access: Option<LogAccess>) {
+        let Some(loan) = self.loan.take() else { return };
+        match access {
+            None => loan.has_unknown_write.store(true, Relaxed),
+            Some(access) => {
+                loan.offset.fetch_max(access.offset(), Relaxed);
+                if access.has_written() {
+                    loan.has_written.store(true, Relaxed);
                 }
             }
-            loan.open_borrows.fetch_sub(1, Release);
         }
-        self.loan = None;
+        loan.leave(1);
     }
 
     pub(crate) fn storage_failed(&mut self) {
-        if let Some((loan, gate)) = self.loan().zip(self.permit.gate()) {
+        if let Some((loan, gate)) = self.loan.as_ref().zip(self.permit.gate()) {
             gate.count_storage_failure();
-            loan.fail(Rejection::CLOSED);
+            loan.progress.fail(Rejection::CLOSED);
         }
-        self.end(Written::Unknown);
+        self.end(None);
     }
 }

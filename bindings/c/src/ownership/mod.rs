@@ -5,21 +5,25 @@
 //! second only borrows the permit of the first, so this module checks it at run time.
 //!
 //! # Algorithm
-//! An [`Owner`] holds the gate's permit. A [`Borrower`] has a view of that permit, and a pointer to
-//! the owner's `Loan`, in which it records what it has written. To *bind* a permit, the owner moves
-//! its loan to a table of the thread, where borrowers find it by gate.
+//! An [`Owner`] holds the gate's permit. Its first borrow takes a `Loan` from a pool. The owner and
+//! each [`Borrower`] have a counted reference to that loan, in which the borrowers record what they
+//! have done. To *bind* a permit, the owner puts a reference into a table of the thread, where
+//! borrowers find it by gate.
 //!
 //! # Why it is safe
+//! - Nothing points into the host's memory, so permits and borrows may move and end in any order.
 //! - Only the owner gets a verdict, and only from its own permit.
 //! - An open borrow, a failure or a misuse makes the verdict uncertain.
-//! - In a group, so does a party that has not said what it wrote. Otherwise the owner waits for the
-//!   highest offset.
-//! - Each loan has a unique ID, so a stale borrower cannot record into a later permit.
+//! - An owner that ends before its borrowers leaves the gate's permit to the last of them, so a
+//!   drain waits for their writes.
 
+mod admission;
 mod binding;
 mod loan;
 mod owner;
+mod pool;
 
+pub(crate) use admission::Admission;
 pub(crate) use binding::borrow_bound;
 pub(crate) use loan::Borrower;
 pub(crate) use owner::{Ending, Owner};
@@ -60,14 +64,4 @@ impl From<RouteDenial> for Rejection {
     fn from(denial: RouteDenial) -> Rejection {
         Rejection(denial.code())
     }
-}
-
-/// What one party, or several, have added to the log. Zeroed memory is `Unknown`.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u64)]
-pub(crate) enum Written {
-    #[default]
-    Unknown,
-    Nothing,
-    UpTo(u64),
 }

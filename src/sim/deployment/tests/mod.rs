@@ -5,6 +5,7 @@ mod advice;
 mod fleet;
 mod in_sync;
 mod outages;
+mod verdicts;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
