@@ -2,17 +2,17 @@
 
 use std::env;
 
+#[expect(clippy::expect_used, reason = "a panic is how a build script fails")]
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    let var = |name: &str| env::var(name).unwrap_or_default();
-
-    // As in cargo-c, each 0.x minor version has its own SONAME.
-    let soname = match var("CARGO_PKG_VERSION_MAJOR").as_str() {
-        "0" => format!("libtenure.so.0.{}", var("CARGO_PKG_VERSION_MINOR")),
-        major => format!("libtenure.so.{major}"),
-    };
-    if var("CARGO_CFG_TARGET_OS") == "linux" {
-        println!("cargo::rustc-cdylib-link-arg=-Wl,-soname,{soname}");
+    let abi_version = include_str!("src/base.rs")
+        .lines()
+        .find_map(|line| {
+            line.strip_prefix("pub const TENURE_ABI_VERSION: u32 = ")?.strip_suffix(';')
+        })
+        .expect("base.rs defines the ABI version");
+    if env::var("CARGO_CFG_TARGET_OS").is_ok_and(|os| os == "linux") {
+        println!("cargo::rustc-cdylib-link-arg=-Wl,-soname,libtenure.so.{abi_version}");
         // The library's threads may outlive dlclose(), so its code must stay mapped.
         println!("cargo::rustc-cdylib-link-arg=-Wl,-z,nodelete");
     }

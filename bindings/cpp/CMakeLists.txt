@@ -9,13 +9,11 @@ set(TENURE_PROFILE release CACHE STRING "Cargo profile of the library: release, 
 set(TENURE_LIBRARY_DIR "" CACHE PATH "Directory with prebuilt libraries; if empty, build them")
 
 get_filename_component(_root "${CMAKE_CURRENT_SOURCE_DIR}/../.." ABSOLUTE)
-file(STRINGS "${_root}/Cargo.toml" _version
-  REGEX "^version = \"[0-9]+\\.[0-9]+\\.[0-9]+\"" LIMIT_COUNT 1)
-string(REGEX MATCH "[0-9]+\\.[0-9]+" _series "${_version}")
-string(REGEX REPLACE "^([1-9][0-9]*)\\..*" "\\1" _series "${_series}")
+file(STRINGS "${_root}/include/tenure/base.h" _abi REGEX "^#define TENURE_ABI_VERSION ")
+string(REGEX MATCH "[0-9]+" _abi "${_abi}")
 
 # The loader searches for the SONAME. A symlink of that name lets programs run from the build tree.
-set(_soname "libtenure.so.${_series}")
+set(_soname "libtenure.so.${_abi}")
 set(_links "${CMAKE_CURRENT_BINARY_DIR}/lib")
 file(MAKE_DIRECTORY "${_links}")
 

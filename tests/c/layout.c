@@ -229,7 +229,7 @@ ENDS_WITH(tenure_shards_opts, reserved0);
 ENDS_WITH(tenure_heartbeat_reply, reserved);
 ENDS_WITH(tenure_event, reserved);
 
-IS(TENURE_ABI_VERSION, 4);
+IS(TENURE_ABI_VERSION, 1);
 IS(TENURE_FOREVER, UINT64_MAX);
 IS(TENURE_LOCK_MANUAL, 2);
 IS(TENURE_IS_RETRIABLE, 1);

@@ -61,7 +61,7 @@ use crate::guard::guard_or;
 
 /// ABI version. It changes only when compiled programs would break. Opening a node or a fence fails
 /// with #TENURE_ERR_ABI_MISMATCH unless the header and the library agree on it.
-pub const TENURE_ABI_VERSION: u32 = 4;
+pub const TENURE_ABI_VERSION: u32 = 1;
 
 /// A timeout that never expires.
 pub const TENURE_FOREVER: u64 = u64::MAX;

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from native import built, install, run
-from paths import DEV_BUILD, DIST_BUILD, ROOT
+from paths import ABI_VERSION, DEV_BUILD, DIST_BUILD, ROOT
 
 pytestmark = pytest.mark.suite("integration")
 
@@ -93,8 +93,7 @@ def test_soname_and_headers_are_installed(prefix):
     """The SONAME is the name of an installed file. Otherwise linked programs cannot start."""
     dynamic = run(["readelf", "-d", prefix / "lib/libtenure.so"]).stdout
     soname = re.search(r"SONAME.*\[(.*)\]", dynamic).group(1)
-    major, minor, _ = VERSION.split(".")
-    assert soname == (f"libtenure.so.0.{minor}" if major == "0" else f"libtenure.so.{major}")
+    assert soname == f"libtenure.so.{ABI_VERSION}"
     assert (prefix / "lib" / soname).resolve() == (
         prefix / "lib" / f"libtenure.so.{VERSION}"
     ).resolve()

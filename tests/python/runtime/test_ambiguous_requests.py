@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import json
-import re
 from collections.abc import Callable, Iterator
 from ctypes import byref, c_size_t, c_uint64
 from types import SimpleNamespace
@@ -14,11 +13,10 @@ import pytest
 
 import tenure
 from native import built
-from paths import DEV_BUILD, ROOT
+from paths import ABI_VERSION, DEV_BUILD
 
 pytestmark = pytest.mark.suite("integration")
 
-ABI_VERSION = int(re.findall(r"ABI_VERSION (\d+)", (ROOT / "include/tenure/base.h").read_text())[0])
 SCHEDULE = '"id": "s", "scope": "singleton", "tasks": [{"kind": "t"}]'
 THEMIS = '"id": "s", "tasks": ["t"]'
 

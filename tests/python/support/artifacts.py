@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import dataclasses
-import re
 from pathlib import Path
 
 import tenure
 from docpages import parse
 from native import built, run
-from paths import ROOT, TARGET
+from paths import ABI_VERSION, ROOT, TARGET
 from waiting import LIMIT
 
 DIST = ROOT / "dist"
@@ -42,8 +41,7 @@ class Cpu:
 
     @property
     def debian_packages(self) -> list[str]:
-        abi = re.match(r"0\.\d+|\d+", VERSION).group()
-        names = [f"libtenure{abi}", "libtenure-dev", "tenure", "tenure-redis"]
+        names = [f"libtenure{ABI_VERSION}", "libtenure-dev", "tenure", "tenure-redis"]
         return [f"{name}_{VERSION}-1_{self.debian_name}.deb" for name in names]
 
     @property

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -13,3 +14,5 @@ DIST_BUILD = TARGET / "dist"
 """Output of ``make test-all PARTS=dist``: the library as it is published."""
 MINIMAL_BUILD = TARGET / "dist-minimal"
 """Output of ``make test-all PARTS=dist``: the published library without the ``cluster`` feature."""
+
+ABI_VERSION = int(re.findall(r"ABI_VERSION (\d+)", (ROOT / "include/tenure/base.h").read_text())[0])
