@@ -219,20 +219,20 @@ groups:
         expr: max by (job, id, node, subject) (tenure_alert_active{id="schedule_failed"})
         labels: {severity: warning}
         annotations:
-          summary: "The last run of {{ $labels.subject }} failed"
+          summary: "Schedule {{ $labels.subject }} has failed"
           runbook_url: *runbook_url
       - alert: TenureScheduleStuck
         expr: max by (job, id, node, subject) (tenure_alert_active{id="schedule_stuck"})
         labels: {severity: warning}
         annotations:
-          summary: "A run of {{ $labels.subject }} ignored a stop request"
+          summary: "Schedule {{ $labels.subject }} is stuck"
           runbook_url: *runbook_url
       - alert: TenureScheduleMissed
         expr: max by (job, id, node, subject) (tenure_alert_active{id="schedule_missed"})
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Schedule {{ $labels.subject }} missed a tick, or has no worker"
+          summary: "Schedule {{ $labels.subject }} does not start"
           runbook_url: *runbook_url
       # Experimental: this alert may change in any release.
       - alert: TenureMigrationStalled

@@ -153,7 +153,7 @@ case $1 in
   orchestrator)
     make python
     status=0
-    sweep 10 scripts/simulate.py orchestrator || status=1
+    sweep 10 scripts/simulate.py orchestrator jobs || status=1
     TENURE_KILLS=${KILLS:-50} "$python" -m pytest -q -s --timeout 0 \
       tests/python/orchestrator/test_orchestrator_kills.py || status=1
     exit $status

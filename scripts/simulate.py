@@ -49,6 +49,7 @@ SIMULATORS = {
     "groups": Simulator("sim::shards::liveness::group_serves_although_servers_never_return"),
     "catalog": Simulator("sim::catalog::hosts_use_at_most_two_adjacent_versions"),
     "orchestrator": Simulator("orchestrator::fault_injection::guarantees_hold_under_faults"),
+    "jobs": Simulator("orchestrator::progress::due_job_starts_or_is_reported"),
 }
 
 

@@ -915,22 +915,6 @@ int32_t tenure_orchestrator_remove(struct tenure_orchestrator orchestrator,
                                    tenure_error *err);
 
 /**
- * Enables or disables a schedule. Ticks that pass while it is disabled never run.
- *
- * @param orchestrator Orchestrator handle.
- * @param schedule Schedule ID.
- * @param enabled The new state.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
- *   error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_orchestrator_enable(struct tenure_orchestrator orchestrator,
-                                   tenure_bytes schedule,
-                                   bool enabled,
-                                   tenure_error *err);
-
-/**
  * Pauses a schedule. No new run starts, and runs in progress continue.
  *
  * @param orchestrator Orchestrator handle.
@@ -950,6 +934,7 @@ int32_t tenure_orchestrator_pause(struct tenure_orchestrator orchestrator,
 
 /**
  * Resumes a paused schedule. The schedule's misfire policy decides which of the missed ticks run.
+ * If its definition is disabled, nothing will run, and a warning is logged.
  *
  * @param orchestrator Orchestrator handle.
  * @param schedule Schedule ID, or empty to lift the global pause. Lifting the global pause does
@@ -967,7 +952,8 @@ int32_t tenure_orchestrator_resume(struct tenure_orchestrator orchestrator,
  * Restarts a schedule from the current time. Use it after correcting a wall clock that was ahead.
  * That clock has already started or skipped future ticks, so without this call the schedule is
  * idle until real time catches up. After the call, those ticks run at their scheduled times, even
- * if they have already run once.
+ * if they have already run once. The call also forgets past failures, and the nodes that are no
+ * longer workers.
  *
  * @param orchestrator Orchestrator handle.
  * @param schedule Schedule ID, or empty for all schedules.

@@ -171,9 +171,6 @@ class [[nodiscard]] Orchestrator {
   Result<void> remove(std::string_view id, uint64_t expected = TENURE_ANY_REVISION) {
     return detail::call(tenure_orchestrator_remove, get(), id, expected);
   }
-  Result<void> enable(std::string_view id, bool enabled = true) {
-    return detail::call(tenure_orchestrator_enable, get(), id, enabled);
-  }
   /// Pauses a schedule, or all schedules if `id` is empty.
   Result<void> pause(std::string_view id, std::string_view note = {},
                      int64_t until_ms = TENURE_NEVER) {

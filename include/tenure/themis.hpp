@@ -120,9 +120,6 @@ class DatabaseMaintenanceOrchestrator {
   Result<void> deleteSchedule(std::string_view id) {
     return with_running([&](Orchestrator& o) { return o.remove(id); });
   }
-  Result<void> enableSchedule(std::string_view id, bool enabled = true) {
-    return with_running([&](Orchestrator& o) { return o.enable(id, enabled); });
-  }
 
   /// Requests an immediate job and returns its ID. With `force`, the job may start outside the
   /// schedule's time window; all other conditions still apply.

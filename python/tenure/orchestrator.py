@@ -159,9 +159,12 @@ class Task(NonCopyable):
     def params(self) -> Any:
         """Parameters from ``run_now``, the task or the schedule, in that order of precedence.
 
-        It is ``None`` if there are none.
+        It is ``None`` if there are none. Text from another language that is not JSON is a ``str``.
         """
-        return json.loads(self._core.params) if self._core.params else None
+        try:
+            return json.loads(self._core.params or "null")
+        except json.JSONDecodeError:
+            return self._core.params
 
     @property
     def checkpoint(self) -> bytes:
@@ -379,7 +382,7 @@ class Orchestrator(NonCopyable):
         """Creates or replaces a schedule, and returns its revision.
 
         An unchanged definition keeps its revision, so an application can declare its schedules on
-        every startup. Without ``expected``, a disabled schedule stays disabled.
+        every startup. No write undoes a :meth:`pause`.
 
         - ``tasks``: a task kind, or a list of kinds and dicts such as
           ``{"kind": "b", "after": [{"task": "a"}]}``.
@@ -426,14 +429,6 @@ class Orchestrator(NonCopyable):
         """Removes a schedule and its history. Its runs are cancelled."""
         self._core.remove(schedule_id, expected)
 
-    def enable(self, schedule_id: str, enabled: bool = True) -> None:
-        """Enables a schedule, or disables it with ``enabled=False``."""
-        self._core.enable(schedule_id, enabled)
-
-    def disable(self, schedule_id: str) -> None:
-        """Disables a schedule."""
-        self._core.enable(schedule_id, False)
-
     def run_now(
         self,
         schedule_id: str,
@@ -446,11 +441,12 @@ class Orchestrator(NonCopyable):
     ) -> int:
         """Requests a run and returns its ID. It can be called on any node.
 
+        A schedule with the scope ``each_node`` or ``each_target`` requires a ``target``.
         ``key`` is an idempotency key: repeated requests return the same run as long as that run is
         in the schedule's history. ``force`` ignores the schedule's time windows. Blackouts (periods
         in which no run may start), pauses, the overlap policy, budgets and locks still apply.
         """
-        text = params if params is None or isinstance(params, str) else json.dumps(params)
+        text = None if params is None else json.dumps(params)
         return self._core.run_now(
             schedule_id,
             target,
@@ -482,7 +478,10 @@ class Orchestrator(NonCopyable):
         self._core.pause(schedule_id, note, None if until is None else to_unix_ms("until", until))
 
     def resume(self, schedule_id: str | None = None) -> None:
-        """Resumes a paused schedule. Its misfire policy applies to the ticks that it missed."""
+        """Resumes a paused schedule. Its misfire policy applies to the ticks that it missed.
+
+        If its definition is disabled, nothing will run, and a warning is logged.
+        """
         self._core.resume(schedule_id)
 
     def reset(self, schedule_id: str | None = None) -> None:
@@ -494,6 +493,8 @@ class Orchestrator(NonCopyable):
 
         Call this method after the correction. Ticks that started too early then start a second
         time. Without ``schedule_id``, the call applies to all schedules.
+
+        The call also forgets past failures, and the nodes that are no longer workers.
         """
         self._core.reset(schedule_id)
 

@@ -185,8 +185,10 @@ class OrchestratorStatus(TypedDict):
     budgets: dict[str, dict[str, int]]
     paused: dict[str, Any] | None
     counts: dict[str, int]
-    unschedulable: dict[str, str]
-    """Enabled schedules that no worker can execute, with the reason."""
+    problems: dict[str, list[dict[str, Any]]]
+    """The ``target``, ``kind`` and ``reason`` of each problem, by schedule."""
+    last_success_ms: dict[str, int | None]
+    """For each schedule, the time since which all its targets have succeeded, in Unix ms."""
     nominal_ms: int
     """Wall time at which work was last assigned, in Unix milliseconds."""
     clocks: dict[str, int]

@@ -243,6 +243,12 @@ fn table(report: &ReportedNode, cluster: &StatusView, node_metrics: NodeMetrics)
     );
     let runs = cluster.runs.iter().map(|(state, n)| (vec![("state", state.clone())], *n));
     table.counters("schedule_runs", "Number of scheduled runs, by final state.", runs.collect());
+    let successes = cluster.schedule_last_success_ms.iter();
+    table.gauges(
+        "schedule_last_success_timestamp_seconds",
+        "Unix time since which all targets of a schedule have succeeded; 0 if one never has.",
+        labeled("schedule", successes.map(|(id, ms)| (id.clone(), ms.unwrap_or(0) as f64 / 1e3))),
+    );
     table.histogram(
         "schedule_start_lag_seconds",
         "Delay between the scheduled time and the start of a run in this process.",

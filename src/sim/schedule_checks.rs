@@ -1,4 +1,4 @@
-//! Checks the orchestrator's guarantees, G1 to G5 in `docs/reference/orchestrator.md`.
+//! Checks the orchestrator's guarantees, G1 to G4 in `docs/reference/orchestrator.md`.
 //!
 //! In this module, a run is an execution of a schedule, and a tick is a time at which a schedule
 //! fires. The worker's *claim* is its lease on that attempt.
@@ -95,9 +95,12 @@ impl ScheduleChecker {
             !token_changed && tokens.values().is_sorted_by(|a, b| a < b),
             "G2: run {run} must have one token per attempt, in increasing order: {tokens:?}"
         );
+        let schedules = schedules(world.started_ms);
+        let retries = schedules.iter().find(|s| s.id == context.schedule()).unwrap().lost_retries();
+        assert!(tokens.len() as u32 <= retries + 1, "G3: run {run} has started as {tokens:?}");
         if context.try_number() == 1 {
             world.counts.record("run started");
-            world.counts.record(match (attempt, context.schedule()) {
+            world.counts.record(match (tokens.len(), context.schedule()) {
                 (1, MANUAL) => "manual run started",
                 (1, _) => "tick started",
                 _ => "takeover",
@@ -196,11 +199,7 @@ impl ScheduleChecker {
             let mut active_runs: BTreeMap<&str, u32> = BTreeMap::new();
             for run in entry.active.iter().filter_map(|id| state.run(*id)) {
                 self.check_unique_run(id, &run.target, run.tick_ms, run.id);
-                assert!(
-                    run.lost <= retries && run.attempt <= run.lost + 1,
-                    "G3: run {} of {id}: {run:?}",
-                    run.id
-                );
+                assert!(run.lost <= retries, "G3: run {} of {id}: {run:?}", run.id);
                 if run.token != Token(0) {
                     *active_runs.entry(&run.target).or_default() += 1;
                 }
@@ -226,7 +225,7 @@ impl ScheduleChecker {
         self.checked_version = state.version();
     }
 
-    /// G5: returns whether every overdue tick has been started or recorded as skipped. A tick is
+    /// Returns whether every overdue tick has been started or recorded as skipped. A tick is
     /// overdue if it was due more than one interval plus `MAX_EVALUATION_DELAY_MS` before
     /// `wall_ms`. A per-node schedule is checked for each live node.
     pub fn all_ticks_evaluated(world: &World, state: &OrchestratorState, wall_ms: i64) -> bool {
@@ -314,7 +313,7 @@ fn check_target_coverage(
             let ticks = tick.div_euclid(every_ms) - previous.div_euclid(every_ms);
             assert_eq!(
                 ticks, *count as i64,
-                "G5: {id}/{target}: the record at {tick} covers {count} ticks, but must cover all \
+                "{id}/{target}: the record at {tick} covers {count} ticks, but must cover all \
                  ticks after {previous}: {tick_records:?}"
             );
         }
@@ -324,7 +323,7 @@ fn check_target_coverage(
     assert_eq!(
         tick_records.last().map(|(tick, _)| tick),
         watermark,
-        "G5: {id}/{target}: the watermark does not match the last record: {tick_records:?}"
+        "{id}/{target}: the watermark does not match the last record: {tick_records:?}"
     );
 }
 

@@ -86,21 +86,17 @@ pub(super) fn execute_command(node: &Node, statement: &AdminStatement) -> Result
             check_held(node, lock, notified > 0 || !holders.is_empty())?;
             holders
         }
-        AdminStatement::PauseSchedule(id) => {
-            run_schedule_command(node, id, "paused", |orchestrator| {
-                orchestrator.pause(Some(id), "PAUSE SCHEDULE", i64::MAX).map(|()| None)
-            })?
-        }
-        AdminStatement::ResumeSchedule(id) => {
-            run_schedule_command(node, id, "resumed", |orchestrator| {
-                orchestrator.resume(Some(id)).map(|()| None)
-            })?
-        }
-        AdminStatement::RunSchedule(id) => {
-            run_schedule_command(node, id, "requested", |orchestrator| {
-                orchestrator.run_now(id, &RunNow::default()).map(Some)
-            })?
-        }
+        AdminStatement::PauseSchedule(id) => run_schedule_command(node, id, |orchestrator| {
+            orchestrator.pause(Some(id), "PAUSE SCHEDULE", i64::MAX)?;
+            Ok((None, "paused"))
+        })?,
+        AdminStatement::ResumeSchedule(id) => run_schedule_command(node, id, |orchestrator| {
+            let is_enabled = orchestrator.resume(Some(id))?;
+            Ok((None, if is_enabled { "resumed" } else { "disabled" }))
+        })?,
+        AdminStatement::RunSchedule(id) => run_schedule_command(node, id, |orchestrator| {
+            Ok((Some(orchestrator.run_now(id, &RunNow::default())?), "requested"))
+        })?,
     })
 }
 
@@ -215,12 +211,11 @@ impl Drop for CommandSession {
 fn run_schedule_command(
     node: &Node,
     id: &str,
-    state: &str,
-    command: impl FnOnce(&Orchestrator) -> Result<Option<u64>>,
+    command: impl FnOnce(&Orchestrator) -> Result<(Option<u64>, &'static str)>,
 ) -> Result<Vec<Row>> {
     let session = CommandSession(node.open_session(node.id().as_str(), SESSION_TTL)?);
     let options = OrchestratorOptions { drive: false, ..OrchestratorOptions::default() };
-    let run = command(&session.0.orchestrator(options, true)?)?;
+    let (run, state) = command(&session.0.orchestrator(options, true)?)?;
     let run = run.map_or(SqlValue::Null, SqlValue::integer);
     Ok(vec![vec![SqlValue::text(id), run, SqlValue::text(state)]])
 }

@@ -12,12 +12,12 @@ use super::format::{
     shell_quote,
 };
 use super::history_alerts;
-use super::view::{GateRow, MemberRole, MemberRow, PhaseReason, ScheduleRow, StatusView};
+use super::view::{GateRow, MemberRole, MemberRow, PhaseReason, StatusView};
 use super::{certificate_alerts, group_alerts};
 use crate::catalog::CatalogHostRow;
 use crate::gate::{DenialReason, GateMode};
+use crate::ledger::schedules::{ProblemKind, ScheduleProblem};
 use crate::node::{LeaseState, MemberHealth};
-use crate::orchestrator::RunState;
 use crate::replication::GroupStatus;
 
 /// Alert when p99 fsync latency exceeds this.
@@ -494,52 +494,34 @@ fn ops_listen_failed(status: &StatusView) -> Vec<Finding> {
     status.members.iter().filter_map(finding).collect()
 }
 
-/// Returns an alert for each schedule whose last run finished in one of `states`. Skips paused
-/// schedules, on the assumption that the operator already knows about the problem.
-fn last_run_findings(
-    status: &StatusView,
-    states: &[RunState],
-    title: impl Fn(&str) -> String,
-) -> Vec<Finding> {
-    let active = status.schedules.iter().filter(|schedule| schedule.paused.is_none());
-    let affected =
-        active.filter(|schedule| schedule.last_state.is_some_and(|state| states.contains(&state)));
-    let finding = |schedule: &ScheduleRow| Finding {
-        node: None,
-        subject: Some(schedule.id.clone()),
-        title: title(&escaped(&schedule.id)),
-        text: schedule.error.clone().unwrap_or_else(|| "No reason was given.".to_owned()),
-        fix: command(status, &format!("schedule history {}", name_argument(&schedule.id))),
+/// Returns an alert for each schedule that has problems of `kind`.
+fn schedule_findings(status: &StatusView, kind: ProblemKind, state: &str) -> Vec<Finding> {
+    let finding = |(id, problems): (&String, &Vec<ScheduleProblem>)| {
+        let mut problems = problems.iter().filter(|problem| problem.kind == kind).peekable();
+        let first = *problems.peek()?;
+        let targets = Vec::from_iter(problems.filter_map(|problem| problem.target.as_deref()));
+        let on = if targets.is_empty() { "" } else { " on " };
+        Some(Finding {
+            node: None,
+            subject: Some(id.clone()),
+            title: format!("Schedule {} {state}{on}{}", escaped(id), name_list(targets)),
+            text: format!("Cause: {first}."),
+            fix: command(status, &format!("schedule show {}", name_argument(id))),
+        })
     };
-    affected.map(finding).collect()
+    status.schedule_problems.iter().filter_map(finding).collect()
 }
 
 fn schedule_failed(status: &StatusView) -> Vec<Finding> {
-    last_run_findings(status, &[RunState::Failed, RunState::TimedOut, RunState::Lost], |id| {
-        format!("The last run of {id} failed")
-    })
+    schedule_findings(status, ProblemKind::Failed, "has failed")
 }
 
 fn schedule_stuck(status: &StatusView) -> Vec<Finding> {
-    last_run_findings(status, &[RunState::Stuck], |id| {
-        format!("A run of {id} ignored a stop request")
-    })
+    schedule_findings(status, ProblemKind::Stuck, "is stuck")
 }
 
 fn schedule_missed(status: &StatusView) -> Vec<Finding> {
-    let mut findings =
-        last_run_findings(status, &[RunState::Missed], |id| format!("{id} missed a tick"));
-    for schedule in status.schedules.iter().filter(|s| s.last_state != Some(RunState::Missed)) {
-        let Some(reason) = &schedule.blocked_reason else { continue };
-        findings.push(Finding {
-            node: None,
-            subject: Some(schedule.id.clone()),
-            title: format!("{} has no worker", escaped(&schedule.id)),
-            text: format!("Its runs cannot start: {reason}."),
-            fix: command(status, &format!("schedule show {}", name_argument(&schedule.id))),
-        });
-    }
-    findings
+    schedule_findings(status, ProblemKind::Missed, "does not start")
 }
 
 fn migration_stalled(status: &StatusView) -> Vec<Finding> {
@@ -674,7 +656,7 @@ mod tests {
         CallbackError, GroupSettings, LossStatus, Problem, ProblemCode, ReplicaState, ReplicaStatus,
     };
     use crate::status::NodeCallbackError;
-    use crate::status::view::{MigrationRow, NextTicks, ObservedPhase, ScheduleScope};
+    use crate::status::view::{MigrationRow, ObservedPhase};
 
     fn member(name: &str) -> MemberRow {
         MemberRow {
@@ -748,21 +730,6 @@ mod tests {
                 gate("orders", "a", ObservedPhase::Open),
                 gate("orders", "b", ObservedPhase::Closed),
             ],
-            schedules: vec![ScheduleRow {
-                id: "nightly".to_owned(),
-                fires: String::new(),
-                scope: ScheduleScope::OneNode,
-                tasks: String::new(),
-                next: NextTicks::Times(Vec::new()),
-                distant_tick: None,
-                history: Vec::new(),
-                last: String::new(),
-                run: None,
-                paused: None,
-                error: None,
-                last_state: Some(RunState::Succeeded),
-                blocked_reason: None,
-            }],
             hosts: vec![CatalogHostRow {
                 node: "a".to_owned(),
                 session: SessionId(1),
@@ -880,10 +847,9 @@ mod tests {
         (|s| s.members[1].certificate_expires_s = Some(86_400), &["certificate_expires"]),
         (|s| s.members[1].certificate_expires_s = Some(-1), &["certificate_expires"]),
         (|s| s.members[1].reload_error = Some("no key".to_owned()), &["certificate_reload"]),
-        (|s| s.schedules[0].last_state = Some(RunState::TimedOut), &["schedule_failed"]),
-        (|s| s.schedules[0].last_state = Some(RunState::Stuck), &["schedule_stuck"]),
-        (|s| s.schedules[0].last_state = Some(RunState::Missed), &["schedule_missed"]),
-        (|s| s.schedules[0].blocked_reason = Some("no handler".to_owned()), &["schedule_missed"]),
+        (|s| add_job_problem(s, ProblemKind::Failed), &["schedule_failed"]),
+        (|s| add_job_problem(s, ProblemKind::Stuck), &["schedule_stuck"]),
+        (|s| add_job_problem(s, ProblemKind::Missed), &["schedule_missed"]),
         (|s| s.migrations[0].stuck = true, &["migration_stalled"]),
         (|s| s.hosts[0].stalled = "no such type".to_owned(), &["host_stalled"]),
         (|s| s.members[1].hung_checks.push("index \"i\"".to_owned()), &["catalog_check_hung"]),
@@ -904,6 +870,11 @@ mod tests {
         let is_complete =
             words[0] != "tenure" || ["--connect", "doctor", "version"].contains(&words[1]);
         assert!(is_complete, "{fix}");
+    }
+
+    fn add_job_problem(status: &mut StatusView, kind: ProblemKind) {
+        let problem = ScheduleProblem { target: None, kind, reason: "a reason".to_owned() };
+        status.schedule_problems.insert("nightly".to_owned(), vec![problem]);
     }
 
     #[test]

@@ -430,7 +430,10 @@ fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
         groups: overview.table.as_ref().map(|table| table.group_count),
         last_token: Some(overview.last_token),
     };
-    if let Some(counts) = overview.orchestrator.map(|orchestrator| orchestrator.counts) {
+    if let Some(orchestrator) = overview.orchestrator {
+        status.schedule_problems = orchestrator.problems;
+        status.schedule_last_success_ms = orchestrator.last_success_ms;
+        let counts = orchestrator.counts;
         let final_states = [
             (RunState::Succeeded, counts.succeeded),
             (RunState::Failed, counts.failed),
@@ -495,7 +498,7 @@ fn lock_row(busy: &BusyLock) -> LockRow {
 }
 
 fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
-    let ScheduleOverview { state, records, next_ticks: next, blocked_reason } = overview;
+    let ScheduleOverview { state, records, next_ticks: next } = overview;
     let definition = state.definition;
     let fires = match (definition.cron.as_str(), definition.every_ms) {
         ("", 0) => "on demand".to_owned(),
@@ -511,8 +514,6 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
     let run = state.runs.iter().find(|run| run.started_ms != 0 && run.state != RunState::Due);
     let started = records.iter().rev().find(|record| record.started_ms != 0);
     let last = records.last();
-    let last_failure =
-        last.filter(|record| record.state != RunState::Succeeded && !record.reason.is_empty());
     let disabled = (!definition.enabled).then(|| "disabled in its definition".to_owned());
     let note = |note: String| if note.is_empty() { "by an operator".to_owned() } else { note };
     ScheduleRow {
@@ -532,13 +533,8 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
             age: between(run.started_ms, now_ms),
         }),
         paused: state.paused.map(|pause| note(pause.note)).or(disabled),
-        error: last_failure.map(|record| {
-            let on = if record.target.is_empty() { "" } else { " on " };
-            let state = record.state.as_str().replace('_', " ");
-            format!("{state}{on}{}: {}", record.target, record.reason)
-        }),
         last_state: last.map(|record| record.state),
-        blocked_reason,
+        problems: state.problems,
         id: definition.id,
     }
 }

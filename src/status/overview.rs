@@ -58,8 +58,6 @@ pub struct ScheduleOverview {
     pub records: Vec<HistoryRecord>,
     /// Up to 49 upcoming ticks in Unix ms: the next one, and any others within a day.
     pub next_ticks: Vec<i64>,
-    /// Why no worker can execute the schedule's runs.
-    pub blocked_reason: Option<String>,
 }
 
 /// A group of nodes that replicate the same shards, in a [`ReplicationOverview`].
@@ -268,7 +266,6 @@ fn schedules(
             .schedule_history(&state.definition.id, OVERVIEW_RECORDS_MAX)
             .unwrap_or_default(),
         next_ticks: next_ticks(&state.definition, now_ms),
-        blocked_reason: status.unschedulable.get(&state.definition.id).cloned(),
         state,
     };
     ledger.list_schedules("", OVERVIEW_SCHEDULES_MAX).into_iter().flatten().map(overview).collect()

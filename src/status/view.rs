@@ -14,6 +14,7 @@ use crate::base::code::code_enum;
 use crate::base::json;
 use crate::catalog::CatalogHostRow;
 use crate::gate::{DenialReason, GateMode};
+use crate::ledger::schedules::ScheduleProblem;
 use crate::node::{
     ChainLink, ClientCertificate, EngineKind, EventLevel, LeaseState, MemberHealth, ProcessInfo,
 };
@@ -81,6 +82,11 @@ pub struct StatusView {
     pub locks: Vec<LockRow>,
     /// Schedules.
     pub schedules: Vec<ScheduleRow>,
+    /// The problems by schedule ID, also of schedules beyond those listed. They appear as alerts.
+    #[serde(skip)]
+    pub schedule_problems: BTreeMap<String, Vec<ScheduleProblem>>,
+    /// For each schedule, the time since which all its targets have succeeded, in Unix ms.
+    pub schedule_last_success_ms: BTreeMap<String, Option<i64>>,
     /// The replica groups, sorted by name. Lists every unhealthy group, and healthy groups up to a
     /// total of 200. Null if the groups cannot be read, for example without a quorum. A server
     /// then lists its own groups, as far as it knows their state.
@@ -468,14 +474,10 @@ pub struct ScheduleRow {
     /// The pause note, if the schedule is paused or disabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
-    /// The last run's error, if it did not succeed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
     /// Exact final state of the last run.
     pub last_state: Option<RunState>,
-    /// Why no worker can execute the schedule's runs.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub blocked_reason: Option<String>,
+    /// What is wrong now; empty if the schedule is healthy.
+    pub problems: Vec<ScheduleProblem>,
 }
 
 /// The placement of shards on nodes, which the status page draws as a grid. Each column is one

@@ -107,7 +107,6 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE,
              tenure_orchestrator_set_topology(g, topology, NULL, never_freed, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, REMOVE(g, text("s")));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_enable(g, text("s"), true, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_pause(g, text("s"), empty, 0, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_resume(g, text("s"), err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_reset(g, text("s"), err));
@@ -155,7 +154,6 @@ int main(void) {
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, REPLACE_THEMIS(x, text("s"), bad[i]));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, CREATE_THEMIS(x, text("s"), bad[i]));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, REMOVE(x, bad[i]));
-    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_enable(x, bad[i], true, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_pause(x, bad[i], empty, 0, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_pause(x, text("s"), bad[i], 0, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_resume(x, bad[i], err));

@@ -175,7 +175,6 @@ int main(int argc, char** argv) {
   OK(tenure_orchestrator_reset(orchestrator, text("c"), err));
   OK(tenure_orchestrator_pause(orchestrator, text(""), text("all"), TENURE_NEVER, err));
   OK(tenure_orchestrator_resume(orchestrator, text(""), err));
-  OK(tenure_orchestrator_enable(orchestrator, text("c"), false, err));
   OK(tenure_orchestrator_set_budget(orchestrator, text("io"), 4, err));
   OK(tenure_orchestrator_status(orchestrator, fresh(&json), &needed, err));
   CHECK(strstr(json, "\"io\":{\"limit\":4,\"used\":0}") != NULL);
@@ -199,7 +198,7 @@ int main(int argc, char** argv) {
   OK(tenure_orchestrator_task(orchestrator, text("work"), work, &freed, on_free, 0, err));
   WAIT_UNTIL(value(&done) == 2);
   OK(tenure_orchestrator_close(orchestrator, 60000, err));
-  CHECK_STATUS(TENURE_ERR_CLOSED, tenure_orchestrator_enable(orchestrator, text("s"), true, err));
+  CHECK_STATUS(TENURE_ERR_CLOSED, tenure_orchestrator_resume(orchestrator, text("s"), err));
   tenure_orchestrator_free(orchestrator);
   WAIT_UNTIL(value(&freed) == 1);
   OK(tenure_node_close(node, TENURE_FOREVER, err));

@@ -121,7 +121,7 @@ int main(void) {
   OK(tenure_orchestrator_set_topology(orchestrator, list, &topology, on_free, err));
   WAIT_UNTIL(value(&ran[1]) >= 2 && value(&ran[2]) >= 2);
   WAIT_UNTIL(report_contains("run", run, "\"state\":\"succeeded\""));
-  CHECK(value(&ran[0]) == 1 && report_contains("health", 0, "\"status\":\"healthy\"") &&
+  CHECK(value(&ran[0]) == 1 && !report_contains("health", 0, "topology") &&
         report_contains("status", 0, "{\"count\":4,\"failure\":null}"));
 
   /* After a failure the orchestrator keeps the last known targets and reports the error. */
@@ -138,7 +138,8 @@ int main(void) {
     WAIT_UNTIL(report_contains("status", 0, wrong[i].expected));
     const int before = value(&ran[1]);
     WAIT_UNTIL(value(&ran[1]) > before + 1);
-    CHECK(report_contains("health", 0, "degraded") && report_contains("status", 0, "\"count\":4"));
+    CHECK(report_contains("health", 0, wrong[i].expected) &&
+          report_contains("status", 0, "\"count\":4"));
   }
 
   /* Clearing the topology callback frees its user data. */

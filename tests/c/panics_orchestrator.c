@@ -147,7 +147,6 @@ int main(void) {
   POISONS(tenure_orchestrator_add_precondition(x, precondition, NULL, NULL, err));
   POISONS(tenure_orchestrator_set_topology(x, topology, NULL, NULL, err));
   POISONS(tenure_orchestrator_remove(x, s, 0, err));
-  POISONS(tenure_orchestrator_enable(x, s, true, err));
   POISONS(tenure_orchestrator_pause(x, s, empty, 0, err));
   POISONS(tenure_orchestrator_resume(x, s, err));
   POISONS(tenure_orchestrator_reset(x, s, err));

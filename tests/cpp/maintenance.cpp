@@ -201,8 +201,7 @@ int main() {
   CHECK(o.patchSchedule("busy", R"({"name": "C"})"));
   auto churn = o.patchSchedule("busy", R"({"name": "D"})");
   CHECK(!churn && churn.error().status() == tenure::Status::Limit);
-  CHECK(o.enableSchedule("busy", false) && contains(o.getSchedule("busy"), "\"enabled\":false") &&
-        o.deleteSchedule("busy"));
+  CHECK(o.deleteSchedule("busy"));
 
   // The job runs without a lock.
   run(o, "a", "\"succeeded\"");
@@ -239,7 +238,8 @@ int main() {
   CHECK(ran == 4 && recording->acquired().size() == 3);
 
   CHECK(contains(o.listJobs(), "\"schedule_id\":\"f\"") &&
-        contains(o.getHealthReport(), "\"healthy\"") && contains(o.getStatus(), "\"counts\""));
+        contains(o.getHealthReport(), "schedule f: the last run failed") &&
+        contains(o.getStatus(), "\"counts\""));
   auto active = o.listJobs(true);
   CHECK(active && *active == "[]");
   CHECK(contains(o.listTaskHandlers(), "\"consistency_check\"") && !o.cancelJob("no number"));

@@ -166,8 +166,7 @@ int main() {
   CHECK(orchestrator.pause("nightly", "repair") &&
         contains(orchestrator.get("nightly"), "repair") && orchestrator.resume("nightly"));
   CHECK(orchestrator.reset("nightly") && !orchestrator.reset("none"));
-  CHECK(orchestrator.set_budget("io", 2) && contains(orchestrator.status(), "\"io\"") &&
-        orchestrator.enable("nightly", false));
+  CHECK(orchestrator.set_budget("io", 2) && contains(orchestrator.status(), "\"io\""));
   auto fires = orchestrator.next_fires("nightly", 2);
   CHECK(fires && fires->size() == 2);
   auto count = orchestrator.backfill("b", 0, 1);

@@ -223,28 +223,6 @@ pub unsafe extern "C" fn tenure_orchestrator_remove(
     })
 }
 
-/// Enables or disables a schedule. Ticks that pass while it is disabled never run.
-///
-/// @param orchestrator Orchestrator handle.
-/// @param schedule Schedule ID.
-/// @param enabled The new state.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
-///   error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_orchestrator_enable(
-    orchestrator: tenure_orchestrator,
-    schedule: tenure_bytes,
-    enabled: bool,
-    err: ErrorOut,
-) -> i32 {
-    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
-        // SAFETY: guaranteed by the caller.
-        o.0.enable(unsafe { schedule_id(schedule)? }, enabled)
-    })
-}
-
 /// Pauses a schedule. No new run starts, and runs in progress continue.
 ///
 /// @param orchestrator Orchestrator handle.
@@ -271,6 +249,7 @@ pub unsafe extern "C" fn tenure_orchestrator_pause(
 }
 
 /// Resumes a paused schedule. The schedule's misfire policy decides which of the missed ticks run.
+/// If its definition is disabled, nothing will run, and a warning is logged.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param schedule Schedule ID, or empty to lift the global pause. Lifting the global pause does
@@ -288,14 +267,15 @@ pub unsafe extern "C" fn tenure_orchestrator_resume(
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: guaranteed by the caller.
         let schedule = unsafe { schedule_id(schedule)? };
-        o.0.resume((!schedule.is_empty()).then_some(schedule))
+        o.0.resume((!schedule.is_empty()).then_some(schedule)).map(drop)
     })
 }
 
 /// Restarts a schedule from the current time. Use it after correcting a wall clock that was ahead.
 /// That clock has already started or skipped future ticks, so without this call the schedule is
 /// idle until real time catches up. After the call, those ticks run at their scheduled times, even
-/// if they have already run once.
+/// if they have already run once. The call also forgets past failures, and the nodes that are no
+/// longer workers.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param schedule Schedule ID, or empty for all schedules.

@@ -143,11 +143,6 @@ impl Orchestrator {
         self.call(py, |o| o.remove(schedule, expected))
     }
 
-    /// Enables or disables a schedule.
-    fn enable(&self, py: Python<'_>, schedule: &str, enabled: bool) -> PyResult<()> {
-        self.call(py, |o| o.enable(schedule, enabled))
-    }
-
     /// Runs a query and returns the result as JSON.
     fn query(&self, py: Python<'_>, kind: &str, name: &str, number: u64) -> PyResult<String> {
         self.call(py, |o| o.query_json(kind, name, number)).map(|v| v.to_string())
@@ -199,7 +194,7 @@ impl Orchestrator {
 
     /// Resumes a paused schedule, or lifts the global pause.
     fn resume(&self, py: Python<'_>, schedule: Option<&str>) -> PyResult<()> {
-        self.call(py, |o| o.resume(schedule))
+        self.call(py, |o| o.resume(schedule).map(drop))
     }
 
     /// Reschedules the future ticks that were started or skipped while a clock ran ahead.

@@ -137,14 +137,21 @@ def _field(name: str, value: Any) -> tuple[str, Any]:
         return name, _windows(name, value)
     if name == "anchor":
         return "anchor_ms", to_unix_ms(name, value)
-    if name == "params" and not isinstance(value, str):
+    if name == "params":
         return name, json.dumps(value)
     return name, value
+
+
+def _task(task: str | Mapping[str, Any]) -> dict[str, Any]:
+    spec: dict[str, Any] = {"kind": task} if isinstance(task, str) else dict(task)
+    if (params := spec.pop("params", None)) is not None:
+        spec["params"] = json.dumps(params)
+    return spec
 
 
 def fields(schedule_id: str, tasks: Any, options: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the JSON fields of a schedule. ``None`` selects a field's default."""
     entries = [tasks] if isinstance(tasks, (str, Mapping)) else list(tasks)
-    specs = [{"kind": task} if isinstance(task, str) else dict(task) for task in entries]
+    specs = [_task(task) for task in entries]
     others = (_field(name, value) for name, value in options.items() if value is not None)
     return unique_fields([("id", schedule_id), ("tasks", specs), *others])

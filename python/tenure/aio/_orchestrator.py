@@ -200,17 +200,6 @@ class Orchestrator(NonCopyable):
         """
         await self._run(self._sync.remove, schedule_id, expected)
 
-    async def enable(self, schedule_id: str, enabled: bool = True) -> None:
-        """Enables a schedule, or disables it with ``enabled=False``.
-
-        See :meth:`tenure.orchestrator.Orchestrator.enable`.
-        """
-        await self._run(self._sync.enable, schedule_id, enabled)
-
-    async def disable(self, schedule_id: str) -> None:
-        """Disables a schedule. See :meth:`tenure.orchestrator.Orchestrator.disable`."""
-        await self._run(self._sync.disable, schedule_id)
-
     async def run_now(
         self,
         schedule_id: str,

@@ -6,13 +6,21 @@ import { detailRow, toggle, matches, expander, tenure } from "./controls.js";
 import { day, dayScale, runs, shardLegend, shardRow, shardScale, state } from "./graphics.js";
 import { count, nameArgument, duration } from "./format.js";
 
-function scheduleState({ paused, run, error }) {
+const PROBLEM_NAMES = { failed: "failed", stuck: "stuck", missed: "not starting" };
+
+function scheduleState({ paused, run, problems }) {
   if (paused) return state("paused", "paused");
+  const [first, ...others] = list(problems);
+  if (first) {
+    const place = first.target ? ` on ${first.target}` : "";
+    const more = others.length ? `, and ${others.length} more` : "";
+    return state("warning", `${PROBLEM_NAMES[first.kind] ?? "unhealthy"}${place}${more}`);
+  }
   if (run) {
     const part = run.progress == null ? "running" : `${Math.floor(run.progress * 100)} %`;
     return state("busy", run.node ? `${part} on ${run.node}` : part);
   }
-  return error ? state("critical", "failed") : state("info", "idle");
+  return state("info", "idle");
 }
 
 /** Returns the time until the next tick, in ms. */
@@ -22,12 +30,19 @@ function untilNext({ next, far_ms }, now) {
   return time ? time - now : far_ms;
 }
 
+function targetOption({ paused, scope, problems }) {
+  if (paused || !String(scope).startsWith("each")) return "";
+  return ` --target ${nameArgument(String(list(problems)[0]?.target ?? "TARGET"))}`;
+}
+
 const scheduleDetails = (s) => html`<div><h3>Tasks</h3><p>${s.tasks ?? "Unknown"}${
     s.scope ? `, on ${s.scope}` : ""}.${s.last ? ` Last duration: ${s.last}.` : ""}</p>${
     s.paused ? html`<p>Paused: ${s.paused}.</p>` : nothing}${
-    s.error ? html`<p class="critical">Last run ${s.error}</p>` : nothing}</div>
+    list(s.problems).map(({ target, reason }) =>
+      html`<p class="warning">${target ? `On ${target}` : "Problem"}: ${reason}.</p>`)}</div>
   <div><h3>${s.paused ? "Resume" : "Run now"}</h3>${tenure(
-    `schedule ${s.paused ? "resume" : "run --wait"} ${nameArgument(String(s.id))}`)}</div>`;
+    `schedule ${s.paused ? "resume" : "run --wait"} ${nameArgument(String(s.id))}` +
+    targetOption(s))}</div>`;
 
 function scheduleRow(s, now) {
   const id = `schedule ${s.id}`;

@@ -331,6 +331,7 @@ fn schedule_names(op: &OrchOp) -> Vec<&str> {
         | OrchOp::Leave
         | OrchOp::Claim(_)
         | OrchOp::Skip { .. }
+        | OrchOp::ListTarget { .. }
         | OrchOp::Assign { .. }
         | OrchOp::Renew { .. }
         | OrchOp::FinishTask { .. }

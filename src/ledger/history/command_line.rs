@@ -161,6 +161,7 @@ fn schedule_command(op: &OrchOp) -> Option<(Option<&str>, String)> {
         | OrchOp::Leave
         | OrchOp::Claim(_)
         | OrchOp::Skip { .. }
+        | OrchOp::ListTarget { .. }
         | OrchOp::Assign { .. }
         | OrchOp::Renew { .. }
         | OrchOp::FinishTask { .. }

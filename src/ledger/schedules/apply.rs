@@ -58,7 +58,9 @@ impl OrchestratorState {
             OrchOp::Assign { run, revision, worker, now_ms, window } => {
                 self.assign(*run, (*revision, *window), *worker, *now_ms, cx)
             }
-            OrchOp::Renew { run, token, progress } => self.renew(*run, *token, *progress, cx),
+            OrchOp::Renew { run, token, progress, has_started } => {
+                self.renew(*run, *token, *progress, *has_started, cx)
+            }
             OrchOp::FinishTask { run, token, task, ok } => {
                 self.with_task(*run, *token, *task, |task_record| task_record.ended = Some(*ok))
             }
@@ -83,6 +85,9 @@ impl OrchestratorState {
             OrchOp::Budget { name, limit } => self.set_budget(name, *limit),
             OrchOp::Time { now_ms } => self.report_clock(*now_ms, cx),
             OrchOp::Reset { schedule } => self.reset(schedule.as_deref()),
+            OrchOp::ListTarget { schedule, target, nodes } => {
+                self.list_target(schedule, target, nodes.as_deref())
+            }
         };
         if self.version != before {
             // Session 0 stands for the driver, so this wakes whichever node is the driver.
@@ -107,11 +112,6 @@ impl OrchestratorState {
         if expected.is_some_and(|e| e != current) {
             return OrchOutcome::StaleRevision { current };
         }
-        // An application declares its schedules at every start, without knowing of a disable.
-        let is_disabled = self.schedules.get(&schedule.id).is_some_and(|e| !e.definition.enabled);
-        let disabled = (is_disabled && expected.is_none())
-            .then(|| Schedule { enabled: false, ..schedule.clone() });
-        let schedule = disabled.as_ref().unwrap_or(schedule);
         if self.schedules.get(&schedule.id).is_some_and(|entry| *entry.definition == *schedule) {
             return OrchOutcome::Written { revision: current };
         }
@@ -141,6 +141,10 @@ impl OrchestratorState {
                 {
                     entry.created_ms = now_ms;
                     entry.watermarks.clear();
+                }
+                let kind_of_scope = |s: &Schedule| s.scope.as_ref().map(std::mem::discriminant);
+                if kind_of_scope(&entry.definition) != kind_of_scope(schedule) {
+                    entry.targets.clear();
                 }
                 // Runs that never started adopt the new definition if the size limit and the
                 // caller's quota allow. Those runs may be waiting only because of an error in the
@@ -178,6 +182,8 @@ impl OrchestratorState {
                     history: VecDeque::new(),
                     tick_failures: (0, 0),
                     changed: 0,
+                    targets: BTreeMap::new(),
+                    resumed_ms: None,
                 };
                 self.schedules.insert(schedule.id.clone(), entry);
             }
@@ -227,13 +233,19 @@ impl OrchestratorState {
     }
 
     fn set_pause(&mut self, schedule: Option<&str>, pause: Option<Pause>) -> OrchOutcome {
+        let now_ms = self.current_time();
+        let end_of = |old: Option<Pause>| old.map(|old| old.until_ms.min(now_ms));
         let Some(id) = schedule else {
-            self.paused = pause;
+            let resumed_ms = end_of(std::mem::replace(&mut self.paused, pause));
+            for entry in self.schedules.values_mut() {
+                entry.resumed_ms = entry.resumed_ms.max(resumed_ms);
+            }
             self.touch_common();
             return OrchOutcome::Done;
         };
         let Some(entry) = self.schedules.get_mut(id) else { return OrchOutcome::NotFound };
-        entry.paused = pause;
+        entry.resumed_ms =
+            entry.resumed_ms.max(end_of(std::mem::replace(&mut entry.paused, pause)));
         self.touch(id);
         OrchOutcome::Done
     }
@@ -253,8 +265,14 @@ impl OrchestratorState {
         if limit == 0 && budget.used == 0 {
             self.budgets.remove(name);
         }
-        self.touch_common();
+        self.note_freed();
         OrchOutcome::Done
+    }
+
+    /// Notes a change that may let a queued job start.
+    fn note_freed(&mut self) {
+        self.freed_ms = Some(self.current_time());
+        self.touch_common();
     }
 
     // ---- workers -------------------------------------------------------------------------------
@@ -299,7 +317,7 @@ impl OrchestratorState {
             let alive: BTreeSet<&str> = self.workers.values().map(|w| w.name.as_str()).collect();
             self.first_seen.retain(|name, _| alive.contains(name.as_str()));
         }
-        self.touch_common();
+        self.note_freed();
         OrchOutcome::Done
     }
 
@@ -323,6 +341,7 @@ impl OrchestratorState {
         run: u64,
         token: Token,
         progress: u16,
+        has_started: bool,
         cx: &mut ComponentContext<'_>,
     ) -> OrchOutcome {
         let now = cx.now;
@@ -333,6 +352,10 @@ impl OrchestratorState {
         let (from, lease) = (r.until, r.definition.lease_ms);
         r.until = now + u64::from(lease) + ROUNDING_MARGIN_MS;
         r.progress = progress.min(1000);
+        r.is_accepted = true;
+        if has_started && r.declined_since.take().is_some() && r.state == RunState::Running {
+            r.reason.clear();
+        }
         let (to, cancel) = (r.until, r.state == RunState::Cancelling);
         self.leases.remove(&(from, run));
         self.leases.insert((to, run));
@@ -382,7 +405,7 @@ impl OrchestratorState {
         let now_ms = self.effective_time(now_ms);
         match end {
             AttemptOutcome::Postponed { retry_ms } => {
-                self.requeue(run, truncate_message(message), u64::from(retry_ms), cx)
+                self.decline(run, truncate_message(message), u64::from(retry_ms), cx)
             }
             AttemptOutcome::WindowClosed => {
                 self.requeue(run, "the window closed".to_owned(), 0, cx)
@@ -427,7 +450,7 @@ impl OrchestratorState {
             worker.running = worker.running.saturating_sub(1);
         }
         self.release_budgets(&definition);
-        self.touch_common();
+        self.note_freed();
     }
 
     fn release_budgets(&mut self, definition: &Schedule) {
@@ -440,12 +463,34 @@ impl OrchestratorState {
         }
     }
 
+    /// Requeues a run whose attempt has started no handler. The workers that have already had the
+    /// run get it again no sooner than `after_ms` from now.
+    fn decline(&mut self, run: u64, reason: String, after_ms: u64, cx: &mut ComponentContext<'_>) {
+        let Some(since) = self.runs.get(&run).map(|r| r.declined_since) else { return };
+        self.note_tried(run);
+        self.requeue(run, reason, after_ms, cx);
+        let Some(r) = self.runs.get_mut(&run) else { return };
+        r.declined_since = since.or(Some(cx.now));
+        if r.lost == 0 && r.tasks.iter().all(|task| *task == TaskRecord::default()) {
+            r.started_ms = 0;
+        }
+    }
+
+    /// Makes the worker of the current attempt the last choice for the next one.
+    fn note_tried(&mut self, run: u64) {
+        let Some(r) = self.runs.get_mut(&run) else { return };
+        let is_worker = |name: &str| self.workers.values().any(|worker| worker.name == name);
+        r.tried_nodes.retain(|name| *name != r.node && is_worker(name));
+        r.tried_nodes.push(r.node.clone());
+    }
+
     /// Revokes the current attempt and requeues the run, to start no sooner than `after_ms` from
     /// now.
     fn requeue(&mut self, run: u64, reason: String, after_ms: u64, cx: &mut ComponentContext<'_>) {
         self.detach(run);
         let Some(r) = self.runs.get_mut(&run) else { return };
         (r.state, r.reason, r.until) = (RunState::Due, reason, cx.now + after_ms);
+        r.declined_since = None;
         // 99 is an arbitrary tag that marks this event as a requeue in the history digest, a
         // running hash of run events.
         let (schedule, target, words) = (
@@ -551,6 +596,10 @@ impl OrchestratorState {
             tasks: vec![TaskRecord::default(); entry.definition.tasks.len()],
             progress: 0,
             closes_ms: i64::MAX,
+            is_accepted: false,
+            tried_nodes: Vec::new(),
+            declined_since: None,
+            skipped_ticks: 0,
         };
         self.definition_bytes += run.definition_bytes();
         self.runs.insert(id, run);
@@ -559,14 +608,20 @@ impl OrchestratorState {
 
     /// Ends an attempt whose worker is gone, and retries the run if its schedule allows that.
     fn lose_attempt(&mut self, run: u64, cause: &str, now_ms: i64, cx: &mut ComponentContext<'_>) {
-        self.counts.lost += 1;
         let Some(r) = self.runs.get_mut(&run) else { return };
         cx.wake(r.worker);
-        r.lost += 1;
+        if r.is_accepted {
+            r.lost += 1;
+            self.counts.lost += 1;
+        }
         if r.state == RunState::Cancelling {
             let message = format!("{cause} during cancellation");
             self.finish_run(run, RunState::Cancelled, &message, now_ms, cx);
+        } else if !r.is_accepted {
+            let reason = format!("{} did not accept the run", r.node);
+            self.decline(run, reason, 0, cx);
         } else if r.lost <= r.definition.lost_retries() {
+            self.note_tried(run);
             self.requeue(run, cause.to_owned(), 0, cx);
         } else {
             self.finish_run(run, RunState::Lost, cause, now_ms, cx);

@@ -7,6 +7,7 @@ use super::super::bounds::{
 };
 use super::op::{CHECKPOINT_MAX, OrchOp};
 use super::schedule::{NAME_MAX, PARAMS_MAX, Schedule, TASKS_MAX};
+use super::targets::TARGET_NODES_MAX;
 
 fn names<'a>(field: &str, texts: impl IntoIterator<Item = &'a String>) -> Result<()> {
     texts.into_iter().try_for_each(|text| check_bytes(field, text, NAME_MAX))
@@ -68,6 +69,12 @@ pub(super) fn check(op: &OrchOp) -> Result<()> {
         OrchOp::Skip { schedule, target, .. } => {
             names("schedule", [schedule])?;
             names("target", [target])
+        }
+        OrchOp::ListTarget { schedule, target, nodes } => {
+            names("schedule", [schedule])?;
+            names("target", [target])?;
+            check_count("nodes", nodes.iter().flatten().count(), TARGET_NODES_MAX)?;
+            names("nodes", nodes.iter().flatten())
         }
         OrchOp::Trigger { schedule, target, key, params, .. } => {
             names("schedule", [schedule])?;

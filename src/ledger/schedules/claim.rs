@@ -13,6 +13,10 @@ use super::op::{Claim, OrchInvalidReason, OrchOp, OrchOutcome, SkipReason, Windo
 use super::schedule::{DEFINITION_BYTES_MAX, NAME_MAX, OverlapPolicy, RunScope, Schedule, is_name};
 use super::state::{ACTIVE_MAX, OrchestratorState, RunState, ScheduleEntry, encoded_size};
 
+/// Maximum time for a worker to accept an attempt, in ms. A long lease must not delay a run that
+/// was assigned to a dead worker.
+const ACCEPT_TIMEOUT_MS: u32 = 15_000;
+
 impl OrchestratorState {
     /// Claims a due tick. If all start conditions hold, creates the tick's run and assigns it to
     /// the worker.
@@ -99,7 +103,9 @@ impl OrchestratorState {
     ) -> OrchOutcome {
         let now_ms = self.advance_time(now_ms);
         let Some(r) = self.runs.get(&run) else { return OrchOutcome::NotFound };
-        if r.state != RunState::Due || r.until > cx.now {
+        let is_untried =
+            self.workers.get(&worker.0).is_some_and(|w| !r.tried_nodes.contains(&w.name));
+        if r.state != RunState::Due || (r.until > cx.now && !is_untried) {
             return OrchOutcome::AlreadyClaimed {
                 run,
                 token: r.token,
@@ -115,6 +121,11 @@ impl OrchestratorState {
         }
         if let Some(rejection) = self.check_schedule(entry, now_ms, (r.manual, r.force), window) {
             return rejection;
+        }
+        if r.is_past_deadline(now_ms) {
+            let reason = format!("the start deadline passed: {}", r.reason);
+            self.finish_run(run, RunState::Missed, &reason, now_ms, cx);
+            return OrchOutcome::Done;
         }
         if let Some(rejection) = self.check_parallelism(entry) {
             return rejection;
@@ -161,7 +172,7 @@ impl OrchestratorState {
 
     /// Returns a rejection if the schedule has reached its parallelism limit. Waiting runs do not
     /// count, so a run that waits for a failed node does not block other targets.
-    fn check_parallelism(&self, entry: &ScheduleEntry) -> Option<OrchOutcome> {
+    pub(super) fn check_parallelism(&self, entry: &ScheduleEntry) -> Option<OrchOutcome> {
         let (parallel, percent) = match entry.definition.scope {
             Some(RunScope::EachNode { max_parallel, max_parallel_percent, .. }) => {
                 (max_parallel, max_parallel_percent)
@@ -247,6 +258,9 @@ impl OrchestratorState {
         }
         if let Some(tick_ms) = skipped {
             self.record_skipped(id, target, tick_ms, 1, SkipReason::Overlap, now_ms);
+            if let Some(other) = self.runs.get_mut(&other) {
+                other.skipped_ticks = other.skipped_ticks.saturating_add(1);
+            }
         }
         if overlap == OverlapPolicy::CancelOther {
             self.cancel(other, "superseded by the next tick", now_ms, cx);
@@ -272,13 +286,16 @@ impl OrchestratorState {
         r.attempt += 1;
         (r.token, r.worker, r.state) = (token, worker, RunState::Running);
         r.node.clone_from(&w.name);
-        r.reason.clear();
+        r.is_accepted = false;
+        if r.declined_since.is_none() {
+            r.reason.clear();
+        }
         // Retry the tasks that failed in an earlier attempt.
         r.tasks
             .iter_mut()
             .filter(|task_record| task_record.ended == Some(false))
             .for_each(|task_record| task_record.ended = None);
-        r.until = cx.now + u64::from(lease_ms) + ROUNDING_MARGIN_MS;
+        r.until = cx.now + u64::from(lease_ms.min(ACCEPT_TIMEOUT_MS)) + ROUNDING_MARGIN_MS;
         if r.started_ms == 0 {
             r.started_ms = now_ms;
         }
@@ -288,6 +305,9 @@ impl OrchestratorState {
         let (until, attempt, definition) = (r.until, r.attempt, r.definition.clone());
         let (schedule, target, tick_ms) = (r.schedule.clone(), r.target.clone(), r.tick_ms);
         self.leases.insert((until, run));
+        if let Some(entry) = self.schedules.get_mut(&schedule) {
+            entry.target_mut(&target).last_run = Some(run);
+        }
         for (name, amount) in &definition.budgets {
             if let Some(budget) = self.budgets.get_mut(name) {
                 budget.used += amount;
@@ -387,6 +407,9 @@ impl OrchestratorState {
         }
         let now_ms = self.effective_time(*now_ms);
         let Some(entry) = self.schedules.get(schedule) else { return OrchOutcome::NotFound };
+        if entry.definition.has_targets() == target.is_empty() {
+            return OrchOutcome::Invalid(OrchInvalidReason::Target);
+        }
         if let Some(run) = self.triggered_run(entry, target, key) {
             return OrchOutcome::Triggered { run, existed: true };
         }

@@ -34,9 +34,11 @@
 //! # Run leases
 //!
 //! A worker renews the lease of each of its attempts. Leases expire by the ledger clock, never by
-//! wall time. On expiry the run is requeued, up to [`Schedule::lost_retries()`] times. After that,
-//! the run is marked lost. Each attempt gets a higher fencing token, and the ledger rejects
-//! renewals, checkpoints and results that carry a stale token.
+//! wall time. An attempt is *accepted* once its first renewal has been applied, and no host code
+//! runs before that. If its lease expires earlier, the run is requeued. After that point, it is
+//! requeued up to [`Schedule::lost_retries()`] times, and then marked lost. Each attempt gets a
+//! higher fencing token, and the ledger rejects renewals, checkpoints and results that carry a
+//! stale token.
 //!
 //! Ticks are compared with cluster time, the median of the nodes' wall clocks; see the `time`
 //! module.
@@ -48,6 +50,7 @@ mod bounds;
 pub mod calendar;
 mod claim;
 mod component;
+mod health;
 mod op;
 mod query;
 mod quotas;
@@ -55,11 +58,13 @@ mod recovery;
 mod schedule;
 mod snapshot;
 mod state;
+mod targets;
 mod tasks;
 mod time;
 
 pub use apply::truncate_message;
 pub(in crate::ledger) use batch::{ScheduleRejection, ScheduleValidator};
+pub use health::{ProblemKind, ScheduleProblem};
 pub use op::{
     AttemptOutcome, CHECKPOINT_MAX, Claim, MESSAGE_MAX, OrchInvalidReason, OrchOp, OrchOutcome,
     SkipReason, WindowStatus,
@@ -76,5 +81,6 @@ pub use state::{
     HISTORY_MAX, HistoryRecord, OrchCounts, OrchestratorState, Pause, Run, RunBudget, RunState,
     ScheduleEntry, SkipCounts, Worker,
 };
+pub use targets::{TARGET_NODES_MAX, TARGET_RECORDS_MAX, TargetRecord};
 pub use tasks::{TaskRecord, TaskState};
 pub use time::{ClusterTime, MAX_SKEW_MS};

@@ -93,18 +93,15 @@ pub enum SkipReason {
     /// A blackout was in effect.
     #[n(3)]
     Blackout,
-    /// The schedule was paused.
+    /// The tick was due within a window, which closed before the tick could start.
     #[n(4)]
-    Paused,
+    WindowClosed,
     /// A run of the same schedule and target was still active.
     #[n(5)]
     Overlap,
     /// The tick had already failed on too many nodes.
     #[n(6)]
     Halted,
-    /// The schedule was disabled.
-    #[n(7)]
-    Disabled,
 }
 
 impl SkipReason {
@@ -115,10 +112,9 @@ impl SkipReason {
             SkipReason::Deadline => "deadline",
             SkipReason::Window => "window",
             SkipReason::Blackout => "blackout",
-            SkipReason::Paused => "paused",
+            SkipReason::WindowClosed => "window_closed",
             SkipReason::Overlap => "overlap",
             SkipReason::Halted => "halted",
-            SkipReason::Disabled => "disabled",
         }
     }
 }
@@ -287,7 +283,7 @@ pub enum OrchOp {
         #[n(4)]
         window: WindowStatus,
     },
-    /// Renews the lease of an attempt.
+    /// Renews the lease of an attempt. The first renewal accepts the attempt.
     #[n(8)]
     Renew {
         /// Run ID.
@@ -299,6 +295,9 @@ pub enum OrchOp {
         /// Progress of the run, per mille.
         #[n(2)]
         progress: u16,
+        /// Whether a handler of the attempt has started.
+        #[n(3)]
+        has_started: bool,
     },
     /// Records the result of a task. Later attempts do not repeat a task that succeeded.
     #[n(9)]
@@ -403,11 +402,25 @@ pub enum OrchOp {
     },
     /// Lowers every future watermark to the current time. This recovers from a clock that ran
     /// ahead. Ticks that started too early because of that clock can then run a second time.
+    /// Also forgets past failures, and the nodes that are no longer workers.
     #[n(17)]
     Reset {
         /// Schedule ID; `None` for all schedules.
         #[n(0)]
         schedule: Option<String>,
+    },
+    /// Records what the driver's topology says about a target, for the health of its schedule.
+    #[n(18)]
+    ListTarget {
+        /// Schedule ID.
+        #[n(0)]
+        schedule: String,
+        /// Target name.
+        #[n(1)]
+        target: String,
+        /// The target's nodes; `None` if the target no longer exists.
+        #[cbor(n(2), decode_with = "tagged::optional")]
+        nodes: Option<Vec<String>>,
     },
 }
 
@@ -420,6 +433,7 @@ impl OrchOp {
             OrchOp::Define { .. }
                 | OrchOp::Claim(_)
                 | OrchOp::Trigger { .. }
+                | OrchOp::ListTarget { .. }
                 | OrchOp::Checkpoint { .. }
                 | OrchOp::Budget { .. }
         )
@@ -445,6 +459,7 @@ impl OrchOp {
                 | OrchOp::Budget { .. }
                 | OrchOp::Time { .. }
                 | OrchOp::Reset { .. }
+                | OrchOp::ListTarget { .. }
         )
     }
 }
@@ -470,6 +485,9 @@ pub enum OrchInvalidReason {
     /// The caller has no live session.
     #[n(5)]
     Worker,
+    /// The target does not fit the schedule's scope.
+    #[n(6)]
+    Target,
 }
 
 /// The outcome of an [`OrchOp`].
@@ -642,6 +660,7 @@ impl From<OrchOutcome> for Error {
                     OrchInvalidReason::Task => "no such task",
                     OrchInvalidReason::Future => "the tick is in the future",
                     OrchInvalidReason::Worker => "the worker has no live session",
+                    OrchInvalidReason::Target => "the target does not fit the schedule's scope",
                 },
             ),
             OrchOutcome::Limit { max: DEFINITION_BYTES_MAX } => Error::new(

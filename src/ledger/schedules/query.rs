@@ -10,6 +10,7 @@ use crate::base::suggestions::did_you_mean;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{SessionId, Token};
 
+use super::health::ScheduleProblem;
 use super::schedule::Schedule;
 use super::state::{
     HistoryRecord, OrchCounts, OrchestratorState, Pause, Run, RunBudget, RunState, ScheduleEntry,
@@ -17,6 +18,9 @@ use super::state::{
 };
 use super::tasks::{TaskState, states};
 use super::time::ClusterTime;
+
+/// Maximum number of problems, and of times of success, in an [`OrchestratorStatus`].
+const STATUS_ITEMS_MAX: usize = 1_000;
 
 /// A query of the orchestrator state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -127,6 +131,12 @@ pub struct ScheduleInfo {
     /// Most recent history record.
     #[cbor(n(8), decode_with = "tagged::optional")]
     pub last: Option<HistoryRecord>,
+    /// What is wrong now; empty if the schedule is healthy.
+    #[n(9)]
+    pub problems: Vec<ScheduleProblem>,
+    /// The time since which every target has succeeded, in Unix ms.
+    #[n(10)]
+    pub last_success_ms: Option<i64>,
 }
 
 /// An active run. Undocumented fields have the same meaning as in [`Run`].
@@ -215,9 +225,9 @@ pub struct OrchestratorStatus {
     /// Counters since the ledger was created.
     #[n(6)]
     pub counts: OrchCounts,
-    /// Enabled schedules that no worker can execute, with the reason.
+    /// The problems of each unhealthy schedule, up to a total of 1,000.
     #[n(7)]
-    pub unschedulable: BTreeMap<String, String>,
+    pub problems: BTreeMap<String, Vec<ScheduleProblem>>,
     /// Wall time of the latest assignment of work, in Unix ms.
     #[n(8)]
     pub nominal_ms: i64,
@@ -230,6 +240,9 @@ pub struct OrchestratorStatus {
     /// Order-sensitive digest of all run starts and outcomes, in hexadecimal.
     #[n(11)]
     pub history_digest: String,
+    /// [`ScheduleInfo::last_success_ms`] of the first 1,000 schedules.
+    #[n(12)]
+    pub last_success_ms: BTreeMap<String, Option<i64>>,
 }
 
 impl OrchestratorState {
@@ -281,13 +294,22 @@ impl OrchestratorState {
             waiting: entry.buffer.len() as u64,
             runs: runs.map(|run| self.run_info(run, now)).collect(),
             last: entry.history.back().cloned(),
+            problems: self.problems(entry, now),
+            last_success_ms: entry.last_success_ms(),
         }
     }
 
     fn status(&self, now: u64) -> OrchestratorStatus {
-        let enabled = self.schedules.iter().filter(|(_, entry)| entry.definition.enabled);
-        let unschedulable = enabled
-            .filter_map(|(id, e)| Some((id.clone(), self.unschedulable_reason(&e.definition)?)));
+        let schedules = || self.schedules.iter();
+        let all =
+            schedules().flat_map(|(id, e)| self.problems(e, now).into_iter().map(move |p| (id, p)));
+        let mut problems: BTreeMap<String, Vec<ScheduleProblem>> = BTreeMap::new();
+        for (id, problem) in all.take(STATUS_ITEMS_MAX) {
+            problems.entry(id.clone()).or_default().push(problem);
+        }
+        let future_watermarks = schedules()
+            .filter_map(|(id, e)| self.future_watermark(e, now).map(|ms| (id.clone(), ms)));
+        let successes = schedules().map(|(id, entry)| (id.clone(), entry.last_success_ms()));
         OrchestratorStatus {
             schedules: self.schedules.len() as u64,
             runs: self.runs.len() as u64,
@@ -296,10 +318,11 @@ impl OrchestratorState {
             budgets: self.budgets.clone(),
             paused: self.paused.clone(),
             counts: self.counts,
-            unschedulable: unschedulable.collect(),
+            problems,
             nominal_ms: self.nominal_ms,
             clocks: self.time.all_offsets(),
-            future_watermarks: self.future_watermarks(now),
+            future_watermarks: future_watermarks.collect(),
+            last_success_ms: successes.take(STATUS_ITEMS_MAX).collect(),
             history_digest: format!("{:016x}", self.history_digest),
         }
     }

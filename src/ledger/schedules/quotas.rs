@@ -33,6 +33,7 @@ impl OrchestratorState {
             | OrchOp::Leave
             | OrchOp::Claim(_)
             | OrchOp::Skip { .. }
+            | OrchOp::ListTarget { .. }
             | OrchOp::Assign { .. }
             | OrchOp::Renew { .. }
             | OrchOp::FinishTask { .. }

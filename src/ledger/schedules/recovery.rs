@@ -12,6 +12,10 @@ impl OrchestratorState {
     pub(super) fn force_recovery(&mut self, recovery: Recovery, cx: &mut ComponentContext<'_>) {
         self.last_run = recovery.advance(self.last_run);
         self.last_revision = recovery.advance(self.last_revision);
+        // The lost log entries may have accepted any assigned attempt.
+        for run in self.runs.values_mut().filter(|run| run.state != RunState::Due) {
+            run.is_accepted = true;
+        }
         if let Some(floor_ms) = recovery.tick_floor_ms() {
             self.skip_ticks_upto(floor_ms);
             self.abandon_waiting_runs(floor_ms, cx);

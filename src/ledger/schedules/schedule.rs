@@ -518,6 +518,20 @@ impl Schedule {
         self.lost_retries.unwrap_or(if self.tasks.iter().all(|t| t.idempotent) { 3 } else { 0 })
     }
 
+    /// Returns how long after its scheduled time a tick may still start, in ms.
+    pub fn start_deadline(&self) -> Option<i64> {
+        match (self.start_deadline_ms, self.misfire) {
+            (0, MisfirePolicy::Skip) => Some(60_000),
+            (0, _) => None,
+            (ms, _) => i64::try_from(ms).ok(),
+        }
+    }
+
+    /// Returns whether a tick starts a run for each node or target, instead of a single run.
+    pub fn has_targets(&self) -> bool {
+        !matches!(self.scope, None | Some(RunScope::Singleton))
+    }
+
     /// Performs the part of [`Schedule::validate`] that the ledger repeats when it applies a
     /// definition. This function does not check the cron expression or the time zone, because time
     /// zone data may differ between members.

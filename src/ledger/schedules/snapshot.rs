@@ -33,6 +33,9 @@ pub enum OrchImage {
         /// The global pause, if any.
         #[cbor(n(3), decode_with = "tagged::optional")]
         paused: Option<Pause>,
+        /// When a worker or a budget last became available, in Unix ms.
+        #[n(4)]
+        freed_ms: Option<i64>,
     },
     /// Schedules, ordered by ID.
     #[n(1)]
@@ -97,6 +100,7 @@ impl OrchestratorState {
             nominal_ms: self.nominal_ms,
             counts: self.counts,
             paused: self.paused.clone(),
+            freed_ms: self.freed_ms,
         })?;
         let items = workers.chain(names).chain(budgets).chain(removed);
         split(items, usize::MAX, |part| out(OrchImage::Items(part)))?;
@@ -131,7 +135,7 @@ impl OrchestratorState {
     /// `definition_bytes`.
     pub(super) fn read_part(&mut self, part: OrchImage) {
         match part {
-            OrchImage::Common { numbers, nominal_ms, counts, paused } => {
+            OrchImage::Common { numbers, nominal_ms, counts, paused, freed_ms } => {
                 [
                     self.version,
                     self.last_revision,
@@ -140,6 +144,7 @@ impl OrchestratorState {
                     self.common_version,
                 ] = numbers;
                 (self.nominal_ms, self.counts, self.paused) = (nominal_ms, counts, paused);
+                self.freed_ms = freed_ms;
             }
             OrchImage::Items(items) => items.into_iter().for_each(|item| self.load_item(item)),
             OrchImage::Schedules(entries) => {

@@ -11,6 +11,7 @@ use crate::base::{SessionId, Token};
 
 use super::op::{AttemptOutcome, SkipReason};
 use super::schedule::{DEFINITION_BYTES_MAX, Schedule};
+use super::targets::TargetRecord;
 use super::tasks::{TaskRecord, TaskState};
 use super::time::{ClusterTime, EarlyTicks};
 
@@ -119,7 +120,7 @@ pub struct Run {
     /// Number of attempts so far.
     #[n(4)]
     pub attempt: u32,
-    /// Number of attempts whose lease expired.
+    /// Number of accepted attempts that were lost.
     #[n(5)]
     pub lost: u32,
     /// Fencing token of the current attempt; 0 while the run is waiting.
@@ -171,6 +172,18 @@ pub struct Run {
     /// When the run's window closes, in Unix ms; `i64::MAX` for never.
     #[n(21)]
     pub closes_ms: i64,
+    /// Whether the worker has accepted the current attempt, and so may have run host code.
+    #[n(22)]
+    pub is_accepted: bool,
+    /// The workers that have declined or lost the run, the most recent one last.
+    #[n(23)]
+    pub tried_nodes: Vec<String>,
+    /// Since when attempts have ended before a handler started, in ms on the ledger clock.
+    #[n(24)]
+    pub declined_since: Option<u64>,
+    /// Number of ticks that were skipped because this run was active.
+    #[n(25)]
+    pub skipped_ticks: u32,
 }
 
 /// An entry in a schedule's history: a finished run, or a range of skipped ticks.
@@ -320,13 +333,10 @@ impl SkipCounts {
         let counter = match reason {
             SkipReason::Misfire => &mut self.misfire,
             SkipReason::Deadline => &mut self.deadline,
-            SkipReason::Window => &mut self.window,
+            SkipReason::Window | SkipReason::WindowClosed => &mut self.window,
             SkipReason::Blackout => &mut self.blackout,
             SkipReason::Overlap => &mut self.overlap,
             SkipReason::Halted => &mut self.halted,
-            // These reasons are not counted: a paused schedule defers its ticks, and a disabled
-            // schedule has no ticks.
-            SkipReason::Paused | SkipReason::Disabled => return,
         };
         *counter = counter.saturating_add(ticks);
     }
@@ -353,7 +363,7 @@ pub struct OrchCounts {
     /// Ticks that could not be started in time.
     #[n(5)]
     pub missed: u64,
-    /// Attempts whose lease expired.
+    /// Accepted attempts that were lost.
     #[n(6)]
     pub lost: u64,
     /// Runs whose handler did not stop.
@@ -388,7 +398,9 @@ impl OrchCounts {
             (SkipReason::Overlap, &mut self.reasons.overlap),
             (SkipReason::Halted, &mut self.reasons.halted),
         ];
-        for (_, count) in all.into_iter().filter(|(reason, _)| reason.as_str() == record.reason) {
+        for (_, count) in
+            all.into_iter().filter(|(reason, _)| record.reason.starts_with(reason.as_str()))
+        {
             *count = count.saturating_sub(record.count);
         }
     }
@@ -434,6 +446,12 @@ pub struct ScheduleEntry {
     /// State version at which the schedule last changed.
     #[n(10)]
     pub changed: u64,
+    /// The state of each target.
+    #[n(11)]
+    pub targets: BTreeMap<String, TargetRecord>,
+    /// When a pause was last lifted, in Unix ms.
+    #[n(12)]
+    pub resumed_ms: Option<i64>,
 }
 
 impl ScheduleEntry {
@@ -464,6 +482,8 @@ pub struct OrchestratorState {
     pub(super) version: u64,
     /// Latest wall time at which the driver dispatched work, in Unix ms.
     pub(super) nominal_ms: i64,
+    /// When a worker or a budget last became available, in Unix ms.
+    pub(super) freed_ms: Option<i64>,
     pub(super) time: ClusterTime,
     /// Cluster time of the operation being applied, in Unix ms. Derived from `time`.
     pub(super) cluster_time_ms: Option<i64>,
@@ -495,6 +515,15 @@ pub struct OrchestratorState {
 }
 
 impl Run {
+    /// Returns whether workers have declined a tick until it is too late to start it.
+    pub(super) fn is_past_deadline(&self, now_ms: i64) -> bool {
+        let late_ms =
+            now_ms.saturating_sub(self.tick_ms).saturating_sub_unsigned(self.definition.jitter_ms);
+        let is_unstarted_tick =
+            !self.manual && self.declined_since.is_some() && self.started_ms == 0;
+        is_unstarted_tick && self.definition.start_deadline().is_some_and(|ms| late_ms > ms)
+    }
+
     /// Returns the bytes that the run counts against [`DEFINITION_BYTES_MAX`].
     pub(super) fn definition_bytes(&self) -> u64 {
         encoded_size(&self.definition)
@@ -592,6 +621,7 @@ impl OrchestratorState {
             record.state as u64,
         ];
         self.update_history_digest(schedule, &record.target, words);
+        self.record_result(schedule, &record);
         if let Some(entry) = self.schedules.get_mut(schedule) {
             if entry.history.len() == HISTORY_MAX {
                 entry.history.pop_front();
@@ -613,7 +643,9 @@ impl OrchestratorState {
     ) {
         self.counts.reasons.count(reason, count);
         let state = match reason {
-            SkipReason::Misfire | SkipReason::Deadline => RunState::Missed,
+            SkipReason::Misfire | SkipReason::Deadline | SkipReason::WindowClosed => {
+                RunState::Missed
+            }
             _ => RunState::Skipped,
         };
         let record = HistoryRecord {

@@ -359,6 +359,7 @@ impl OrchestratorState {
             .collect();
         for id in ids {
             self.early.remove(&id);
+            self.reset_targets(&id);
             if let Some(entry) = self.schedules.get_mut(&id) {
                 entry.created_ms = entry.created_ms.min(current_ms);
                 entry
@@ -371,22 +372,10 @@ impl OrchestratorState {
         OrchOutcome::Done
     }
 
-    /// Returns the highest watermark of each schedule, in Unix ms, if that watermark is further in
-    /// the future than the tolerated clock skew can explain.
-    pub(super) fn future_watermarks(&self, clock: u64) -> BTreeMap<String, i64> {
-        let Some(current_ms) = self.time.at(clock) else { return BTreeMap::new() };
-        let last = |entry: &ScheduleEntry| {
-            entry
-                .watermarks
-                .values()
-                .copied()
-                .max()
-                .filter(|watermark| *watermark > current_ms.saturating_add(2 * MAX_SKEW_MS))
-        };
-        self.schedules
-            .iter()
-            .filter_map(|(id, entry)| last(entry).map(|watermark| (id.clone(), watermark)))
-            .collect()
+    /// Returns the highest watermark of a schedule, if it is far ahead of cluster time.
+    pub(super) fn future_watermark(&self, entry: &ScheduleEntry, clock: u64) -> Option<i64> {
+        let latest_ms = self.time.at(clock)?.saturating_add(2 * MAX_SKEW_MS);
+        entry.watermarks.values().copied().max().filter(|watermark| *watermark > latest_ms)
     }
 }
 

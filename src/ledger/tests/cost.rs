@@ -221,6 +221,8 @@ fn operations() -> Vec<CostRow<Op>> {
             probe::join(vec!["t".into()], BTreeMap::new());
         Component(C::Schedules(OrchOp::Claim(_))) => probe::claim("s", "");
         Component(C::Schedules(OrchOp::Skip { .. })) => probe::skip("s", "");
+        Component(C::Schedules(OrchOp::ListTarget { .. })) =>
+            Op::from(OrchOp::ListTarget { schedule: "s".into(), target: "t".into(), nodes: None });
         Component(C::Schedules(OrchOp::Trigger { .. })) =>
             Op::from(probe::trigger("t", "", "", None));
         Component(C::Schedules(OrchOp::Assign { .. })) => Op::from(OrchOp::Assign {
@@ -228,7 +230,7 @@ fn operations() -> Vec<CostRow<Op>> {
             window: WindowStatus::Open { until_ms: i64::MAX },
         });
         Component(C::Schedules(OrchOp::Renew { .. })) =>
-            Op::from(OrchOp::Renew { run: 1, token: Token(2), progress: 1 });
+            Op::from(OrchOp::Renew { run: 1, token: Token(2), progress: 1, has_started: true });
         Component(C::Schedules(OrchOp::Checkpoint { .. })) =>
             Op::from(OrchOp::Checkpoint { run: 1, token: Token(2), task: 0, data: vec![1] });
         Component(C::Schedules(OrchOp::FinishTask { .. })) =>

@@ -17,7 +17,7 @@ use crate::base::SessionId;
 use crate::ledger::schedules::{OrchOp, RunBudget, Schedule, Worker};
 
 use super::place::place;
-use super::proposals::RunProposal;
+use super::proposals::{Rank, RunProposal};
 
 /// Wait after which a start can no longer be overtaken by later starts that need the same budget,
 /// in ms. Each second of waiting is worth one priority level, and the highest priority is 255.
@@ -35,7 +35,7 @@ enum MissingResource {
 }
 
 /// Sort key: rank, schedule ID, and a sequence number within the schedule.
-type BacklogRank = (i64, String, u32);
+type BacklogRank = (Rank, String, u32);
 
 /// Free resources according to the planner's cache, minus the resources of the runs that the
 /// planner has assigned since the cache was updated.
@@ -200,7 +200,8 @@ impl ProposalBacklog {
     ) -> Option<&BacklogRank> {
         // A proposal's rank is never later than the time at which the proposal began to wait, so
         // this range includes every proposal that has waited for `STARVATION_MS`.
-        let before = (now_ms.saturating_sub(STARVATION_MS).saturating_add(1), String::new(), 0);
+        let at_ms = now_ms.saturating_sub(STARVATION_MS).saturating_add(1);
+        let before = (Rank { at_ms, last_run: None }, String::new(), 0);
         let mut oldest = self.by_budget.get(name)?.range(..before);
         let is_starving = |(rank, resource): &(&BacklogRank, &MissingResource)| {
             self.by_resource

@@ -5,8 +5,6 @@
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{MisfirePolicy, Schedule, SkipReason};
 
-/// Default start deadline under [`MisfirePolicy::Skip`], in ms.
-const SKIP_TOLERANCE_MS: i64 = 60_000;
 /// Maximum number of missed ticks that are counted. If the count reaches this limit, the true
 /// number may be higher.
 const MAX_MISSED_COUNT: u64 = 10_000;
@@ -53,11 +51,7 @@ pub fn due_ticks(
             None => return due,
         }
     }
-    let deadline = match (schedule.start_deadline_ms, schedule.misfire) {
-        (0, MisfirePolicy::Skip) => SKIP_TOLERANCE_MS,
-        (0, _) => i64::MAX,
-        (ms, _) => i64::try_from(ms).unwrap_or(i64::MAX),
-    };
+    let deadline = schedule.start_deadline().unwrap_or(i64::MAX);
     let is_late = |tick: i64| now_ms - start_of(tick) > deadline;
     let limit = match schedule.misfire {
         MisfirePolicy::Skip | MisfirePolicy::RunOnce => 1,
@@ -81,7 +75,10 @@ pub fn due_ticks(
         due.next_check_ms = Some(due.next_check_ms.map_or(missed, |at| at.min(missed)));
     }
     if let Some(upto) = at {
-        let reason = if due.start.len() < keep && schedule.start_deadline_ms != 0 {
+        let reason = if !calendar.has_start_between(&schedule.id, target, watermark, start_of(upto))
+        {
+            SkipReason::Window
+        } else if due.start.len() < keep && schedule.start_deadline_ms != 0 {
             SkipReason::Deadline
         } else {
             SkipReason::Misfire

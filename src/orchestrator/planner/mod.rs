@@ -155,6 +155,9 @@ impl Planner {
         }
         self.version = changes.version;
         let paused = std::mem::replace(&mut self.paused, changes.paused);
+        let registration = |worker: &Worker| (worker.session, worker.kinds.len());
+        let has_same_workers =
+            self.workers.iter().map(registration).eq(changes.workers.iter().map(registration));
         (self.workers, self.budgets) = (changes.workers, changes.budgets);
         for id in changes.removed {
             self.remove_schedule(&id);
@@ -186,9 +189,16 @@ impl Planner {
                 self.set_timer(&id, i64::MIN);
             }
         }
-        if paused != self.paused {
-            let all: Vec<String> = self.schedules.keys().cloned().collect();
-            all.iter().for_each(|id| self.set_timer(id, i64::MIN));
+        // The workers determine the targets of a schedule, and its limit on parallelism.
+        let has_same_pause = paused == self.paused;
+        if !has_same_pause || !has_same_workers {
+            let affected = self
+                .schedules
+                .iter()
+                .filter(|(_, s)| !has_same_pause || s.definition.has_targets());
+            for id in Vec::from_iter(affected.map(|(id, _)| id.clone())) {
+                self.set_timer(&id, i64::MIN);
+            }
         }
     }
 
@@ -318,11 +328,14 @@ impl Planner {
             .unwrap_or_default()
     }
 
-    /// Returns the schedule ID of a claim or assignment.
+    /// Returns the schedule ID of a proposal.
     fn schedule_id_of(&self, op: &OrchOp) -> Option<String> {
         match op {
             OrchOp::Claim(claim) => Some(claim.schedule.clone()),
             OrchOp::Assign { run, .. } => self.run_schedules.get(run).cloned(),
+            OrchOp::Skip { schedule, .. } | OrchOp::ListTarget { schedule, .. } => {
+                Some(schedule.clone())
+            }
             _ => None,
         }
     }

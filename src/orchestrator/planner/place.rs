@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 
-use crate::base::SessionId;
 use crate::ledger::schedules::calendar::hash;
 use crate::ledger::schedules::{PlacementPolicy, Schedule, Worker};
 
@@ -15,9 +14,9 @@ pub struct PlacementRequest<'a> {
     pub target: &'a str,
     /// Restricts the run to these nodes; `None` allows all nodes.
     pub allowed_nodes: Option<&'a [String]>,
-    /// Worker whose lease on this run expired. Other workers are preferred, because a failed worker
-    /// stays registered until its session expires.
-    pub failed_worker: Option<SessionId>,
+    /// The workers that have declined or lost this run, the most recent one last. They come after
+    /// all others, and take turns. A dead worker stays registered until its session expires.
+    pub tried_nodes: &'a [String],
 }
 
 impl PlacementRequest<'_> {
@@ -56,7 +55,8 @@ pub fn place(
     };
     eligible
         .max_by_key(|(_, w, load)| {
-            (Some(w.session) != request.failed_worker, Reverse(effective_load(*load)), score(w))
+            let tried = request.tried_nodes.iter().position(|name| *name == w.name);
+            (Reverse(tried), Reverse(effective_load(*load)), score(w))
         })
         .map(|(at, ..)| at)
 }
@@ -64,6 +64,7 @@ pub fn place(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::SessionId;
     use crate::ledger::schedules::Task;
 
     #[test]
@@ -88,8 +89,8 @@ mod tests {
                   s: &Schedule,
                   allowed_nodes: Option<&[String]>,
                   failed_worker: Option<SessionId>| {
-            let request =
-                PlacementRequest { schedule: s, target: "", allowed_nodes, failed_worker };
+            let tried_nodes = &Vec::from_iter(failed_worker.map(|id| format!("node{}", id.0)));
+            let request = PlacementRequest { schedule: s, target: "", allowed_nodes, tried_nodes };
             place(workers, &request, |_| Some(0)).map(|at| workers[at].session)
         };
         let mut counts = [0; 6];
@@ -116,7 +117,7 @@ mod tests {
             schedule: &schedule(0),
             target: "",
             allowed_nodes: None,
-            failed_worker: None,
+            tried_nodes: &[],
         };
         assert_eq!(
             place(&all, &request, |at| (Some(at) != full).then_some(0)).map(|at| all[at].session),

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use crate::base::SessionId;
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
-    Claim, OrchOp, OrchestratorState, OverlapPolicy, Pause, Run, RunScope, RunState, Schedule,
-    ScheduleEntry, SkipReason, WindowStatus, Worker,
+    Claim, NAME_MAX, OrchOp, OrchestratorState, OverlapPolicy, Pause, Run, RunScope, RunState,
+    Schedule, ScheduleEntry, SkipReason, TARGET_NODES_MAX, TargetRecord, WindowStatus, Worker,
 };
 
 use super::misfire::due_ticks;
@@ -38,8 +38,7 @@ pub(crate) struct CachedRun {
     manual: bool,
     force: bool,
     since: u64,
-    /// The run's last worker, if the run's lease has expired at least once.
-    failed_worker: Option<SessionId>,
+    tried_nodes: Vec<String>,
     /// The definition against which the ledger validates the run.
     pub definition: Arc<Schedule>,
 }
@@ -55,7 +54,7 @@ impl CachedRun {
             manual: run.manual,
             force: run.force,
             since: local_ms.saturating_sub(clock.saturating_sub(run.since)),
-            failed_worker: (run.lost > 0).then_some(run.worker),
+            tried_nodes: run.tried_nodes.clone(),
             definition: run.definition.clone(),
         }
     }
@@ -72,6 +71,7 @@ pub(crate) struct CachedSchedule {
     /// Ticks that were started before their time because a clock ran ahead, by target. They must
     /// not start again when their time comes.
     early: BTreeMap<String, BTreeSet<i64>>,
+    targets: BTreeMap<String, TargetRecord>,
     pub runs: Vec<CachedRun>,
     pub calendar: Option<Arc<Calendar>>,
     /// End of the backoff after a rejected proposal, in Unix ms.
@@ -96,6 +96,7 @@ impl CachedSchedule {
             paused: entry.paused.clone(),
             watermarks: entry.watermarks.clone(),
             early: state.early(&entry.definition.id),
+            targets: entry.targets.clone(),
             runs: entry
                 .active
                 .iter()
@@ -105,6 +106,13 @@ impl CachedSchedule {
             calendar: None,
             backoff_until_ms: i64::MIN,
             waiting_since: BTreeMap::new(),
+        }
+    }
+
+    fn rank(&self, target: &str, at_ms: i64) -> Rank {
+        Rank {
+            at_ms: at_ms.saturating_sub(i64::from(self.definition.priority) * 1_000),
+            last_run: self.targets.get(target).and_then(|target| target.last_run),
         }
     }
 
@@ -126,20 +134,27 @@ impl CachedSchedule {
     }
 }
 
+/// The order in which proposals get their resources, lowest first. It does not depend on the
+/// current time, so the relative order of two proposals never changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rank {
+    /// When the proposal started to wait, minus one second per priority level, in Unix ms.
+    pub at_ms: i64,
+    /// Breaks ties in favor of the job that ran longest ago, so that equal jobs take turns.
+    pub last_run: Option<u64>,
+}
+
 /// A proposal that has no worker yet, or needs none.
 #[derive(Debug)]
 pub(crate) struct RunProposal {
-    /// Sort key, lowest first: `at_ms` minus one second per priority level. `at_ms` is the time at
-    /// which the proposal started to wait, so each second of waiting is worth one priority level.
-    /// The key does not depend on the current time, so the relative order of two proposals never
-    /// changes.
-    pub rank: i64,
+    pub rank: Rank,
+    /// When the proposal started to wait, in Unix ms.
     pub at_ms: i64,
     /// The definition against which the ledger validates the run.
     pub definition: Arc<Schedule>,
     target: String,
     allowed_nodes: Option<Vec<String>>,
-    failed_worker: Option<SessionId>,
+    tried_nodes: Vec<String>,
     /// True if the tick overlaps an active run of its target. Such a claim needs no worker or
     /// budget, because the ledger only applies the schedule's overlap policy to it.
     pub overlaps: bool,
@@ -147,6 +162,20 @@ pub(crate) struct RunProposal {
 }
 
 impl RunProposal {
+    /// Creates a proposal that starts nothing. It precedes all starts.
+    fn without_worker(definition: &Arc<Schedule>, target: &str, at_ms: i64, op: OrchOp) -> Self {
+        RunProposal {
+            rank: Rank { at_ms: i64::MIN, last_run: None },
+            at_ms,
+            definition: definition.clone(),
+            target: target.to_owned(),
+            allowed_nodes: None,
+            tried_nodes: Vec::new(),
+            overlaps: false,
+            op,
+        }
+    }
+
     pub fn is_start(&self) -> bool {
         matches!(self.op, OrchOp::Claim(_) | OrchOp::Assign { .. })
     }
@@ -156,7 +185,7 @@ impl RunProposal {
             schedule: &self.definition,
             target: &self.target,
             allowed_nodes: self.allowed_nodes.as_deref(),
-            failed_worker: self.failed_worker,
+            tried_nodes: &self.tried_nodes,
         }
     }
 
@@ -220,7 +249,15 @@ pub(crate) fn schedule_proposals(
         return proposals;
     };
     proposals.slots = cached.slots(workers);
-    propose_assignments(cached, &targets, (now_ms, local_ms), window, &mut proposals);
+    let has_topology = matches!(cached.definition.scope, Some(RunScope::EachTarget { .. }));
+    if has_topology {
+        propose_listings(cached, &targets, &mut proposals);
+        // A target may appear by the next tick.
+        if let Some(next_ms) = calendar.next(now_ms).filter(|_| targets.is_empty()) {
+            proposals.check_again_at(next_ms);
+        }
+    }
+    propose_assignments(cached, &targets, workers, (now_ms, local_ms), window, &mut proposals);
     let mut waiting_since = BTreeMap::new();
     if cached.definition.enabled {
         for target in targets {
@@ -241,9 +278,8 @@ pub(crate) fn schedule_proposals(
         {
             proposals.check_again_at(until_ms);
         }
-        // The parallelism limit can depend on the worker count. Worker changes do not mark the
-        // schedule as changed, so poll.
-        if proposals.slots < proposals.all.len() {
+        // Nothing announces that a waiting target has moved to other nodes, so poll.
+        if has_topology {
             proposals.check_again_at(now_ms + UNAVAILABLE_POLL_MS);
         }
     }
@@ -255,6 +291,7 @@ pub(crate) fn schedule_proposals(
 fn propose_assignments(
     cached: &CachedSchedule,
     targets: &[ScheduleTarget],
+    workers: &[Worker],
     (now_ms, local_ms): (i64, u64),
     window: WindowStatus,
     proposals: &mut ScheduleProposals,
@@ -267,10 +304,6 @@ fn propose_assignments(
         let Some(due_at) = run.due_at.filter(|_| run.manual || cached.definition.enabled) else {
             continue;
         };
-        if due_at > local_ms {
-            proposals.check_again_at(now_ms + (due_at - local_ms) as i64);
-            continue;
-        }
         if let (false, WindowStatus::Outside { until_ms })
         | (_, WindowStatus::Blackout { until_ms }) = (run.force, window)
         {
@@ -283,6 +316,21 @@ fn propose_assignments(
             proposals.check_again_at(now_ms + UNAVAILABLE_POLL_MS);
             continue;
         }
+        let mut allowed_nodes = target.and_then(|t| t.allowed_nodes.clone());
+        if due_at > local_ms {
+            proposals.check_again_at(now_ms + (due_at - local_ms) as i64);
+            // The delay applies only to the workers that have had the run.
+            let eligible = workers.iter().filter(|worker| worker.is_eligible(&run.definition));
+            let mut untried = Vec::from_iter(eligible.map(|worker| worker.name.clone()));
+            untried.retain(|name| {
+                !run.tried_nodes.contains(name)
+                    && allowed_nodes.as_ref().is_none_or(|nodes| nodes.contains(name))
+            });
+            if untried.is_empty() {
+                continue;
+            }
+            allowed_nodes = Some(untried);
+        }
         let busy = busy.entry(&run.target).or_default();
         if *busy >= max_concurrent_runs(&run.definition) {
             continue;
@@ -290,12 +338,12 @@ fn propose_assignments(
         *busy += 1;
         let at_ms = now_ms - local_ms.saturating_sub(run.since) as i64;
         proposals.all.push(RunProposal {
-            rank: rank(&cached.definition, at_ms),
+            rank: cached.rank(&run.target, at_ms),
             at_ms,
             definition: run.definition.clone(),
             target: run.target.clone(),
-            allowed_nodes: target.and_then(|t| t.allowed_nodes.clone()),
-            failed_worker: run.failed_worker,
+            allowed_nodes,
+            tried_nodes: run.tried_nodes.clone(),
             overlaps: false,
             op: OrchOp::Assign {
                 run: run.run,
@@ -332,17 +380,7 @@ fn propose_ticks(
             reason,
             now_ms,
         };
-        let (definition, name) = (definition.clone(), target.name.clone());
-        RunProposal {
-            rank: i64::MIN,
-            at_ms: upto_ms,
-            definition,
-            target: name,
-            allowed_nodes: None,
-            failed_worker: None,
-            overlaps: false,
-            op,
-        }
+        RunProposal::without_worker(definition, &target.name, upto_ms, op)
     };
     let mut end_ms = i64::MAX;
     // Advance the watermark past the ticks that were started early. These skips have a count of 0,
@@ -376,6 +414,8 @@ fn propose_ticks(
     };
     if let Some(reason) = closed {
         for tick_ms in due.start {
+            let start_ms = calendar.jittered_start(&definition.id, &target.name, tick_ms);
+            let reason = if calendar.is_open(start_ms) { SkipReason::WindowClosed } else { reason };
             proposals.all.push(skip(watermark, tick_ms, 1, reason));
             watermark = Some(tick_ms);
         }
@@ -406,12 +446,12 @@ fn propose_ticks(
         worker: UNASSIGNED,
     };
     proposals.all.push(RunProposal {
-        rank: rank(definition, waiting_since),
+        rank: cached.rank(&target.name, waiting_since),
         at_ms: waiting_since,
         definition: definition.clone(),
         target: target.name.clone(),
         allowed_nodes: target.allowed_nodes,
-        failed_worker: None,
+        tried_nodes: Vec::new(),
         overlaps,
         op: OrchOp::Claim(Box::new(claim)),
     });
@@ -423,8 +463,26 @@ fn max_concurrent_runs(definition: &Schedule) -> usize {
     if let OverlapPolicy::Allow(n) = definition.overlap { n as usize } else { 1 }
 }
 
-fn rank(definition: &Schedule, at_ms: i64) -> i64 {
-    at_ms.saturating_sub(i64::from(definition.priority) * 1_000)
+/// Proposes to record each change of the topology, which only the driver knows.
+fn propose_listings(
+    cached: &CachedSchedule,
+    targets: &[ScheduleTarget],
+    proposals: &mut ScheduleProposals,
+) {
+    let mut listed: BTreeMap<&str, Option<Vec<String>>> =
+        cached.targets.keys().map(|name| (name.as_str(), None)).collect();
+    for target in targets {
+        let nodes = target.allowed_nodes.iter().flatten().filter(|node| node.len() <= NAME_MAX);
+        let nodes = BTreeSet::from_iter(nodes).into_iter().take(TARGET_NODES_MAX);
+        listed.insert(&target.name, Some(nodes.cloned().collect()));
+    }
+    for (name, nodes) in listed {
+        if nodes.is_none() || cached.targets.get(name).is_none_or(|known| known.nodes != nodes) {
+            let schedule = cached.definition.id.clone();
+            let op = OrchOp::ListTarget { schedule, target: name.to_owned(), nodes };
+            proposals.all.push(RunProposal::without_worker(&cached.definition, name, i64::MIN, op));
+        }
+    }
 }
 
 struct ScheduleTarget {

@@ -8,8 +8,8 @@ use super::{Handler, Orchestrator, OrchestratorCore};
 use crate::base::{Error, Result, Status};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
-    self, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, OrchestratorState, RunScope, Schedule,
-    ScheduleInfo, is_name,
+    self, OrchInvalidReason, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, OrchestratorState,
+    Schedule, ScheduleInfo, is_name,
 };
 use crate::orchestrator::planner::{parse, themis};
 
@@ -113,8 +113,7 @@ impl Orchestrator {
     /// keeps the current revision.
     ///
     /// `expected` makes the write conditional on the current revision. `Some(0)` requires that the
-    /// schedule does not exist, and `None` writes unconditionally. An unconditional write does not
-    /// enable a disabled schedule.
+    /// schedule does not exist, and `None` writes unconditionally.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`], naming the field; [`Status::Conflict`], with the current
@@ -189,25 +188,6 @@ impl Orchestrator {
         }
     }
 
-    /// Enables or disables a schedule. Ticks that pass while it is disabled never run.
-    ///
-    /// # Errors
-    /// As [`Orchestrator::remove`].
-    pub fn enable(&self, id: &str, enabled: bool) -> Result<()> {
-        // Compare-and-swap loop: retry if another writer changes the schedule after the read.
-        loop {
-            let ScheduleInfo { definition: mut schedule, revision, .. } = self.schedule(id)?;
-            if schedule.enabled == enabled {
-                return Ok(());
-            }
-            schedule.enabled = enabled;
-            match self.write(&schedule, Some(revision)) {
-                Err(e) if e.status() == Status::Conflict => {}
-                other => return other.map(drop),
-            }
-        }
-    }
-
     /// Returns a schedule and its current state.
     ///
     /// # Errors
@@ -230,16 +210,10 @@ impl Orchestrator {
     /// Triggers a manual run and returns its ID. Can be called on any node.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if the schedule does not exist, or if a target is specified for
-    /// a singleton schedule.
+    /// [`Status::InvalidArgument`] if the schedule does not exist, if a target is specified for
+    /// a singleton schedule, or if none is specified for another one.
     pub fn run_now(&self, id: &str, options: &RunNow) -> Result<u64> {
         let core = self.core()?;
-        if !options.target.is_empty()
-            && matches!(self.schedule(id)?.definition.scope, None | Some(RunScope::Singleton))
-        {
-            let message = format_args!("schedule {id:?} is a singleton and has no targets");
-            return Err(Error::invalid("target", message));
-        }
         let op = OrchOp::Trigger {
             schedule: id.to_owned(),
             target: options.target.clone(),
@@ -251,6 +225,14 @@ impl Orchestrator {
         };
         match core.execute(op)? {
             OrchOutcome::Triggered { run, .. } => Ok(run),
+            OrchOutcome::Invalid(OrchInvalidReason::Target) => {
+                let scope = if options.target.is_empty() {
+                    "runs on each node or target; name the one to run on"
+                } else {
+                    "is a singleton and has no targets"
+                };
+                Err(Error::invalid("target", format_args!("schedule {id:?} {scope}")))
+            }
             OrchOutcome::NotFound => Err(self.unknown_schedule_error(id)),
             other => Err(other.into()),
         }
@@ -318,16 +300,27 @@ impl Orchestrator {
     }
 
     /// Lifts a pause. The schedule's misfire policy determines whether the ticks missed during the
-    /// pause still run.
+    /// pause still run. Returns false, and logs a warning, if no tick will run because the
+    /// schedule's definition is disabled.
     ///
     /// # Errors
     /// As [`Orchestrator::pause`].
-    pub fn resume(&self, id: Option<&str>) -> Result<()> {
-        self.execute_simple(OrchOp::Unpause { schedule: id.map(str::to_owned) }, id)
+    pub fn resume(&self, id: Option<&str>) -> Result<bool> {
+        self.execute_simple(OrchOp::Unpause { schedule: id.map(str::to_owned) }, id)?;
+        // The caller may lack the permission to read the schedule.
+        let schedule = id.and_then(|id| self.schedule(id).ok());
+        let is_enabled = schedule.is_none_or(|schedule| schedule.definition.enabled);
+        if !is_enabled {
+            tracing::warn!(
+                schedule = id,
+                "resumed, but nothing will run: its definition is disabled"
+            );
+        }
+        Ok(is_enabled)
     }
 
     /// Rewinds the watermarks that lie in the future, for one schedule or for all schedules if `id`
-    /// is `None`.
+    /// is `None`. Also forgets past failures, and the nodes that are no longer workers.
     ///
     /// Use this if a wall clock ran ahead and caused future ticks to be started or skipped. Without
     /// a reset, the schedule stays idle until real time passes those ticks. After the reset, those

@@ -85,6 +85,8 @@ pub(super) struct RunAttempt {
     /// Send time of the first acknowledged renewal. Unset until the ledger confirms the attempt.
     started: OnceLock<Moment>,
     pub(super) progress: AtomicU16,
+    /// Set when the first handler starts.
+    pub(super) has_started: AtomicBool,
     stop: AtomicU8,
     /// Set before the attempt's outcome is reported. From then on the attempt no longer owns the
     /// run, even if its lease has time left.
@@ -120,6 +122,7 @@ impl RunAttempt {
             params,
             started: OnceLock::new(),
             progress: AtomicU16::new(0),
+            has_started: AtomicBool::new(false),
             stop: AtomicU8::new(0),
             is_finished: AtomicBool::new(false),
             acked: Mutex::default(),
@@ -127,6 +130,15 @@ impl RunAttempt {
             renewing: AtomicBool::new(false),
             stop_signal: Default::default(),
             abandoned_lock: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn renewal(&self) -> OrchOp {
+        OrchOp::Renew {
+            run: self.run,
+            token: self.token,
+            progress: self.progress.load(SeqCst),
+            has_started: self.has_started.load(SeqCst),
         }
     }
 
@@ -147,12 +159,11 @@ impl RunAttempt {
         }
     }
 
-    /// Starts the local lease from the first acknowledged renewal. Returns false if the attempt was
-    /// already confirmed.
-    pub(super) fn confirm(&self, sent: Moment) -> bool {
+    /// Starts the local lease from the first acknowledged renewal.
+    pub(super) fn confirm(&self, sent: Moment) {
         self.renewed(sent);
         self.sent_ns.store(sent.boottime_ns, SeqCst);
-        self.started.set(sent).is_ok()
+        self.started.get_or_init(|| sent);
     }
 
     pub(super) fn is_confirmed(&self) -> bool {

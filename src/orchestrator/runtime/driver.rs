@@ -124,7 +124,9 @@ impl ElectedPlanner for ScheduleDriver {
             match response {
                 Ok(response) => {
                     let mut metrics = lock(&core.metrics);
-                    metrics.record_response(response_label(response));
+                    if !matches!(op, OrchOp::ListTarget { .. }) {
+                        metrics.record_response(response_label(response));
+                    }
                     if let OrchOutcome::Claimed { .. } = response {
                         metrics.claims.record(latency_ms);
                         lock(&core.starts_in_second).1 += 1;

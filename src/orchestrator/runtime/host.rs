@@ -18,15 +18,13 @@ use super::{HostTopology, Orchestrator, OrchestratorCore, Precondition};
 use crate::base::Result;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
-use crate::ledger::schedules::{AttemptOutcome, NAME_MAX, Schedule};
+use crate::ledger::schedules::{AttemptOutcome, NAME_MAX, Schedule, TARGET_RECORDS_MAX};
 
 /// Maximum number of concurrent precondition checks. A hung check keeps counting against this
 /// limit.
 const MAX_CONCURRENT_CHECKS: u32 = 64;
 /// Cache TTL of a target list, in ns. All targets of a tick are planned from the same list.
 const CACHE_TTL_NS: u64 = 1_000 * NS_PER_MS;
-/// Maximum number of targets per schedule.
-const TARGETS_MAX: usize = 4_096;
 /// Maximum number of schedules in the target cache. Evicted entries are fetched again.
 const MAX_CACHED_SCHEDULES: usize = 4_096;
 
@@ -126,9 +124,9 @@ pub(super) struct TopologyStatus {
 
 /// Checks the number of targets, and checks that their names are unique and of valid length.
 fn validate_targets(targets: TargetList) -> std::result::Result<TargetList, String> {
-    if targets.len() > TARGETS_MAX {
+    if targets.len() > TARGET_RECORDS_MAX {
         return Err(format!(
-            "the topology callback returned {} targets; the limit is {TARGETS_MAX}",
+            "the topology callback returned {} targets; the limit is {TARGET_RECORDS_MAX}",
             targets.len()
         ));
     }
@@ -263,9 +261,9 @@ impl OrchestratorCore {
 impl Orchestrator {
     /// Adds a precondition, which is checked on a separate thread before each attempt on this node.
     ///
-    /// If a precondition returns a reason, panics, or takes longer than 5 s, the run is postponed
-    /// for 5 s and then checked again. The run does not fail. The `run` and `runs` queries show the
-    /// reason.
+    /// If a precondition returns a reason, panics, or takes longer than 5 s, the run goes to
+    /// another worker, or is checked again after 5 s. The run does not fail. The `run` and `runs`
+    /// queries show the reason.
     ///
     /// # Errors
     /// [`crate::base::Status::Closed`], [`crate::base::Status::Poisoned`].

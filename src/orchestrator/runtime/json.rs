@@ -149,45 +149,30 @@ impl Orchestrator {
     /// Returns the orchestrator's health:
     /// `{"status": "healthy" | "degraded" | "unhealthy", "reasons": [..], "running": 0}`.
     ///
-    /// The status is `unhealthy` if schedules exist but no worker is registered. It is `degraded`
-    /// if any run has ever been stuck (ignored a stop signal) or lost its lease, a schedule has no
-    /// eligible worker, a topology lookup failed, a clock is skewed, a run lock TTL is too short,
-    /// or an unsafe option is enabled.
+    /// The status is `unhealthy` if a schedule should run but no worker is registered. It is
+    /// `degraded` if a schedule has a [problem](crate::ledger::schedules::ScheduleProblem), a
+    /// topology lookup failed, a clock is skewed, a run lock TTL is too short, or an unsafe option
+    /// is enabled.
     ///
     /// # Errors
     /// The common errors.
     pub fn health(&self) -> Result<Value> {
         let core = self.core()?;
         let status = core.engine().orchestrator_status()?;
-        let no_workers = status.schedules > 0 && status.workers.is_empty();
-        let mut reasons = Vec::from_iter(no_workers.then(|| "no worker is registered".to_owned()));
-        let failures = [
-            (status.counts.stuck, "runs did not stop within the grace period"),
-            (status.counts.lost, "attempts were lost with their worker"),
-        ];
-        reasons.extend(
-            failures.iter().filter(|(n, _)| *n > 0).map(|(n, reason)| format!("{n} {reason}")),
-        );
+        let no_workers = !status.problems.is_empty() && status.workers.is_empty();
+        let mut reasons = Vec::new();
+        for (id, problems) in &status.problems {
+            reasons.extend(problems.iter().map(|problem| format!("schedule {id}: {problem}")));
+        }
         for (id, topology) in lock(&core.targets).status() {
             reasons.extend(topology.failure.map(|reason| format!("targets of {id}: {reason}")));
         }
-        reasons.extend(
-            status.unschedulable.iter().map(|(id, reason)| format!("schedule {id}: {reason}")),
-        );
         reasons.extend(self.short_ttl_warnings());
         for (node, ahead_ms) in status.clocks.into_iter().filter(|(_, ms)| ms.abs() > MAX_SKEW_MS) {
             let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
             reasons.push(format!(
                 "the clock of {node} is {} s {direction} cluster time; synchronize that clock",
                 ahead_ms.abs() / 1_000
-            ));
-        }
-        for (id, upto_ms) in status.future_watermarks {
-            let ahead_s = upto_ms.saturating_sub(core.cluster_time_ms()) / 1_000;
-            reasons.push(format!(
-                "schedule {id} is idle for {ahead_s} s: a wall clock ran ahead, so the ticks in \
-                 that period were already started or skipped; reset the schedule to run them on \
-                 time"
             ));
         }
         reasons.extend(core.unsafe_options());

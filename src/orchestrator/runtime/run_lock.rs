@@ -266,7 +266,8 @@ impl OrchestratorCore {
         let core: Weak<OrchestratorCore> = Arc::downgrade(self);
         let body = move || {
             let result = catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| {
-                rejected(AttemptOutcome::Failed, "the lock service panicked".to_owned())
+                let end = AttemptOutcome::Postponed { retry_ms: RETRY_MS };
+                rejected(end, "the lock service panicked".to_owned())
             });
             if let Some(core) = core.upgrade() {
                 lock(&core.host_results).push((key, result));

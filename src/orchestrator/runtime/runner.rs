@@ -367,6 +367,7 @@ impl OrchestratorCore {
                 }
                 RunAction::AbandonLock(held) => held.abandon(&attempt),
                 RunAction::StartTasks { tasks, next_ns } => {
+                    self.note_start(&attempt);
                     self.start_tasks(key, &tasks);
                     return next_ns;
                 }
@@ -378,7 +379,16 @@ impl OrchestratorCore {
                     return RESEND_NS;
                 }
                 RunAction::Discard => drop(lock(&self.runs).remove(&key)),
-                RunAction::Retire => self.retire(&mut lock(&self.runs), key),
+                RunAction::Retire => {
+                    self.retire(&mut lock(&self.runs), key);
+                    // The ledger's clock stalls without a leader, so its lease may have outlasted
+                    // ours. The run then need not count as lost.
+                    if !attempt.has_started.load(SeqCst) {
+                        let end = AttemptOutcome::Postponed { retry_ms: 0 };
+                        let message = "the lease expired before a handler started".to_owned();
+                        self.report(key, RunOutcome { end, message });
+                    }
+                }
             }
         }
         u64::MAX
@@ -444,7 +454,7 @@ impl OrchestratorCore {
         attempt.renewing.store(true, SeqCst);
         attempt.sent_ns.store(now.boottime_ns, SeqCst);
         let (weak, attempt) = (Arc::downgrade(self), attempt.clone());
-        let op = OrchOp::Renew { run: attempt.run, token: attempt.token, progress: 0 };
+        let op = attempt.renewal();
         let done = Box::new(move |result: crate::base::Result<Outcome>| {
             let Some(core) = weak.upgrade() else { return };
             match result {
@@ -453,12 +463,7 @@ impl OrchestratorCore {
                 Ok(Outcome::Component(ComponentOutcome::Schedules(OrchOutcome::Renewed {
                     ..
                 }))) => {
-                    if attempt.confirm(now) {
-                        // The attempt counts as started, although host preconditions and the run
-                        // lock may still delay its tasks.
-                        let lag_ms = core.cluster_time_ms().saturating_sub(attempt.tick_ms).max(0);
-                        lock(&core.metrics).started(lag_ms as u64);
-                    }
+                    attempt.confirm(now);
                 }
                 Ok(_) => attempt.signal_stop(Stop::Lost),
                 Err(error) => {
@@ -473,6 +478,19 @@ impl OrchestratorCore {
             core.wake.raise();
         });
         self.engine().submit_op(crate::base::SessionId(0), op, done);
+    }
+
+    /// Called before a handler starts.
+    fn note_start(&self, attempt: &RunAttempt) {
+        if attempt.has_started.swap(true, SeqCst) {
+            return;
+        }
+        let lag_ms = self.cluster_time_ms().saturating_sub(attempt.tick_ms).max(0);
+        lock(&self.metrics).started(lag_ms as u64);
+        // A run that was declined is reported as unable to start until the ledger learns of this.
+        if attempt.number > 1 {
+            self.submit(attempt.renewal());
+        }
     }
 
     fn start_tasks(self: &Arc<Self>, key: (u64, u64), tasks: &[usize]) {
@@ -595,11 +613,7 @@ impl OrchestratorCore {
             attempt.sent_ns.store(now.boottime_ns, SeqCst);
             lock(&self.metrics).record_renewal(since);
             let (weak, renewing) = (Arc::downgrade(self), attempt.clone());
-            let op = OrchOp::Renew {
-                run: attempt.run,
-                token: attempt.token,
-                progress: attempt.progress.load(SeqCst),
-            };
+            let op = attempt.renewal();
             let done = Box::new(move |result: crate::base::Result<Outcome>| {
                 let Some(core) = weak.upgrade() else { return };
                 match result {

@@ -281,6 +281,7 @@ fn remaining_lease_survives_a_leader_change() {
     let claim = world.claim("s", revision, 0, 1);
     let claimed = world.propose(claim);
     let OrchOutcome::Claimed { run, token, .. } = claimed else { panic!("{claimed:?}") };
+    world.orch(OrchOp::Renew { run, token, progress: 0, has_started: true });
     let holds = |world: &World| {
         world.ledger.with_orchestrator(|state| state.run(run).unwrap().token == token)
     };
@@ -302,7 +303,7 @@ fn remaining_lease_survives_a_leader_change() {
     }
     // The former holder's renewal is rejected and counted.
     assert!(matches!(
-        world.orch(OrchOp::Renew { run, token, progress: 0 }),
+        world.orch(OrchOp::Renew { run, token, progress: 0, has_started: true }),
         OrchOutcome::StaleToken { .. }
     ));
     assert_eq!(

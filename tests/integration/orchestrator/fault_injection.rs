@@ -1,4 +1,4 @@
-//! Checks the orchestrator's guarantees (G1 to G5 in `docs/reference/orchestrator.md`) under
+//! Checks the orchestrator's guarantees (G1 to G4 in `docs/reference/orchestrator.md`) under
 //! crashes, pauses, partitions, wall clock jumps of up to an hour, leader changes, and concurrent
 //! proposers with stale state.
 //!
@@ -325,17 +325,14 @@ impl World {
                 "seed {}: G1: run {run} attempt {attempt} was started twice",
                 self.seed
             );
-            assert!(
-                attempt == 1 || lost >= 1,
-                "seed {}: G3: attempt {attempt} without a loss",
-                self.seed
-            );
+            let earlier = self.seen.tokens.get(&run).map_or(0, Vec::len);
+            assert!(earlier <= lost as usize, "seed {}: G3: a restart without a loss", self.seed);
             assert!(
                 lost <= self.schedule.lost_retries(),
                 "seed {}: G3: more attempts than the policy allows",
                 self.seed
             );
-            self.seen.takeovers += u64::from(attempt > 1);
+            self.seen.takeovers += u64::from(earlier > 0);
             let tokens = self.seen.tokens.entry(run).or_default();
             assert!(
                 tokens.last().is_none_or(|last| *last < token),
@@ -362,7 +359,8 @@ impl World {
                 let current = self
                     .ledger
                     .with_orchestrator(|state| state.run(run).map_or(Token(0), |r| r.token));
-                let outcome = self.orch(OrchOp::Renew { run, token, progress: 1 });
+                let outcome =
+                    self.orch(OrchOp::Renew { run, token, progress: 1, has_started: true });
                 let stale = matches!(outcome, OrchOutcome::StaleToken { .. });
                 assert!(
                     stale || current == token,
@@ -473,7 +471,7 @@ impl World {
         self.seen
     }
 
-    /// G5: every tick up to the watermark was started, or recorded as missed or skipped.
+    /// Every tick up to the watermark was started, or recorded as missed or skipped.
     fn check_tick_accounting(&self) {
         let calendar = Calendar::new(&self.schedule).unwrap();
         let (seed, single) = (self.seed, self.schedule.scope == Some(RunScope::Singleton));
@@ -484,7 +482,7 @@ impl World {
                 let watermark = entry.watermarks[""];
                 assert!(
                     watermark >= START_MS + HOUR_MS + 300_000,
-                    "seed {seed}: G5: stopped at {watermark}"
+                    "seed {seed}: stopped at {watermark}"
                 );
                 let (mut at, mut ticks) = (entry.created_ms, 0);
                 while let Some(tick) = calendar.next(at).filter(|t| *t <= watermark) {
@@ -498,10 +496,10 @@ impl World {
                 assert_eq!(
                     self.seen.ticks + unclaimed + waiting + counts.missed + counts.skipped,
                     ticks,
-                    "seed {seed}: G5: {counts:?}"
+                    "seed {seed}: {counts:?}"
                 );
             } else {
-                assert!(entry.watermarks.len() == 3, "seed {seed}: G5: {:?}", entry.watermarks);
+                assert!(entry.watermarks.len() == 3, "seed {seed}: {:?}", entry.watermarks);
             }
         });
     }

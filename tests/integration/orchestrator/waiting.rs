@@ -339,7 +339,7 @@ fn waiting_tick_is_missed_at_its_start_deadline() {
 }
 
 #[test]
-fn window_close_skips_a_waiting_tick() {
+fn tick_that_waits_until_its_window_closes_is_missed() {
     let sim = sim();
     sim.orchestrator().set_budget("disk", 1).unwrap();
     put(&sim, "holder", json!({"budgets": {"disk": 1}}));
@@ -357,7 +357,7 @@ fn window_close_skips_a_waiting_tick() {
     let skipped = sim.orchestrator().query_json("history", "s", 9).unwrap();
     assert_eq!(
         (skipped[0]["state"].as_str(), skipped[0]["reason"].as_str()),
-        (Some("skipped"), Some("window"))
+        (Some("missed"), Some("window_closed"))
     );
     holder.finish(Ok(()));
     assert!(ready_task(&sim).is_none());

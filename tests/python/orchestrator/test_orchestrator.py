@@ -174,7 +174,10 @@ def test_run_that_ignores_cancellation_is_fenced_and_reported(caplog):
         wait_until(lambda: orch.health()["running"] == 0)
         assert orch.health() == {
             "status": "degraded",
-            "reasons": ["1 runs did not stop within the grace period"],
+            "reasons": [
+                "schedule s: the last run is stuck: "
+                "did not stop within the grace period (cancelled)"
+            ],
             "running": 0,
         }
         unblock.set()

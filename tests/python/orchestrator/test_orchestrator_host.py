@@ -105,14 +105,15 @@ def test_each_target_runs_once_per_tick_and_a_failing_topology_keeps_the_last_re
         assert Counter(target for target, _ in ran) == {"a": 4, "b": 4}
         assert max(Counter(ran).values()) == 1
         assert orch.status()["targets"] == {"s": {"count": 3, "failure": None}}
-        assert orch.health()["status"] == "healthy"
+        (reason,) = orch.health()["reasons"]
+        assert reason.startswith("schedule s: on c, ")
 
         ran.clear()
         targets = None
         sim.run(minutes=2)
         assert Counter(target for target, _ in ran) == {"a": 2, "b": 2}
         assert orch.status()["targets"] == {"s": {"count": 3, "failure": "OSError: no catalogue"}}
-        assert orch.health()["status"] == "degraded"
+        assert "no catalogue" in str(orch.health()["reasons"])
 
         # A target that moves to this node runs here, starting from the current tick.
         ran.clear()

@@ -226,13 +226,35 @@ def test_identical_definition_can_be_written_during_a_leader_election(tmp_path):
             assert (len(revisions), failed) == (1, [])
 
 
-def test_declaration_at_startup_keeps_a_schedule_disabled(node):
-    with node.orchestrator() as orch:
-        orch.schedule("nightly", "compact", every=3600, scope="singleton")
-        orch.enable("nightly", False)
-        for every in (3600, 60):
-            orch.schedule("nightly", "compact", every=every, scope="singleton")
-            definition = orch.get("nightly")["definition"]
-            assert (definition["enabled"], definition["every_ms"]) == (False, 1000 * every)
-        orch.enable("nightly")
-        assert orch.get("nightly")["definition"]["enabled"]
+def test_definition_is_stored_as_written_and_undoes_no_pause():
+    with tenure.orchestrator.Simulation("2026-01-01T00:00:00+00:00") as sim:
+        orch, starts = sim.orchestrator(), []
+        orch.task("compact")(lambda task: starts.append(task.schedule))
+
+        def starts_after_declaring(enabled):
+            starts.clear()
+            orch.schedule("native", "compact", cron="0 3 * * *", scope="singleton", enabled=enabled)
+            orch.put_themis({"id": "themis", "tasks": ["compact"], "enabled": enabled})
+            sim.run(days=1)
+            return sorted(starts)
+
+        assert starts_after_declaring(False) == []
+        assert starts_after_declaring(True) == ["native", "themis"]
+        orch.pause("native")
+        orch.pause("themis")
+        assert starts_after_declaring(False) == starts_after_declaring(True) == []
+
+
+@pytest.mark.parametrize("params", ["orders", '{"a": 1}', "", {"table": "orders"}, [1], 0, False])
+def test_params_reach_the_handler_unchanged(params):
+    with tenure.orchestrator.Simulation("2026-01-01T00:00:00+00:00") as sim:
+        orch, seen = sim.orchestrator(), []
+        orch.task("t")(lambda task: seen.append(task.params))
+        orch.schedule("schedule", "t", scope="singleton", params=params)
+        orch.schedule("task", {"kind": "t", "params": params}, scope="singleton")
+        orch.schedule("run", "t", scope="singleton")
+        orch.run_now("schedule")
+        orch.run_now("task")
+        orch.run_now("run", params=params)
+        sim.run(hours=1)
+        assert seen == [params] * 3

@@ -170,7 +170,7 @@ def test_alert_fires_without_the_token_but_does_not_name_its_subject(tmp_path: P
 
             orchestrator.schedule("pay/nightly", "backup", scope="singleton")
             orchestrator.run_now("pay/nightly")
-            wait_until(lambda: "pay/nightly" in get(ops, "/metrics")[1], "the run fails")
+            wait_until(lambda: 'subject="pay/nightly"' in get(ops, "/metrics")[1], "the run fails")
         node.admin.set_acl(ACL)
         assert "pay/nightly" in get(ops, "/metrics", TOKEN)[1]
         public = get(ops, "/metrics")[1]

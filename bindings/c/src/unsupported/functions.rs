@@ -41,7 +41,6 @@ unsupported!(tenure_orchestrator_close(Handle, u64));
 free_nothing!(tenure_orchestrator_free);
 unsupported!(tenure_orchestrator_schedule(Handle, Address, u64, Address));
 unsupported!(tenure_orchestrator_remove(Handle, Bytes, u64));
-unsupported!(tenure_orchestrator_enable(Handle, Bytes, bool));
 unsupported!(tenure_orchestrator_pause(Handle, Bytes, Bytes, i64));
 unsupported!(tenure_orchestrator_resume(Handle, Bytes));
 unsupported!(tenure_orchestrator_reset(Handle, Bytes));

@@ -224,6 +224,37 @@ impl Calendar {
         self.windows.status(at_ms)
     }
 
+    /// Returns whether the windows and blackouts allow a start at `at_ms`.
+    pub fn is_open(&self, at_ms: i64) -> bool {
+        matches!(self.window_status(at_ms), WindowStatus::Open { .. })
+    }
+
+    /// Returns whether a tick after `after_ms` should have started by `upto_ms`, given its jitter
+    /// and the windows.
+    pub fn has_start_between(
+        &self,
+        schedule: &str,
+        target: &str,
+        mut after_ms: i64,
+        upto_ms: i64,
+    ) -> bool {
+        // Each round skips one closed period. A valid schedule has ticks within its windows.
+        const MAX_CLOSED_PERIODS: usize = 64;
+        for _ in 0..MAX_CLOSED_PERIODS {
+            let Some(tick) = self.next(after_ms).filter(|tick| *tick <= upto_ms) else {
+                return false;
+            };
+            let start_ms = self.jittered_start(schedule, target, tick);
+            match self.window_status(start_ms) {
+                WindowStatus::Open { .. } => return start_ms <= upto_ms,
+                WindowStatus::Outside { until_ms } | WindowStatus::Blackout { until_ms } => {
+                    after_ms = tick.max(until_ms.min(upto_ms) - 1);
+                }
+            }
+        }
+        true
+    }
+
     /// Returns the throttle (the limit on a run's load) in effect at `at_ms`.
     pub fn throttle(&self, at_ms: i64, schedule: &Schedule) -> Throttle {
         self.windows.throttle(at_ms, schedule)

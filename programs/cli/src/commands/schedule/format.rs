@@ -11,7 +11,8 @@ use crate::name::{Name, escaped_json};
 use crate::output::{Output, cell};
 
 /// Names of the fields that hold Unix time in milliseconds. The suffix `_ms` is omitted here.
-const TIME_FIELDS: &[&str] = &["created", "ended", "started", "tick", "until", "updated"];
+const TIME_FIELDS: &[&str] =
+    &["created", "ended", "last_success", "started", "tick", "until", "updated"];
 
 /// The precision of timestamps.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,6 +47,9 @@ pub struct ScheduleRow {
     enabled: bool,
     paused: bool,
     next: Option<String>,
+    last_success: Option<String>,
+    /// The first problem, and the number of the others.
+    problem: Option<String>,
 }
 
 impl ScheduleRow {
@@ -69,6 +73,12 @@ impl ScheduleRow {
             enabled: definition.enabled,
             paused: schedule.paused.is_some(),
             next: next_ms.and_then(|ms| timestamp(ms, precision)),
+            last_success: schedule.last_success_ms.and_then(|ms| timestamp(ms, precision)),
+            problem: match schedule.problems.as_slice() {
+                [] => None,
+                [only] => Some(only.to_string()),
+                [first, others @ ..] => Some(format!("{first} (and {} more)", others.len())),
+            },
         }
     }
 }

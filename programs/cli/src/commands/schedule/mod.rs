@@ -21,7 +21,8 @@ use crate::{signals, time, wait};
 /// Number of schedules per request.
 const PAGE_SIZE: u32 = 1_000;
 
-const SCHEDULE_COLUMNS: &[&str] = &["id", "fires", "tasks", "scope", "enabled", "paused", "next"];
+const SCHEDULE_COLUMNS: &[&str] =
+    &["id", "fires", "tasks", "scope", "enabled", "paused", "next", "problem"];
 const RUN_COLUMNS: &[&str] =
     &["run", "tick", "target", "state", "attempt", "node", "started", "ended", "reason"];
 
@@ -35,9 +36,9 @@ pub enum Action {
 
 #[derive(clap::Subcommand)]
 pub enum ScheduleAction {
-    /// List the schedules and their next ticks
+    /// List the schedules, their next ticks and their problems
     List,
-    /// Show a schedule's definition, pause state and active runs
+    /// Show a schedule's definition, pause state, problems and active runs
     Show {
         /// Schedule ID
         schedule: Name,
@@ -76,9 +77,9 @@ pub enum ScheduleAction {
         #[arg(short = 'n', value_name = "N", default_value = "5")]
         count: usize,
     },
-    /// Reschedule the ticks that were processed while the cluster's wall clock ran ahead
+    /// Forget a schedule's failures and departed nodes, and undo a wall clock that ran ahead
     ///
-    /// Ticks that ran early because of the wrong clock will run again at their scheduled times.
+    /// Ticks that ran early because of a wrong clock will run again at their scheduled times.
     Reset {
         /// Schedule ID
         schedule: Name,
@@ -92,7 +93,7 @@ pub struct Run {
     /// Idempotency key: repeating the request does not start another run
     #[arg(long)]
     key: Option<Name>,
-    /// Target of an each_node or each_target schedule
+    /// Node or target to run on; required for an each_node or each_target schedule
     #[arg(long)]
     target: Option<Name>,
     /// Run even outside the schedule's windows (the periods in which its runs may start)
@@ -125,8 +126,10 @@ fn execute(action: &ScheduleAction, orchestrator: &Orchestrator, out: &Output) -
             pause(schedule, note.as_deref().unwrap_or_default(), *duration, orchestrator, out)?;
         }
         ScheduleAction::Resume { schedule } => {
-            orchestrator.resume(Some(schedule.to_str()?))?;
-            out.value(&json!({ "resumed": schedule }), format_args!("{schedule}: resumed"))?;
+            let enabled = orchestrator.resume(Some(schedule.to_str()?))?;
+            let caveat = if enabled { "" } else { ", but nothing will run: it is disabled" };
+            let value = json!({ "resumed": schedule, "enabled": enabled });
+            out.value(&value, format_args!("{schedule}: resumed{caveat}"))?;
         }
         ScheduleAction::Run(args) => return start_run(args, orchestrator, out),
         ScheduleAction::History { schedule, count } => {
@@ -187,6 +190,9 @@ fn show(schedule: &ScheduleInfo, out: &Output) -> Result<()> {
         let until = timestamp(pause.until_ms, Precision::Seconds);
         let note = if pause.note.is_empty() { "no note" } else { &pause.note };
         out.text(format_args!("paused until {}: {note}", until.as_deref().unwrap_or("resumed")))?;
+    }
+    for problem in &schedule.problems {
+        out.text(format_args!("problem: {problem}"))?;
     }
     print_runs(&schedule.runs, "no active runs", out)
 }

@@ -203,8 +203,8 @@ fn schedule_row(schedule: &ScheduleRow) -> Vec<String> {
         Some(run) => format!("running on {}", run.node),
         None => or_dash(schedule.last_state.map(|state| state.as_str())),
     };
-    let note = schedule.paused.as_ref().or(schedule.error.as_ref());
-    let note = note.or(schedule.blocked_reason.as_ref()).cloned().unwrap_or_default();
+    let problem = schedule.problems.first().map(ToString::to_string);
+    let note = schedule.paused.clone().or(problem).unwrap_or_default();
     vec![schedule.id.clone(), schedule.fires.clone(), state, schedule.last.clone(), note]
 }
 

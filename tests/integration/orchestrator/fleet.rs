@@ -1,0 +1,204 @@
+//! Servers with default settings that share one ledger, in virtual time. The harness records what
+//! their handlers see, and never reads a run's state.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tenure::base::rng::SeededRng;
+use tenure::base::{Clock, Config, VirtualClock};
+use tenure::node::{Env, Node, Session};
+use tenure::orchestrator::{Handler, Orchestrator, OrchestratorOptions, TaskContext};
+
+use super::workers::{SECOND, START};
+
+const SESSION_TTL: Duration = Duration::from_secs(10);
+
+/// A call of a handler.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Start {
+    pub schedule: String,
+    pub target: String,
+    /// Time of the tick since the start of the test, in ms.
+    pub tick_ms: u64,
+    pub server: &'static str,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    Fit,
+    /// Its precondition declines every run.
+    Unfit,
+    /// Its handler fails.
+    Failing,
+    /// Its handler does not return until [`Fleet::release`].
+    Hanging,
+    /// It does nothing, although its session lives on.
+    Frozen,
+}
+
+#[derive(Default)]
+struct Hosts {
+    conditions: BTreeMap<&'static str, Condition>,
+    starts: Vec<Start>,
+    hanging: Vec<TaskContext>,
+}
+
+/// The targets, each with its nodes.
+pub type Topology = Arc<Mutex<Vec<(String, Vec<String>)>>>;
+
+pub struct Fleet {
+    clock: VirtualClock,
+    node: Node,
+    pub admin: Orchestrator,
+    pub options: OrchestratorOptions,
+    pub topology: Topology,
+    hosts: Arc<Mutex<Hosts>>,
+    servers: BTreeMap<&'static str, (Session, Orchestrator)>,
+    /// Crashed servers, with the expiry of their sessions. Dropping one would deregister it.
+    crashed: Vec<(Cell<Option<u64>>, Session, Orchestrator)>,
+}
+
+impl Fleet {
+    pub fn new(names: &[&'static str]) -> Fleet {
+        let clock = VirtualClock::new(START * 1_000_000);
+        let mut config = Config::new();
+        config.set("memory_stripes", "1").unwrap();
+        let env =
+            Env { clock: Arc::new(clock.clone()), rng: Box::new(SeededRng::new(1)), manual: true };
+        let node = Node::open_with(&config, env).unwrap();
+        let options = OrchestratorOptions::default();
+        let admin = node.orchestrator(OrchestratorOptions { drive: false, ..options.clone() });
+        let mut fleet = Fleet {
+            clock,
+            admin: admin.unwrap(),
+            node,
+            options,
+            topology: Arc::default(),
+            hosts: Arc::default(),
+            servers: BTreeMap::new(),
+            crashed: Vec::new(),
+        };
+        names.iter().for_each(|name| fleet.start(name));
+        fleet.run(SECOND);
+        fleet
+    }
+
+    pub fn start(&mut self, server: &'static str) {
+        self.set(server, Condition::Fit);
+        let session = self.node.open_session(server, SESSION_TTL).unwrap();
+        let orchestrator = session.orchestrator(self.options.clone(), true).unwrap();
+        let hosts = self.hosts.clone();
+        let handler = move |task: TaskContext| {
+            let mut hosts = hosts.lock().unwrap();
+            let (schedule, target) = (task.schedule().to_owned(), task.target().to_owned());
+            let tick_ms = task.tick_ms() as u64 - START;
+            hosts.starts.push(Start { schedule, target, tick_ms, server });
+            match hosts.conditions[server] {
+                Condition::Hanging => hosts.hanging.push(task),
+                Condition::Failing => task.finish(Err("broken".to_owned())),
+                _ => task.finish(Ok(())),
+            }
+        };
+        orchestrator.register("work", Handler::Deferred(Arc::new(handler))).unwrap();
+        let (hosts, topology) = (self.hosts.clone(), self.topology.clone());
+        let is_unfit = move || hosts.lock().unwrap().conditions[server] == Condition::Unfit;
+        orchestrator
+            .add_precondition(Arc::new(move |_, _| is_unfit().then(|| "disk 12% free".to_owned())))
+            .unwrap();
+        orchestrator
+            .set_topology(Some(Arc::new(move |_| Ok(topology.lock().unwrap().clone()))))
+            .unwrap();
+        self.servers.insert(server, (session, orchestrator));
+    }
+
+    pub fn set(&self, server: &'static str, condition: Condition) {
+        self.hosts.lock().unwrap().conditions.insert(server, condition);
+    }
+
+    /// Returns `None` if the server is down.
+    pub fn condition(&self, server: &str) -> Option<Condition> {
+        self.servers.contains_key(server).then(|| self.hosts.lock().unwrap().conditions[server])
+    }
+
+    pub fn crash(&mut self, server: &str) {
+        let (session, orchestrator) = self.servers.remove(server).unwrap();
+        let expiry = self.now_ms() + SESSION_TTL.as_millis() as u64;
+        self.crashed.push((Cell::new(Some(expiry)), session, orchestrator));
+    }
+
+    /// Closes the orchestrator of an idle server.
+    pub fn drain(&mut self, server: &str) {
+        self.servers.remove(server).unwrap().1.close(Duration::ZERO).unwrap();
+    }
+
+    /// Lets the hanging handlers succeed.
+    pub fn release(&self) {
+        self.hosts.lock().unwrap().hanging.drain(..).for_each(|task| task.finish(Ok(())));
+    }
+
+    /// Defines a singleton that is due every `every_ms`, overridden by `fields`.
+    pub fn define(&self, id: &str, every_ms: u64, fields: Value) {
+        let mut schedule = json!({"id": id, "tasks": [{"kind": "work"}], "scope": "singleton"});
+        (schedule["every_ms"], schedule["anchor_ms"]) = (every_ms.into(), START.into());
+        schedule.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        self.admin.put_json(&schedule.to_string(), None).unwrap();
+    }
+
+    /// Returns the time since the start of the test.
+    pub fn now_ms(&self) -> u64 {
+        self.clock.realtime_ns() / 1_000_000 - START
+    }
+
+    pub fn run(&self, ms: u64) {
+        self.run_until(self.now_ms() + ms);
+    }
+
+    pub fn run_until(&self, end_ms: u64) {
+        while self.now_ms() < end_ms {
+            self.node.step();
+            for (expiry, session, _) in &self.crashed {
+                if expiry.get().is_some_and(|at_ms| at_ms <= self.now_ms()) {
+                    expiry.set(None);
+                    session.close().unwrap();
+                }
+            }
+            for (name, (_, orchestrator)) in &self.servers {
+                if self.condition(name) != Some(Condition::Frozen) {
+                    orchestrator.step();
+                }
+            }
+            self.clock.advance(500_000_000);
+        }
+    }
+
+    pub fn starts(&self) -> Vec<Start> {
+        self.hosts.lock().unwrap().starts.clone()
+    }
+
+    /// Returns the schedules and targets that have a problem.
+    pub fn unhealthy(&self) -> BTreeSet<(String, String)> {
+        let mut found = BTreeSet::new();
+        for (id, problems) in self.admin.status().unwrap()["problems"].as_object().unwrap() {
+            for problem in problems.as_array().unwrap() {
+                found.insert((id.clone(), problem["target"].as_str().unwrap_or("").to_owned()));
+            }
+        }
+        found
+    }
+
+    /// Asserts that the health report has one reason for each of `texts`, which contains it.
+    #[track_caller]
+    pub fn assert_reasons(&self, texts: &[&str]) {
+        let health = self.admin.health().unwrap();
+        let reasons = health["reasons"].as_array().unwrap();
+        let has_text = |(reason, text): (&Value, &&str)| reason.as_str().unwrap().contains(text);
+        assert!(
+            reasons.len() == texts.len() && reasons.iter().zip(texts).all(has_text),
+            "{health}"
+        );
+        assert_eq!(health["status"] == "healthy", texts.is_empty());
+    }
+}

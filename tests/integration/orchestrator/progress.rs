@@ -1,0 +1,222 @@
+//! G5, judged by the handlers that start.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+use tenure::base::rng::SeededRng;
+use tenure::base::{Rng, Status};
+use tenure::orchestrator::RunNow;
+
+use super::fleet::{Condition, Fleet};
+use super::workers::{MINUTE, SECOND, START};
+
+const SERVERS: [&str; 3] = ["a", "b", "c"];
+const DAY: u64 = 24 * 60 * MINUTE;
+
+/// Defines twelve daily jobs that are due after a minute, half of them through ThemisDB's interface.
+fn twelve_jobs() -> Fleet {
+    let fleet = Fleet::new(&SERVERS);
+    for n in 0..6 {
+        fleet.define(&format!("native{n}"), DAY, json!({"anchor_ms": START + MINUTE}));
+        let themis = json!({
+            "id": format!("themis{n}"),
+            "tasks": ["work"],
+            "cron_expression": "1 0 * * *",
+            "enforce_window": false,
+        });
+        fleet.admin.put_themis(&themis.to_string(), None).unwrap();
+    }
+    fleet.run_until(55 * SECOND);
+    fleet
+}
+
+#[track_caller]
+fn assert_each_job_ran_once(fleet: &Fleet) {
+    let starts = fleet.starts();
+    let jobs = BTreeSet::from_iter(starts.iter().map(|start| &start.schedule));
+    assert_eq!((jobs.len(), starts.len()), (12, 12), "{starts:?}");
+    fleet.assert_reasons(&[]);
+}
+
+#[test]
+fn jobs_of_a_server_that_crashed_before_the_tick_run_elsewhere() {
+    for victim in SERVERS {
+        let mut fleet = twelve_jobs();
+        fleet.crash(victim);
+        fleet.run(25 * SECOND);
+        assert_each_job_ran_once(&fleet);
+    }
+}
+
+#[test]
+fn server_that_accepts_too_late_starts_nothing() {
+    let fleet = twelve_jobs();
+    fleet.set("b", Condition::Frozen);
+    fleet.run(25 * SECOND);
+    fleet.set("b", Condition::Fit);
+    fleet.run(25 * SECOND);
+    assert_each_job_ran_once(&fleet);
+}
+
+#[test]
+fn jobs_run_after_all_servers_were_down_over_the_tick() {
+    let mut fleet = twelve_jobs();
+    fleet.drain("a");
+    // Without a quorum, the last servers to stop cannot deregister.
+    fleet.crash("b");
+    fleet.crash("c");
+    for server in SERVERS {
+        fleet.run(6 * SECOND);
+        fleet.start(server);
+    }
+    fleet.run(10 * SECOND);
+    assert_each_job_ran_once(&fleet);
+}
+
+#[test]
+fn jobs_find_the_only_fit_server_at_once() {
+    let fleet = twelve_jobs();
+    fleet.set("a", Condition::Unfit);
+    fleet.set("b", Condition::Unfit);
+    fleet.run(8 * SECOND);
+    assert_each_job_ran_once(&fleet);
+}
+
+#[test]
+fn declined_tick_does_not_start_after_its_deadline() {
+    let fleet = Fleet::new(&["a"]);
+    fleet.set("a", Condition::Unfit);
+    fleet.define("job", MINUTE, json!({"start_deadline_ms": 10 * SECOND}));
+    fleet.run_until(80 * SECOND);
+    fleet.set("a", Condition::Fit);
+    fleet.run(20 * SECOND);
+    assert_eq!(fleet.starts(), []);
+    fleet.assert_reasons(&["the start deadline passed: disk 12% free"]);
+}
+
+#[test]
+fn equal_jobs_take_turns_if_only_some_can_start() {
+    let fleet = Fleet::new(&["a"]);
+    fleet.set("a", Condition::Hanging);
+    fleet.admin.set_budget("disk", 1).unwrap();
+    for id in ["x", "y", "z"] {
+        fleet.define(id, MINUTE, json!({"budgets": {"disk": 1}, "start_deadline_ms": 30 * SECOND}));
+    }
+    while fleet.now_ms() < 400 * SECOND {
+        fleet.run_until((fleet.now_ms() + 1).next_multiple_of(20 * SECOND));
+        fleet.release();
+    }
+    assert_eq!(String::from_iter(fleet.starts().into_iter().map(|s| s.schedule)), "xyz".repeat(4));
+}
+
+#[test]
+fn targets_that_appear_later_get_their_ticks() {
+    let mut fleet = Fleet::new(&["a"]);
+    fleet.define("nodes", MINUTE, json!({"scope": "each_node", "min_version": 2}));
+    fleet.define("shards", MINUTE, json!({"scope": "each_target"}));
+    fleet.run(10 * SECOND);
+    fleet.options.version = 2;
+    fleet.start("b");
+    fleet.run(10 * SECOND);
+    *fleet.topology.lock().unwrap() = vec![("s1".to_owned(), vec!["a".to_owned()])];
+    fleet.run(MINUTE);
+    let targets = BTreeSet::from_iter(fleet.starts().into_iter().map(|start| start.target));
+    assert_eq!(Vec::from_iter(targets), ["b", "s1"]);
+}
+
+#[test]
+fn manual_run_of_a_schedule_with_targets_must_name_one() {
+    let fleet = Fleet::new(&SERVERS);
+    fleet.define("backup", DAY, json!({"scope": "each_node"}));
+    let error = fleet.admin.run_now("backup", &RunNow::default()).unwrap_err();
+    assert_eq!(error.status(), Status::InvalidArgument);
+    fleet.admin.run_now("backup", &RunNow { target: "c".to_owned(), ..RunNow::default() }).unwrap();
+    fleet.run(5 * SECOND);
+    assert_eq!(Vec::from_iter(fleet.starts().iter().map(|start| start.server)), ["c"]);
+}
+
+/// A schedule and target, with the servers that may run it.
+type Job = ((String, String), Vec<&'static str>);
+
+const PERIOD: u64 = 5 * MINUTE;
+
+fn random_jobs(fleet: &Fleet, rng: &mut SeededRng) -> Vec<Job> {
+    let shards = vec![("s1", vec!["a", "b"]), ("s2", vec!["c"])];
+    let owned = |(name, servers): &(&str, Vec<&str>)| {
+        (name.to_string(), servers.iter().map(ToString::to_string).collect())
+    };
+    *fleet.topology.lock().unwrap() = shards.iter().map(owned).collect();
+    fleet.admin.set_budget("disk", 2).unwrap();
+    let mut jobs = Vec::new();
+    for _ in 0..4 {
+        let id = format!("job{}", rng.next_u64());
+        let (scope, targets) = match rng.below(4) {
+            0 => ("each_node", SERVERS.map(|server| (server, vec![server])).to_vec()),
+            1 => ("each_target", shards.clone()),
+            _ => ("singleton", vec![("", SERVERS.to_vec())]),
+        };
+        let mut fields = json!({"scope": scope});
+        match rng.below(6) {
+            0 => fields["budgets"] = json!({"disk": 1}),
+            1 => fields["placement"] = json!("least_loaded"),
+            2 => fields["lease_ms"] = json!(10 * MINUTE),
+            3 => fields["jitter_ms"] = json!(10 * SECOND),
+            _ => {}
+        }
+        fleet.define(&id, PERIOD, fields);
+        jobs.extend(targets.into_iter().map(|(name, on)| ((id.clone(), name.to_owned()), on)));
+    }
+    jobs
+}
+
+/// Faults strike around each tick, and last until they are drawn again, or for good. A handler ends
+/// in the step in which its run is accepted, so no run may be lost.
+fn check_progress(seed: u64) {
+    let (mut rng, mut fleet) = (SeededRng::new(seed), Fleet::new(&[]));
+    fleet.options.capacity = 2 * rng.below(2) as u32;
+    SERVERS.iter().for_each(|server| fleet.start(server));
+    let jobs = random_jobs(&fleet, &mut rng);
+    for tick_ms in (2..6).map(|round| round * PERIOD) {
+        fleet.run_until(tick_ms - 12 * SECOND);
+        let earlier = fleet.starts().len();
+        for _ in 0..rng.below(5) {
+            fleet.run(rng.below(10 * SECOND));
+            let server = SERVERS[rng.below(3) as usize];
+            match (fleet.condition(server), rng.below(6)) {
+                (None, _) => fleet.start(server),
+                (_, 0 | 1) => fleet.crash(server),
+                (_, 2) => fleet.drain(server),
+                (_, 3) => fleet.set(server, Condition::Fit),
+                _ => fleet.set(server, Condition::Unfit),
+            }
+        }
+        fleet.run_until(tick_ms + 3 * MINUTE);
+        let (starts, unhealthy) = (fleet.starts(), fleet.unhealthy());
+        let ticks = BTreeSet::from_iter(starts.iter().map(|s| (&s.schedule, &s.target, s.tick_ms)));
+        assert_eq!(ticks.len(), starts.len(), "G1: {starts:?}");
+        for (job @ (id, target), servers) in &jobs {
+            let mut own =
+                starts[earlier..].iter().filter(|s| s.schedule == *id && s.target == *target);
+            // A run that has waited since an earlier tick can displace this one, by the policy.
+            let has_run = own.clone().next().is_some();
+            let has_run_tick = own.any(|start| start.tick_ms == tick_ms);
+            let has_fit = servers.iter().any(|s| fleet.condition(s) == Some(Condition::Fit));
+            let is_reported =
+                unhealthy.contains(job) || unhealthy.contains(&(id.clone(), String::new()));
+            let has_workers = SERVERS.iter().any(|server| fleet.condition(server).is_some());
+            assert!(has_run || !has_fit, "G5: {job:?} did not start at {tick_ms}");
+            assert!(has_run || is_reported, "{job:?} did not start at {tick_ms}, but is healthy");
+            let is_fine = has_fit || (has_run_tick && has_workers);
+            assert!(
+                !is_fine || !is_reported,
+                "{job:?} ran at {tick_ms}: {:?}",
+                fleet.admin.health()
+            );
+        }
+    }
+}
+
+#[test]
+fn due_job_starts_or_is_reported() {
+    crate::sweep::sweep(0..6, check_progress);
+}
