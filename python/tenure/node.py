@@ -191,7 +191,10 @@ class Node(LocksAndElections, BaseNode):
     or file.
     """
 
-    _node: Node
+    @property
+    def _node(self) -> Node:  # type: ignore[override]
+        # An attribute would form a cycle, which keeps the descriptors of a closed node open.
+        return self
 
     def __init__(
         self, *, lock_service: tenure.plug.LockService | None = None, **options: Unpack[NodeOptions]
@@ -222,7 +225,6 @@ class Node(LocksAndElections, BaseNode):
             raise
         self._may_block = self._open.may_block
         self._core = self._open.session()
-        self._node = self
         self._losses = LossTracker()
         self._init_grants()
         self._services = set()

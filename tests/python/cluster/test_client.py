@@ -38,6 +38,23 @@ def connected_to(client):
     return wait_until(lambda: client.status()["cluster"]["connected_to"], "the client is connected")
 
 
+CLOSED_CLIENTS = """
+import gc, os, sys, tenure
+gc.disable()
+for _ in range(10):
+    with tenure.connect(sys.argv[1], request_timeout=60) as client, client.lock("k"):
+        pass
+    print(len(os.listdir("/proc/self/fd")))
+"""
+
+
+def test_closed_clients_keep_no_descriptors(tmp_path):
+    with Cluster(tmp_path, **PATIENT) as cluster:
+        command = [sys.executable, "-c", CLOSED_CLIENTS, cluster.addresses[0]]
+        counts = [int(count) for count in subprocess.check_output(command).split()]
+    assert counts[-1] - counts[0] < len(counts) - 1, counts
+
+
 def test_client_supports_the_node_api(tmp_path):
     # Nothing listens at the first address; one reachable address is enough.
     with (
