@@ -103,6 +103,7 @@ impl Node {
         match outcome {
             ClaimOutcome::Claimed { token } => Ok(token),
             ClaimOutcome::BeforeRestore { restored_ms } => {
+                tracing::warn!(%job, tick_ms, "skipped a tick from before the restore");
                 let message = format!(
                     "cannot claim tick {tick_ms}: it may have run before the cluster was restored \
                      from a snapshot at {restored_ms} (Unix ms)"

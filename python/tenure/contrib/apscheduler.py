@@ -94,6 +94,8 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         if wait and _running_loop() is None:
             for thread in self._claimers.copy():
                 thread.join()
+        for thread in self._claimers.copy():
+            self._logger.warning("stopped during the claim of %s; its run may be lost", thread.name)
         self._is_running = False
         self._inner.shutdown(wait)
 
@@ -120,6 +122,7 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
                 runs.append(run)
         arguments = (job, runs, _running_loop())
         thread = threading.Thread(target=self._claim_and_start, args=arguments, daemon=True)
+        thread.name = job.id
         self._claimers.add(thread)
         thread.start()
 
@@ -153,13 +156,17 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
     def _start(self, job: Job, claimed: list[datetime]) -> None:
         if claimed and self._is_running:
             # No other process can start a claimed run, so it must start however late it now is.
-            self._submit(_without_misfires(job), claimed)
-        else:
-            for run_time in claimed:
-                self._report_missed(job, run_time)
-            # APScheduler increments the job's count of running instances for each submission, even
-            # though nothing started. Report a completion, which decrements the count.
-            self._inner._run_job_success(job.id, [])
+            try:
+                self._submit(_without_misfires(job), claimed)
+            except Exception:
+                self._logger.exception("cannot start %s", job.id)
+            else:
+                return
+        for run_time in claimed:
+            self._report_missed(job, run_time)
+        # APScheduler increments the job's count of running instances for each submission, even
+        # though nothing started. Report a completion, which decrements the count.
+        self._inner._run_job_success(job.id, [])
 
     def _report_missed(self, job: Job, run_time: datetime) -> None:
         self._logger.warning("missed the run of %s for %s", job.id, run_time)

@@ -56,23 +56,28 @@ class OnceScheduler(PersistentScheduler):  # type: ignore[misc]  # The library h
 
     def _claim(self, entry: ScheduleEntry, tick: datetime, producer: Any) -> None:
         namespace = self.app.conf.get("tenure_namespace") or self.app.main or "__main__"
-        is_retry = self._in_doubt.pop(entry.name, None) is not None
+        is_retry = entry.name in self._in_doubt
+        # A signal can end beat at any point from here on.
+        self._in_doubt[entry.name] = (entry, tick, producer)
         try:
             claimed = self.node.once(f"celery/{namespace}/{entry.name}", tick)
         except (tenure.UnavailableError, tenure.ExpiredError) as error:
             # The claim may have succeeded, and then no other process sends this task.
-            self._in_doubt[entry.name] = (entry, tick, producer)
             if not is_retry:
                 _logger.warning("cannot send %s for %s yet: %s", entry.name, tick, error)
             return
         except tenure.Error as error:
             _logger.error("cannot send %s for %s: %s", entry.name, tick, error)
-            return
+            claimed = None
         if claimed:
             super().apply_entry(entry, producer=producer)
+        self._in_doubt.pop(entry.name, None)
 
     def close(self) -> None:
         """Closes the schedule and the client."""
+        while self._in_doubt:
+            name, (_, tick, _) = self._in_doubt.popitem()
+            _logger.error("stopping: %s for %s may be claimed but not sent", name, tick)
         super().close()
         if "node" in self.__dict__:
             self.node.close()

@@ -433,8 +433,10 @@ impl ReplicationCore {
         state.table.settings.balance = true;
         for command in self.plan(&state)?.commands {
             let response = submit(self.engine(), &command, Some(state.table.rev));
-            log_rejection(&command, &response);
-            response?;
+            // Without automatic balancing, nothing will retry the command.
+            if let ReplicationOutcome::Rejected(reason) = response? {
+                tracing::warn!(?command, ?reason, "a rebalancer command failed");
+            }
         }
         Ok(())
     }

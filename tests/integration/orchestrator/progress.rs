@@ -13,7 +13,8 @@ use super::workers::{MINUTE, SECOND, START};
 const SERVERS: [&str; 3] = ["a", "b", "c"];
 const DAY: u64 = 24 * 60 * MINUTE;
 
-/// Defines twelve daily jobs that are due after a minute, half of them through ThemisDB's interface.
+/// Defines twelve daily jobs that are due after a minute, half of them through ThemisDB's
+/// interface.
 fn twelve_jobs() -> Fleet {
     let fleet = Fleet::new(&SERVERS);
     for n in 0..6 {

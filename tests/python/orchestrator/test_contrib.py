@@ -423,3 +423,21 @@ def test_celery_sends_a_task_once_after_an_outage(outage, tmp_path):
         wait_until(lambda beat=beat: beat.tick() > 1)
         beat.close()
     assert sent == ["shop"]
+
+
+def test_apscheduler_reports_a_claimed_run_that_cannot_start(node):
+    pytest.importorskip("apscheduler")
+    from apscheduler.events import EVENT_JOB_MISSED
+    from apscheduler.executors.pool import ThreadPoolExecutor
+    from apscheduler.schedulers.background import BackgroundScheduler
+
+    from tenure.contrib.apscheduler import OnceExecutor
+
+    pool, missed = ThreadPoolExecutor(), queue.Queue()
+    pool.shutdown()
+    scheduler = BackgroundScheduler(executors={"default": OnceExecutor(pool, node)}, timezone="UTC")
+    scheduler.add_listener(missed.put, EVENT_JOB_MISSED)
+    scheduler.start()
+    scheduler.add_job(print, id="job", misfire_grace_time=None)
+    assert missed.get(timeout=LIMIT).job_id == "job"
+    scheduler.shutdown()

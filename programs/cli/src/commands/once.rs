@@ -22,7 +22,7 @@ use crate::context::{Client, Context};
 use crate::error::{Error, Exit, Result};
 use crate::job::{self, OnLoss, StopPolicy};
 use crate::name::Name;
-use crate::{output, settings, time};
+use crate::{output, settings, signals, time};
 
 const DETAILS: &str = "\
 COMMAND receives the job name in TENURE_JOB, the tick in TENURE_TICK and the fencing token in \
@@ -103,8 +103,10 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
         }
         let Some(Token(token)) = claimed else { return Ok(Exit(args.conflict_exit_code)) };
         program.env("TENURE_JOB", args.job.to_string());
-        program.env("TENURE_TICK", tick).env("TENURE_TOKEN", token.to_string());
-        supervisor.run(program, || Duration::MAX)
+        program.env("TENURE_TICK", &tick).env("TENURE_TOKEN", token.to_string());
+        supervisor.run(program, || Duration::MAX).inspect_err(|_| {
+            output::notice(format_args!("{}, {tick}: claimed, but not started", args.job));
+        })
     })
 }
 
@@ -225,6 +227,11 @@ fn claim(args: &Args, tick_ms: i64, context: &Context) -> Result<Option<Token>> 
     match client.once(args.job.as_bytes(), tick_ms) {
         Ok(token) => Ok(Some(token)),
         Err(error) if error.status() == Status::Busy => Ok(None),
+        Err(error) if error.status() == Status::Unavailable || signals::check().is_err() => {
+            let (job, tick) = (&args.job, time::utc_time(tick_ms));
+            output::notice(format_args!("{job}, {tick}: not started, but may count as claimed"));
+            Err(failed(error))
+        }
         Err(error) => Err(failed(error)),
     }
 }

@@ -30,7 +30,7 @@ const RUN_COLUMNS: &[&str] =
 pub enum Action {
     #[command(flatten)]
     Schedule(ScheduleAction),
-    /// Show when and where `tenure once` last started each job
+    /// Show when and where `tenure once` last claimed each job
     Jobs(once::JobsArgs),
 }
 
