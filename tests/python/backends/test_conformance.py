@@ -19,6 +19,8 @@ from nativeservice import NativeService, compiled
 from tenure.conformance import BEHAVIOURS, Parties, plugged, run, skip_reason
 from waiting import LIMIT, scaled, wait_until
 
+pytestmark = pytest.mark.suite("variants")
+
 HERE = Path(__file__).parents[1]
 SERVICE_SETTINGS = {"service_poll": 0.02, "request_timeout": LIMIT}
 
@@ -202,7 +204,6 @@ def run_conformance(factory: str, *arguments: str):
     )
 
 
-@pytest.mark.suite("integration")
 def test_command_passes_a_conforming_service():
     result = run_conformance("locktable:factory", "--only", "lock")
     assert result.returncode == 0, result.stdout + result.stderr
@@ -210,7 +211,6 @@ def test_command_passes_a_conforming_service():
     assert result.stdout.endswith("all checks passed\n")
 
 
-@pytest.mark.suite("integration")
 def test_command_fails_a_broken_service():
     result = run_conformance("locktable:broken", "--only", "held_lock_is_exclusive")
     assert result.returncode == 1, result.stdout + result.stderr

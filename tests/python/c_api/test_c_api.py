@@ -127,6 +127,7 @@ def test_unusable_data_directories_are_rejected(c_program, tmp_path):
     run([c_program("directories"), tmp_path])
 
 
+@pytest.mark.suite("variants")
 def test_random_calls_from_many_threads(c_program):
     run([c_program("fuzz")])
 
@@ -414,6 +415,7 @@ def test_lock_and_gate_headers_avoid_slow_includes(prefix, name):
     assert not included & {"functional", "future", "map", "memory", "mutex", "variant", "node.hpp"}
 
 
+@pytest.mark.suite("variants")
 def test_cpp_headers_in_two_translation_units(prefix, tmp_path):
     sources = ["tests/cpp/include_a.cpp", "tests/cpp/include_b.cpp"]
     run([compile_program(prefix, sources, tmp_path / "include", "-std=c++17", compiler="c++")])

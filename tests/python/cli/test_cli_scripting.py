@@ -28,7 +28,7 @@ from shell import (
 )
 from waiting import LIMIT, scaled, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 PAGE = ROOT / "docs/reference/command.md"
 

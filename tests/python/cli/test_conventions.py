@@ -14,7 +14,7 @@ from cluster import free_address
 from shell import COMMAND, LONG_TIMEOUTS, start, tenure_command, values
 from waiting import LIMIT
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 NAMES = [
     *(b"a\nb", b"a\\nb", b"\xff", b"\\xff", b"\xfe", "\ufffd".encode(), b"\0", b"-n", b"it's"),

@@ -14,7 +14,7 @@ from certs import TlsCluster
 from cluster import PATIENT, Cluster, Member, acquired, client_process, free_address
 from waiting import LIMIT, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 
 def wait_until_healthy(cluster: Cluster) -> None:

@@ -14,7 +14,7 @@ from docpages import BLOCKS, examples
 from paths import DEV_BUILD, ROOT, TARGET
 from waiting import LIMIT, scaled, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 COMPILERS = {"c": ("cc", "-std=c11"), "cpp": ("c++", "-std=c++17")}
 REFRESH_WINDOW = '{"gate.refresh_window_ms", "10000"}'

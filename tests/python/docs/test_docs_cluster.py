@@ -21,7 +21,7 @@ from paths import ROOT
 from tutorial import follow_tutorial
 from waiting import LIMIT, scaled, scaled_ms, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 
 def run(blocks: list[str], tmp_path: Path) -> str:

@@ -53,6 +53,7 @@ def test_close_secures_the_last_writes_or_fails(group, obstacle):
         assert not group.lost()
 
 
+@pytest.mark.suite("integration")
 def test_log_of_an_abandoned_promotion_does_not_pass_the_floor(group):
     group["c"].options["priority"] = 0  # Otherwise c could win when the promotion of b fails.
     group.form("async")
@@ -112,6 +113,7 @@ def test_new_cluster_issues_no_epoch_that_a_log_already_has(group):
     assert not group.lost()
 
 
+@pytest.mark.suite("integration")
 def test_proven_replica_beside_an_empty_one_needs_no_operator(group):
     group.form("async")
     group.quiesce()
@@ -137,6 +139,7 @@ def block_with_an_empty_replica(group):
     group.assert_blocked()
 
 
+@pytest.mark.suite("integration")
 def test_accept_loss_refuses_an_empty_replica_and_defaults_to_the_furthest(group):
     block_with_an_empty_replica(group)
 

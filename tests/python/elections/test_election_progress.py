@@ -38,6 +38,7 @@ def test_primary_restart_while_one_replica_is_down_ends_in_an_election(group):
     assert MAJORITY_WARNING in group.promotion_after(before.epoch)["reason"]
 
 
+@pytest.mark.suite("integration")
 def test_equal_peer_is_elected_if_promote_fails(group):
     group["b"].options["priority"] = 200  # Otherwise c could win the first election.
     group.form("async")
@@ -64,6 +65,7 @@ def test_group_resumes_after_a_clean_stop_although_a_replica_never_returns(group
     assert group.promotion_after(before.epoch)["max_loss_ms"] == 0
 
 
+@pytest.mark.suite("integration")
 def test_power_failure_elects_the_furthest_replica_and_raises_an_alert(group):
     def risen_floor():
         floor = group.status()["floor"]
@@ -105,6 +107,7 @@ def test_unknown_in_sync_position_outranks_a_stale_one(group, unclean_election):
     assert group.promotion_after(before.epoch)["max_loss_ms"] is None
 
 
+@pytest.mark.suite("integration")
 @pytest.mark.parametrize("handle", ["replica", "node"])
 def test_close_with_lagging_replicas_hands_over_every_write(group, handle):
     group.form("async")

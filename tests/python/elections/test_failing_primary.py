@@ -11,6 +11,7 @@ from tenure.errors import UnsafeError
 pytestmark = pytest.mark.suite("slow")
 
 
+@pytest.mark.suite("integration")
 def test_sync_primary_that_is_cut_from_its_replicas_is_replaced(group):
     group.form("sync")
 
@@ -43,6 +44,7 @@ def test_async_primary_with_an_unreachable_port_is_replaced(group, is_idle, repo
         assert group.lost()
 
 
+@pytest.mark.suite("integration")
 def test_primary_with_a_hung_disk_is_replaced_and_rejoins(group, mode):
     group.form(mode)
     group.quiesce()

@@ -50,6 +50,7 @@ def wait_in_use(group):
     poll(lambda: group.status()["failsafe"] == "in_use", "the primary serves on promises")
 
 
+@pytest.mark.suite("integration")
 @repeat_after_stall
 def test_primary_that_is_cut_off_from_tenure_keeps_serving(group):
     with undisturbed(group):
@@ -84,6 +85,7 @@ def test_operator_replaces_a_primary_that_serves_on_promises(group, command):
     settle(group)
 
 
+@pytest.mark.suite("integration")
 def test_primary_stops_when_it_also_loses_its_replicas(group):
     primary = settle(group).primary
     with cut_off(group, primary):
@@ -114,6 +116,7 @@ def test_server_failure_in_an_outage_stops_writes_until_tenure_returns(group, ro
     settle(group)
 
 
+@pytest.mark.suite("integration")
 def test_crashed_primary_is_replaced(group):
     primary = settle(group).primary
     group.kill(primary)

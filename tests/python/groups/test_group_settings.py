@@ -19,7 +19,7 @@ from tenure.errors import UnknownOptionError
 from tenure.groups import GroupSettings
 from waiting import LIMIT, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 HOUR = 3600
 """A timeout that never expires in a test."""

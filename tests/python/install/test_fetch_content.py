@@ -51,7 +51,7 @@ def tarball(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.mark.parametrize(
     ("tool", "static"),
     [
-        pytest.param("make", False, id="make-shared", marks=pytest.mark.suite("integration")),
+        pytest.param("make", False, id="make-shared", marks=pytest.mark.suite("variants")),
         pytest.param("make", True, id="make-static"),
         pytest.param("ninja", False, id="ninja-shared"),
         pytest.param("ninja", True, id="ninja-static"),
@@ -80,7 +80,6 @@ def test_rebuild_links_only_after_a_change_or_a_clean(tmp_path, tool):
     consumer.check(tenure.__version__)
 
 
-@pytest.mark.suite("integration")
 def test_missing_cargo_is_reported_with_the_remedies(tmp_path):
     with pytest.raises(AssertionError, match=r"(?s)Install\s+Rust.*-DCARGO=.*release\s+tarball"):
         Consumer(tmp_path, "make").configure(SOURCE)

@@ -12,7 +12,7 @@ from native import run
 from paths import DEV_BUILD, ROOT
 from waiting import LIMIT
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 LIBDIR = "lib/x86_64-linux-gnu"
 

@@ -17,7 +17,7 @@ from programs import Program
 from tutorial import fetch
 from waiting import LIMIT
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 
 @pytest.fixture
@@ -54,6 +54,7 @@ def assert_exits(program, code, processes):
     assert program.wait().err == ""
 
 
+@pytest.mark.suite("integration")
 def test_failover_keeps_every_write_although_the_usual_ports_are_taken(demo):
     with contextlib.ExitStack() as stack:
         for port in (7000, 7001, 7080):

@@ -20,7 +20,7 @@ from redis.crc import key_slot
 
 from waiting import LIMIT, scaled_ms, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 StartServer = Callable[..., Server]
 

@@ -17,7 +17,7 @@ from kvgate import BLOCKED, UNCERTAIN, Server, free_port
 from machine import injected
 from waiting import LIMIT, scaled_ms, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 StartServer = Callable[..., Server]
 

@@ -16,7 +16,7 @@ from kvgate import BLOCKED, UNCERTAIN, Server, node_id
 
 from waiting import LIMIT, scaled_ms, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 StartServer = Callable[..., Server]
 

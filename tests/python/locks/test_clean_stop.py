@@ -22,7 +22,7 @@ from native import compile_program
 from shell import COMMAND
 from waiting import LIMIT, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 PRELUDE = """
 import atexit, signal, sys, threading, time

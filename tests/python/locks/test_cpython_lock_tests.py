@@ -15,7 +15,10 @@ lock_tests = pytest.importorskip(
 )
 
 # Several of the tests drop a held lock on purpose.
-pytestmark = pytest.mark.filterwarnings("ignore:lock .* is still held")
+pytestmark = [
+    pytest.mark.filterwarnings("ignore:lock .* is still held"),
+    pytest.mark.suite("variants"),
+]
 
 CPYTHON_INTERNALS = ("repr", "at_fork_reinit", "_is_owned", "recursion_count", "release_save")
 

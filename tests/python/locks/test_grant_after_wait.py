@@ -20,7 +20,7 @@ import tenure.aio
 from cluster import free_address, state_of
 from waiting import LIMIT, scaled, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 # Sessions are renewed only every 20 s. A grant with this TTL would expire on arrival unless the
 # renewal schedule accounted for pending requests.

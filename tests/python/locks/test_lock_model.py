@@ -12,7 +12,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, initial
 import tenure
 from sweep import SEED
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 KEYS = st.sampled_from(["a", "b", b"\xff\x00", "a/b"])
 SESSIONS = st.integers(0, 2)

@@ -11,6 +11,8 @@ import tenure
 from tenure.testing import lose_lease
 from waiting import wait_until_async
 
+pytestmark = pytest.mark.suite("variants")
+
 
 async def test_acquire_release_and_reuse(api, any_node):
     lock, rival = any_node.lock("k"), any_node.lock("k", timeout=0.01)

@@ -15,6 +15,8 @@ from tenure import LossReason
 from tenure.testing import lose_lease
 from waiting import LIMIT, wait_until_async
 
+pytestmark = pytest.mark.suite("variants")
+
 IGNORE_DROPPED = pytest.mark.filterwarnings("ignore:lock .* is still held")
 
 

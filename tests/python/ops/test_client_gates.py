@@ -22,7 +22,7 @@ from machine import injected
 from shell import COMMAND, LONG_TIMEOUTS, STATUS_TIMEOUT, tenure_command, values
 from waiting import LIMIT, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 LEASE_KEY = "orders/primary"
 

@@ -19,7 +19,7 @@ from shell import tenure_command
 from tutorial import fetch
 from waiting import LIMIT, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 
 def status(group):

@@ -9,6 +9,8 @@ import pytest
 
 import tenure
 
+pytestmark = pytest.mark.suite("variants")
+
 # A Thursday.
 START = datetime(2026, 1, 1, tzinfo=timezone.utc)
 CRON_CASES = [
@@ -63,7 +65,6 @@ def test_cron_expression_fires_at_the_expected_times(cron, expected):
     [datetime(2026, 3, 27, tzinfo=timezone.utc), datetime(2026, 10, 23, tzinfo=timezone.utc)],
 )
 @pytest.mark.parametrize("zone", [None, "Europe/Berlin"])
-@pytest.mark.suite("integration")
 def test_windows_follow_the_schedules_zone_minutes_and_weekdays(first, zone):
     def minute(hours, minutes):
         return hours * 60 + minutes

@@ -6,6 +6,8 @@ import pytest
 
 from cluster import free_address
 
+pytestmark = pytest.mark.suite("variants")
+
 PROGRAM = """
 import signal, sys, threading, time
 import tenure

@@ -8,6 +8,8 @@ import pytest
 
 from waiting import LIMIT
 
+pytestmark = pytest.mark.suite("variants")
+
 PATCHED = {
     "gevent": (
         "from gevent import monkey; monkey.patch_all(); import gevent as green; spawn = "

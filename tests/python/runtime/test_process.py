@@ -12,7 +12,7 @@ import pytest
 
 from waiting import LIMIT
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 # A shell's background jobs inherit an ignored SIGINT, so restore the default handler.
 PREFIX = """

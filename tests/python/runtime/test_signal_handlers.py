@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+pytestmark = pytest.mark.suite("variants")
+
 GEVENT = "from gevent import monkey; monkey.patch_all()"
 
 ALARMS = """

@@ -32,7 +32,7 @@ from shell import COMMAND, SQL_COMMAND, STATUS_TIMEOUT, run_until, start, tenure
 from sqlserver import user
 from waiting import LIMIT, scaled, wait_for_refusal, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 SERVERS = {"node": [*COMMAND, "node"], "sql": SQL_COMMAND}
 

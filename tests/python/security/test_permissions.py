@@ -21,7 +21,7 @@ from cluster import (
 from shell import STATUS_TIMEOUT, run_until, tenure_command
 from waiting import LIMIT, scaled, scaled_ms, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 
 ACL = """\

@@ -26,10 +26,12 @@ sys.path.insert(0, str(EXAMPLE))
 
 from online_index import fill  # noqa: E402
 
+pytestmark = pytest.mark.suite("variants")
+
 CITIES = [f"city-{number}" for number in range(5)]
 ROWS = 100
 SEEDS = [
-    pytest.param(0, marks=pytest.mark.suite("integration")),
+    pytest.param(0, marks=pytest.mark.suite("variants")),
     pytest.param(SEED, marks=pytest.mark.suite("faults")),
 ]
 

@@ -15,7 +15,7 @@ from dictdb import PATIENT, Database, Writers, in_sync, is_open, primaries, wait
 from shell import tenure_command
 from waiting import LIMIT, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 GROUPS = int(os.environ.get("TENURE_GROUPS", "100"))
 

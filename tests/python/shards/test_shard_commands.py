@@ -14,7 +14,7 @@ from dictdb import HALF, PATIENT, Database, Server, primaries, two_groups
 from shell import COMMAND, LONG_TIMEOUTS, start, tenure_command, values
 from waiting import LIMIT, wait_until
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 
 @pytest.fixture(scope="module")
