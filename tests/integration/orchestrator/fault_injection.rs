@@ -493,8 +493,12 @@ impl World {
                 assert!(buffered > 0, "seed {seed}: nothing has run");
                 // Buffered ticks become runs without a claim.
                 let unclaimed = state.runs_created() - self.seen.ticks;
+                // `counts.missed` also has the claimed runs that no worker has accepted in time.
+                let by = &counts.reasons;
+                let without_run =
+                    by.misfire + by.deadline + by.window + by.blackout + by.overlap + by.halted;
                 assert_eq!(
-                    self.seen.ticks + unclaimed + waiting + counts.missed + counts.skipped,
+                    self.seen.ticks + unclaimed + waiting + without_run,
                     ticks,
                     "seed {seed}: {counts:?}"
                 );
