@@ -157,7 +157,12 @@ impl Inspection<'_> {
     fn cause_of_wait(&self, run: &Run) -> Option<String> {
         let is_unassigned = run.state == RunState::Due;
         match self.obstacle(&run.definition, &run.target).filter(|_| is_unassigned) {
-            Some(Obstacle::Queue) => None,
+            // Runs that keep being declined take turns in a slot, which must not hide their cause.
+            Some(Obstacle::Queue) => {
+                let workers = self.workers(&run.definition, &run.target);
+                let has_tried_all = workers.iter().all(|w| run.tried_nodes.contains(&w.name));
+                (run.declined_since.is_some() && has_tried_all).then(|| run.reason.clone())
+            }
             Some(Obstacle::Fault(cause)) => Some(cause),
             None if run.declined_since.is_some() => Some(run.reason.clone()),
             None => self.idle_driver(),
@@ -207,16 +212,22 @@ impl Inspection<'_> {
         if targets.is_empty() { BTreeMap::from([("", created_ms)]) } else { targets }
     }
 
-    fn obstacle(&self, definition: &Schedule, target: &str) -> Option<Obstacle> {
-        let state = self.state;
+    /// Returns the eligible workers that the scope permits for a target.
+    fn workers(&self, definition: &Schedule, target: &str) -> Vec<&Worker> {
         let listed = self.entry.targets.get(target).and_then(|target| target.nodes.as_ref());
         let is_permitted = |worker: &&Worker| match definition.scope {
             Some(RunScope::EachNode { .. }) => worker.name == target,
             Some(RunScope::EachTarget { .. }) => listed.is_some_and(|n| n.contains(&worker.name)),
             Some(RunScope::Singleton) | None => true,
         };
-        let permitted = state.workers.values().filter(is_permitted);
-        let workers = Vec::from_iter(permitted.filter(|worker| worker.is_eligible(definition)));
+        let permitted = self.state.workers.values().filter(is_permitted);
+        permitted.filter(|worker| worker.is_eligible(definition)).collect()
+    }
+
+    fn obstacle(&self, definition: &Schedule, target: &str) -> Option<Obstacle> {
+        let state = self.state;
+        let listed = self.entry.targets.get(target).and_then(|target| target.nodes.as_ref());
+        let workers = self.workers(definition, target);
         if workers.is_empty() {
             let cause = match (definition.scope, listed) {
                 (Some(RunScope::EachNode { .. }), _) => "that node is not an eligible worker",

@@ -221,3 +221,8 @@ fn check_progress(seed: u64) {
 fn due_job_starts_or_is_reported() {
     crate::sweep::sweep(0..6, check_progress);
 }
+
+#[test]
+fn declined_run_is_reported_while_another_has_the_slot() {
+    check_progress(741_065);
+}
