@@ -377,7 +377,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         name: "primary",
         max: NODE_ID_MAX,
         op: |n| {
-            route_command(ReplicationCommand::CreateGroup(GroupSpec {
+            route_command(ReplicationCommand::create_group(GroupSpec {
                 primary: Some(text(n)),
                 ..GroupSpec::new("g", [text(n.min(NODE_ID_MAX))])
             }))
@@ -468,14 +468,14 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "group",
         max: GROUP_NAME_MAX,
-        op: |n| route_command(ReplicationCommand::CreateGroup(GroupSpec::new(&text(n), ["n"]))),
+        op: |n| route_command(ReplicationCommand::create_group(GroupSpec::new(&text(n), ["n"]))),
     },
     BoundedField {
         name: "replicas",
         max: REPLICAS_MAX,
         op: |n| {
             let replicas = names(n).collect();
-            route_command(ReplicationCommand::CreateGroup(GroupSpec {
+            route_command(ReplicationCommand::create_group(GroupSpec {
                 name: "g".into(),
                 replicas,
                 ..GroupSpec::default()
@@ -487,7 +487,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         max: NODE_ID_MAX,
         op: |n| {
             let replicas = vec![text(n)];
-            route_command(ReplicationCommand::CreateGroup(GroupSpec {
+            route_command(ReplicationCommand::create_group(GroupSpec {
                 name: "g".into(),
                 replicas,
                 ..GroupSpec::default()

@@ -157,7 +157,7 @@ fn random_groups(seed: u64) -> Cluster {
             c.load_data(first, "g1", 30);
             spec.primary = Some(spec.replicas[0].clone());
         }
-        c.execute(ReplicationCommand::CreateGroup(spec)).unwrap();
+        c.execute(ReplicationCommand::create_group(spec)).unwrap();
     }
     c.define("g1=0-2 g2=3-5 g3=6-7");
     c.await_convergence();

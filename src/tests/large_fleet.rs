@@ -25,7 +25,8 @@ fn metrics_and_alerts_cover_a_thousand_unhealthy_groups() {
     let spec = NodeSpec { hosts: vec![host], session_ttl, ..NodeSpec::default() };
     execute(ReplicationOp::Join { spec: Box::new(spec), exited: None });
     for n in 0..1_000 {
-        let command = ReplicationCommand::CreateGroup(GroupSpec::new(&format!("g{n}"), ["server"]));
+        let command =
+            ReplicationCommand::create_group(GroupSpec::new(&format!("g{n}"), ["server"]));
         execute(ReplicationOp::Command { command, expected: None, force: false });
     }
     let text = metrics(&node, false);

@@ -184,7 +184,7 @@ fn replication_event(command: &ReplicationCommand, is_forced: bool) -> HistoryEv
         (group_lock_key(group), format!("group {verb} {group}{arguments}"))
     };
     let (name, mut text) = match command {
-        ReplicationCommand::CreateGroup(spec) => {
+        ReplicationCommand::CreateGroup { spec, .. } => {
             let arguments = [
                 option("replicas", Some(spec.replicas.join(","))),
                 option("primary", spec.primary.as_ref()),

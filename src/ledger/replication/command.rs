@@ -37,7 +37,9 @@ impl TableChange<'_> {
             ReplicationCommand::DefineShards { number, owners } => {
                 self.define_shards(*number, owners)
             }
-            ReplicationCommand::CreateGroup(group) => self.create_group(group),
+            ReplicationCommand::CreateGroup { spec, token_jump } => {
+                self.create_group(spec, *token_jump)
+            }
             ReplicationCommand::AlterGroup { group, config } => self.alter_group(group, config),
             ReplicationCommand::DropGroup(group) => self.drop_group(group),
             ReplicationCommand::Migrate { ranges, to, max_pause } => {
@@ -114,7 +116,7 @@ impl TableChange<'_> {
             }
             ReplicationCommand::Abort(id) => table.migrations.get(id).map(|row| row.rev),
             ReplicationCommand::DefineShards { .. }
-            | ReplicationCommand::CreateGroup(_)
+            | ReplicationCommand::CreateGroup { .. }
             | ReplicationCommand::Balance(_)
             | ReplicationCommand::Confirm => None,
         }

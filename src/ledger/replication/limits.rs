@@ -10,6 +10,7 @@ use super::{
     GroupSpec, HostSpec, MigrationOp, NODE_LABELS_MAX, NODE_TEXT_MAX, NOTE_MAX, NodeSpec,
     PrimaryOp, RANGES_MAX, REPLICA_HOSTS_MAX, REPLICAS_MAX, REPORTS_MAX, ReplicaChange,
     ReplicationCommand, ReplicationMode, ReplicationOp, SHARDS_MAX, ShardOwner, ShardRange,
+    TOKEN_JUMP_MAX,
 };
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Error, NodeId, Result};
@@ -174,7 +175,10 @@ fn check_group_spec(spec: &GroupSpec) -> Result<()> {
 
 fn check_command(command: &ReplicationCommand) -> Result<()> {
     match command {
-        ReplicationCommand::CreateGroup(spec) => check_group_spec(spec),
+        ReplicationCommand::CreateGroup { token_jump, .. } if *token_jump > TOKEN_JUMP_MAX => {
+            Err(Error::invalid("token_jump", format_args!("must not exceed {TOKEN_JUMP_MAX}")))
+        }
+        ReplicationCommand::CreateGroup { spec, .. } => check_group_spec(spec),
         ReplicationCommand::AlterGroup { group, config } => {
             check_group_name(group)?;
             config.check_alterable()

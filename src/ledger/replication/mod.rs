@@ -84,6 +84,9 @@ use crate::base::ids::NODE_ID_MAX;
 pub const SHARDS_MAX: u32 = 1 << 20;
 /// Maximum number of groups.
 pub const GROUPS_MAX: usize = 65_536;
+/// Maximum number of tokens that the first group skips. A group remembers 32 epochs, so it mistakes
+/// another cluster's epoch for one of them once in a million.
+pub const TOKEN_JUMP_MAX: u64 = 32_000_000;
 /// Maximum number of registered nodes.
 pub const NODES_MAX: usize = 65_536;
 /// Number of migrations in progress at which no shard migration can start. A group can always start

@@ -211,7 +211,15 @@ pub enum ReplicationCommand {
     },
     /// Creates a group.
     #[n(1)]
-    CreateGroup(#[n(0)] GroupSpec),
+    CreateGroup {
+        /// The definition.
+        #[n(0)]
+        spec: GroupSpec,
+        /// A random number, at most [`super::TOKEN_JUMP_MAX`]. A cluster's first group skips that
+        /// many tokens, so that another cluster is unlikely to issue the same epochs.
+        #[n(1)]
+        token_jump: u64,
+    },
     /// Changes the settings of a group.
     #[n(2)]
     AlterGroup {
@@ -318,6 +326,14 @@ pub enum ReplicationCommand {
     /// Ends a `Pause`.
     #[n(17)]
     Resume(#[n(0)] String),
+}
+
+#[cfg(any(test, tenure_fuzz))]
+impl ReplicationCommand {
+    /// Creates a group whose epochs are predictable.
+    pub(crate) fn create_group(spec: GroupSpec) -> ReplicationCommand {
+        ReplicationCommand::CreateGroup { spec, token_jump: 0 }
+    }
 }
 
 /// A change that a group's primary proposes.

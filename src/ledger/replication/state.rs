@@ -640,9 +640,10 @@ impl Component for ReplicationState {
 
     fn feature_level(op: &ReplicationOp) -> FeatureLevel {
         match op {
-            ReplicationOp::Command { command: ReplicationCommand::CreateGroup(spec), .. } => {
-                spec.config.feature_level()
-            }
+            ReplicationOp::Command {
+                command: ReplicationCommand::CreateGroup { spec, .. },
+                ..
+            } => spec.config.feature_level(),
             ReplicationOp::Command {
                 command: ReplicationCommand::AlterGroup { config, .. },
                 ..

@@ -458,7 +458,7 @@ fn create_group(fixture: &mut ScaledLedger, name: &str) -> u64 {
         fixture.apply(session, probe::join_table(spec));
         servers.push(format!("client-{}", fixture.last_secret));
     }
-    let op = probe::route_command(ReplicationCommand::CreateGroup(GroupSpec::new(name, servers)));
+    let op = probe::route_command(ReplicationCommand::create_group(GroupSpec::new(name, servers)));
     let (outcome, steps) = work::measure(|| fixture.apply(SESSION, op));
     assert!(
         matches!(

@@ -140,7 +140,7 @@ impl Cluster {
     pub fn create_group(&mut self, number: u32, replicas: &[usize], mode: ReplicationMode) {
         let config = self.group_config.clone().mode(mode);
         let spec = GroupSpec { config, ..group_spec(number, replicas, mode) };
-        self.execute(ReplicationCommand::CreateGroup(spec)).unwrap();
+        self.execute(ReplicationCommand::create_group(spec)).unwrap();
     }
 
     /// Defines the shards. `owners` is as in `tenure shard define`.

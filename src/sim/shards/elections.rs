@@ -474,7 +474,7 @@ fn epochs_of_a_new_group_start_above_every_reported_one() {
     c.forge_log(0, 1, 5);
     c.forge_log(1, 9_000, 5);
     let spec = GroupSpec { primary: Some("n1".into()), ..spec(2, Sync) };
-    c.execute_with(ReplicationCommand::CreateGroup(spec), true).unwrap();
+    c.execute_with(ReplicationCommand::create_group(spec), true).unwrap();
     assert_eq!(c.await_promotion(), 0);
     assert!(c.group().epoch().unwrap().0 > 9_000);
 }

@@ -27,7 +27,7 @@ pub fn armed_group(size: usize, mode: ReplicationMode) -> Cluster {
         c.restart(machine);
     }
     c.run_for(SECOND / 10);
-    c.execute(ReplicationCommand::CreateGroup(spec(size, mode))).unwrap();
+    c.execute(ReplicationCommand::create_group(spec(size, mode))).unwrap();
     c.await_convergence();
     c.run_for(3 * SECOND);
     c
@@ -463,7 +463,7 @@ fn exit_of_a_copy_of_the_primary_ends_no_promise() {
 }
 
 fn second_group(replicas: &[usize]) -> ReplicationCommand {
-    ReplicationCommand::CreateGroup(group_spec(2, replicas, Sync))
+    ReplicationCommand::create_group(group_spec(2, replicas, Sync))
 }
 
 #[test]

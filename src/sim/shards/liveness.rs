@@ -162,7 +162,7 @@ fn simulate(seed: u64) -> &'static str {
     c.host_params.reports_link = true;
     c.host_params.writes_keep_alives = c.chance(50);
     let config = c.random_settings(mode).require_majority(false);
-    c.execute(ReplicationCommand::CreateGroup(GroupSpec { config, ..spec(size, mode) })).unwrap();
+    c.execute(ReplicationCommand::create_group(GroupSpec { config, ..spec(size, mode) })).unwrap();
     c.await_convergence();
     if size > 2 {
         let priority = [0, 100, 200][c.rng.below(3) as usize];

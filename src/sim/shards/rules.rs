@@ -237,7 +237,7 @@ fn replica_that_never_connected_is_not_in_sync() {
         c.load_data(0, "g1", 1);
         c.cut_replication(1);
         let spec = GroupSpec { primary: Some("n1".into()), ..spec(2, mode) };
-        c.execute(ReplicationCommand::CreateGroup(spec)).unwrap();
+        c.execute(ReplicationCommand::create_group(spec)).unwrap();
         c.run_until("a primary", SECOND, |c| c.primary_of("g1").is_some());
         for _ in 0..300 {
             c.run_for(10_000);
@@ -430,7 +430,7 @@ fn new_group_with_data_waits_for_its_first_primary_to_be_named() {
         c.load_data(1, "g1", 3);
         c.load_data(2, "g1", 9);
         let data = c.disk(1, "g1").head;
-        c.execute(ReplicationCommand::CreateGroup(spec(3, mode))).unwrap();
+        c.execute(ReplicationCommand::create_group(spec(3, mode))).unwrap();
         c.assert_blocked();
         let name =
             |node: &str| ReplicationCommand::Switchover { group: "g1".into(), node: node.into() };
@@ -450,7 +450,7 @@ fn adopted_server_keeps_its_data_of_shards_that_another_group_owns() {
     c.load_data(0, "g1", 1);
     c.create_group(2, &[2], Sync);
     let spec = GroupSpec { primary: Some("n1".into()), ..group_spec(1, &[1], Sync) };
-    c.execute(ReplicationCommand::CreateGroup(spec)).unwrap();
+    c.execute(ReplicationCommand::create_group(spec)).unwrap();
     c.define("g2=0-3 g1=4-7");
     c.await_promotion();
     c.run_for(SECOND);

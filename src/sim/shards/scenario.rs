@@ -27,7 +27,7 @@ pub fn spec(size: usize, mode: ReplicationMode) -> GroupSpec {
 pub fn one_group(size: usize, mode: ReplicationMode) -> Cluster {
     let mut c = Cluster::new(1, size + 1, ReplicationOptions::default());
     c.define("");
-    c.execute(ReplicationCommand::CreateGroup(spec(size, mode))).unwrap();
+    c.execute(ReplicationCommand::create_group(spec(size, mode))).unwrap();
     c.await_convergence();
     c.run_for(SECOND * 3 / 2);
     c

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::base::Token;
 use crate::ledger::history::HistoryKind;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
@@ -13,7 +14,7 @@ use crate::ledger::replication::{
 };
 
 impl TableChange<'_> {
-    pub(crate) fn create_group(&mut self, spec: &GroupSpec) -> ChangeResult {
+    pub(crate) fn create_group(&mut self, spec: &GroupSpec, token_jump: u64) -> ChangeResult {
         let table = self.table();
         if let Some(existing) = table.group(&spec.name) {
             return match existing.difference(spec) {
@@ -66,6 +67,9 @@ impl TableChange<'_> {
             self.check_choice(&row, &progress, primary)?;
         }
         *self.progress(id) = progress;
+        if self.table().settings.groups_created == 0 {
+            self.skip_tokens(Token(self.last_token().0 + token_jump));
+        }
         self.settings().groups_created += 1;
         self.set_phase(row, GroupPhase::Electing);
         if let Some(range) = shards {

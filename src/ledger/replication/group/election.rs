@@ -213,6 +213,8 @@ impl TableChange<'_> {
             cause: PromotionCause::Election(result),
             since: now,
         };
+        let epochs = progress.known_positions().filter_map(|p| Some(p.log()?.epoch));
+        let adopted = Token(epochs.filter(|epoch| *epoch <= ADOPTED_EPOCH_MAX).max().unwrap_or(0));
         if result.rule == ElectionRule::Regular {
             if group.is_new() {
                 // The group has no data yet, so every replica is in sync and proven.
@@ -222,10 +224,11 @@ impl TableChange<'_> {
         } else if matches!(result.rule, ElectionRule::Operator | ElectionRule::Restored) {
             // The logs may come from another cluster. Two different records must never have the
             // same epoch and offset.
-            let epochs = progress.known_positions().filter_map(|p| Some(p.log()?.epoch));
-            if let Some(highest) = epochs.filter(|epoch| *epoch <= ADOPTED_EPOCH_MAX).max() {
-                self.skip_tokens(Token(highest));
-            }
+            self.skip_tokens(adopted);
+        }
+        if group.last_promotion.is_none() {
+            let last_token = self.last_token();
+            self.progress(id).epochs.start(adopted, last_token);
         }
         self.set_phase(group, GroupPhase::Elected(elect));
     }

@@ -78,6 +78,16 @@ impl AbandonedEpochs {
     }
 }
 
+/// The tokens that precede a group's first epoch, and that no log of the group can contain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+struct SkippedEpochs {
+    /// The highest epoch of the logs that the group has adopted.
+    #[n(0)]
+    after: Token,
+    #[n(1)]
+    last: Token,
+}
+
 /// The recent epochs of a group, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct EpochHistory {
@@ -85,6 +95,9 @@ pub(crate) struct EpochHistory {
     promoted: VecDeque<PromotedEpoch>,
     #[n(1)]
     abandoned: VecDeque<AbandonedEpochs>,
+    /// `None` before the first election, and after a forced recovery.
+    #[cbor(n(2), decode_with = "tagged::optional")]
+    skipped: Option<SkippedEpochs>,
 }
 
 impl EpochHistory {
@@ -101,6 +114,11 @@ impl EpochHistory {
     /// Returns the position at which the last primary's epoch began.
     pub(crate) fn current_start(&self) -> Option<LogPosition> {
         self.promoted.back()?.start
+    }
+
+    /// Records that a new group starts above `last_token`, from logs with epochs up to `adopted`.
+    pub(crate) fn start(&mut self, adopted: Token, last_token: Token) {
+        self.skipped.get_or_insert(SkippedEpochs { after: adopted, last: last_token });
     }
 
     /// Records that the replica on `node`, at `position`, has been chosen as primary. `in_use` are
@@ -196,7 +214,10 @@ impl EpochHistory {
             }
         }
         let is_issued = self.promoted.iter().any(|entry| entry.epoch.0 == log.epoch);
-        if is_issued || log.epoch < oldest.epoch.0 {
+        let is_skipped = self
+            .skipped
+            .is_some_and(|skipped| skipped.after.0 < log.epoch && log.epoch <= skipped.last.0);
+        if is_issued || log.epoch < oldest.epoch.0 && !is_skipped {
             LogRank::Unrelated(log)
         } else {
             LogRank::Foreign(log)
@@ -250,6 +271,19 @@ mod tests {
         assert_eq!(history.rank("a", stuck), LogRank::Shares(at(1, 10)));
         assert_eq!(history.rank("b", stuck), LogRank::Foreign(at(2, 11)));
         assert_eq!(history.rank("a", failing), LogRank::Unknown);
+    }
+
+    #[test]
+    fn epoch_below_the_first_is_foreign_unless_it_was_adopted() {
+        let mut history = EpochHistory::default();
+        history.start(Token(7), Token(99));
+        (100..200).for_each(|epoch| promote(&mut history, At(at(7, 10)), epoch));
+        for epoch in [0, 6, 100] {
+            assert_eq!(history.rank("a", At(at(epoch, 1))), LogRank::Unrelated(at(epoch, 1)));
+        }
+        for epoch in [8, 99] {
+            assert_eq!(history.rank("a", At(at(epoch, 1))), LogRank::Foreign(at(epoch, 1)));
+        }
     }
 
     #[test]

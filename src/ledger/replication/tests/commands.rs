@@ -548,7 +548,7 @@ fn only_an_identical_creation_is_a_retry() {
         ..GroupSpec::new("g1", ["n1", "n2"])
     };
     let mut c = TableFixture::new(3);
-    let create = |spec: &GroupSpec| ReplicationCommand::CreateGroup(spec.clone());
+    let create = |spec: &GroupSpec| ReplicationCommand::create_group(spec.clone());
     c.execute(create(&original)).unwrap();
     let mut variants = vec![
         GroupSpec { replicas: vec!["n2".into(), "n1".into()], ..original.clone() },

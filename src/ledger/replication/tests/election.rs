@@ -461,7 +461,7 @@ fn command_that_would_discard_a_better_copy_needs_force() {
         c.offer("n1", position);
         c.offer("n2", FURTHER);
         let spec = GroupSpec { primary: Some("n1".into()), ..GroupSpec::new("g1", ["n1", "n2"]) };
-        (c, ReplicationCommand::CreateGroup(spec))
+        (c, ReplicationCommand::create_group(spec))
     }
     let mut cases = Vec::from(
         [Empty, Resyncing, Unknown, At(LogPosition::default())].map(create_with_first_primary),
@@ -517,7 +517,7 @@ fn command_that_would_discard_a_better_copy_needs_force() {
 fn election_checks_the_first_primary_again() {
     let mut c = TableFixture::new(2);
     let spec = GroupSpec { primary: Some("n1".into()), ..GroupSpec::new("g1", ["n1", "n2"]) };
-    c.execute(ReplicationCommand::CreateGroup(spec.clone())).unwrap();
+    c.execute(ReplicationCommand::create_group(spec.clone())).unwrap();
     c.report_offsets(&[("n1", 5)]);
     assert_eq!(c.blocker(), missing(&["n2"]));
     c.report_offsets(&[("n2", 6)]);
@@ -525,7 +525,7 @@ fn election_checks_the_first_primary_again() {
         c.blocker(),
         ElectionBlocker::BetterCopy { chosen: "n1".into(), better: "n2".into() }
     );
-    c.force(ReplicationCommand::CreateGroup(spec)).unwrap();
+    c.force(ReplicationCommand::create_group(spec)).unwrap();
     assert_eq!(c.elected(1), "n1");
 }
 

@@ -194,7 +194,7 @@ impl TableFixture {
         spec: GroupSpec,
     ) -> Result<u64, ReplicationRejection> {
         let replicas = replicas.iter().map(|node| (*node).to_owned()).collect();
-        self.execute(ReplicationCommand::CreateGroup(GroupSpec {
+        self.execute(ReplicationCommand::create_group(GroupSpec {
             name: format!("g{number}"),
             replicas,
             ..spec

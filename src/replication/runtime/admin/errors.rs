@@ -23,8 +23,8 @@ pub(crate) fn unknown_group_error(name: &str, table: &ReplicationTable) -> Error
 /// Returns the nodes that a command refers to.
 fn named_nodes(command: &ReplicationCommand) -> Vec<&str> {
     match command {
-        ReplicationCommand::CreateGroup(group) => {
-            group.replicas.iter().map(String::as_str).collect()
+        ReplicationCommand::CreateGroup { spec, .. } => {
+            spec.replicas.iter().map(String::as_str).collect()
         }
         ReplicationCommand::Decommission(nodes) => nodes.iter().map(String::as_str).collect(),
         ReplicationCommand::ChangeReplica { change, .. } => {
@@ -111,7 +111,7 @@ pub(super) fn with_positions(
         ),
         None => {
             let group = match command {
-                ReplicationCommand::CreateGroup(spec) => Some(spec.name.as_str()),
+                ReplicationCommand::CreateGroup { spec, .. } => Some(spec.name.as_str()),
                 _ => named_group(command),
             };
             let describe = |name: &str| {
@@ -137,7 +137,9 @@ fn better_copy_message(command: Option<&ReplicationCommand>, node: &str) -> Stri
                     resolve its election first"
                 .to_owned();
         }
-        Some(ReplicationCommand::CreateGroup(spec)) => spec.primary.as_deref().unwrap_or(node),
+        Some(ReplicationCommand::CreateGroup { spec, .. }) => {
+            spec.primary.as_deref().unwrap_or(node)
+        }
         _ => node,
     };
     format!(
@@ -183,7 +185,7 @@ fn existing_group_message(
     table: &ReplicationTable,
 ) -> String {
     let difference = match command {
-        Some(ReplicationCommand::CreateGroup(spec)) => {
+        Some(ReplicationCommand::CreateGroup { spec, .. }) => {
             table.group(&spec.name).and_then(|group| group.difference(spec))
         }
         _ => None,
@@ -227,7 +229,7 @@ pub(crate) fn unplaceable_groups(table: &ReplicationTable, nodes: &[String]) -> 
 fn not_permitted_error(command: Option<&ReplicationCommand>, table: &ReplicationTable) -> Error {
     let nodes = command.map(named_nodes).unwrap_or_default();
     let group = match command {
-        Some(ReplicationCommand::CreateGroup(spec)) => Some(spec.name.as_str()),
+        Some(ReplicationCommand::CreateGroup { spec, .. }) => Some(spec.name.as_str()),
         Some(ReplicationCommand::Decommission(_)) => {
             let groups = nodes.iter().flat_map(|node| table.groups_of(node));
             groups.map(|group| group.name.as_str()).find(|group| !table.has_balancer(group))

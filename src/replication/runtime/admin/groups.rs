@@ -9,7 +9,7 @@ use crate::engine::Engine;
 use crate::ledger::HistoryRange;
 use crate::ledger::replication::{
     CatchUp, GroupConfig, GroupPhase, GroupReplica, GroupSpec, ReplicaChange, ReplicaPosition,
-    ReplicationCommand, ReplicationTable,
+    ReplicationCommand, ReplicationTable, TOKEN_JUMP_MAX,
 };
 use crate::node::Node;
 use crate::node::ledger_events::{LedgerEvent, read_events};
@@ -67,7 +67,10 @@ impl Groups {
     /// the group's replicas and settings still match it; [`Status::InvalidArgument`] if a server
     /// has not registered yet, or does not support the mode or the lease TTL.
     pub fn create(&self, spec: GroupSpec) -> Result<()> {
-        self.execute(ReplicationCommand::CreateGroup(spec)).map(drop)
+        let context = &self.admin.0.0.context;
+        context.check()?;
+        let token_jump = context.with_rng(|rng| rng.below(TOKEN_JUMP_MAX));
+        self.execute(ReplicationCommand::CreateGroup { spec, token_jump }).map(drop)
     }
 
     /// Changes a group's settings.
