@@ -154,8 +154,8 @@ def measure_exit(name: str, case: Exit, mode: str, rounds: int) -> None:
     group, samples = Group(0, mode, ttl_ms=case.ttl_ms, machine=case.machine), []
     with deployed(DedicatedCluster, [group], TICK_MS) as deployment:
         for _ in range(rounds):
-            # A member looks for new servers twice a second.
-            time.sleep(1)
+            # An exit within one TTL of a failover would make the election back off.
+            time.sleep(case.ttl_ms / 1000)
             servers = group.servers if case.kills_all else [deployment.primary(group)]
             samples.append(deployment.downtime_after_killing(group, servers, case.restarts))
             if not case.restarts:

@@ -246,14 +246,20 @@ impl TableChange<'_> {
         let risks_confirmed_writes =
             result.rule == ElectionRule::Regular && !result.keeps_confirmed_writes;
         let mut at = since.max(retry_time(group, &winner.replica.node).unwrap_or(since));
+        at = at.max(progress.exit_backoff_until.unwrap_or(since));
+        let has_backlog = progress.history.last().is_some_and(|(_, end)| !winner.rank.reaches(end));
         for replica in tally.silent() {
             if replica.session.is_some() {
                 at = at.max(since + REPORT_WAIT);
-                if let Some(until) = group.applying_until()
-                    && replica.in_sync
-                {
-                    at = at.max(until + REPORT_WAIT);
-                }
+            }
+            // An exited primary may restart with the writes that it had not sent.
+            let may_report =
+                replica.session.is_some() || has_backlog && group.is_last_primary(&replica.node);
+            if let Some(until) = group.applying_until()
+                && replica.in_sync
+                && may_report
+            {
+                at = at.max(until + REPORT_WAIT);
             }
             if let Some(end) = self.incumbent_awaited_until(group, progress, replica) {
                 at = at.max(end.min(since + group.settings.failure_timeout));

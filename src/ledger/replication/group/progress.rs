@@ -95,6 +95,9 @@ pub struct GroupProgress {
     /// A summary of the group's events.
     #[n(12)]
     pub events: EventSummary,
+    /// No primary is elected before this time, because the last one exited just after a failover.
+    #[cbor(n(13), decode_with = "tagged::optional")]
+    pub(crate) exit_backoff_until: Option<LedgerTime>,
 }
 
 impl GroupProgress {
