@@ -162,6 +162,8 @@ impl TableChange<'_> {
                 self.put_group(group);
             }
         }
+        // Otherwise a primary would take the last promise of this process for a sign of life.
+        node.spec.hosts.iter_mut().for_each(|host| host.stage = HostStage::Closed);
         node.spec.process.exit_lock = None;
         node.watcher = None;
         self.unregister(node);
