@@ -44,7 +44,8 @@ impl PrimaryFault {
     pub(crate) fn outlasts_role(&self, group: &GroupRow, context: &PollContext<'_>) -> bool {
         match self {
             PrimaryFault::WriteStuck => {
-                context.writes.activity(&group.name).oldest_permit >= group.settings.failure_timeout
+                context.writes.activity(&group.name).oldest_permit
+                    >= group.settings.failure_timeout / 2
             }
             // Only another term as primary could show that these have ended.
             PrimaryFault::StorageFailing | PrimaryFault::Unreachable => true,
@@ -184,10 +185,14 @@ impl PrimaryHealth {
         }
         // A server that finishes other writes is serving, however long one transaction takes. A
         // write that waits for replicas may hold a lock that the other requests need.
-        if lag.activity.oldest_permit >= timeout
-            && lag.idle_for(context.now) >= timeout
-            && !lag.activity.is_write_waiting
-        {
+        let is_stuck_for = |time: Duration| {
+            lag.activity.oldest_permit >= time
+                && lag.idle_for(context.now) >= time
+                && !lag.activity.is_write_waiting
+        };
+        let is_unreachable = is_unreachable(group, lag, context);
+        // If all storage stalls, the replicas may merely have stalled first.
+        if is_stuck_for(timeout) || is_unreachable && is_stuck_for(timeout / 2) {
             return Some(PrimaryFault::WriteStuck);
         }
         if reading_since.is_some_and(has_lasted) {
@@ -199,7 +204,7 @@ impl PrimaryHealth {
         if is_uninformed && self.fault == Some(PrimaryFault::Unreachable) {
             return self.fault.clone();
         }
-        if is_unreachable(group, lag, context) {
+        if is_unreachable {
             return Some(PrimaryFault::Unreachable);
         }
         unhealthy

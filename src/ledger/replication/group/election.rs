@@ -40,6 +40,9 @@ pub const REPORT_WAIT: Duration = Duration::from_millis(200);
 /// How long an election waits for enough reports before `unclean_election` takes effect. The wait
 /// starts with the first report.
 pub const UNSAFE_WAIT: Duration = Duration::from_secs(10);
+/// How long an election that may lose writes waits for the last primary's fault to end. If all
+/// servers share the fault, they recover at about the same time, but in any order.
+const RECOVERY_WAIT: Duration = Duration::from_millis(500);
 /// Backoff before a replica that has failed wins again. It doubles with each failure.
 const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
@@ -247,6 +250,13 @@ impl TableChange<'_> {
             result.rule == ElectionRule::Regular && !result.keeps_confirmed_writes;
         let mut at = since.max(retry_time(group, &winner.replica.node).unwrap_or(since));
         at = at.max(progress.exit_backoff_until.unwrap_or(since));
+        let last_primary = group.last_primary().and_then(|node| group.replica(node));
+        if group.primary_fault.is_some()
+            && last_primary.is_some_and(|replica| replica.session.is_some())
+            && result.max_loss != Some(Duration::ZERO)
+        {
+            at = at.max(since + RECOVERY_WAIT);
+        }
         let has_backlog = progress.history.last().is_some_and(|(_, end)| !winner.rank.reaches(end));
         for replica in tally.silent() {
             if replica.session.is_some() {

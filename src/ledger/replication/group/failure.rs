@@ -94,6 +94,15 @@ impl GroupRow {
         }
     }
 
+    /// Records that a former primary no longer has the fault that it has reported.
+    pub(super) fn record_end_of_fault(&mut self, node: &str) {
+        if let Some(failure) = self.replica_mut(node).and_then(|replica| replica.failure.as_mut())
+            && failure.kind == FailureKind::Unable(1)
+        {
+            failure.kind = FailureKind::Interrupted;
+        }
+    }
+
     /// Records a failure of the last primary, unless it has already failed.
     pub(super) fn record_primary_failure(&mut self, kind: FailureKind, at: LedgerTime) {
         if let Some(node) = self.last_primary().map(str::to_owned)

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::epochs::{EpochHistory, LogRank};
 use crate::base::tagged::{self, Decode, Encode};
-use crate::base::{LedgerTime, SessionId};
+use crate::base::{LedgerTime, SessionId, Token};
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
@@ -49,6 +49,9 @@ pub struct ReplicaProgress {
     /// See [`PositionReport::is_ledger_slow`].
     #[n(8)]
     pub(crate) is_ledger_slow: bool,
+    /// See [`PositionReport::failed_in`].
+    #[n(9)]
+    pub(crate) failed_in: Option<Token>,
 }
 
 /// The reported positions of a group, and the timers of its election.
@@ -207,6 +210,7 @@ impl TableChange<'_> {
             replica.position = Some(report.position);
             replica.is_final = report.is_final;
             replica.is_ledger_slow = report.is_ledger_slow;
+            let had_failed_in = std::mem::replace(&mut replica.failed_in, report.failed_in);
             let is_intact = replica.last_known.replace(report.position) == Some(report.position);
             let clean_restart_rev = replica.clean_restart_rev.take();
             if group.phase == GroupPhase::Electing {
@@ -228,6 +232,12 @@ impl TableChange<'_> {
                 && !group.has_failed(name)
             {
                 group.record_failure(name, FailureKind::Unable(1), now);
+            } else if had_failed_in.is_some()
+                && report.failed_in.is_none()
+                && report.ended_in == had_failed_in
+                && report.detached_in == Some(group.round)
+            {
+                group.record_end_of_fault(name);
             }
             if group.is_last_primary(name)
                 && report.ended_in == group.epoch()
