@@ -721,14 +721,17 @@ int32_t tenure_shards_resign(struct tenure_shards shards,
  * @param count Number of shards, 1 to 1048576.
  * @param owners Optional: the group that has the data of each shard, such as `g1=0-99 g2=100-255`.
  *   By default, the first group of shard hosts owns all shards, even if it is created later.
+ * @param flags 0 or TENURE_GROUPS_FORCE.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the shards are defined differently. Otherwise #TENURE_OK or a
- *   common error.
+ * @return #TENURE_ERR_MISUSE if the shards are defined differently; #TENURE_ERR_UNSAFE, unless
+ *   forced, if an empty group would own shards beside a group that has started with data.
+ *   Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_shards_define(struct tenure_shards shards,
                              uint32_t count,
                              tenure_bytes owners,
+                             uint32_t flags,
                              tenure_error *err);
 
 /**

@@ -341,8 +341,10 @@ class [[nodiscard]] Shards {
   /// @{
 
   /// Sets the number of shards and declares their owners, once. See tenure_shards_define().
-  Result<void> define(uint32_t count, std::optional<std::string_view> owners = std::nullopt) {
-    return detail::call(tenure_shards_define, get(), count, owners);
+  Result<void> define(uint32_t count, std::optional<std::string_view> owners = std::nullopt,
+                      bool force = false) {
+    return detail::call(tenure_shards_define, get(), count, owners,
+                        force ? TENURE_GROUPS_FORCE : 0u);
   }
   /// Starts migrating shards to `group`. `max_pause` limits the write pause of the first cutover
   /// attempt. Returns the ID of the migration for wait(), or std::nullopt if no data has to move.

@@ -2245,7 +2245,7 @@
     <pointer-type-def type-id='ce88d8a5' size-in-bits='64' id='3c3a48f9'/>
     <pointer-type-def type-id='73291e0e' size-in-bits='64' id='3dedf350'/>
     <pointer-type-def type-id='f22d49d7' size-in-bits='64' id='a45d72a3'/>
-    <pointer-type-def type-id='eda037e5' size-in-bits='64' id='bbfdb201'/>
+    <pointer-type-def type-id='59e73ef3' size-in-bits='64' id='ab9fe727'/>
     <pointer-type-def type-id='885008f0' size-in-bits='64' id='c587e802'/>
     <pointer-type-def type-id='7e93d956' size-in-bits='64' id='944f80c8'/>
     <pointer-type-def type-id='71b9e808' size-in-bits='64' id='76d65242'/>
@@ -2619,7 +2619,7 @@
     <var-decl name='abi_tenure_shards_gate' type-id='222579f1' mangled-name='abi_tenure_shards_gate' visibility='default' elf-symbol-id='abi_tenure_shards_gate'/>
     <var-decl name='abi_tenure_shards_set_persistence' type-id='ed8466d3' mangled-name='abi_tenure_shards_set_persistence' visibility='default' elf-symbol-id='abi_tenure_shards_set_persistence'/>
     <var-decl name='abi_tenure_shards_resign' type-id='cb20b056' mangled-name='abi_tenure_shards_resign' visibility='default' elf-symbol-id='abi_tenure_shards_resign'/>
-    <var-decl name='abi_tenure_shards_define' type-id='bbfdb201' mangled-name='abi_tenure_shards_define' visibility='default' elf-symbol-id='abi_tenure_shards_define'/>
+    <var-decl name='abi_tenure_shards_define' type-id='ab9fe727' mangled-name='abi_tenure_shards_define' visibility='default' elf-symbol-id='abi_tenure_shards_define'/>
     <var-decl name='abi_tenure_shards_migrate' type-id='76a93f67' mangled-name='abi_tenure_shards_migrate' visibility='default' elf-symbol-id='abi_tenure_shards_migrate'/>
     <var-decl name='abi_tenure_shards_abort' type-id='944f80c8' mangled-name='abi_tenure_shards_abort' visibility='default' elf-symbol-id='abi_tenure_shards_abort'/>
     <var-decl name='abi_tenure_shards_wait' type-id='76d65242' mangled-name='abi_tenure_shards_wait' visibility='default' elf-symbol-id='abi_tenure_shards_wait'/>
@@ -3867,10 +3867,11 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='eda037e5'>
+    <function-type size-in-bits='64' id='59e73ef3'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='8f92235e'/>
       <parameter type-id='f5c976c3'/>
+      <parameter type-id='8f92235e'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>

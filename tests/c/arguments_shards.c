@@ -60,7 +60,7 @@ int main(void) {
   tenure_read read;
   memset(long_text, 'x', sizeof long_text);
   OK(tenure_shards_open(node, NULL, NULL, &s, err));
-  OK(tenure_shards_define(s, 16, (tenure_bytes){0}, err));
+  OK(tenure_shards_define(s, 16, (tenure_bytes){0}, 0, err));
   OK(tenure_shards_begin_read(s, text("eventual"), &read, err));
   memset(&canary, 0x5a, sizeof canary);
   memset(&o, 0x5a, sizeof o);
@@ -74,7 +74,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_close(g, 0, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_routes(g, &o.routes, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_gate(g, text("g1"), &o.gate, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_define(g, 16, (tenure_bytes){0}, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_define(g, 16, (tenure_bytes){0}, 0, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_migrate(g, text("0"), g1, NULL, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_abort(g, 1, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait(g, 1, 0, err));
@@ -151,7 +151,7 @@ int main(void) {
   INVALID(tenure_shards_explain(s, text(""), &o.text, NULL, err));
   INVALID(tenure_shards_role_of(s, g1, NULL, err));
   INVALID(tenure_shards_peers(s, g1, NULL, &o.needed, err));
-  REJECTED(TENURE_ERR_MISUSE, tenure_shards_define(s, 17, (tenure_bytes){0}, err));
+  REJECTED(TENURE_ERR_MISUSE, tenure_shards_define(s, 17, (tenure_bytes){0}, 0, err));
   tenure_shard_host host = TENURE_SHARD_HOST_INIT;
   host.free = never_freed;
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, &host, NULL));
@@ -190,7 +190,7 @@ int main(void) {
   OK(tenure_shards_close(s, 60000, err));
   OK(tenure_shards_close(s, 60000, err));
   tenure_shards_free(s);
-  REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_define(s, 16, (tenure_bytes){0}, err));
+  REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_define(s, 16, (tenure_bytes){0}, 0, err));
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);
   check_copy_permit();

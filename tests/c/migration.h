@@ -57,7 +57,7 @@ static tenure_node open_migrating_node(tenure_shards* s, tenure_permit* permit) 
   WAIT_UNTIL(tenure_groups_create(node, &group, NULL) == TENURE_OK);
   group.name = text("1");
   OK(tenure_groups_create(node, &group, err));
-  OK(tenure_shards_define(*s, 1, text("1=0"), err));
+  OK(tenure_shards_define(*s, 1, text("1=0"), 0, err));
   WAIT_UNTIL(tenure_shards_migrate(*s, text("0"), text("2"), NULL, &id, NULL) == TENURE_OK);
   WAIT_UNTIL(tenure_shards_enter_copy(*s, id, __atomic_load_n(&epochs[0], __ATOMIC_SEQ_CST), 0,
                                       permit, NULL, NULL) == TENURE_OK);

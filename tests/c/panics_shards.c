@@ -36,7 +36,7 @@ int main(void) {
   POISONS(tenure_shards_close(s, 0, err));
   POISONS(tenure_shards_routes(s, &routes, err));
   POISONS(tenure_shards_gate(s, text("g1"), &gate, err));
-  POISONS(tenure_shards_define(s, 16, (tenure_bytes){0}, err));
+  POISONS(tenure_shards_define(s, 16, (tenure_bytes){0}, 0, err));
   POISONS(tenure_shards_migrate(s, text("0"), g1, NULL, NULL, err));
   POISONS(tenure_shards_abort(s, 1, err));
   POISONS(tenure_shards_wait(s, 1, 0, err));
@@ -96,7 +96,7 @@ int main(void) {
   tenure_test_inject(1, 0);
   tenure_shards_free(s);
   tenure_test_inject(0, 0);
-  OK(tenure_shards_define(s, 16, (tenure_bytes){0}, err));
+  OK(tenure_shards_define(s, 16, (tenure_bytes){0}, 0, err));
   tenure_shards_free(s);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);

@@ -489,11 +489,15 @@ pub unsafe extern "C" fn tenure_groups_list(
     })
 }
 
-fn groups_with_flags(n: &NodeObject, flags: u32) -> Result<Groups> {
+pub(crate) fn is_forced(flags: u32) -> Result<bool> {
     if flags & !TENURE_GROUPS_FORCE != 0 {
         return Err(Error::invalid("flags", "must be 0 or TENURE_GROUPS_FORCE"));
     }
-    Ok(n.node.groups().force(flags & TENURE_GROUPS_FORCE != 0))
+    Ok(flags & TENURE_GROUPS_FORCE != 0)
+}
+
+fn groups_with_flags(n: &NodeObject, flags: u32) -> Result<Groups> {
+    Ok(n.node.groups().force(is_forced(flags)?))
 }
 
 /// # Safety

@@ -9,7 +9,7 @@ use tenure::replication::{BalanceMode, ExplainSubject, PlanScenario};
 use crate::args::{OutParameter, optional_text, optional_value, out_of_range, text};
 use crate::base::tenure_bytes;
 use crate::error::ErrorOut;
-use crate::groups::{NAME_MAX, NO_MIGRATION, ranges_from_c};
+use crate::groups::{NAME_MAX, NO_MIGRATION, is_forced, ranges_from_c};
 use crate::guard::guard_blocking;
 use crate::owned::{TextOut, json};
 use crate::schedule::strings_from_c;
@@ -35,22 +35,25 @@ const OWNERS_TEXT_MAX: usize = 1 << 20;
 /// @param count Number of shards, 1 to 1048576.
 /// @param owners Optional: the group that has the data of each shard, such as `g1=0-99 g2=100-255`.
 ///   By default, the first group of shard hosts owns all shards, even if it is created later.
+/// @param flags 0 or TENURE_GROUPS_FORCE.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE if the shards are defined differently. Otherwise #TENURE_OK or a
-///   common error.
+/// @return #TENURE_ERR_MISUSE if the shards are defined differently; #TENURE_ERR_UNSAFE, unless
+///   forced, if an empty group would own shards beside a group that has started with data.
+///   Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_define(
     shards: tenure_shards,
     count: u32,
     owners: tenure_bytes,
+    flags: u32,
     err: ErrorOut,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| {
         // SAFETY: the caller passes a valid byte string.
         let text = unsafe { optional_text(owners, "owners", OWNERS_TEXT_MAX) }?.unwrap_or_default();
         let owners: Vec<_> = text.split_whitespace().map(str::parse).collect::<Result<_>>()?;
-        s.0.define(count, &owners)
+        s.0.define(count, &owners, is_forced(flags)?)
     })
 }
 

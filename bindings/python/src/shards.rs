@@ -109,6 +109,7 @@ impl Shards {
         py: Python<'_>,
         number: &Bound<'_, PyAny>,
         owners: Vec<(String, String)>,
+        force: bool,
     ) -> PyResult<()> {
         let number = args::count("number", number)?;
         self.inner.call(py, |s| {
@@ -116,7 +117,7 @@ impl Shards {
             for (group, shards) in owners {
                 parsed.push(ShardOwner { group, ranges: parse_ranges(&shards)? });
             }
-            s.define(number, &parsed)
+            s.define(number, &parsed, force)
         })
     }
 

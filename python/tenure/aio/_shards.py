@@ -224,12 +224,14 @@ class Shards(NonCopyable):
         """
         return await to_thread(self._sync.resign, group, to, timeout=timeout)
 
-    async def define(self, number: int = SLOTS, owners: Mapping[str, str] | None = None) -> None:
+    async def define(
+        self, number: int = SLOTS, owners: Mapping[str, str] | None = None, *, force: bool = False
+    ) -> None:
         """Sets the number of shards, from 1 to 1,048,576, and declares their owners, once.
 
         See :meth:`tenure.shards.Shards.define`.
         """
-        await to_thread(self._sync.define, number, owners)
+        await to_thread(self._sync.define, number, owners, force=force)
 
     async def migrate(
         self, shards: str, group: str, *, max_pause: Duration | None = None

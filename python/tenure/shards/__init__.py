@@ -546,14 +546,18 @@ class Shards(NonCopyable):
         """
         return self._core.resign(group, to, timeout)
 
-    def define(self, number: int = SLOTS, owners: Mapping[str, str] | None = None) -> None:
+    def define(
+        self, number: int = SLOTS, owners: Mapping[str, str] | None = None, *, force: bool = False
+    ) -> None:
         """Sets the number of shards, from 1 to 1,048,576, and declares their owners, once.
 
         ``owners`` names the group that has the data of each shard, such as
         ``{"g1": "0-8191", "g2": "8192-16383"}``. By default, the first group of shard hosts owns
         all shards, even if it is created later. Every later change of owner is a migration.
+
+        If a group has started with data, giving shards to an empty group needs ``force``.
         """
-        self._core.define(number, list(dict(owners or {}).items()))
+        self._core.define(number, list(dict(owners or {}).items()), force)
 
     def migrate(self, shards: str, group: str, *, max_pause: Duration | None = None) -> int | None:
         """Starts migrating shards of one group, such as ``"0-4095,5000"``, to ``group``.

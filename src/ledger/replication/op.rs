@@ -133,8 +133,7 @@ pub enum ReplicationOp {
         /// rejected if a row that it names has changed since that revision.
         #[n(1)]
         expected: Option<u64>,
-        /// True if the command may discard a better copy of a group's data, or drop a serving
-        /// group.
+        /// True if the command may endanger the data or the service of a group, like `--force`.
         #[n(2)]
         force: bool,
     },
@@ -681,6 +680,9 @@ pub enum ReplicationRejection {
     /// A group that has data of its own would own no shards, so a migration could erase that data.
     #[n(42)]
     UndeclaredData,
+    /// An empty group would own shards whose data may be in an adopted group.
+    #[n(43)]
+    EmptyOwner,
 }
 
 /// Result of an operation on the replication table.

@@ -143,10 +143,11 @@ impl Cluster {
         self.execute(ReplicationCommand::create_group(spec)).unwrap();
     }
 
-    /// Defines the shards. `owners` is as in `tenure shard define`.
+    /// Defines the shards. `owners` is as in `tenure shard define --force`.
     pub fn define(&mut self, owners: &str) {
         let owners = owners.split_whitespace().map(|owner| owner.parse().unwrap()).collect();
-        self.execute(ReplicationCommand::DefineShards { number: SHARDS, owners }).unwrap();
+        let command = ReplicationCommand::DefineShards { number: SHARDS, owners };
+        self.execute_with(command, true).unwrap();
     }
 
     /// Appends a line to the trace, if tracing is enabled.

@@ -451,7 +451,8 @@ fn adopted_server_keeps_its_data_of_shards_that_another_group_owns() {
     c.create_group(2, &[2], Sync);
     let spec = GroupSpec { primary: Some("n1".into()), ..group_spec(1, &[1], Sync) };
     c.execute(ReplicationCommand::create_group(spec)).unwrap();
-    c.define("g2=0-3 g1=4-7");
+    let owners = ["g2=0-3", "g1=4-7"].map(|owner| owner.parse().unwrap()).to_vec();
+    c.execute_with(ReplicationCommand::DefineShards { number: 8, owners }, true).unwrap();
     c.await_promotion();
     c.run_for(SECOND);
     assert_ne!(c.data(0, "g1")[0], 0);

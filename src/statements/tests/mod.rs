@@ -293,7 +293,7 @@ fn show_routing_resolves_keys_and_shards() {
     for shards in [16_384, 16] {
         let node = Node::open(&Config::new()).unwrap();
         let without_host = node.shards(None, &Default::default()).unwrap();
-        without_host.define(shards as u32, &[]).unwrap();
+        without_host.define(shards as u32, &[], false).unwrap();
         let statements = Statements::new(&node);
         let run = |text: &str| statements.execute(text);
         let ranges = run("SHOW RANGES").unwrap().rows;

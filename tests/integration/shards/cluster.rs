@@ -311,7 +311,7 @@ impl Cluster {
     /// Defines 16 shards. `owners` is as in `tenure shard define`.
     pub fn define(&self, owners: &str) {
         let owners = Vec::from_iter(owners.split_whitespace().map(|owner| owner.parse().unwrap()));
-        self.operator.define(16, &owners).unwrap();
+        self.operator.define(16, &owners, false).unwrap();
     }
 
     /// Starts a migration once the ledger accepts it.

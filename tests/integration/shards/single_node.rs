@@ -31,7 +31,7 @@ fn single_node_migrates_shards_between_two_groups() {
     let (node, shards) = open(&host);
     let routes = shards.routes().unwrap();
     assert!(matches!(routes.enter(3), Err(RouteDenial::Unknown)));
-    shards.define(16, &[]).unwrap();
+    shards.define(16, &[], false).unwrap();
     assert_eq!(shards.locate(3).unwrap_err().status(), Status::Unavailable);
     create(&node, "g1", &["n1"], GroupConfig::new());
     create(&node, "g2", &["n1"], GroupConfig::new());
@@ -81,9 +81,9 @@ fn rejected_commands_report_the_reason() {
     let host = Arc::new(MemoryHost::default());
     let (node, shards) = open(&host);
 
-    assert!(shards.define(0, &[]).unwrap_err().message().contains("between 1 and 1048576"));
-    shards.define(16, &[]).unwrap();
-    assert_eq!(shards.define(17, &[]).unwrap_err().status(), Status::Misuse);
+    assert!(shards.define(0, &[], false).unwrap_err().message().contains("between 1 and 1048576"));
+    shards.define(16, &[], false).unwrap();
+    assert_eq!(shards.define(17, &[], false).unwrap_err().status(), Status::Misuse);
     let unknown = shards.migrate(&parse_ranges("0-16").unwrap(), "g1", None).unwrap_err();
     assert!(unknown.message().contains("group"));
     assert!(node.servers().evacuate("x").unwrap_err().message().contains("x is not registered"));

@@ -85,7 +85,7 @@ unsupported!(tenure_servers_restore(Handle, Bytes));
 unsupported!(tenure_servers_decommission(Handle, Address, usize));
 unsupported!(tenure_servers_wait(Handle, Bytes, u64));
 unsupported!(tenure_servers_list(Handle, Address, Address));
-unsupported!(tenure_shards_define(Handle, u32, Bytes));
+unsupported!(tenure_shards_define(Handle, u32, Bytes, u32));
 unsupported!(tenure_shards_migrate(Handle, Bytes, Bytes, Address, Address));
 unsupported!(tenure_shards_abort(Handle, u64));
 unsupported!(tenure_shards_wait(Handle, u64, u64));

@@ -40,12 +40,15 @@ impl TableChange<'_> {
             ReplicationMode::Async
         };
         let id = GroupId(table.settings.groups_created + 1);
+        let first_primary =
+            spec.primary.as_ref().and_then(|name| table.nodes.get(name)?.spec.host(&spec.name));
         let mut row = GroupRow {
             id,
             name: spec.name.clone(),
             settings: GroupSettings::new(&spec.config, mode, spec.replicas.len() as u32),
             chosen_persistence: spec.config.value("persistence"),
             created_as: Box::new(spec.clone()),
+            is_adopted: first_primary.is_some_and(|host| host.has_data),
             choice: spec
                 .primary
                 .clone()

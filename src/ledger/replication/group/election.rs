@@ -209,6 +209,7 @@ impl TableChange<'_> {
             progress.enough_since.get_or_insert(now);
             return self.set_timer(id, Some(elect_at));
         }
+        let has_data = winner.rank.has_data();
         let elect = PrimaryElect {
             node: winner.replica.node.clone(),
             session: winner.replica.session,
@@ -230,6 +231,7 @@ impl TableChange<'_> {
             self.skip_tokens(adopted);
         }
         if group.last_promotion.is_none() {
+            group.is_adopted = has_data;
             let last_token = self.last_token();
             self.progress(id).epochs.start(adopted, last_token);
         }

@@ -423,6 +423,9 @@ pub struct GroupRow {
     /// The `persistence` that an operator has set. Without it, the setting follows the hosts.
     #[cbor(n(21), decode_with = "tagged::optional")]
     pub chosen_persistence: Option<Persistence>,
+    /// True if the group starts from the existing data of its first primary.
+    #[n(22)]
+    pub is_adopted: bool,
 }
 
 impl GroupRow {

@@ -31,10 +31,17 @@ impl TableChange<'_> {
         if declared.is_empty()
             && let Some(first) = groups.next()
         {
-            if groups.any(|group| group.created_as.primary.is_some()) {
+            if groups.clone().any(|group| group.is_adopted) {
                 return Err(ReplicationRejection::UndeclaredData);
             }
             declared.push((ShardRange { first: 0, last: number - 1 }, first.id));
+        }
+        let is_empty = |id: &GroupId| table.groups.get(id).is_some_and(|group| !group.is_adopted);
+        if groups.any(|group| group.is_adopted)
+            && declared.iter().any(|(_, id)| is_empty(id))
+            && !self.is_forced
+        {
+            return Err(ReplicationRejection::EmptyOwner);
         }
         self.define(number);
         declared.into_iter().for_each(|(range, id)| self.set_owner(range, id));
@@ -53,8 +60,7 @@ impl TableChange<'_> {
         if table.owner(0).is_none() {
             return Ok(Some(ShardRange { first: 0, last: table.settings.shards - 1 }));
         }
-        let primary = group.named_primary().and_then(|node| table.host(group, node));
-        if primary.is_some_and(|host| host.has_data) && !self.is_forced {
+        if group.is_adopted && !self.is_forced {
             return Err(ReplicationRejection::UndeclaredData);
         }
         Ok(None)

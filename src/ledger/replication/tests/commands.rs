@@ -179,6 +179,23 @@ fn second_group_with_data_must_be_declared_as_an_owner() {
 }
 
 #[test]
+fn empty_group_gets_shards_beside_an_adopted_one_only_by_force() {
+    let data = ReplicaPosition::At(LogPosition { epoch: 0, offset: 9 });
+    let refusal = Err(ReplicationRejection::EmptyOwner);
+    for (position, expected) in [(data, refusal), (ReplicaPosition::Empty, Ok(0))] {
+        let mut c = TableFixture::new(2);
+        c.create(1, &["n1"], GroupSpec::default()).unwrap();
+        c.report(1, "n1", position);
+        c.execute(ReplicationCommand::Switchover { group: "g1".into(), node: "n1".into() })
+            .unwrap();
+        c.group(2, &["n2"]);
+        assert_eq!(c.define(16, "g1=0-7 g2=8-15"), expected);
+        let owners = ["g1=0-7", "g2=8-15"].map(|owner| owner.parse().unwrap()).to_vec();
+        c.force(ReplicationCommand::DefineShards { number: 16, owners }).unwrap();
+    }
+}
+
+#[test]
 fn migration_is_limited_to_the_ranges_that_every_node_supports() {
     for node in ["n2", "n4"] {
         let mut c = two_groups();

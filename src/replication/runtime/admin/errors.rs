@@ -479,6 +479,12 @@ pub(crate) fn rejection_error(
             "a group that starts with data would own no shards, and a migration would erase that \
              data; create all such groups first, and then name the owners in `tenure shard define`",
         ),
+        ReplicationRejection::EmptyOwner => Error::new(
+            Status::Unsafe,
+            "an empty group would own shards whose data may be in a group that started with data; \
+             give the shards to the group that has them and migrate them, or use --force if they \
+             have no data",
+        ),
         ReplicationRejection::PastCutover => error(
             Status::Misuse,
             "the migration has already cut over or completed; start one that reverses it"

@@ -53,8 +53,7 @@ impl Administrator {
 
     /// Like [`Administrator::execute`]. See [`ReplicationOp::Command`] for `force`.
     fn execute_with(&self, command: ReplicationCommand, force: bool) -> Result<Option<u64>> {
-        let op = ReplicationOp::Command { command: command.clone(), expected: None, force };
-        match outcome(self.engine()?.execute_op(SessionId::default(), op))? {
+        match submit(self.engine()?, &command, None, force)? {
             ReplicationOutcome::Done { .. } => Ok(None),
             ReplicationOutcome::Migrating { id } => Ok(Some(id)),
             ReplicationOutcome::Rejected(reason) => {
@@ -110,14 +109,15 @@ impl Administrator {
     }
 }
 
-/// Submits a command. See [`ReplicationOp::Command`] for `expected`.
+/// Submits a command. See [`ReplicationOp::Command`] for `expected` and `force`.
 pub(super) fn submit(
     engine: &Engine,
     command: &ReplicationCommand,
     expected: Option<u64>,
+    force: bool,
 ) -> Result<ReplicationOutcome> {
     // A command belongs to no session.
-    let op = ReplicationOp::Command { command: command.clone(), expected, force: false };
+    let op = ReplicationOp::Command { command: command.clone(), expected, force };
     outcome(engine.execute_op(SessionId::default(), op))
 }
 

@@ -116,9 +116,11 @@ impl Shards {
     /// created later. Every later change of owner is a migration.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if the shards are already defined otherwise.
-    pub fn define(&self, number: u32, owners: &[ShardOwner]) -> Result<()> {
-        self.execute(ReplicationCommand::DefineShards { number, owners: owners.to_vec() }).map(drop)
+    /// [`Status::Misuse`] if the shards are already defined otherwise; [`Status::Unsafe`], without
+    /// `force`, if an empty group would own shards beside a group that has started with data.
+    pub fn define(&self, number: u32, owners: &[ShardOwner], force: bool) -> Result<()> {
+        let command = ReplicationCommand::DefineShards { number, owners: owners.to_vec() };
+        self.execute_with(command, force).map(drop)
     }
 
     /// Starts migrating shards of one group to `group`. `max_pause` limits the write pause of the
@@ -254,10 +256,14 @@ impl Shards {
 
     /// Executes a command. Returns the ID of the migration that it has started.
     fn execute(&self, command: ReplicationCommand) -> Result<Option<u64>> {
+        self.execute_with(command, false)
+    }
+
+    fn execute_with(&self, command: ReplicationCommand, force: bool) -> Result<Option<u64>> {
         check_may_block()?;
         let core = &self.0.core;
         core.session.context.check()?;
-        match submit(core.engine(), &command, None)? {
+        match submit(core.engine(), &command, None, force)? {
             ReplicationOutcome::Migrating { id } => Ok(Some(id)),
             ReplicationOutcome::Done { rev } => core.wait_for_revision(rev).map(|()| None),
             ReplicationOutcome::Rejected(reason) => Err(core

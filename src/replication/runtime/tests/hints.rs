@@ -118,7 +118,7 @@ impl SmallCluster {
         let server = nodes["s"].shards(Some(Arc::new(IdleHost::default())), &options).unwrap();
         server.start().unwrap();
         let router = nodes["r"].shards(None, &options).unwrap();
-        wait_until("the shards", || router.define(16, &[]).ok());
+        wait_until("the shards", || router.define(16, &[], false).ok());
         let spec = group("g");
         wait_until("the group", || nodes["r"].groups().create(spec.clone()).ok());
         wait_until("the group's primary", || router.locate(0).ok());

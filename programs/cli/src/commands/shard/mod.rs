@@ -46,6 +46,9 @@ pub enum Action {
         /// first group owns all shards]
         #[arg(value_name = "GROUP=SHARDS")]
         owners: Vec<ShardOwner>,
+        /// Give shards to an empty group, although another group has started with data
+        #[arg(long)]
+        force: bool,
     },
     /// Migrate shards to another group
     ///
@@ -138,8 +141,8 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
             let decommission = decommission.iter().map(String::from).collect();
             return plan(&PlanScenario { balance: *balance, decommission }, shards, out);
         }
-        Action::Define { number, owners } => {
-            shards.define(*number, owners)?;
+        Action::Define { number, owners, force } => {
+            shards.define(*number, owners, *force)?;
             out.value(&json!({ "shards": number }), format_args!("defined {number} shards"))?;
         }
         Action::Migrate { shards: ranges, group, max_pause, wait } => {
