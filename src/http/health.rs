@@ -26,17 +26,22 @@ fn line(reason: NotReady) -> &'static str {
         }
         NotReady::Learner => "learner: this member is catching up and cannot vote yet",
         NotReady::NoQuorum => "no_quorum: no known leader can reach a quorum",
-        NotReady::NotReplicating => "not_replicating: the replica is disconnected or out of sync",
+        NotReady::NoPrimary => "no_primary: the replica waits for its group to have a primary",
+        NotReady::NotReplicating => {
+            "not_replicating: the replica is loading, outside its group, disconnected or behind"
+        }
     }
 }
 
-/// Readiness probe. With `quorum=any`, a missing quorum is ignored. Use this if a deployment starts
-/// each member only after the preceding member is ready. The first member cannot form a quorum
-/// alone, so it would otherwise never become ready.
+/// Readiness probe. With `quorum=any`, a missing quorum or primary is ignored. Use this if a
+/// deployment starts each member only after the preceding member is ready. The first member can
+/// form neither a quorum nor a group alone, so it would otherwise never become ready.
 pub(super) fn ready(node: &Node, request: &OpsRequest<'_>, audience: Audience) -> OpsResponse {
     let ignore_quorum = request.parameter("quorum").as_deref() == Some("any");
     let mut reasons = node.not_ready();
-    reasons.retain(|reason| !(ignore_quorum && *reason == NotReady::NoQuorum));
+    if ignore_quorum {
+        reasons.retain(|reason| !matches!(reason, NotReady::NoQuorum | NotReady::NoPrimary));
+    }
     if reasons.is_empty() {
         return OpsResponse::text(200, "ready");
     }

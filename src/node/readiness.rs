@@ -23,7 +23,9 @@ pub enum NotReady {
     /// The node knows of no leader with a quorum, or the cluster is not responding. This does not
     /// apply while failsafe keeps one of the node's groups serving.
     NoQuorum,
-    /// Each of the node's replicas is disconnected from its primary, or is out of sync.
+    /// The node's replicas cannot catch up before other servers have started.
+    NoPrimary,
+    /// None of the node's replicas has its group's data and keeps receiving it.
     NotReplicating,
 }
 
@@ -67,9 +69,9 @@ impl Node {
             ),
             (is_learner, NotReady::Learner),
             (!has_quorum && !context.subsystems.serve_without_quorum(), NotReady::NoQuorum),
-            (context.subsystems.have_only_stale_data(), NotReady::NotReplicating),
         ];
-        reasons.into_iter().filter_map(|(applies, reason)| applies.then_some(reason)).collect()
+        let reasons = reasons.into_iter().filter_map(|(applies, reason)| applies.then_some(reason));
+        reasons.chain(context.subsystems.not_ready()).collect()
     }
 
     /// If this node is still waiting to bootstrap or join a cluster, returns the reason for the

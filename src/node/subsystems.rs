@@ -35,9 +35,10 @@ pub(crate) trait NodeSubsystem: Send + Sync {
         false
     }
 
-    /// Returns whether the subsystem stores replicas, all of which are known to be stale.
-    fn has_only_stale_data(&self) -> bool {
-        false
+    /// Returns why the subsystem cannot serve the host's clients.
+    #[cfg(feature = "cluster")]
+    fn not_ready(&self) -> Option<super::NotReady> {
+        None
     }
 
     /// Waits until the subsystem has transferred its responsibilities to other nodes. The transfer
@@ -119,10 +120,11 @@ impl SubsystemRegistry {
         open.iter().filter_map(Weak::upgrade).any(|subsystem| subsystem.serves_without_quorum())
     }
 
-    /// Returns whether [`NodeSubsystem::has_only_stale_data`] holds for any subsystem.
-    pub(super) fn have_only_stale_data(&self) -> bool {
+    /// Returns the first [`NodeSubsystem::not_ready`].
+    #[cfg(feature = "cluster")]
+    pub(super) fn not_ready(&self) -> Option<super::NotReady> {
         let open = lock(&self.open).clone();
-        open.iter().filter_map(Weak::upgrade).any(|subsystem| subsystem.has_only_stale_data())
+        open.iter().filter_map(Weak::upgrade).find_map(|subsystem| subsystem.not_ready())
     }
 
     /// Calls [`NodeSubsystem::drain`] on every subsystem.

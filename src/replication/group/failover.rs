@@ -230,9 +230,10 @@ impl ReplicaMachine {
         was_up != is_up
     }
 
-    /// Returns whether the link to the primary has been down for longer than a reconnection takes.
-    pub(crate) fn is_link_down(&self, now: LocalTime) -> bool {
-        self.link_down_since.is_some_and(|since| now - since >= LINK_REPORT_DELAY)
+    /// Returns whether the link to the primary has been down for longer than a reconnection takes,
+    /// plus `grace`.
+    pub(crate) fn is_link_down(&self, grace: Duration, now: LocalTime) -> bool {
+        self.link_down_since.is_some_and(|since| now - since >= LINK_REPORT_DELAY + grace)
     }
 
     /// Returns this replica's lag, if the primary's requests for promises show it.

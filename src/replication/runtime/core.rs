@@ -511,6 +511,7 @@ impl ReplicationCore {
 
         state.gates.publish(state.driver.table(), self.session.name());
         let polled = state.driver.poll(now, &self.writes);
+        self.update_readiness(state);
         // If this node has changed the table itself, read it without waiting for a notification.
         if let Some(rev) = state.driver.take_wanted_rev() {
             state.refresh.wanted_rev = state.refresh.wanted_rev.max(rev);

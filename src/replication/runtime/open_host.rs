@@ -32,6 +32,8 @@ pub(super) struct OpenHost {
     pub(super) gate: Option<Gate>,
     /// True once the host has allowed calls to its callbacks.
     pub(super) is_started: AtomicBool,
+    /// True once a replica host can serve, until it is known to lack the group's data.
+    pub(super) is_ready: AtomicBool,
     /// Why the host has reported itself unhealthy.
     pub(super) unhealthy: Mutex<Option<String>>,
     callbacks: Mutex<CallbackCount>,
@@ -59,6 +61,7 @@ impl OpenHost {
             spec,
             gate: None,
             is_started: AtomicBool::new(false),
+            is_ready: AtomicBool::new(false),
             unhealthy: Mutex::default(),
             callbacks: Mutex::default(),
             returned: Condvar::default(),

@@ -4,13 +4,15 @@
 //! is therefore local knowledge. With failsafe the lag is too, because the primary sends its
 //! position with each request for a promise. Without failsafe, only the ledger has that position.
 
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::core::ReplicationCore;
+use super::core::{ReplicationCore, ReplicationState};
 use crate::base::LocalTime;
 use crate::base::sync::{Condvar, lock};
-use crate::ledger::replication::{GroupRow, ProgressPage};
+use crate::ledger::replication::{GroupRow, ProgressPage, ReplicaPosition};
+use crate::node::NotReady;
 use crate::node::table_feed::read_progress;
 use crate::replication::{ReplicaRole, ReplicationDriver};
 
@@ -126,7 +128,7 @@ impl ReplicationCore {
             ReplicaRole::Primary => ReplicaHealth::Primary,
             _ if driver.table().is_failing(group, name, "follow") => ReplicaHealth::Disconnected,
             ReplicaRole::Detached | ReplicaRole::Unassigned => ReplicaHealth::Detached,
-            _ if machine.is_link_down(self.now()) => ReplicaHealth::Disconnected,
+            _ if machine.is_link_down(Duration::ZERO, self.now()) => ReplicaHealth::Disconnected,
             _ if !replica.in_sync => ReplicaHealth::OutOfSync,
             _ if driver.is_unhealthy(&group.name) => ReplicaHealth::Unhealthy,
             _ if replica.is_proven() && position.is_some_and(|at| group.is_in_epoch(at)) => {
@@ -136,15 +138,70 @@ impl ReplicationCore {
         }
     }
 
-    /// Returns whether the node has replicas, and each of them is disconnected or out of sync. One
-    /// stale replica must not take the node's other groups out of service.
-    pub(super) fn has_only_stale_replicas(&self) -> bool {
-        let driver = &lock(&self.state).driver;
-        let is_stale = |group| {
-            let health = self.local_health(driver, group);
-            matches!(health, ReplicaHealth::Disconnected | ReplicaHealth::OutOfSync)
+    /// Makes each replica host ready once one of its probes passes. In an election or a switchover
+    /// neither does, so a host stays ready until there is evidence against it.
+    pub(super) fn update_readiness(&self, state: &ReplicationState) {
+        let driver = &state.driver;
+        for (name, host) in &state.driven_hosts {
+            let is_ready = driver.table().group(name).is_some_and(|group| {
+                let is_serving = match self.local_health(driver, group) {
+                    ReplicaHealth::Primary => driver.unwritable_groups().all(|other| other != name),
+                    health => health == ReplicaHealth::Replicating,
+                };
+                is_serving || host.is_ready.load(SeqCst) && !self.is_stale(driver, group)
+            });
+            host.is_ready.store(is_ready, SeqCst);
+        }
+    }
+
+    /// Returns whether this node's replica lacks the group's data, or has stopped receiving it.
+    fn is_stale(&self, driver: &ReplicationDriver, group: &GroupRow) -> bool {
+        let name = self.session.name();
+        let (Some(replica), Some(machine)) = (group.replica(name), driver.machine(&group.name))
+        else {
+            return true;
         };
-        let mut groups = driver.table().groups_of(self.session.name()).peekable();
-        self.check_open().is_ok() && groups.peek().is_some() && groups.all(is_stale)
+        let position = machine.sampler.position();
+        !replica.is_settled()
+            || matches!(position, Some(ReplicaPosition::Empty | ReplicaPosition::Resyncing))
+            || driver.table().is_failing(group, name, "follow")
+            // If the primary has failed, an election detaches the replica within this time.
+            || machine.role() == ReplicaRole::Replica
+                && machine.is_link_down(group.settings.lease_ttl, self.now())
+    }
+
+    /// Returns why none of the node's replicas can serve. One replica must not take the node's
+    /// other groups out of service.
+    pub(super) fn not_ready(&self) -> Option<NotReady> {
+        self.check_open().ok()?;
+        let state = lock(&self.state);
+        let table = state.driver.table();
+        if !self.is_scoped {
+            let is_cut_off = |group| {
+                let health = self.local_health(&state.driver, group);
+                matches!(health, ReplicaHealth::Disconnected | ReplicaHealth::OutOfSync)
+            };
+            let mut groups = table.groups_of(self.session.name()).peekable();
+            let has_only_stale_replicas = groups.peek().is_some() && groups.all(is_cut_off);
+            return has_only_stale_replicas.then_some(NotReady::NotReplicating);
+        }
+        self.update_readiness(&state);
+        if state.replica_hosts.values().any(|host| host.is_ready.load(SeqCst)) {
+            return None;
+        }
+        let is_member = self.engine().as_cluster().is_some_and(|engine| engine.member().is_some());
+        // Only then may the wait depend on processes that start once this one is ready.
+        let lacks_servers = |name: &String| match table.group(name) {
+            Some(group) => {
+                group.primary().is_none() && group.replicas.iter().any(|r| r.session.is_none())
+            }
+            None => {
+                state.refresh.loaded_groups.contains(name) || is_member && !self.is_responding()
+            }
+        };
+        let mut hosts = state.replica_hosts.iter();
+        let awaits_primary =
+            hosts.all(|(group, host)| host.is_started.load(SeqCst) && lacks_servers(group));
+        Some(if awaits_primary { NotReady::NoPrimary } else { NotReady::NotReplicating })
     }
 }

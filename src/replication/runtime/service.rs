@@ -12,10 +12,10 @@ use super::reads::ReplicaReads;
 use crate::base::sync::lock;
 use crate::base::thread::{self, JoinHandle};
 use crate::base::{Error, Result, Status, process};
-use crate::node::Node;
 use crate::node::delivery::check_may_block;
 use crate::node::subsystems::NodeSubsystem;
 use crate::node::wake::{Deadline, WakeSignal};
+use crate::node::{Node, NotReady};
 use crate::replication::{GroupStatus, ReplicationOptions};
 
 /// A *round* is one iteration of the `tenure-groups` thread. If a round takes longer than this
@@ -194,8 +194,8 @@ impl NodeSubsystem for ReplicationService {
         self.core.has_armed_group()
     }
 
-    fn has_only_stale_data(&self) -> bool {
-        self.core.has_only_stale_replicas()
+    fn not_ready(&self) -> Option<NotReady> {
+        self.core.not_ready()
     }
 
     fn drain(&self, deadline: &Deadline) -> Vec<String> {
