@@ -647,6 +647,11 @@ fn add_replica_metrics(table: &mut MetricTable, cluster: &StatusView) {
         "The primary's offset minus the replica's, in the host's unit.",
         each(|_, replica| Some(replica.lag_offset? as f64)),
     );
+    table.gauges(
+        "replica_confirmation_time_seconds",
+        "How long a recent write of a sync group has waited for the replica.",
+        each(|_, replica| Some(replica.confirmation_time?.as_secs_f64())),
+    );
 }
 
 /// Extracts an unsafe option's name, without the gate name and the explanation.

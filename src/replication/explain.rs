@@ -137,6 +137,7 @@ impl TableView<'_> {
             let problem = |replica| {
                 replica_problem(replica, &primary.node, progress)
                     .or_else(|| lag_problem(group, replica, progress, page.clock))
+                    .or_else(|| self.delay_problem(group, &replica.node, page))
             };
             problems.extend(group.replicas.iter().filter_map(problem));
             problems.extend(failsafe_problem(self.table, group, &primary.node));
@@ -171,6 +172,18 @@ impl TableView<'_> {
             problems.push(ProblemCode::TooFewReplicas.with(message));
         }
         problems
+    }
+
+    fn delay_problem(&self, group: &GroupRow, node: &str, page: &ProgressPage) -> Option<Problem> {
+        let time = self.confirmation_time(group, node, page)?;
+        if time <= group.lag_limit() / 2 {
+            return None;
+        }
+        Some(ProblemCode::ReplicaLagging.with(format!(
+            "writes wait {} ms for {node} to confirm them; repair it, or lower the group's \
+             --lag-limit so that it leaves the in-sync set",
+            time.as_millis()
+        )))
     }
 
     fn server_problems(&self, node: &NodeRow) -> Vec<Problem> {

@@ -57,7 +57,7 @@ impl ReportSender {
             self.cursor = pending.last().map(|(name, _)| name.clone());
         }
         let groups = pending.iter().map(|(name, _)| name.clone()).collect();
-        let reports = pending.iter().map(|(_, sent)| sent.report).collect();
+        let reports = pending.iter().map(|(_, sent)| sent.report.clone()).collect();
         let seq = context.calls.last_call + 1;
         let seen_rev = context.table.rev;
         context.submit(

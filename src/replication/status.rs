@@ -209,7 +209,7 @@ pub enum ProblemCode {
     ReplicaUnhealthy,
     /// A replica reports that it cannot reach the primary.
     LinkDown,
-    /// A replica has exceeded the lag limit, but is still in the in-sync set.
+    /// An in-sync replica has exceeded the lag limit, or delays `sync` writes by half of it.
     ReplicaLagging,
     /// A replica is not in the in-sync set.
     ReplicaOutOfSync,
@@ -300,6 +300,9 @@ pub struct ReplicaStatus {
     /// The primary's offset minus the replica's; `None` if either is unknown or their epochs
     /// differ.
     pub lag_offset: Option<u64>,
+    /// How long a recent write of a `sync` group has waited for the replica; `None` if none has.
+    #[serde(rename = "confirmation_time_us", with = "optional_micros")]
+    pub confirmation_time: Option<Duration>,
     /// The last error of each host callback on the node. Errors that concern other groups are
     /// omitted.
     pub errors: Vec<CallbackError>,
@@ -692,8 +695,18 @@ impl TableView<'_> {
             lag_offset: offsets
                 .filter(|(primary, own)| primary.epoch == own.epoch)
                 .map(|(primary, own)| primary.offset.saturating_sub(own.offset)),
+            confirmation_time: self.confirmation_time(group, node, page),
             errors: errors.cloned().collect(),
         }
+    }
+
+    pub(super) fn confirmation_time(
+        &self,
+        group: &GroupRow,
+        node: &str,
+        page: &ProgressPage,
+    ) -> Option<Duration> {
+        page.group(group.id)?.confirmation_time(group, self.table.host(group, node)?.id, page.clock)
     }
 
     pub(crate) fn ranges(&self) -> Vec<RangeStatus> {

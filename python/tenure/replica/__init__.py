@@ -232,6 +232,8 @@ class ReplicaStatus(TypedDict):
     """How long the replica has been behind the primary; ``None`` if unknown."""
     lag_offset: int | None
     """The primary's offset minus this replica's offset; ``None`` if unknown."""
+    confirmation_time_us: int | None
+    """How long a recent write of a ``sync`` group has waited for the replica, if any has."""
     errors: list[CallbackError]
 
 

@@ -22,7 +22,12 @@ pub(super) fn check_op(op: &ReplicationOp) -> Result<()> {
     match op {
         ReplicationOp::Join { spec, .. } => spec.check(),
         ReplicationOp::Dropped(group) => check_bytes("group", group, GROUP_NAME_MAX),
-        ReplicationOp::Report { reports, .. } => check_count("reports", reports.len(), REPORTS_MAX),
+        ReplicationOp::Report { reports, .. } => {
+            check_count("reports", reports.len(), REPORTS_MAX)?;
+            reports.iter().try_for_each(|report| {
+                check_count("confirmation_times", report.confirmation_times.len(), REPLICAS_MAX)
+            })
+        }
         ReplicationOp::Observe(observations) => {
             check_count("observations", observations.len(), REPORTS_MAX)?;
             observations.iter().try_for_each(|seen| check_bytes("node", &seen.node, NODE_ID_MAX))

@@ -1,5 +1,6 @@
 //! Replication table operations, queries and their results.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::super::issued_leases::RequiredLock;
@@ -12,7 +13,7 @@ use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{LedgerTime, Token};
 
 /// A replica's report of its log position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PositionReport {
     /// Group ID.
     #[n(0)]
@@ -50,6 +51,9 @@ pub struct PositionReport {
     /// The host that has the position.
     #[n(10)]
     pub replica_id: ReplicaId,
+    /// From a `sync` primary: how long each replica took to confirm a recent write.
+    #[n(11)]
+    pub confirmation_times: BTreeMap<ReplicaId, Duration>,
 }
 
 impl PositionReport {
@@ -67,6 +71,7 @@ impl PositionReport {
             ended_in: None,
             is_ledger_slow: false,
             replica_id: ReplicaId::default(),
+            confirmation_times: BTreeMap::new(),
         }
     }
 }

@@ -56,6 +56,9 @@ pub trait WritePath {
     /// Returns the position that a replica has confirmed in a group.
     fn confirmed(&self, group: &str, replica: ReplicaId) -> Option<LogPosition>;
 
+    /// Returns [`AckTracker::confirmation_times`] of a group.
+    fn confirmation_times(&self, group: &str) -> BTreeMap<ReplicaId, Duration>;
+
     /// Returns what the writers of a group have done so far.
     fn activity(&self, group: &str) -> WriteActivity;
 }
@@ -78,6 +81,14 @@ struct WaitingRequest<W> {
     handle: W,
 }
 
+/// Measures how long a replica takes to confirm, one write at a time.
+#[derive(Debug, Default)]
+struct ConfirmationTimer {
+    /// The write that is being timed, and when it began to wait.
+    running: Option<(LogPosition, Duration)>,
+    last: Option<Duration>,
+}
+
 /// The writes of one group that are waiting for replicas. `W` is the caller's handle to a write.
 ///
 /// The methods return the writes that have stopped waiting. Each write comes with a flag: true if
@@ -91,6 +102,8 @@ pub struct AckTracker<W> {
     confirmed: BTreeMap<ReplicaId, LogPosition>,
     /// The requests, by kind, offset and arrival order.
     waiting: BTreeMap<(WriteKind, u64, u64), WaitingRequest<W>>,
+    /// One for each replica in the acknowledgement set.
+    timers: BTreeMap<ReplicaId, ConfirmationTimer>,
     arrivals: u64,
     finished: u64,
     stored: u64,
@@ -105,6 +118,7 @@ impl<W> Default for AckTracker<W> {
             rule: None,
             confirmed: BTreeMap::new(),
             waiting: BTreeMap::new(),
+            timers: BTreeMap::new(),
             arrivals: 0,
             finished: 0,
             stored: 0,
@@ -151,6 +165,33 @@ impl<W> AckTracker<W> {
             is_write_waiting: self.waiting.values().any(|request| request.has_written),
             ..WriteActivity::default()
         }
+    }
+
+    /// Times the write that [`AckTracker::wait`] has just registered, for each replica whose timer
+    /// is free.
+    pub fn start_timers(&mut self, now: Duration) {
+        let Some(position) = self.awaited.filter(|at| Some(Token(at.epoch)) == self.epoch()) else {
+            return;
+        };
+        for timer in self.timers.values_mut() {
+            timer.running.get_or_insert((position, now));
+        }
+        self.stop_timers(now);
+    }
+
+    /// Stops the timers of the replicas that have confirmed.
+    pub fn stop_timers(&mut self, now: Duration) {
+        for (replica, timer) in &mut self.timers {
+            let confirmed = self.confirmed.get(replica).copied();
+            if let Some((_, since)) = timer.running.take_if(|(end, _)| confirmed >= Some(*end)) {
+                timer.last = Some(now.saturating_sub(since));
+            }
+        }
+    }
+
+    /// Returns how long each replica took to confirm the last write that was timed.
+    pub fn confirmation_times(&self) -> BTreeMap<ReplicaId, Duration> {
+        self.timers.iter().filter_map(|(replica, timer)| Some((*replica, timer.last?))).collect()
     }
 
     /// Returns [`AckRule::is_at_bound`].
@@ -228,6 +269,12 @@ impl<W> AckTracker<W> {
         let previous = self.epoch();
         self.rule = rule;
         let is_same_epoch = previous == self.epoch();
+        let sync_rule = self.rule.as_ref().filter(|rule| rule.mode == ReplicationMode::Sync);
+        let replicas = sync_rule.and_then(|rule| rule.replicas.as_deref()).unwrap_or_default();
+        self.timers.retain(|replica, _| is_same_epoch && replicas.contains(replica));
+        for replica in replicas {
+            self.timers.entry(*replica).or_default();
+        }
         let mut completed = if is_same_epoch { self.take_replicated() } else { Vec::new() };
         let is_abandoned = |deadline: Duration| !is_same_epoch || deadline <= now;
         if self.waiting.values().any(|request| is_abandoned(request.deadline)) {

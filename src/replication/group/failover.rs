@@ -786,6 +786,7 @@ impl ReplicaMachine {
             ended_in,
             is_ledger_slow: is_too_slow(context.latency.renewal, group.settings.lease_ttl),
             replica_id,
+            confirmation_times: context.writes.confirmation_times(&self.name),
             ..report
         })
     }

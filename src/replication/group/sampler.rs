@@ -77,7 +77,7 @@ impl PositionMark {
 }
 
 /// A report in flight.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct SentReport {
     pub(crate) report: PositionReport,
     /// The interval at which such reports are needed; `None` if something is waiting for this one.
@@ -171,21 +171,25 @@ impl PositionSampler {
         let has_news = context.table.migrations.values().any(|row| {
             !row.is_abortable() && row.group() == group.id && Some(row.rev) > self.recorded_rev
         });
-        let recorded = self.recorded.filter(|_| !has_news).map(|mut recorded| {
+        let recorded = self.recorded.clone().filter(|_| !has_news).map(|mut recorded| {
             recorded.has_regressed = false;
             if group.phase != GroupPhase::Electing {
                 recorded.detached_in = None;
             }
             recorded
         });
-        if recorded == Some(report) {
+        if recorded.as_ref() == Some(&report) {
             return None;
         }
-        let epoch = |report: PositionReport| report.position.log().map(|log| log.epoch);
+        let epoch = |report: &PositionReport| report.position.log().map(|log| log.epoch);
         let has_only_advanced = recorded.is_some_and(|recorded| {
-            epoch(recorded) == epoch(report)
-                && PositionReport { position: report.position, written: report.written, ..recorded }
-                    == report
+            epoch(&recorded) == epoch(&report)
+                && PositionReport {
+                    position: report.position,
+                    written: report.written,
+                    confirmation_times: report.confirmation_times.clone(),
+                    ..recorded
+                } == report
         });
         let is_routine = has_only_advanced && !is_awaited(group, context);
         Some(SentReport {
@@ -203,7 +207,7 @@ impl PositionSampler {
 
     /// Returns whether the ledger has recorded the final position of this process.
     pub(crate) fn is_final_recorded(&self) -> bool {
-        self.recorded.is_some_and(|report| report.is_final)
+        self.recorded.as_ref().is_some_and(|report| report.is_final)
     }
 
     pub(crate) fn on_recorded(&mut self, sent: SentReport) {

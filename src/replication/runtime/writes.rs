@@ -147,11 +147,15 @@ impl GroupWrites {
         done: VerdictReceiver,
     ) {
         let epoch = Token(permit.epoch());
-        let deadline = self.now().saturating_add(timeout);
+        let now = self.now();
+        let deadline = now.saturating_add(timeout);
         let verdict = Verdict::Uncertain;
         let write = (permit, WriteCompletion { done: Some(done), verdict, deliver_through: None });
         let mut tracker = lock(&self.tracker);
         let completed = tracker.wait((epoch, access), kind, deadline, write);
+        if access.has_written() {
+            tracker.start_timers(now);
+        }
         let needs_exclusion = tracker.is_at_bound();
         drop(tracker);
         if needs_exclusion {
@@ -239,6 +243,11 @@ impl WritePath for PendingWrites {
         lock(&writes.tracker).confirmed(replica)
     }
 
+    fn confirmation_times(&self, group: &str) -> BTreeMap<ReplicaId, Duration> {
+        let Some(writes) = self.of_group(group) else { return BTreeMap::new() };
+        lock(&writes.tracker).confirmation_times()
+    }
+
     fn activity(&self, group: &str) -> WriteActivity {
         self.of_group(group).map(|writes| writes.activity()).unwrap_or_default()
     }
@@ -247,7 +256,11 @@ impl WritePath for PendingWrites {
 impl ReplicationCore {
     pub(super) fn confirmed(&self, group: &str, replica_id: u64, position: LogPosition) {
         if let Some(writes) = self.writes_of(group) {
-            let completed = lock(&writes.tracker).confirm(ReplicaId(replica_id), position);
+            let now = writes.now();
+            let mut tracker = lock(&writes.tracker);
+            let completed = tracker.confirm(ReplicaId(replica_id), position);
+            tracker.stop_timers(now);
+            drop(tracker);
             // Release all permits before the first callback runs.
             drop(Vec::from_iter(completed.into_iter().map(complete)));
         }

@@ -173,6 +173,10 @@ impl WritePath for GateView<'_> {
         self.gates.get(group)?.acks.confirmed(replica)
     }
 
+    fn confirmation_times(&self, group: &str) -> BTreeMap<ReplicaId, Duration> {
+        self.gates.get(group).map(|gate| gate.acks.confirmation_times()).unwrap_or_default()
+    }
+
     fn activity(&self, group: &str) -> WriteActivity {
         let Some(gate) = self.gates.get(group) else { return WriteActivity::default() };
         let oldest_us = gate.in_flight.values().next().map_or(self.now_us, |(_, at_us)| *at_us);

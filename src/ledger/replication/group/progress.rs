@@ -15,7 +15,7 @@ use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     EventSummary, FailureKind, GroupId, GroupPhase, GroupRow, LogPosition, PositionHistory,
-    PositionReport, ReplicaPosition, ReplicationRejection,
+    PositionReport, ReplicaId, ReplicaPosition, ReplicationRejection,
 };
 
 /// The latest report of one replica.
@@ -52,6 +52,9 @@ pub struct ReplicaProgress {
     /// See [`PositionReport::failed_in`].
     #[n(9)]
     pub(crate) failed_in: Option<Token>,
+    /// See [`PositionReport::confirmation_times`].
+    #[n(10)]
+    pub(crate) confirmation_times: BTreeMap<ReplicaId, Duration>,
 }
 
 /// The reported positions of a group, and the timers of its election.
@@ -125,6 +128,21 @@ impl GroupProgress {
             reported_at + group.settings.routine_interval() + group.settings.report_interval();
         let until = if now < next_report { reported_at } else { now };
         Some(since.map_or(Duration::ZERO, |since| until - since))
+    }
+
+    /// Returns how long the host `replica` takes to confirm a write; `None` unless the primary of a
+    /// `sync` group has recently waited for it.
+    pub fn confirmation_time(
+        &self,
+        group: &GroupRow,
+        replica: ReplicaId,
+        now: LedgerTime,
+    ) -> Option<Duration> {
+        let (written_at, _) = self.history.last()?;
+        if now - written_at > group.settings.failure_timeout {
+            return None;
+        }
+        self.replicas.get(&group.serving()?.node)?.confirmation_times.get(&replica).copied()
     }
 
     /// Like [`GroupProgress::position`], but falls back to an earlier process of the replica.
@@ -209,6 +227,7 @@ impl TableChange<'_> {
             replica.seen_rev = seen_rev;
             replica.position = Some(report.position);
             replica.is_final = report.is_final;
+            replica.confirmation_times.clone_from(&report.confirmation_times);
             replica.is_ledger_slow = report.is_ledger_slow;
             let had_failed_in = std::mem::replace(&mut replica.failed_in, report.failed_in);
             let is_intact = replica.last_known.replace(report.position) == Some(report.position);

@@ -45,7 +45,11 @@ pub(super) fn print_list(groups: &[GroupStatus], out: &Output) -> Result<Exit> {
 
 fn print_replicas(group: &GroupStatus, out: &Output) -> Result<()> {
     let rows: Vec<Value> = group.replicas.iter().map(row).collect();
-    out.table(&rows, COLUMNS, "no replicas")?;
+    let mut columns = COLUMNS.to_vec();
+    if group.settings.mode == ReplicationMode::Sync {
+        columns.push("confirmation_time");
+    }
+    out.table(&rows, &columns, "no replicas")?;
     problem_lines(group).iter().try_for_each(|line| out.text(line))?;
     pending_lease_ttl(group).map_or(Ok(()), |note| out.text(note))?;
     if let Some(detection) = group.exit_detection {
@@ -88,6 +92,7 @@ pub fn problem_lines(group: &GroupStatus) -> Vec<String> {
 }
 
 fn row(replica: &ReplicaStatus) -> Value {
+    let confirmation_ms = replica.confirmation_time.map(|time| time.as_secs_f64() * 1e3);
     json!({
         "replica": Name::new(&replica.node),
         "address": Some(&replica.address).filter(|address| !address.is_empty()),
@@ -95,6 +100,7 @@ fn row(replica: &ReplicaStatus) -> Value {
         "position": position(replica),
         "lag": lag(replica),
         "offset_lag": replica.lag_offset,
+        "confirmation_time": confirmation_ms.map(|ms| format!("{ms:.1} ms")),
     })
 }
 
