@@ -73,6 +73,8 @@ pub(super) struct PollContext<'a> {
     pub(super) options: &'a ReplicationOptions,
     pub(super) table: &'a ReplicationTable,
     pub(super) latency: &'a LedgerLatency,
+    /// True while the local clock is slower than the ledger's.
+    pub(super) is_clock_slow: bool,
     /// The shortest interval at which a state machine needs to know that the ledger responds.
     pub(super) ping_interval: Option<Duration>,
     pub(super) exchange: &'a PromiseExchange,

@@ -65,6 +65,7 @@ pub struct ReplicationDriver {
     reports: ReportSender,
     exchange: PromiseExchange,
     latency: LedgerLatency,
+    is_clock_slow: bool,
     ping_pacer: CallPacer<Duration>,
     /// The progress of each group whose primary is this node, as last read from the ledger, with
     /// the table revision of that read.
@@ -148,6 +149,11 @@ impl ReplicationDriver {
     /// Sets the latency of the last renewal of the node's session.
     pub fn set_renewal_latency(&mut self, latency: Duration) {
         self.latency.renewal = latency;
+    }
+
+    /// Sets whether the node's clock is slower than the ledger's.
+    pub fn set_clock_slow(&mut self, is_slow: bool) {
+        self.is_clock_slow = is_slow;
     }
 
     /// Sets the node's current session.
@@ -631,6 +637,7 @@ impl ReplicationDriver {
             table,
             replica_id: None,
             latency: &self.latency,
+            is_clock_slow: self.is_clock_slow,
             ping_interval: None,
             exchange: &self.exchange,
             promise_requests: BTreeMap::new(),

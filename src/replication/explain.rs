@@ -131,7 +131,7 @@ impl TableView<'_> {
             let effect = "does not wait, although the primary may still be accepting writes";
             return vec![ProblemCode::Dropping.with(message).suggest(command, effect)];
         }
-        let mut problems = Vec::new();
+        let mut problems = Vec::from_iter(clock_problem(group, progress));
         if let Some(primary) = self.primaries.get(&group.name) {
             problems.extend(primary_problem(self.table, group, progress, page.clock));
             let problem = |replica| {
@@ -257,6 +257,19 @@ impl TableView<'_> {
             None => state,
         }
     }
+}
+
+fn clock_problem(group: &GroupRow, progress: &GroupProgress) -> Option<Problem> {
+    let slow = progress.of_running(group).filter(|(_, report)| report.is_clock_slow);
+    let nodes = Vec::from_iter(slow.map(|(node, _)| node)).join(", ");
+    if nodes.is_empty() {
+        return None;
+    }
+    Some(ProblemCode::ClocksDisagree.with(format!(
+        "two clocks disagree: the Raft leader's runs over 2% faster than that of {nodes}, where no \
+         gate can open; repair the wrong clock, or move the leadership with `tenure member \
+         transfer-leadership NAME`"
+    )))
 }
 
 fn failsafe_problem(table: &ReplicationTable, group: &GroupRow, primary: &str) -> Option<Problem> {

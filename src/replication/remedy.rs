@@ -168,7 +168,15 @@ pub(super) fn why_no_primary(
     {
         problem = problem.and(format_args!("{node} may be serving on promises"));
     }
-    if let Some(repair) = repair(&blocker, group) {
+    let has_reported = |node: &&str| {
+        progress.of_running(group).any(|(other, report)| other == *node && report.is_detached)
+    };
+    if blocker == ElectionBlocker::Paused
+        && let Some(node) = group.last_primary().filter(has_reported)
+        && table.is_eligible(group, node)
+    {
+        problem = problem.and(format_args!("{node} is running, but may lack the latest writes"));
+    } else if let Some(repair) = repair(&blocker, group) {
         problem = problem.and(format_args!("to keep the data, {repair}"));
     }
     if blocker == ElectionBlocker::Paused

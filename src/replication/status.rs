@@ -243,6 +243,8 @@ pub enum ProblemCode {
     Dropping,
     /// The cluster answers so slowly that a new primary may be unable to keep its lease.
     LeaseTooShort,
+    /// A server's clock is slower than the Raft leader's, so that server opens no gate.
+    ClocksDisagree,
 }
 
 /// One reason why a group, a server or a migration is unhealthy or waiting.
@@ -352,6 +354,10 @@ pub struct GroupStatus {
     pub state: GroupState,
     /// The primary, unless there is none or it is suspended.
     pub primary: Option<String>,
+    /// Where requests are routed, even if nothing confirms that this server still serves on
+    /// promises. It is not part of the JSON.
+    #[serde(skip)]
+    pub presumed_primary: Option<GroupPrimary>,
     /// The primary's epoch.
     pub epoch: Option<u64>,
     /// TTL of the primary's lease. It differs from the setting if that was altered after the
@@ -599,6 +605,7 @@ impl TableView<'_> {
             state: self.group_state(group, progress),
             primary: primary.map(|primary| primary.node.clone()),
             epoch: primary.map(|primary| primary.epoch.0),
+            presumed_primary: group.primary().map(GroupPrimary::from),
             primary_lease_ttl: promotion.map(|promotion| promotion.lease_ttl),
             failsafe: self.failsafe_state(group),
             exit_detection: primary

@@ -792,6 +792,7 @@ mod tests {
         (|s| group(s).replicas[1].unhealthy = Some("hot".to_owned()), &["group_replica_degraded"]),
         (|s| group(s).replicas[1].link_down = true, &["group_replica_degraded"]),
         (|s| add_problem(s, ProblemCode::ReplicaLagging), &["group_replica_degraded"]),
+        (|s| add_problem(s, ProblemCode::ClocksDisagree), &["group_replica_degraded"]),
         (|s| add_problem(s, ProblemCode::FailsafeInUse), &["group_failsafe_in_use"]),
         (|s| add_problem(s, ProblemCode::FailsafeUnarmed), &["group_failsafe_unarmed"]),
         (

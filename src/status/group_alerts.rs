@@ -178,10 +178,12 @@ pub(super) fn replica_degraded(status: &StatusView) -> Vec<Finding> {
             return None;
         }
         let title = format!("Group {} has a degraded replica", escaped(&group.name));
-        let effect = "A replica is unhealthy, cannot reach the primary or is lagging.";
+        let effect = "A replica is unhealthy, cut off or lagging, or has a slow clock.";
         let is_reported = group.replicas.iter().any(|r| r.unhealthy.is_some() || r.link_down);
         let is_lagging = has_problem(group, ProblemCode::ReplicaLagging);
-        (is_reported || is_lagging).then(|| group_finding(status, group, title, effect))
+        let has_slow_clock = has_problem(group, ProblemCode::ClocksDisagree);
+        (is_reported || is_lagging || has_slow_clock)
+            .then(|| group_finding(status, group, title, effect))
     };
     status.known_groups().filter_map(finding).collect()
 }

@@ -97,6 +97,10 @@ impl Group {
             group.replicas.retain(|replica| replica.node != last.node);
             group.primary = Some(Instance { is_down: true, ..last.clone() });
         }
+        // A wrong guess costs a client one request, but no answer would stop its writes.
+        if status.primary.is_none() {
+            return group.confirmed(status.presumed_primary.as_ref());
+        }
         group
     }
 

@@ -191,6 +191,7 @@ class Problem(TypedDict):
         "registration_rejected",
         "migrating",
         "lease_too_short",
+        "clocks_disagree",
         "failsafe_unarmed",
         "failsafe_in_use",
         "dropping",

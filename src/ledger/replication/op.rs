@@ -54,6 +54,12 @@ pub struct PositionReport {
     /// From a `sync` primary: how long each replica took to confirm a recent write.
     #[n(11)]
     pub confirmation_times: BTreeMap<ReplicaId, Duration>,
+    /// True if the node opens no gate, because its clock is slower than the ledger's.
+    #[n(12)]
+    pub is_clock_slow: bool,
+    /// True if the node knows at first hand that the primary serves on promises.
+    #[n(13)]
+    pub is_failsafe_in_use: bool,
 }
 
 impl PositionReport {
@@ -72,6 +78,8 @@ impl PositionReport {
             is_ledger_slow: false,
             replica_id: ReplicaId::default(),
             confirmation_times: BTreeMap::new(),
+            is_clock_slow: false,
+            is_failsafe_in_use: false,
         }
     }
 }

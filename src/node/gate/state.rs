@@ -606,7 +606,7 @@ impl GateState {
     fn check_may_open(&self, sent: Moment) -> Result<()> {
         let blockers = [
             (self.is_watchdog_expired(), "the host has missed its watchdog ping"),
-            (!self.session.state.clock_trusted(), "the local clock is unreliable"),
+            (!self.session.state.clock_trusted(), "the local clock disagrees with the ledger's"),
             (
                 sent.boottime_ns < self.clock_anomaly_ns.load(SeqCst),
                 "the lease predates a clock anomaly",

@@ -334,7 +334,7 @@ impl SessionState {
 
     /// Returns false for a few renewals after the local clock was found slow against the ledger
     /// clock. Gates do not campaign during that time.
-    pub(in crate::node) fn clock_trusted(&self) -> bool {
+    pub(crate) fn clock_trusted(&self) -> bool {
         self.clock_check().is_trusted()
     }
 
@@ -794,7 +794,9 @@ impl SessionState {
                 if self.clock_check().record_renewal(sent, self.context.now(), clock_ms) {
                     tracing::warn!(
                         session = self.name,
-                        "the local clock is slow or was stopped; closing gates"
+                        "closing gates, because two clocks disagree: the local one is slow or was \
+                         stopped, or the Raft leader's is fast; if other nodes log this too, run \
+                         `tenure member transfer-leadership NAME`"
                     );
                     self.notify(|node| node.clock_is_slow(id));
                 } else {

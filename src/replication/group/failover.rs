@@ -787,6 +787,9 @@ impl ReplicaMachine {
             is_ledger_slow: is_too_slow(context.latency.renewal, group.settings.lease_ttl),
             replica_id,
             confirmation_times: context.writes.confirmation_times(&self.name),
+            is_clock_slow: context.is_clock_slow,
+            is_failsafe_in_use: self.standing(group, context.now)
+                == Some(PrimaryStanding::Promised),
             ..report
         })
     }

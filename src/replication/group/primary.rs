@@ -169,6 +169,8 @@ impl PrimaryMachine {
         if std::mem::replace(&mut self.standing, standing) != standing
             && standing == PrimaryStanding::Promised
         {
+            // The status shows no primary until a replica has passed this on.
+            self.promises.next_request = context.now;
             tracing::warn!(
                 group = group.name,
                 "failsafe is in use: serving on the replicas' promises"

@@ -54,7 +54,7 @@ pub(crate) struct PromiseCollector {
     epoch: Token,
     pub(crate) pacer: CallPacer<()>,
     promoted_at: LocalTime,
-    next_request: LocalTime,
+    pub(super) next_request: LocalTime,
     /// The time from which the last extension of the lease counts.
     extended_from: Option<LocalTime>,
     joiner: Option<Joiner>,

@@ -535,6 +535,7 @@ impl ReplicationCore {
         let driver = &mut state.driver;
         driver.set_session(self.session_id());
         driver.set_renewal_latency(self.session.state.latency());
+        driver.set_clock_slow(!self.session.state.clock_trusted());
         if context.has_restored_hosts.swap(false, SeqCst) {
             driver.restart_hosts(|| new_replica_id(&self.session));
             state.exits.disown();

@@ -49,7 +49,16 @@ impl RoutingSnapshot {
         let mut groups = Vec::from_iter(groups);
         groups.sort_by_key(|group| &group.name);
         let page = read_progress(ledger, &Vec::from_iter(groups.iter().map(|group| group.id)))?;
-        Ok(groups.iter().map(|group| self.view().group(group, &page, &self.unreachable)).collect())
+        let mut primaries = BTreeMap::new();
+        for group in &groups {
+            let is_known = group.lease.is_some()
+                || page.group(group.id).is_some_and(|progress| progress.confirms_failsafe(group));
+            if is_known && let Some(promotion) = group.primary() {
+                primaries.insert(group.name.clone(), promotion.into());
+            }
+        }
+        let view = TableView { table: &self.table, primaries: &primaries };
+        Ok(groups.iter().map(|group| view.group(group, &page, &self.unreachable)).collect())
     }
 }
 

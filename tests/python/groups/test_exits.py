@@ -107,7 +107,7 @@ def test_member_proves_the_exit(start_servers, mode):
     servers = start_servers(has_member=True, mode=mode)
     servers.wait_for_detection("immediate")
     shown = tenure_command("group", "status", "g1", "--connect", servers.cluster.address)
-    assert "would be noticed at once" in shown.stdout
+    assert "would be noticed by a member" in shown.stdout
     epoch = servers.status()["epoch"]
     servers.kill("a")
     servers.wait_for_failover(epoch)

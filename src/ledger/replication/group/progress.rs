@@ -55,6 +55,12 @@ pub struct ReplicaProgress {
     /// See [`PositionReport::confirmation_times`].
     #[n(10)]
     pub(crate) confirmation_times: BTreeMap<ReplicaId, Duration>,
+    /// See [`PositionReport::is_clock_slow`].
+    #[n(11)]
+    pub(crate) is_clock_slow: bool,
+    /// See [`PositionReport::is_failsafe_in_use`].
+    #[n(12)]
+    pub(crate) is_failsafe_in_use: bool,
 }
 
 /// The reported positions of a group, and the timers of its election.
@@ -182,6 +188,22 @@ impl GroupProgress {
         }
     }
 
+    /// Returns the reports of the replicas that have a session, by node name.
+    pub(crate) fn of_running<'a>(
+        &'a self,
+        group: &'a GroupRow,
+    ) -> impl Iterator<Item = (&'a str, &'a ReplicaProgress)> {
+        let running = group.replicas.iter().filter(|replica| replica.session.is_some());
+        running.filter_map(|r| Some((r.node.as_str(), self.replicas.get(&r.node)?)))
+    }
+
+    /// Returns whether anything shows that a primary without a lease still serves. Sessions do not,
+    /// because they outlast their processes. A slow ledger gets no timely report, but explains the
+    /// lapse.
+    pub(crate) fn confirms_failsafe(&self, group: &GroupRow) -> bool {
+        self.of_running(group).any(|(_, report)| report.is_failsafe_in_use || report.is_ledger_slow)
+    }
+
     pub(super) fn known_positions(&self) -> impl Iterator<Item = ReplicaPosition> {
         self.replicas.values().filter_map(|report| report.last_known)
     }
@@ -229,6 +251,8 @@ impl TableChange<'_> {
             replica.is_final = report.is_final;
             replica.confirmation_times.clone_from(&report.confirmation_times);
             replica.is_ledger_slow = report.is_ledger_slow;
+            replica.is_clock_slow = report.is_clock_slow;
+            replica.is_failsafe_in_use = report.is_failsafe_in_use;
             let had_failed_in = std::mem::replace(&mut replica.failed_in, report.failed_in);
             let is_intact = replica.last_known.replace(report.position) == Some(report.position);
             let clean_restart_rev = replica.clean_restart_rev.take();

@@ -54,7 +54,7 @@ fn print_replicas(group: &GroupStatus, out: &Output) -> Result<()> {
     pending_lease_ttl(group).map_or(Ok(()), |note| out.text(note))?;
     if let Some(detection) = group.exit_detection {
         out.text(match detection {
-            ExitDetection::Immediate => "an exit of the primary would be noticed at once",
+            ExitDetection::Immediate => "an exit of the primary would be noticed by a member",
             ExitDetection::OnRestart => "an exit of the primary would be noticed when it restarts",
             ExitDetection::Off => "an exit of the primary would not be noticed; see its exit_dir",
         })?;
