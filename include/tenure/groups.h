@@ -195,9 +195,10 @@ int32_t tenure_groups_wait(tenure_node node,
  * @param out_len Receives the length of the node ID in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_UNSAFE if the group has no primary, if the successor is not in sync or not
- *   eligible or, unless forced, if another replica has a better copy than the first primary;
- *   #TENURE_ERR_CANCELLED if the successor did not catch up, in which case the primary keeps its
- *   lease; #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
+ *   eligible or, unless forced, if another replica has a better copy than the first primary or the
+ *   cluster is too slow for the lease; #TENURE_ERR_CANCELLED if the successor did not catch up, in
+ *   which case the primary keeps its lease; #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common
+ *   error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_groups_switchover(tenure_node node,

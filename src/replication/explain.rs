@@ -306,9 +306,7 @@ fn slow_ledger_problem(
     group: &GroupRow,
     progress: &GroupProgress,
 ) -> Option<Problem> {
-    let running = group.others().filter(|replica| replica.session.is_some());
-    let mut reports = running.filter_map(|replica| progress.replicas.get(&replica.node)).peekable();
-    if reports.peek().is_none() || !reports.all(|report| report.is_ledger_slow) {
+    if !progress.is_lease_too_short(group) {
         return None;
     }
     let ttl = group.settings.lease_ttl;

@@ -49,7 +49,16 @@ impl TableChange<'_> {
                 self.change_replica(group, change, next_id)
             }
             ReplicationCommand::Switchover { group, node } => {
-                self.request_switchover(self.find_group(group)?, node)
+                let group = self.find_group(group)?;
+                let progress = self.replication.progress.get(&group.id);
+                if group.incumbent().is_some_and(|primary| primary.node != *node)
+                    && group.successor.as_ref() != Some(node)
+                    && progress.is_some_and(|progress| progress.is_lease_too_short(&group))
+                    && !self.is_forced
+                {
+                    return Err(ReplicationRejection::LeaseTooShort);
+                }
+                self.request_switchover(group, node)
             }
             ReplicationCommand::Evacuate(node) => self.set_state(node, NodeState::Evacuating),
             ReplicationCommand::Restore(node) => self.set_state(node, NodeState::Active),

@@ -696,6 +696,9 @@ pub enum ReplicationRejection {
     /// An empty group would own shards whose data may be in an adopted group.
     #[n(43)]
     EmptyOwner,
+    /// The ledger is too slow for the lease of a successor, and the command is not forced.
+    #[n(44)]
+    LeaseTooShort,
 }
 
 /// Result of an operation on the replication table.

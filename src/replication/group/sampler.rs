@@ -184,6 +184,7 @@ impl PositionSampler {
         let epoch = |report: &PositionReport| report.position.log().map(|log| log.epoch);
         let has_only_advanced = recorded.is_some_and(|recorded| {
             epoch(&recorded) == epoch(&report)
+                && recorded.written.is_some() == report.written.is_some()
                 && PositionReport {
                     position: report.position,
                     written: report.written,

@@ -204,6 +204,18 @@ impl GroupProgress {
         self.of_running(group).any(|(_, report)| report.is_failsafe_in_use || report.is_ledger_slow)
     }
 
+    /// Returns whether the ledger is so slow that no successor may be able to keep its lease.
+    pub(crate) fn is_lease_too_short(&self, group: &GroupRow) -> bool {
+        let mut others =
+            self.of_running(group).filter(|(node, _)| !group.is_last_primary(node)).peekable();
+        others.peek().is_some() && others.all(|(_, report)| report.is_ledger_slow)
+    }
+
+    /// Returns whether the primary of `epoch` has opened its gate. Only then does it report writes.
+    pub(crate) fn has_opened_gate(&self, epoch: Token) -> bool {
+        self.history.last().is_some_and(|(_, written)| Token(written.epoch) == epoch)
+    }
+
     pub(super) fn known_positions(&self) -> impl Iterator<Item = ReplicaPosition> {
         self.replicas.values().filter_map(|report| report.last_known)
     }

@@ -485,6 +485,11 @@ pub(crate) fn rejection_error(
              give the shards to the group that has them and migrate them, or use --force if they \
              have no data",
         ),
+        ReplicationRejection::LeaseTooShort => Error::new(
+            Status::Unsafe,
+            "cannot switch over: the cluster answers so slowly that the successor may be unable to \
+             keep its lease; raise the group's --lease-ttl, or use --force",
+        ),
         ReplicationRejection::PastCutover => error(
             Status::Misuse,
             "the migration has already cut over or completed; start one that reverses it"

@@ -133,12 +133,13 @@ impl Groups {
         self.admin.wait(subject, timeout, |view| migration_result(view.table, migration))
     }
 
-    /// Transfers the primary role to `to`, or to any in-sync replica, and waits for the result.
+    /// Transfers the primary role to `to`, or to any in-sync replica, and waits until it serves.
     /// Returns the name of the new primary. No acknowledged write is lost. In a group that has
     /// never had a primary, `to` names the first primary.
     ///
     /// # Errors
-    /// - [`Status::Unsafe`] if the group has no primary or the successor is not in sync.
+    /// - [`Status::Unsafe`] if the group has no primary or the successor is not in sync or, unless
+    ///   forced, while the cluster is too slow for the group's lease.
     /// - [`Status::Cancelled`] with the reason if the switchover failed, for example because the
     ///   successor did not catch up in time. The primary then keeps its lease.
     /// - [`Status::Timeout`] if the switchover is still in progress after `timeout`.
@@ -154,8 +155,28 @@ impl Groups {
             group: group.to_owned(),
             node: node.clone(),
         })?;
-        let subject = ExplainSubject::Group(group);
-        self.admin.wait(subject, timeout, |view| switchover_result(view, group, &node))
+        self.wait_for_primary(group, timeout, |view| switchover_result(view, group, &node))
+    }
+
+    /// Waits until `result` names the primary, and that primary has opened its gate.
+    fn wait_for_primary(
+        &self,
+        group: &str,
+        timeout: Duration,
+        result: impl Fn(TableView<'_>) -> Option<Result<String>>,
+    ) -> Result<String> {
+        let engine = self.admin.engine()?;
+        self.admin.wait(ExplainSubject::Group(group), timeout, |view| {
+            let Some(row) = view.table.group(group) else {
+                return Some(Err(unknown_group_error(group, view.table)));
+            };
+            let result = result(view)?;
+            if result.is_err() {
+                return Some(result);
+            }
+            let page = read_progress(engine, &[row.id]).ok()?;
+            page.group(row.id)?.has_opened_gate(row.epoch()?).then_some(result)
+        })
     }
 
     /// Deposes the primary without its cooperation, and waits for the next one, whose name it
@@ -171,7 +192,6 @@ impl Groups {
     /// - [`Status::Cancelled`] if the old primary was elected again, because no other could be.
     /// - [`Status::Timeout`], after which the failover continues.
     pub fn failover(&self, group: &str, to: Option<&str>, timeout: Duration) -> Result<String> {
-        let subject = ExplainSubject::Group(group);
         let table = self.admin.read()?.table;
         let row = table.group(group).ok_or_else(|| unknown_group_error(group, &table))?;
         let epoch = row.epoch().unwrap_or_default();
@@ -180,10 +200,7 @@ impl Groups {
             to: to.map(str::to_owned),
             epoch,
         })?;
-        self.admin.wait(subject, timeout, |view| {
-            if view.table.group(group).is_none() {
-                return Some(Err(unknown_group_error(group, view.table)));
-            }
+        self.wait_for_primary(group, timeout, |view| {
             let node = &view.primaries.get(group).filter(|primary| primary.epoch > epoch)?.node;
             if row.is_last_primary(node) {
                 let message =
@@ -237,10 +254,7 @@ impl Groups {
             group: group.to_owned(),
             node: node.map(str::to_owned),
         })?;
-        self.admin.wait(ExplainSubject::Group(group), timeout, |view| {
-            if view.table.group(group).is_none() {
-                return Some(Err(unknown_group_error(group, view.table)));
-            }
+        self.wait_for_primary(group, timeout, |view| {
             view.primaries.get(group).map(|primary| Ok(primary.node.clone()))
         })
     }
