@@ -153,6 +153,11 @@ impl WorkerPool {
         drop(self.changed.wait_while(&self.queue, timeout, running));
     }
 
+    /// Returns whether [`WorkerPool::wait`] would wait.
+    pub fn has_threads(&self) -> bool {
+        self.lock().threads > 0
+    }
+
     /// Returns whether a new job could start without waiting.
     pub fn has_capacity(&self) -> bool {
         let queue = self.lock();

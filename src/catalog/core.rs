@@ -89,6 +89,8 @@ pub(crate) struct CatalogCore {
     progress: Arc<ProgressSignal>,
     pub(super) wake: Arc<WakeSignal>,
     pub(crate) is_closed: AtomicBool,
+    /// True while the catalog thread may be in a callback of the host.
+    pub(super) is_delivering: AtomicBool,
     /// Session and sequence number of the latest `CatalogOp::Open`, which registers the host. The
     /// number is 0 before the first registration.
     registration: Mutex<(SessionId, u64)>,
@@ -112,6 +114,7 @@ impl CatalogCore {
             progress,
             wake,
             is_closed: AtomicBool::new(false),
+            is_delivering: AtomicBool::new(false),
             registration: Mutex::default(),
         }
     }
@@ -449,6 +452,14 @@ impl CatalogFollower {
 
     /// Delivers the pending batch to the host. Returns false if it must be redelivered later.
     fn deliver(&mut self, core: &CatalogCore) -> bool {
+        // In this order, a shutdown either prevents the callbacks or waits for them.
+        core.is_delivering.store(true, SeqCst);
+        let is_delivered = !core.is_closed.load(SeqCst) && self.call_host(core);
+        core.is_delivering.store(false, SeqCst);
+        is_delivered
+    }
+
+    fn call_host(&mut self, core: &CatalogCore) -> bool {
         let Some(pending) = &self.pending else { return true };
         if core.now_us() < self.redelivery_us.0 {
             return false;

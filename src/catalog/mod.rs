@@ -262,7 +262,10 @@ impl OpenCatalog {
         let thread = lock(&self.thread).take();
         // If the thread is still in a host callback at the deadline, stop waiting. The thread exits
         // when the callback returns.
-        deadline.wait_for_thread(thread);
+        if let Some(thread) = thread.filter(|thread| !thread.is_current()) {
+            context.wait_for_cluster(&deadline, || thread.is_finished());
+            deadline.poll_until(|| !core.is_delivering.load(SeqCst));
+        }
         core.checks.wait(deadline.remaining());
         if context.check().is_ok() {
             core.deregister();

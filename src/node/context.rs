@@ -63,9 +63,8 @@ pub(crate) struct NodeContext {
     pub(crate) has_replication_hosts: AtomicBool,
     /// Set when the machine is restored or cloned, until the hosts have registered as new ones.
     pub(crate) has_restored_hosts: AtomicBool,
-    /// Set when a closing host gives up on the ledger. Until it passes, the node's `close` does not
-    /// wait for the ledger a second time.
-    pub(crate) ledger_gone_until: Mutex<Option<super::wake::Deadline>>,
+    /// `None` until a shutdown waits for the cluster.
+    pub(super) cluster_contact: Arc<Mutex<Option<super::closing::ClusterContact>>>,
     /// The last version issued in a `RoutingChanged` event.
     pub(crate) routing_version: std::sync::atomic::AtomicU64,
     /// Set from the start of `Node::drain` until `Node::undrain`, and while the node is closing.
@@ -133,7 +132,7 @@ impl NodeContext {
             denials: DenialLog::default(),
             has_replication_hosts: AtomicBool::new(false),
             has_restored_hosts: AtomicBool::new(false),
-            ledger_gone_until: Mutex::default(),
+            cluster_contact: Arc::default(),
             routing_version: Default::default(),
             draining: AtomicBool::new(false),
             ops_listen_error: OnceLock::new(),
@@ -163,11 +162,6 @@ impl NodeContext {
                 format!("the node is poisoned: {}", self.poison_message().unwrap_or_default()),
             )),
         }
-    }
-
-    /// Returns whether a closing host has just given up on the ledger.
-    pub(crate) fn is_ledger_gone(&self) -> bool {
-        lock(&self.ledger_gone_until).as_ref().is_some_and(|until| !until.remaining().is_zero())
     }
 
     /// Delivers an event to the host and records it in the event history.

@@ -3,8 +3,8 @@
 //! A node drain includes a *gate drain* of each gate, which stops admitting writes and waits for
 //! the writes in flight.
 
-use std::sync::TryLockError;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, OnceLock, TryLockError};
 use std::time::Duration;
 
 use super::Node;
@@ -92,6 +92,17 @@ impl Node {
         };
         let status = engine.status();
         let voters = status.members.iter().filter(|member| member.voter).count();
-        if status.is_leader && voters > 1 { self.transfer_leader(None) } else { Ok(()) }
+        if !status.is_leader || voters == 1 {
+            return Ok(());
+        }
+        let result = Arc::new(OnceLock::new());
+        let (node, outcome) = (self.clone(), result.clone());
+        let context = &self.0.context;
+        context.workers.submit(Box::new(move || _ = outcome.set(node.transfer_leader(None))))?;
+        // The transfer has a timeout of its own.
+        context.wait_for_cluster(&Deadline::after(Duration::MAX), || result.get().is_some());
+        interrupt::check()?;
+        let no_quorum = || Err(Error::new(Status::Unavailable, "the cluster has no quorum"));
+        result.get().cloned().unwrap_or_else(no_quorum)
     }
 }

@@ -8,6 +8,7 @@ mod assemble;
 #[cfg(feature = "cluster")]
 pub(crate) mod change_check;
 mod clocks;
+mod closing;
 #[cfg(feature = "cluster")]
 mod cluster;
 #[cfg(feature = "cluster")]
@@ -124,7 +125,7 @@ pub use watch::{Watch, WatchEvent, WatchListener, WatchedHolder};
 
 use std::any::Any;
 use std::os::fd::RawFd;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -144,10 +145,9 @@ use self::report::OperationsState;
 use self::server_links::ServerLinks;
 use self::stores::{MachineGenerationStore, TakeOverPolicy};
 use self::wake::WakeSignal;
-use crate::base::interrupt::{is_interrupted, receive_within};
 use crate::base::key::KEY_MAX;
 use crate::base::sync::lock;
-use crate::base::thread::{self, JoinHandle};
+use crate::base::thread::JoinHandle;
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{
     Clock, Config, Error, Key, NodeId, Result, Rng, Status, SystemClock, SystemRng, process,
@@ -239,15 +239,15 @@ impl OpenNode {
         // Closing a session frees its leases for a successor, so in-flight writes must finish
         // first. If the writes do not finish in time, the sessions are left to expire.
         let finished =
-            context.check().is_err() || poll_until(&deadline, || core.gates.release_idle_leases());
+            context.check().is_err() || deadline.poll_until(|| core.gates.release_idle_leases());
         #[cfg(feature = "cluster")]
         if let Some(peers) = core.peers.get() {
             peers.close();
         }
-        let is_ledger_gone = context.is_ledger_gone();
-        let patience = if is_ledger_gone { Duration::ZERO } else { deadline.remaining() };
         let recorded = finished
-            && (context.check().is_err() || close_sessions(core, patience) || is_ledger_gone);
+            && (context.check().is_err()
+                || close_sessions(core, &deadline)
+                || context.is_cluster_gone());
         #[cfg(feature = "cluster")]
         if let Some(links) = &self.server_links {
             links.close();
@@ -730,7 +730,7 @@ impl Node {
     /// writes. The node then shuts down its gates, closes its sessions (see [`Session::close`]),
     /// stops its threads and delivers all queued callbacks. The node waits up to `timeout` for the
     /// ledger to record that the sessions are closed. Any session not recorded as closed by then is
-    /// left to expire.
+    /// left to expire. So are all sessions, without an error, if the cluster is silent for 1.8 s.
     ///
     /// # Errors
     /// [`Status::WouldDeadlock`] inside a callback, [`Status::Timeout`], [`Status::Forked`].
@@ -755,29 +755,20 @@ pub(crate) fn check_not_forked(context: &NodeContext) -> Result<()> {
     if context.is_forked() { Err(Status::Forked.into()) } else { Ok(()) }
 }
 
-/// Returns false on timeout or interruption.
-fn poll_until(deadline: &wake::Deadline, is_done: impl Fn() -> bool) -> bool {
-    while !is_done() {
-        if deadline.remaining().is_zero() || is_interrupted() {
-            return false;
-        }
-        thread::sleep(Duration::from_millis(1));
-    }
-    true
-}
-
 /// Closes all sessions concurrently. Returns false unless all responses arrive in time.
-fn close_sessions(core: &NodeCore, timeout: Duration) -> bool {
-    let (tx, rx) = std::sync::mpsc::channel();
+fn close_sessions(core: &NodeCore, deadline: &wake::Deadline) -> bool {
     let sessions = core.session_list();
+    let pending = Arc::new(AtomicUsize::new(sessions.len()));
     // Cancel all waiting lock requests first. Otherwise closing one session could grant its locks
     // to another session that is also about to close.
     sessions.iter().for_each(|s| s.cancel_all());
     for state in &sessions {
-        let tx = tx.clone();
-        Session::new(state.clone()).close_async(Box::new(move |_| _ = tx.send(())));
+        let pending = pending.clone();
+        Session::new(state.clone())
+            .close_async(Box::new(move |_| _ = pending.fetch_sub(1, SeqCst)));
     }
-    let deadline = self::wake::Deadline::after(timeout);
-    sessions.iter().all(|_| receive_within(&rx, deadline.remaining()).is_ok())
-        && poll_until(&deadline, || core.context.releases_in_flight.load(SeqCst) == 0)
+    let context = &core.context;
+    context.wait_for_cluster(deadline, || {
+        pending.load(SeqCst) == 0 && context.releases_in_flight.load(SeqCst) == 0
+    })
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::base::interrupt::is_interrupted;
 use crate::base::sync::{Condvar, lock};
-use crate::base::thread::{self, JoinHandle};
+use crate::base::thread;
 
 #[derive(Default)]
 pub(crate) struct WakeSignal {
@@ -55,14 +55,14 @@ impl Deadline {
         self.timeout.saturating_sub(thread::now() - self.start)
     }
 
-    /// Waits until `thread` exits, the deadline passes or the caller is interrupted. Returns
-    /// immediately if `thread` is the current thread.
-    pub(crate) fn wait_for_thread(&self, thread: Option<JoinHandle>) {
-        let Some(thread) = thread.filter(|t| !t.is_current()) else {
-            return;
-        };
-        while !thread.is_finished() && !self.remaining().is_zero() && !is_interrupted() {
+    /// Returns false on timeout or interruption.
+    pub(crate) fn poll_until(&self, is_done: impl Fn() -> bool) -> bool {
+        while !is_done() {
+            if self.remaining().is_zero() || is_interrupted() {
+                return false;
+            }
             thread::sleep(Duration::from_millis(1));
         }
+        true
     }
 }

@@ -250,11 +250,6 @@ impl ReplicationDriver {
             .is_none_or(|host| host.has_left || host.closing.is_some() && self.clock.is_none())
     }
 
-    /// Returns since when this node has had no answer to a request to the ledger.
-    pub(super) fn waiting_since(&self) -> Option<LocalTime> {
-        self.latency.waiting_since()
-    }
-
     /// Returns this node's copy of the table.
     pub fn table(&self) -> &ReplicationTable {
         &self.table

@@ -49,12 +49,6 @@ impl LedgerLatency {
         }
     }
 
-    /// Returns since when this node has been waiting for an answer, including retries.
-    pub(super) fn waiting_since(&self) -> Option<LocalTime> {
-        let pending = self.pending.values().next().copied();
-        pending.into_iter().chain(self.failures.map(|(first, _)| first)).min()
-    }
-
     /// Returns the longest wait that is in progress, or has ended within `period`.
     pub(super) fn longest(&self, period: Duration, now: LocalTime) -> Duration {
         let pending = self.pending.values().next().map(|started_at| now - *started_at);

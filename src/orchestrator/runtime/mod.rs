@@ -48,7 +48,7 @@ use self::runner::AttemptState;
 use self::themis_api::ChangeRateLimiter;
 use crate::base::clock::NS_PER_MS;
 use crate::base::histogram::DurationSummary;
-use crate::base::interrupt::{is_interrupted, receive_within};
+use crate::base::interrupt::is_interrupted;
 use crate::base::sync::lock;
 use crate::base::thread::{self, JoinHandle};
 use crate::base::{Config, Error, Result, SessionId, Status, Token, process};
@@ -619,18 +619,16 @@ impl Orchestrator {
             if core.manual {
                 let _ = core.execute_as(session, OrchOp::Leave);
             } else {
-                let (sender, receiver) = std::sync::mpsc::channel();
+                let has_left = Arc::new(AtomicBool::new(false));
+                let answered = has_left.clone();
                 core.session.state.deregister(
                     session,
                     OrchOp::Leave.into(),
-                    Box::new(move |_| _ = sender.send(())),
+                    Box::new(move |_| answered.store(true, SeqCst)),
                 );
-                // Signal the runs before waiting for the response to `Leave`. Without a quorum,
-                // that wait uses up the whole timeout.
+                // Signal the runs before waiting for the response to `Leave`.
                 core.stop_all(Stop::Closing);
-                if !core.session.context.is_ledger_gone() {
-                    let _ = receive_within(&receiver, deadline.remaining());
-                }
+                core.session.context.wait_for_cluster(&deadline, || has_left.load(SeqCst));
             }
         }
         let mut running = core.stop_all(Stop::Closing);

@@ -49,8 +49,6 @@ use crate::replication::{
 
 /// Maximum sleep between rounds.
 pub(super) const MAX_SLEEP: Duration = Duration::from_secs(1);
-/// How long a closing host waits for any one answer from the ledger.
-const CLOSE_PATIENCE: Duration = Duration::from_millis(1_800);
 
 /// Input for the shard driver, queued by other threads.
 pub(super) enum DriverInput {
@@ -593,20 +591,15 @@ impl ReplicationCore {
             }
         }
         self.wake.raise();
-        let started_at = self.now();
-        let left = self.wait_until(timeout, |state| {
-            let has_left = hosts
-                .iter()
-                .all(|host| !state.drives(host) || state.driver.is_closed(host.group()));
-            let since = state.driver.waiting_since().map(|since| since.max(started_at));
-            let is_ledger_gone = since.is_some_and(|since| self.now() - since >= CLOSE_PATIENCE);
-            if is_ledger_gone {
-                *lock(&self.session.context.ledger_gone_until) =
-                    Some(Deadline::after(CLOSE_PATIENCE));
-            }
-            (has_left || is_ledger_gone).then_some(has_left)
+        let context = &self.session.context;
+        let has_left = || {
+            let state = lock(&self.state);
+            hosts.iter().all(|host| !state.drives(host) || state.driver.is_closed(host.group()))
+        };
+        context.wait_for_cluster(&Deadline::after(timeout), || {
+            self.check_open().is_err() || has_left()
         });
-        if !matches!(left, Ok(Some(true))) {
+        if !has_left() {
             tracing::warn!(
                 node = self.session.name(),
                 "cannot leave the replica groups gracefully"

@@ -169,15 +169,13 @@ impl ReplicationService {
     }
 
     pub(super) fn wait_for_threads(&self, deadline: &Deadline) {
-        if self.core.session.context.is_ledger_gone() {
-            // The other jobs would wait for their requests to time out.
-            self.core.hosts().iter().for_each(|host| host.wait_for_callbacks(deadline.remaining()));
-            return;
-        }
-        let thread = lock(&self.thread).take();
-        // A thread that is still waiting for the ledger at the deadline exits on its own later.
-        deadline.wait_for_thread(thread);
-        self.core.pool.wait(deadline.remaining());
+        let core = &self.core;
+        let thread = lock(&self.thread).take().filter(|thread| !thread.is_current());
+        // A thread that is still waiting for the ledger exits on its own later.
+        core.session.context.wait_for_cluster(deadline, || {
+            thread.as_ref().is_none_or(JoinHandle::is_finished) && !core.pool.has_threads()
+        });
+        core.hosts().iter().for_each(|host| host.wait_for_callbacks(deadline.remaining()));
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tenure::node::{ClusterRole, ClusterStatus, Node};
+use tenure::node::{ClusterStatus, Node};
 use tenure_sentinel::Server;
 
 use self::systemd::ServiceManager;
@@ -183,14 +183,10 @@ fn serve(
 /// Closes the member. A leader first transfers its leadership, so that the cluster need not wait
 /// for an election.
 fn shut_down(node: &Node, timeout: Duration) {
-    let status = node.status();
-    let has_followers =
-        |cluster: ClusterStatus| cluster.role == ClusterRole::Leader && cluster.members.len() > 1;
-    if status.poisoned.is_none()
-        && status.cluster.is_some_and(has_followers)
-        && let Err(error) = node.transfer_leader(None)
-    {
-        tracing::warn!(%error, "cannot transfer leadership before shutdown");
+    if let Ok(report) = node.drain(timeout) {
+        for error in report.remaining {
+            tracing::warn!(error, "cannot transfer leadership before shutdown");
+        }
     }
     if let Err(error) = node.close(timeout) {
         tracing::warn!(%error, "cannot close the member gracefully");
