@@ -125,11 +125,16 @@ impl<T: Send + 'static> HedgedCall<T> {
         {
             return error;
         }
-        let cause = match &self.last_error {
-            Some(error) => error.message(),
-            None if self.busy.is_empty() => "no member is reachable",
-            None => "the member is slow or has no quorum",
+        let is_unreachable = self.dispatcher.targets().error().is_some();
+        // The last error is that of any one member, so it does not explain the timeout.
+        let mut cause = if is_unreachable || self.busy.is_empty() && self.last_error.is_none() {
+            "no member is reachable".to_owned()
+        } else {
+            "the cluster is slow or has no quorum".to_owned()
         };
+        if let Some(error) = &self.last_error {
+            cause += &format!("; last error: {}", error.message());
+        }
         let timeout_ms = self.dispatcher.timeout.as_millis();
         unavailable(format!(
             "the request to the cluster timed out (request_timeout_ms = {timeout_ms}: \

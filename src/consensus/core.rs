@@ -413,7 +413,7 @@ impl MemberCore {
         self.raft()?.client_write_ff(command, Some(reply)).await.map_err(fatal)?;
         match rx.await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => Err(unavailable(error.to_string())),
+            Ok(Err(_)) => Err(unavailable("the leader has changed, or has lost its quorum")),
             Err(_) => Err(unavailable("the proposal was dropped")),
         }
     }
@@ -436,7 +436,10 @@ impl MemberCore {
         change: ChangeMembers<u64, MemberIdentity>,
     ) -> Result<()> {
         let changed = self.raft()?.change_membership(change, true).await;
-        changed.map(drop).map_err(|e| unavailable(e.to_string()))
+        changed.map(drop).map_err(|error| {
+            tracing::debug!(%error, "cannot change the membership");
+            unavailable("the leader has changed, or a membership change is waiting for a quorum")
+        })
     }
 
     /// Stops this member's participation in the cluster until the member is reopened. If this

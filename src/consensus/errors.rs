@@ -33,11 +33,14 @@ pub(crate) fn undecodable(error: Error) -> Error {
     )
 }
 
-/// Converts the error of a request to the leader into the error that the local caller sees. Between
-/// members, [`Status::Io`] means that the request was never sent. Callers get
-/// [`Status::Unavailable`] instead.
-pub(super) fn error_for_callers(error: Error) -> Error {
-    if error.status() == Status::Io { unavailable(error.message().to_owned()) } else { error }
+/// Converts the error of a request to the leader into the error that the local caller sees. The
+/// cause alone would name only one member. Between members, [`Status::Io`] means that the request
+/// was never sent.
+pub(super) fn no_quorum(cause: Error) -> Error {
+    if !matches!(cause.status(), Status::Unavailable | Status::Io) {
+        return cause;
+    }
+    unavailable(format!("this member reaches no quorum: {}", cause.message()))
 }
 
 pub(super) fn unavailable(reason: impl Into<std::borrow::Cow<'static, str>>) -> Error {

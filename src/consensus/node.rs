@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::audit;
 use super::core::{MemberCore, RaftRole};
-use super::errors::{error_for_callers, fatal, unavailable};
+use super::errors::{fatal, no_quorum, unavailable};
 use super::log::disk_space::DiskSpace;
 use super::log::encoding::RaftPosition;
 use super::log::{RaftLog, snapshot};
@@ -739,13 +739,13 @@ pub(super) async fn linearize(core: &Arc<MemberCore>) -> Result<()> {
                 raft.wait(Some(remaining))
                     .metrics(|now| now.current_term != term || is_applied(), "read")
                     .await
-                    .map_err(|e| unavailable(e.to_string()))?;
+                    .map_err(|_| unavailable("this member is behind, or reaches no quorum"))?;
                 if is_applied() {
                     return Ok(());
                 }
                 last_error = Some(unavailable("the leader has changed"));
             }
-            Err(error) if remaining.is_zero() => return Err(error_for_callers(error)),
+            Err(error) if remaining.is_zero() => return Err(no_quorum(error)),
             Err(error) => {
                 last_error = Some(error);
                 tokio::time::sleep(READ_RETRY_DELAY.min(remaining)).await;

@@ -53,7 +53,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use self::health::wait_for_catch_up;
 use self::roster::{NodeRejection, RosterChange};
 use super::core::{MemberCore, RaftRole};
-use super::errors::{error_for_callers, fatal, unavailable};
+use super::errors::{fatal, no_quorum, unavailable};
 use super::runtime::{now, spawn};
 use super::transport::wire::{MessageLane, PeerRequest, PeerResponse, SenderIdentity, raft_id_of};
 use super::types::{MemberIdentity, RaftEntryId, check_members};
@@ -666,12 +666,13 @@ pub(super) async fn admin(core: Arc<MemberCore>, command: AdminCommand) -> Resul
                     {
                         Ok(PeerResponse::Done) => Ok(()),
                         Ok(_) => Err(unavailable("the leader has changed")),
-                        Err(error) => Err(error_for_callers(error)),
+                        Err(error) if error.status() == Status::Io => Err(no_quorum(error)),
+                        Err(error) => Err(error),
                     }
                 }
                 None => Err(unavailable("the leader is unknown")),
             },
-            RaftRole::Leaderless => Err(unavailable("there is no leader")),
+            RaftRole::Leaderless => Err(no_quorum(unavailable("there is no leader"))),
         };
         match result {
             Err(error) if error.status() == Status::Unavailable && now() < deadline => {

@@ -450,7 +450,7 @@ impl ProposalQueue {
         inner.in_flight.values().filter_map(OperationBatch::deadline).for_each(&mut track_deadline);
         drop(inner);
         let unsent = unavailable(
-            "timed out waiting for a leader, or behind queued operations; the operation was not \
+            "timed out waiting for a quorum, or behind queued operations; the operation was not \
              applied",
         );
         let error = unavailable("outcome unknown: timed out waiting for a quorum");

@@ -379,7 +379,7 @@ pub(crate) async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
         .raft()?
         .get_read_log_id(ReadPolicy::ReadIndex)
         .await
-        .map_err(|e| unavailable(e.to_string()))?;
+        .map_err(|_| unavailable("no quorum has confirmed the leader"))?;
     // Lock releases may be acknowledged before they commit (see `early_releases`), so Raft's read
     // index may not cover them. Wait for the releases that were pending when the read started. Then
     // raise the index so that it covers every applied entry, and every entry that was in the log
