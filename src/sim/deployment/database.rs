@@ -168,6 +168,7 @@ impl Server {
         replica.set_persistence(Persistence::Fsync).unwrap();
         replica.start().unwrap();
         process.server.get_or_init(|| Server { replica, database });
+        deployment.repeat(process, Deployment::check_readiness);
         for _ in 0..2 {
             deployment.repeat(process, |deployment, process| {
                 deployment.think(Duration::from_millis(400));

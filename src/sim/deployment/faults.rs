@@ -209,7 +209,7 @@ const FORCED_RELEASE: Fault = Fault {
     },
 };
 
-const REMOVAL: Fault = Fault {
+pub const REMOVAL: Fault = Fault {
     name: "removal",
     apply: |deployment, name| {
         *lock(&deployment.removed) = Some(name);
@@ -342,6 +342,7 @@ impl Deployment {
     pub fn inject(self: &Arc<Self>, fault: Fault, name: &'static str) {
         self.trace.record(format_args!("fault: {} {name}", fault.name));
         self.counts.record(fault.name);
+        *lock(&self.injected_at) = Instant::now();
         (fault.apply)(self, name);
     }
 

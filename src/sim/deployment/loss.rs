@@ -12,6 +12,9 @@ use crate::base::sync::lock;
 use crate::ledger::replication::{GroupRow, LogPosition, ReplicationMode};
 use crate::ledger::{HistoryEvent, HistoryKind, HistoryQuery, HistoryRange};
 
+/// The default lag limit of an `async` group, plus the default lease TTL.
+const LAG_MAX: Duration = Duration::from_secs(7);
+
 /// The acknowledged writes that a change of primary has lost.
 struct Loss {
     /// The last epoch with a write before the change, and the first after it.
@@ -35,6 +38,12 @@ fn is_within(span: Duration, bound: Duration) -> bool {
 impl AcknowledgedWrites {
     pub fn latest(&self) -> Option<Instant> {
         self.kept.last().map(|(_, at)| *at)
+    }
+
+    /// Returns the last write that every in-sync replica must have had at `time`.
+    pub fn last_before(&self, time: Instant) -> Option<LogPosition> {
+        let (_, last_at) = self.kept.iter().rfind(|(_, at)| *at <= time)?;
+        self.kept.iter().rfind(|(_, at)| *last_at - *at > LAG_MAX).map(|(write, _)| *write)
     }
 
     /// Records a write of the primary that has `log`.

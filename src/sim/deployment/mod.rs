@@ -20,6 +20,7 @@ mod loss;
 mod machine;
 mod oracle;
 mod registers;
+mod status;
 mod tests;
 
 use std::collections::BTreeSet;
@@ -83,6 +84,10 @@ struct Deployment {
     writes: Mutex<AcknowledgedWrites>,
     registers: Mutex<RegisterHistory>,
     job_ran_at: Arc<Mutex<Option<Instant>>>,
+    /// When the last fault began.
+    injected_at: Mutex<Instant>,
+    /// When the operator last asked for a status that listed no problem.
+    no_problem_at: Mutex<Option<Instant>>,
     /// End of the latest quiet period.
     quiet_until: Mutex<Instant>,
     /// The ACL that the operator wants the cluster to have.
@@ -154,6 +159,8 @@ impl Deployment {
             writes: Mutex::default(),
             registers: Mutex::default(),
             job_ran_at: Arc::default(),
+            injected_at: Mutex::new(Instant::now()),
+            no_problem_at: Mutex::default(),
             quiet_until: Mutex::new(Instant::now()),
             acl: Mutex::default(),
             removed: Mutex::default(),
@@ -173,6 +180,8 @@ impl Deployment {
         self.operate(move |node| deployment.administer(node));
         let deployment = self.clone();
         self.operate(move |node| deployment.restore_members(node));
+        let deployment = self.clone();
+        self.operate(move |node| deployment.check_status(node));
         self.assert_live(&mut self.names()).await;
     }
 

@@ -33,6 +33,8 @@ pub enum Service {
     Write,
     /// The replica is in sync and proven, so that the group can survive the next failure.
     InSync(&'static str),
+    /// The group's status lists no problem.
+    NoProblem,
     /// The application gets a catalog lease.
     CatalogLease,
     /// A due job runs.
@@ -57,6 +59,8 @@ impl Service {
             Service::Write | Service::InSync(_) => {
                 seconds(20).max(seconds(14) + FAILOVER_ROUND_TRIPS * round_trip)
             }
+            // A slow confirmation or renewal is reported until the next one.
+            Service::NoProblem => Service::Write.timeout(round_trip) + seconds(10),
             // A dead process's session lasts 10 s.
             Service::CatalogLease | Service::Healthy(_) => seconds(20),
             // A dead waiter can get the lock after a dead holder, and the live ones then contend.
@@ -94,7 +98,10 @@ impl Deployment {
     /// depend on another replica, heals that replica and adds it to the core.
     pub async fn assert_live(self: &Arc<Self>, core: &mut Vec<&'static str>) {
         let in_sync = self.replicas.into_iter().filter(|name| core.contains(name));
-        let of_group: Vec<_> = in_sync.map(Service::InSync).chain([Service::Write]).collect();
+        let mut of_group: Vec<_> = in_sync.map(Service::InSync).chain([Service::Write]).collect();
+        if core.len() == self.machines.len() {
+            of_group.push(Service::NoProblem);
+        }
         let mut services = vec![Service::Job, Service::CatalogLease];
         services.extend(&of_group);
         for &name in core.iter() {
@@ -163,6 +170,7 @@ impl Deployment {
                 let (group, _) = self.read_ledger(read_group)??;
                 group.replica(name).is_some_and(|replica| replica.in_sync && replica.is_proven())
             }
+            Service::NoProblem => (*lock(&self.no_problem_at))? > since,
             Service::CatalogLease => lock(&process(APPLICATION)?.progress).leased_at? > since,
             Service::Job => (*lock(&self.job_ran_at))? > since,
             Service::Grant(name) => lock(&process(name)?.progress).granted_at? > since,

@@ -2,9 +2,12 @@
 //! variables.
 
 mod advice;
+mod closing;
+mod exits;
 mod fleet;
 mod in_sync;
 mod outages;
+mod status;
 mod verdicts;
 
 use std::sync::{Arc, Mutex};
