@@ -7,16 +7,45 @@
 
 #include "module.h"
 
+// Redis 7.0 does not tell a filter whose command it sees. Listing more clients than this takes a
+// noticeable time, so there it happens at most once per interval.
+#define FEW_CLIENTS 100
+#define LIST_INTERVAL_US 2000000
+
 static long long rejected_writes;
+static uint64_t listed_at_us;
+// RedisModule_CommandFilterGetClientId(), or NULL before Redis 7.2.
+static unsigned long long (*client_of_command)(RedisModuleCommandFilterCtx*);
+// The clients that have sent a command since the last clients_close_writers().
+static struct {
+  unsigned long long* ids;
+  size_t count, capacity;
+} senders;
 
 // Returns the value of a field in a line of CLIENT LIST. It ends at a space.
 static const char* field(const char* line, const char* name) {
   return strstr(line, name) + strlen(name);
 }
 
-// Shuts down the sockets of the clients that match, and returns their number.
-static int shut_down(RedisModuleCtx* ctx, bool (*matches)(RedisModuleCtx*, const char*), int how) {
-  RedisModuleCallReply* reply = checked(RedisModule_Call(ctx, "CLIENT", "c", "LIST"));
+static RedisModuleCallReply* list_all(RedisModuleCtx* ctx) {
+  return checked(RedisModule_Call(ctx, "CLIENT", "c", "LIST"));
+}
+
+static RedisModuleCallReply* list_senders(RedisModuleCtx* ctx) {
+  if (!client_of_command) return list_all(ctx);
+  RedisModuleString** ids = RedisModule_Calloc(senders.count, sizeof *ids);
+  for (size_t i = 0; i < senders.count; i++)
+    ids[i] = RedisModule_CreateStringFromLongLong(NULL, (long long)senders.ids[i]);
+  RedisModuleCallReply* reply =
+      checked(RedisModule_Call(ctx, "CLIENT", "ccv", "LIST", "ID", ids, senders.count));
+  for (size_t i = 0; i < senders.count; i++) RedisModule_FreeString(NULL, ids[i]);
+  RedisModule_Free(ids);
+  return reply;
+}
+
+// Shuts down the sockets of the listed clients that match, and returns their number. Frees `reply`.
+static int shut_down(RedisModuleCtx* ctx, RedisModuleCallReply* reply,
+                     bool (*matches)(RedisModuleCtx*, const char*), int how) {
   char *list = reply_text(reply), *rest;
   int count = 0;
   for (char* line = strtok_r(list, "\n", &rest); line; line = strtok_r(NULL, "\n", &rest)) {
@@ -78,20 +107,52 @@ static long long count_rejected_writes(RedisModuleCtx* ctx) {
   return count;
 }
 
-void clients_start(RedisModuleCtx* ctx) { rejected_writes = count_rejected_writes(ctx); }
+static bool may_list_senders(RedisModuleCtx* ctx) {
+  if (client_of_command) return senders.count > 0;
+  if (server_info_number(ctx, "clients", "connected_clients") <= FEW_CLIENTS) return true;
+  const uint64_t now_us = RedisModule_MonotonicMicroseconds();
+  if (now_us - listed_at_us < LIST_INTERVAL_US) return false;
+  listed_at_us = now_us;
+  return true;
+}
 
-void clients_close_all(RedisModuleCtx* ctx) { shut_down(ctx, is_any, SHUT_RDWR); }
+void clients_start(RedisModuleCtx* ctx) {
+  rejected_writes = count_rejected_writes(ctx);
+  RedisModule_GetApi("RedisModule_CommandFilterGetClientId", (void**)&client_of_command);
+}
 
-void clients_close_others(RedisModuleCtx* ctx) { shut_down(ctx, is_not_shutdown, SHUT_RDWR); }
+void clients_on_command(RedisModuleCommandFilterCtx* command) {
+  if (!client_of_command) return;
+  const unsigned long long id = client_of_command(command);
+  // The client that replays the append-only file has no connection.
+  if (RedisModule_IsAOFClient(id)) return;
+  if (senders.count > 0 && senders.ids[senders.count - 1] == id) return;
+  if (senders.count == senders.capacity) {
+    senders.capacity = 2 * senders.capacity + 16;
+    senders.ids = RedisModule_Realloc(senders.ids, senders.capacity * sizeof id);
+  }
+  senders.ids[senders.count++] = id;
+}
 
-void clients_close_blocked(RedisModuleCtx* ctx) { shut_down(ctx, is_blocked, SHUT_RDWR); }
+void clients_close_all(RedisModuleCtx* ctx) { shut_down(ctx, list_all(ctx), is_any, SHUT_RDWR); }
+
+void clients_close_others(RedisModuleCtx* ctx) {
+  shut_down(ctx, list_all(ctx), is_not_shutdown, SHUT_RDWR);
+}
+
+void clients_close_blocked(RedisModuleCtx* ctx) {
+  shut_down(ctx, list_all(ctx), is_blocked, SHUT_RDWR);
+}
 
 // Redis counts the errors, and shows only each client's last command. SHUT_RD lets it send the
 // error before it closes the connection.
 void clients_close_writers(RedisModuleCtx* ctx) {
   const long long previous = rejected_writes;
   rejected_writes = count_rejected_writes(ctx);
-  if (rejected_writes <= previous) return;
-  // If no client fits, the writer has pipelined a read behind its write.
-  if (shut_down(ctx, may_have_written, SHUT_RD) == 0) shut_down(ctx, is_active, SHUT_RD);
+  if (rejected_writes > previous && may_list_senders(ctx)) {
+    // If no client fits, the writer has pipelined a read behind its write.
+    if (shut_down(ctx, list_senders(ctx), may_have_written, SHUT_RD) == 0)
+      shut_down(ctx, list_senders(ctx), is_active, SHUT_RD);
+  }
+  senders.count = 0;
 }

@@ -113,6 +113,7 @@ static void filter_command(RedisModuleCommandFilterCtx* command) {
   const char* name = RedisModule_StringPtrLen(RedisModule_CommandFilterArgGet(command, 0), &length);
   const bool may_save = strcasecmp(name, "SAVE") == 0 || strcasecmp(name, "DEBUG") == 0;
   last_command = may_save ? RAN_SAVE : RAN_COMMAND;
+  if (assigned_role != ROLE_PRIMARY) clients_on_command(command);
   if (length < strlen("SLAVEOF") || length > strlen("REPLICAOF")) return;
   if (strcasecmp(name, "FUNCTION") == 0) shared.is_pending = true;  // Check the epoch record.
   if (strcasecmp(name, "REPLICAOF") == 0 || strcasecmp(name, "SLAVEOF") == 0 ||

@@ -46,6 +46,8 @@ void server_read_settings(RedisModuleCtx* ctx);
 // clients.c: closing connections, which makes Sentinel clients ask for the primary again
 
 void clients_start(RedisModuleCtx* ctx);
+// Remembers the sender of a command until the next clients_close_writers().
+void clients_on_command(RedisModuleCommandFilterCtx* command);
 // Also withholds the replies that are still buffered.
 void clients_close_all(RedisModuleCtx* ctx);
 // Spares a client that has sent SHUTDOWN, which would conclude that the server has exited.
