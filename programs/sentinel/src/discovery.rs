@@ -12,6 +12,16 @@ const SUBCOMMANDS: [&str; 7] =
 const UNCONFIRMED: &str =
     "LOADING this member reaches neither a quorum nor the primary; ask another Sentinel";
 
+/// Translates the names that Valkey has given to some subcommands.
+fn redis_name(subcommand: &str) -> &str {
+    match subcommand {
+        "PRIMARY" => "MASTER",
+        "PRIMARIES" => "MASTERS",
+        "GET-PRIMARY-ADDR-BY-NAME" => "GET-MASTER-ADDR-BY-NAME",
+        other => other,
+    }
+}
+
 /// The source of the replies.
 #[derive(Clone, Copy)]
 pub struct Discovery<'a> {
@@ -25,7 +35,7 @@ impl Discovery<'_> {
         let read_only = |command: &str| {
             Err(format!("ERR this Sentinel is read-only; use `tenure {command}` instead"))
         };
-        match (keyword(subcommand).as_str(), arguments) {
+        match (redis_name(&keyword(subcommand)), arguments) {
             ("MASTERS", []) => {
                 let groups = self.topology()?.iter();
                 Ok(array(groups.filter_map(|(name, group)| self.primary(name.as_bytes(), group))))
