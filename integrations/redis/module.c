@@ -44,6 +44,15 @@ static void on_info(RedisModuleInfoCtx* info, int is_crash_report) {
   RedisModule_InfoAddFieldULongLong(info, "epoch", position_epoch());
   RedisModule_InfoAddFieldULongLong(info, "writable", gate_has_permit() && !problem);
   if (problem) RedisModule_InfoAddFieldCString(info, "unhealthy", problem);
+  // A crash may have left a mutex locked.
+  if (open_error[0] || is_crash_report) return;
+  tenure_error err;
+  int32_t role;
+  if (tenure_replica_wait_registered(replica, 0, &err) != TENURE_OK)
+    RedisModule_InfoAddFieldCString(info, "unmanaged", err.message);
+  else if (tenure_replica_role_of(replica, &role, NULL) == TENURE_OK &&
+           role == TENURE_REPLICA_ROLE_UNASSIGNED)
+    RedisModule_InfoAddFieldCString(info, "unmanaged", "the server is in no group");
 }
 
 // The server's own settings

@@ -151,7 +151,8 @@ impl ReplicationCore {
         let name = self.session.name();
         let obstacle = |state: &ReplicationState| {
             let (driver, table) = (&state.driver, state.driver.table());
-            let row = table.nodes.get(name).filter(|_| driver.is_registered());
+            let row =
+                table.nodes.get(name).filter(|_| driver.is_registered() && self.is_responding());
             match (
                 row.filter(|row| row.session_in(group).is_some()),
                 driver.registration_rejection(),
@@ -161,7 +162,8 @@ impl ReplicationCore {
                 (None, Some(reason)) => Some(rejection_error(reason, None, table)),
                 (None, None) => Some(Error::new(
                     Status::Unavailable,
-                    "the cluster has not accepted it; check the setting `connect`, and the log",
+                    "the cluster does not answer, or has not accepted it; check the setting \
+                     `connect`, and the log",
                 )),
             }
         };
