@@ -370,11 +370,11 @@ class RedisGroup:
     def info(self, name: str, section: str = "replication") -> dict[str, str]:
         return parse_info(self.call(name, "INFO", section))
 
-    def probe(self, name: str) -> int:
-        """Returns the HTTP status of a load balancer's check for the primary."""
+    def probe(self, name: str, path: str = f"/health/primary/{GROUP}") -> int:
+        """Returns the HTTP status of a health check."""
         connection = http.client.HTTPConnection(self.address(f"{name}-ops"), timeout=TIMEOUT_S)
         with contextlib.closing(connection):
-            connection.request("GET", f"/health/primary/{GROUP}")
+            connection.request("GET", path)
             return connection.getresponse().status
 
     def status(self) -> Any:
