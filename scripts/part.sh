@@ -55,7 +55,7 @@ case $1 in
     suite postgres
     ;;
   redis)
-    setup native celery systemd
+    setup native celery systemd curl
     scripts/tools.sh redis node
     make redis-module
     suite redis
