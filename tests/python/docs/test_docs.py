@@ -12,6 +12,7 @@ import native
 import tenure
 from docpages import BLOCKS, examples
 from paths import DEV_BUILD, ROOT, TARGET
+from tenure.testing import Cluster
 from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("variants")
@@ -40,7 +41,7 @@ def compile_and_run(prefix, directory, language, text, *flags):
     return native.run([program, directory], cwd=directory).stdout
 
 
-def run_in_harness(prefix, directory, harness, snippets, *flags):
+def run_in_harness(prefix, directory, harness, snippets, *flags, arguments=()):
     """Runs the program `harness`, which includes the snippets as `snippet_0.inc` and so on."""
     for index, text in enumerate(snippets):
         (directory / f"snippet_{index}.inc").write_text(text)
@@ -48,7 +49,7 @@ def run_in_harness(prefix, directory, harness, snippets, *flags):
     flags = (standard, f"-I{directory}", *flags)
     program = directory / "program"
     native.compile_program(prefix, [harness], program, *flags, compiler=compiler)
-    native.run([program], cwd=directory)
+    native.run([program, *arguments], cwd=directory)
 
 
 @pytest.mark.parametrize("block", standalone("python"))
@@ -289,6 +290,13 @@ def test_replica_guide_c_host_is_promoted(prefix, tmp_path):
 def test_cpp_host_acknowledges_writes_once_promoted(prefix, tmp_path, blocks):
     snippets = ["".join(blocks), *examples("group-set-up")]
     run_in_harness(prefix, tmp_path, "tests/cpp/replica_guide.cpp", snippets)
+
+
+@pytest.mark.parametrize("name", ["replica-host-cpp", "readme-host"])
+def test_cpp_host_fails_over_before_a_long_lease_ends(prefix, tmp_path, name):
+    harness, snippets = "tests/cpp/replica_guide_failover.cpp", ["".join(examples(name))]
+    with Cluster(tmp_path / "cluster", 1) as cluster:
+        run_in_harness(prefix, tmp_path, harness, snippets, arguments=[cluster.address])
 
 
 @pytest.mark.suite("slow")
