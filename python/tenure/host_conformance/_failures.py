@@ -20,6 +20,11 @@ class Mistake(enum.Enum):
         "take the permit before the request reads, and end it with finish_observed() at the end "
         "of the log; a retry can see a first attempt that no replica has",
     )
+    UNREPORTED_LINK = (
+        "a replica does not report its broken link, so each failover waits for the whole lease",
+        "call report_link(false) when the connection to the primary breaks or cannot be made, "
+        "after applying what was received, and report_link(true) when it works again",
+    )
     UNGATED_WRITE = (
         "a deposed primary acknowledges writes without checking its lease",
         "get a permit from the group's gate for every write, and acknowledge the write only if "

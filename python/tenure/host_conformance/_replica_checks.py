@@ -109,6 +109,28 @@ def retried_requests(bed: Testbed, history: History) -> None:
             raise bed.failure(mistake, evidence)
 
 
+@scenario(g1="abc", mode="async")
+def broken_link(bed: Testbed, history: History) -> None:
+    """The primary refuses the connections of its replicas, which must report that."""
+    history.write()
+    with bed.without_failover("g1"):
+        primary = bed.wait_healthy("g1")["primary"]
+        replica = bed.other_than(primary)
+
+        def diagnose() -> Symptom | None:
+            # A connection may have been under way when the listener closed.
+            bed.network.discard()
+            # The control is that the replica keeps its session, and the primary its lease.
+            if bed.status("g1")["primary"] != primary or not bed.replica(replica)["alive"]:
+                return None
+            return Mistake.UNREPORTED_LINK, f"{replica} keeps its session, but reports nothing"
+
+        with bed.network.proxies[primary].refusing():
+            bed.note(f"closed the connections to {primary}, and refused new ones")
+            bed.wait(lambda: bed.replica(replica)["link_down"], "a broken link", diagnose)
+        bed.wait_healthy("g1")
+
+
 def _crash_with_tail(bed: Testbed, history: History, length: int) -> tuple[str, list[str]]:
     """Crashes the primary with ``length`` writes that no replica has. Returns it and their keys."""
     bed.wait_replicated("g1")

@@ -13,7 +13,7 @@ import select
 import socket
 import sys
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from tenure._runtime.threads import native, now, start
@@ -71,13 +71,16 @@ class Proxy:
         # Released, and replaced, by `notify`.
         self._changed = _locked()
         self._connections: set[_socket.socket] = set()
-        self._listener = _socket.socket()
-        self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        self._listener.bind((loopback_host(), 0))
-        self._listener.listen()
+        self._listen(0)
         host, self._port = self._listener.getsockname()
         self.address = f"{host}:{self._port}"
-        start(self._accept, "tenure-proxy")
+
+    def _listen(self, port: int) -> None:
+        self._listener = _socket.socket()
+        self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        self._listener.bind((loopback_host(), port))
+        self._listener.listen()
+        start(self._accept, "tenure-proxy", self._listener)
 
     @property
     def is_stalled(self) -> bool:
@@ -99,6 +102,14 @@ class Proxy:
         """Closes the current connections, and drops the data that they hold back."""
         _shut_down(*self._connections.copy())
 
+    @contextlib.contextmanager
+    def refusing(self) -> Iterator[None]:
+        """Closes the current connections, and refuses new ones for the duration of the block."""
+        _shut_down(self._listener)
+        self.disconnect()
+        yield
+        self._listen(self._port)
+
     def close(self) -> None:
         """Closes the listener and all connections."""
         _shut_down(self._listener)
@@ -106,10 +117,10 @@ class Proxy:
         self._is_closed = True
         self.notify()
 
-    def _accept(self) -> None:
-        with contextlib.closing(self._listener), contextlib.suppress(OSError):
+    def _accept(self, listener: _socket.socket) -> None:
+        with contextlib.closing(listener), contextlib.suppress(OSError):
             while True:
-                descriptor, (_, port) = self._listener._accept()  # type: ignore[attr-defined]
+                descriptor, (_, port) = listener._accept()  # type: ignore[attr-defined]
                 start(self._serve, "tenure-proxy", _socket.socket(fileno=descriptor), port)
 
     def _serve(self, caller: _socket.socket, port: int) -> None:

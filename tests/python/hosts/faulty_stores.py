@@ -46,6 +46,11 @@ class NoReplicaWait(ShardedStore):
             permit.leave()
 
 
+class SilentLink(Store):
+    def report_link(self, is_up):
+        pass
+
+
 class EarlyCopyFinish(ShardedStore):
     def copy_finish(self, copy, offset):
         pass

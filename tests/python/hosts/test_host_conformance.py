@@ -72,6 +72,7 @@ FAULTS = [
     ("NoEpochRecord", Check("failover", "async"), Mistake.NO_EPOCH_RECORD),
     ("UnreplicatedEpoch", Check("failover", "async"), Mistake.NOT_FOLLOWING),
     ("DeletableEpoch", Check("delete_all", "async"), Mistake.DELETABLE_EPOCH),
+    ("SilentLink", Check("broken_link", "async"), Mistake.UNREPORTED_LINK),
     ("KeptRole", Check("lagging_switchover", "async"), Mistake.KEPT_ROLE),
     ("UngatedWrite", Check("paused_primary", "async"), Mistake.UNGATED_WRITE),
     ("LateWrite", Check("late_write", "async"), Mistake.LATE_WRITE),
