@@ -32,7 +32,7 @@ use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     ElectionResult, ElectionRule, FailureKind, GroupId, GroupPhase, GroupProgress, GroupReplica,
     GroupRow, NodeRow, PositionHistory, PrimaryElect, PromiseUse, Promotion, PromotionCause,
-    ReplicationMode, ReplicationRejection, UnboundedLoss, group_lock_key,
+    ReplicationMode, ReplicationRejection, TOKEN_JUMP_MAX, UnboundedLoss, group_lock_key,
 };
 
 /// How long an election that has enough reports waits for the remaining ones.
@@ -213,7 +213,7 @@ impl TableChange<'_> {
         let elect = PrimaryElect {
             node: winner.replica.node.clone(),
             session: winner.replica.session,
-            position: winner.position,
+            position: progress.position(&winner.replica.node).unwrap_or(winner.position),
             cause: PromotionCause::Election(result),
             since: now,
         };
@@ -228,7 +228,13 @@ impl TableChange<'_> {
         } else if matches!(result.rule, ElectionRule::Operator | ElectionRule::Restored) {
             // The logs may come from another cluster. Two different records must never have the
             // same epoch and offset.
-            self.skip_tokens(adopted);
+            let last_token = self.last_token();
+            if group.last_promotion.is_none() && adopted > last_token {
+                // That cluster may still be issuing the next epochs, so repeat the random jump.
+                self.skip_tokens(Token(adopted.0 + last_token.0 % TOKEN_JUMP_MAX));
+            } else {
+                self.skip_tokens(adopted);
+            }
         }
         if group.last_promotion.is_none() {
             group.is_adopted = has_data;

@@ -266,7 +266,13 @@ impl TableChange<'_> {
             replica.is_clock_slow = report.is_clock_slow;
             replica.is_failsafe_in_use = report.is_failsafe_in_use;
             let had_failed_in = std::mem::replace(&mut replica.failed_in, report.failed_in);
-            let is_intact = replica.last_known.replace(report.position) == Some(report.position);
+            let is_intact = replica.last_known == Some(report.position);
+            // A server that has forgotten its position in a restart still has the foreign data.
+            let rank = replica.last_known.map(|last| progress.epochs.rank(name, last));
+            let is_foreign = matches!(rank, Some(LogRank::Foreign(_)));
+            if !is_foreign || report.position != ReplicaPosition::Unknown {
+                replica.last_known = Some(report.position);
+            }
             let clean_restart_rev = replica.clean_restart_rev.take();
             if group.phase == GroupPhase::Electing {
                 // A report from an earlier election is only a position update: the replica may have

@@ -562,3 +562,14 @@ fn bound_of_a_buffered_primary_that_was_alone_covers_a_floor_that_stopped_rising
     c.report_offsets(&[("n1", 5)]);
     assert_eq!(c.reported_loss_ms(), Some(12_000));
 }
+
+#[test]
+fn foreign_log_stays_foreign_when_its_server_forgets_its_position() {
+    let mut c = serving(Async, 2);
+    c.alter(GroupConfig::new().unclean_election(true)).unwrap();
+    c.lose_primary();
+    c.report(1, "n2", At(LogPosition { epoch: 1_000, offset: 9 }));
+    c.restart("n2");
+    c.report(1, "n2", Unknown);
+    assert_eq!(c.blocker(), missing(&["n1"]));
+}
