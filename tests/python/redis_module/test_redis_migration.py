@@ -41,6 +41,10 @@ def test_migration_from_sentinel_loses_nothing(start_group, how):
             group.stop(name)
             group.start(name)
 
+    def is_any_offset_known():
+        positions = (server["position"] for server in group.operator.servers.list())
+        return any(position and position["offset"] for position in positions)
+
     def migrate(load, primary, _):
         group.kill(*group.managers)
         group.start_tenure()
@@ -52,6 +56,7 @@ def test_migration_from_sentinel_loses_nothing(start_group, how):
         # Only Redis 8 restores its offset together with an append-only file.
         lacks_offset = is_append_only and group.info(primary)["master_repl_offset"] == "0"
         if lacks_offset:
+            wait_for(is_any_offset_known, "a replica to report its resynchronization")
             with pytest.raises(Error, match=f"better copy.*positions: .*{primary} 0:0"):
                 group.operator.groups.create(GROUP, NAMES, primary=primary)
         create_group(group.operator, NAMES, primary=primary, force=lacks_offset)
