@@ -150,7 +150,7 @@ class ModelGroup:
         self.name = name
         self.failsafe = failsafe
         self._owns_cluster = cluster is None
-        self.cluster = cluster or Cluster(root, members, timing={})
+        self.cluster = Cluster(root, members, timing={}) if cluster is None else cluster
         self.servers: dict[str, Server] = {}
         self.proxies: dict[str, list[Proxy]] = {}
         """Each server's links to the members."""
