@@ -74,6 +74,9 @@ pub struct ConsensusStatus {
     pub is_leader: bool,
     /// True if `is_leader` is set, or this member has recently received a message from the leader.
     pub has_leader: bool,
+    /// True if this member votes. `members` cannot tell: while a member catches up, the list may
+    /// lack its name, or have the name for the member that it replaces.
+    pub is_voter: bool,
     /// The current term.
     pub term: u64,
     /// Index after the last log entry.
@@ -800,6 +803,7 @@ pub(super) fn status(core: &MemberCore) -> ConsensusStatus {
     let membership = metrics.membership_config.membership();
     let voters: Vec<u64> = membership.voter_ids().collect();
     status.is_leader = is_leader;
+    status.is_voter = voters.contains(&core.raft_id);
     let has_recent_message =
         core.suspects_leader_at().is_some_and(|at| at + core.options.timing.heartbeat > now());
     status.has_leader = status.is_leader || (!metrics.state.is_leader() && has_recent_message);

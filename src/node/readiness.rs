@@ -52,8 +52,7 @@ impl Node {
         let (is_learner, has_leader) = match context.engine.as_cluster() {
             Some(ClusterEngine::Member(engine)) => {
                 let status = engine.status();
-                let own = status.members.iter().find(|m| m.name == context.id.as_str());
-                (own.is_some_and(|m| !m.voter), status.has_leader)
+                (status.has_leader && !status.is_voter, status.has_leader)
             }
             _ => (false, true),
         };
