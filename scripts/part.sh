@@ -23,7 +23,7 @@ case $1 in
     suite variants
     ;;
   slow)
-    setup native clang celery kubernetes ninja promtool web
+    setup native clang celery ninja promtool web
     make server
     # `make test` runs these too, but does not install promtool.
     scripts/rust-tests.sh default -- observability::
@@ -59,6 +59,17 @@ case $1 in
     scripts/tools.sh redis node
     make redis-module
     suite redis
+    ;;
+  kubernetes)
+    if [ "$(id -u)" != 0 ]; then
+      echo "SKIPPED the Helm chart: its cluster needs root"
+      exit
+    fi
+    setup native kubernetes
+    scripts/tools.sh redis kubernetes
+    make redis-module
+    tests/python/kubernetes/cluster.sh "$python" -m pytest -sv --suite kubernetes \
+      tests/python/kubernetes
     ;;
   sql)
     setup postgresql drivers

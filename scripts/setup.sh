@@ -67,7 +67,6 @@ for group in "$@"; do
     tools | native | dist | release) ;;
     kvgate) pip_packages+=(--constraint requirements-dev.txt redis typing_extensions) ;;
     celery) pip_packages+=(celery==5.7.0) ;;
-    kubernetes) pip_packages+=(kubernetes-validate==1.37.0) ;;
     web) pip_packages+=(django==5.2.20 fastapi==0.168.5 uvicorn==0.58.0 uvicorn-worker==0.4.0) ;;
     clang) need_command clang clang ;;
     curl) need_command curl curl ;;
@@ -82,6 +81,17 @@ for group in "$@"; do
       need_command ip iproute2
       need_command redis-sentinel redis-sentinel
       need_command systemd-nspawn systemd-container
+      ;;
+    kubernetes)
+      need_command buildah buildah
+      need_command conntrack conntrack
+      need_command containerd containerd
+      need_command debootstrap debootstrap
+      need_command ip iproute2
+      need_command iptables iptables
+      need_command runc runc
+      need_command sysctl procps
+      need_file /usr/lib/cni/bridge containernetworking-plugins
       ;;
     faults)
       need_command curl curl

@@ -12,6 +12,8 @@
 #   patroni     patroni/: Patroni, with a Python that can be copied to where its user can read it
 #   node        node/: the Redis clients for Node.js, and a newer Node.js than Debian 12 has
 #   debian      debian/: a minimal Debian root with a C++ compiler and no Python (needs root)
+#   kubernetes  kubernetes/: its servers, kubectl and Helm; base-image/: a Debian root with Redis
+#               (needs root)
 #
 # The Linux artifacts are linked with GCC instead of Zig. Zig would link its own unwinder into the
 # library, and the library must use the host's to catch C++ exceptions from callbacks.
@@ -42,6 +44,16 @@ pip_environment() {
   echo "setup: installing ${*:2}"
   python3 -m venv --clear "$tools/$1"
   "$tools/$1/bin/pip" install -q --disable-pip-version-check "${@:2}"
+  echo "${*:2}" >"$tools/$1/.content"
+}
+
+# Usage: debian_root NAME OPTION... SUITE
+debian_root() {
+  ! is_current "$@" || return 0
+  echo "setup: installing a Debian root"
+  rm -rf --one-file-system "${tools:?}/$1"
+  PATH=$PATH:/usr/sbin debootstrap --variant=minbase "${@:2}" "$tools/$1" | sed -n '/^[EW]:/p'
+  rm "$tools/$1"/var/cache/apt/archives/*.deb
   echo "${*:2}" >"$tools/$1/.content"
 }
 
@@ -87,14 +99,12 @@ for group in "$@"; do
         --prefix "$tools/node/clients" "${packages[@]}"
       echo "${packages[*]}" >"$tools/node/clients/.content"
       ;;
-    debian)
-      options=(--variant=minbase "--include=g++,pkgconf" bookworm)
-      ! is_current debian "${options[@]}" || continue
-      echo "setup: installing a Debian root"
-      rm -rf --one-file-system "$tools/debian"
-      PATH=$PATH:/usr/sbin debootstrap "${options[@]}" "$tools/debian" | sed -n '/^[EW]:/p'
-      rm "$tools"/debian/var/cache/apt/archives/*.deb
-      echo "${options[*]}" >"$tools/debian/.content"
+    debian) debian_root debian --include=g++,pkgconf bookworm ;;
+    kubernetes)
+      conda_environment kubernetes kubernetes=1.34 kubernetes-helm=4.2 coredns=1.8 etcd
+      # The development build needs the glibc of this machine.
+      debian_root base-image --include=curl,redis-server \
+        "$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)"
       ;;
     *)
       echo "tools.sh: unknown group '$group'" >&2

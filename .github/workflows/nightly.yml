@@ -37,6 +37,7 @@ jobs:
           - bench
           - redis
           - postgres
+          - kubernetes
           - portable
           - docs
           - dist
