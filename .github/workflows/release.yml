@@ -35,8 +35,24 @@ jobs:
           name: dist
           path: dist/
 
+  images:
+    needs: build
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+          path: dist/
+      - run: scripts/release/images.sh "${GITHUB_REF_NAME#v}"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: dist/
+          overwrite: true
+
   draft:
-    needs: [test, build]
+    needs: [test, images]
     runs-on: ubuntu-latest
     permissions:
       contents: write
