@@ -136,6 +136,7 @@ async fn campaign(core: &Arc<MemberCore>, leader: &MemberIdentity) -> Result<()>
             leader = leader.name,
             "the leader's process has exited; starting an election"
         );
+        core.begin_election(ballot.term);
         // A leadership transfer to this member itself starts an election that bypasses the leader
         // lease.
         let self_transfer = TransferLeaderRequest::new(vote, core.raft_id, None);

@@ -162,6 +162,11 @@ impl MemberCore {
         VoteInProgress(self, now())
     }
 
+    /// Records that this member is about to start an election, and is still in `term`.
+    fn begin_election(&self, term: u64) {
+        lock(&self.election).started = Some((term, now()));
+    }
+
     fn may_elect(&self) -> bool {
         let term = self.term();
         !self.has_live_leader() && !lock(&self.election).is_voting(term)
@@ -187,8 +192,8 @@ struct ElectionTimer {
     /// backoff, in case the elections fail only because voting takes longer than `vote_latency`
     /// suggests.
     failed_terms: u32,
-    /// End of the backoff that gives a candidate or a new leader time to finish.
-    backoff_end: Instant,
+    /// The part of the backoff that `failed_terms` determines.
+    backoff: Duration,
     last_attempt: Instant,
     /// Random part of the election timeout, which keeps members from splitting the vote.
     jitter: Duration,
@@ -202,7 +207,7 @@ impl ElectionTimer {
             role: RaftRole::Leaderless,
             since: now(),
             failed_terms: 0,
-            backoff_end: now(),
+            backoff: Duration::ZERO,
             last_attempt: now(),
             jitter: Duration::ZERO,
         };
@@ -224,7 +229,10 @@ impl ElectionTimer {
     fn observe(&mut self, core: &MemberCore, role: RaftRole) {
         let term = core.term();
         if (term, role) == (self.term, self.role) {
-            if role != RaftRole::Leaderless && now() >= self.backoff_end && self.failed_terms != 0 {
+            if role != RaftRole::Leaderless
+                && self.failed_terms != 0
+                && now() >= self.backoff_end(core)
+            {
                 self.failed_terms = 0;
                 lock(&core.election).vote_latency = Duration::ZERO;
             }
@@ -235,24 +243,32 @@ impl ElectionTimer {
         if let Some((_, at)) = state.started.take_if(|(from, _)| *from != term) {
             state.vote_latency = at.elapsed();
         }
-        let vote_latency = state.vote_latency;
         drop(state);
         (self.term, self.role, self.since) = (term, role, now());
         self.restart(core);
         if self.failed_terms != 0 {
             let backoff = core.options.timing.election_min
                 * (1 << (self.failed_terms - 1).min(MAX_BACKOFF_DOUBLINGS));
-            // An election takes three disk syncs in sequence: on the voters, on the winner, and on
-            // each follower before it accepts the first heartbeat.
-            let measured = (vote_latency * 3 + core.round_trip() * 2).min(VOTE_TIMEOUT);
-            self.backoff_end = now() + backoff + self.random_below(backoff) + measured;
+            self.backoff = backoff + self.random_below(backoff);
         }
+    }
+
+    /// Returns the end of the backoff that gives a candidate or a new leader time to finish. It is
+    /// not stored, because a voter may see the new term before it has measured its vote.
+    fn backoff_end(&self, core: &MemberCore) -> Instant {
+        if self.failed_terms == 0 {
+            return self.since;
+        }
+        // An election takes three disk syncs in sequence: on the voters, on the winner, and on each
+        // follower before it accepts the first heartbeat.
+        let syncs = lock(&core.election).vote_latency * 3;
+        self.since + self.backoff + (syncs + core.round_trip() * 2).min(VOTE_TIMEOUT)
     }
 
     fn next_attempt(&self, core: &MemberCore) -> Instant {
         let suspected = core.suspects_leader_at().filter(|_| self.role != RaftRole::Leaderless);
         let from = suspected.map_or(self.last_attempt, |at| at.max(self.last_attempt));
-        self.backoff_end.max(from + self.jitter)
+        self.backoff_end(core).max(from + self.jitter)
     }
 }
 
@@ -373,7 +389,7 @@ async fn campaign(core: Arc<MemberCore>) {
     }
     // A leader message may have arrived, or another election started, during the round trip.
     if core.ballot() == Some(ballot) && core.may_elect() {
-        lock(&core.election).started = Some((ballot.term, now()));
+        core.begin_election(ballot.term);
         if let Err(error) = raft.trigger().elect(false).await {
             tracing::debug!(%error, "cannot start an election");
         }

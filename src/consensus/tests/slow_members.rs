@@ -70,7 +70,7 @@ async fn purge_on_slow_disks_does_not_depose_the_leader() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn members_with_slow_disks_elect_a_stable_leader() {
-    for (seed, sync_ms) in (100..).zip([150, 300, 900]) {
+    for (seed, sync_ms) in (100..112).zip([150, 300, 900].into_iter().cycle()) {
         let mut rig = ClusterRig::start(3, seed).await;
         let old = rig.leader().await;
         let session = rig.open_session(old, 3_600_000).await;
