@@ -132,7 +132,7 @@ pub(super) fn claim(schedule: &str, target: &str) -> Op {
         schedule,
         target,
         revision: 1,
-        from_ms: i64::MIN,
+        from_ms: 1,
         tick_ms: 5,
         now_ms: 5,
         window,
@@ -142,7 +142,7 @@ pub(super) fn claim(schedule: &str, target: &str) -> Op {
 
 pub(super) fn skip(schedule: &str, target: &str) -> Op {
     let (schedule, target) = (schedule.into(), target.into());
-    let (from_ms, upto_ms, count, reason) = (i64::MIN, 5, u64::MAX, SkipReason::Misfire);
+    let (from_ms, upto_ms, count, reason) = (1, 5, u64::MAX, SkipReason::Misfire);
     Op::from(OrchOp::Skip {
         schedule,
         target,

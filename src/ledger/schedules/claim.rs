@@ -35,7 +35,7 @@ impl OrchestratorState {
         if claim.target.len() > NAME_MAX {
             return OrchOutcome::Invalid(OrchInvalidReason::Name);
         }
-        let watermark = entry.watermarks.get(&claim.target).copied().unwrap_or(entry.created_ms);
+        let watermark = entry.watermark(&claim.target);
         // If cluster time has stepped back, the watermark may have been rewound below a tick that
         // has already started. Such a tick is called *early*.
         let early = self.is_early(id, &claim.target, claim.tick_ms);
@@ -46,9 +46,8 @@ impl OrchestratorState {
         // Compare-and-swap. The ledger cannot compute ticks, so it relies on the proposer's
         // guarantee that no tick lies between `from_ms` and the claimed tick. If the watermark is
         // not `from_ms`, the claim might jump over an unprocessed tick.
-        let watermark_ms = entry.watermarks.get(&claim.target).copied().unwrap_or(i64::MIN);
-        if watermark_ms != claim.from_ms {
-            return OrchOutcome::WatermarkMismatch { watermark_ms };
+        if watermark != claim.from_ms {
+            return OrchOutcome::WatermarkMismatch { watermark_ms: watermark };
         }
         if let Some(rejection) = self.check_schedule(entry, now_ms, (false, false), claim.window) {
             return rejection;
@@ -372,7 +371,7 @@ impl OrchestratorState {
         if target.len() > NAME_MAX {
             return OrchOutcome::Invalid(OrchInvalidReason::Name);
         }
-        let watermark = entry.watermarks.get(target).copied().unwrap_or(i64::MIN);
+        let watermark = entry.watermark(target);
         if watermark != *from_ms
             || *upto_ms <= watermark
             || (*count == 0 && !self.is_early(schedule, target, *upto_ms))

@@ -58,8 +58,8 @@ pub struct Claim {
     /// Schedule revision from which the proposer computed `tick_ms` and `window`.
     #[n(2)]
     pub revision: u64,
-    /// Expected watermark of the target, in Unix ms; `i64::MIN` for none. The proposer guarantees
-    /// that no other tick lies between the watermark and `tick_ms`.
+    /// Expected watermark of the target, in Unix ms; the schedule's creation time for none. The
+    /// proposer guarantees that no other tick lies between this time and `tick_ms`.
     #[n(3)]
     pub from_ms: i64,
     /// Nominal time of the tick, in Unix ms.
@@ -220,7 +220,7 @@ pub enum OrchOp {
         /// As in [`Claim`].
         #[n(2)]
         revision: u64,
-        /// Expected watermark, in Unix ms; `i64::MIN` for none.
+        /// See [`Claim::from_ms`].
         #[n(3)]
         from_ms: i64,
         /// New watermark, in Unix ms.
@@ -630,7 +630,7 @@ pub enum OrchOutcome {
     /// drop the ticks between the watermark and the claimed tick.
     #[n(19)]
     WatermarkMismatch {
-        /// Current watermark, in Unix ms; `i64::MIN` for none.
+        /// The current value of what [`Claim::from_ms`] expects.
         #[n(0)]
         watermark_ms: i64,
     },

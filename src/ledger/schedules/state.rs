@@ -455,6 +455,12 @@ pub struct ScheduleEntry {
 }
 
 impl ScheduleEntry {
+    /// Returns a target's watermark, or `created_ms` if it has none. Claims and skips compare this
+    /// value, because a clock correction can move either time.
+    pub(super) fn watermark(&self, target: &str) -> i64 {
+        self.watermarks.get(target).copied().unwrap_or(self.created_ms)
+    }
+
     /// Sets a target's watermark. If a new target would exceed [`TARGETS_MAX`], first evicts the
     /// target with the lowest watermark.
     pub(super) fn set_watermark(&mut self, target: &str, upto_ms: i64) {

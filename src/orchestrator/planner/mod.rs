@@ -371,7 +371,7 @@ impl Planner {
                     schedule: claim.schedule.clone(),
                     target: claim.target.clone(),
                     revision: claim.revision,
-                    from_ms: self.watermark(&claim.schedule, &claim.target).unwrap_or(i64::MIN),
+                    from_ms: claim.from_ms,
                     upto_ms: claim.tick_ms,
                     count: 1,
                     reason: SkipReason::Halted,
@@ -412,10 +412,5 @@ impl Planner {
     /// cache shows that it is still due.
     pub fn on_no_response(&mut self, op: &OrchOp, wall_ms: i64) {
         self.back_off(op, self.now_ms(wall_ms), REJECTION_BACKOFF_MS);
-    }
-
-    /// Returns the cached watermark of a target.
-    fn watermark(&self, schedule: &str, target: &str) -> Option<i64> {
-        self.schedules.get(schedule)?.watermarks.get(target).copied()
     }
 }

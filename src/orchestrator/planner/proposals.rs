@@ -367,14 +367,14 @@ fn propose_ticks(
     proposals: &mut ScheduleProposals,
 ) -> Option<(String, i64)> {
     let definition = &cached.definition;
-    let mut watermark = cached.watermarks.get(&target.name).copied();
-    let mut from = watermark.unwrap_or(i64::MIN).max(cached.created_ms).max(target.since_ms);
-    let skip = |watermark: Option<i64>, upto_ms: i64, count: u64, reason: SkipReason| {
+    let mut watermark = cached.watermarks.get(&target.name).copied().unwrap_or(cached.created_ms);
+    let mut from = watermark.max(cached.created_ms).max(target.since_ms);
+    let skip = |watermark: i64, upto_ms: i64, count: u64, reason: SkipReason| {
         let op = OrchOp::Skip {
             schedule: definition.id.clone(),
             target: target.name.clone(),
             revision: cached.revision,
-            from_ms: watermark.unwrap_or(i64::MIN),
+            from_ms: watermark,
             upto_ms,
             count,
             reason,
@@ -391,7 +391,7 @@ fn propose_ticks(
             calendar.next(from).filter(|tick| *tick <= now_ms && early.contains(tick))
         {
             proposals.all.push(skip(watermark, tick, 0, SkipReason::Misfire));
-            (watermark, from) = (Some(tick), tick);
+            (watermark, from) = (tick, tick);
         }
         let mut ahead = early.range(from.saturating_add(1)..);
         end_ms = ahead
@@ -405,7 +405,7 @@ fn propose_ticks(
     }
     if let Some((upto, count, reason)) = due.skip {
         proposals.all.push(skip(watermark, upto, count, reason));
-        watermark = Some(upto);
+        watermark = upto;
     }
     let closed = match window {
         WindowStatus::Open { .. } => None,
@@ -417,7 +417,7 @@ fn propose_ticks(
             let start_ms = calendar.jittered_start(&definition.id, &target.name, tick_ms);
             let reason = if calendar.is_open(start_ms) { SkipReason::WindowClosed } else { reason };
             proposals.all.push(skip(watermark, tick_ms, 1, reason));
-            watermark = Some(tick_ms);
+            watermark = tick_ms;
         }
         return None;
     }
@@ -439,7 +439,7 @@ fn propose_ticks(
         schedule: definition.id.clone(),
         target: target.name.clone(),
         revision: cached.revision,
-        from_ms: watermark.unwrap_or(i64::MIN),
+        from_ms: watermark,
         tick_ms,
         now_ms,
         window,

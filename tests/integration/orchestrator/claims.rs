@@ -103,8 +103,11 @@ impl World {
 
     /// Builds a claim for tick `n`, expecting the watermark at tick `from` (0: no watermark).
     fn claim(&self, id: &str, revision: u64, from: i64, n: i64) -> Claim {
+        let created_ms = self
+            .ledger
+            .with_orchestrator(|state| state.schedule(id).map_or(START, |s| s.created_ms));
         let (from_ms, tick_ms) =
-            (if from == 0 { i64::MIN } else { START + from * 1_000 }, START + n * 1_000);
+            (if from == 0 { created_ms } else { START + from * 1_000 }, START + n * 1_000);
         let worker = self.workers[0];
         Claim {
             schedule: id.to_owned(),
@@ -161,8 +164,8 @@ fn claim_is_validated_at_apply_time() {
             OrchOutcome::AlreadyClaimed { run: 0, token: Token(0), by: SessionId(0), since_ms: 0 },
         ),
         (
-            Claim { from_ms: START, ..valid.clone() },
-            OrchOutcome::WatermarkMismatch { watermark_ms: i64::MIN },
+            Claim { from_ms: START + 1, ..valid.clone() },
+            OrchOutcome::WatermarkMismatch { watermark_ms: START },
         ),
         (
             Claim { window: WindowStatus::Outside { until_ms: 7 }, ..valid.clone() },

@@ -250,10 +250,7 @@ impl BareLedger {
 #[test]
 fn first_clock_report_rewinds_a_time_in_the_future() {
     let (mut bare, start) = (BareLedger::new(), START as i64);
-    assert!(matches!(
-        bare.claim(i64::MIN, start + 1_000, start + 1_000),
-        OrchOutcome::Claimed { .. }
-    ));
+    assert!(matches!(bare.claim(start, start + 1_000, start + 1_000), OrchOutcome::Claimed { .. }));
     let far = start + YEARS_MS;
     let trigger = OrchOp::Trigger {
         schedule: "s".to_owned(),
@@ -301,7 +298,7 @@ fn first_clock_report_rewinds_a_time_in_the_future() {
 fn operator_can_reset_a_future_watermark() {
     let (mut bare, start) = (BareLedger::new(), START as i64);
     let far = start + YEARS_MS;
-    let mut watermark = i64::MIN;
+    let mut watermark = start;
     for n in 0..150 {
         let tick_ms = far + n * 1_000;
         let OrchOutcome::Claimed { run, token, .. } = bare.claim(watermark, tick_ms, tick_ms)

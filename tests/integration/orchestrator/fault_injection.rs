@@ -537,6 +537,12 @@ fn schedule_catches_up_after_repeated_clock_corrections() {
     World::new(767).run();
 }
 
+// In this run, a correction moves the schedule's creation time back while a skip is in flight.
+#[test]
+fn skip_from_an_outdated_creation_time_hides_no_tick() {
+    World::new(115).run();
+}
+
 #[test]
 fn simulation_is_deterministic() {
     let hash = |seed| {
