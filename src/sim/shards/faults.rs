@@ -156,7 +156,10 @@ impl Cluster {
                 group.name,
                 self.describe()
             );
-            _ = self.execute(ReplicationCommand::AcceptLoss { group: group.name, node: None });
+            // The status advises this once no copy of a server is running, which `heal` ensures.
+            let force = group.may_still_serve(&progress);
+            let command = ReplicationCommand::AcceptLoss { group: group.name, node: None };
+            _ = self.execute_with(command, force);
         }
     }
 
