@@ -186,10 +186,14 @@ def test_timeline_shows_a_short_gap_and_its_reason(
     """The gap lasts for two seconds of a day."""
     browser.set_display(width=width)
     show(browser, server, "healthy")
-    first, gap, last = browser.find_elements("css selector", "#groups :is(.term, .gap)")
-    assert (first.text, last.text) == ("kv-2", "kv-1")
-    assert first.rect["x"] < gap.rect["x"] < last.rect["x"]
-    assert first.rect["width"] > last.rect["width"] > gap.rect["width"] >= 3
+    # One script, because a refresh replaces the elements.
+    first, gap, last = browser.execute_script("""
+        return [...document.querySelectorAll("#groups :is(.term, .gap)")].map(
+          (span) => ({text: span.innerText.trim(), ...span.getBoundingClientRect().toJSON()}))
+    """)
+    assert (first["text"], last["text"]) == ("kv-2", "kv-1")
+    assert first["x"] < gap["x"] < last["x"]
+    assert first["width"] > last["width"] > gap["width"] >= 3
     for text in ("no primary for 2.0 s", "the lease of kv-2 expired", "at most 7 s", "1 failover"):
         assert text in browser.text("#groups")
     browser.find_element("css selector", "#groups .expander").click()
