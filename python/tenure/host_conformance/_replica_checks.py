@@ -118,7 +118,7 @@ def broken_link(bed: Testbed, history: History) -> None:
         replica = bed.other_than(primary)
 
         def diagnose() -> Symptom | None:
-            # A connection may have been under way when the listener closed.
+            # A connection may have been in progress when the listener closed.
             bed.network.discard()
             # The control is that the replica keeps its session, and the primary its lease.
             if bed.status("g1")["primary"] != primary or not bed.replica(replica)["alive"]:

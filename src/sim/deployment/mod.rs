@@ -203,7 +203,7 @@ impl Deployment {
         self.heal(&self.names());
         self.assert_live(&mut self.names()).await;
         sleep(3 * SECOND).await;
-        // A removal from the previous round may still be under way.
+        // A removal from the previous round may still be in progress.
         let is_settled = self.read_ledger(|ledger| ledger.with_table(|t| t.migrations.is_empty()));
         let mut is_sound =
             is_settled == Some(true) && self.group().is_some_and(|group| group.in_sync() == 3);
