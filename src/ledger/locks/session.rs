@@ -575,6 +575,10 @@ impl Sessions {
             }
             index.open -= 1;
             index.free.push(Reverse(slot_index));
+            // The timer of a closed session would otherwise stay for its whole TTL.
+            if index.timers.len() as u64 > 2 * index.open {
+                index.timers.retain(|Reverse((_, id))| self.find(SessionId(*id)).is_some());
+            }
         }
     }
 
