@@ -192,8 +192,7 @@ impl ScheduleChecker {
 
     fn check_records(&mut self, world: &World, state: &OrchestratorState) {
         let checked_version = self.checked_version.min(state.version());
-        let (changed, _) = state.changed_since(checked_version);
-        for entry in changed {
+        for entry in state.changed_since(checked_version) {
             let definition = &*entry.definition;
             let (id, retries) = (definition.id.as_str(), definition.lost_retries());
             let mut active_runs: BTreeMap<&str, u32> = BTreeMap::new();

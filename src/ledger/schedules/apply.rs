@@ -16,7 +16,7 @@ use super::op::{AttemptOutcome, MESSAGE_MAX, OrchInvalidReason, OrchOp, OrchOutc
 use super::schedule::{DEFINITION_BYTES_MAX, OverlapPolicy, Schedule, check_labels, is_name};
 use super::state::{
     BUDGET_NAMES_MAX, HistoryRecord, OrchestratorState, Pause, Run, RunBudget, RunState,
-    SCHEDULES_MAX, ScheduleEntry, Worker, encoded_size,
+    SCHEDULES_MAX, ScheduleEntry, TOMBSTONES_MAX, Worker, encoded_size,
 };
 use super::tasks::{TaskRecord, unsuccessful_tasks};
 
@@ -226,7 +226,7 @@ impl OrchestratorState {
         }
         self.version += 1;
         self.removed.insert(self.version, id.to_owned());
-        if self.removed.len() as u64 > SCHEDULES_MAX {
+        if self.removed.len() > TOMBSTONES_MAX {
             self.removed.pop_first();
         }
         OrchOutcome::Done

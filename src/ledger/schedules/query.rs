@@ -14,7 +14,7 @@ use super::health::ScheduleProblem;
 use super::schedule::Schedule;
 use super::state::{
     HistoryRecord, OrchCounts, OrchestratorState, Pause, Run, RunBudget, RunState, ScheduleEntry,
-    Worker,
+    TOMBSTONES_MAX, Worker,
 };
 use super::tasks::{TaskState, states};
 use super::time::ClusterTime;
@@ -419,15 +419,17 @@ impl OrchestratorState {
         self.paused.as_ref()
     }
 
-    /// Returns the schedules changed after `version`, ordered by last change, and the IDs of the
-    /// schedules removed after `version`.
-    pub fn changed_since(
-        &self,
-        version: u64,
-    ) -> (impl Iterator<Item = &ScheduleEntry>, impl Iterator<Item = &String>) {
-        let after = (std::ops::Bound::Excluded(version), std::ops::Bound::Unbounded);
-        let changed = self.changes.range(after).filter_map(|(_, id)| self.schedules.get(id));
-        (changed, self.removed.range(after).map(|(_, id)| id))
+    /// Returns the schedules changed after `version`, ordered by last change.
+    pub fn changed_since(&self, version: u64) -> impl Iterator<Item = &ScheduleEntry> {
+        self.changes.range(version + 1..).filter_map(|(_, id)| self.schedules.get(id))
+    }
+
+    /// Returns the IDs of the schedules removed after `version`, or `None` if some of them may have
+    /// been forgotten.
+    pub fn removed_since(&self, version: u64) -> Option<Vec<String>> {
+        let removed: Vec<String> =
+            self.removed.range(version + 1..).map(|(_, id)| id.clone()).collect();
+        (removed.len() < TOMBSTONES_MAX).then_some(removed)
     }
 
     /// Returns the schedule with this ID.

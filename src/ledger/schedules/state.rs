@@ -25,6 +25,8 @@ pub const BUDGET_NAMES_MAX: u64 = 16_384;
 pub const ACTIVE_MAX: u64 = 10_000;
 /// Maximum number of per-target watermarks in a schedule.
 pub const TARGETS_MAX: usize = 65_536;
+/// Number of removed schedules that the state remembers. A cache that has missed more is reloaded.
+pub(super) const TOMBSTONES_MAX: usize = 1_024;
 
 /// Current state or final outcome of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]

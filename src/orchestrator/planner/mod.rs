@@ -47,7 +47,8 @@ pub struct LedgerChanges {
     paused: Option<Pause>,
     workers: Vec<Worker>,
     budgets: BTreeMap<String, RunBudget>,
-    removed: Vec<String>,
+    /// `None` if the ledger no longer knows the removals. `schedules` then has all schedules.
+    removed: Option<Vec<String>>,
     schedules: Vec<CachedSchedule>,
 }
 
@@ -62,14 +63,15 @@ impl LedgerChanges {
                 ..LedgerChanges::default()
             };
         }
-        let (changed, removed) = state.changed_since(since);
+        let removed = state.removed_since(since);
+        let changed = state.changed_since(if removed.is_some() { since } else { 0 });
         LedgerChanges {
             version: state.version(),
             nominal_ms: state.nominal_ms(),
             paused: state.paused().cloned(),
             workers: state.workers().cloned().collect(),
             budgets: state.budgets().clone(),
-            removed: removed.cloned().collect(),
+            removed,
             schedules: changed
                 .map(|entry: &ScheduleEntry| CachedSchedule::read(state, entry, clock, local_ms))
                 .collect(),
@@ -159,7 +161,7 @@ impl Planner {
         let has_same_workers =
             self.workers.iter().map(registration).eq(changes.workers.iter().map(registration));
         (self.workers, self.budgets) = (changes.workers, changes.budgets);
-        for id in changes.removed {
+        for id in changes.removed.unwrap_or_else(|| self.schedules.keys().cloned().collect()) {
             self.remove_schedule(&id);
         }
         for mut cached in changes.schedules {

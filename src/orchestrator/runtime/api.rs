@@ -376,7 +376,7 @@ impl Orchestrator {
     /// database. The list is always empty on a client, which has no copy of the ledger.
     pub(super) fn short_ttl_warnings(&self) -> Vec<String> {
         let collect = |state: &OrchestratorState, _| {
-            state.changed_since(0).0.filter_map(themis::short_ttl_warning).collect()
+            state.changed_since(0).filter_map(themis::short_ttl_warning).collect()
         };
         self.0.core.engine().with_schedules(collect).unwrap_or_default()
     }

@@ -558,3 +558,29 @@ fn simulation_is_deterministic() {
     assert_eq!(hash(11), hash(11));
     assert_ne!(hash(11), hash(12));
 }
+
+#[test]
+fn planner_that_has_missed_many_removals_plans_only_the_schedules_that_exist() {
+    for is_removed in [false, true] {
+        let mut world = World::new(1);
+        let mut planner = Planner::new();
+        let mut has_work = |world: &World| {
+            let read = |state: &_| LedgerChanges::read(state, 0, planner.version(), 0);
+            let changes = world.ledger.with_orchestrator(read);
+            planner.apply(changes);
+            planner.plan(START_MS, 0, &|_| None).next_ms.is_some()
+        };
+        assert!(has_work(&world));
+        let remove = |id: &str| OrchOp::Remove { schedule: id.to_owned(), expected: None };
+        if is_removed {
+            world.orch(remove("s"));
+        }
+        for number in 0..2_000 {
+            let id = number.to_string();
+            let schedule = Box::new(Schedule { id: id.clone(), ..world.schedule.clone() });
+            world.orch(OrchOp::Define { schedule, expected: None, now_ms: START_MS });
+            assert_eq!(world.orch(remove(&id)), OrchOutcome::Done);
+        }
+        assert_eq!(has_work(&world), !is_removed);
+    }
+}
