@@ -69,7 +69,10 @@ impl RunLockService {
     }
 
     fn key_mutex(&self, key: &str) -> Arc<Mutex<()>> {
-        lock(&self.keys).entry(key.to_owned()).or_default().clone()
+        let mut keys = lock(&self.keys);
+        // A mutex that no call is using orders nothing.
+        keys.retain(|_, mutex| Arc::strong_count(mutex) > 1);
+        keys.entry(key.to_owned()).or_default().clone()
     }
 
     /// Acquires a lock for `duration`, starting at `now_ns`. If the service can renew locks, the
