@@ -456,9 +456,23 @@ async fn check_token(
 pub(super) async fn execute_admin(core: &Arc<MemberCore>, command: AdminCommand) -> Result<()> {
     match command {
         AdminCommand::RemoveMember { name, force } => remove_member(core, name, force).await,
-        AdminCommand::TransferLeader(to) => {
-            let to = to.map(|name| find_member(core, &name)).transpose()?;
-            transfer_leadership(core, to.as_ref()).await
+        AdminCommand::TransferLeader(None) => transfer_leadership(core, None).await,
+        AdminCommand::TransferLeader(Some(name)) => {
+            let to = find_member(core, &name)?;
+            transfer_leadership(core, Some(&to)).await?;
+            // On slow disks, a third member can win the election. `admin` then repeats the command.
+            let has_leader = |role| role != RaftRole::Leaderless;
+            let leader = match wait_for_role(core, core.options.timeout, has_leader).await? {
+                RaftRole::Leader { .. } => Some(core.raft_id),
+                RaftRole::Follower { leader } => Some(leader),
+                RaftRole::Leaderless => None,
+            };
+            if leader != Some(raft_id_of(to.disk_id)) {
+                return Err(unavailable(format!(
+                    "cannot transfer leadership: {name} has not been elected"
+                )));
+            }
+            Ok(())
         }
         AdminCommand::CreateJoinToken { hash, node, ttl_ms } => {
             core.write_roster_change(&RosterChange::TokenCreated { hash, node, ttl_ms }).await?;
@@ -607,16 +621,24 @@ async fn transfer_leadership(core: &Arc<MemberCore>, to: Option<&MemberIdentity>
     }
     let (to, raft) = (wait_for_successor(core, to).await?, core.raft()?);
     raft.trigger().transfer_leader(to).await.map_err(fatal)?;
-    let mut roles = raft.server_metrics();
     let limit = core.options.timing.election_max * 5 + core.links.append_latency(to) * 3;
-    let waited = tokio::time::timeout(limit, async {
-        while matches!(core.role(), RaftRole::Leader { .. }) {
-            if roles.changed().await.is_err() {
-                return;
-            }
-        }
-    });
-    waited.await.map_err(|_| unavailable("the leadership transfer timed out"))
+    let has_stepped_down = |role| !matches!(role, RaftRole::Leader { .. });
+    if !has_stepped_down(wait_for_role(core, limit, has_stepped_down).await?) {
+        return Err(unavailable("the leadership transfer timed out"));
+    }
+    Ok(())
+}
+
+/// Waits for at most `limit` until this member's role is as expected. Returns its role then.
+async fn wait_for_role(
+    core: &MemberCore,
+    limit: Duration,
+    is_expected: impl Fn(RaftRole) -> bool,
+) -> Result<RaftRole> {
+    let mut roles = core.raft()?.server_metrics();
+    let wait = async { while !is_expected(core.role()) && roles.changed().await.is_ok() {} };
+    let _ = tokio::time::timeout(limit, wait).await;
+    Ok(core.role())
 }
 
 /// On the leader: transfers leadership to a voter that has disk space, if there is one. Asking

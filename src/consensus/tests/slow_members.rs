@@ -94,6 +94,32 @@ async fn members_with_slow_disks_elect_a_stable_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn leadership_transfer_on_slow_disks_succeeds_only_if_the_target_leads() {
+    for (seed, sync_ms) in (120..126).zip([150, 300, 900].into_iter().cycle()) {
+        let rig = ClusterRig::start(3, seed).await;
+        let old = rig.leader().await;
+        let session = rig.open_session(old, 3_600_000).await;
+        rig.converge().await;
+        for i in 0..3 {
+            rig.core(i).shared.log.set_sync_time(Duration::from_millis(sync_ms));
+        }
+        // The leader measures the disks with this entry.
+        rig.acquire(old, session, "before").await.unwrap();
+        let to = (old + 1) % 3;
+        let command = AdminCommand::TransferLeader(Some(rig.machines[to].name.clone()));
+        let mut attempts = 1;
+        while super::super::members::admin(rig.core(old).clone(), command.clone()).await.is_err() {
+            // Only on the slowest disks does an election outlast the request timeout.
+            assert!(sync_ms == 900 && attempts < 10, "{sync_ms} ms, attempt {attempts}");
+            attempts += 1;
+        }
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(rig.leader().await, to, "{sync_ms} ms");
+        rig.acquire(to, session, "after").await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn read_does_not_wait_for_entries_that_the_next_leader_lacks() {
     let mut rig = ClusterRig::start(3, 92).await;
     let leader = rig.leader().await;
