@@ -167,6 +167,14 @@ class Calls:
 
         self.soak_load = Load(self.node, *args)
 
+    def load_worker(self) -> None:
+        from soakload import Worker
+
+        self.soak_worker = Worker(self.node)
+
+    def load_runs(self) -> int:
+        return self.soak_worker.runs
+
     def load_report(self) -> dict[str, int]:
         return self.soak_load.report()
 

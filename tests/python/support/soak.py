@@ -1,8 +1,8 @@
 """Soak test: runs a cluster under sustained load.
 
-Memory, file descriptors and threads must stay flat, and no lease may be lost. Run it with ``make
-soak MINUTES=10`` or ``python tests/python/support/soak.py --minutes 10``. It prints its
-measurements and exits with status 1 if a check fails.
+Memory, file descriptors and threads must stay flat, and no lease may be lost. Run it with
+``make test-all PARTS=soak MINUTES=10``. It prints its measurements and exits with status 1 if a
+check fails.
 """
 
 from __future__ import annotations
@@ -32,6 +32,8 @@ MIN_COUNTS = {
     "watches": 2,
     "writes": 2,
     "clients": 1,
+    "schedules": 1,
+    "runs": 1,
     "transfers": 1,
     "verified": 1,
 }
@@ -130,6 +132,8 @@ def soak(
         Cluster(root, 3, request_timeout=scaled(20.0), session_ttl=TTL) as cluster,
         contextlib.ExitStack() as stack,
     ):
+        for member in cluster:
+            member.load_worker()
         loads = []
         for i in range(clients):
             settings = {
@@ -170,6 +174,7 @@ def soak(
 
         def idle() -> bool:
             """Returns whether a minimum count is still unmet. Holders are verified later."""
+            counts["runs"] = sum(member.load_runs() for member in cluster)
             done = sum((Counter(load.load_report()) for load in loads), Counter(counts))
             return any(done[label] < n for label, n in MIN_COUNTS.items() if label != "verified")
 
@@ -189,6 +194,7 @@ def soak(
             samples += 1
             time.sleep(interval)
         elapsed = time.monotonic() - start
+        counts["runs"] = sum(member.load_runs() for member in cluster)
         reports = [load.load_report() for load in loads]
         for load, report in zip(loads, reports, strict=True):
             counts.update(report)
@@ -228,7 +234,13 @@ def main() -> int:
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="tenure-soak-") as root:
         result = soak(Path(root), options.minutes * 60, options.sessions, options.clients)
-    print(result.describe(), flush=True)
+    print(result.describe())
+    peak_mb = max(max(result.usage[name].rss_mb) for name in result.usage if "load" not in name)
+    print(
+        f"RESULT {'failed' if result.failures else 'passed'} soak.py: {result.seconds / 60:.0f} "
+        f"minutes, {result.counts['held']:,} held locks, {result.counts['sessions']:,} short "
+        f"sessions, {result.counts['runs']:,} runs; at most {peak_mb:.0f} MB per member"
+    )
     return 1 if result.failures else 0
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import threading
 from collections import Counter
@@ -15,12 +14,26 @@ SHARED = 8
 """Number of locks that the threads of all processes contend for."""
 
 
+class Worker:
+    """Executes the runs of the load on a member, and counts them."""
+
+    def __init__(self, node: tenure.Node) -> None:
+        self.runs = 0
+        self._orchestrator = node.orchestrator(ramp_up=0)
+        self._orchestrator.task("count")(self._count)
+
+    def _count(self, _: tenure.orchestrator.Task) -> None:
+        self.runs += 1
+
+
 class Load:
     """Load on a cluster.
 
     Long-lived sessions, locks and gates are held and renewed throughout. Worker threads open
-    sessions, acquire locks, write, release and close. To test leak detection, ``leak`` names a
-    resource to leak in each iteration: ``memory``, ``files`` or ``threads``.
+    sessions, acquire locks, write, release and close, and create, run and remove schedules. Each
+    short-lived object has a new name, so that a table that never forgets a name shows as growth. To
+    test leak detection, ``leak`` names a resource to leak in each iteration: ``memory``, ``files``
+    or ``threads``.
     """
 
     def __init__(
@@ -49,6 +62,8 @@ class Load:
         self.gates = [node.gate(f"gate-{i}") for i in range(gates)]
         for i, gate in enumerate(self.gates):
             gate.hold(f"lease-{name}-{i}", ttl=ttl)
+        self.orchestrator = node.orchestrator()
+        self.orchestrator.schedule(f"ticks-{name}", "count", every=1, scope="singleton")
         self._threads = [
             threading.Thread(target=self._run, args=(i,), daemon=True) for i in range(threads)
         ]
@@ -74,28 +89,34 @@ class Load:
     def _iterate(self, number: int, iteration: int) -> None:
         with self.node.acquire(f"shared-{iteration % SHARED}", ttl=self.ttl, timeout=scaled(10.0)):
             self.done["cycles"] += 1
+        name = f"{self.name}-{number}-{iteration}"
         if iteration % 5 == 0:
-            with self.node.session(f"short-{self.name}-{number}", ttl=self.ttl) as session:
-                session.acquire(
-                    f"short-{self.name}-{number}", ttl=self.ttl, timeout=scaled(10.0)
-                ).release()
+            with self.node.session(name, ttl=self.ttl) as session:
+                session.acquire(name, ttl=self.ttl, timeout=scaled(10.0)).release()
             self.done["sessions"] += 1
         if iteration % 10 == 0:
             with self.node.watch(f"shared-{iteration % SHARED}"):
                 self.done["watches"] += 1
+            self._run_new_schedule(name)
         if iteration % 20 == 0:
-            with self.node.gate(f"short-{number}") as gate:
-                gate.hold(f"short-lease-{self.name}-{number}", ttl=self.ttl)
+            with self.node.gate(name) as gate:
+                gate.hold(f"lease-{name}", ttl=self.ttl)
                 self._write_once(gate)
                 gate.resign()
         if iteration % 50 == 0:
             with tenure.connect(self.addresses, request_timeout=scaled(20.0)) as client:
-                client.acquire(f"visit-{self.name}-{number}", timeout=scaled(20.0)).release()
-            del client
-            # A node is part of a reference cycle, so only the garbage collector frees it and its
-            # remaining descriptors.
-            gc.collect()
+                client.acquire(f"visit-{name}", timeout=scaled(20.0)).release()
             self.done["clients"] += 1
+
+    def _run_new_schedule(self, name: str) -> None:
+        """Creates a schedule, and removes it once it has run, or after about 10 s."""
+        self.orchestrator.schedule(name, "count", scope="singleton")
+        self.orchestrator.run_now(name)
+        for _ in range(200):
+            if self._stop.wait(0.05) or self.orchestrator.history(name):
+                break
+        self.orchestrator.remove(name)
+        self.done["schedules"] += 1
 
     def _write_once(self, gate: tenure.Gate) -> None:
         """Performs one write once the gate opens, or gives up after about 10 s."""
