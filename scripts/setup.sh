@@ -30,7 +30,7 @@ can_install() { [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; }
 need_command c++ g++
 [ -x "$venv/bin/python" ] || python3 -c 'import venv, ensurepip' 2>/dev/null ||
   missing+=(python3-venv)
-if [[ " $* " =~ " "(kvgate|native)" " ]]; then
+if [[ " $* " =~ " "(kvgate|native|release)" " ]]; then
   need_command cmake cmake
   need_file /usr/include/rocksdb/db.h librocksdb-dev
 fi
@@ -46,8 +46,8 @@ if [[ " $* " = *" dist "* ]]; then
 fi
 if [[ " $* " = *" release "* ]]; then
   need_command abidiff abigail-tools
-  need_command cmake cmake
   need_command debootstrap debootstrap
+  need_command gdb gdb
   need_command lintian lintian
   need_command ninja ninja-build
   need_command pkg-config pkg-config

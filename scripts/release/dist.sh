@@ -63,21 +63,39 @@ compile() {
 
 # Usage: build_wheel CPU
 build_wheel() {
-  compile "$1" "$venv/bin/maturin" build --compatibility manylinux2014 --auditwheel check -o "$out"
+  compile "$1" "$venv/bin/maturin" build --compatibility manylinux2014 --auditwheel check --strip \
+    -o "$out"
+}
+
+# Saves the symbols of a binary under the name by which debuggers look for them.
+# Usage: save_symbols CPU BINARY
+save_symbols() {
+  local id
+  id=$(readelf --notes "$2" | sed -n 's/ *Build ID: //p')
+  mkdir -p "$out/.build-id/${id:0:2}"
+  "$1-conda-linux-gnu-objcopy" --only-keep-debug "$2" "$out/.build-id/${id:0:2}/${id:2}.debug"
+}
+
+# Installs the library and the programs that cargo has built under DESTDIR/usr.
+# Usage: install_binaries CPU DESTDIR LIBDIR [PROGRAM ...]
+install_binaries() {
+  local emulator='' binary
+  [ "$1" = x86_64 ] || emulator="qemu-$1 -L $compilers/$1-conda-linux-gnu/sysroot \
+    -E LD_LIBRARY_PATH=$(dirname "$("$1-conda-linux-gnu-gcc" -print-libgcc-file-name)")"
+  local binutils=$1-conda-linux-gnu
+  local binaries=$work/programs/$1-unknown-linux-gnu/${profile/#dev/debug}
+  for binary in libtenure.so "${@:4}"; do save_symbols "$1" "$binaries/$binary"; done
+  DESTDIR=$2 LIBDIR=$3 EMULATOR=$emulator \
+    STRIP=$binutils-strip LD=$binutils-ld OBJCOPY=$binutils-objcopy AR=$binutils-ar \
+    PROGRAMS=${*:4} bindings/cpp/install.sh /usr "$binaries"
 }
 
 # Builds the libraries and the programs, and installs them and the examples under DESTDIR/usr.
 # Usage: stage CPU DESTDIR LIBDIR
 stage() {
-  local emulator='' examples=$2/usr/share/doc/tenure/examples
-  [ "$1" = x86_64 ] || emulator="qemu-$1 -L $compilers/$1-conda-linux-gnu/sysroot \
-    -E LD_LIBRARY_PATH=$(dirname "$("$1-conda-linux-gnu-gcc" -print-libgcc-file-name)")"
-  local binutils=$1-conda-linux-gnu
-  local binaries=$work/programs/$1-unknown-linux-gnu/${profile/#dev/debug}
+  local examples=$2/usr/share/doc/tenure/examples
   compile "$1" cargo build -p tenure-c -p tenure-cli -p tenure-sql
-  DESTDIR=$2 LIBDIR=$3 EMULATOR=$emulator \
-    STRIP=$binutils-strip LD=$binutils-ld OBJCOPY=$binutils-objcopy AR=$binutils-ar \
-    PROGRAMS="tenure-sql tenure" bindings/cpp/install.sh /usr "$binaries"
+  install_binaries "$@" tenure-sql tenure
   install -D -m 644 -t "$examples" deploy/{alerts.yml,grafana.json,tenure@.service}
   cp -R deploy/redis "$examples"
   sed -i -e "s|&runbook_url \"|&$source_url/|" -e '/^# Before you install/,/^#$/d' \
@@ -89,20 +107,56 @@ stage() {
 add_redis_module() {
   local build=$scratch/redis
   make -s -C integrations/redis BUILD="$build" CC="$1-conda-linux-gnu-gcc" CFLAGS="-O2 $CFLAGS" \
-    LDFLAGS=-s LIBDIR="$2/$3" TENURE_FLAGS="-I$2/include -L$2/$3 -ltenure" RPATH="$4"
+    LIBDIR="$2/$3" TENURE_FLAGS="-I$2/include -L$2/$3 -ltenure" RPATH="$4"
+  save_symbols "$1" "$build/tenure_redis.so"
+  "$1-conda-linux-gnu-strip" "$build/tenure_redis.so"
   # Redis rejects a module that is not executable.
   install -D -m 755 -t "$2/$3/tenure" "$build/tenure_redis.so"
   install -D -m 644 -t "$2/share/doc/tenure-redis" "$build/LICENSE-redismodule"
 }
 
+# Usage: archive_name CPU [KIND]
+archive_name() { echo "tenure-$version-$1-linux-gnu${2:+-$2}"; }
+
+# Packs $scratch/usr. Usage: pack CPU [KIND]
+pack() {
+  local name
+  name=$(archive_name "$@")
+  mv "$scratch/usr" "$scratch/$name"
+  tar -czf "$out/$name.tar.gz" -C "$scratch" --sort=name --owner=0 --group=0 --numeric-owner \
+    --mtime="@$SOURCE_DATE_EPOCH" "$name"
+}
+
+# Packs the installation in $scratch/usr. Usage: pack_installation CPU [KIND]
+pack_installation() {
+  SOURCE_URL=$source_url SYMBOLS=$(archive_name "$1" symbols) VERSION=$version \
+    scripts/release/tarball.sh "$scratch/usr"
+  pack "$@"
+}
+
 # Usage: build_tarball CPU
 build_tarball() {
-  local name=tenure-$version-$1-linux-gnu
-  local tree=$scratch/$name
+  local examples=$scratch/usr/share/doc/tenure/examples
   stage "$1" "$scratch" lib
-  mv "$scratch/usr" "$tree"
-  add_redis_module "$1" "$tree" lib "\$\$ORIGIN/.."
-  SOURCE_URL=$source_url scripts/release/tarball.sh "$tree" "$out/$name.tar.gz"
+  add_redis_module "$1" "$scratch/usr" lib "\$\$ORIGIN/.."
+  install -D -m 644 -t "$examples/replica" examples/replica/*.py
+  install -D -m 644 -t "$examples/replicated_store" examples/cpp/replicated_store/*.*
+  pack_installation "$1"
+}
+
+# Usage: build_minimal CPU
+build_minimal() {
+  local profile=${profile/#dist/dist-minimal}
+  compile "$1" cargo build -p tenure-c --no-default-features
+  install_binaries "$1" "$scratch" lib
+  pack_installation "$1" minimal
+}
+
+# Packs the symbols that the earlier steps have saved. Usage: build_symbols CPU
+build_symbols() {
+  install -D -m 644 -t "$scratch/usr" LICENSE-*
+  cp -R "$finished/$1"-*/.build-id "$scratch/usr"
+  pack "$1" symbols
 }
 
 # Usage: build_debian CPU
@@ -136,6 +190,8 @@ for cpu in "${cpus[@]}"; do
   step build_tarball "$cpu"
   step build_debian "$cpu"
   step build_wheel "$cpu"
+  step build_minimal "$cpu"
+  step build_symbols "$cpu"
 done
 mkdir dist
 cp "$finished"/*/* dist

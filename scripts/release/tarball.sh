@@ -1,13 +1,13 @@
 #!/bin/bash
-# Adds the files of a release tarball to an installation, and packs it.
-# Usage: tarball.sh TREE ARCHIVE, where TREE is a prefix that bindings/cpp/install.sh has filled.
+# Adds the files that every release tarball has to an installation.
+# Usage: tarball.sh TREE, where TREE is a prefix that bindings/cpp/install.sh has filled.
 #
 # Environment:
-#   SOURCE_URL         URL of the source tree, for the links in the README
-#   SOURCE_DATE_EPOCH  modification time of the archived files
+#   SOURCE_URL  URL of the source tree, for the links in the README
+#   SYMBOLS     name of the archive with the symbols, without its suffix
+#   VERSION     version of the release
 set -euo pipefail
 tree=$(realpath "$1")
-archive=$(realpath "$2")
 documents=$tree/share/doc/tenure
 cd "$(dirname "$0")/../.."
 
@@ -15,7 +15,6 @@ cd "$(dirname "$0")/../.."
 sed -i "s|^prefix=.*|prefix=\${pcfiledir}/../..|" "$tree/lib/pkgconfig/tenure.pc"
 install -m 644 bindings/cpp/tarball.cmake "$tree/CMakeLists.txt"
 install -D -m 644 -t "$documents" LICENSE-* CHANGELOG.md
-sed "s|](\.\./\.\./|]($SOURCE_URL/|g" bindings/cpp/README.md >"$documents/README.md"
-install -D -m 644 -t "$documents/examples/replica" examples/replica/*.py
-tar -czf "$archive" -C "$(dirname "$tree")" --sort=name --owner=0 --group=0 --numeric-owner \
-  --mtime="@$SOURCE_DATE_EPOCH" "$(basename "$tree")"
+install -D -m 644 -t "$documents/examples" examples/c/gated_write.c examples/cpp/heartbeats.cpp
+sed -e "s|@SOURCE_URL@|$SOURCE_URL|" -e "s|@SYMBOLS@|$SYMBOLS|" -e "s|@VERSION@|$VERSION|" \
+  bindings/cpp/tarball.md >"$tree/README.md"

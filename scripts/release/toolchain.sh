@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Sourced by dist.sh. Makes cargo build stripped binaries that run on glibc 2.17 and contain no
-# paths of the build machine. `tools.sh compilers` installs the compilers.
+# Sourced by dist.sh. Makes cargo build binaries that run on glibc 2.17, have a build ID and contain
+# no paths of the build machine. `tools.sh compilers` installs the compilers.
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 compilers=$target/tools/compilers
 export PATH=$compilers/bin:$PATH
@@ -20,5 +20,8 @@ for mapping in "$PWD=/tenure" "$target=/target" "${CARGO_HOME:-$HOME/.cargo}=/ca
   CFLAGS+=" -ffile-prefix-map=$mapping"
 done
 
+# A debugger finds the symbols of a stripped binary by this ID. These compilers omit it by default.
+export LDFLAGS=-Wl,--build-id
+RUSTFLAGS+=" -Clink-arg=$LDFLAGS"
+
 export CARGO_INCREMENTAL=0
-export CARGO_PROFILE_{DEV,RELEASE,DIST}_STRIP=symbols

@@ -52,3 +52,9 @@ def test_index_lists_every_example():
 def test_c_example_prints_expected_output(prefix, tmp_path):
     program = compile_program(prefix, ["examples/c/gated_write.c"], tmp_path / "gated_write")
     assert run([program]).stdout == "write x=1\nacknowledged\n"
+
+
+def test_cpp_example_prints_expected_output(prefix, tmp_path):
+    source = "examples/cpp/heartbeats.cpp"
+    program = compile_program(prefix, [source], tmp_path / "program", "-std=c++17", compiler="c++")
+    assert run([program]).stdout == "rejected\nacknowledged in epoch 7\nrejected\n"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -13,9 +14,9 @@ import pytest
 import redis_group
 
 import tenure
-from artifacts import CPUS, SLOW, VERSION, X86_64, Cpu, artifact, write_programs
+from artifacts import CPUS, SLOW, VERSION, X86_64, Cpu, artifact, unpack, write_programs
 from cluster import free_address
-from docpages import examples
+from docpages import examples, parse
 from fetchcontent import GENERATORS, Consumer
 from instructions import check_lock_pair
 from native import WARNINGS, run
@@ -135,10 +136,75 @@ def test_alerts_link_to_the_runbook_of_this_version(installed):
     assert f"/v{VERSION}/docs/" in alerts
 
 
-def test_readme_and_replica_examples_are_included(installed):
-    documents = installed.prefix / "share/doc/tenure"
-    assert "](../" not in (documents / "README.md").read_text()
-    assert (documents / "examples/replica/conformance.py").is_file()
+def readme_blocks(prefix: Path, language: str) -> list[str]:
+    blocks = parse("README.md", (prefix / "README.md").read_text())
+    return [block.text for block in blocks if block.language == language]
+
+
+@pytest.mark.parametrize("name", [X86_64.tarball, X86_64.minimal_tarball])
+def test_readme_runs_the_examples(tmp_path, name):
+    prefix = unpack(name, tmp_path)
+    commands, _ = readme_blocks(prefix, "sh")
+    assert [run(["sh", "-ec", commands], SLOW, cwd=prefix).stdout] == readme_blocks(prefix, "text")
+
+
+def test_readme_names_only_what_the_reader_has(installed):
+    readme = (installed.prefix / "README.md").read_text()
+    assert "@" not in readme
+    for path in re.findall(r"`((?:include|lib|share|bin)\b[^`]*)`", readme):
+        assert (installed.prefix / path).exists()
+    for link in re.findall(r"\]\((.+?)[#)]", readme):
+        assert (ROOT / link.split(f"/blob/v{VERSION}/")[1]).is_file()
+
+
+def test_replica_examples_are_complete(unpacked, tmp_path):
+    prefix = unpacked(X86_64.tarball)
+    included = prefix / "share/doc/tenure/examples"
+    source = included / "replicated_store"
+    run(["cmake", "-S", source, "-B", tmp_path, f"-DCMAKE_PREFIX_PATH={prefix}"], SLOW)
+    run(["cmake", "--build", tmp_path], SLOW)
+    assert (included / "replica/conformance.py").is_file()
+
+
+@pytest.mark.parametrize("static", [False, True], ids=["shared", "static"])
+@pytest.mark.parametrize("cpu", CPUS, ids=str)
+def test_minimal_library_gates_writes_and_omits_the_cluster(unpacked, tmp_path, cpu, static):
+    minimal = Installation(cpu, unpacked(cpu.minimal_tarball))
+    host = minimal.compile(ROOT / "tests/c/minimal.c", tmp_path, static=static)
+    outcomes = [minimal.run(host, "write", tmp_path / "data", epoch) for epoch in ("7", "6")]
+    assert outcomes == ["wrote under 7\n", "fenced by 7\n"]
+    minimal.run(host, "omitted", tmp_path / "other")
+
+
+@pytest.mark.parametrize("cpu", CPUS, ids=str)
+def test_every_stripped_binary_has_its_symbols(unpacked, cpu):
+    found = set()
+    for name in (cpu.tarball, cpu.minimal_tarball, *cpu.debian_packages):
+        for path in unpacked(name).rglob("*"):
+            if path.is_file() and path.read_bytes().startswith(b"\x7fELF"):
+                headers = run(["readelf", "--notes", "--sections", path]).stdout
+                assert ".symtab" not in headers, path
+                ((folder, rest),) = re.findall(r"Build ID: (..)(\w+)", headers)
+                found.add(unpacked(cpu.symbols) / f".build-id/{folder}/{rest}.debug")
+    assert found == set(unpacked(cpu.symbols).rglob("*.debug"))
+
+
+@pytest.mark.parametrize("name", [X86_64.tarball, X86_64.minimal_tarball])
+def test_backtrace_of_a_core_file_names_our_functions(unpacked, tmp_path, name):
+    prefix = unpack(name, tmp_path)
+    core = tmp_path / "core"
+    host = Installation(X86_64, prefix).compile(ROOT / "examples/c/gated_write.c", tmp_path)
+    # The host stops when the library starts its first thread.
+    steps = ["set breakpoint pending on", "break pthread_create", "run", f"gcore {core}"]
+    steps.insert(0, f"set environment LD_LIBRARY_PATH {prefix}/lib")
+    run(["gdb", "-batch", *(f"-ex={step}" for step in steps), host], SLOW)
+    _, gdb = readme_blocks(prefix, "sh")
+    gdb = gdb.replace("PROGRAM CORE", f"-batch -ex backtrace {host} {core}")
+    assert " in tenure::node::" not in run(["sh", "-ec", gdb], SLOW, cwd=prefix).stdout
+    run(["tar", "-xf", artifact(X86_64.symbols)], SLOW, cwd=prefix)
+    backtrace = run(["sh", "-ec", gdb], SLOW, cwd=prefix).stdout
+    assert " in tenure::node::" in backtrace
+    assert "??" not in backtrace
 
 
 def test_redis_module_fails_over(unpacked, tmp_path, monkeypatch):

@@ -40,6 +40,14 @@ class Cpu:
         return f"tenure-{VERSION}-{self}-linux-gnu.tar.gz"
 
     @property
+    def minimal_tarball(self) -> str:
+        return self.tarball.replace(".tar", "-minimal.tar")
+
+    @property
+    def symbols(self) -> str:
+        return self.tarball.replace(".tar", "-symbols.tar")
+
+    @property
     def debian_packages(self) -> list[str]:
         names = [f"libtenure{ABI_VERSION}", "libtenure-dev", "tenure", "tenure-redis"]
         return [f"{name}_{VERSION}-1_{self.debian_name}.deb" for name in names]
@@ -67,7 +75,11 @@ AARCH64 = Cpu("aarch64", "arm64", "ld-linux-aarch64.so.1")
 CPUS = [X86_64, AARCH64]
 
 SDIST = f"tenure-{VERSION}.tar.gz"
-BINARY_ARTIFACTS = [name for cpu in CPUS for name in (cpu.wheel, cpu.tarball, *cpu.debian_packages)]
+BINARY_ARTIFACTS = [
+    name
+    for cpu in CPUS
+    for name in (cpu.wheel, cpu.tarball, cpu.minimal_tarball, cpu.symbols, *cpu.debian_packages)
+]
 ARTIFACTS = [*BINARY_ARTIFACTS, SDIST]
 
 
