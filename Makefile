@@ -24,7 +24,9 @@ export JOBS ?= $(shell echo $$((2 * $$(nproc))))
 VENV := $(CURDIR)/.venv
 PY := $(VENV)/bin/python
 SETUP := scripts/setup.sh $(VENV) tools
-PYTEST := $(PY) -m pytest -n $(JOBS) --dist worksteal
+# `make test-all` sets TEST_REPORTS.
+REPORT := $(TEST_REPORTS:%=--junitxml %/pytest.xml)
+PYTEST := $(PY) -m pytest -n $(JOBS) --dist worksteal $(REPORT) $(TESTS)
 WITH_RIGS := PYTHONPATH="$(CURDIR)/tests/python/rigs" $(PY)
 SQL_PROGRAM := $(if $(filter 1,$(SQL)),tenure-sql)
 PYTHON_SOURCES := python tests/python tests/models examples integrations bench scripts
@@ -91,10 +93,14 @@ server: lib ## `lib`, and the example server kvgate
 redis-module: lib ## `lib`, and the Redis module
 	@scripts/redis-module.sh debug
 
-.PHONY: docs timeline screenshots
+.PHONY: docs evidence timeline screenshots
 docs: ## build the documentation site into build/docs, and check its links
 	@$(SETUP) docs
 	@$(PY) scripts/docs/build.py build/docs $(VENV)/iframe-worker.js
+
+evidence: ## add the latest results of `make test-all` to docs/internals/evidence.md
+	@$(SETUP)
+	@$(PY) scripts/evidence/page.py
 
 timeline: server ## redraw the README's timelines from runs of the demo
 	@$(WITH_RIGS) examples/demo/timeline.py docs/images/failover-timeline.svg
@@ -133,5 +139,6 @@ release-check: ## `dist`, then test each artifact as installed (as root)
 	@$(MAKE) dist CPUS="$(ALL_CPUS)"
 	@rm -rf $(HELPERS)
 	@$(PY) -m zipfile -e dist/*_x86_64.whl $(HELPERS)
-	@PYTHONPATH=$(HELPERS) $(PY) -m pytest -v -p no:tenure --suite release tests/python/release
+	@PYTHONPATH=$(HELPERS) $(PY) -m pytest -v -p no:tenure --suite release $(REPORT) \
+	  $(or $(TESTS),tests/python/release)
 	@echo "make release-check: passed"

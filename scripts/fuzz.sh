@@ -25,6 +25,7 @@ for target in "${targets[@]}"; do
   mkdir -p "$work" "tests/fuzz/corpus/$target"
   log=$work.log
   echo "fuzz: $target, $seconds s"
+  result=passed
   if ! TENURE_FUZZ_TARGET=$target TENURE_FUZZ_SEEDS=$work "$program" "$work" \
     "tests/fuzz/corpus/$target" -max_total_time="$seconds" -max_len=16384 \
     -rss_limit_mb=1024 -malloc_limit_mb=64 -timeout=10 -print_final_stats=1 \
@@ -32,10 +33,11 @@ for target in "${targets[@]}"; do
     grep -A1 "panicked" "$log" || true
     tail -40 "$log"
     echo "REPLAY make test-all PARTS=fuzz TARGETS=$target"
-    status=1
+    result=failed status=1
   fi
   rmdir --ignore-fail-on-non-empty "tests/fuzz/corpus/$target"
-  sed -n -e 's/^stat::number_of_executed_units: *\(.*\)/  \1 executions/p' \
-    -e 's/^stat::peak_rss_mb: *\(.*\)/  \1 MB peak RSS/p' "$log"
+  executions=$(sed -n 's/^stat::number_of_executed_units: *//p' "$log")
+  memory=$(sed -n 's/^stat::peak_rss_mb: *//p' "$log")
+  echo "RESULT $result fuzz $target: $executions executions in $seconds s, $memory MB peak RSS"
 done
 exit $status

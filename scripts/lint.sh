@@ -14,8 +14,9 @@ git grep -lzE '^(#!/bin/(ba)?sh|# shellcheck shell=bash)$' -- ':!*.md' ':!*.py' 
   xargs -0 "$bin/shellcheck" --external-sources
 "$bin/python" -m mypy --no-error-summary
 
-echo "lint: mutants"
+echo "lint: mutants and the evidence page"
 "$bin/python" scripts/mutants.py --check
+"$bin/python" scripts/evidence/page.py --check
 
 echo "lint: one build of the core"
 # Prints the core and its dependencies, with the features that they have in a build of the packages.

@@ -272,9 +272,11 @@ def is_caught(check: Check) -> bool:
     """Runs one check and prints its result."""
     start = time.monotonic()
     test = catch_in_python(check) if check.python_test else catch_in_rust(check)
-    result = "caught  " if test else "SURVIVED"
-    seconds = time.monotonic() - start
-    print(f"{result} {check.mutant:34} {check.group:19} {seconds:5.1f} s  {test or ''}", flush=True)
+    name, seconds = f"mutant {check.mutant} ({check.group})", time.monotonic() - start
+    if test:
+        print(f"RESULT passed {name}: caught in {seconds:.0f} s by {test}", flush=True)
+    else:
+        print(f"RESULT failed {name}: survived", flush=True)
     return test is not None
 
 

@@ -7,7 +7,9 @@ venv=$PWD/.venv
 python=$venv/bin/python
 
 setup() { scripts/setup.sh "$venv" tools "$@"; }
-suite() { "$python" -m pytest -n "$JOBS" --dist worksteal --suite "$@"; }
+read -r -a tests <<<"${TESTS:-}"
+pytest=("$python" -m pytest --junitxml "$TEST_REPORTS/pytest.xml")
+suite() { "${pytest[@]}" -n "$JOBS" --dist worksteal --suite "$@" "${tests[@]}"; }
 
 # Random tests use a fixed seed without these variables.
 export TENURE_SEED=$SEED PROPTEST_RNG_SEED=$SEED
@@ -16,7 +18,7 @@ export TENURE_SEED=$SEED PROPTEST_RNG_SEED=$SEED
 sweep() { "$python" "${@:2}" --seed "$SEED" --minutes "${MINUTES:-$1}"; }
 
 case $1 in
-  test | lint) make "$1" ;;
+  test | lint | release-check) make "$1" ;;
   variants)
     setup native etcd
     make server redis-module
@@ -68,8 +70,7 @@ case $1 in
     setup native kubernetes
     scripts/tools.sh redis kubernetes
     make redis-module
-    tests/python/kubernetes/cluster.sh "$python" -m pytest -sv --suite kubernetes \
-      tests/python/kubernetes
+    tests/python/kubernetes/cluster.sh "${pytest[@]}" -sv --suite kubernetes tests/python/kubernetes
     ;;
   sql)
     setup postgresql drivers
@@ -165,7 +166,7 @@ case $1 in
     make python
     status=0
     sweep 10 scripts/simulate.py orchestrator jobs || status=1
-    TENURE_KILLS=${KILLS:-50} "$python" -m pytest -q -s --timeout 0 \
+    TENURE_KILLS=${KILLS:-50} "${pytest[@]}" -q -s --timeout 0 \
       tests/python/orchestrator/test_orchestrator_kills.py || status=1
     exit $status
     ;;

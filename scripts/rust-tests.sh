@@ -16,6 +16,10 @@ if ! command -v cargo-nextest >/dev/null; then
   echo "SKIPPED the timeouts and the filter of the profile $profile: cargo-nextest is not installed"
   exec cargo test -q "${build[@]}" "$@"
 fi
+# nextest ignores CARGO_TARGET_DIR for its reports.
+report=target/nextest/$profile/junit.xml
+rm -f "$report"
+[ -z "${TEST_REPORTS:-}" ] || trap 'cp "$report" "$TEST_REPORTS/nextest.xml"' EXIT
 # Many tests wait more than they compute, so two of them share each core.
 cargo nextest run --cargo-quiet --profile "$profile" "${build[@]/#--profile/--cargo-profile}" \
   -j "$((2 * $(nproc)))" "$@"

@@ -1,6 +1,6 @@
 """Runs the simulators with consecutive seeds for a given time, and continues after a failure.
 
-Prints the speed of each simulator, and a command that replays each failure. The exit status is 1 if
+Prints the seeds of each simulator, and a command that replays each failure. The exit status is 1 if
 a seed has failed. src/sweep.rs is the other half.
 """
 
@@ -133,10 +133,9 @@ def main() -> int:
         options = ["--include-ignored", "--nocapture", "--exact", test]
         print(f"{name}: running for {seconds:.0f} s", flush=True)
         result = sweep([binaries[test], *options], arguments.seed, seconds, LOGS / name)
-        count = len(result.seeds)
         print(
-            f"{name}: {count} seeds from {arguments.seed}, {len(result.failures)} failed; "
-            f"{60 * count / result.cpu_seconds:.0f} seeds per CPU-minute",
+            f"RESULT {'failed' if result.failures else 'passed'} {name}: {len(result.seeds):,} "
+            f"seeds from {arguments.seed}, in {result.cpu_seconds / 60:.1f} CPU-minutes",
             flush=True,
         )
         command = " ".join([*CARGO_TEST, "--", *options])

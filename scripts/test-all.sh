@@ -4,9 +4,15 @@
 # Usage: test-all.sh PART...
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
-logs=${CARGO_TARGET_DIR:-target}/test-all
-rm -rf "$logs"
-mkdir -p "$logs"
+logs=$(realpath -m "${CARGO_TARGET_DIR:-target}/test-all")
+
+if [[ ${TESTS:-} = *::* ]]; then
+  echo "cannot run TESTS=$TESTS: results are recorded per file; name files or directories" >&2
+  exit 64
+fi
+
+# Prints the revision that the source tree equals. Fails if there is none.
+clean_revision() { [ -z "$(git status --porcelain)" ] && git rev-parse --short=8 HEAD; }
 
 export SEED=${SEED:-$((RANDOM << 15 | RANDOM))}
 summary=()
@@ -14,12 +20,21 @@ status=0
 for part in "$@"; do
   echo "==== $part, SEED=$SEED"
   start=$SECONDS
-  if scripts/part.sh "$part" 2>&1 | tee "$logs/$part.log"; then
+  revision=$(clean_revision)
+  rm -rf "${logs:?}/$part"
+  mkdir -p "$logs/$part"
+  if TEST_REPORTS=$logs/$part scripts/part.sh "$part" 2>&1 | tee "$logs/$part.log"; then
     result=passed
   else
     result=FAILED status=1
     grep -q '^REPLAY' "$logs/$part.log" ||
       echo "REPLAY make test-all PARTS=$part SEED=$SEED" >>"$logs/$part.log"
+  fi
+  if [ -n "$revision" ] && [ "$revision" = "$(clean_revision)" ]; then
+    python3 scripts/evidence/results.py "$logs" "$part" "$revision" $result || status=1
+  else
+    echo "SKIPPED the record for the evidence page: the source was not one unchanged commit" \
+      >>"$logs/$part.log"
   fi
   summary+=("$(printf '%-14s %s  %4d s' "$part" $result $((SECONDS - start)))")
 done
@@ -27,5 +42,5 @@ done
 echo "==== make test-all: $((SECONDS / 60)) min; the logs are in $logs"
 printf '%s\n' "${summary[@]}"
 # pytest and the scripts start such lines with these words.
-(cd "$logs" && grep -HE '^(SKIPPED|REPLAY)' -- *.log | sed 's/\.log:/: /' | sort -u)
+(cd "$logs" && grep -HE '^(SKIPPED|REPLAY)' -- "${@/%/.log}" | sed 's/\.log:/: /' | sort -u)
 exit $status

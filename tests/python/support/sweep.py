@@ -27,7 +27,7 @@ def sweep(run: Callable[[int, Path], None], description: str) -> int:
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 30), help="first seed")
     parser.add_argument("--minutes", type=float, default=0, help="start seeds for this long")
     options = parser.parse_args()
-    deadline = time.monotonic() + 60 * options.minutes
+    start = time.monotonic()
     failed = []
     for seed in itertools.count(options.seed):
         directory = Path(tempfile.mkdtemp(prefix=f"tenure-seed-{seed}-"))
@@ -39,9 +39,12 @@ def sweep(run: Callable[[int, Path], None], description: str) -> int:
             failed.append(seed)
         else:
             shutil.rmtree(directory)
-        if time.monotonic() >= deadline:
+        if time.monotonic() >= start + 60 * options.minutes:
             break
-    print(f"{seed + 1 - options.seed} seeds from {options.seed}, {len(failed)} failed")
+    print(
+        f"RESULT {'failed' if failed else 'passed'} {Path(sys.argv[0]).name}: seeds {options.seed} "
+        f"to {seed}, in {(time.monotonic() - start) / 60:.0f} minutes"
+    )
     for seed in failed:
         print(f"REPLAY {os.path.relpath(sys.executable)} {sys.argv[0]} --seed {seed}")
     return int(bool(failed))

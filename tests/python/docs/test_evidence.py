@@ -1,0 +1,120 @@
+"""The evidence page says what ``make test-all`` has found, and nothing more."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from native import run
+from paths import ROOT
+
+pytestmark = pytest.mark.suite("integration")
+
+GUARANTEES = """
+parts = ["sim", "slow"]
+
+[[feature]]
+name = "Locks"
+introduction = ""
+
+[[feature.row]]
+guarantee = "One holder."
+by = "simulation"
+parts = ["sim"]
+checks = ["members"]
+
+[[feature.row]]
+by = "processes"
+parts = ["slow"]
+checks = ["locks/*"]
+"""
+PYTEST = f"{sys.executable} -m pytest -p no:tenure --junitxml $TEST_REPORTS/pytest.xml $TESTS"
+
+
+class Project:
+    """A repository with the real scripts, in which each part is a command."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        shutil.copytree(ROOT / "scripts/evidence", root / "scripts/evidence")
+        shutil.copy(ROOT / "scripts/test-all.sh", root / "scripts")
+        shutil.copy(ROOT / ".gitignore", root)
+        self.write("scripts/part.sh", '#!/bin/sh\neval "$COMMAND"\n').chmod(0o755)
+        self.write("tests/evidence/guarantees.toml", GUARANTEES)
+        self.write("docs/internals/evidence.md", "")
+        self.write("pytest.ini", "")
+        run(["git", "init", "-q"], cwd=root)
+
+    def write(self, name: str, text: str) -> Path:
+        path = self.root / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+        return path
+
+    def commit(self) -> str:
+        run(["git", "add", "."], cwd=self.root)
+        identity = ["-c", "user.name=test", "-c", "user.email=test@example.com"]
+        run(["git", *identity, "commit", "-qm", "test"], cwd=self.root)
+        return run(["git", "rev-parse", "--short=8", "HEAD"], cwd=self.root).stdout.strip()
+
+    def page_after(self, part: str, command: str, **variables: str) -> str:
+        """Runs a part, and returns the regenerated page."""
+        environment = {"PATH": os.environ["PATH"], "SEED": "7", "COMMAND": command, **variables}
+        subprocess.run(["scripts/test-all.sh", part], cwd=self.root, env=environment, check=False)
+        run([sys.executable, "scripts/evidence/page.py"], cwd=self.root, env=environment)
+        return (self.root / "docs/internals/evidence.md").read_text()
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Project:
+    return Project(tmp_path)
+
+
+def test_page_shows_the_seeds_and_the_part_that_did_not_run(project):
+    revision = project.commit()
+    page = project.page_after("sim", "echo RESULT passed members: 9 seeds")
+    assert f"| simulation (`sim`) |  | 9 seeds | `{revision}` | passed |" in page
+    assert "| processes (`slow`) |  |  |  | **not run** |" in page
+    assert f"| `sim` | `SEED=7` | `{revision}` | passed |" in page
+    assert "| `slow` |  |  | **not run** |" in page
+
+
+def test_failure_stays_until_its_file_has_passed(project):
+    project.write("tests/python/locks/test_a.py", "def test_a(): assert False")
+    project.write("tests/python/locks/test_b.py", "def test_b(): pass")
+    first = project.commit()
+    assert f"| 2 tests | `{first}` | **1 failed** |" in project.page_after("slow", PYTEST)
+
+    project.commit()
+    page = project.page_after("slow", PYTEST, TESTS="tests/python/locks/test_b.py")
+    assert "**failing:** `locks/test_a.py`" in page
+
+    project.write("tests/python/locks/test_a.py", "def test_a(): pass")
+    fixed = project.commit()
+    page = project.page_after("slow", PYTEST, TESTS="tests/python/locks")
+    assert f"| 2 tests | `{fixed}` | passed |" in page
+    assert "failing" not in page
+
+
+@pytest.mark.parametrize(
+    ("test", "command", "variables"),
+    [
+        pytest.param("pass", "false", {}, id="build_fails"),
+        pytest.param("pass", "true", {}, id="nothing_runs"),
+        pytest.param("__import__('pytest').skip()", PYTEST, {}, id="all_skipped"),
+        pytest.param("syntax error", PYTEST, {}, id="file_is_broken"),
+        pytest.param("pass", PYTEST, {"TESTS": "tests/python/locks"}, id="only_a_selection"),
+        pytest.param("pass", f"{PYTEST}; touch new", {}, id="source_changes"),
+    ],
+)
+def test_incomplete_run_is_not_shown_as_passed(project, test, command, variables):
+    project.write("tests/python/locks/test_a.py", f"def test_a(): {test}")
+    project.commit()
+    page = project.page_after("slow", command, **variables)
+    (row,) = (line for line in page.splitlines() if "processes" in line)
+    assert "passed" not in row
