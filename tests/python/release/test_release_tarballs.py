@@ -15,7 +15,7 @@ import redis_group
 
 import tenure
 from artifacts import CPUS, SLOW, VERSION, X86_64, Cpu, artifact, unpack, write_programs
-from cluster import free_address
+from cluster import free_address, host
 from docpages import examples, parse
 from fetchcontent import GENERATORS, Consumer
 from instructions import check_lock_pair
@@ -144,7 +144,7 @@ def readme_blocks(prefix: Path, language: str) -> list[str]:
 @pytest.mark.parametrize("name", [X86_64.tarball, X86_64.minimal_tarball])
 def test_readme_runs_the_examples(tmp_path, name):
     prefix = unpack(name, tmp_path)
-    commands, _ = readme_blocks(prefix, "sh")
+    commands, *_ = readme_blocks(prefix, "sh")
     assert [run(["sh", "-ec", commands], SLOW, cwd=prefix).stdout] == readme_blocks(prefix, "text")
 
 
@@ -153,27 +153,33 @@ def test_readme_names_only_what_the_reader_has(installed):
     assert "@" not in readme
     for path in re.findall(r"`((?:include|lib|share|bin)\b[^`]*)`", readme):
         assert (installed.prefix / path).exists()
-    for link in re.findall(r"\]\((.+?)[#)]", readme):
+    changelog = (installed.prefix / "share/doc/tenure/CHANGELOG.md").read_text()
+    for link in re.findall(r"\]\((.+?)[#)]", readme + changelog):
         assert (ROOT / link.split(f"/blob/v{VERSION}/")[1]).is_file()
 
 
-def test_replica_examples_are_complete(unpacked, tmp_path):
-    prefix = unpacked(X86_64.tarball)
-    included = prefix / "share/doc/tenure/examples"
-    source = included / "replicated_store"
-    run(["cmake", "-S", source, "-B", tmp_path, f"-DCMAKE_PREFIX_PATH={prefix}"], SLOW)
-    run(["cmake", "--build", tmp_path], SLOW)
-    assert (included / "replica/conformance.py").is_file()
+# A message of the store starts with the number of its strings, and an error does not.
+WRITE_UNTIL_ACKNOWLEDGED = r"""
+write() (exec 3<>/dev/tcp/127.0.0.1/$1; printf '3\n3\nset1\nk1\nv' >&3; head -1 <&3)
+until { write 7101; write 7102; write 7103; } | grep -x '[0-9]'; do sleep 0.2; done
+"""
+
+
+def test_readme_elects_a_primary_that_accepts_a_write(tmp_path):
+    prefix = unpack(X86_64.tarball, tmp_path)
+    _, commands, _ = readme_blocks(prefix, "sh")
+    script = f"trap 'kill -9 $(jobs -p)' EXIT\n{commands}{WRITE_UNTIL_ACKNOWLEDGED}"
+    run(["bash", "-ec", script.replace("127.0.0.1", host())], SLOW, cwd=prefix)
 
 
 @pytest.mark.parametrize("static", [False, True], ids=["shared", "static"])
 @pytest.mark.parametrize("cpu", CPUS, ids=str)
 def test_minimal_library_gates_writes_and_omits_the_cluster(unpacked, tmp_path, cpu, static):
     minimal = Installation(cpu, unpacked(cpu.minimal_tarball))
-    host = minimal.compile(ROOT / "tests/c/minimal.c", tmp_path, static=static)
-    outcomes = [minimal.run(host, "write", tmp_path / "data", epoch) for epoch in ("7", "6")]
+    program = minimal.compile(ROOT / "tests/c/minimal.c", tmp_path, static=static)
+    outcomes = [minimal.run(program, "write", tmp_path / "data", epoch) for epoch in ("7", "6")]
     assert outcomes == ["wrote under 7\n", "fenced by 7\n"]
-    minimal.run(host, "omitted", tmp_path / "other")
+    minimal.run(program, "omitted", tmp_path / "other")
 
 
 @pytest.mark.parametrize("cpu", CPUS, ids=str)
@@ -193,13 +199,13 @@ def test_every_stripped_binary_has_its_symbols(unpacked, cpu):
 def test_backtrace_of_a_core_file_names_our_functions(unpacked, tmp_path, name):
     prefix = unpack(name, tmp_path)
     core = tmp_path / "core"
-    host = Installation(X86_64, prefix).compile(ROOT / "examples/c/gated_write.c", tmp_path)
-    # The host stops when the library starts its first thread.
+    program = Installation(X86_64, prefix).compile(ROOT / "examples/c/gated_write.c", tmp_path)
+    # The program stops when the library starts its first thread.
     steps = ["set breakpoint pending on", "break pthread_create", "run", f"gcore {core}"]
     steps.insert(0, f"set environment LD_LIBRARY_PATH {prefix}/lib")
-    run(["gdb", "-batch", *(f"-ex={step}" for step in steps), host], SLOW)
-    _, gdb = readme_blocks(prefix, "sh")
-    gdb = gdb.replace("PROGRAM CORE", f"-batch -ex backtrace {host} {core}")
+    run(["gdb", "-batch", *(f"-ex={step}" for step in steps), program], SLOW)
+    *_, gdb = readme_blocks(prefix, "sh")
+    gdb = gdb.replace("PROGRAM CORE", f"-batch -ex backtrace {program} {core}")
     assert " in tenure::node::" not in run(["sh", "-ec", gdb], SLOW, cwd=prefix).stdout
     run(["tar", "-xf", artifact(X86_64.symbols)], SLOW, cwd=prefix)
     backtrace = run(["sh", "-ec", gdb], SLOW, cwd=prefix).stdout
