@@ -11,6 +11,10 @@ read -r -a tests <<<"${TESTS:-}"
 pytest=("$python" -m pytest --junitxml "$TEST_REPORTS/pytest.xml")
 suite() { "${pytest[@]}" -n "$JOBS" --dist worksteal --suite "$@" "${tests[@]}"; }
 
+# Reports a part that has no checks of its own. Usage: passed EXTENT
+part=$1
+passed() { echo "RESULT passed $part: $1"; }
+
 # Random tests use a fixed seed without these variables.
 export TENURE_SEED=$SEED PROPTEST_RNG_SEED=$SEED
 
@@ -18,7 +22,11 @@ export TENURE_SEED=$SEED PROPTEST_RNG_SEED=$SEED
 sweep() { "$python" "${@:2}" --seed "$SEED" --minutes "${MINUTES:-$1}"; }
 
 case $1 in
-  test | lint | release-check) make "$1" ;;
+  test | release-check) make "$1" ;;
+  lint)
+    make lint
+    passed "format, lints and types"
+    ;;
   variants)
     setup native etcd
     make server redis-module
@@ -131,6 +139,7 @@ case $1 in
     setup
     "$python" tests/models/failsafe.py
     "$python" tests/models/failover.py
+    passed "every state"
     ;;
   fuzz)
     setup native
@@ -142,10 +151,12 @@ case $1 in
   bench)
     make server
     "$python" bench/run.py --build-only --profile dev --suite all
+    passed "only the build"
     ;;
   portable)
     setup native
     scripts/portable.sh "$venv"
+    passed "a type check for macOS, and tests of its fallback on Linux"
     ;;
   soak)
     make python
@@ -161,6 +172,7 @@ case $1 in
     make python
     "$python" tests/python/security/hostile.py --seconds "$((60 * ${MINUTES:-1}))" \
       --connections "${CONNECTIONS:-1000}"
+    passed "${CONNECTIONS:-1000} connections for ${MINUTES:-1} min"
     ;;
   orchestrator)
     make python

@@ -125,6 +125,8 @@ def main() -> int:
     names = arguments.names or list(SIMULATORS)
     if unknown := set(names) - SIMULATORS.keys():
         parser.error(f"unknown simulators: {', '.join(sorted(unknown))}")
+    if arguments.minutes <= 0:
+        parser.error("--minutes must be positive, or no seed would run")
     binaries = build()
     seconds_per_share = 60 * arguments.minutes / sum(SIMULATORS[name].share for name in names)
 

@@ -6,10 +6,12 @@ set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 logs=$(realpath -m "${CARGO_TARGET_DIR:-target}/test-all")
 
-if [[ ${TESTS:-} = *::* ]]; then
-  echo "cannot run TESTS=$TESTS: results are recorded per file; name files or directories" >&2
-  exit 64
-fi
+for path in ${TESTS:-}; do
+  if [ ! -e "$path" ]; then
+    echo "cannot run TESTS=$path: results are recorded per file; name files or directories" >&2
+    exit 64
+  fi
+done
 
 # Prints the revision that the source tree equals. Fails if there is none.
 clean_revision() { [ -z "$(git status --porcelain)" ] && git rev-parse --short=8 HEAD; }
@@ -30,7 +32,9 @@ for part in "$@"; do
     grep -q '^REPLAY' "$logs/$part.log" ||
       echo "REPLAY make test-all PARTS=$part SEED=$SEED" >>"$logs/$part.log"
   fi
-  if [ -n "$revision" ] && [ "$revision" = "$(clean_revision)" ]; then
+  # A failing fuzzer or property test saves its input in the source tree.
+  [ $result = FAILED ] || [ "$revision" = "$(clean_revision)" ] || revision=
+  if [ -n "$revision" ]; then
     python3 scripts/evidence/results.py "$logs" "$part" "$revision" $result || status=1
   else
     echo "SKIPPED the record for the evidence page: the source was not one unchanged commit" \

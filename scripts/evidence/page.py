@@ -56,12 +56,12 @@ def revisions(results: Iterable[Result]) -> str:
     return code(result.revision for result in results)
 
 
-def extent(results: list[Result], unit: str) -> str:
-    """Says how much has run."""
-    if len(results) == 1 and results[0].extent:
-        return results[0].extent
+def extent(results: list[Result], unit: str | None) -> str:
+    """Says how much has run. With a unit, the checks are counted instead of described."""
+    if unit is None and all(result.extent for result in results):
+        return "; ".join(sorted(result.extent for result in results))
     count = sum(result.passed + result.failed for result in results)
-    return f"{count:,} {unit}" if count else ""
+    return f"{count:,} {unit or 'tests'}" if count else ""
 
 
 def outcome(results: list[Result], missing: list[str]) -> str:
@@ -70,7 +70,7 @@ def outcome(results: list[Result], missing: list[str]) -> str:
     if failed := sum(result.failed for result in results):
         words.append(f"**{failed} failed**")
     if missing:
-        words.append(f"**not run:** {code(missing)}" if results else "**not run**")
+        words.append(f"**incomplete:** {code(missing)}" if results else "**not run**")
     if not words and any(result.passed for result in results):
         words.append("passed")
     if skipped := sum(result.skipped for result in results):
@@ -79,22 +79,18 @@ def outcome(results: list[Result], missing: list[str]) -> str:
 
 
 def row_results(row: dict[str, Any], results: list[Result]) -> tuple[list[Result], list[str]]:
-    """Returns the results of a row, and the parts and checks that it needs but has no result of."""
-    whole = {result.part: result for result in results if result.check == WHOLE_PART}
-    missing = [part for part in row["parts"] if part not in whole]
-    if "checks" not in row:
-        return [whole[part] for part in row["parts"] if part in whole], missing
-    found: set[Result] = set()
-    unmatched = []
-    for pattern in row["checks"]:
-        matches = {r for r in results if r.part in row["parts"] and fnmatchcase(r.check, pattern)}
-        found |= matches
-        if not matches:
-            unmatched.append(pattern)
-    # A part that fails early, for example in its build, has results of none of these checks.
-    reached = {result.part for result in found}
-    missing += [part for part in row["parts"] if part in whole and part not in reached]
-    return list(found), missing or unmatched
+    """Returns the results of a row, and the parts or checks that it needs but has no result of."""
+    in_parts = [result for result in results if result.part in row["parts"]]
+    matches = {
+        pattern: [r for r in in_parts if r.check != WHOLE_PART and fnmatchcase(r.check, pattern)]
+        for pattern in row["checks"]
+    }
+    found = list({result for matched in matches.values() for result in matched})
+    finished = {r.part for r in in_parts if r.check == WHOLE_PART and not r.is_aborted}
+    # A part stops at its first failing step, and then has no results of the later steps.
+    finished &= {result.part for result in found}
+    missing_parts = [part for part in row["parts"] if part not in finished]
+    return found, missing_parts or [pattern for pattern in matches if not matches[pattern]]
 
 
 def feature_section(feature: dict[str, Any], results: list[Result]) -> str:
@@ -107,7 +103,7 @@ def feature_section(feature: dict[str, Any], results: list[Result]) -> str:
                 row.get("guarantee", ""),
                 f"{row['by']} ({code(row['parts'])})",
                 row.get("faults", ""),
-                extent(found, row.get("unit", "tests")),
+                extent(found, row.get("unit")),
                 revisions(found),
                 outcome(found, missing),
             ]
@@ -118,24 +114,25 @@ def feature_section(feature: dict[str, Any], results: list[Result]) -> str:
 
 def part_row(part: str, results: list[Result]) -> list[str]:
     """Describes the last run of a whole part, and the checks that have run since."""
-    whole = next((r for r in results if r.part == part and r.check == WHOLE_PART), None)
-    checks = [result for result in results if result.part == part and result is not whole]
-    failing = code(result.check for result in checks if result.failed)
-    if whole is None:
+    own = [result for result in results if result.part == part]
+    whole = next((result for result in own if result.check == WHOLE_PART), None)
+    checks = [result for result in own if result is not whole]
+    if failing := code(result.check for result in checks if result.failed):
+        words = [f"**failing:** {failing}"]
+    elif whole is None:
         words = [f"**only {len(checks)} of its checks have run**" if checks else "**not run**"]
-    elif whole.passed:
-        words = ["passed"]
+    elif whole.is_aborted:
+        words = ["**failed outside its checks**"]
+    elif whole.failed:
+        words = [f"{whole.failed} of its {len(checks)} checks failed, and passed in a later run"]
+    elif not any(result.passed for result in checks):
+        words = ["**checked nothing**"]
     else:
-        words = ["**failed**"]
-    repeated = [r for r in checks if whole and r.revision != whole.revision and not r.failed]
-    if repeated:
-        words.append(f"{code(r.check for r in repeated)} passed again on {revisions(repeated)}")
-    if failing:
-        words.append(f"**failing:** {failing}")
-    if skipped := sum(result.skipped for result in results if result.part == part):
+        words = ["passed"]
+    if skipped := sum(result.skipped for result in own):
         words.append(f"{skipped} skipped")
     variables = f"`{whole.extent}`" if whole else ""
-    return [f"`{part}`", variables, revisions([whole] if whole else checks), "; ".join(words)]
+    return [f"`{part}`", variables, revisions(own), "; ".join(words)]
 
 
 def render(guarantees: dict[str, Any], results: list[Result]) -> str:

@@ -17,7 +17,7 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 WHOLE_PART = "*"
-"""Name of the check that stands for the exit status of a part in which nothing was left out."""
+"""Name of the result of a part in which nothing was left out. It counts the checks that failed."""
 SELECTORS = ("TESTS", "SIMULATORS", "TARGETS")
 """Variables that make a part leave out some of its checks."""
 SETTINGS = "SEED MINUTES MUTANTS FUZZ_SECONDS SESSIONS CONNECTIONS KILLS OLD PROFILE"
@@ -36,6 +36,11 @@ class Result:
     skipped: int = 0
     extent: str = ""
     """The seeds, minutes or settings of the run. Empty if the counts of tests say it all."""
+
+    @property
+    def is_aborted(self) -> bool:
+        """Whether this is a whole part that has failed outside its checks, as in a build."""
+        return self.check == WHOLE_PART and not self.passed and not self.failed
 
 
 def load(path: Path) -> list[Result]:
@@ -110,12 +115,13 @@ def main() -> None:
     log = (logs / f"{part}.log").read_text(errors="replace")
     results = [*read_reports(logs / part, part, revision), *read_log(log, part, revision)]
     if is_whole_run(part):
-        passed = int(arguments.outcome == "passed")
+        failed = sum(result.failed > 0 for result in results)
+        passed = int(arguments.outcome == "passed" and not failed)
         # pytest's own lines have a count in brackets, and its reports have the same tests.
         skipped = len(set(re.findall(r"^SKIPPED [^\[].*", log, re.M)))
         names = filter(os.environ.get, SETTINGS.split())
         settings = " ".join(f"{name}={os.environ[name]}" for name in names)
-        results.append(Result(part, WHOLE_PART, revision, passed, 1 - passed, skipped, settings))
+        results.append(Result(part, WHOLE_PART, revision, passed, failed, skipped, settings))
     add(logs / f"{part}.csv", results)
 
 

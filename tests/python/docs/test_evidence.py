@@ -98,7 +98,20 @@ def test_failure_stays_until_its_file_has_passed(project):
     fixed = project.commit()
     page = project.page_after("slow", PYTEST, TESTS="tests/python/locks")
     assert f"| 2 tests | `{fixed}` | passed |" in page
-    assert "failing" not in page
+    assert "1 of its 2 checks failed, and passed in a later run" in page
+
+
+def test_failure_that_saves_its_input_replaces_a_pass(project):
+    project.commit()
+    project.page_after("sim", "echo RESULT passed members: 9 seeds")
+    project.commit()
+    page = project.page_after("sim", "touch crash; echo RESULT failed members: 1 seed; false")
+    assert "**failing:** `members`" in page
+
+
+def test_part_that_skips_everything_is_not_shown_as_passed(project):
+    project.commit()
+    assert "passed" not in project.page_after("sim", "echo SKIPPED everything: no root")
 
 
 @pytest.mark.parametrize(
@@ -106,6 +119,7 @@ def test_failure_stays_until_its_file_has_passed(project):
     [
         pytest.param("pass", "false", {}, id="build_fails"),
         pytest.param("pass", "true", {}, id="nothing_runs"),
+        pytest.param("pass", f"{PYTEST}; false", {}, id="later_step_fails"),
         pytest.param("__import__('pytest').skip()", PYTEST, {}, id="all_skipped"),
         pytest.param("syntax error", PYTEST, {}, id="file_is_broken"),
         pytest.param("pass", PYTEST, {"TESTS": "tests/python/locks"}, id="only_a_selection"),

@@ -408,8 +408,9 @@ def main() -> int:
                 found.extend(verdict.split_brain)
 
     status = sweep(run_seed, __doc__)
-    assert found, "the faults cause no split brain even without the gate"
-    return status
+    # Otherwise the faults are too weak to show that the gate works.
+    print(f"RESULT {'passed' if found else 'failed'} ungated: {len(found):,} deposed writes")
+    return status if found else 1
 
 
 if __name__ == "__main__":
