@@ -151,7 +151,7 @@ def test_readme_runs_the_examples(tmp_path, name):
 def test_readme_names_only_what_the_reader_has(installed):
     readme = (installed.prefix / "README.md").read_text()
     assert "@" not in readme
-    for path in re.findall(r"`((?:include|lib|share|bin)\b[^`]*)`", readme):
+    for path in re.findall(r"`((?:include|lib|share|bin)\b[^` ]*)", readme):
         assert (installed.prefix / path).exists()
     changelog = (installed.prefix / "share/doc/tenure/CHANGELOG.md").read_text()
     for link in re.findall(r"\]\((.+?)[#)]", readme + changelog):
