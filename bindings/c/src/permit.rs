@@ -507,19 +507,18 @@ fn enter(gate: GateArg, write_class: u32, out_permit: PermitArg) -> i32 {
 }
 
 #[inline(always)]
-fn finish(permit: PermitArg, access: Option<LogAccess>, timeout_ms: u64) -> i32 {
-    permit.verdict(
-        #[inline(always)]
-        |owner| {
-            if owner.finish_plain(access) { Verdict::Held } else { wait(owner, access, timeout_ms) }
-        },
-    )
+fn finish(mut permit: PermitArg, access: Option<LogAccess>, timeout_ms: u64) -> i32 {
+    // The fast path cannot panic. Inside the panic guard, the compiler would not inline it.
+    if permit.get().is_some_and(|owner| owner.finish_plain(access)) {
+        return verdict_to_c(Verdict::Held);
+    }
+    wait(permit, access, timeout_ms)
 }
 
 #[cold]
 #[inline(never)]
-fn wait(owner: &mut Owner, access: Option<LogAccess>, timeout_ms: u64) -> Verdict {
-    match owner.try_finish(access) {
+fn wait(permit: PermitArg, access: Option<LogAccess>, timeout_ms: u64) -> i32 {
+    permit.verdict(|owner| match owner.try_finish(access) {
         Ending::Decided(verdict) => verdict,
         Ending::Awaits(access) => guard_wait(owner.take(), Verdict::Uncertain, |admission| {
             if let Err(error) = check_may_block() {
@@ -528,7 +527,7 @@ fn wait(owner: &mut Owner, access: Option<LogAccess>, timeout_ms: u64) -> Verdic
             }
             admission.wait(access, Duration::from_millis(timeout_ms))
         }),
-    }
+    })
 }
 
 /// Runs a check, writes its result to `out`, and returns the reason.

@@ -61,6 +61,13 @@ impl<T: Default> HostMemory<T> {
 }
 
 impl PermitArg {
+    /// Returns the permit, or `None` for an invalid pointer.
+    #[inline(always)]
+    pub(crate) fn get(&mut self) -> Option<&mut Owner> {
+        // SAFETY: see the type.
+        self.is_valid().then(|| unsafe { &mut *self.0 })
+    }
+
     /// Stores a permit that has ended, and returns it. Returns `None` for an invalid pointer.
     #[inline(always)]
     pub(crate) fn clear(&mut self) -> Option<&mut Owner> {
