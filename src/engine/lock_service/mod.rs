@@ -449,7 +449,7 @@ mod tests {
     use super::*;
     use crate::base::{SeededRng, VirtualClock};
     use crate::engine::tests::client::{ClientEventLog, acquire};
-    use crate::ledger::Op;
+    use crate::ledger::{Event, Op};
 
     /// A service on which no lock is ever free.
     struct BusyService(Capabilities);
@@ -528,6 +528,32 @@ mod tests {
             clock.advance(2_000 * NS_PER_MS);
             core.locks().unwrap().tick(core.now(), &mut effects);
         }
+    }
+
+    #[test]
+    fn released_locks_leave_no_timers_and_a_held_lock_still_expires() {
+        let (engine, clock, mut effects) =
+            with_request(Capabilities::default(), acquire("held", None, 1));
+        let (now, mut locks) = (engine.core.now(), engine.core.locks().unwrap());
+        let granted = || LockServiceResult::Attempt(Ok(AcquireOutcome::Acquired { token: 0 }));
+        locks.on_response(effects.calls.pop().unwrap().id, now, granted(), now, &mut effects);
+        for req in 2..1_000 {
+            let released = LockServiceResult::Done(Ok(true));
+            let name = req.to_string();
+            let request = Request { session: SessionId(1), seq: 0, op: acquire(&name, None, req) };
+            locks.submit(&request, Box::new(drop), now, &mut effects);
+            let LockServiceCall { id, key, .. } = effects.calls.pop().unwrap();
+            locks.on_response(id, now, granted(), now, &mut effects);
+            let token = locks.held(&key).unwrap().0.token;
+            let request = Request { op: Op::Release { key, token }, ..request };
+            locks.submit(&request, Box::new(drop), now, &mut effects);
+            locks.on_response(effects.calls.pop().unwrap().id, now, released, now, &mut effects);
+        }
+        assert!(locks.timers.len() < 10, "{} timers", locks.timers.len());
+
+        clock.advance(600_000 * NS_PER_MS);
+        locks.tick(engine.core.now(), &mut effects);
+        assert!(matches!(effects.events[..], [Event::Lost { .. }]), "{:?}", effects.events);
     }
 
     #[test]

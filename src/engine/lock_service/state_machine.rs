@@ -184,6 +184,21 @@ impl ServiceLocks {
         effects.has_earlier_deadline |=
             self.timers.peek().is_none_or(|Reverse((first, _))| at_ns < *first);
         self.timers.push(Reverse((at_ns, timer)));
+        // Each key and each call needs at most one timer, so this removes at least half of them.
+        if self.timers.len() > 2 * (self.entries.len() + self.calls.len()) {
+            self.remove_obsolete_timers();
+        }
+    }
+
+    /// A heap cannot remove a single timer. Without this, the timer of each released lock would
+    /// stay for the lock's TTL.
+    fn remove_obsolete_timers(&mut self) {
+        self.timers.retain(|Reverse((at_ns, target))| match target {
+            DeadlineTarget::Key(key) => {
+                self.entries.get(key).is_some_and(|entry| entry.timer_ns == Some(*at_ns))
+            }
+            DeadlineTarget::Call(id) => self.calls.contains_key(id),
+        });
     }
 
     /// Sets a timer for the next deadline of the key, unless the key already has an earlier timer.
