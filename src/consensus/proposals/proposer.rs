@@ -269,7 +269,7 @@ fn until_tick(remaining_ms: u64, elapsed_ms: u64, heartbeat: Duration) -> Durati
 }
 
 /// Proposes a batch as one entry.
-async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
+pub(crate) async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
     levels::reject_unsupported(core, &mut batch, || core.members());
     if batch.requests.is_empty() {
         return;
@@ -283,7 +283,10 @@ async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
                 core.shared.disk_space.finish_search();
             }));
         }
-        if !core.shared.disk_space.expects_successor() {
+        // The transfer may have completed while the batch was filling. Raft then returns the batch,
+        // which goes to the successor.
+        let is_leader = core.role() == RaftRole::Leader { term };
+        if is_leader && !core.shared.disk_space.expects_successor() {
             batch.reject(|request| {
                 core.shared.live().state.ledger.needs_space(request).then(|| reason.clone())
             });

@@ -11,6 +11,7 @@ mod discovery;
 mod early_releases;
 mod fast_failover;
 mod forwarding;
+mod full_disks;
 mod health;
 mod installing;
 mod leases;

@@ -350,6 +350,7 @@ pub(crate) struct TestMachine {
     pub state: Arc<MemoryState>,
     /// If set, the member uses the production stores on this disk instead of `log` and `state`.
     pub crash_disk: Option<CrashDisk>,
+    pub disk_space: DiskSpace,
     pub recorded: Arc<RecordedEvents>,
     pub running: Option<RunningMember>,
 }
@@ -424,6 +425,7 @@ impl ClusterRig {
             log: MemoryLog::default(),
             state: Arc::default(),
             crash_disk: None,
+            disk_space: DiskSpace::default(),
             recorded,
             running: None,
         };
@@ -488,7 +490,7 @@ impl ClusterRig {
                 .as_ref()
                 .filter(|_| self.initial_members.len() == 1)
                 .and_then(|crash| ClockMarkFile::open(crash)),
-            disk_space: DiskSpace::default(),
+            disk_space: host.disk_space.clone(),
             transport: Arc::new(TestTransport { net: self.net.clone(), me: host.address.clone() }),
             observer: host.recorded.clone(),
             server: server.clone(),
@@ -662,6 +664,7 @@ impl ClusterRig {
                 log: host.log.copy(),
                 state: Arc::new(host.state.copy()),
                 crash_disk: host.crash_disk.as_ref().map(CrashDisk::copy),
+                disk_space: DiskSpace::default(),
                 recorded: Arc::default(),
                 running: None,
             });
