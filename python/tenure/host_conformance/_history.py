@@ -97,7 +97,7 @@ class History:
         return False
 
     def write(self, count: int = 10, shards: Container[int] | None = None) -> None:
-        """Writes new keys, and retries each until it is acknowledged."""
+        """Writes new keys, until ``count`` of them are acknowledged."""
         for _ in range(count):
             self._write(self.new_key(shards))
 
@@ -106,6 +106,9 @@ class History:
         ends: list[tuple[int, int]] = []
 
         def diagnose() -> Symptom | None:
+            nonlocal key
+            # A host may append nothing for a retry, and its replicas then cannot advance.
+            key = self.new_key([self._shard(key)])
             ends.append(min(map(position_of, bed.status(self._group(key))["replicas"])))
             if bed.mode == "async" or len(ends) == 1 or ends[-1] <= ends[-2]:
                 return None
