@@ -156,14 +156,14 @@ def hello(
     return seal(HELLO, who + number(lane) + option(None) + text(""))
 
 
-def start_tls(plain: socket.socket, files: dict[str, str]) -> ssl.SSLSocket:
-    """Starts TLS with this client certificate, without verifying the member's certificate."""
+def tls_context(files: dict[str, str]) -> ssl.SSLContext:
+    """Presents this client certificate, and does not verify the member's certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     context.load_cert_chain(files["tls_cert"], files["tls_key"])
     context.set_alpn_protocols(["tenure/1"])
-    return context.wrap_socket(plain)
+    return context
 
 
 class Reader:
@@ -208,7 +208,7 @@ class RawConnection:
         self.name, self.disk, self._id = name, node or 0, 0
         self.socket = socket.create_connection((host, int(port)), timeout=LIMIT)
         if files is not None:
-            self.socket = start_tls(self.socket, files)
+            self.socket = tls_context(files).wrap_socket(self.socket)
         self.socket.sendall(hello(name, node, lane, cluster))
         kind, body = self.read()
         if kind != WELCOME:

@@ -15,7 +15,7 @@ import urllib.request
 import psycopg
 import pytest
 import redis
-from rawwire import start_tls
+from rawwire import tls_context
 
 import tenure
 from certs import CertificateAuthority
@@ -128,11 +128,12 @@ def client_port(stack, root):
 def failsafe(stack, root):
     ca, address = CertificateAuthority(root), free_address()
     start_member(stack, root, failsafe_listen=address, **ca.member("dev"))
-    files = ca.client("db")
+    # A client that loaded its files after connecting would be as silent as the flood.
+    context = tls_context(ca.client("db"))
 
     def log_in():
         with socket.create_connection(endpoint(address), LIMIT) as plain:
-            start_tls(plain, files).close()
+            context.wrap_socket(plain).close()
 
     return address, client_hello(), log_in
 
