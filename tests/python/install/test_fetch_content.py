@@ -37,13 +37,14 @@ def with_cargo_stub(folder: Path, tool: str, libraries: Path = DEV_BUILD) -> Con
 
 @pytest.fixture(scope="module")
 def tarball(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The development build, packed by the scripts that pack a release."""
+    """The development build, laid out by the scripts that lay out a release."""
     folder = tmp_path_factory.mktemp("tarball")
-    tree, archive = folder / "tenure", folder / "tenure.tar.gz"
-    settings = {"PROGRAMS": "", "SOURCE_URL": "https://example.com", "SOURCE_DATE_EPOCH": "1"}
-    environment = os.environ | settings
+    tree, archive = folder / "tenure", folder / "tenure.tar"
+    release = {"SOURCE_URL": "https://example.com", "SYMBOLS": "symbols", "VERSION": "0"}
+    environment = os.environ | release | {"PROGRAMS": ""}
     run([ROOT / "bindings/cpp/install.sh", tree, DEV_BUILD], BUILD_TIMEOUT_S, env=environment)
-    run([ROOT / "scripts/release/tarball.sh", tree, archive], BUILD_TIMEOUT_S, env=environment)
+    run([ROOT / "scripts/release/tarball.sh", tree], BUILD_TIMEOUT_S, env=environment)
+    run(["tar", "-cf", archive, "-C", folder, tree.name], BUILD_TIMEOUT_S)
     shutil.rmtree(tree)
     return archive
 
