@@ -142,7 +142,9 @@ def test_orchestrator_guide_servers_wait_for_bootstrap(tmp_path: Path) -> None:
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 def test_themisdb_guide_resumes_after_a_server_stops_in_a_job(start, prefix, tmp_path, number):
     (text,) = examples("themisdb-server")
-    assert text in (ROOT / "examples/cpp/themisdb.cpp").read_text()
+    # clang-format lays out the file differently.
+    example = (ROOT / "examples/cpp/themisdb.cpp").read_text()
+    assert "".join(text.split()) in "".join(example.split())
     for documented in re.findall(r"127\.0\.0\.1:\d+", text):
         text = text.replace(documented, free_address())
     source, log = tmp_path / "server.cpp", tmp_path / "log"
