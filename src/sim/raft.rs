@@ -161,8 +161,8 @@ pub struct RaftChecker {
     memberships: BTreeMap<(u64, LeaderId), Voters>,
     /// A leader may count a quorum of a new voter set before the membership entry for that set
     /// reaches any disk. For each such leader, this map holds the index of the last entry committed
-    /// in that way, and the new voter set.
-    proposed: BTreeMap<LeaderId, (u64, Voters)>,
+    /// in that way, and the Raft IDs of the members that had persisted it.
+    proposed: BTreeMap<LeaderId, (u64, BTreeSet<u64>)>,
     leaders: BTreeMap<LeaderId, String>,
     last_seen: BTreeMap<String, LastProcessState>,
 }
@@ -278,10 +278,13 @@ impl RaftChecker {
         for ObservedEntry { at, digest, voters } in entries {
             if let Some(voters) = voters {
                 let leader = (at.term, at.leader);
-                if let Some((after, next)) = self.proposed.get(&leader)
+                if let Some((after, holders)) = self.proposed.get(&leader)
                     && at.index > *after
                 {
-                    assert_eq!(voters, next, "{process} has unexpected voters");
+                    assert!(
+                        voters.iter().all(|set| set.intersection(holders).count() * 2 > set.len()),
+                        "entry {after} was committed on {holders:?}, not a quorum of {voters:?}"
+                    );
                     self.proposed.remove(&leader);
                     self.counts.record("voters counted early");
                 }
@@ -339,32 +342,30 @@ impl RaftChecker {
             .any(|(_, voters)| self.has_quorum(voters, |m| m.has_persisted(at)))
     }
 
-    /// Returns whether a quorum of the next voter set has persisted the entry.
+    /// Returns whether a quorum of the next voter set may have persisted the entry.
     ///
-    /// After a joint configuration is committed, the leader proposes a membership with only the new
-    /// voter set. The leader may use that set before the proposal reaches any disk.
-    /// [`RaftChecker::check_log_matching`] later checks that the leader's next membership entry
-    /// contains exactly that set.
+    /// A leader uses the voters that it has proposed before the proposal reaches any disk. That is
+    /// safe only if the old voters cannot elect a leader without the entry.
+    /// [`RaftChecker::check_log_matching`] later checks the quorum, against the leader's next
+    /// membership entry.
     fn is_on_proposed_quorum(&mut self, at: ObservedPosition) -> bool {
-        let leader = (at.term, at.leader);
-        // An earlier leader may have proposed the joint configuration and failed before it
-        // completed the membership change.
+        // An earlier leader may have proposed the old membership.
         let is_committed = |(index, proposer): &(u64, LeaderId)| {
             self.committed
                 .get(index)
                 .is_some_and(|(known, _)| (known.term, known.leader) == *proposer)
         };
         let mut changes = self.memberships.range(..(at.index, (0, 0))).rev();
-        let Some((_, joint)) = changes.find(|(change, _)| is_committed(change)) else {
+        let Some((_, old)) = changes.find(|(change, _)| is_committed(change)) else {
             return false;
         };
-        let [_, next] = &joint[..] else { return false };
-        let next = vec![next.clone()];
-        let has_quorum = self.has_quorum(&next, |m| m.has_persisted(at));
-        if has_quorum {
-            self.proposed.insert(leader, (at.index, next));
+        let holders = self.members.values().filter(|m| m.has_persisted(at));
+        let holders: BTreeSet<u64> = holders.map(|m| m.raft_id).collect();
+        if old.iter().all(|set| set.difference(&holders).count() * 2 > set.len()) {
+            return false;
         }
-        has_quorum
+        self.proposed.insert((at.term, at.leader), (at.index, holders));
+        true
     }
 
     /// Returns the voters at the time of a leader's election. They come from the last membership
@@ -945,6 +946,30 @@ mod tests {
         }
         (fixture.observed[1].committed, fixture.observed[1].end) = (11, 11);
         fixture.raft.check_process("b#1", &fixture.observed[1], true);
+    }
+
+    /// With the voters `b` and `c`, commits an entry that `c` lacks. Only then does the leader's
+    /// next membership reach a disk.
+    fn commit_ahead_of_membership(voters: &[u64]) {
+        let mut fixture = RaftFixture::new();
+        fixture.logs.iter().for_each(|log| log.append_membership(1, &[&[1, 2]]));
+        fixture.logs[..2].iter().for_each(|log| log.put(1, 11..12));
+        (fixture.observed[1].committed, fixture.observed[1].end) = (12, 12);
+        fixture.check_all();
+        fixture.logs[1].append_membership(1, &[voters]);
+        fixture.observed[1].end = 13;
+        fixture.check_all();
+    }
+
+    #[test]
+    fn commit_by_a_voter_that_is_being_added_passes() {
+        commit_ahead_of_membership(&[0, 1, 2]);
+    }
+
+    #[test]
+    #[should_panic(expected = "entry 11 was committed on {0, 1}, not a quorum of [{1, 2}]")]
+    fn detects_commit_by_a_learner() {
+        commit_ahead_of_membership(&[1, 2]);
     }
 
     #[test]
