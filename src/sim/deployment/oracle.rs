@@ -119,6 +119,14 @@ impl Deployment {
             missing.retain(|service| !of_group.contains(service));
             missing.extend(self.await_services(of_group.clone()).await);
         }
+        if missing.iter().any(|service| self.is_removed(*service))
+            && let Some(delay) = self.remaining_removal_delay()
+        {
+            self.counts.record("removal waits for a successor");
+            let removed = missing.extract_if(.., |service| self.is_removed(*service)).collect();
+            self.be_quiet(delay).await;
+            missing.extend(self.await_services(removed).await);
+        }
         if missing.iter().any(|service| of_group.contains(service))
             && let Some(reason) = self.excuse(core, !missing.contains(&Service::Write))
         {
@@ -210,6 +218,28 @@ impl Deployment {
         let now = LedgerTime::from_millis(self.read_ledger(Ledger::clock_ms)?);
         let backoff = group.backoff.filter(|backoff| backoff.until > now)?;
         group.primary_fault.map(|_| backoff.until - now)
+    }
+
+    /// Returns whether a service is that of a replica which the operator has yet to add again.
+    fn is_removed(&self, service: Service) -> bool {
+        let Service::InSync(name) = service else { return false };
+        self.group().is_some_and(|group| group.replica(name).is_none())
+    }
+
+    /// Returns how long the removal of the primary may still block the addition of a replica. Its
+    /// switchover skips a successor that has failed in the last 60 s.
+    fn remaining_removal_delay(&self) -> Option<Duration> {
+        let group = self.group()?;
+        let change = self.read_ledger(|ledger| {
+            ledger.with_table(|table| table.replica_migration(group.id)?.replica_change().cloned())
+        })??;
+        if change.removed()? != group.serving()?.node {
+            return None;
+        }
+        let now = LedgerTime::from_millis(self.read_ledger(Ledger::clock_ms)?);
+        let failures = group.replicas.iter().filter_map(|replica| replica.failure);
+        let age = failures.map(|failure| now - failure.at).min()?;
+        Duration::from_secs(60).checked_sub(age)
     }
 
     /// Returns the documented rule by which the core's replicas cannot serve on their own. The
