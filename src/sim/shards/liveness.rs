@@ -197,6 +197,12 @@ fn simulate(seed: u64) -> &'static str {
     }
 }
 
+// In this run, the primary is unreachable, and one replica promises but cannot report its link.
+#[test]
+fn replica_without_a_session_does_not_vouch_for_an_idle_primary() {
+    assert_eq!(simulate(1_030_731_119), "resumed");
+}
+
 #[test]
 fn group_serves_although_servers_never_return() {
     let mut outcomes = BTreeMap::<&str, u64>::new();
