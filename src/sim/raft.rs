@@ -349,6 +349,10 @@ impl RaftChecker {
     /// [`RaftChecker::check_log_matching`] later checks the quorum, against the leader's next
     /// membership entry.
     fn is_on_proposed_quorum(&mut self, at: ObservedPosition) -> bool {
+        // The next membership is proposed only after this one has been committed.
+        if self.memberships.contains_key(&(at.index, (at.term, at.leader))) {
+            return false;
+        }
         // An earlier leader may have proposed the old membership.
         let is_committed = |(index, proposer): &(u64, LeaderId)| {
             self.committed
