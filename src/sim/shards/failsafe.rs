@@ -118,6 +118,19 @@ fn outage_of_a_day_rejects_no_write() {
 }
 
 #[test]
+fn replica_without_a_session_vouches_for_a_primary_that_writes() {
+    for mode in [Sync, Async] {
+        let mut c = armed_group(3, mode);
+        c.host_params.reports_link = true;
+        c.start_writers(100_000);
+        c.cut_replication(1);
+        c.cut_from_ledger(2, 40 * SECOND);
+        c.assert_stable(30 * SECOND);
+        assert_eq!((c.primary_of("g1"), &c.group().primary_fault), (Some(0), &None));
+    }
+}
+
+#[test]
 fn slow_ledger_rejects_no_write() {
     for mode in [Sync, Async] {
         let mut c = armed_group(3, mode);
