@@ -255,7 +255,11 @@ impl OrchestratorState {
                 skipped = Some(claim.tick_ms)
             }
         }
-        if let Some(tick_ms) = skipped {
+        // A displaced tick that is early becomes due again. Rewinds rely on finding no record of a
+        // skip above the watermark.
+        if let Some(tick_ms) = skipped
+            && !self.forget_early(id, target, |early_ms| early_ms == tick_ms)
+        {
             self.record_skipped(id, target, tick_ms, 1, SkipReason::Overlap, now_ms);
             if let Some(other) = self.runs.get_mut(&other) {
                 other.skipped_ticks = other.skipped_ticks.saturating_add(1);

@@ -188,16 +188,28 @@ impl OrchestratorState {
         if let Some(entry) = self.schedules.get_mut(schedule) {
             entry.set_watermark(target, tick_ms);
         }
-        let Some(targets) = self.early.get_mut(schedule) else { return };
-        if let Some(ticks) = targets.get_mut(target) {
-            *ticks = ticks.split_off(&(tick_ms.saturating_add(1)));
-            if ticks.is_empty() {
-                targets.remove(target);
-            }
+        self.forget_early(schedule, target, |early_ms| early_ms <= tick_ms);
+    }
+
+    /// Forgets the selected early ticks of a target. Returns whether there were any.
+    pub(super) fn forget_early(
+        &mut self,
+        schedule: &str,
+        target: &str,
+        is_selected: impl Fn(i64) -> bool,
+    ) -> bool {
+        let Some(targets) = self.early.get_mut(schedule) else { return false };
+        let Some(ticks) = targets.get_mut(target) else { return false };
+        let count = ticks.len();
+        ticks.retain(|tick_ms| !is_selected(*tick_ms));
+        let has_forgotten = ticks.len() < count;
+        if ticks.is_empty() {
+            targets.remove(target);
         }
         if targets.is_empty() {
             self.early.remove(schedule);
         }
+        has_forgotten
     }
 
     /// Rewinds the state after cluster time has stepped back to `current_ms`. Skipped ticks that

@@ -543,6 +543,14 @@ fn skip_from_an_outdated_creation_time_hides_no_tick() {
     World::new(115).run();
 }
 
+// In these runs, a buffered tick becomes early, and the next tick displaces it.
+#[test]
+fn displaced_early_tick_becomes_due_again() {
+    for seed in [1_030_732_663, 1_030_737_695] {
+        World::new(seed).run();
+    }
+}
+
 #[test]
 fn simulation_is_deterministic() {
     let hash = |seed| {
