@@ -125,7 +125,10 @@ fn replica_without_a_session_vouches_for_a_primary_that_writes() {
         c.start_writers(100_000);
         c.cut_replication(1);
         c.cut_from_ledger(2, 40 * SECOND);
-        c.assert_stable(30 * SECOND);
+        c.assert_stable(25 * SECOND);
+        let acks = c.checks.ack_count;
+        c.assert_stable(5 * SECOND);
+        assert!(c.checks.ack_count > acks, "{mode:?}: {}", c.describe());
         assert_eq!((c.primary_of("g1"), &c.group().primary_fault), (Some(0), &None));
     }
 }
