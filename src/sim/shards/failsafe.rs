@@ -134,6 +134,18 @@ fn replica_without_a_session_vouches_for_a_primary_that_writes() {
 }
 
 #[test]
+fn idle_primary_with_one_broken_link_serves_through_an_outage() {
+    let mut c = armed_group(3, Async);
+    c.host_params.reports_link = true;
+    c.cut_replication(1);
+    c.run_for(5 * SECOND);
+    assert!(c.group().replicas[1].is_link_down);
+    c.begin_outage(40 * SECOND);
+    c.run_for(30 * SECOND);
+    c.assert_serves(SECOND);
+}
+
+#[test]
 fn slow_ledger_rejects_no_write() {
     for mode in [Sync, Async] {
         let mut c = armed_group(3, mode);
