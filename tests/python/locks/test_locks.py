@@ -36,6 +36,15 @@ def test_lock_is_exclusive_and_tokens_increase(node):
     assert node.holder("k") is None
 
 
+def test_former_holder_cannot_release_the_next_grant(node):
+    first = node.acquire("k")
+    assert node.force_release("k")
+    second = node.acquire("k")
+    with pytest.raises(tenure.NotHolderError):
+        first.release()
+    assert node.holder("k").token == second.token
+
+
 def test_holder_query_reports_the_grant(node):
     with node.lock("k", ttl=timedelta(seconds=30), metadata="who: me") as grant:
         holder = node.holder("k")
