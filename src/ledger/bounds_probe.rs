@@ -152,6 +152,7 @@ pub(super) fn skip(schedule: &str, target: &str) -> Op {
         count,
         reason,
         now_ms: 5,
+        early_count: Some(0),
     })
 }
 

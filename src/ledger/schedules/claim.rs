@@ -12,6 +12,7 @@ use super::super::component::ComponentContext;
 use super::op::{Claim, OrchInvalidReason, OrchOp, OrchOutcome, SkipReason, WindowStatus};
 use super::schedule::{DEFINITION_BYTES_MAX, NAME_MAX, OverlapPolicy, RunScope, Schedule, is_name};
 use super::state::{ACTIVE_MAX, OrchestratorState, RunState, ScheduleEntry, encoded_size};
+use super::time::count_early;
 
 /// Maximum time for a worker to accept an attempt, in ms. A long lease must not delay a run that
 /// was assigned to a dead worker.
@@ -357,8 +358,17 @@ impl OrchestratorState {
     /// watermark past an early tick instead. An early tick has already started, but is above the
     /// watermark again because cluster time stepped back.
     pub(super) fn skip(&mut self, op: &OrchOp) -> OrchOutcome {
-        let OrchOp::Skip { schedule, target, revision, from_ms, upto_ms, count, reason, now_ms } =
-            op
+        let OrchOp::Skip {
+            schedule,
+            target,
+            revision,
+            from_ms,
+            upto_ms,
+            count,
+            reason,
+            now_ms,
+            early_count,
+        } = op
         else {
             return OrchOutcome::NotFound;
         };
@@ -376,8 +386,10 @@ impl OrchestratorState {
             return OrchOutcome::Invalid(OrchInvalidReason::Name);
         }
         let watermark = entry.watermark(target);
+        let early = self.early.get(schedule).and_then(|targets| targets.get(target));
         if watermark != *from_ms
             || *upto_ms <= watermark
+            || early_count.is_some_and(|known| known != count_early(early, watermark, *upto_ms))
             || (*count == 0 && !self.is_early(schedule, target, *upto_ms))
         {
             self.counts.already_claimed += 1;

@@ -83,4 +83,5 @@ pub use state::{
 };
 pub use targets::{TARGET_NODES_MAX, TARGET_RECORDS_MAX, TargetRecord};
 pub use tasks::{TaskRecord, TaskState};
+pub(crate) use time::count_early;
 pub use time::{ClusterTime, MAX_SKEW_MS};

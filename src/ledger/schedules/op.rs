@@ -237,6 +237,10 @@ pub enum OrchOp {
         /// The proposer's wall clock.
         #[n(7)]
         now_ms: i64,
+        /// Number of early ticks that the proposer knows in the range. A rewind can restore an old
+        /// watermark, so `from_ms` alone does not reveal an outdated plan. `None` skips the check.
+        #[n(8)]
+        early_count: Option<u64>,
     },
     /// Creates a manual run, which then waits for a worker.
     #[n(6)]

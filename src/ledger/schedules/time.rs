@@ -66,6 +66,12 @@ pub struct ClusterTime {
 /// stepped back and the watermark was rewound. Keyed by schedule ID, then by target.
 pub(super) type EarlyTicks = BTreeMap<String, BTreeMap<String, BTreeSet<i64>>>;
 
+/// Counts a target's early ticks from `from_ms` (exclusive) to `upto_ms` (inclusive).
+pub(crate) fn count_early(ticks: Option<&BTreeSet<i64>>, from_ms: i64, upto_ms: i64) -> u64 {
+    let later = ticks.into_iter().flat_map(|ticks| ticks.range(from_ms.saturating_add(1)..));
+    later.take_while(|tick_ms| **tick_ms <= upto_ms).count() as u64
+}
+
 impl ClusterTime {
     /// Converts a ledger clock reading to cluster time, in Unix ms; `None` before the first report.
     pub(super) fn at(&self, clock: u64) -> Option<i64> {

@@ -378,6 +378,8 @@ impl Planner {
                     count: 1,
                     reason: SkipReason::Halted,
                     now_ms,
+                    // The ledger has just found that this tick is not early.
+                    early_count: None,
                 });
             }
             (OrchOutcome::NoEligibleNode | OrchOutcome::BudgetExhausted, op) => {

@@ -11,6 +11,7 @@ use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
     Claim, NAME_MAX, OrchOp, OrchestratorState, OverlapPolicy, Pause, Run, RunScope, RunState,
     Schedule, ScheduleEntry, SkipReason, TARGET_NODES_MAX, TargetRecord, WindowStatus, Worker,
+    count_early,
 };
 
 use super::misfire::due_ticks;
@@ -379,6 +380,7 @@ fn propose_ticks(
             count,
             reason,
             now_ms,
+            early_count: Some(count_early(cached.early.get(&target.name), watermark, upto_ms)),
         };
         RunProposal::without_worker(definition, &target.name, upto_ms, op)
     };

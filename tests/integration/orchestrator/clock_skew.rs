@@ -271,6 +271,7 @@ fn first_clock_report_rewinds_a_time_in_the_future() {
         count: 10_000,
         reason: SkipReason::Misfire,
         now_ms: far,
+        early_count: None,
     };
     assert_eq!(bare.orch(skip), OrchOutcome::Done);
     assert_eq!(

@@ -551,6 +551,14 @@ fn displaced_early_tick_becomes_due_again() {
     }
 }
 
+// In these runs, a plan from before a rewind would skip a tick that has run.
+#[test]
+fn outdated_skip_does_not_count_a_started_tick_as_missed() {
+    for seed in [365_073_683, 365_091_165] {
+        World::new(seed).run();
+    }
+}
+
 #[test]
 fn simulation_is_deterministic() {
     let hash = |seed| {
