@@ -219,11 +219,13 @@ fn is_unreachable(group: &GroupRow, lag: &LagMeter, context: &PollContext<'_>) -
         lag.stalled_for(replica, context.now) >= group.settings.failure_timeout
     };
     let (mut stalled, mut connected): (Vec<_>, Vec<_>) = running.partition(is_stalled);
-    // Without writes, only a link report reveals a stall, and that needs a session. In an outage,
-    // the other replicas' reports are outdated too.
+    // Without writes, only a link report reveals a stall, so a silent replica proves nothing. In an
+    // outage, the other replicas' reports are outdated too.
     let has_lease = lag.unleased_at != Some(context.now);
     if has_lease && lag.idle_for(context.now) >= group.settings.failure_timeout {
-        connected.retain(|replica| replica.session.is_some());
+        connected.retain(|replica| {
+            replica.session.is_some() && context.table.can_report(group, &replica.node)
+        });
     }
     if connected.len() >= needed.max(1) {
         return false;

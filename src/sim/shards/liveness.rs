@@ -203,6 +203,14 @@ fn replica_without_a_session_does_not_vouch_for_an_idle_primary() {
     assert_eq!(simulate(1_030_731_119), "resumed");
 }
 
+// In these runs, the primary is unreachable, and the host of one replica answers no callback.
+#[test]
+fn replica_without_a_position_does_not_vouch_for_an_idle_primary() {
+    for seed in [365_072_087, 365_073_525] {
+        assert_eq!(simulate(seed), "resumed");
+    }
+}
+
 #[test]
 fn group_serves_although_servers_never_return() {
     let mut outcomes = BTreeMap::<&str, u64>::new();
