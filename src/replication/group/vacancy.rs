@@ -68,6 +68,9 @@ impl VacancyWatch {
                 // brief one adds little to a real failover.
                 let has_stalled = latency >= interval;
                 let grace = if has_stalled { ttl.min(latency + interval) } else { Duration::ZERO };
+                // Clients are routed to a primary without a lease only if the ledger knows that
+                // it has promises, and the primary cannot record that until it has a lease again.
+                let serving_until = serving_until.filter(|_| group.is_served_on_promises());
                 (free_since + grace).max(serving_until.unwrap_or_default())
             }
         };

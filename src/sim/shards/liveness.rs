@@ -211,6 +211,12 @@ fn replica_without_a_position_does_not_vouch_for_an_idle_primary() {
     }
 }
 
+// In this run, the last promise first arrives after the primary has been cut off from the ledger.
+#[test]
+fn primary_whose_promises_are_not_recorded_is_replaced() {
+    assert_eq!(simulate(365_073_085), "resumed");
+}
+
 #[test]
 fn group_serves_although_servers_never_return() {
     let mut outcomes = BTreeMap::<&str, u64>::new();
