@@ -110,8 +110,11 @@ impl Cluster {
     }
 
     fn sound_replicas(&self, faulty: &FaultyMachines) -> Vec<&GroupReplica> {
-        let is_sound =
-            |replica: &&GroupReplica| !faulty.contains_key(&self.machine_of(&replica.node));
+        let is_sound = |replica: &&GroupReplica| {
+            let machine = self.machine_of(&replica.node);
+            // A clone that has taken a server's name is never restarted.
+            !faulty.contains_key(&machine) && !self.machines[machine].is_clone
+        };
         self.group().replicas.iter().filter(is_sound).collect()
     }
 
@@ -215,6 +218,12 @@ fn replica_without_a_position_does_not_vouch_for_an_idle_primary() {
 #[test]
 fn primary_whose_promises_are_not_recorded_is_replaced() {
     assert_eq!(simulate(365_073_085), "resumed");
+}
+
+// In this run, the only complete log is that of a clone, which has stopped.
+#[test]
+fn stopped_clone_is_not_a_running_server() {
+    assert_eq!(simulate(500_003_553), "no provable copy");
 }
 
 #[test]
