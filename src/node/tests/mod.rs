@@ -2,3 +2,4 @@
 
 mod cost;
 mod queue_model;
+mod takeover;

@@ -10,8 +10,8 @@ use std::time::Instant;
 
 use tenure::base::{Config, Moment, SystemClock};
 use tenure::gate::{
-    GateMode, GateOptions, GateRef, GateSetup, MemoryEpochs, Permit, Publisher, SLOTS, Verdict,
-    WriteClass,
+    DenialReason, GateMode, GateOptions, GateRef, GateSetup, MemoryEpochs, Permit, Publisher,
+    SLOTS, SharedGate, Verdict, WriteClass,
 };
 
 use crate::waiting::{LIMIT, wait_until};
@@ -84,6 +84,20 @@ impl World {
 fn timeout() -> impl Fn() -> bool + Copy {
     let start = Instant::now();
     move || start.elapsed() > *LIMIT
+}
+
+#[test]
+fn drain_stops_the_workers_of_a_shared_gate() {
+    let mut events = Vec::new();
+    let mut publisher = gate(&[("gate.refresh_window_ms", "10000")]);
+    let shared = SharedGate::map(1).unwrap();
+    publisher.share(shared, now(), &mut events).unwrap();
+    wait_until("the workers can write", || {
+        publisher.grant(1, 60_000_000_000, now(), now(), &mut events).unwrap();
+        shared.enter(0).is_ok()
+    });
+    publisher.begin_drain(now(), &mut events).unwrap();
+    assert_eq!(shared.enter(0).err(), Some(DenialReason::Draining));
 }
 
 #[test]
