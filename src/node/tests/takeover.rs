@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::{Config, SystemClock};
+use crate::base::{Clock, Config, SystemClock};
 use crate::gate::SharedGate;
 use crate::node::Node;
 use crate::node::stores::take_over_policy;
@@ -19,7 +19,7 @@ fn exit_of_a_shared_gates_owner_does_not_end_its_lease() {
         let (_, secrets) = take_over_policy(&config, &node.0.context.engine, &SystemClock).unwrap();
         secrets.unwrap().takeover(false).unwrap().unwrap().predecessor_exited
     };
-    assert!(ends_leases());
+    assert_eq!(ends_leases(), SystemClock.origin_id() != 0);
     let gate = node.gate("master", &Config::new()).unwrap();
     gate.share(SharedGate::map(1).unwrap()).unwrap();
     assert!(!ends_leases());
