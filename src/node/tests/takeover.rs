@@ -1,4 +1,5 @@
 //! What a node's data directory tells the next process about this one.
+#![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
 
