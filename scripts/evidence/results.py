@@ -38,6 +38,11 @@ class Result:
     """The seeds, minutes or settings of the run. Empty if the counts of tests say it all."""
 
     @property
+    def selection(self) -> tuple[str, str]:
+        """What a rerun selects. A mutant, whose checks are ``NAME (GROUP)``, runs in all groups."""
+        return self.part, self.check.partition(" (")[0]
+
+    @property
     def is_aborted(self) -> bool:
         """Whether this is a whole part that has failed outside its checks, as in a build."""
         return self.check == WHOLE_PART and not self.passed and not self.failed
@@ -55,7 +60,8 @@ def load(path: Path) -> list[Result]:
 def add(path: Path, results: list[Result]) -> None:
     """Adds results to a file. A run of a whole part replaces all earlier results of that part."""
     whole_parts = {result.part for result in results if result.check == WHOLE_PART}
-    kept = [result for result in load(path) if result.part not in whole_parts]
+    rerun = {result.selection for result in results}
+    kept = [old for old in load(path) if old.part not in whole_parts and old.selection not in rerun]
     latest = {(result.part, result.check): result for result in kept + results}
     with path.open("w", newline="") as file:
         writer = csv.writer(file, lineterminator="\n")

@@ -101,6 +101,14 @@ def test_failure_stays_until_its_file_has_passed(project):
     assert "1 of its 2 checks failed, and passed in a later run" in page
 
 
+def test_rerun_of_a_mutant_replaces_its_results_in_all_groups(project):
+    project.commit()
+    project.page_after("sim", "echo 'RESULT failed a (x): no\nRESULT failed b (x): no'; false")
+    project.commit()
+    page = project.page_after("sim", "echo 'RESULT passed a (y): yes'", SIMULATORS="a")
+    assert "| **failing:** `b (x)` |" in page
+
+
 def test_failure_that_saves_its_input_replaces_a_pass(project):
     project.commit()
     project.page_after("sim", "echo RESULT passed members: 9 seeds")
