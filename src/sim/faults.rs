@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::clock::{ClockMode, HostClock};
@@ -15,6 +16,7 @@ use super::world::{World, member_name};
 use crate::base::{Clock, Key, Result, Rng, SeededRng, SessionId, Status};
 use crate::ledger::{CommandSource, Op, Request};
 use crate::net::AdminCommand;
+use crate::node::LockOptions;
 use crate::store::crash_disk;
 use crate::store::disk::Disk;
 
@@ -348,6 +350,23 @@ impl FaultInjector {
         for (from, to) in [(one, other), (other, one)] {
             self.net.update_link(from, to, |link| link.is_cut = true);
         }
+    }
+
+    /// Releases a lock on a machine that is cut off until the release has returned. The host does
+    /// not repeat the release, so only the node's own retry can free the lock.
+    pub async fn release_during_partition(&mut self, name: &str) {
+        let processes = self.world.processes();
+        let process = &processes[self.rng.below(processes.len() as u64) as usize];
+        let (session, key) = (process.node.session(), name.as_bytes());
+        let (sender, response) = oneshot::channel();
+        let done = Box::new(move |result| drop(sender.send(result)));
+        session.submit_attempt(key, &LockOptions::default(), Some(Duration::ZERO), done).unwrap();
+        let token = response.await.unwrap().unwrap();
+        self.names.iter().for_each(|other| self.cut_link(&process.name, other));
+        let (sender, response) = oneshot::channel();
+        session.submit_release(key, token, Box::new(move |r| drop(sender.send(r)))).unwrap();
+        _ = response.await.unwrap();
+        self.net.heal();
     }
 
     /// Revokes the gate's lease through a member other than the holder. In half of the cases the

@@ -177,7 +177,7 @@ async fn hold(
         }
     }
     world.held_grants.lock().unwrap().remove(&token.0);
-    // Retry until the release is known to have succeeded, or leave that to the node.
+    // Retry until the release is known to have succeeded.
     while session.id().0 != 0 {
         let line = HistoryRecord {
             key: name.to_owned(),
@@ -202,9 +202,6 @@ async fn hold(
             Ok(Err(error)) if error.status() == Status::NotHolder => {
                 return world
                     .record_response(history_index, |line| line.result = "stale".to_owned());
-            }
-            Ok(Err(error)) if error.status() == Status::Unavailable && rng.below(2) == 0 => {
-                return world.counts.record("release left to the node");
             }
             _ => sleep(ms(20)).await,
         }
