@@ -220,6 +220,12 @@ fn primary_whose_promises_are_not_recorded_is_replaced() {
     assert_eq!(simulate(365_073_085), "resumed");
 }
 
+// In this run, a keep-alive follows a handover, and the next two primaries become unreachable.
+#[test]
+fn keep_alive_after_a_handover_does_not_raise_the_floor() {
+    assert_eq!(simulate(700_100_157), "resumed");
+}
+
 // In this run, the only complete log is that of a clone, which has stopped.
 #[test]
 fn stopped_clone_is_not_a_running_server() {

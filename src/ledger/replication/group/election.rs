@@ -373,7 +373,9 @@ impl TableChange<'_> {
         self.record_promotion_event(&group, &elect, epoch);
         let rev = self.rev;
         let progress = self.progress(group.id);
-        let start = progress.epochs.promote(epoch);
+        let handover =
+            elect.position.log().filter(|end| election.is_none() && group.is_in_epoch(*end));
+        let start = progress.epochs.promote(epoch, handover);
         // The loop below shrinks the in-sync set in this order and stops at `min_in_sync`. The
         // replicas to keep must therefore come last. Prefer to keep replicas that are likely to be
         // running, and then replicas that are early in the group's list.

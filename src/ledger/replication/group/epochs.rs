@@ -50,6 +50,10 @@ struct PromotedEpoch {
     /// The end of the winner's log before its promotion, if that was known.
     #[cbor(n(1), decode_with = "tagged::optional")]
     start: Option<LogPosition>,
+    /// The last primary's final position, if it has handed over. Its host can append further
+    /// records, such as keep-alives, which the winner may or may not have received.
+    #[cbor(n(2), decode_with = "tagged::optional")]
+    handover: Option<LogPosition>,
 }
 
 /// The epochs that a winner may have received, but in which no gate has opened. The lock table
@@ -130,6 +134,7 @@ impl EpochHistory {
         last_token: Token,
         in_use: &[ReplicaPosition],
     ) {
+        let position = self.up_to_handover(position);
         let start = self.without_abandoned(node, position);
         if start != position
             && let Some(epochs) = self.abandoned.iter_mut().find(|epochs| epochs.contains(position))
@@ -165,14 +170,28 @@ impl EpochHistory {
     }
 
     /// Records the winner's promotion. Returns the position at which `epoch` began.
-    pub(crate) fn promote(&mut self, epoch: Token) -> Option<LogPosition> {
+    pub(crate) fn promote(
+        &mut self,
+        epoch: Token,
+        handover: Option<LogPosition>,
+    ) -> Option<LogPosition> {
         // The winner may have lost an earlier lease in the middle of `promote`.
         let start = self.abandon(Token(epoch.0.saturating_sub(1)));
         if self.promoted.len() >= EPOCHS_MAX {
             self.promoted.pop_front();
         }
-        self.promoted.push_back(PromotedEpoch { epoch, start });
+        self.promoted.push_back(PromotedEpoch { epoch, start, handover });
         start
+    }
+
+    /// The records that follow a handover contain no client write, so they add nothing to a log.
+    fn up_to_handover(&self, position: ReplicaPosition) -> ReplicaPosition {
+        let Some(log) = position.log() else { return position };
+        let mut handovers = self.promoted.iter().filter_map(|entry| entry.handover);
+        match handovers.find(|handover| handover.epoch == log.epoch) {
+            Some(handover) => ReplicaPosition::At(log.min(handover)),
+            None => position,
+        }
     }
 
     /// An abandoned epoch contains no client write, so it adds nothing to a log.
@@ -236,7 +255,7 @@ mod tests {
 
     fn promote(history: &mut EpochHistory, position: ReplicaPosition, epoch: u64) {
         history.begin("a", position, Token(epoch - 1), &[]);
-        history.promote(Token(epoch));
+        history.promote(Token(epoch), None);
     }
 
     #[test]
@@ -251,6 +270,20 @@ mod tests {
         assert_eq!(history.rank("a", At(at(5, 999))), LogRank::Shares(at(3, 100)));
         for epoch in [4, 8] {
             assert_eq!(history.rank("a", At(at(epoch, 1))), LogRank::Foreign(at(epoch, 1)));
+        }
+    }
+
+    #[test]
+    fn only_records_after_a_handover_add_nothing() {
+        for (handover, start) in [(Some(at(3, 100)), at(3, 100)), (None, at(3, 101))] {
+            let mut history = EpochHistory::default();
+            promote(&mut history, Empty, 3);
+            history.begin("a", At(at(3, 100)), Token(4), &[]);
+            history.promote(Token(5), handover);
+            promote(&mut history, At(at(3, 101)), 7);
+            assert_eq!(history.current_start(), Some(start));
+            assert_eq!(history.rank("a", At(at(5, 120))).reaches(start), handover.is_some());
+            assert!(!history.rank("a", At(at(3, 99))).reaches(start));
         }
     }
 
