@@ -347,6 +347,7 @@ impl FaultInjector {
     }
 
     fn cut_link(&self, one: &str, other: &str) {
+        assert!(self.names.iter().any(|name| name == one), "{one} is not the name of a machine");
         for (from, to) in [(one, other), (other, one)] {
             self.net.update_link(from, to, |link| link.is_cut = true);
         }
@@ -355,14 +356,18 @@ impl FaultInjector {
     /// Releases a lock on a machine that is cut off until the release has returned. The host does
     /// not repeat the release, so only the node's own retry can free the lock.
     pub async fn release_during_partition(&mut self, name: &str) {
-        let processes = self.world.processes();
-        let process = &processes[self.rng.below(processes.len() as u64) as usize];
+        let (i, process) = loop {
+            let i = self.random_host();
+            if let Some(process) = self.hosts[i].process.clone() {
+                break (i, process);
+            }
+        };
         let (session, key) = (process.node.session(), name.as_bytes());
         let (sender, response) = oneshot::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
         session.submit_attempt(key, &LockOptions::default(), Some(Duration::ZERO), done).unwrap();
         let token = response.await.unwrap().unwrap();
-        self.names.iter().for_each(|other| self.cut_link(&process.name, other));
+        self.names.iter().for_each(|other| self.cut_link(&self.names[i], other));
         let (sender, response) = oneshot::channel();
         session.submit_release(key, token, Box::new(move |r| drop(sender.send(r)))).unwrap();
         _ = response.await.unwrap();
