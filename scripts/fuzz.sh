@@ -19,6 +19,9 @@ if [ ${#targets[@]} = 0 ]; then
   mapfile -t targets < <(sed -n '/TARGETS/,/^];/s/.*name: "\([a-z_]*\)".*/\1/p' src/fuzz.rs)
   targets+=(calls sql resp)
 fi
+# Unoptimized, a valid conversation can take several seconds.
+timeout=10
+if [ "${FUZZ_OPT_LEVEL:-2}" = 0 ]; then timeout=120; fi
 status=0
 for target in "${targets[@]}"; do
   work=$CARGO_TARGET_DIR/corpus/$target
@@ -26,10 +29,9 @@ for target in "${targets[@]}"; do
   log=$work.log
   echo "fuzz: $target, $seconds s"
   result=passed
-  # The timeout only detects hangs. Unoptimized, a valid conversation can take several seconds.
   if ! TENURE_FUZZ_TARGET=$target TENURE_FUZZ_SEEDS=$work "$program" "$work" \
     "tests/fuzz/corpus/$target" -max_total_time="$seconds" -max_len=16384 \
-    -rss_limit_mb=1024 -malloc_limit_mb=64 -timeout=120 -print_final_stats=1 \
+    -rss_limit_mb=1024 -malloc_limit_mb=64 -timeout="$timeout" -print_final_stats=1 \
     -artifact_prefix="tests/fuzz/corpus/$target/" >"$log" 2>&1; then
     grep -A1 "panicked" "$log" || true
     tail -40 "$log"
