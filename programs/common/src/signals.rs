@@ -1,8 +1,8 @@
 //! Interruption by SIGINT, SIGTERM and SIGHUP.
 //!
 //! A signal makes the command's current wait fail. The command then unwinds, which closes its
-//! session and restores the terminal, and the process terminates with that signal. A server
-//! instead receives the signals as [`ServerSignals`].
+//! session, and the process terminates with that signal. A server instead receives the signals as
+//! [`ServerSignals`].
 
 use std::sync::OnceLock;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};

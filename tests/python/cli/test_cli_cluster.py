@@ -37,10 +37,6 @@ def test_every_command_prints_keys_that_can_be_pasted_back(address):
         assert len(set(shown)) == len(grants)
         limited = values(tenure_command("locks", "list", "--json", "--limit", 3, *at).stdout)
         assert [row["key"] for row in limited] == shown[:3]
-        run_until(
-            lambda result: set(shown) <= set(first_column(result.stdout)),
-            *("top", "--once", "--view", "locks", *at),
-        )
         for key, grant in zip(shown, grants, strict=True):
             released = tenure_command("locks", "release", *shlex.split(f"'{key}'"), *at)
             assert released.stdout == f"{key}: force-released\n", released.stderr
@@ -88,11 +84,10 @@ def test_degraded_cluster_looks_the_same_in_every_view_and_keeps_its_members(tmp
 
         def agreed_alerts():
             served = verdict(cluster[live].ops("/status?cluster")["body"])
-            commands = (["status", *STATUS_TIMEOUT], ["top"])
-            shown = [verdict(tenure_command(*line, "--json", *at).stdout) for line in commands]
+            shown = verdict(tenure_command("status", *STATUS_TIMEOUT, "--json", *at).stdout)
             alerts = served[1]
             is_degraded = {"member_unreachable", "no_fault_tolerance"} <= {a[0] for a in alerts}
-            return alerts if is_degraded and shown == [served, served] else None
+            return alerts if is_degraded and shown == served else None
 
         alerts = wait_until(agreed_alerts, "all views agree")
         text = run_until(

@@ -179,7 +179,6 @@ def test_all_views_report_the_same_alerts_and_gates(tmp_path: Path) -> None:
             "client": status(operator)["alerts"],
             "table": operator.admin.execute("SHOW ALERTS").dicts(),
             "status": values(run("status", "--json", *STATUS_TIMEOUT).stdout)[0]["alerts"],
-            "top": values(run("top", "--json").stdout)[0]["alerts"],
         }
         found = {
             view: {(a["id"], a["node"] or "", a["subject"] or "") for a in alerts}
@@ -195,7 +194,8 @@ def test_all_views_report_the_same_alerts_and_gates(tmp_path: Path) -> None:
         with client(cluster, "operator") as operator, client(cluster, "db-1") as server:
             gate = campaign(server)
             wait_for_gates(operator, ("orders", "db-1", "unknown", "held"))
-            wait_until(lambda: re.search(r"orders +db-1 .*held", run("top", "--once").stdout))
+            row = re.compile(r"orders +db-1 .*held")
+            wait_until(lambda: row.search(run("status", *STATUS_TIMEOUT).stdout))
             gate.resign()
             cluster.kill(2)
             expected = {

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import shlex
 
 import pytest
@@ -58,8 +57,6 @@ def test_missing_report(group):
     end = leave_b_behind(group)
     group.kill("a")
     loss = f"loses every write after {end} (the log had reached at least"
-    advice = re.compile("accept-loss orders b[^`]*` elects")
-    poll(lambda: advice.search(group.command("top", "--once")), "top advises")
     follow_advice(group, "missing_reports", "group accept-loss orders b", "start or repair a", loss)
 
 

@@ -162,7 +162,6 @@ def test_position_and_lag_are_shown_everywhere(group):
     assert (columns, lag_offset) == (["c", "c:1", "out", "of", "sync", f"{epoch}:0"], "30")
     assert float(lag) > 0
     assert "c is not in sync" in group.ok("status", "--timeout", LIMIT)
-    assert "▲ out of sync" in group.ok("top", "--once", "--view", "replicas")
 
     a, b, c = group.rows("REPLICAS")
     assert (a["is_primary"], b["is_primary"], b["log_offset"], b["lag_ms"]) == (True, False, 30, 0)
@@ -199,7 +198,6 @@ def test_group_appears_under_one_name(group):
     assert LOCK in group.ok("locks", "list", "tenure/")
     assert "g/orders" in group.ok("gate", "list", "--all")
     wait_until(lambda: LOCK in group.client.ops("/status/locks?prefix=tenure/").body)
-    wait_until(lambda: re.search(r"\norders +● serving +a ", group.ok("top", "--once")))
 
     def replica_view():
         status = json.loads(group.servers["b"].node.ops("/status").body)

@@ -19,7 +19,6 @@ mod server;
 mod shard;
 mod snapshot;
 mod status;
-mod top;
 
 use std::path::PathBuf;
 
@@ -44,12 +43,6 @@ pub enum Command {
     /// Exit status 0: healthy; 1: a member is unreachable or lagging, its health has not been
     /// reported, or a critical alert is active; 69: the cluster has no quorum or is unreachable.
     Status(status::Args),
-    /// Show a live view of the cluster
-    ///
-    /// The keys g, r, l, s and m show gates, replicas, locks, schedules and members. / filters the
-    /// rows, Enter shows the wait queue of the selected lock, and q quits. NO_COLOR turns colours
-    /// off.
-    Top(top::Args),
     /// Show recent cluster events
     ///
     /// Shows failovers and how much each may have lost, lost locks and why they were lost, failed
@@ -132,7 +125,7 @@ impl Program for Command {
     const SECTIONS: &[(&str, &[&str])] = &[
         ("Failover and sharding", &["group", "server", "shard", "gate"]),
         ("Locks and jobs", &["lock", "locks", "once", "schedule"]),
-        ("Monitoring", &["status", "top", "events", "exec"]),
+        ("Monitoring", &["status", "events", "exec"]),
         ("The Tenure cluster", &["node", "member", "cert", "acl", "gossip", "snapshot", "recover"]),
         ("Tools", &["doctor", "version", "completions", "man"]),
     ];
@@ -162,7 +155,6 @@ Exit statuses:
 
             // Monitoring.
             Command::Status(args) => status::run(&args, context),
-            Command::Top(args) => top::run(&args, context),
             Command::Events(args) => events::run(&args, context),
 
             // Cluster administration.

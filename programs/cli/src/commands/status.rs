@@ -53,7 +53,7 @@ impl Query {
 
 /// Escapes the names of nodes, gates and schedules, so that they can be pasted into a command. Lock
 /// keys are already escaped. Group names are escaped later, by the functions of [`group`].
-pub fn escape_names(view: Arc<StatusView>) -> StatusView {
+fn escape_names(view: Arc<StatusView>) -> StatusView {
     let mut view = Arc::unwrap_or_clone(view);
     let mut names: Vec<&mut String> = view.leader.iter_mut().collect();
     names.extend(view.members.iter_mut().map(|member| &mut member.name));

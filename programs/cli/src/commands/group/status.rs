@@ -86,7 +86,7 @@ fn print_replicas(group: &GroupStatus, out: &Output) -> Result<()> {
 }
 
 /// Returns a group's problems, with each further clause of a problem on an indented line.
-pub fn problem_lines(group: &GroupStatus) -> Vec<String> {
+fn problem_lines(group: &GroupStatus) -> Vec<String> {
     let clauses = group.problems.iter().flat_map(|problem| problem.message.split("; ").enumerate());
     clauses.map(|(at, clause)| format!("{}{clause}", if at == 0 { "" } else { "  " })).collect()
 }
@@ -134,7 +134,7 @@ pub fn summary(group: &GroupStatus) -> String {
 }
 
 /// Returns a replica's position as `EPOCH:OFFSET`, or the reason why it has none.
-pub fn position(replica: &ReplicaStatus) -> String {
+fn position(replica: &ReplicaStatus) -> String {
     match (replica.position, replica.data) {
         (Some(position), _) => position.to_string(),
         (None, ReplicaData::Empty) => "no data".to_owned(),
@@ -144,7 +144,7 @@ pub fn position(replica: &ReplicaStatus) -> String {
 }
 
 /// Returns how long a replica has been behind its primary, if that is known.
-pub fn lag(replica: &ReplicaStatus) -> Option<String> {
+fn lag(replica: &ReplicaStatus) -> Option<String> {
     replica.lag.map(|lag| format!("{:.1} s", lag.as_secs_f64()))
 }
 
