@@ -105,8 +105,15 @@ class CommittedChange:
     """Names of the hosts on which the change has not converged."""
 
 
-class ChangeSteps(NonCopyable):
-    """Base class of the blocking and asyncio ``CatalogChange``."""
+def _bytes(payload: str | bytes) -> bytes:
+    return payload.encode() if isinstance(payload, str) else payload
+
+
+class CatalogChange(NonCopyable):
+    """An atomic catalog change: ``with catalog.change() as change:``.
+
+    Leaving the block commits the change. An exception in the block rolls it back.
+    """
 
     result: CommittedChange | None = None
     """Result of the commit, or ``None`` until the change is committed."""
@@ -181,27 +188,6 @@ class ChangeSteps(NonCopyable):
         self._core.drop(kind, name, cascade, if_exists)
         self._steps.append(CatalogStep("drop", kind, name))
 
-    def _commit(self) -> CommittedChange:
-        # Skip validation on a retry: the first attempt may have committed, and the host would then
-        # reject the change as conflicting with itself.
-        check = self._check
-        if check is not None and not self._core.may_have_committed():
-            check(tuple(self._steps))
-        position, converged, pending_hosts = self._core.commit(self._wait, check is not None)
-        self.result = CommittedChange(position, converged, tuple(pending_hosts))
-        return self.result
-
-
-def _bytes(payload: str | bytes) -> bytes:
-    return payload.encode() if isinstance(payload, str) else payload
-
-
-class CatalogChange(ChangeSteps):
-    """An atomic catalog change: ``with catalog.change() as change:``.
-
-    Leaving the block commits the change. An exception in the block rolls it back.
-    """
-
     def commit(self) -> CommittedChange:
         """Commits the change, and waits for it to converge; see :meth:`Catalog.change`.
 
@@ -217,7 +203,14 @@ class CatalogChange(ChangeSteps):
         (an earlier change is still waiting for hosts), ``UnsupportedError`` (a host does not
         support a kind), or an exception from the host's ``check``.
         """
-        return self._commit()
+        # Skip validation on a retry: the first attempt may have committed, and the host would then
+        # reject the change as conflicting with itself.
+        check = self._check
+        if check is not None and not self._core.may_have_committed():
+            check(tuple(self._steps))
+        position, converged, pending_hosts = self._core.commit(self._wait, check is not None)
+        self.result = CommittedChange(position, converged, tuple(pending_hosts))
+        return self.result
 
     def __enter__(self) -> Self:
         return self

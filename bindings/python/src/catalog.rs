@@ -240,15 +240,10 @@ impl Catalog {
 
     /// Opens a catalog lease, waiting for the host to catch up if necessary.
     fn lease(&self, py: Python<'_>) -> PyResult<CatalogLease> {
-        if let Some(lease) = self.try_lease(py)? {
-            return Ok(lease);
+        if let Some(lease) = self.0.get(py)?.try_lease() {
+            return Ok(CatalogLease::new(lease));
         }
         self.call(py, catalog::Catalog::lease).map(CatalogLease::new)
-    }
-
-    /// Opens a catalog lease, or returns `None` if the host has not caught up.
-    fn try_lease(&self, py: Python<'_>) -> PyResult<Option<CatalogLease>> {
-        Ok(self.0.get(py)?.try_lease().map(CatalogLease::new))
     }
 
     /// Closes the catalog.

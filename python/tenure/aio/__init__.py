@@ -1,4 +1,4 @@
-"""The asyncio API. It mirrors the blocking API in :mod:`tenure`.
+"""The asyncio API. It mirrors the blocking API in :mod:`tenure`, except for shards and the catalog.
 
 ``async with tenure.aio.Node() as node: grant = await node.acquire("k")``
 
@@ -16,19 +16,12 @@ from functools import partial
 from typing import Any, overload
 
 from tenure import node as _sync
-from tenure._arguments.help import (
-    GATE_SETTINGS,
-    NODE_SETTINGS,
-    REPLICA_OPTIONS,
-    SHARD_OPTIONS,
-    with_options,
-)
+from tenure._arguments.help import GATE_SETTINGS, NODE_SETTINGS, REPLICA_OPTIONS, with_options
 from tenure._arguments.options import GateOptions, NodeOptions
 from tenure._arguments.settings import members
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.paging import iterate_async
 from tenure._base.typing import Self, Unpack
-from tenure.aio._catalog import Catalog, CatalogChange, as_blocking
 from tenure.aio._election import Candidate, Election, Leadership, LocksAndElections
 from tenure.aio._gate import Gate
 from tenure.aio._grant import Grant, Grants, Lost, on_loop
@@ -36,18 +29,15 @@ from tenure.aio._granter import Granter
 from tenure.aio._groups import Groups, Servers
 from tenure.aio._locks import Lock
 from tenure.aio._orchestrator import Orchestrator, Task
-from tenure.aio._replica import CopyPermit, GroupPermit, Host, Replica
-from tenure.aio._shards import Shards
+from tenure.aio._replica import GroupPermit, Host, Replica
 from tenure.aio._threads import current_task_owner, open_in_thread, to_thread
 from tenure.aio._watch import LeaderWatch, PeerWatch, Watch
-from tenure.catalog import CatalogBatch, CatalogStep
 from tenure.enums import GateMode
 from tenure.errors import MisuseError
 from tenure.gate import Permit, Verdict
 from tenure.granter import IssuedLease
 from tenure.plug import LockService
-from tenure.replica import REPLICA_METHODS, ReplicaOptions
-from tenure.shards import SHARD_METHODS, ShardOptions
+from tenure.replica import ReplicaOptions
 from tenure.statements import StatementResult
 from tenure.statements import Statements as _SyncStatements
 from tenure.status import NodeStatus
@@ -76,9 +66,6 @@ A cancelled call may still claim its tick. The result is kept so that a retry ca
 __all__ = [
     "Admin",
     "Candidate",
-    "Catalog",
-    "CatalogChange",
-    "CopyPermit",
     "Election",
     "Gate",
     "Grant",
@@ -97,7 +84,6 @@ __all__ = [
     "Replica",
     "Servers",
     "Session",
-    "Shards",
     "Statements",
     "Task",
     "Verdict",
@@ -355,41 +341,9 @@ class Node(LocksAndElections):
 
         The host's methods may be coroutine functions.
         """
-        adapter: Any = Host(host, REPLICA_METHODS)
+        adapter: Any = Host(host)
         open_ = partial(self._sync.replica, group, adapter, **options)
         return Replica(await open_in_thread(open_, lambda replica: replica.close()))
-
-    @with_options(SHARD_OPTIONS)
-    async def shards(self, host: object | None = None, **options: Unpack[ShardOptions]) -> Shards:
-        """Opens the sharding service on this node. See :meth:`tenure.Node.shards`.
-
-        The host's methods may be coroutine functions.
-        """
-        adapter: Any = None if host is None else Host(host, (*SHARD_METHODS, "load"))
-        open_ = partial(self._sync.shards, adapter, **options)
-        return Shards(self._sync, await open_in_thread(open_, lambda shards: shards.close()))
-
-    def catalog(
-        self,
-        *,
-        kinds: Iterable[str],
-        apply: Callable[[CatalogBatch], object],
-        position: bytes | None = None,
-        check: Callable[[tuple[CatalogStep, ...]], object] | None = None,
-    ) -> Catalog:
-        """Registers this process as a catalog host: ``async with node.catalog(...)``.
-
-        ``apply`` and ``check`` may be coroutine functions. See :meth:`tenure.Node.catalog`.
-        """
-        return Catalog(
-            partial(
-                self._sync.catalog,
-                kinds=kinds,
-                apply=as_blocking(apply),
-                position=position,
-                check=None if check is None else as_blocking(check),
-            )
-        )
 
     async def status(self) -> NodeStatus:
         """Returns the node's kind, state, counters, gates and unsafe options.

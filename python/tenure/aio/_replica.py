@@ -7,16 +7,24 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterable
+import inspect
 from typing import Literal
 
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Self
 from tenure._runtime.threads import seconds
-from tenure.aio._catalog import as_blocking
+from tenure.aio._orchestrator import on_loop
 from tenure.aio._threads import to_thread, wait_for_event
 from tenure.errors import Error
-from tenure.replica import GroupStatus, Position, ReplicaRole, RouteReplica, ShardLocation, _permits
+from tenure.replica import (
+    REPLICA_METHODS,
+    GroupStatus,
+    Position,
+    ReplicaRole,
+    RouteReplica,
+    ShardLocation,
+    _permits,
+)
 from tenure.replica import Replica as _SyncReplica
 from tenure.types import Duration
 
@@ -24,23 +32,37 @@ from tenure.types import Duration
 class Host:
     """Adapts a host so that its coroutine methods run on the current event loop."""
 
-    def __init__(self, host: object, methods: Iterable[str]) -> None:
+    def __init__(self, host: object) -> None:
         self.modes = getattr(host, "modes", None)
-        for name in methods:
+        for name in REPLICA_METHODS:
             if (method := getattr(host, name, None)) is not None:
-                setattr(self, name, as_blocking(method))
+                is_coroutine = inspect.iscoroutinefunction(method)
+                setattr(self, name, on_loop(method) if is_coroutine else method)
 
 
-class BasePermit(NonCopyable):
-    """Permission for one request, which may be acknowledged only after it is finished."""
+class GroupPermit(NonCopyable):
+    """Permission for one write to a replica group. Use it with ``with`` or ``async with``.
 
-    def __init__(self, permit: _permits.BasePermit) -> None:
+    Call ``await permit.finish_at(offset)`` inside the block. See
+    :class:`tenure.replica.GroupPermit`.
+    """
+
+    def __init__(self, permit: _permits.GroupPermit) -> None:
         self._sync = permit
 
     @property
     def epoch(self) -> int:
         """The epoch to store with the write."""
         return self._sync.epoch
+
+    @property
+    def nested(self) -> bool:
+        """Whether an enclosing block owns the permit. Only that block may acknowledge the write."""
+        return self._sync.nested
+
+    def precommit(self) -> bool:
+        """Returns whether the lease is still valid. Call it before the first irreversible step."""
+        return self._sync.precommit()
 
     async def finish_at(
         self, offset: int, *, timeout: Duration = _permits.FINISH_TIMEOUT_S
@@ -102,36 +124,6 @@ class BasePermit(NonCopyable):
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self.__exit__(kind)
-
-
-class GroupPermit(BasePermit):
-    """Permission for one write to a replica group. Use it with ``with`` or ``async with``.
-
-    Call ``await permit.finish_at(offset)`` inside the block. See
-    :class:`tenure.replica.GroupPermit`.
-    """
-
-    _sync: _permits.GroupPermit
-
-    @property
-    def nested(self) -> bool:
-        """Whether an enclosing block owns the permit. Only that block may acknowledge the write."""
-        return self._sync.nested
-
-    def precommit(self) -> bool:
-        """Returns whether the lease is still valid. Call it before the first irreversible step."""
-        return self._sync.precommit()
-
-
-class CopyPermit(BasePermit):
-    """Permission to write one batch of copied data. See :class:`tenure.shards.CopyPermit`."""
-
-    _sync: _permits.CopyPermit
-
-    @property
-    def group(self) -> str:
-        """Name of the target group."""
-        return self._sync.group
 
 
 class Replica(NonCopyable):

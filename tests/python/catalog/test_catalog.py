@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 import sqlite3
 
 import pytest
 
 import tenure
-import tenure.aio
 from paths import ROOT
 from programs import Program, python
 from waiting import LIMIT, scaled, wait_until
@@ -283,40 +281,6 @@ def test_killed_lease_holder_delays_a_change_by_at_most_its_ttl(member, store, t
         with catalog.change(wait=LIMIT) as change:
             change.alter("collection", "orders", b"v3")
         assert (change.result.converged, store.objects[1]) == (True, ("orders", b"v3"))
-
-
-async def test_asyncio_catalog_with_coroutine_callbacks():
-    await asyncio.wait_for(_use_coroutines(Store()), LIMIT)
-
-
-async def _use_coroutines(store):
-    async def apply(batch):
-        await asyncio.sleep(0)
-        store.apply(batch)
-
-    async def check(steps):
-        if steps[0].name == "bad":
-            raise ValueError("a bad name")
-
-    async with (
-        tenure.aio.Node() as node,
-        node.catalog(kinds=KINDS, apply=apply, check=check) as catalog,
-    ):
-        async with catalog.change(wait=LIMIT) as change:
-            change.create("collection", "orders", b"v1")
-        assert change.result.converged
-        with await catalog.lease() as lease:
-            assert lease["collection", "orders"].payload == b"v1"
-        with pytest.raises(ValueError, match="bad name"):
-            async with catalog.change() as change:
-                change.create("collection", "bad")
-        assert catalog.position == store.position
-        await catalog.close()
-        reopened = node.catalog(position=store.position, kinds=KINDS, apply=apply)
-        with pytest.raises(tenure.MisuseError, match="not open"):
-            reopened.change()
-        async with await reopened:
-            assert reopened.position == store.position
 
 
 def test_guide_example_resumes_after_a_restart(program, tmp_path):

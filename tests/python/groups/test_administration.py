@@ -1,4 +1,4 @@
-"""Every operation on groups, servers and shards, in the blocking and the asyncio API."""
+"""Every operation on groups and servers, in the blocking and the asyncio API, and on shards."""
 
 from __future__ import annotations
 
@@ -117,7 +117,11 @@ class IdleShardHost(IdleHost):
     copy_begin = copy_poll = copy_finish = copy_end = drop_shards = drop_group = _no_op
 
 
-@pytest.mark.parametrize("kind", ["replica", "shards"])
+@pytest.mark.parametrize(
+    ("api", "kind"),
+    [("blocking", "replica"), ("asyncio", "replica"), ("blocking", "shards")],
+    indirect=["api"],
+)
 async def test_host_reports_its_health_and_its_link(api, client, admin, db, kind):
     def reported():
         status = replica_status(admin, client.node_id)
@@ -126,7 +130,7 @@ async def test_host_reports_its_health_and_its_link(api, client, admin, db, kind
     if kind == "replica":
         service, group = await api(client.replica("g1", IdleHost(), priority=0)), []
     else:
-        service, group = await api(client.shards(IdleShardHost(), priority=0)), ["g1"]
+        service, group = client.shards(IdleShardHost(), priority=0), ["g1"]
     with pytest.raises(tenure.InvalidArgumentError):
         service.report_unhealthy("")
     service.start()
@@ -179,42 +183,42 @@ async def test_server_operations(api, client, admin, db):
     assert members(admin) == {"b", "c"}
 
 
-async def test_shard_operations(api, client, admin, db):
-    shards = await api(client.shards())
-    await api(shards.define(16384))
+def test_shard_operations(admin, db):
+    shards = admin.shards()
+    shards.define(16384)
     admin.groups.create("g1", ["a"])
     admin.groups.create("g2", ["b"])
     wait_healthy(admin, "g1")
     wait_healthy(admin, "g2")
 
     db["a"].copy_poll = lambda _: CopyProgress(copied=0, total=1)
-    stuck = await api(shards.migrate("0-9", "g2"))
-    explanations = await api(shards.explain(stuck))
+    stuck = shards.migrate("0-9", "g2")
+    explanations = shards.explain(stuck)
     assert_matches(explanations, list[Explanation])
     assert [explanation["code"] for explanation in explanations] == ["migrating"]
-    assert_matches(await api(shards.ranges()), list[RangeStatus])
-    await api(shards.abort(stuck))
+    assert_matches(shards.ranges(), list[RangeStatus])
+    shards.abort(stuck)
     with pytest.raises(tenure.CancelledError, match="requested"):
-        await api(shards.wait(stuck, timeout=LIMIT))
+        shards.wait(stuck, timeout=LIMIT)
 
     del db["a"].copy_poll
-    await api(shards.wait(await api(shards.migrate("0-9", "g2", max_pause=5)), timeout=LIMIT))
-    assert [row["group"] for row in await api(shards.ranges())] == ["g2", "g1"]
-    assert await api(shards.migrate("0-9", "g2")) is None
-    await api(shards.wait(None))
-    migrations = await api(shards.migrations())
+    shards.wait(shards.migrate("0-9", "g2", max_pause=5), timeout=LIMIT)
+    assert [row["group"] for row in shards.ranges()] == ["g2", "g1"]
+    assert shards.migrate("0-9", "g2") is None
+    shards.wait(None)
+    migrations = shards.migrations()
     assert_matches(migrations, Migrations)
     assert [row["end"] for row in migrations["ended"]] == [{"aborted": "requested"}, "done"]
 
-    plan = await api(shards.plan(decommission=["a"]))
+    plan = shards.plan(decommission=["a"])
     assert_matches(plan, ShardPlan)
     assert {"action": "add", "group": "g1", "node": "c", "replaces": "a"} in plan["changes"]
     with pytest.raises(tenure.MisuseError, match="not frozen"):
-        await api(shards.assign("0-9", "g1"))
+        shards.assign("0-9", "g1")
     with pytest.raises(tenure.MisuseError, match="not frozen"):
-        await api(client.groups.confirm())
+        admin.groups.confirm()
     for mode in ("on", "off", "now"):
-        await api(shards.balance(mode))
+        shards.balance(mode)
 
 
 async def test_host_reads_its_role_and_its_peers(api, client, admin, db):

@@ -60,10 +60,11 @@ def test_every_subcommand_has_a_method_of_the_same_name(command):
     (cpp,) = re.findall(rf"\nclass {name}\b[^;{{]*\{{(.*?)\n\}};", classes, re.DOTALL)
     languages = {
         "Python": dir(CLASSES[command]),
-        "asyncio": dir(getattr(tenure.aio, name)),
         "C": re.findall(rf"\btenure_{name.lower()}_(\w+)\(", headers("*.h")),
         "C++": re.findall(r"\n  Result<.*?> (\w+)\(", cpp),
     }
+    if command != "shard":
+        languages["asyncio"] = dir(getattr(tenure.aio, name))
     expected = {
         method
         for subcommand in subcommands(command)

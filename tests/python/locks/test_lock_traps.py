@@ -91,13 +91,20 @@ HANDLES = {
 }
 
 
+def in_each_api(kinds):
+    """Parametrizes a test with each kind of handle, and each API that has it."""
+    cases = [("blocking", kind) for kind in kinds]
+    cases += [("asyncio", kind) for kind in kinds if not kind.startswith(("shard", "catalog"))]
+    return pytest.mark.parametrize(("api", "kind"), cases, indirect=["api"])
+
+
 async def open_handle(api, kind):
     """Returns a handle, and a weak reference to its otherwise unreferenced node."""
     node = await api.node()
     return await api(HANDLES[kind](node)), weakref.ref(node._sync if api.is_async else node)
 
 
-@pytest.mark.parametrize("kind", HANDLES)
+@in_each_api(HANDLES)
 async def test_handle_keeps_its_node_alive(api, kind):
     handle, node = await open_handle(api, kind)
     gc.collect()
@@ -106,7 +113,7 @@ async def test_handle_keeps_its_node_alive(api, kind):
 
 
 @IGNORE_DROPPED
-@pytest.mark.parametrize("kind", ["grant", "gate", "granter", "shard host", "replica", "catalog"])
+@in_each_api(["grant", "gate", "granter", "shard host", "replica", "catalog"])
 async def test_dropped_handle_keeps_running_until_its_node_is_closed(api, kind):
     handle, node = await open_handle(api, kind)
     locks = len(node().locks())

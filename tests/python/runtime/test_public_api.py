@@ -94,7 +94,7 @@ def test_help_describes_every_option():
             options = typing.get_args(hint)[0].__annotations__
             assert [name for name in options if f"``{name}``" not in text] == [], owner
             described += 1
-    assert described >= 18 or not hasattr(typing, "Unpack")
+    assert described >= 17 or not hasattr(typing, "Unpack")
 
 
 def counterpart(name):
@@ -120,9 +120,10 @@ def test_both_apis_have_the_same_methods(blocking, asynchronous):
             return type(member)
         return [(p.name, p.kind, p.default) for p in inspect.signature(member).parameters.values()]
 
-    assert {name: shape(member) for name, member in members(blocking).items()} == {
-        name: shape(member) for name, member in members(asynchronous).items()
-    }
+    expected = {name: shape(member) for name, member in members(blocking).items()}
+    if blocking is tenure.Node:
+        del expected["shards"], expected["catalog"]
+    assert {name: shape(member) for name, member in members(asynchronous).items()} == expected
     if blocking is not asynchronous:
         assert hasattr(blocking, "__exit__") == hasattr(asynchronous, "__aexit__")
         assert hasattr(blocking, "__next__") == hasattr(asynchronous, "__anext__")

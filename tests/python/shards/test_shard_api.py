@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import concurrent.futures
 import errno
 import itertools
@@ -11,7 +10,6 @@ import threading
 import pytest
 
 import tenure
-import tenure.aio
 from dictdb import (
     HALF,
     NODE_SETTINGS,
@@ -27,7 +25,7 @@ from dictdb import (
 from tenure.errors import AgainError
 from tenure.replica import EMPTY, Position
 from tenure.shards import CopyOutcome, CopyProgress
-from waiting import LIMIT, wait_until, wait_until_async
+from waiting import LIMIT, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
@@ -362,52 +360,17 @@ def test_each_target_schedules_target_groups():
         wait_until(lambda: set(ran) == {"g1", "g2"}, "the task runs for both groups")
 
 
-class AsyncHost(EmptyHost):
-    """Host of a single-replica group, with callbacks that run on the event loop."""
-
-    promotions = 0
-
-    async def promote(self, group, epoch):
-        self.promotions += 1
-        if self.promotions == 1:
-            raise AgainError
-        super().promote(group, epoch)
-
-    async def position(self, group):
-        return super().position(group)
-
-
-async def wait_for_permit(shards, shard):
-    """Waits until a write is admitted, and returns its permit."""
-
-    def permits():
-        try:
-            return [shards.enter(shard)]
-        except tenure.DeniedError:
-            return []
-
-    return (await wait_until_async(permits, "a permit"))[0]
-
-
 @pytest.mark.suite("unit")
-async def test_host_with_coroutine_callbacks():
-    await asyncio.wait_for(_served_by_coroutines(AsyncHost()), LIMIT)
-
-
-async def _served_by_coroutines(host):
-    async with (
-        tenure.aio.Node(node_id="solo", **NODE_SETTINGS) as node,
-        await node.shards(host, address="here:1", callback_timeout=LIMIT) as shards,
+def test_wait_for_routing_ends_with_a_change_or_the_timeout():
+    with (
+        tenure.Node(node_id="solo", **NODE_SETTINGS) as node,
+        node.shards(EmptyHost(), address="here:1", callback_timeout=LIMIT) as shards,
+        concurrent.futures.ThreadPoolExecutor(1) as pool,
     ):
-        await shards.define(16)
-        await wait_until_async(node._sync.servers.list, "the registration")
+        shards.define(16)
+        wait_until(node.servers.list, "the registration")
         version = shards.routing_version()
-        changed = asyncio.create_task(shards.wait_routing(version))
-        await node.groups.create("g", ["solo"], **PATIENT)
-        assert await changed > version
-        with await wait_for_permit(shards, 3) as permit:
-            assert permit.epoch == (await shards.locate(3)).epoch
-            await permit.finish_at(0)
-        assert host.promotions == 2
-        assert (await node.groups.list())[0]["replicas"][0]["errors"] == []
-        assert await shards.wait_routing(1 << 60, timeout=0.01) < 1 << 60
+        changed = pool.submit(shards.wait_routing, version, timeout=LIMIT)
+        node.groups.create("g", ["solo"], **PATIENT)
+        assert changed.result() > version
+        assert shards.wait_routing(1 << 60, timeout=0.01) < 1 << 60
