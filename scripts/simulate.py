@@ -43,10 +43,12 @@ SIMULATORS = {
     ),
     "three-members": Simulator("sim::runs::three_members", 2),
     "five-members": Simulator("sim::runs::five_members", 2),
-    "shards": Simulator("sim::shards::migrations_complete_or_roll_back_at_every_crash_point", 2),
+    "shards": Simulator(
+        "sim::replication::migrations_complete_or_roll_back_at_every_crash_point", 2
+    ),
     "clock-drift": Simulator("sim::runs::unbounded_clock_drift"),
     "restarts": Simulator("sim::runs::single_member_restarts_faster_than_leases_expire"),
-    "groups": Simulator("sim::shards::liveness::group_serves_although_servers_never_return"),
+    "groups": Simulator("sim::replication::liveness::group_serves_although_servers_never_return"),
     "catalog": Simulator("sim::catalog::hosts_use_at_most_two_adjacent_versions"),
     "orchestrator": Simulator("orchestrator::fault_injection::guarantees_hold_under_faults"),
     "jobs": Simulator("orchestrator::progress::due_job_starts_or_is_reported"),

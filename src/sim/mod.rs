@@ -31,7 +31,7 @@
 //! | [`liveness`] | liveness with slow disks, high latency and outages |
 //! | [`deployment`] | replica groups and clients with default settings, under permanent faults |
 //! | [`runs`] | test entry points and seeds |
-//! | [`shards`] | separate simulation of shard and replica migrations |
+//! | [`replication`] | separate simulation of replica groups and shards |
 //! | [`catalog`] | separate simulation of schema changes and catalog leases |
 //! | [`world`], [`counts`], [`trace`] | shared state, coverage counters and the trace hash |
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
@@ -48,11 +48,11 @@ mod linear;
 mod liveness;
 mod net;
 mod raft;
+mod replication;
 mod restarts;
 mod runs;
 mod schedule_checks;
 mod seeding;
-mod shards;
 mod tasks;
 mod trace;
 mod workload;

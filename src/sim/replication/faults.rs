@@ -1,5 +1,5 @@
-//! Injects random faults and operator commands into the shard simulation. Afterwards, it heals the
-//! faults and checks that the cluster converges.
+//! Injects random faults and operator commands into the simulation. Afterwards, it heals the faults
+//! and checks that the cluster converges.
 //!
 //! A *clone* is a copy of a machine that runs under the same node name. A *crash point* is a
 //! process kill during one step of a migration. A fault *hides* data if the data remains but the
