@@ -38,7 +38,7 @@ use super::transport::peer_transport::PeerTransport;
 use super::transport::wire::{SenderIdentity, raft_id_of};
 use super::types::{MemberIdentity, ProposalResponder, TypeConfig};
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status};
+use crate::base::{CollectTree, Error, Result, Status};
 use crate::ledger::{Op, Outcome, Request};
 
 /// This node's view of its own role.
@@ -84,7 +84,7 @@ impl AdmissionState {
             .into_iter()
             .map(|(reason, n)| (reason, n.load(Relaxed)))
             .filter(|(_, n)| *n > 0)
-            .collect()
+            .collect_tree()
     }
 }
 
@@ -377,7 +377,7 @@ impl MemberCore {
         self.rejections()
             .iter()
             .map(|(name, reason)| (name.clone(), reason.message().to_owned()))
-            .collect()
+            .collect_tree()
     }
 
     pub fn admitted(&self) -> MutexGuard<'_, BTreeSet<(u64, u64)>> {

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::core::MemberCore;
 use super::runtime::now;
 use super::transport::wire::raft_id_of;
+use crate::base::CollectTree;
 use crate::base::histogram::{DurationSummary, TimeHistogram};
 
 thread_local! {
@@ -75,7 +76,7 @@ pub(super) fn collect(core: &MemberCore, turns: &TimeHistogram) -> RaftMetrics {
         proposals: core.queue.proposal_counts(),
         round_trips: peers
             .map(|peer| (peer.name, core.links.round_trips(raft_id_of(peer.disk_id))))
-            .collect(),
+            .collect_tree(),
         turns: turns.summary(),
     }
 }

@@ -13,7 +13,7 @@ use super::record::{check_range, fenced};
 use crate::base::codec::{self, EnvelopeKind};
 use crate::base::descriptor::Descriptor;
 use crate::base::sync::lock;
-use crate::base::{Clock, Error, Result, Status, SystemClock, interrupt, process};
+use crate::base::{Clock, CollectTree, Error, Result, Status, SystemClock, interrupt, process};
 use crate::store::disk::{Disk, OsDisk, read_all, replace};
 
 /// Maximum length of a resource name, in bytes.
@@ -178,7 +178,7 @@ impl EpochFence {
         let resources = stored
             .into_iter()
             .map(|(name, highest)| (name, FencedResource { highest, ..FencedResource::default() }))
-            .collect();
+            .collect_tree();
         let state = Mutex::new(FenceState { resources, poisoned: None });
         let (name, generation) = (name.to_owned(), process::generation());
         Ok(EpochFence(Arc::new(FenceFile {
@@ -291,7 +291,7 @@ impl EpochFence {
             ));
         }
         let mut next: BTreeMap<&str, u64> =
-            state.resources.iter().map(|(n, r)| (n.as_str(), r.highest)).collect();
+            state.resources.iter().map(|(n, r)| (n.as_str(), r.highest)).collect_tree();
         next.insert(resource, epoch);
         let stored: Vec<(String, u64)> = next.into_iter().map(|(n, e)| (n.to_owned(), e)).collect();
         let bytes = codec::encode(EnvelopeKind::EpochFence, &stored)?;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::base::close_on_fork::CloseOnFork;
 use crate::base::sync::lock;
-use crate::base::{Error, Result};
+use crate::base::{CollectTree, Error, Result};
 
 use super::transport::TransportFuture;
 use super::{LOG_INTERVAL, now, socket};
@@ -226,7 +226,7 @@ impl DropCounts {
 
     /// Returns the cumulative drop count for each reason.
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
-        self.0.iter().map(|(reason, (count, _))| (reason.as_str(), *count)).collect()
+        self.0.iter().map(|(reason, (count, _))| (reason.as_str(), *count)).collect_tree()
     }
 }
 

@@ -66,7 +66,7 @@ use tokio::time::{Instant, sleep};
 use crate::base::code::code_enum;
 use crate::base::pending::PendingConnections;
 use crate::base::sync::lock;
-use crate::base::{Error, FeatureLevel, NodeId, Result, Rng, Status, task};
+use crate::base::{CollectTree, Error, FeatureLevel, NodeId, Result, Rng, Status, task};
 
 pub use admin::AdminCommand;
 pub use breaker::BreakerSettings;
@@ -579,7 +579,7 @@ impl Net {
             Party::Node(name) => Some((name.clone(), hello.level())),
             Party::Client(_) => None,
         };
-        hellos.filter_map(level).collect()
+        hellos.filter_map(level).collect_tree()
     }
 
     /// Creates a [`Peer`] for another process. If `node` is set, the process must be that node.
@@ -629,7 +629,7 @@ impl Net {
             rejected: lock(&shared.rejected)
                 .iter()
                 .map(|(reason, (count, _))| (format!("{reason:?}"), *count))
-                .collect(),
+                .collect_tree(),
         }
     }
 

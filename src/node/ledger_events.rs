@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::base::code::code_enum;
 use crate::base::escape::escape;
-use crate::base::{Result, json};
+use crate::base::{CollectTree, Result, json};
 use crate::engine::LedgerReader;
 use crate::ledger::{HistoryEntry, HistoryKind, HistoryQuery, HistoryRange};
 use crate::node::event::LossReason;
@@ -169,7 +169,7 @@ impl From<HistoryEntry> for LedgerEvent {
                 .positions
                 .into_iter()
                 .map(|(node, at)| (node, at.to_string()))
-                .collect(),
+                .collect_tree(),
         }
     }
 }

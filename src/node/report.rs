@@ -18,7 +18,7 @@ use super::status::{self, NodeStatus};
 use crate::base::clock::NS_PER_MS;
 use crate::base::histogram::DurationSummary;
 use crate::base::sync::lock;
-use crate::base::{Clock, Error, Result, Status, json};
+use crate::base::{Clock, CollectTree, Error, Result, Status, json};
 use crate::client::MemberReport;
 use crate::consensus::{MemberResponse, RaftMetrics};
 use crate::engine::{CallOrigin, ClusterEngine, RaftEngine};
@@ -197,11 +197,14 @@ impl Node {
     /// empty if the node is not part of a cluster.
     pub(crate) fn client_addresses(&self) -> Vec<String> {
         let by_name: BTreeMap<String, String> = match self.cluster_engine() {
-            Ok(ClusterEngine::Member(engine)) => {
-                engine.status().members.into_iter().map(|m| (m.name, m.client_address)).collect()
-            }
+            Ok(ClusterEngine::Member(engine)) => engine
+                .status()
+                .members
+                .into_iter()
+                .map(|m| (m.name, m.client_address))
+                .collect_tree(),
             Ok(ClusterEngine::Client(engine)) => {
-                engine.known_members().1.into_iter().map(|m| (m.name, m.address)).collect()
+                engine.known_members().1.into_iter().map(|m| (m.name, m.address)).collect_tree()
             }
             Err(_) => BTreeMap::new(),
         };
@@ -267,7 +270,7 @@ fn from_survey(surveyed: Vec<(String, Result<MemberReport>)>) -> Vec<MemberRepor
         .into_iter()
         .flat_map(|member| &member.members)
         .map(|member| (member.address.clone(), member.name.clone()))
-        .collect();
+        .collect_tree();
     let convert = |(address, result): (String, Result<MemberReport>)| match result {
         Ok(member) => MemberReportResult {
             leader_term: (member.members.iter().any(|m| m.leader && m.name == member.name))

@@ -11,7 +11,7 @@ use super::group::registration::LocalHost;
 use super::latency::LedgerLatency;
 use super::options::ReplicationOptions;
 use crate::base::text::truncated;
-use crate::base::{LedgerTime, LocalTime, SessionId, Token};
+use crate::base::{CollectTree, LedgerTime, LocalTime, SessionId, Token};
 use crate::ledger::RequiredLock;
 use crate::ledger::replication::{
     GroupId, GroupProgress, GroupReplica, GroupRow, HostStage, NOTE_MAX, NodeRow, PrimaryOp,
@@ -34,7 +34,7 @@ impl GroupPrimary {
             .groups
             .values()
             .filter_map(|group| Some((group.name.clone(), group.primary()?.into())))
-            .collect()
+            .collect_tree()
     }
 }
 

@@ -7,7 +7,7 @@ use super::statement::{ROWS_MAX, RoutingKey, RowFilter};
 use super::table::{SqlValue, Table};
 use crate::base::clock::NS_PER_MS;
 use crate::base::time::millis;
-use crate::base::{Error, Key, Result, Status};
+use crate::base::{CollectTree, Error, Key, Result, Status};
 use crate::engine::LedgerReader;
 use crate::ledger::HistoryRange;
 use crate::ledger::schedules::RunInfo;
@@ -289,7 +289,7 @@ fn peers(node: &Node) -> Result<Vec<Row>> {
     };
     let status = status::view(node, true);
     let others = status.members.iter().filter(|member| member.name != own);
-    let mut rows: BTreeMap<String, Row> = others.map(member_row).collect();
+    let mut rows: BTreeMap<String, Row> = others.map(member_row).collect_tree();
     for peer in gossip {
         let round_trip = rows.remove(&peer.node).and_then(|mut row| row.pop());
         let row = vec![

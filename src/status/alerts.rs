@@ -14,6 +14,7 @@ use super::format::{
 use super::history_alerts;
 use super::view::{GateRow, MemberRole, MemberRow, PhaseReason, StatusView};
 use super::{certificate_alerts, group_alerts};
+use crate::base::CollectTree;
 use crate::catalog::CatalogHostRow;
 use crate::gate::{DenialReason, GateMode};
 use crate::ledger::schedules::{ProblemKind, ScheduleProblem};
@@ -586,7 +587,7 @@ fn version_skew(status: &StatusView) -> Vec<Finding> {
         .iter()
         .map(|((_, version), names)| format!("{version} on {}", name_list(names.iter().copied())))
         .collect();
-    let levels: BTreeSet<Option<u16>> = by_version.keys().map(|(level, _)| *level).collect();
+    let levels: BTreeSet<Option<u16>> = by_version.keys().map(|(level, _)| *level).collect_tree();
     let next = if levels.len() < 2 {
         "Finish the upgrade or roll it back: both versions use the same data format."
     } else {

@@ -38,7 +38,7 @@ use self::view::{
 use crate::base::clock::NS_PER_MS;
 use crate::base::escape::escape;
 use crate::base::sync::lock;
-use crate::base::{Config, Error, Result, Status};
+use crate::base::{CollectTree, Config, Error, Result, Status};
 use crate::gate::GatePhase;
 use crate::node::gate::group_of_gate;
 use crate::node::report::MemberReportResult;
@@ -441,7 +441,10 @@ fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
             (RunState::Skipped, counts.skipped),
             (RunState::Missed, counts.missed),
         ];
-        status.runs = final_states.map(|(state, count)| (state.as_str().to_owned(), count)).into();
+        status.runs = final_states
+            .into_iter()
+            .map(|(state, count)| (state.as_str().to_owned(), count))
+            .collect_tree();
     }
     status.locks = overview.busiest.iter().map(lock_row).collect();
     status.hosts = overview.hosts;

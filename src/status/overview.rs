@@ -10,7 +10,7 @@ use super::group_alerts::is_healthy;
 use super::timeline::{GroupHistory, read_histories};
 use crate::base::clock::NS_PER_MS;
 use crate::base::key::RESERVED;
-use crate::base::{Key, Result};
+use crate::base::{CollectTree, Key, Result};
 use crate::engine::{LedgerReader, LocalLedger};
 use crate::ledger::catalog::CatalogHostRow;
 use crate::ledger::queries::LiveCatalogHosts;
@@ -178,7 +178,7 @@ impl Node {
             counts: group.recent.counts,
         };
         let mut histories: BTreeMap<_, _> =
-            statuses.iter().map(|group| (group.name.clone(), counts(group))).collect();
+            statuses.iter().map(|group| (group.name.clone(), counts(group))).collect_tree();
         shorten(&mut statuses, is_healthy);
         histories.extend(read_histories(ledger, &statuses)?);
         statuses.sort_by(|a, b| a.name.cmp(&b.name));

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use super::disk::{Disk, DiskFile};
 use super::lock;
+use crate::base::CollectTree;
 
 /// Copy-on-write granularity, in bytes.
 const PAGE: usize = 4096;
@@ -28,7 +29,7 @@ impl DiskOverlay {
     /// # Errors
     /// Any OS error from listing the directory.
     pub fn new(base: Arc<dyn Disk>) -> io::Result<DiskOverlay> {
-        let names = base.list()?.into_iter().map(|name| (name, None)).collect();
+        let names = base.list()?.into_iter().map(|name| (name, None)).collect_tree();
         Ok(DiskOverlay { base, names: Mutex::new(names) })
     }
 

@@ -43,7 +43,7 @@ use super::options::ElectionTiming;
 use super::runtime::{now, spawn};
 use super::transport::wire::{MessageLane, PeerRequest, PeerResponse, raft_id_of};
 use crate::base::sync::lock;
-use crate::base::{Rng, SeededRng};
+use crate::base::{CollectTree, Rng, SeededRng};
 
 /// Minimum duration of openraft's leader lease. The lease also limits the leader, which rejects
 /// proposals once the last request that a quorum acknowledged is this old. That age counts from
@@ -362,7 +362,7 @@ async fn campaign(core: Arc<MemberCore>) {
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().get_joint_config().clone()
     };
-    let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
+    let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect_tree();
     if !(voters.contains(&core.raft_id) || core.is_voter(core.raft_id)) || !core.may_elect() {
         return;
     }

@@ -9,7 +9,7 @@ use openraft::impls::leader_id_adv::LeaderId;
 use openraft::vote::RaftVote;
 
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
-use crate::base::{Error, Result, Status};
+use crate::base::{CollectTree, Error, Result, Status};
 use crate::consensus::types::{
     Entry, MemberIdentity, Membership, RaftCommand, RaftEntryId, StoredMembership, Vote,
 };
@@ -71,7 +71,7 @@ impl From<&Membership> for EncodedMembership {
     fn from(m: &Membership) -> EncodedMembership {
         EncodedMembership {
             configs: m.get_joint_config().clone(),
-            nodes: m.nodes().map(|(id, n)| (*id, n.clone())).collect(),
+            nodes: m.nodes().map(|(id, n)| (*id, n.clone())).collect_tree(),
         }
     }
 }

@@ -21,7 +21,7 @@ use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use super::encoding::{LoggedMembership, RaftPosition};
 use super::snapshot::{self, SnapshotAssembler};
 use crate::base::codec::{self, Decode, Encode, EnvelopeHeader, EnvelopeKind};
-use crate::base::{Error, Result, Status};
+use crate::base::{CollectTree, Error, Result, Status};
 use crate::consensus::change::ReplicatedState;
 use crate::consensus::core::MemberCore;
 use crate::consensus::members::recovery::{check_known_token, start_incarnation};
@@ -129,7 +129,7 @@ impl SnapshotFile {
             saved_ms: self.header.saved_us / 1_000,
             term: self.last.term,
             index: self.last.index,
-            members: members.map(|(_, m)| (m.name.clone(), m.address.clone())).collect(),
+            members: members.map(|(_, m)| (m.name.clone(), m.address.clone())).collect_tree(),
             longest_lease_ms: self.state.ledger.longest_lease_ms(),
             bytes: self.size,
             checksum: self.digest.iter().map(|byte| format!("{byte:02x}")).collect(),

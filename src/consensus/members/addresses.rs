@@ -29,8 +29,8 @@ use openraft::ChangeMembers;
 
 use super::roster::{NodeRejection, RosterChange};
 use super::{PROBE_TIMEOUT, seeds};
-use crate::base::Result;
 use crate::base::sync::lock;
+use crate::base::{CollectTree, Result};
 use crate::consensus::core::{MemberCore, RaftRole};
 use crate::consensus::errors::unavailable;
 use crate::consensus::runtime::spawn;
@@ -197,7 +197,7 @@ async fn record_addresses(core: &MemberCore) -> Result<()> {
         core.write_roster_change(&RosterChange::RequireTokens).await?;
     }
     let members = core.members().into_iter().map(|member| (raft_id_of(member.disk_id), member));
-    core.change_membership(ChangeMembers::SetNodes(members.collect())).await
+    core.change_membership(ChangeMembers::SetNodes(members.collect_tree())).await
 }
 
 fn is_searching(core: &MemberCore) -> bool {

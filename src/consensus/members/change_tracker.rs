@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::CollectTree;
 use crate::consensus::log::encoding::RaftPosition;
 use crate::consensus::types::{MemberIdentity, StoredMembership};
 
@@ -34,11 +35,13 @@ impl ClusterChangeTracker {
             let row = |(raft_id, member): (&u64, &MemberIdentity)| {
                 (member.name.clone(), voters.contains(raft_id))
             };
-            let before = std::mem::replace(&mut self.members, members.nodes().map(row).collect());
+            let before =
+                std::mem::replace(&mut self.members, members.nodes().map(row).collect_tree());
             if !before.is_empty() {
                 changes.extend(differences(&before, &self.members));
             }
-            let addresses = members.nodes().map(|(id, member)| (*id, member.clone())).collect();
+            let addresses =
+                members.nodes().map(|(id, member)| (*id, member.clone())).collect_tree();
             let before = std::mem::replace(&mut self.addresses, addresses);
             changes.extend(moves(&before, &self.addresses));
             self.membership_position = membership_position;

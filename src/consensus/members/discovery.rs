@@ -37,7 +37,7 @@ use tokio::time::Instant;
 use super::PROBE_TIMEOUT;
 use super::seeds::{self, ATTEMPT_INTERVAL};
 use crate::base::sync::lock;
-use crate::base::{Result, Status};
+use crate::base::{CollectTree, Result, Status};
 use crate::consensus::core::MemberCore;
 use crate::consensus::errors::{fatal, unavailable};
 use crate::consensus::runtime::now;
@@ -113,7 +113,7 @@ async fn try_bootstrap(core: &Arc<MemberCore>) -> Result<()> {
     check_candidates(core, &candidates, &reports)?;
     core.candidates.is_bootstrapping.store(true, Relaxed);
     let members: BTreeMap<u64, MemberIdentity> =
-        candidates.into_iter().map(|node| (raft_id_of(node.disk_id), node)).collect();
+        candidates.into_iter().map(|node| (raft_id_of(node.disk_id), node)).collect_tree();
     core.raft()?.initialize(members).await.map_err(|e| unavailable(e.to_string()))
 }
 
@@ -129,7 +129,7 @@ async fn collect_reports(core: &Arc<MemberCore>) -> Result<Vec<Report>> {
     }
     let reported = from_seeds.iter().flatten().flat_map(|report| report.candidates.clone());
     let mut addresses: BTreeMap<u128, String> =
-        reported.chain(candidates(core)).map(|node| (node.disk_id, node.address)).collect();
+        reported.chain(candidates(core)).map(|node| (node.disk_id, node.address)).collect_tree();
     addresses.remove(&core.options.disk_id);
     let reports = join_all(addresses.into_values().map(|address| query(core, address))).await;
     lock(&core.candidates.others).retain(|_, (_, contact)| contact.elapsed() < CANDIDATE_TTL);
@@ -202,7 +202,7 @@ fn check_candidates(
         )));
     }
     let disk_ids = |nodes: &[MemberIdentity]| -> BTreeSet<u128> {
-        nodes.iter().map(|node| node.disk_id).collect()
+        nodes.iter().map(|node| node.disk_id).collect_tree()
     };
     let agrees = |node: &MemberIdentity| {
         reports.iter().any(|report| {

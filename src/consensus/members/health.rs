@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use super::addresses;
 use crate::base::sync::lock;
-use crate::base::{Error, Result};
+use crate::base::{CollectTree, Error, Result};
 use crate::consensus::core::{MemberCore, RaftRole};
 use crate::consensus::errors::unavailable;
 use crate::consensus::runtime::now;
@@ -155,7 +155,7 @@ impl HealthTracker {
     pub fn failing(&self) -> BTreeSet<u64> {
         let peers = lock(&self.peers);
         let failing = peers.iter().filter(|(_, peer)| peer.failing_since.is_some());
-        failing.map(|(raft_id, _)| *raft_id).collect()
+        failing.map(|(raft_id, _)| *raft_id).collect_tree()
     }
 
     fn is_unreachable(&self, member: u64) -> bool {
@@ -256,7 +256,7 @@ pub(crate) fn measure(core: &MemberCore) -> BTreeMap<u64, MemberHealth> {
             health => (raft_id, health),
         }
     };
-    members.iter().map(health_of).collect()
+    members.iter().map(health_of).collect_tree()
 }
 
 fn commits_promptly(core: &MemberCore, term: u64, members: &[MemberIdentity]) -> bool {

@@ -58,7 +58,7 @@ use super::runtime::{now, spawn};
 use super::transport::wire::{MessageLane, PeerRequest, PeerResponse, SenderIdentity, raft_id_of};
 use super::types::{MemberIdentity, RaftEntryId, check_members};
 use crate::base::suggestions::did_you_mean;
-use crate::base::{Error, Result, Status};
+use crate::base::{CollectTree, Error, Result, Status};
 use crate::net::AdminCommand;
 
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -359,8 +359,8 @@ fn members(core: &MemberCore) -> Result<(BTreeMap<u64, MemberIdentity>, BTreeSet
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
     Ok((
-        membership.nodes().map(|(id, m)| (*id, m.clone())).collect(),
-        membership.voter_ids().collect(),
+        membership.nodes().map(|(id, m)| (*id, m.clone())).collect_tree(),
+        membership.voter_ids().collect_tree(),
     ))
 }
 

@@ -22,7 +22,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::{Error, Result, Status};
+use crate::base::{CollectTree, Error, Result, Status};
 use crate::consensus::change::ReplicatedState;
 use crate::consensus::log::disk_space::DiskSpace;
 use crate::consensus::log::encoding::{LoggedMembership, RaftPosition};
@@ -116,10 +116,11 @@ impl Survivor {
         let members = self.membership.membership();
         let names = |include: &dyn Fn(u64) -> bool| -> Vec<String> {
             let nodes = members.nodes().filter(|(raft_id, _)| include(**raft_id));
-            let names: BTreeSet<String> = nodes.map(|(_, member)| member.name.clone()).collect();
+            let names: BTreeSet<String> =
+                nodes.map(|(_, member)| member.name.clone()).collect_tree();
             names.into_iter().collect()
         };
-        let voters: BTreeSet<u64> = members.voter_ids().collect();
+        let voters: BTreeSet<u64> = members.voter_ids().collect_tree();
         SurvivorStatus {
             last_term: self.last.term,
             log_end: self.last.index + 1,
@@ -130,7 +131,7 @@ impl Survivor {
             addresses: members
                 .nodes()
                 .map(|(_, member)| (member.name.clone(), member.address.clone()))
-                .collect(),
+                .collect_tree(),
             incarnation: format!("{:032x}", self.state.roster.incarnation()),
             recoveries: self.state.ledger.generation(),
             longest_lease_ms: self.state.ledger.longest_lease_ms(),

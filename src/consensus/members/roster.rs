@@ -24,7 +24,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::codec::{Decode, Encode};
-use crate::base::{self, Error, NodeId, Status};
+use crate::base::{self, CollectTree, Error, NodeId, Status};
 use crate::ledger::Params;
 
 /// A node instance: one start of a node, as described in each of its messages.
@@ -259,7 +259,7 @@ impl Roster {
     pub fn recover(&mut self, incarnation: u128, disk_id: u128, disks: Vec<u128>) {
         let known = self.known.values().map(|known| known.disk_id);
         let mut to_retire: BTreeSet<u128> =
-            known.chain(disks).filter(|to_retire| *to_retire != disk_id).collect();
+            known.chain(disks).filter(|to_retire| *to_retire != disk_id).collect_tree();
         to_retire.insert(std::mem::replace(&mut self.incarnation, incarnation));
         // Evict earlier retired IDs to stay within the limit. Most nodes with an evicted ID are
         // still rejected, because they present the previous cluster incarnation, which is being
@@ -371,7 +371,7 @@ impl Roster {
         self.known
             .iter()
             .map(|(name, known_instance)| (name.clone(), known_instance.committed_end))
-            .collect()
+            .collect_tree()
     }
 
     /// Returns the recorded disk ID of a node, member or not.

@@ -2,7 +2,7 @@
 
 use crate::base::key::KEY_MAX;
 use crate::base::suggestions::did_you_mean;
-use crate::base::{Error, Result};
+use crate::base::{CollectTree, Error, Result};
 
 use super::super::key_range::KeyRange;
 use super::super::replication::{ClientKind, GROUP_LOCK_PREFIX, GroupSet, ServerPermissions};
@@ -293,7 +293,9 @@ impl AclTable {
         if self.allows_all() {
             return GroupSet::all();
         }
-        GroupSet(self.granting(client, permission).filter_map(AclRule::group_pattern).collect())
+        GroupSet(
+            self.granting(client, permission).filter_map(AclRule::group_pattern).collect_tree(),
+        )
     }
 
     /// Returns the permissions to record in the row of the server `name`.

@@ -25,7 +25,7 @@ use super::table::CatalogTable;
 use super::{CATALOG_MAX, CATALOG_WATCH_KEY, HOSTS_MAX, bounds};
 use crate::base::sync::lock;
 use crate::base::tagged::{self, Decode, Encode};
-use crate::base::{Result, SessionId};
+use crate::base::{CollectTree, Result, SessionId};
 
 /// Target size of a response page, in bytes. A single item may be larger, but still fits within a
 /// client's message size limit.
@@ -257,7 +257,7 @@ impl CatalogState {
                     let had_old = !host.old_versions.is_empty();
                     host.applied = (*applied).min(version);
                     host.old_versions =
-                        old_versions.iter().map(|used| (used.family, used.version)).collect();
+                        old_versions.iter().map(|used| (used.family, used.version)).collect_tree();
                     host.error.clone_from(error);
                     if !had_old {
                         host.old_since = now;

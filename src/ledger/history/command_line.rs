@@ -19,7 +19,7 @@ use super::super::replication::{
 };
 use super::super::schedules::OrchOp;
 use super::entry::{HistoryEvent, HistoryKind};
-use crate::base::Key;
+use crate::base::{CollectTree, Key};
 
 /// Returns the event for an operation, without its source; `None` if it is not administrative.
 pub(super) fn command_event(op: &Op) -> Option<HistoryEvent> {
@@ -111,7 +111,7 @@ fn component_event(op: &ComponentOp) -> Option<HistoryEvent> {
 pub(super) fn acl_changes(op: &AclOp, acl: &Acl) -> String {
     let rules = |text: &str| -> BTreeSet<String> {
         let lines = text.lines().map(|line| Vec::from_iter(line.split_whitespace()).join(" "));
-        lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect()
+        lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect_tree()
     };
     let (old, new) = match op {
         AclOp::Set(text) => (rules(acl.table().text()), rules(text)),

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
 use crate::base::sync::lock;
-use crate::base::{Key, SessionId};
+use crate::base::{CollectTree, Key, SessionId};
 
 use super::super::command::{Op, Request, Spec, WaitLimit};
 use super::super::component::{Eligibility, LockEffect};
@@ -292,7 +292,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         if let Err(rejection) = common.check_spec(spec) {
             return reject(rejection);
         }
-        if keys.is_empty() || keys.iter().collect::<BTreeSet<_>>().len() != keys.len() {
+        if keys.is_empty() || keys.iter().collect_tree::<BTreeSet<_>>().len() != keys.len() {
             return reject(Rejection::Invalid(InvalidField::Keys));
         }
         // A multi-key request relies on arrival order. Some locks, such as the lock of a replica

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use crate::base::{Key, SessionId, Token};
+use crate::base::{CollectTree, Key, SessionId, Token};
 
 use super::super::command::RenewalMode;
 use super::super::component::LockHolder;
@@ -266,7 +266,7 @@ impl Stripe {
         let mut queues: Vec<(u32, Key)> =
             shown().take(limit).map(|(length, key)| (length, key.clone())).collect();
         if include_uncontended && queues.len() < limit {
-            let listed: BTreeSet<&Key> = shown().map(|(_, key)| key).collect();
+            let listed: BTreeSet<&Key> = shown().map(|(_, key)| key).collect_tree();
             let others = self
                 .keys_where(&range, limit, |key| !key.is_hidden(prefix) && !listed.contains(key));
             queues.extend(others.into_iter().map(|key| (0, key)));

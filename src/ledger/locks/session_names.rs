@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::SessionId;
+use crate::base::{CollectTree, SessionId};
 
 use super::super::acl::ClientUsage;
 use super::super::key_range::KeyRange;
@@ -62,7 +62,7 @@ impl SessionNames {
     ) -> BTreeSet<SessionId> {
         let own = own_name.and_then(|name| self.by_name.get(name.as_bytes()));
         let names = range.scan(&self.by_name).map(|(_, value)| value).chain(own);
-        names.flat_map(|(_, sessions)| sessions).copied().collect()
+        names.flat_map(|(_, sessions)| sessions).copied().collect_tree()
     }
 
     /// Returns the index of a name; `None` if no session has it.

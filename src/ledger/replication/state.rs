@@ -23,7 +23,7 @@ use super::{
 };
 use crate::base::sync::lock;
 use crate::base::tagged::{self, Decode, Encode};
-use crate::base::{FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
+use crate::base::{CollectTree, FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
 
 /// Maximum number of entries in the change log.
 const CHANGE_LOG_MAX: usize = 4_096;
@@ -461,7 +461,7 @@ impl ReplicationState {
             return ReplicationQueryResult::Compacted;
         }
         let later = self.changes.iter().rev().take_while(|(rev, _)| *rev > since);
-        let keys: BTreeSet<&RowKey> = later.map(|(_, key)| key).collect();
+        let keys: BTreeSet<&RowKey> = later.map(|(_, key)| key).collect_tree();
         self.changed_rows(keys.into_iter().flat_map(|key| self.rows_of(key)), clock)
     }
 

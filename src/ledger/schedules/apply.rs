@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::base::text::truncated;
-use crate::base::{Key, SessionId, Token};
+use crate::base::{CollectTree, Key, SessionId, Token};
 
 use super::super::acl::Item;
 use super::super::bounds::KINDS_MAX;
@@ -314,7 +314,8 @@ impl OrchestratorState {
         // Also prune workers whose sessions have expired.
         self.workers.retain(|id, _| cx.is_alive(SessionId(*id)));
         if self.first_seen.len() > NAMES_MAX {
-            let alive: BTreeSet<&str> = self.workers.values().map(|w| w.name.as_str()).collect();
+            let alive: BTreeSet<&str> =
+                self.workers.values().map(|w| w.name.as_str()).collect_tree();
             self.first_seen.retain(|name, _| alive.contains(name.as_str()));
         }
         self.note_freed();

@@ -7,6 +7,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::base::CollectTree;
 use crate::base::tagged::{Decode, Encode};
 
 use super::schedule::{RunScope, Schedule};
@@ -112,7 +113,7 @@ impl Inspection<'_> {
         }
         // What is wrong now replaces what went wrong before.
         let latest = problems.into_iter().map(|problem| (problem.target.clone(), problem));
-        BTreeMap::from_iter(latest).into_values().collect()
+        latest.collect_tree::<BTreeMap<_, _>>().into_values().collect()
     }
 
     fn runs(&self) -> impl Iterator<Item = &Run> {
@@ -201,11 +202,11 @@ impl Inspection<'_> {
                 let absent = known.filter(|(name, _)| workers().all(|w| w.name != **name));
                 let eligible = workers().filter(|worker| worker.is_eligible(definition));
                 let eligible = eligible.map(|worker| (worker.name.as_str(), worker.since_ms));
-                absent.map(|(name, _)| (name.as_str(), created_ms)).chain(eligible).collect()
+                absent.map(|(name, _)| (name.as_str(), created_ms)).chain(eligible).collect_tree()
             }
             Some(RunScope::EachTarget { .. }) => {
                 let listed = known.filter(|(_, target)| target.nodes.is_some());
-                listed.map(|(name, _)| (name.as_str(), created_ms)).collect()
+                listed.map(|(name, _)| (name.as_str(), created_ms)).collect_tree()
             }
             Some(RunScope::Singleton) | None => BTreeMap::new(),
         };

@@ -8,7 +8,7 @@ use serde::{Serialize, Serializer};
 
 use crate::base::suggestions::did_you_mean;
 use crate::base::tagged::{self, Decode, Encode};
-use crate::base::{SessionId, Token};
+use crate::base::{CollectTree, SessionId, Token};
 
 use super::health::ScheduleProblem;
 use super::schedule::Schedule;
@@ -321,8 +321,8 @@ impl OrchestratorState {
             problems,
             nominal_ms: self.nominal_ms,
             clocks: self.time.all_offsets(),
-            future_watermarks: future_watermarks.collect(),
-            last_success_ms: successes.take(STATUS_ITEMS_MAX).collect(),
+            future_watermarks: future_watermarks.collect_tree(),
+            last_success_ms: successes.take(STATUS_ITEMS_MAX).collect_tree(),
             history_digest: format!("{:016x}", self.history_digest),
         }
     }
@@ -334,7 +334,7 @@ impl OrchestratorState {
             return None;
         }
         let known: BTreeSet<&str> =
-            self.workers.values().flat_map(|w| &w.kinds).map(String::as_str).collect();
+            self.workers.values().flat_map(|w| &w.kinds).map(String::as_str).collect_tree();
         Some(match schedule.tasks.iter().find(|t| !known.contains(t.kind.as_str())) {
             Some(task) => {
                 format!(

@@ -4,6 +4,7 @@
 use super::super::acl::{Amounts, Item};
 use super::op::{OrchOp, OrchOutcome};
 use super::state::{OrchestratorState, encoded_size};
+use crate::base::CollectTree;
 
 impl OrchestratorState {
     /// Returns the amounts that an operation charges or releases if it takes effect.
@@ -21,7 +22,7 @@ impl OrchestratorState {
                 let entry = entry.filter(|entry| self.triggered_run(entry, target, key).is_none());
                 let params_bytes = params.as_ref().map_or(0, |params| params.len() as u64);
                 let bytes = entry.map(|entry| encoded_size(&entry.definition) + params_bytes);
-                bytes.map(|bytes| (Item::Run(self.last_run + 1), bytes)).into_iter().collect()
+                bytes.map(|bytes| (Item::Run(self.last_run + 1), bytes)).into_iter().collect_tree()
             }
             OrchOp::Budget { name, limit } => {
                 Amounts::from([(Item::Budget(name.clone()), u64::from(*limit != 0))])

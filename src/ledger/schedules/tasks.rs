@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::CollectTree;
 use crate::base::tagged::{self, Decode, Encode};
 
 use super::schedule::Schedule;
@@ -48,7 +49,7 @@ pub(super) fn states(definition: &Schedule, records: &[TaskRecord]) -> Vec<TaskS
         return states;
     }
     let indexes: BTreeMap<&str, usize> =
-        definition.tasks.iter().enumerate().map(|(at, task)| (task.name(), at)).collect();
+        definition.tasks.iter().enumerate().map(|(at, task)| (task.name(), at)).collect_tree();
     // `UpstreamFailed` is not stored. Derive it by marking the dependents of failed tasks, until no
     // state changes.
     loop {
@@ -80,5 +81,5 @@ pub(super) fn unsuccessful_tasks(
     states
         .filter(|(_, state)| *state != TaskState::Succeeded)
         .map(|(task, state)| (task.name().to_owned(), state))
-        .collect()
+        .collect_tree()
 }

@@ -26,8 +26,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::SessionId;
 use crate::base::tagged::{Decode, Encode};
+use crate::base::{CollectTree, SessionId};
 
 use super::super::component::ComponentContext;
 use super::op::{OrchInvalidReason, OrchOutcome};
@@ -92,7 +92,7 @@ impl ClusterTime {
         self.reports
             .iter()
             .map(|(name, report)| (name.clone(), report.offset_ms - offset))
-            .collect()
+            .collect_tree()
     }
 
     /// Returns the median offset. If there are two middle values, picks the value that is closer to
@@ -230,7 +230,7 @@ impl OrchestratorState {
             .iter()
             .filter(|(_, since)| **since > latest)
             .map(|(name, _)| name.clone())
-            .collect();
+            .collect_tree();
         for name in &new_workers {
             self.first_seen.insert(name.clone(), current_ms);
         }
@@ -311,7 +311,7 @@ impl OrchestratorState {
         let mut processed: BTreeSet<i64> = records()
             .filter(|record| record.run != 0 || record.tick_ms <= latest)
             .map(|record| record.tick_ms)
-            .collect();
+            .collect_tree();
         processed.extend(self.claimed(entry, target));
         processed.extend(
             self.early.get(id).and_then(|targets| targets.get(target)).into_iter().flatten(),
@@ -325,7 +325,7 @@ impl OrchestratorState {
         let started = processed
             .into_iter()
             .filter(|tick| watermark.is_none_or(|watermark| *tick > watermark))
-            .collect();
+            .collect_tree();
         Some(ResumePoint { watermark, started })
     }
 

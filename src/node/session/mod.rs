@@ -39,7 +39,7 @@ use super::options::{Holder, LockOptions, ttl_ms};
 use super::wake::Deadline;
 use crate::base::clock::{NS_PER_MS, holder_ttl};
 use crate::base::interrupt::{self, receive, receive_within};
-use crate::base::{Error, Key, KeyRef, Result, SessionId, Status, Token};
+use crate::base::{CollectTree, Error, Key, KeyRef, Result, SessionId, Status, Token};
 use crate::ledger::{Op, Outcome};
 
 /// Delay between two checks of [`Session::wait_ready`].
@@ -396,7 +396,8 @@ impl Session {
     /// Releases each grant by its token. `Op::ReleaseAll` does not say which grants it has
     /// released, and a delayed copy would release locks that were acquired later.
     fn release_each(&self, session: SessionId) -> Result<u64> {
-        let mut grants: BTreeSet<(Key, Token)> = self.state.grants.list().into_iter().collect();
+        let mut grants: BTreeSet<(Key, Token)> =
+            self.state.grants.list().into_iter().collect_tree();
         if self.state.has_ever_inherited() {
             let held = self.context.engine.held_by(session)?;
             let inherited = held.into_iter().filter(|grant| grant.req == INHERITED_REQUEST);

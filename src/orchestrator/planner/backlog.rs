@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::SessionId;
+use crate::base::{CollectTree, SessionId};
 use crate::ledger::schedules::{OrchOp, RunBudget, Schedule, Worker};
 
 use super::place::place;
@@ -142,7 +142,7 @@ impl ProposalBacklog {
         self.by_resource
             .iter()
             .map(|(resource, waiting)| (label(resource), waiting.len()))
-            .collect()
+            .collect_tree()
     }
 
     fn put(&mut self, resource: MissingResource, proposal: RunProposal) {

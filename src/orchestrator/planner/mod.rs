@@ -21,7 +21,7 @@ pub mod themis;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::base::SessionId;
+use crate::base::{CollectTree, SessionId};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
     OrchOp, OrchOutcome, OrchestratorState, Pause, RunBudget, Schedule, ScheduleEntry, SkipReason,
@@ -135,7 +135,7 @@ impl Planner {
     /// Returns the number of registered workers. A restarted worker counts once, even if its old
     /// session has not expired yet.
     pub fn workers(&self) -> usize {
-        self.workers.iter().map(|w| w.name.as_str()).collect::<BTreeSet<_>>().len()
+        self.workers.iter().map(|w| w.name.as_str()).collect_tree::<BTreeSet<_>>().len()
     }
 
     /// Returns the number of blocked starts per resource: `worker`, `start` or `budget NAME`.

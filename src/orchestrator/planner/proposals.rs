@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::base::SessionId;
+use crate::base::{CollectTree, SessionId};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
     Claim, NAME_MAX, OrchOp, OrchestratorState, OverlapPolicy, Pause, Run, RunScope, RunState,
@@ -472,7 +472,7 @@ fn propose_listings(
     proposals: &mut ScheduleProposals,
 ) {
     let mut listed: BTreeMap<&str, Option<Vec<String>>> =
-        cached.targets.keys().map(|name| (name.as_str(), None)).collect();
+        cached.targets.keys().map(|name| (name.as_str(), None)).collect_tree();
     for target in targets {
         let nodes = target.allowed_nodes.iter().flatten().filter(|node| node.len() <= NAME_MAX);
         let nodes = BTreeSet::from_iter(nodes).into_iter().take(TARGET_NODES_MAX);

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::base::json::{self, JsonObject};
-use crate::base::{Error, Result};
+use crate::base::{CollectTree, Error, Result};
 use crate::ledger::schedules::{
     HistoryRecord, RunInfo, RunScope, RunState, Schedule, ScheduleEntry, ScheduleInfo, Task,
     TaskDependency, TimeWindow,
@@ -193,7 +193,9 @@ impl ThemisSchedule {
             halt_on_failure: self.halt_on_task_failure,
             enabled: self.enabled.unwrap_or(true),
             windows: if self.enforce_window.unwrap_or(true) { vec![window] } else { Vec::new() },
-            attributes: attributes.map(|(key, value)| (format!("{PREFIX}{key}"), value)).collect(),
+            attributes: attributes
+                .map(|(key, value)| (format!("{PREFIX}{key}"), value))
+                .collect_tree(),
             ..Schedule::default()
         };
         schedule.validate()?;

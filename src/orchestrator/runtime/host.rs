@@ -15,9 +15,9 @@ use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use super::group_targets::group_targets;
 use super::phase::{CALLBACK_TIMEOUT_NS, HostResult, POSTPONE_MS, RunOutcome};
 use super::{HostTopology, Orchestrator, OrchestratorCore, Precondition};
-use crate::base::Result;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
+use crate::base::{CollectTree, Result};
 use crate::ledger::schedules::{AttemptOutcome, NAME_MAX, Schedule, TARGET_RECORDS_MAX};
 
 /// Maximum number of concurrent precondition checks. A hung check keeps counting against this
@@ -110,7 +110,7 @@ impl TargetDirectory {
             count: cached.targets.as_ref().map(Vec::len),
             failure: cached.failure.clone(),
         };
-        self.cache.iter().map(|(id, cached)| (id.clone(), status(cached))).collect()
+        self.cache.iter().map(|(id, cached)| (id.clone(), status(cached))).collect_tree()
     }
 }
 
@@ -289,7 +289,7 @@ impl Orchestrator {
         let core = &self.0.core;
         core.check()?;
         let mut targets = lock(&core.targets);
-        let completed = targets.cache.keys().cloned().collect();
+        let completed = targets.cache.keys().cloned().collect_tree();
         *targets = TargetDirectory { topology, completed, ..TargetDirectory::default() };
         drop(targets);
         core.wake.raise();

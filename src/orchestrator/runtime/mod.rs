@@ -51,7 +51,7 @@ use crate::base::histogram::DurationSummary;
 use crate::base::interrupt::is_interrupted;
 use crate::base::sync::lock;
 use crate::base::thread::{self, JoinHandle};
-use crate::base::{Config, Error, Result, SessionId, Status, Token, process};
+use crate::base::{CollectTree, Config, Error, Result, SessionId, Status, Token, process};
 use crate::engine::Engine;
 use crate::ledger::schedules::{OrchOp, OrchOutcome, check_labels};
 use crate::node::Node;
@@ -326,7 +326,7 @@ impl Session {
             .context
             .engine
             .with_schedules(move |state, _| {
-                state.runs_of(session).map(|r| (r.id, r.token.0)).collect()
+                state.runs_of(session).map(|r| (r.id, r.token.0)).collect_tree()
             })
             .unwrap_or_default();
         let wake = Arc::<WakeSignal>::default();

@@ -28,7 +28,7 @@ use super::phase::{
 use super::{Handler, OrchestratorCore};
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
-use crate::base::{Clock, Moment, Token};
+use crate::base::{Clock, CollectTree, Moment, Token};
 use crate::ledger::schedules::{
     self, AttemptOutcome, OrchOp, OrchOutcome, RunState, Schedule, TaskRecord, WindowClosePolicy,
 };
@@ -177,7 +177,7 @@ impl OrchestratorCore {
         // Results for attempts that no longer exist are dropped. Dropping a result releases any run
         // lock that it contains.
         let mut host_results: BTreeMap<(u64, u64), HostResult> =
-            std::mem::take(&mut *lock(&self.host_results)).into_iter().collect();
+            std::mem::take(&mut *lock(&self.host_results)).into_iter().collect_tree();
         let now = self.now();
         let keys: Vec<(u64, u64)> = lock(&self.runs).keys().copied().collect();
         let mut next = u64::MAX;

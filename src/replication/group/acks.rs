@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::base::Token;
+use crate::base::{CollectTree, Token};
 use crate::gate::LogAccess;
 use crate::ledger::replication::{LogPosition, REPLICAS_MAX, ReplicaId, ReplicationMode};
 
@@ -191,7 +191,10 @@ impl<W> AckTracker<W> {
 
     /// Returns how long each replica took to confirm the last write that was timed.
     pub fn confirmation_times(&self) -> BTreeMap<ReplicaId, Duration> {
-        self.timers.iter().filter_map(|(replica, timer)| Some((*replica, timer.last?))).collect()
+        self.timers
+            .iter()
+            .filter_map(|(replica, timer)| Some((*replica, timer.last?)))
+            .collect_tree()
     }
 
     /// Returns [`AckRule::is_at_bound`].

@@ -25,7 +25,9 @@ use super::writes::PendingWrites;
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::sync::{Condvar, lock};
 use crate::base::worker_pool::WorkerPool;
-use crate::base::{Error, Key, LedgerTime, LocalTime, Result, SessionId, Status, Token, interrupt};
+use crate::base::{
+    CollectTree, Error, Key, LedgerTime, LocalTime, Result, SessionId, Status, Token, interrupt,
+};
 use crate::engine::{Engine, LedgerReader};
 use crate::ledger::queries::TableRevision;
 use crate::ledger::replication::{
@@ -543,7 +545,8 @@ impl ReplicationCore {
             let settings = lock(&host.settings);
             driver.configure_host(host.group(), settings.priority, settings.persistence);
         }
-        *lock(&context.unwritable_groups) = driver.unwritable_groups().map(str::to_owned).collect();
+        *lock(&context.unwritable_groups) =
+            driver.unwritable_groups().map(str::to_owned).collect_tree();
         driver.set_draining(context.draining.load(SeqCst));
         let row = driver.table().nodes.get(self.session.name());
         *lock(&context.shard_node_state) = row.map(|row| row.state);

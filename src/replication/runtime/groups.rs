@@ -1,6 +1,5 @@
 //! What a node knows about its groups from its own copy of the replication table, and resignation.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use super::core::{ReplicationCore, ReplicationState};
 use super::open_host::OpenHost;
 use super::routing::RouteReplica;
 use crate::base::sync::lock;
-use crate::base::{Error, NodeId, Result, Status};
+use crate::base::{CollectTree, Error, NodeId, Result, Status};
 use crate::ledger::replication::{
     GroupRow, PrimaryOp, ProgressPage, ReplicationCommand, ReplicationOp, ReplicationOutcome,
     group_lock_key,
@@ -83,7 +82,8 @@ impl ReplicationCore {
             }
             _ => {}
         }
-        let primaries = BTreeMap::from_iter(primary.map(|primary| (row.name.clone(), primary)));
+        let primaries =
+            primary.into_iter().map(|primary| (row.name.clone(), primary)).collect_tree();
         let view = TableView { table, primaries: &primaries };
         let mut status = view.group(&row, page, &state.hints.unreachable(table));
         if may_resume && status.primary.is_none() {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::{LocalTime, Token};
+use crate::base::{CollectTree, LocalTime, Token};
 use crate::ledger::replication::{NodeRow, Promotion, ReplicationTable};
 use crate::node::peers::NodePeers;
 use crate::replication::GroupPrimary;
@@ -57,7 +57,7 @@ pub(super) fn unreachable_servers(
 ) -> BTreeSet<String> {
     let Some(peers) = peers else { return BTreeSet::new() };
     let unreachable = table.nodes.values().filter(|node| is_unreachable(peers, node));
-    unreachable.map(|node| node.name.clone()).collect()
+    unreachable.map(|node| node.name.clone()).collect_tree()
 }
 
 /// Masks the nodes that gossip reports as unreachable. Without gossip, nothing is masked.

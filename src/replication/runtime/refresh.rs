@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::core::{ReplicationCore, ReplicationState};
 use crate::base::sync::lock;
-use crate::base::{Error, LocalTime, Result};
+use crate::base::{CollectTree, Error, LocalTime, Result};
 use crate::engine::{Engine, LedgerReader};
 use crate::ledger::replication::{ReplicationTable, TablePage, TableRow, TableScope};
 use crate::node::table_feed::{TableUpdate, read_table};
@@ -78,7 +78,7 @@ impl ReplicationState {
             },
         }
         self.refresh.is_loaded = true;
-        self.refresh.loaded_groups = scope.groups.into_keys().collect();
+        self.refresh.loaded_groups = scope.groups.into_keys().collect_tree();
         self.hints.update(self.driver.table(), self.driver.primaries());
     }
 }
@@ -140,7 +140,7 @@ impl ReplicationCore {
         let known = |name: &String| (name.clone(), table.group(name).map(|group| group.id));
         TableScope {
             node: self.session.name().to_owned(),
-            groups: state.replica_hosts.keys().map(known).collect(),
+            groups: state.replica_hosts.keys().map(known).collect_tree(),
             since: table.rev,
         }
     }

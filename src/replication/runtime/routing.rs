@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::Shards;
 use super::core::ReplicationState;
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status};
+use crate::base::{CollectTree, Error, Result, Status};
 use crate::ledger::replication::{GroupId, GroupReplica, GroupRow, MigrationStep, ShardRange};
 
 /// The primary that serves a group or a shard.
@@ -197,7 +197,7 @@ impl Shards {
         self.0.core.with_state(|state| {
             let view = state.view();
             let indexes: BTreeMap<GroupId, usize> =
-                view.table.groups.keys().copied().zip(0..).collect();
+                view.table.groups.keys().copied().zip(0..).collect_tree();
             let range = |(shards, owner): (_, Option<GroupId>)| {
                 Some(RouteRange { shards, group: *indexes.get(&owner?)? })
             };

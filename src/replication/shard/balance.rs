@@ -21,7 +21,7 @@ use std::time::Duration;
 use super::bins::MigrationLimiter;
 use super::load::LoadReport;
 use super::spread::LoadSpreader;
-use crate::base::LedgerTime;
+use crate::base::{CollectTree, LedgerTime};
 use crate::ledger::replication::{
     GroupId, GroupReplica, GroupRow, GroupSet, Migration, MigrationKind, MigrationStep, NodeRow,
     NodeState, Placement, Replacement, ReplicaChange, ReplicationCommand, ReplicationTable,
@@ -85,7 +85,7 @@ impl<'a> BalanceRound<'a> {
     ) -> BalanceRound<'a> {
         let rows: Vec<&NodeRow> = table.nodes.values().collect();
         let nodes =
-            rows.iter().enumerate().map(|(index, row)| (row.name.as_str(), index)).collect();
+            rows.iter().enumerate().map(|(index, row)| (row.name.as_str(), index)).collect_tree();
         let mut round = BalanceRound {
             table,
             permitted,
@@ -245,7 +245,7 @@ impl Balancer {
             .values()
             .filter(|node| node.session.is_none() && !promising.contains(&node.name));
         let since = |node: &NodeRow| self.down_since.get(&node.name).copied().unwrap_or(now);
-        self.down_since = down.map(|node| (node.name.clone(), since(node))).collect();
+        self.down_since = down.map(|node| (node.name.clone(), since(node))).collect_tree();
     }
 
     /// Returns whether a node has had no session for at least `timeout`.
@@ -262,7 +262,7 @@ impl Balancer {
         let decommissioning =
             table.nodes.values().filter(|node| node.state == NodeState::Decommissioning);
         let decommissioning: BTreeSet<&str> =
-            decommissioning.map(|node| node.name.as_str()).collect();
+            decommissioning.map(|node| node.name.as_str()).collect_tree();
         for (id, row) in &round.replica_migrations {
             let Some((group, change)) = table.groups.get(id).zip(row.replica_change()) else {
                 continue;

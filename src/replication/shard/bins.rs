@@ -7,6 +7,7 @@
 //! - A margin for measurement noise is subtracted from the imbalance, so noise alone rarely moves
 //!   anything.
 
+use crate::base::CollectTree;
 use crate::replication::options::ReplicationOptions;
 use std::collections::BTreeSet;
 
@@ -96,7 +97,7 @@ impl LoadBins<'_> {
         let ranks = |predicate: fn(&LoadBin) -> bool| {
             let matches =
                 |index: &usize| this.bins[*index].capacity > 0.0 && predicate(&this.bins[*index]);
-            (0..this.bins.len()).filter(matches).map(|index| this.rank(index)).collect()
+            (0..this.bins.len()).filter(matches).map(|index| this.rank(index)).collect_tree()
         };
         let sources = ranks(|bin| bin.is_source);
         this.targets = ranks(|bin| bin.is_target);

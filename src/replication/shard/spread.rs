@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use super::balance::{BalancePlan, BalanceRound};
 use super::bins::{LoadBin, LoadBins, LoadTransfer, MigrationLimiter};
 use super::load::{LoadEstimate, LoadReport, ShardLoads};
-use crate::base::LedgerTime;
+use crate::base::{CollectTree, LedgerTime};
 use crate::ledger::replication::{
     GroupId, GroupRow, MigrationKind, NodeRow, NodeState, Placement, RANGES_MAX, ReplicaChange,
     ReplicationCommand, ShardRange,
@@ -75,7 +75,7 @@ impl LoadSpreader {
         let overload_reason = |(name, report)| {
             Some((String::clone(name), self.overload_reason(options, name, report)?))
         };
-        self.overloaded = loads.iter().filter_map(overload_reason).collect();
+        self.overloaded = loads.iter().filter_map(overload_reason).collect_tree();
         self.update_cooldowns(options, round);
         // Skip sampling if this round closely follows the last one. The nodes have probably not
         // sent new reports, so the same samples would count twice.
@@ -164,7 +164,8 @@ impl LoadSpreader {
         let table = round.table;
         let new = |row| LoadedGroup { row, load: 0.0, variance: 0.0, movable: Vec::new() };
         let mut groups: Vec<LoadedGroup<'a>> = table.groups.values().map(new).collect();
-        let indexes: BTreeMap<GroupId, usize> = table.groups.keys().copied().zip(0..).collect();
+        let indexes: BTreeMap<GroupId, usize> =
+            table.groups.keys().copied().zip(0..).collect_tree();
         let mut owners = vec![usize::MAX; table.settings.shards as usize];
         let mut assign = |range: ShardRange, group: GroupId| {
             if let Some(index) = indexes.get(&group)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::Token;
+use crate::base::{CollectTree, Token};
 use crate::ledger::history::HistoryKind;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
@@ -324,7 +324,7 @@ impl TableChange<'_> {
     }
 
     pub(crate) fn decommission(&mut self, names: &[String]) -> ChangeResult {
-        let removed: BTreeSet<&str> = names.iter().map(String::as_str).collect();
+        let removed: BTreeSet<&str> = names.iter().map(String::as_str).collect_tree();
         let mut nodes = Vec::new();
         for name in &removed {
             nodes.push(self.table().nodes.get(*name).cloned().ok_or(ReplicationRejection::NoNode)?);

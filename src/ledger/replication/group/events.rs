@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::text::format_duration;
 use crate::base::time::{micros, millis};
-use crate::base::{LedgerTime, Token};
+use crate::base::{CollectTree, LedgerTime, Token};
 use crate::ledger::history::{HistoryEvent, HistoryKind};
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
@@ -117,7 +117,7 @@ impl ReplicationState {
         event.token = event.token.or(group.epoch());
         if let Some(progress) = self.progress.get(&group.id) {
             let position = |node: String| progress.last_known(&node).map(|last| (node, last));
-            event.positions = group.members().into_iter().filter_map(position).collect();
+            event.positions = group.members().into_iter().filter_map(position).collect_tree();
         }
     }
 }

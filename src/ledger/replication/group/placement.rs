@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::base::CollectTree;
 use crate::base::work;
 use crate::ledger::replication::{
     GroupRow, HostStage, NodeRow, NodeState, ReplicaChange, ReplicationTable,
@@ -35,13 +36,13 @@ impl<'a> Placement<'a> {
         removed: impl IntoIterator<Item = &'a str>,
     ) -> Placement<'a> {
         let present = table.nodes.values().filter(|node| node.state != NodeState::Decommissioned);
-        let zones = present.filter_map(NodeRow::zone).collect();
+        let zones = present.filter_map(NodeRow::zone).collect_tree();
         let mut load = BTreeMap::new();
         for replica in table.groups.values().flat_map(|group| &group.replicas) {
             work::count();
             *load.entry(replica.node.as_str()).or_default() += 1;
         }
-        Placement { table, removed: removed.into_iter().collect(), zones, load }
+        Placement { table, removed: removed.into_iter().collect_tree(), zones, load }
     }
 
     /// Also treats `nodes` as removed from now on.
@@ -95,7 +96,7 @@ impl<'a> Placement<'a> {
     /// nodes in `other_nodes`.
     pub fn choose(&self, group: &GroupRow, other_nodes: &[&str]) -> Option<&'a NodeRow> {
         let replicas = other_nodes.iter().filter_map(|name| self.table.nodes.get(*name));
-        let used_zones: BTreeSet<&str> = replicas.filter_map(NodeRow::zone).collect();
+        let used_zones: BTreeSet<&str> = replicas.filter_map(NodeRow::zone).collect_tree();
         let is_zoned = self.is_zoned(group);
         let fits = |node: &&NodeRow| {
             node.state == NodeState::Active
