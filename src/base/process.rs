@@ -97,6 +97,8 @@ pub(super) const STACK: usize = 2 << 20;
 /// # Errors
 /// [`Status::Io`] if the thread cannot be created.
 pub fn spawn(name: &'static str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle> {
+    // All threads then share one copy of the standard library's code for starting a thread.
+    let body: Box<dyn FnOnce() + Send> = Box::new(body);
     #[cfg(test)]
     if simulated_thread::is_enabled() {
         return Ok(JoinHandle::Simulated(simulated_thread::spawn(body)));

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use super::sync::lock;
-use super::{Rng, SeededRng};
+use super::{Rng, SeededRng, task};
 
 tokio::task_local! {
     /// Machine of the current task.
@@ -107,6 +107,11 @@ impl SimulatedMachine {
             self.clone(),
             MachineFuture { machine: self.clone(), work: Some(Box::pin(work)) },
         )
+    }
+
+    /// Spawns a task of this machine.
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        drop(self.enter(|| task::spawn(work)));
     }
 
     /// Calls `body` synchronously, and makes this machine the current machine during the call.

@@ -93,7 +93,7 @@ pub(super) fn spawn(body: impl FnOnce() + 'static) -> u64 {
     let thread = SimulatedThread { machine: machine.clone(), coroutine };
     SCHEDULER.with_borrow_mut(|scheduler| scheduler.threads.insert(id, thread));
     let driver = std::future::poll_fn(move |cx| resume(id, Resumption::Poll(cx.waker().clone())));
-    drop(tokio::spawn(machine.run(driver)));
+    machine.spawn(driver);
     id
 }
 

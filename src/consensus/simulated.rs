@@ -16,8 +16,8 @@ use super::node::{Consensus, ConsensusParts, RunningMember};
 use super::options::ConsensusOptions;
 use super::simulated_watch::OrderedWatch;
 use super::types::Entry;
-use crate::base::Result;
 use crate::base::simulated_machine::SimulatedMachine;
+use crate::base::{Result, task};
 
 /// Observes the member on a machine. Each method is called before the member's applied state
 /// changes.
@@ -74,10 +74,7 @@ impl AsyncRuntime for SimulatedRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        match SimulatedMachine::current() {
-            Some(machine) => TokioRuntime::spawn(machine.run(future)),
-            None => TokioRuntime::spawn(future),
-        }
+        task::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

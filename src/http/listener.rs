@@ -22,7 +22,7 @@ use crate::base::close_on_fork::CloseOnFork;
 use crate::base::pending::{PendingConnection, PendingConnections};
 use crate::base::sync::lock;
 use crate::base::thread::JoinHandle;
-use crate::base::{Config, Error, Result, process};
+use crate::base::{Config, Error, Result, process, task};
 use crate::node::{Node, WeakNode};
 
 /// Maximum number of concurrent connections. A further connection evicts one of them.
@@ -196,7 +196,7 @@ async fn accept(listener: TcpListener, served: &Arc<ServedNode>) {
                 let (pending, victim) = connections.admit(Some(peer.ip()), evict);
                 drop(victim);
                 let serving = serve(served.clone(), stream, pending);
-                tokio::spawn(async move {
+                task::spawn(async move {
                     tokio::select! {
                         () = serving => {}
                         _ = evicted => {}

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::base::close_on_fork::CloseOnFork;
 use crate::base::sync::lock;
-use crate::base::{CollectTree, Error, Result};
+use crate::base::{CollectTree, Error, Result, task};
 
 use super::transport::TransportFuture;
 use super::{LOG_INTERVAL, now, socket};
@@ -112,7 +112,7 @@ impl UdpDatagrams {
 
     fn start_lookup(&self, address: String) {
         let (lookups, bound) = (self.lookups.clone(), self.bound);
-        drop(self.runtime.spawn(async move {
+        drop(task::spawn_on(&self.runtime, async move {
             let records = tokio::net::lookup_host(&address).await;
             let resolved = records.into_iter().flatten().find_map(|at| reachable(bound, at));
             if let Some(lookup) = lock(&lookups).get_mut(&address) {

@@ -88,7 +88,7 @@ impl FaultInjector {
                         index,
                         SeededRng::new(self.rng.next_u64()),
                     );
-                    drop(tokio::spawn(process.machine.run(workload_task)));
+                    process.machine.spawn(workload_task);
                 }
                 for _ in 0..2 {
                     let workload_task = workload::run_gate_writer(
@@ -96,14 +96,14 @@ impl FaultInjector {
                         process.clone(),
                         SeededRng::new(self.rng.next_u64()),
                     );
-                    drop(tokio::spawn(process.machine.run(workload_task)));
+                    process.machine.spawn(workload_task);
                 }
                 let workload_task = tasks::run_operator(
                     world.clone(),
                     process.clone(),
                     SeededRng::new(self.rng.next_u64()),
                 );
-                drop(tokio::spawn(process.machine.run(workload_task)));
+                process.machine.spawn(workload_task);
             }
             Err(error) => {
                 world.trace.record(format_args!("{} failed to start: {error}", host.name));

@@ -106,7 +106,7 @@ pub fn register(world: &Arc<World>, process: &Arc<NodeProcess>, rng: SeededRng) 
         let Some(process) = weak.upgrade() else { return };
         let rng = SeededRng::new(rng.lock().unwrap().next_u64());
         let machine = process.machine.clone();
-        drop(tokio::spawn(machine.run(run_task(world.clone(), process, context, rng))));
+        machine.spawn(run_task(world.clone(), process, context, rng));
     };
     process.orchestrator.register(TASK_KIND, Handler::Deferred(Arc::new(handler)))
 }

@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
 use crate::base::sync::lock;
-use crate::base::{Error, Key, Result, SessionId, Status};
+use crate::base::{Error, Key, Result, SessionId, Status, task};
 use crate::engine::{ClientEngine, LedgerReader};
 use crate::gossip::{Departure, Directory, KeyRing, ListedHost};
 use crate::ledger::gossip::{
@@ -170,7 +170,7 @@ impl DirectoryMirror {
             wakeup: wakeup.clone(),
             closed: AtomicBool::new(false),
         });
-        drop(runtime.spawn(follow(Arc::downgrade(&mirror), wakeup)));
+        drop(task::spawn_on(runtime, follow(Arc::downgrade(&mirror), wakeup)));
         Ok(mirror)
     }
 

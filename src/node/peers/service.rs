@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
-use crate::base::{Clock, Result, Rng, SystemRng};
+use crate::base::{Clock, Result, Rng, SystemRng, task};
 use crate::gossip::{
     Detector, DetectorOptions, Directory, GossipInput, GossipOutputs, GossipRejection, ListedHost,
     MESSAGE_MAX, OwnListing, PeerChange, PeerRecord,
@@ -148,7 +148,7 @@ impl PeerService {
         let (probes, probe_requests) = mpsc::channel(PROBE_QUEUE_CAPACITY);
         let (exit, exited) = channel::channel();
         let task = PeerTask { core: core.clone(), datagrams, _exit: exit };
-        drop(runtime.spawn(task.run(directory, probe_requests)));
+        drop(task::spawn_on(&runtime, task.run(directory, probe_requests)));
         Ok(PeerService { core, probes: Mutex::new(Some(probes)), exited: Mutex::new(exited) })
     }
 

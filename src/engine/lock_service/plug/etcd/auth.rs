@@ -18,7 +18,7 @@ use super::client::CONNECT_TIMEOUT;
 use super::rpc::{self, AuthenticateRequest, UnaryRequest, WatchStreamResponse};
 use crate::base::permissions::{self, Protection};
 use crate::base::sync::lock;
-use crate::base::{self, Config, Error};
+use crate::base::{self, Config, Error, task};
 
 /// How long a request waits for another request's authentication before it starts its own. A
 /// password check is expensive for etcd, but the other request may have gone to a failed member.
@@ -164,7 +164,7 @@ impl MemberChannel {
         }
         // The task outlives a caller whose timeout is shorter than etcd's password check.
         let work = Arc::clone(login).authenticate(self.channel.clone());
-        match tokio::spawn(timeout(CONNECT_TIMEOUT, work)).await {
+        match task::spawn(timeout(CONNECT_TIMEOUT, work)).await {
             Ok(Ok(result)) => result,
             _ => Err(Status::deadline_exceeded("no response to the authentication request")),
         }

@@ -34,7 +34,7 @@ use super::rpc::{
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use super::tokens::{TokenHistory, queue_name, token_of};
-use crate::base::{Error, Result, Status};
+use crate::base::{Error, Result, Status, task};
 use crate::engine::lock_service::plug::{AcquireOutcome, ReportedHolder};
 
 /// Bytes that are percent-encoded in a lock's name. They include `/` and `@`, so no key of one lock
@@ -81,7 +81,7 @@ impl QueueLease {
 impl Drop for QueueLease {
     fn drop(&mut self) {
         if let (Some(client), Ok(runtime)) = (self.client.take(), Handle::try_current()) {
-            runtime.spawn(revoke(client, self.id));
+            task::spawn_on(&runtime, revoke(client, self.id));
         }
     }
 }
@@ -312,7 +312,7 @@ impl EtcdLock {
         // Ignore whether the condition held: it is also false if a duplicate of this transaction
         // has already deleted the key. The read above has shown that the grant was current.
         self.client.send(TxnRequest::when(exists, [RequestOp::delete(key.key)])).await?;
-        tokio::spawn(revoke(self.client, key.lease));
+        task::spawn(revoke(self.client, key.lease));
         Ok(true)
     }
 

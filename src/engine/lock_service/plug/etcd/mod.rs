@@ -24,7 +24,7 @@ use self::lock::EtcdLock;
 use self::rpc::RangeRequest;
 use self::tokens::TokenHistory;
 use super::{AcquireOutcome, Capabilities, HandoverService, LockService, ReportedHolder};
-use crate::base::{Config, Error, NodeId, Result, Status, process};
+use crate::base::{Config, Error, NodeId, Result, Status, process, task};
 
 /// A thread-safe lock service backed by etcd 3.4 or later.
 pub struct Etcd {
@@ -75,7 +75,7 @@ impl Etcd {
             let client = EtcdClient::new(&endpoints, login.as_ref());
             client.send(probe.clone()).await?;
             if tls.can_reload(&config) {
-                tokio::spawn(client.clone().follow_tls_files(config, tls, probe));
+                task::spawn(client.clone().follow_tls_files(config, tls, probe));
             }
             Ok(client)
         })?;
@@ -99,7 +99,7 @@ fn run<T: Send + 'static>(
     // Boxing keeps the large future off the stack of the host's thread while the future is being
     // spawned.
     let work = Box::pin(work);
-    runtime.spawn(async move {
+    task::spawn_on(runtime, async move {
         let timed_out = || {
             Error::new(
                 Status::Unavailable,
