@@ -77,20 +77,21 @@ bench: ## print one JSON line per result; SUITE=gate,lock (see docs/reference/pe
 	@$(SETUP) native >&2
 	@$(PY) bench/run.py --profile $(or $(PROFILE),dist) --suite $(SUITE)
 
-.PHONY: python lib server redis-module
+.PHONY: python lib native-setup server redis-module
 python: ## development build; puts the package and the programs into .venv
 	@$(SETUP)
 	@scripts/build.sh $(VENV)
 
-lib: ## `python`, and the C library installed under target/prefix/debug
-	@$(SETUP) native
-	@scripts/build.sh $(VENV)
+lib: python ## `python`, and the C library installed under target/prefix/debug
 	@scripts/dev-prefix.sh debug
 
-server: lib ## `lib`, and the example server kvgate
+native-setup:
+	@$(SETUP) native
+
+server: native-setup lib ## `lib`, and the example server kvgate
 	@scripts/server.sh debug
 
-redis-module: lib ## `lib`, and the Redis module
+redis-module: native-setup lib ## `lib`, and the Redis module
 	@scripts/redis-module.sh debug
 
 .PHONY: docs evidence timeline screenshots
