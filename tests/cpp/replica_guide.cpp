@@ -1,4 +1,4 @@
-// Runs the C++ host of the README or of the group guide as the only replica of a group.
+// Runs the C++ host of the group guide as the only replica of a group.
 // tests/python/docs/test_docs.py extracts the snippets.
 #include "guide_database.hpp"
 

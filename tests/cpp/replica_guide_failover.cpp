@@ -1,4 +1,4 @@
-// Crashes the C++ host of the README or of the group guide, under a lease that outlasts the test.
+// Crashes the C++ host of the group guide, under a lease that outlasts the test.
 // Usage: replica_guide_failover MEMBER
 #include <signal.h>
 #include <sys/mman.h>

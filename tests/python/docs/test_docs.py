@@ -284,17 +284,14 @@ def test_replica_guide_c_host_is_promoted(prefix, tmp_path):
 
 
 @pytest.mark.suite("slow")
-@pytest.mark.parametrize(
-    "blocks", [examples("replica-host-cpp"), examples("readme-host")], ids=["guide", "readme"]
-)
-def test_cpp_host_acknowledges_writes_once_promoted(prefix, tmp_path, blocks):
-    snippets = ["".join(blocks), *examples("group-set-up")]
+def test_cpp_host_acknowledges_writes_once_promoted(prefix, tmp_path):
+    snippets = ["".join(examples("replica-host-cpp")), *examples("group-set-up")]
     run_in_harness(prefix, tmp_path, "tests/cpp/replica_guide.cpp", snippets)
 
 
-@pytest.mark.parametrize("name", ["replica-host-cpp", "readme-host"])
-def test_cpp_host_fails_over_before_a_long_lease_ends(prefix, tmp_path, name):
-    harness, snippets = "tests/cpp/replica_guide_failover.cpp", ["".join(examples(name))]
+def test_cpp_host_fails_over_before_a_long_lease_ends(prefix, tmp_path):
+    harness = "tests/cpp/replica_guide_failover.cpp"
+    snippets = ["".join(examples("replica-host-cpp"))]
     with Cluster(tmp_path / "cluster", 1) as cluster:
         run_in_harness(prefix, tmp_path, harness, snippets, arguments=[cluster.address])
 
@@ -318,8 +315,7 @@ def test_conformance_guide_adapter_passes_a_check(tmp_path):
 
 
 def test_programs_are_found():
-    readme = [b.language for b in BLOCKS if b.is_standalone and b.location.startswith("README")]
-    assert sorted(readme) == ["python"]
+    assert {block.language for block in BLOCKS if block.is_standalone} >= {"cpp", "python"}
 
 
 def test_package_docstring_example_passes():
