@@ -179,7 +179,8 @@ fn scan(
     // Frames are 8-byte aligned, so probe every aligned offset.
     let end = scanned.position;
     let mut at = end + 8;
-    while at < bytes.len() {
+    let zeros_start = start_of_zeros(bytes);
+    while at < zeros_start {
         let Some(frame) = decode_frame(bytes, 0, segment.salt, at) else {
             at += 8;
             continue;
@@ -194,6 +195,15 @@ fn scan(
         at += frame_size(frame.body.len());
     }
     Ok(scanned)
+}
+
+/// Returns an offset from which `bytes` has only zeros, and so no frame. Most of a preallocated
+/// segment is zeros, and comparing pages is much faster than probing them.
+fn start_of_zeros(bytes: &[u8]) -> usize {
+    const PAGE: usize = 4096;
+    static ZEROS: [u8; PAGE] = [0; PAGE];
+    let last = bytes.chunks(PAGE).rposition(|page| page != &ZEROS[..page.len()]);
+    last.map_or(0, |index| bytes.len().min((index + 1) * PAGE))
 }
 
 impl Wal {

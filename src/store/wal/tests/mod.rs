@@ -223,6 +223,17 @@ fn corruption_is_rejected_and_a_torn_tail_is_dropped() {
     assert_eq!((rejected, dropped), (last, 1));
 }
 
+#[test]
+fn corruption_is_detected_by_a_frame_behind_pages_of_zeros() {
+    let disk = CrashDisk::new(5);
+    let rng = Box::new(SeededRng::new(5));
+    let mut wal = Wal::create(Arc::new(disk.clone()), ID, 8 * SEGMENT, rng).unwrap();
+    wal.append(1, &[&vec![0; 20_000]]).unwrap();
+    wal.sync().unwrap();
+    disk.flip_bit("wal-0000000000000001", u64::from(wal.locations[0].offset) * 8 + 32);
+    assert_eq!(open(&disk).unwrap_err().status(), Status::DataCorrupt);
+}
+
 /// Flips each bit of the last record synced before a process crash. Recovery must never silently
 /// drop the record: it must report the corruption or keep the record.
 #[test]
