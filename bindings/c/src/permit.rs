@@ -509,7 +509,9 @@ fn enter(gate: GateArg, write_class: u32, out_permit: PermitArg) -> i32 {
 #[inline(always)]
 fn finish(mut permit: PermitArg, access: Option<LogAccess>, timeout_ms: u64) -> i32 {
     // The fast path cannot panic. Inside the panic guard, the compiler would not inline it.
-    if permit.get().is_some_and(|owner| owner.finish_plain(access)) {
+    if let Some(owner) = permit.get()
+        && owner.finish_plain(access)
+    {
         return verdict_to_c(Verdict::Held);
     }
     wait(permit, access, timeout_ms)

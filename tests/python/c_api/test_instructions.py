@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from instructions import check_lock_pair
+from instructions import check_hot_paths
 from native import built, install
 from paths import DIST_BUILD
 
@@ -15,6 +15,6 @@ pytestmark = pytest.mark.suite("dist")
 
 
 @pytest.mark.skipif(shutil.which("valgrind") is None, reason="valgrind is not installed")
-def test_lock_pair_instruction_count(tmp_path: Path) -> None:
+def test_instruction_counts(tmp_path: Path) -> None:
     built(DIST_BUILD / "libtenure.so", "test-all PARTS=dist")
-    check_lock_pair(install(tmp_path / "prefix", DIST_BUILD), tmp_path)
+    check_hot_paths(install(tmp_path / "prefix", DIST_BUILD), tmp_path)

@@ -18,7 +18,7 @@ from artifacts import CPUS, SLOW, VERSION, X86_64, Cpu, artifact, unpack, write_
 from cluster import free_address, host
 from docpages import examples, parse
 from fetchcontent import GENERATORS, Consumer
-from instructions import check_lock_pair
+from instructions import check_hot_paths
 from native import WARNINGS, run
 from paths import ROOT
 from waiting import LIMIT
@@ -126,8 +126,8 @@ def test_member_grants_a_lock_and_the_sql_server_shows_it(installed, start, tmp_
         assert tokens == [(grant.token,)]
 
 
-def test_lock_pair_instruction_count(unpacked, tmp_path):
-    check_lock_pair(unpacked(X86_64.tarball), tmp_path)
+def test_instruction_counts(unpacked, tmp_path):
+    check_hot_paths(unpacked(X86_64.tarball), tmp_path)
 
 
 def test_alerts_link_to_the_runbook_of_this_version(installed):
