@@ -176,7 +176,7 @@ impl<'k> KeyRef<'k> {
 
     /// Packs a name of up to 22 bytes into three `u64`s, or returns `None` for a longer name. The
     /// result includes the name's length, so it is unique per name and never all zero.
-    #[inline]
+    #[inline(always)]
     pub fn words(self) -> Option<[u64; 3]> {
         let name = self.0;
         if name.len() > INLINE {

@@ -137,7 +137,7 @@ impl<T: SlabItem, F: FirstChunk<T>> Slab<T, F> {
     }
 
     /// Like [`Slab::release`], but first calls `clear` on the item.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn clear_and_release(&mut self, at: u32, clear: impl FnOnce(&mut T)) {
         let free = std::mem::replace(&mut self.free, at);
         let slot = &mut self[at];
