@@ -65,7 +65,7 @@ impl Operation {
 
 /// A valid order of some of the operations.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct PartialOrder {
+struct OrderPrefix {
     /// The first operation that the order lacks.
     next: usize,
     /// The later operations that it already has.
@@ -78,7 +78,7 @@ struct PartialOrder {
 /// that of [`crate::sim::linear`].
 fn is_linearizable(operations: &[Operation]) -> bool {
     let values = (0..VALUES as u8).map(Some).chain([None]).collect();
-    let mut stack = vec![PartialOrder { next: 0, early: BTreeSet::new(), values }];
+    let mut stack = vec![OrderPrefix { next: 0, early: BTreeSet::new(), values }];
     let mut visited = BTreeSet::new();
     while let Some(order) = stack.pop() {
         if order.next == operations.len() {
@@ -95,7 +95,7 @@ fn is_linearizable(operations: &[Operation]) -> bool {
             }
             earliest_end = earliest_end.min(operation.end);
             let Some(values) = operation.apply(&order.values) else { continue };
-            let mut longer = PartialOrder { values, ..order.clone() };
+            let mut longer = OrderPrefix { values, ..order.clone() };
             longer.early.insert(index);
             while longer.early.remove(&longer.next) {
                 longer.next += 1;
