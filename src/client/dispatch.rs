@@ -204,6 +204,19 @@ impl RequestDispatcher {
         lock(&self.targets)
     }
 
+    /// Sends the queued renewals, without a slot and apart from the other operations. A member
+    /// answers a batch as a whole, and only its renewals skip the member's backlog.
+    fn send_renewals(self: &Arc<RequestDispatcher>) {
+        let mut queue = self.queue();
+        let count = queue.waiting.partition_point(|next| next.request.op == Op::RenewSession);
+        let batch = Vec::from_iter(queue.waiting.drain(..count.min(wire::OPERATIONS_MAX)));
+        queue.in_flight += batch.len();
+        drop(queue);
+        if !batch.is_empty() {
+            drop(task::spawn(self.clone().send_batch(batch)));
+        }
+    }
+
     fn take_batch(&self) -> Vec<PendingOperation> {
         let mut queue = self.queue();
         let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -641,6 +654,7 @@ impl RequestDispatcher {
         loop {
             while !self.queue().waiting.is_empty() {
                 let slot = self.next_slot().await;
+                self.send_renewals();
                 let batch = self.take_batch();
                 let dispatcher = self.clone();
                 drop(task::spawn(async move {
@@ -654,13 +668,13 @@ impl RequestDispatcher {
 
     /// Waits until the next batch may be sent. Returns `None` if the batch is to be sent without a
     /// slot, because none became free in time.
-    async fn next_slot(&self) -> Option<OwnedSemaphorePermit> {
+    async fn next_slot(self: &Arc<RequestDispatcher>) -> Option<OwnedSemaphorePermit> {
         loop {
             let interval = BATCH_INTERVAL.max(self.latency().peak().unwrap_or_default() / 16);
             match tokio::time::timeout(interval, self.slots.clone().acquire_owned()).await {
                 Ok(slot) => return slot.ok(),
                 Err(_) if self.queue().in_flight < wire::OPERATIONS_MAX => return None,
-                Err(_) => {}
+                Err(_) => self.send_renewals(),
             }
         }
     }

@@ -149,17 +149,9 @@ pub(crate) async fn run(core: Arc<MemberCore>) {
             }
             RaftRole::Follower { leader } => {
                 if may_start_batch(&core.queue, FORWARD_DEPTH, &mut wake)
-                    && let Some(mut batch) = core.queue.take_to_forward()
+                    && let Some(batches) = core.queue.take_to_forward()
                 {
-                    levels::reject_unsupported(&core, &mut batch, || {
-                        core.member(leader).into_iter().collect()
-                    });
-                    if batch.requests.is_empty() {
-                        continue;
-                    }
-                    let (requests, early) = (batch.requests.clone(), batch.early());
-                    let batch_id = core.queue.track_in_flight(batch);
-                    drop(spawn(forward(core.clone(), leader, batch_id, requests, early)));
+                    batches.into_iter().for_each(|batch| start_forwarding(&core, leader, batch));
                     continue;
                 }
             }
@@ -173,6 +165,16 @@ pub(crate) async fn run(core: Arc<MemberCore>) {
             () = tokio::time::sleep_until(wake) => {}
         }
     }
+}
+
+fn start_forwarding(core: &Arc<MemberCore>, leader: u64, mut batch: OperationBatch) {
+    levels::reject_unsupported(core, &mut batch, || core.member(leader).into_iter().collect());
+    if batch.requests.is_empty() {
+        return;
+    }
+    let (requests, early) = (batch.requests.clone(), batch.early());
+    let batch_id = core.queue.track_in_flight(batch);
+    drop(spawn(forward(core.clone(), leader, batch_id, requests, early)));
 }
 
 /// Returns whether another batch may start now. If the batch may start at a known later time,

@@ -135,6 +135,11 @@ impl OperationBatch {
         self.waiters.iter().map(|w| w.as_ref().is_some_and(early)).collect()
     }
 
+    /// Returns the number of session renewals, which precede the other operations.
+    fn renewal_count(&self) -> usize {
+        self.requests.partition_point(|request| request.op == Op::RenewSession)
+    }
+
     fn drop_forwarded(&mut self) {
         let (requests, waiters) =
             (std::mem::take(&mut self.requests), std::mem::take(&mut self.waiters));
@@ -180,12 +185,12 @@ pub struct QueueBounds {
 
 impl QueueBounds {
     /// Returns the limits for `op`. Operations that renew or release sessions and grants may exceed
-    /// the normal limits by 25%, so that one client's backlog cannot cost other clients their
-    /// locks.
+    /// the normal limits, so that one client's backlog cannot cost other clients their locks. Not
+    /// even a backlog of releases may keep a session from being renewed.
     pub fn for_op(self, op: &Op) -> QueueBounds {
         match op {
-            Op::RenewSession
-            | Op::CloseSession
+            Op::RenewSession => QueueBounds { ops: self.ops / 2 * 3, bytes: self.bytes / 2 * 3 },
+            Op::CloseSession
             | Op::Renew { .. }
             | Op::Release { .. }
             | Op::ReleaseAll
@@ -212,6 +217,19 @@ struct ProposalQueueState {
     closed: Option<Error>,
     submitted: u64,
     failed: u64,
+}
+
+impl ProposalQueueState {
+    /// Renewals do not count, or a steady flow of them could keep all other operations waiting.
+    fn is_saturated(&self) -> bool {
+        let other_operations =
+            |batch: &OperationBatch| batch.requests.len() - batch.renewal_count();
+        self.in_flight.values().map(other_operations).sum::<usize>() >= BATCH_OPS
+    }
+
+    fn has_renewals(&self) -> bool {
+        self.queued.front().is_some_and(|first| first.request.op == Op::RenewSession)
+    }
 }
 
 /// One member's proposal queue.
@@ -266,6 +284,7 @@ impl ProposalQueue {
             // Wake the proposer if the queue was empty. Also wake it if the queue holds only
             // renewals, because the proposer may be sleeping to batch them.
             let first = inner.queued.back().is_none_or(|last| last.request.op == Op::RenewSession);
+            let is_first_renewal = request.op == Op::RenewSession && !inner.has_renewals();
             inner.submitted += 1;
             inner.bytes += bytes;
             // Renewals go first: a backlog of other work must not make leases expire.
@@ -277,7 +296,7 @@ impl ProposalQueue {
             let waiter = ProposalWaiter { deadline, forwarding, done, maybe_applied: false };
             inner.queued.insert(position, QueuedProposal { request, bytes, waiter });
             drop(inner);
-            if first {
+            if first || is_first_renewal {
                 self.wakeup.notify_one();
             }
             return;
@@ -312,14 +331,13 @@ impl ProposalQueue {
     /// Normally `depth` batches are in flight, and operations accumulate meanwhile. On a slow disk
     /// or a high-latency link, the accumulated operations could wait for the duration of a whole
     /// commit. So further batches follow at short intervals, as long as fewer than `BATCH_OPS`
-    /// operations are in flight in total.
+    /// operations are in flight in total. Renewals follow regardless.
     pub fn next_batch_at(&self, depth: usize) -> Option<Instant> {
         let inner = self.lock();
         if inner.in_flight.len() < depth {
             return Some(now());
         }
-        let operations: usize = inner.in_flight.values().map(|b| b.requests.len()).sum();
-        if inner.queued.is_empty() || operations >= BATCH_OPS {
+        if inner.queued.is_empty() || (inner.is_saturated() && !inner.has_renewals()) {
             return None;
         }
         let (oldest, newest) = (inner.in_flight.values().next()?, inner.in_flight.values().last()?);
@@ -342,11 +360,13 @@ impl ProposalQueue {
     /// Dequeues as many operations as fit into one entry.
     pub fn take(&self) -> Option<OperationBatch> {
         let mut inner = self.lock();
+        // On a saturated queue, only renewals have the right to another batch.
+        let only_renewals = inner.has_renewals() && inner.is_saturated();
         let (mut batch, mut bytes) =
             (OperationBatch { requests: Vec::new(), waiters: Vec::new(), created: now() }, 0);
         while let Some(next) = inner.queued.front() {
             let full = batch.requests.len() >= BATCH_OPS || bytes + next.bytes > BATCH_BYTES;
-            if full && !batch.requests.is_empty() {
+            if (full && !batch.requests.is_empty()) || (only_renewals && !inner.has_renewals()) {
                 break;
             }
             if let Some(next) = inner.queued.pop_front() {
@@ -363,12 +383,19 @@ impl ProposalQueue {
         (!batch.requests.is_empty()).then_some(batch)
     }
 
-    /// Like [`ProposalQueue::take`], but drops operations that another member forwarded. The batch
-    /// may be empty.
-    pub fn take_to_forward(&self) -> Option<OperationBatch> {
+    /// Like [`ProposalQueue::take`], but drops operations that another member forwarded, and
+    /// separates the renewals from the rest. The leader answers a batch as a whole, and only its
+    /// renewals skip the leader's backlog. Either batch may be empty.
+    pub fn take_to_forward(&self) -> Option<[OperationBatch; 2]> {
         let mut batch = self.take()?;
         batch.drop_forwarded();
-        Some(batch)
+        let count = batch.renewal_count();
+        let others = OperationBatch {
+            requests: batch.requests.split_off(count),
+            waiters: batch.waiters.split_off(count),
+            created: batch.created,
+        };
+        Some([batch, others])
     }
 
     /// Registers a batch as in flight. Returns its ID for [`ProposalQueue::take_in_flight`].
@@ -541,6 +568,8 @@ mod tests {
             (0..4).map(|seq| submit(&queue, request(seq, Op::Tick), 9_000)).collect();
         let rejected = |op| submit(&queue, request(9, op), 9_000).try_recv().is_ok();
         assert!(rejected(Op::Tick));
+        assert!(!rejected(Op::ReleaseAll));
+        assert!(rejected(Op::ReleaseAll));
         assert!(!rejected(Op::RenewSession));
         assert!(rejected(Op::RenewSession), "the headroom is bounded too");
     }
@@ -566,6 +595,22 @@ mod tests {
             (1..).zip(ops).map(|(seq, op)| submit(&queue, request(seq, op), 9_000)).collect();
         let order: Vec<_> = queue.take().unwrap().requests.iter().map(|r| r.seq).collect();
         assert_eq!(order, [2, 4, 1, 3]);
+    }
+
+    #[test]
+    fn renewal_neither_waits_for_a_backlog_nor_shares_its_response() {
+        let queue = ProposalQueue::new(QueueBounds::default());
+        let _backlog: Vec<_> = (0..3 * BATCH_OPS as u64)
+            .map(|seq| submit(&queue, request(seq, Op::Tick), 9_000))
+            .collect();
+        let _first = submit(&queue, request(0, Op::RenewSession), 9_000);
+        let forwarded = queue.take_to_forward().unwrap().map(|batch| batch.requests.len());
+        assert_eq!(forwarded, [1, BATCH_OPS - 1]);
+        queue.track_in_flight(queue.take().unwrap());
+        assert_eq!(queue.next_batch_at(1), None);
+        let _second = submit(&queue, request(0, Op::RenewSession), 9_000);
+        assert!(queue.next_batch_at(1).is_some());
+        assert_eq!(queue.take().unwrap().requests.len(), 1);
     }
 
     #[test]
