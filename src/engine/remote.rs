@@ -255,10 +255,13 @@ impl ClientEngineCore {
     }
 
     /// Checks that `grants` still exist in the ledger, and reports missing grants as lost. Retries
-    /// until the cluster responds.
-    fn verify_grants(self: &Arc<ClientEngineCore>, mut grants: Vec<GrantId>) {
+    /// until the cluster responds, or until a connection after `connection` checks them anew.
+    fn verify_grants(self: &Arc<ClientEngineCore>, mut grants: Vec<GrantId>, connection: u64) {
         let Some(link) = self.link.get().and_then(Weak::upgrade) else { return };
         let state = self.state();
+        if state.connection_count != connection {
+            return;
+        }
         grants.retain(|grant| state.sessions.contains_key(&grant.session));
         drop(state);
         if grants.is_empty() {
@@ -272,7 +275,7 @@ impl ClientEngineCore {
             }
             tracing::debug!(?response, "cannot verify grants; retrying");
             if let Some(link) = core.link.get().and_then(Weak::upgrade) {
-                link.retry_within(RETRY_DELAY, move || core.verify_grants(grants));
+                link.retry_within(RETRY_DELAY, move || core.verify_grants(grants, connection));
             }
         });
     }
@@ -434,10 +437,11 @@ impl SessionListener for Arc<ClientEngineCore> {
             })
         });
         let held: Vec<GrantId> = held.collect();
+        let connection = state.connection_count;
         drop(state);
         waiting.into_iter().for_each(|op| self.resend_acquire(op));
         for page in held.chunks(GRANTS_PER_QUERY) {
-            self.verify_grants(page.to_vec());
+            self.verify_grants(page.to_vec(), connection);
         }
     }
 }

@@ -238,7 +238,8 @@ impl Session {
         if !remaining.is_zero() {
             return WaitStep::Sleep(remaining);
         }
-        wait.next_step = elapsed + RETRY_DELAY;
+        // The earlier reads may be unanswered, so the interval doubles.
+        wait.next_step = elapsed + RETRY_DELAY.max(elapsed - limit);
         WaitStep::Read(wait.keys.clone(), wait.options.mode)
     }
 
