@@ -165,6 +165,13 @@ groups:
         annotations:
           summary: "Group {{ $labels.subject }} may be unable to fail over"
           runbook_url: *runbook_url
+      - alert: TenureGroupPrimarySlow
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_primary_slow"})
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The primary of group {{ $labels.subject }} is slow"
+          runbook_url: *runbook_url
       - alert: TenureGroupPaused
         expr: max by (job, id, node, subject) (tenure_alert_active{id="group_paused"})
         for: 1h

@@ -617,8 +617,9 @@ int32_t tenure_replica_set_persistence(struct tenure_replica replica,
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_TIMEOUT if this was the primary of an `async` group, and it could neither
- *   hand its last writes over nor record their position. A failover may then lose them. The
- *   replica is closed all the same. Otherwise #TENURE_OK or a common error.
+ *   hand its last writes over nor record their position. A failover may then lose them. The same
+ *   if writes were still in flight. The replica is closed all the same. Otherwise #TENURE_OK or
+ *   a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_replica_close(struct tenure_replica replica,

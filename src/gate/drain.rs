@@ -68,6 +68,11 @@ impl GateRef {
         stats::in_flight(self)
     }
 
+    /// Returns the number of permits that were ever issued.
+    pub(crate) fn admitted(self) -> u64 {
+        stats::permits(self)
+    }
+
     /// Waits until no permit is outstanding. Returns false if `expired` returns true first.
     ///
     /// Call this after [`super::Publisher::begin_drain`]. Do not hold the publisher's lock during
@@ -85,9 +90,14 @@ impl GateRef {
         idle
     }
 
-    /// Returns the phase in which no new permit is counted, and the number of its permits.
+    /// Returns the phase in which no new permit is counted.
+    pub(crate) fn old_phase(self) -> u32 {
+        self.fields().phase.load(Relaxed) ^ PHASE
+    }
+
+    /// Returns [`GateRef::old_phase`], and the number of its permits.
     pub(crate) fn old_permits(self) -> (u32, u64) {
-        let phase = self.fields().phase.load(Relaxed) ^ PHASE;
+        let phase = self.old_phase();
         (phase, stats::in_flight_of(self, phase))
     }
 

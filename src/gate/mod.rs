@@ -56,6 +56,7 @@ mod stats;
 #[cfg(test)]
 mod tests;
 mod threads;
+mod write_times;
 mod writer;
 
 pub use cell::{
@@ -75,3 +76,6 @@ pub use region::is_wiped_by_kernel;
 pub use route::{ROUTED_GATES, RouteDenial, RoutePermit, RoutePublisher, RouteRef, RouteState};
 pub use shared::{SHARED_SLOTS_MAX, SharedGate};
 pub use stats::{GatePhase, GateStatus};
+pub(crate) use write_times::{
+    PermitCounts, WriteMeter, WriteTimes, planned_drain_timeout, planned_grace_timeout,
+};

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::Node;
+use super::context::NodeContext;
 use super::gate::group_of_gate;
 use crate::base::sync::lock;
 use crate::engine::ClusterEngine;
@@ -13,7 +14,8 @@ use crate::ledger::replication::NodeState;
 pub enum NotReady {
     /// The node is closed or poisoned, or this process is a forked child.
     Closed,
-    /// The node is draining, through [`Node::drain`] or an operator command.
+    /// The node is draining, through [`Node::drain`] or an operator command. This does not apply
+    /// while the node has to keep admitting writes, because its handover waits for a long one.
     Draining,
     /// An operator is permanently removing the node, and its replicas are being migrated to other
     /// nodes.
@@ -27,6 +29,15 @@ pub enum NotReady {
     NoPrimary,
     /// None of the node's replicas has its group's data and keeps receiving it.
     NotReplicating,
+}
+
+impl NodeContext {
+    /// Returns whether the node is being taken out of service, by a drain or by an operator's
+    /// command.
+    pub(crate) fn is_leaving_service(&self) -> bool {
+        self.draining.load(SeqCst)
+            || lock(&self.shard_node_state).is_some_and(|state| state != NodeState::Active)
+    }
 }
 
 impl Node {
@@ -57,15 +68,18 @@ impl Node {
             _ => (false, true),
         };
         let shard_state = *lock(&context.shard_node_state);
+        // The other writes must keep coming while a handover waits for a long one.
+        let is_awaiting_writes =
+            || self.0.core.gates.is_awaiting_writes() || context.subsystems.is_awaiting_writes();
+        let is_leaving = context.is_leaving_service() && !is_awaiting_writes();
         let is_draining =
             context.draining.load(SeqCst) || shard_state == Some(NodeState::Evacuating);
+        let is_decommissioned =
+            matches!(shard_state, Some(NodeState::Decommissioning | NodeState::Decommissioned));
         let has_quorum = has_leader && self.is_cluster_responding();
         let reasons = [
-            (is_draining, NotReady::Draining),
-            (
-                matches!(shard_state, Some(NodeState::Decommissioning | NodeState::Decommissioned)),
-                NotReady::Decommissioned,
-            ),
+            (is_leaving && is_draining, NotReady::Draining),
+            (is_leaving && is_decommissioned, NotReady::Decommissioned),
             (is_learner, NotReady::Learner),
             (!has_quorum && !context.subsystems.serve_without_quorum(), NotReady::NoQuorum),
         ];

@@ -35,6 +35,11 @@ pub(crate) trait NodeSubsystem: Send + Sync {
         false
     }
 
+    /// Returns whether the handover of a primary role is waiting for a long write.
+    fn is_awaiting_writes(&self) -> bool {
+        false
+    }
+
     /// Returns why the subsystem cannot serve the host's clients.
     #[cfg(feature = "cluster")]
     fn not_ready(&self) -> Option<super::NotReady> {
@@ -118,6 +123,12 @@ impl SubsystemRegistry {
     pub(super) fn serve_without_quorum(&self) -> bool {
         let open = lock(&self.open).clone();
         open.iter().filter_map(Weak::upgrade).any(|subsystem| subsystem.serves_without_quorum())
+    }
+
+    /// Returns whether [`NodeSubsystem::is_awaiting_writes`] holds for any subsystem.
+    pub(super) fn is_awaiting_writes(&self) -> bool {
+        let open = lock(&self.open).clone();
+        open.iter().filter_map(Weak::upgrade).any(|subsystem| subsystem.is_awaiting_writes())
     }
 
     /// Returns the first [`NodeSubsystem::not_ready`].

@@ -411,6 +411,11 @@ impl ReplicationDriver {
         held.map(|(name, _)| name.as_str())
     }
 
+    /// Returns whether this node's switchover of a group is waiting for a long write.
+    pub fn is_awaiting_writes(&self, group: &str) -> bool {
+        self.groups.get(group).is_some_and(ReplicaMachine::is_awaiting_writes)
+    }
+
     /// Returns what this node's writes to a group must wait for.
     pub fn ack_rule(&self, group: &str) -> Option<AckRule> {
         let row = self.table.group(group)?;

@@ -41,7 +41,15 @@ impl ExplainSubject<'_> {
 
     /// Returns the groups whose positions the explanation needs.
     pub(super) fn groups(self, table: &ReplicationTable) -> Vec<GroupId> {
-        table.groups.values().filter(|g| self.covers_group(&g.name)).map(|g| g.id).collect()
+        let is_leaving_server = |group: &GroupRow| {
+            group.successor.is_some()
+                && group.serving().is_some_and(|p| self.covers_server(&p.node))
+        };
+        let groups = table.groups.values();
+        groups
+            .filter(|g| self.covers_group(&g.name) || is_leaving_server(g))
+            .map(|g| g.id)
+            .collect()
     }
 
     /// Checks that a named group or server exists.
@@ -105,7 +113,7 @@ impl TableView<'_> {
             }
         }
         for node in table.nodes.values().filter(|node| subject.covers_server(&node.name)) {
-            for problem in self.server_problems(node) {
+            for problem in self.server_problems(node, page) {
                 explanations.push(problem.of(ExplainSubject::Server(&node.name)));
             }
         }
@@ -142,6 +150,11 @@ impl TableView<'_> {
             problems.extend(group.replicas.iter().filter_map(problem));
             problems.extend(failsafe_problem(self.table, group, &primary.node));
             problems.extend(slow_ledger_problem(self.table, group, progress));
+            if let Some(time) = progress.slow_write_time(group) {
+                let (node, time) = (&primary.node, format_duration(time));
+                let message = format!("an ordinary write on {node} takes about {time}");
+                problems.push(ProblemCode::PrimarySlow.with(message));
+            }
         } else {
             problems.push(why_no_primary(self.table, group, progress, page.clock));
         }
@@ -162,7 +175,11 @@ impl TableView<'_> {
             problems.push(problem.suggest(format!("tenure group resume {name}"), "resumes them"));
         }
         if let Some(successor) = &group.successor {
-            let message = format!("switching over to {successor}, which must catch up first");
+            let message = if progress.is_awaiting_writes(group) {
+                format!("the switchover to {successor} waits for a long write")
+            } else {
+                format!("switching over to {successor}, which must catch up first")
+            };
             problems.push(ProblemCode::SwitchingOver.with(message));
         }
         let count = group.replicas.len();
@@ -186,7 +203,7 @@ impl TableView<'_> {
         )))
     }
 
-    fn server_problems(&self, node: &NodeRow) -> Vec<Problem> {
+    fn server_problems(&self, node: &NodeRow, page: &ProgressPage) -> Vec<Problem> {
         let table = self.table;
         let mut problems = Vec::new();
         for error in node.spec.errors.iter().filter(|error| error.is_failing) {
@@ -202,7 +219,10 @@ impl TableView<'_> {
         {
             let name = &group.name;
             if self.is_primary(group, &node.name) {
-                if group.others().any(|replica| table.is_primary_candidate(group, replica)) {
+                if page.group(group.id).is_some_and(|progress| progress.is_awaiting_writes(group)) {
+                    let message = format!("the switchover of group {name} waits for a long write");
+                    problems.push(ProblemCode::SwitchingOver.with(message));
+                } else if group.others().any(|replica| table.is_primary_candidate(group, replica)) {
                     problems.push(
                         ProblemCode::SwitchingOver.with(format!("switching over group {name}")),
                     );

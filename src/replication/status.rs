@@ -205,6 +205,8 @@ pub enum ProblemCode {
     Paused,
     /// The primary cannot serve.
     PrimaryFailing,
+    /// An ordinary write takes seconds on the primary.
+    PrimarySlow,
     /// A host reports itself unhealthy.
     ReplicaUnhealthy,
     /// A replica reports that it cannot reach the primary.

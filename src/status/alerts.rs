@@ -104,7 +104,7 @@ const fn rule(
 }
 
 /// All alert rules, most severe first.
-pub const RULES: [AlertRule; 39] = [
+pub const RULES: [AlertRule; 40] = [
     rule("no_quorum", AlertLevel::Critical, no_quorum),
     rule("node_poisoned", AlertLevel::Critical, node_poisoned),
     rule("member_unreachable", AlertLevel::Critical, member_unreachable),
@@ -126,6 +126,7 @@ pub const RULES: [AlertRule; 39] = [
     rule("group_failsafe_in_use", AlertLevel::Warning, group_alerts::failsafe_in_use),
     rule("group_failsafe_unarmed", AlertLevel::Warning, group_alerts::failsafe_unarmed),
     rule("group_lease_too_short", AlertLevel::Warning, group_alerts::lease_too_short),
+    rule("group_primary_slow", AlertLevel::Warning, group_alerts::primary_slow),
     rule("group_paused", AlertLevel::Warning, group_alerts::paused),
     rule("callback_failing", AlertLevel::Warning, group_alerts::callback_failing),
     rule("renewal_late", AlertLevel::Warning, renewal_late),
@@ -803,6 +804,7 @@ mod tests {
             },
             &["group_lease_too_short"],
         ),
+        (|s| add_problem(s, ProblemCode::PrimarySlow), &["group_primary_slow"]),
         (|s| s.groups = None, &[]),
         (|s| group(s).replicas[1].state = ReplicaState::OutOfSync, &["group_under_replicated"]),
         (|s| group(s).replicas[1].state = ReplicaState::Unproven, &["group_under_replicated"]),

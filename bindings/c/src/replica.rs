@@ -473,8 +473,9 @@ pub unsafe extern "C" fn tenure_replica_set_persistence(
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_TIMEOUT if this was the primary of an `async` group, and it could neither
-///   hand its last writes over nor record their position. A failover may then lose them. The
-///   replica is closed all the same. Otherwise #TENURE_OK or a common error.
+///   hand its last writes over nor record their position. A failover may then lose them. The same
+///   if writes were still in flight. The replica is closed all the same. Otherwise #TENURE_OK or
+///   a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_replica_close(

@@ -175,6 +175,7 @@ class Problem(TypedDict):
         "no_eligible_replica",
         "paused",
         "primary_failing",
+        "primary_slow",
         "replica_unhealthy",
         "link_down",
         "replica_lagging",
@@ -526,8 +527,8 @@ class Replica(NonCopyable):
         exactly that position is not treated as having crashed.
 
         Raises ``OperationTimeout`` if this was the primary of an ``async`` group and its last
-        writes may be lost, or if a callback is still running after a further ``timeout``. The
-        replica is closed all the same.
+        writes may be lost, if writes were still in flight, or if a callback is still running after
+        a further ``timeout``. The replica is closed all the same.
         """
         try:
             self._core.close(timeout)

@@ -60,6 +60,12 @@ pub struct PositionReport {
     /// True if the node knows at first hand that the primary serves on promises.
     #[n(13)]
     pub is_failsafe_in_use: bool,
+    /// From a saturated primary: how long an ordinary write takes in its storage.
+    #[n(14)]
+    pub slow_write_time: Option<Duration>,
+    /// From a primary: true while its switchover waits for a long write.
+    #[n(15)]
+    pub is_awaiting_writes: bool,
 }
 
 impl PositionReport {
@@ -80,6 +86,8 @@ impl PositionReport {
             confirmation_times: BTreeMap::new(),
             is_clock_slow: false,
             is_failsafe_in_use: false,
+            slow_write_time: None,
+            is_awaiting_writes: false,
         }
     }
 }

@@ -14,6 +14,7 @@ use super::state::GateState;
 use super::{Gate, GateRegistry};
 use crate::base::{Config, Error, Key, Moment, Result, Status, Token};
 use crate::gate::GatePhase;
+use crate::gate::WriteTimes;
 use crate::node::session::Session;
 use crate::node::wake::Deadline;
 
@@ -153,9 +154,10 @@ impl Gate {
         }
     }
 
-    /// See [`super::grace::GracePeriods::turnovers`].
-    pub(crate) fn permit_turnovers(&self, excused: impl FnOnce(u32) -> u64) -> u64 {
-        self.state.grace.turnovers(self.state.cell, excused)
+    /// See [`super::grace::GracePeriods::write_times`].
+    pub(crate) fn write_times(&self, excused: impl Iterator<Item = u32>) -> WriteTimes {
+        let now = Duration::from_nanos(self.context.clock.monotonic_ns());
+        self.state.grace.write_times(self.state.cell, now, excused)
     }
 
     /// Runs a callback of the host now or, with `delivery = fd`, in the host's next `dispatch`.

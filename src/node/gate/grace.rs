@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::base::interrupt::is_interrupted;
 use crate::base::sync::{Condvar, lock};
 use crate::base::{Error, Result, Status};
-use crate::gate::GateRef;
+use crate::gate::{GateRef, PermitCounts, WriteMeter, WriteTimes};
 use crate::node::wake::Deadline;
 
 /// Interval at which a queued caller checks for timeout or interruption.
@@ -21,6 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct GracePeriods {
     counters: Mutex<GraceCounters>,
     finished: Condvar,
+    meter: Mutex<WriteMeter>,
 }
 
 #[derive(Default)]
@@ -30,24 +31,41 @@ struct GraceCounters {
     last_started: u64,
     /// Sequence number of the last grace period completed.
     last_completed: u64,
-    /// See [`GracePeriods::turnovers`].
+    /// Stands still while some permit does not end, whatever other permits do.
     turnovers: u64,
+    /// The phase of the old permits after the last scan.
+    scanned_phase: Option<u32>,
 }
 
 impl GracePeriods {
-    /// Returns a counter that stands still while some permit does not end, whatever other permits
-    /// do. Calls in sequence form grace periods that never block and cost writers nothing.
-    /// `excused` returns the number of a phase's permits that do not count.
-    pub(super) fn turnovers(&self, cell: GateRef, excused: impl FnOnce(u32) -> u64) -> u64 {
-        let mut counters = lock(&self.counters);
-        let (phase, permits) = cell.old_permits();
-        if permits <= excused(phase) {
-            counters.turnovers += 1;
-            if !counters.running {
+    /// Measures the gate's writes. Calls in sequence form grace periods that never block.
+    /// `excused` has the phase of each permit that does not count.
+    pub(super) fn write_times(
+        &self,
+        cell: GateRef,
+        now: Duration,
+        excused: impl Iterator<Item = u32>,
+    ) -> WriteTimes {
+        lock(&self.meter).measure(now, || {
+            let mut counters = lock(&self.counters);
+            let (old_phase, mut old_permits) = cell.old_permits();
+            let mut in_flight = cell.in_flight();
+            for phase in excused {
+                in_flight = in_flight.saturating_sub(1);
+                if phase == old_phase {
+                    old_permits = old_permits.saturating_sub(1);
+                }
+            }
+            // A blocking grace period flips the phase itself, once the old permits have ended.
+            if old_permits == 0 || counters.scanned_phase != Some(old_phase) {
+                counters.turnovers += 1;
+            }
+            if old_permits == 0 && !counters.running {
                 cell.flip_phase();
             }
-        }
-        counters.turnovers
+            counters.scanned_phase = Some(cell.old_phase());
+            PermitCounts { periods: counters.turnovers, admitted: cell.admitted(), in_flight }
+        })
     }
 
     /// Waits up to `timeout` for all currently outstanding permits to finish.

@@ -90,6 +90,8 @@ pub(in crate::node) struct GateState {
     /// Set for the gate of a replica group. `Node::drain` skips such a gate, because the group's
     /// lease may pass only to a replica that has caught up.
     pub(super) is_managed: AtomicBool,
+    /// Set once the node's current drain has found a long write at this gate.
+    pub(super) has_delayed_drain: AtomicBool,
 }
 
 impl GateState {
@@ -115,6 +117,7 @@ impl GateState {
                 .then(|| Mutex::new(Watchdog::new(watchdog_device))),
             grace: GracePeriods::default(),
             is_managed: AtomicBool::new(false),
+            has_delayed_drain: AtomicBool::new(false),
             name: name.to_owned(),
             cell: publisher.cell(),
             publisher: Mutex::new(publisher),

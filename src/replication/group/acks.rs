@@ -47,6 +47,10 @@ pub struct WriteActivity {
     pub storage_failures: u64,
     /// How long the oldest permit has been in flight, at least, unless it waits for replicas.
     pub oldest_permit: Duration,
+    /// How long an ordinary write takes, apart from its wait for replicas.
+    pub ordinary_write: Duration,
+    /// How long it takes until all such writes in flight have finished.
+    pub ordinary_drain: Duration,
     /// True if the gate admits writes.
     pub is_open: bool,
 }

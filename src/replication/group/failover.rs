@@ -256,6 +256,10 @@ impl ReplicaMachine {
         }
     }
 
+    pub(crate) fn is_awaiting_writes(&self) -> bool {
+        self.primary().is_some_and(|primary| primary.switchover.is_awaiting_writes())
+    }
+
     pub(crate) fn primary(&self) -> Option<&PrimaryMachine> {
         match &self.lease {
             LeaseRole::Primary { primary, .. } => Some(primary),
@@ -788,6 +792,8 @@ impl ReplicaMachine {
             replica_id,
             confirmation_times: context.writes.confirmation_times(&self.name),
             is_clock_slow: context.is_clock_slow,
+            slow_write_time: self.primary().and_then(PrimaryMachine::slow_write_time),
+            is_awaiting_writes: self.is_awaiting_writes(),
             is_failsafe_in_use: self.standing(group, context.now)
                 == Some(PrimaryStanding::Promised),
             ..report

@@ -97,6 +97,9 @@ pub(crate) struct PrimaryHealth {
     /// The gate's count of storage failures at the last poll.
     failure_count: u64,
     failures: Option<StorageFailures>,
+    polled_at: LocalTime,
+    /// How long switchovers have kept the gate closed since storage last completed a write.
+    paused_for: Duration,
 }
 
 impl PrimaryHealth {
@@ -110,20 +113,24 @@ impl PrimaryHealth {
             unhealthy_since: None,
             failure_count: lag.activity.storage_failures,
             failures: None,
+            polled_at: now,
+            paused_for: Duration::ZERO,
         }
     }
 
     /// Updates the fault, here and in the ledger. `reading_since` is the time of the first
-    /// `position` call since the last successful one.
+    /// `position` call since the last successful one. `was_paused` is true if a switchover has kept
+    /// the gate closed since the last step.
     pub(crate) fn step(
         &mut self,
         group: &GroupRow,
         lag: &LagMeter,
         reading_since: Option<LocalTime>,
+        was_paused: bool,
         context: &mut PollContext<'_>,
     ) {
         let now = context.now;
-        self.observe(lag, context);
+        self.observe(lag, was_paused, context);
         let fault = self.diagnose(group, lag, reading_since, context);
         match (&self.fault, &fault) {
             (None, Some(fault)) => {
@@ -148,8 +155,14 @@ impl PrimaryHealth {
         }
     }
 
-    fn observe(&mut self, lag: &LagMeter, context: &PollContext<'_>) {
+    fn observe(&mut self, lag: &LagMeter, was_paused: bool, context: &PollContext<'_>) {
         let now = context.now;
+        let polled_at = std::mem::replace(&mut self.polled_at, now);
+        if lag.last_stored_at == Some(now) {
+            self.paused_for = Duration::ZERO;
+        } else if was_paused {
+            self.paused_for += now - polled_at;
+        }
         self.unhealthy_since = context.unhealthy.as_ref().and(self.unhealthy_since.or(Some(now)));
         self.failures.take_if(|failures| lag.last_stored_at > Some(failures.first_at));
         if self.failure_count != lag.activity.storage_failures {
@@ -184,10 +197,11 @@ impl PrimaryHealth {
             return Some(PrimaryFault::StorageFailing);
         }
         // A server that finishes other writes is serving, however long one transaction takes. A
-        // write that waits for replicas may hold a lock that the other requests need.
+        // write that waits for replicas may hold a lock that the other requests need, and a
+        // closed gate admits none.
         let is_stuck_for = |time: Duration| {
             lag.activity.oldest_permit >= time
-                && lag.idle_for(context.now) >= time
+                && lag.idle_for(context.now) >= time + self.paused_for
                 && !lag.activity.is_write_waiting
         };
         let is_unreachable = is_unreachable(group, lag, context);

@@ -4,6 +4,8 @@
 //! primary's health, one collects promises, one reports lapses of the lease, and one runs
 //! switchovers.
 
+use std::time::Duration;
+
 use super::acks::AckRule;
 use super::health::{PrimaryFault, PrimaryHealth};
 use super::in_sync::{InSyncSet, LossExposure};
@@ -20,6 +22,9 @@ use crate::replication::calls::CallCompletion;
 use crate::replication::command::CallId;
 use crate::replication::context::PollContext;
 use crate::replication::exchange::PrimaryStanding;
+
+/// A primary is saturated if an ordinary write takes this long.
+const SLOW_WRITE: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct PrimaryMachine {
@@ -62,6 +67,13 @@ impl PrimaryMachine {
 
     pub(crate) fn fault(&self) -> Option<&PrimaryFault> {
         self.health.fault.as_ref()
+    }
+
+    /// Returns how long an ordinary write takes, if that deserves a warning. It is rounded, so that
+    /// it rarely needs a new report.
+    pub(crate) fn slow_write_time(&self) -> Option<Duration> {
+        let time = self.lag.activity.ordinary_write;
+        (time >= SLOW_WRITE).then(|| Duration::from_secs(time.as_secs_f64().round() as u64))
     }
 
     pub(crate) fn ack_rule(
@@ -125,7 +137,8 @@ impl PrimaryMachine {
             self.switchover.on_sample(&sample);
         }
         self.in_sync.step(group, &self.lag, read, context);
-        self.health.step(group, &self.lag, read.map(|read| read.since), context);
+        let was_paused = self.switchover.is_pausing_writes();
+        self.health.step(group, &self.lag, read.map(|read| read.since), was_paused, context);
         let fault = if group.may_replace_primary(context.clock) {
             self.health.fault.as_ref()
         } else {

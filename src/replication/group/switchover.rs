@@ -13,14 +13,19 @@
 //! when its own replica is being removed from the group, or when it cannot serve.
 //! 1. Wait until the successor has reached the primary's current position. Writes continue, so a
 //!    stuck successor causes no pause.
-//! 2. Drain the gate (stop admitting writes and wait for those in flight), and then read the final
-//!    position.
-//! 3. Wait until the successor has reached the final position.
-//! 4. Propose the *handover*, the ledger operation that elects the successor. Then release the
+//! 2. Wait for a short grace period, which shows that the drain would be short too. Writes
+//!    continue, so a long write causes no pause either. While there is one, start over.
+//! 3. Drain the gate (stop admitting writes and wait for those in flight), and then read the final
+//!    position. If a new write outlasts the drain, reopen the gate and start over.
+//! 4. Wait until the successor has reached the final position.
+//! 5. Propose the *handover*, the ledger operation that elects the successor. Then release the
 //!    lease.
 //!
-//! On a timeout, the primary cancels the switchover, reopens its gate and keeps the lease. A
-//! primary that cannot serve then asks the ledger to depose it.
+//! If the successor does not catch up in time, the primary cancels the switchover, reopens its gate
+//! and keeps the lease. The wait for long writes lasts until the request is withdrawn.
+//!
+//! A primary that cannot serve skips step 2 and never starts over. If its switchover fails, it asks
+//! the ledger to depose it.
 //!
 //! A primary that is closing cannot keep the lease, so it drains first. It raises the group's floor
 //! to its last write, so that no replica is elected without that write, and serves its log until a
@@ -39,13 +44,14 @@ use std::time::Duration;
 use super::health::PrimaryFault;
 use super::lag::{LagMeter, reached};
 use super::sampler::{PositionMark, PositionSample, URGENT_INTERVAL};
-use crate::base::{LocalTime, Token};
+use crate::base::{LocalTime, Status, Token};
+use crate::gate::{planned_drain_timeout, planned_grace_timeout};
 use crate::ledger::replication::{
     CatchUp, Drawback, FailureKind, GroupReplica, GroupRow, HostStage, LogPosition, Migration,
     Persistence, PrimaryOp, ReplicationMode,
 };
 use crate::replication::calls::{CallCompletion, CallPacer, RETRY_DELAY};
-use crate::replication::command::{CallId, DriverCommand};
+use crate::replication::command::{CallId, CallResult, DriverCommand};
 use crate::replication::context::{CloseDeadlines, PollContext, truncate_note};
 
 /// Maximum number of concurrent switchovers that a node starts by itself.
@@ -64,6 +70,7 @@ pub(crate) struct ClosingFloor {
 
 #[derive(Debug)]
 pub(crate) enum SwitchoverCall {
+    GracePeriod,
     Drain,
     Propose,
     RaiseFloor(ClosingFloor),
@@ -72,9 +79,29 @@ pub(crate) enum SwitchoverCall {
 #[derive(Debug)]
 struct SwitchoverAttempt {
     successor: String,
+    /// True if this node had to leave its role when the attempt began.
+    is_leaving: bool,
+    /// True from the discovery of a long write until a grace period has been short enough.
+    is_awaiting_writes: bool,
+    /// `None` while a long write is known to be in flight.
+    round: Option<SwitchoverRound>,
+}
+
+/// One pass through the steps of a switchover.
+#[derive(Clone, Copy, Debug)]
+struct SwitchoverRound {
+    /// The start of the successor's timeout. A wait for writes does not count.
     started_at: LocalTime,
-    /// The primary's position at the start of the switchover.
+    /// The primary's position at the start of the round.
     initial: PositionMark,
+    has_passed_grace_period: bool,
+}
+
+impl SwitchoverAttempt {
+    fn await_writes(&mut self) {
+        self.is_awaiting_writes = true;
+        self.round = None;
+    }
 }
 
 /// The state of a gate that does not admit writes.
@@ -83,6 +110,8 @@ struct WritePause {
     started_at: LocalTime,
     /// True once the writes in flight have finished.
     is_drained: bool,
+    /// True if they have outlasted the last drain.
+    has_timed_out: bool,
     /// The final position; `None` until the drain is complete.
     last: Option<PositionMark>,
     /// True once a handover has been proposed. Only the table can then show that it has failed.
@@ -117,9 +146,20 @@ impl SwitchoverMachine {
         }
     }
 
-    /// Returns whether a switchover is in progress, or its request is in flight.
+    /// Returns whether a switchover is making progress, or its request is in flight.
     pub(crate) fn is_active(&self) -> bool {
-        self.attempt.is_some() || matches!(self.pacer.call, Some((_, SwitchoverCall::Propose)))
+        self.attempt.as_ref().is_some_and(|attempt| attempt.round.is_some())
+            || matches!(self.pacer.call, Some((_, SwitchoverCall::Propose)))
+    }
+
+    /// Returns whether a switchover is waiting for a long write.
+    pub(crate) fn is_awaiting_writes(&self) -> bool {
+        self.attempt.as_ref().is_some_and(|attempt| attempt.is_awaiting_writes)
+    }
+
+    /// Returns whether this machine keeps the gate closed.
+    pub(crate) fn is_pausing_writes(&self) -> bool {
+        self.pause.is_some()
     }
 
     /// Returns whether the gate is closed and has no writes in flight.
@@ -134,7 +174,8 @@ impl SwitchoverMachine {
 
     fn marks(&mut self) -> impl Iterator<Item = &mut PositionMark> {
         let last = self.pause.iter_mut().filter_map(|pause| pause.last.as_mut());
-        self.attempt.iter_mut().map(|attempt| &mut attempt.initial).chain(last)
+        let rounds = self.attempt.iter_mut().filter_map(|attempt| attempt.round.as_mut());
+        rounds.map(|round| &mut round.initial).chain(last)
     }
 
     /// Returns whether the primary still has to read its initial or final position.
@@ -148,9 +189,30 @@ impl SwitchoverMachine {
 
     pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {
         let Some((kind, result)) = self.pacer.complete(call, completion, now) else { return };
+        let has_timed_out =
+            matches!(&result, CallResult::Failed(error) if error.status() == Status::Timeout);
         match (kind, &mut self.pause) {
+            (SwitchoverCall::GracePeriod, _) => {
+                self.pacer.retry_at = now;
+                let Some(attempt) = &mut self.attempt else { return };
+                if has_timed_out {
+                    attempt.await_writes();
+                } else if let Some(round) = &mut attempt.round {
+                    // Any other failure means that the gate's mode has no grace period.
+                    round.has_passed_grace_period = true;
+                    round.started_at = now;
+                    attempt.is_awaiting_writes = false;
+                }
+            }
             (SwitchoverCall::Drain, Some(pause)) => {
                 pause.is_drained = result.is_success();
+                pause.has_timed_out = has_timed_out;
+                if let Some(round) = self.attempt.as_mut().and_then(|a| a.round.as_mut())
+                    && round.has_passed_grace_period
+                    && pause.is_drained
+                {
+                    round.started_at = now;
+                }
                 // Writes are paused, so shorten the backoff.
                 self.pacer.retry_at = self.pacer.retry_at.min(now + URGENT_INTERVAL);
             }
@@ -173,6 +235,14 @@ impl SwitchoverMachine {
         fault: Option<&PrimaryFault>,
         context: &mut PollContext<'_>,
     ) {
+        if let Some((_, SwitchoverCall::GracePeriod)) = self.pacer.call
+            && (fault.is_some()
+                || context.closing.is_some()
+                || lag.activity.oldest_permit >= drain_timeout(group, lag, context))
+        {
+            // Its result no longer matters.
+            self.pacer.call = None;
+        }
         if !context.can_call(&self.pacer) {
             return;
         }
@@ -192,7 +262,7 @@ impl SwitchoverMachine {
                     context,
                 );
             }
-            return self.switch_over(group, successor, fault, context);
+            return self.switch_over(group, successor, lag, fault, context);
         }
         self.attempt = None;
         let is_replaceable = fault.is_some()
@@ -250,18 +320,47 @@ impl SwitchoverMachine {
         &mut self,
         group: &GroupRow,
         name: &str,
+        lag: &LagMeter,
         fault: Option<&PrimaryFault>,
         context: &mut PollContext<'_>,
     ) {
         let now = context.now;
+        let candidate =
+            group.replica(name).filter(|r| context.table.is_primary_candidate(group, r));
+        let Some(successor) = candidate else {
+            let reason = format!("{name} is down, draining, unhealthy or no longer in sync");
+            return self.cancel(group, reason, context);
+        };
+        let is_planned = fault.is_none() && context.closing.is_none();
+        let is_leaving = self.must_leave(group, false, context);
         let existing = self.attempt.take().filter(|attempt| attempt.successor == name);
         let attempt = self.attempt.insert(existing.unwrap_or_else(|| SwitchoverAttempt {
             successor: name.to_owned(),
-            started_at: now,
-            initial: PositionMark::now(context),
+            is_leaving,
+            is_awaiting_writes: false,
+            round: None,
         }));
-        let started_at = attempt.started_at;
-        let initial = attempt.initial;
+        let drain_timeout = drain_timeout(group, lag, context);
+        if is_planned {
+            if self.pause.take_if(|pause| pause.has_timed_out).is_some() {
+                context.commands.push(DriverCommand::Resume { group: group.name.clone() });
+                attempt.await_writes();
+            }
+            if attempt.is_awaiting_writes && attempt.is_leaving && !is_leaving {
+                let withdrawal = PrimaryOp::RequestSwitchover(context.name.to_owned());
+                return self.propose(group, withdrawal, context);
+            }
+            if self.pause.is_none() && lag.activity.oldest_permit >= drain_timeout {
+                attempt.await_writes();
+                return context.wake_at(now + RETRY_DELAY);
+            }
+        }
+        let SwitchoverRound { started_at, initial, has_passed_grace_period } =
+            *attempt.round.get_or_insert_with(|| SwitchoverRound {
+                started_at: now,
+                initial: PositionMark::now(context),
+                has_passed_grace_period: false,
+            });
         let mut deadline = started_at + group.settings.switchover_timeout;
         let mut has_alternative = fault.is_some_and(|fault| !fault.allows_switchover());
         if let Some(closing) = context.closing {
@@ -277,12 +376,6 @@ impl SwitchoverMachine {
         if has_alternative {
             deadline = deadline.min(started_at + SHORT_TIMEOUT);
         }
-        let candidate =
-            group.replica(name).filter(|r| context.table.is_primary_candidate(group, r));
-        let Some(successor) = candidate else {
-            let reason = format!("{name} is down, draining, unhealthy or no longer in sync");
-            return self.cancel(group, reason, context);
-        };
         let position =
             if successor.is_proven() { reached(group, successor, context) } else { None };
         if context.is_due(deadline) {
@@ -297,7 +390,13 @@ impl SwitchoverMachine {
         }
         let is_reached = |mark: &PositionMark| mark.is_reached_by(position);
         if self.pause.is_some() || is_reached(&initial) {
-            let Some((paused_at, last)) = self.drain(group, deadline, context) else { return };
+            if is_planned && self.pause.is_none() && !has_passed_grace_period {
+                let (kind, timeout) =
+                    (SwitchoverCall::GracePeriod, planned_grace_timeout(drain_timeout));
+                return context.wait_grace_period(&mut self.pacer, kind, &group.name, timeout);
+            }
+            let drain_end = if is_planned { now + drain_timeout } else { deadline };
+            let Some((paused_at, last)) = self.drain(group, drain_end, context) else { return };
             if is_reached(&last)
                 && let Some(position) = last.position
             {
@@ -342,6 +441,7 @@ impl SwitchoverMachine {
         let pause = self.pause.get_or_insert(WritePause {
             started_at,
             is_drained: false,
+            has_timed_out: false,
             last: None,
             is_proposed: false,
         });
@@ -416,6 +516,12 @@ impl SwitchoverMachine {
             !is_replicated(group) && furthest.is_some_and(|position| position < lag.written());
         self.is_closed = !is_needed || context.is_due(deadlines.switchover);
     }
+}
+
+/// Returns how long a planned switchover may pause the writes in order to drain the gate.
+fn drain_timeout(group: &GroupRow, lag: &LagMeter, context: &PollContext<'_>) -> Duration {
+    let confirmation = context.writes.confirmation_times(&group.name).into_values().max();
+    planned_drain_timeout(lag.activity.ordinary_drain + confirmation.unwrap_or_default())
 }
 
 /// Returns the best successor, unless it would probably fail. This node would then be elected

@@ -39,7 +39,7 @@ use crate::node::Node;
 use crate::node::convert::unexpected;
 use crate::node::delivery::check_may_block;
 use crate::node::event::Event;
-use crate::node::gate::{Gate, GateRegistry};
+use crate::node::gate::{Gate, GateRegistry, group_of_gate};
 use crate::node::server_links::RequestKind;
 use crate::node::server_links::ServerLinks;
 use crate::node::session::Session;
@@ -617,6 +617,7 @@ impl ReplicationCore {
     pub(super) fn close_replica(&self, host: &OpenHost) -> Result<()> {
         let Some(group) = host.group() else { return Ok(()) };
         host.gate.iter().for_each(close_gate);
+        let finished = check_writes_finished(host.gate.iter());
         let mut state = lock(&self.state);
         let mut unsecured = state.driver.unsecured_groups(&self.writes);
         unsecured.retain(|name| name == group && state.drives(host));
@@ -625,13 +626,14 @@ impl ReplicationCore {
         drop(state);
         drop(completed);
         self.wake.raise();
-        check_secured(&unsecured)
+        check_secured(&unsecured).and(finished)
     }
 
     /// Shuts down the gates, completes the waiting writes as `Uncertain` and stops the worker pool.
     ///
     /// # Errors
-    /// [`Status::Timeout`] if an election could lose writes that this node has acknowledged.
+    /// [`Status::Timeout`] if an election could lose writes that this node has acknowledged, or if
+    /// writes were still in flight.
     pub(super) fn shutdown(&self) -> Result<()> {
         if let Some(links) = &self.links {
             links.serve(None);
@@ -642,6 +644,7 @@ impl ReplicationCore {
         }
         let gates: Vec<Gate> = lock(&self.state).gates.iter().cloned().collect();
         gates.iter().for_each(close_gate);
+        let finished = check_writes_finished(gates.iter());
         let state = lock(&self.state);
         let unsecured = state.driver.unsecured_groups(&self.writes);
         let is_registered = state.driver.is_registered();
@@ -658,7 +661,9 @@ impl ReplicationCore {
         self.balance.close(&self.session);
         self.pool.stop();
         self.round_done.notify_all();
-        check_secured(&unsecured)
+        // Nothing would report the end of an evacuation any more.
+        *lock(&self.session.context.shard_node_state) = None;
+        check_secured(&unsecured).and(finished)
     }
 }
 
@@ -666,6 +671,23 @@ fn close_gate(gate: &Gate) {
     if let Err(error) = gate.close() {
         tracing::debug!(gate = gate.name(), %error, "cannot close a group's gate");
     }
+}
+
+/// Fails if closing these gates has cut off writes.
+fn check_writes_finished<'a>(gates: impl Iterator<Item = &'a Gate>) -> Result<()> {
+    // A write that is being rejected briefly counts as in flight.
+    let deadline = Deadline::after(Duration::from_millis(50));
+    let busy = gates.filter(|gate| !gate.cell().wait_idle(|| deadline.remaining().is_zero()));
+    let groups = Vec::from_iter(busy.filter_map(|gate| group_of_gate(gate.name())));
+    if groups.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "timed out waiting for the writes in flight of group {}: their verdict is UNCERTAIN; \
+         evacuate or drain the server before closing it",
+        groups.join(", ")
+    );
+    Err(Error::new(Status::Timeout, message))
 }
 
 fn check_secured(unsecured: &[String]) -> Result<()> {

@@ -253,17 +253,27 @@ impl ReplicationCore {
             Some(node) => NodeId::from_argument("to", node)?.to_string(),
             None => choose_successor(self.engine(), &self.snapshot()?.table, group)?,
         };
-        let step = PrimaryOp::RequestSwitchover(node.clone());
-        let op = ReplicationOp::Primary { lock: RequiredLock { key, token }, step };
-        match self.execute(self.session.id(), op)? {
+        let request = |node: &str| {
+            let lock = RequiredLock { key: key.clone(), token };
+            let step = PrimaryOp::RequestSwitchover(node.to_owned());
+            self.execute(self.session.id(), ReplicationOp::Primary { lock, step })
+        };
+        match request(&node)? {
             ReplicationOutcome::Rejected(reason) => {
                 let command = ReplicationCommand::Switchover { group: group.to_owned(), node };
                 Err(self.with_state(|s| rejection_error(reason, Some(&command), s.view().table))?)
             }
             ReplicationOutcome::Done { rev } => {
-                self.wait_for_result(ExplainSubject::Group(group), timeout, |view| {
+                let result = self.wait_for_result(ExplainSubject::Group(group), timeout, |view| {
                     if view.table.rev < rev { None } else { switchover_result(view, group, &node) }
-                })
+                });
+                if result.is_err()
+                    && lock(&self.state).driver.is_awaiting_writes(group)
+                    && let Err(error) = request(self.session.name())
+                {
+                    tracing::warn!(group, %error, "cannot withdraw the switchover");
+                }
+                result
             }
             ReplicationOutcome::Migrating { .. } => Err(Status::Internal.into()),
         }
@@ -288,8 +298,13 @@ impl ReplicationCore {
             remaining.iter().all(|(_, has_other)| !has_other).then_some(())
         });
         let describe = |(group, has_other): (String, bool)| {
-            let cause =
-                if has_other { "no replica has caught up" } else { "no replica is running" };
+            let cause = if !has_other {
+                "no replica is running"
+            } else if lock(&self.state).driver.is_awaiting_writes(&group) {
+                "its switchover waits for a long write"
+            } else {
+                "no replica has caught up"
+            };
             format!("group {group}: this node remains the primary, because {cause}")
         };
         if waited.is_err() {

@@ -192,6 +192,11 @@ impl NodeSubsystem for ReplicationService {
         self.core.has_armed_group()
     }
 
+    fn is_awaiting_writes(&self) -> bool {
+        let driver = &lock(&self.core.state).driver;
+        driver.leases().any(|group| driver.is_awaiting_writes(group))
+    }
+
     fn not_ready(&self) -> Option<NotReady> {
         self.core.not_ready()
     }

@@ -89,8 +89,8 @@ impl Shards {
     ///
     /// # Errors
     /// [`Status::Timeout`] if the next primary of an `async` group may lack writes that this node
-    /// has acknowledged; the shards are closed all the same. [`Status::WouldDeadlock`] inside an
-    /// event callback.
+    /// has acknowledged, or if writes were still in flight; the shards are closed all the same.
+    /// [`Status::WouldDeadlock`] inside an event callback.
     pub fn close(&self, timeout: Duration) -> Result<()> {
         self.0.close(timeout)
     }

@@ -25,9 +25,6 @@ use crate::replication::{
     AckRule, AckTracker, ImportTicket, ReplicationDriver, WriteActivity, WriteKind, WritePath,
 };
 
-/// Minimum interval between two scans of a gate's permit counters.
-const SCAN_INTERVAL: Duration = Duration::from_millis(100);
-
 /// A write's callback with its verdict. Dropping this value runs the callback, so no code path can
 /// skip the callback.
 pub(super) struct WriteCompletion {
@@ -66,19 +63,12 @@ struct GroupWrites {
     clock: Arc<dyn Clock>,
     wake: Arc<WakeSignal>,
     tracker: Mutex<AckTracker<WaitingWrite>>,
-    /// The last value of [`Gate::permit_turnovers`], and when it changed.
-    turnover: Mutex<(u64, Duration)>,
 }
 
 impl GroupWrites {
     fn attach(gate: &Gate, clock: Arc<dyn Clock>, wake: Arc<WakeSignal>) -> Arc<GroupWrites> {
-        let writes = Arc::new(GroupWrites {
-            turnover: Mutex::new((0, Duration::from_nanos(clock.monotonic_ns()))),
-            gate: gate.clone(),
-            clock,
-            wake,
-            tracker: Mutex::default(),
-        });
+        let writes =
+            Arc::new(GroupWrites { gate: gate.clone(), clock, wake, tracker: Mutex::default() });
         gate.cell().set_waiter(Arc::<GroupWrites>::downgrade(&writes));
         writes
     }
@@ -96,28 +86,15 @@ impl GroupWrites {
         if let Some(offset) = cell.take_observed() {
             tracker.record_observation(offset);
         }
+        let times = self.gate.write_times(tracker.waiting().map(|(permit, _)| permit.phase()));
         WriteActivity {
             storage_failures: cell.storage_failures(),
-            oldest_permit: self.oldest_permit(&tracker),
+            oldest_permit: times.oldest,
+            ordinary_write: times.ordinary,
+            ordinary_drain: times.ordinary_drain,
             is_open: cell.check().is_ok(),
             ..tracker.activity()
         }
-    }
-
-    fn oldest_permit(&self, tracker: &AckTracker<WaitingWrite>) -> Duration {
-        let now = self.now();
-        let (last, changed_at) = &mut *lock(&self.turnover);
-        let age = now.saturating_sub(*changed_at);
-        if age >= SCAN_INTERVAL {
-            let turnovers = self.gate.permit_turnovers(|phase| {
-                tracker.waiting().filter(|(permit, _)| permit.phase() == phase).count() as u64
-            });
-            if turnovers == *last {
-                return age;
-            }
-            (*last, *changed_at) = (turnovers, now);
-        }
-        Duration::ZERO
     }
 
     /// Publishes the rule to the tracker and to the write path. Returns the writes that

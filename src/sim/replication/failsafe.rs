@@ -323,9 +323,7 @@ fn handover_in_doubt_keeps_the_gate_closed() {
 #[test]
 fn outage_before_the_handover_reopens_the_gate() {
     let mut c = armed_group(3, Async);
-    c.execute_write(c.pid(0).unwrap(), "g1".into(), Some(0), 8 * SECOND);
-    c.switch_to(1);
-    c.run_until("the drain", SECOND, |c| c.primary_of("g1").is_none());
+    c.stall_switchover_in_its_pause(1);
     c.begin_outage(20 * SECOND);
     c.run_until("the switchover's timeout", 6 * SECOND, |c| c.primary_of("g1") == Some(0));
 }

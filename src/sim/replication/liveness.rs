@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::cluster::Cluster;
 use super::host::{CallbackFault, StorageFault};
-use super::scenario::{FOREVER, SECOND, spec};
+use super::scenario::{FOREVER, SECOND, one_group, spec};
 use crate::base::Rng;
 use crate::ledger::replication::ReplicationMode::{Async, Sync};
 use crate::ledger::replication::{GroupReplica, GroupSpec, ReplicationCommand};
@@ -226,10 +226,14 @@ fn keep_alive_after_a_handover_does_not_raise_the_floor() {
     assert_eq!(simulate(700_100_157), "resumed");
 }
 
-// In this run, the only complete log is that of a clone, which has stopped.
 #[test]
 fn stopped_clone_is_not_a_running_server() {
-    assert_eq!(simulate(500_003_553), "no provable copy");
+    let mut c = one_group(2, Sync);
+    let (name, clone) = (c.group().replicas[1].node.clone(), c.start_clone(1));
+    c.kill(1);
+    c.run_until("the takeover", 10 * SECOND, |c| c.machine_of(&name) == clone);
+    c.kill(clone);
+    assert_eq!(c.sound_replicas(&FaultyMachines::new()).len(), 1);
 }
 
 #[test]

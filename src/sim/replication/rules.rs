@@ -350,13 +350,11 @@ fn async_handover_raises_the_floor() {
 fn switchover_that_times_out_reopens_the_gate() {
     let mut c = one_group(2, Async);
     let epoch = c.group().epoch();
-    c.execute_write(c.pid(0).unwrap(), "g1".into(), Some(0), 6 * SECOND);
-    c.switch_to(1);
-    c.run_until("the drain", SECOND, |c| c.primary_of("g1").is_none());
+    c.stall_switchover_in_its_pause(1);
     c.run_until("an open gate", 6 * SECOND, |c| c.primary_of("g1").is_some());
     assert_eq!((c.primary_of("g1"), c.group().epoch()), (Some(0), epoch));
     c.run_until("the cancellation", SECOND / 10, |c| c.group().successor.is_none());
-    assert!(c.group().switchover_error.as_ref().unwrap().contains("writes in flight"));
+    assert!(c.group().switchover_error.as_ref().unwrap().contains("did not catch up"));
 }
 
 #[test]

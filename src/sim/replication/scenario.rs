@@ -130,6 +130,15 @@ impl Cluster {
         self.execute(ReplicationCommand::Switchover { group: "g1".into(), node }).unwrap();
     }
 
+    /// Starts a switchover from the first machine, whose successor misses the last write.
+    pub fn stall_switchover_in_its_pause(&mut self, successor: usize) {
+        self.run_for(SECOND);
+        self.cut_replication(successor);
+        self.execute_write(self.pid(0).unwrap(), "g1".into(), Some(0), SECOND / 3);
+        self.switch_to(successor);
+        self.run_until("the drain", SECOND, |c| c.primary_of("g1").is_none());
+    }
+
     pub fn alter(&mut self, config: GroupConfig) {
         self.execute(ReplicationCommand::AlterGroup { group: "g1".into(), config }).unwrap();
     }

@@ -231,7 +231,11 @@ fn switchover_that_times_out_keeps_the_lease_and_resumes_writes() {
     };
     let (in_flight, offset) = a.begin_write();
     let epoch = in_flight.epoch();
-    wait_until("a drain that times out", || failure().contains("writes in flight did not finish"));
+    wait_until("a switchover that waits for the write", || {
+        let result = cluster.member.groups().switchover("g", Some("b"), Duration::from_secs(1));
+        assert_eq!(a.write(), Verdict::Held);
+        result.unwrap_err().message().contains("waits for a long write")
+    });
     assert_eq!(in_flight.finish_at(offset, *LIMIT), Verdict::Held);
 
     b.host.set_paused("g", true);

@@ -236,7 +236,7 @@ def test_alternating_drains_keep_one_primary_and_lose_no_write(servers, rounds):
 
 
 def test_drain_reports_remaining_work_and_can_be_undone(token_file):
-    """A write in flight keeps the lease held until it completes, and is acknowledged."""
+    """A write in flight keeps the gate open until it completes, and is acknowledged."""
     with tenure.Node(ops_token_file=token_file, **PATIENT) as node:
         gate = node.gate("g")
         gate.hold("lease", ttl=600)
@@ -244,8 +244,8 @@ def test_drain_reports_remaining_work_and_can_be_undone(token_file):
         lock = node.acquire("k")
         with gate.write():
             remaining = node.ops("/health/drain?timeout=0", "POST", AUTHORIZED)
-            assert (remaining.status, gate.check()) == (503, False)
-            assert remaining.body.startswith("remaining:\ngate g: 1 writes are still in flight\n")
+            assert (remaining.status, gate.check()) == (503, True)
+            assert remaining.body.startswith("remaining:\ngate g: waiting for a long write\n")
             assert node.ops("/health/drain", "DELETE", AUTHORIZED).status == 200
             assert gate.check()
         lines = node.ops(DRAIN, "POST", AUTHORIZED).body.splitlines()
@@ -254,6 +254,17 @@ def test_drain_reports_remaining_work_and_can_be_undone(token_file):
         assert node.holder("lease") is None
         assert node.ops("/health/drain", "DELETE", AUTHORIZED).status == 200
         wait_until(gate.check, "the gate is open again")
+
+
+def test_gate_without_a_grace_period_is_drained_at_once(token_file):
+    with tenure.Node(ops_token_file=token_file, **PATIENT) as node:
+        gate = node.gate("g", mode="log-only")
+        gate.hold("lease", ttl=600)
+        wait_until(lambda: gate.status()["phase"] == "open", "the gate is open")
+        with gate.write():
+            assert node.ops("/health/drain?timeout=0", "POST", AUTHORIZED).status == 503
+            assert gate.status()["phase"] == "draining"
+        assert node.ops(DRAIN, "POST", AUTHORIZED).status == 200
 
 
 @pytest.mark.suite("integration")

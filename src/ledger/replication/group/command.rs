@@ -271,7 +271,13 @@ impl TableChange<'_> {
             GroupPhase::Serving if row.incumbent().is_none() => {
                 return Err(ReplicationRejection::NoPrimary);
             }
-            GroupPhase::Serving if row.is_last_primary(node) && row.successor.is_none() => {}
+            // A switchover to the current primary withdraws the pending request.
+            GroupPhase::Serving if row.is_last_primary(node) => {
+                if row.successor.take().is_some() {
+                    row.switchover_error = Some("the request was withdrawn".to_owned());
+                    self.put_group(row);
+                }
+            }
             GroupPhase::Serving if !replica.in_sync => return Err(ReplicationRejection::NotInSync),
             GroupPhase::Serving if !self.table().is_eligible(&row, node) => {
                 return Err(ReplicationRejection::NotEligible);
@@ -281,9 +287,7 @@ impl TableChange<'_> {
             }
             GroupPhase::Serving if row.successor.as_deref() == Some(node) => {}
             GroupPhase::Serving => {
-                // A switchover to the current primary cancels the pending switchover request.
-                row.successor =
-                    if row.is_last_primary(node) { None } else { Some(node.to_owned()) };
+                row.successor = Some(node.to_owned());
                 row.switchover_error = None;
                 self.put_group(row);
             }

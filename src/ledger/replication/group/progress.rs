@@ -61,6 +61,12 @@ pub struct ReplicaProgress {
     /// See [`PositionReport::is_failsafe_in_use`].
     #[n(12)]
     pub(crate) is_failsafe_in_use: bool,
+    /// See [`PositionReport::slow_write_time`].
+    #[n(13)]
+    pub(crate) slow_write_time: Option<Duration>,
+    /// See [`PositionReport::is_awaiting_writes`].
+    #[n(14)]
+    pub(crate) is_awaiting_writes: bool,
 }
 
 /// The reported positions of a group, and the timers of its election.
@@ -134,6 +140,17 @@ impl GroupProgress {
             reported_at + group.settings.routine_interval() + group.settings.report_interval();
         let until = if now < next_report { reported_at } else { now };
         Some(since.map_or(Duration::ZERO, |since| until - since))
+    }
+
+    /// Returns the primary's [`PositionReport::slow_write_time`].
+    pub fn slow_write_time(&self, group: &GroupRow) -> Option<Duration> {
+        self.replicas.get(&group.serving()?.node)?.slow_write_time
+    }
+
+    /// Returns whether a switchover is waiting for a long write.
+    pub fn is_awaiting_writes(&self, group: &GroupRow) -> bool {
+        let primary = group.serving().and_then(|promotion| self.replicas.get(&promotion.node));
+        group.successor.is_some() && primary.is_some_and(|report| report.is_awaiting_writes)
     }
 
     /// Returns how long the host `replica` takes to confirm a write; `None` unless the primary of a
@@ -265,6 +282,8 @@ impl TableChange<'_> {
             replica.is_ledger_slow = report.is_ledger_slow;
             replica.is_clock_slow = report.is_clock_slow;
             replica.is_failsafe_in_use = report.is_failsafe_in_use;
+            replica.slow_write_time = report.slow_write_time;
+            replica.is_awaiting_writes = report.is_awaiting_writes;
             let had_failed_in = std::mem::replace(&mut replica.failed_in, report.failed_in);
             let is_intact = replica.last_known == Some(report.position);
             // A server that has forgotten its position in a restart still has the foreign data.

@@ -142,7 +142,8 @@ impl Groups {
     ///   forced, while the cluster is too slow for the group's lease.
     /// - [`Status::Cancelled`] with the reason if the switchover failed, for example because the
     ///   successor did not catch up in time. The primary then keeps its lease.
-    /// - [`Status::Timeout`] if the switchover is still in progress after `timeout`.
+    /// - [`Status::Timeout`], which says what the switchover is waiting for. If that is a long
+    ///   write, the request is withdrawn. Otherwise the switchover continues.
     pub fn switchover(&self, group: &str, to: Option<&str>, timeout: Duration) -> Result<String> {
         let node = match to {
             Some(node) => node.to_owned(),
@@ -155,7 +156,33 @@ impl Groups {
             group: group.to_owned(),
             node: node.clone(),
         })?;
-        self.wait_for_primary(group, timeout, |view| switchover_result(view, group, &node))
+        let result =
+            self.wait_for_primary(group, timeout, |view| switchover_result(view, group, &node));
+        if result.as_ref().is_err_and(|error| error.status() == Status::Timeout)
+            && let Err(error) = self.withdraw_switchover(group, &node)
+        {
+            tracing::warn!(group, %error, "cannot withdraw the switchover");
+        }
+        result
+    }
+
+    /// Withdraws a switchover that waits for a long write. It could otherwise happen hours later.
+    fn withdraw_switchover(&self, group: &str, successor: &str) -> Result<()> {
+        let (engine, table) = (self.admin.engine()?, self.admin.read()?.table);
+        let row = table.group(group).filter(|row| row.successor.as_deref() == Some(successor));
+        let Some((row, primary)) = row.zip(row.and_then(|row| row.serving())) else {
+            return Ok(());
+        };
+        if read_progress(engine, &[row.id])?
+            .group(row.id)
+            .is_some_and(|p| p.is_awaiting_writes(row))
+        {
+            let node = primary.node.clone();
+            let command = ReplicationCommand::Switchover { group: group.to_owned(), node };
+            // Without the revision, a late command could reverse the completed switchover.
+            super::submit(engine, &command, Some(table.rev), true)?;
+        }
+        Ok(())
     }
 
     /// Waits until `result` names the primary, and that primary has opened its gate.

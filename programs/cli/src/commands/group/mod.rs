@@ -61,9 +61,9 @@ pub enum Action {
     },
     /// Make another replica the primary, without losing a write
     ///
-    /// The primary waits until the successor has all of its log. For a new group whose servers have
-    /// data, --to names the first primary. Exit status 1: the switchover failed or is still in
-    /// progress; the error gives the reason.
+    /// The primary waits for any long write, and until the successor has all of its log. For a new
+    /// group whose servers have data, --to names the first primary. Exit status 1: the switchover
+    /// failed or is still in progress; the error gives the reason.
     Switchover {
         /// Group name
         group: Id,
