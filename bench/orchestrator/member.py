@@ -34,7 +34,7 @@ class Calls:
         return usage.ru_utime + usage.ru_stime
 
     def open(self) -> None:
-        self.orch = self.node.orchestrator(ramp_up=0)
+        self.orch = self.node.orchestrator()
         self.orch.task("nothing")(lambda _task: None)
         self.orch.task("timed")(self.timed)
 

@@ -35,7 +35,7 @@ def main() -> None:
         session_ttl=2,
     )
     node.wait_ready(timeout=60)
-    orch = node.orchestrator(ramp_up=0, lock_only=config["lock_only"], wall_offset=config["offset"])
+    orch = node.orchestrator(lock_only=config["lock_only"], wall_offset=config["offset"])
     database = redis.Redis("127.0.0.1", config["database"])
 
     @orch.task("compaction")

@@ -349,17 +349,17 @@ int32_t tenure_node_wait_ready(struct tenure_node node, uint64_t timeout_ms, ten
 /**
  * Closes a node. Idempotent, and allowed on a poisoned node.
  *
- * Orchestrators close first, within half of `timeout_ms` or 30 s, whichever is shorter. Next the
- * gates are shut down, and then the sessions close as in tenure_session_close(). Finally the
- * threads exit and pending callbacks run. No callback runs after this call returns. With `delivery
- * = fd`, callbacks run inside this call.
+ * Orchestrators close first. They get all of `timeout_ms` but 5 s, or all but 40 s if the node
+ * stores replicas, and at least half. Next the gates are shut down, and then the sessions close as
+ * in tenure_session_close(). Finally the threads exit and pending callbacks run. No callback runs
+ * after this call returns. With `delivery = fd`, callbacks run inside this call.
  *
  * @param node Node handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_TIMEOUT if the node is closed but its locks remain until they expire, or if
- *   the last writes of an `async` primary may be lost (see tenure_replica_close()).
- *   Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_TIMEOUT if the node is closed but its locks remain until they expire, if a
+ *   task handler remains, or if the last writes of an `async` primary may be lost (see
+ *   tenure_replica_close()). Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_close(struct tenure_node node, uint64_t timeout_ms, tenure_error *err);

@@ -304,17 +304,11 @@ typedef struct tenure_orchestrator_opts {
    */
   size_t label_count;
   /**
-   * Length of the ramp-up period in ms; at most one day. The period begins when this node
-   * becomes the driver. During the period, the node limits the rate at which runs start.
-   * Default: 30000.
-   */
-  uint64_t ramp_up_ms;
-  /**
    * Unsafe option: offset added to the wall clock to simulate skew; at most one day.
    */
   int64_t wall_offset_ms;
   /**
-   * Maximum number of concurrent runs on this node; 0 for no limit.
+   * Maximum number of concurrent runs on this node; `UINT32_MAX` for no limit. Default: 256.
    */
   uint32_t capacity;
   /**
@@ -855,6 +849,9 @@ int32_t tenure_orchestrator_open(tenure_node node,
 
 /**
  * Stops accepting work, signals the handlers to stop, and waits for them. Idempotent.
+ *
+ * The runs keep their leases for the whole timeout, whatever their `grace_ms`, and their results
+ * are recorded. To let them finish without a signal, drain the node first.
  *
  * @param orchestrator Orchestrator handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -1402,8 +1399,8 @@ void tenure_task_free(struct tenure_task task);
 
 /** The defaults of #tenure_orchestrator_opts. */
 #define TENURE_ORCHESTRATOR_OPTS_INIT \
-  {sizeof(tenure_orchestrator_opts), 0, NULL, 0, 0, 0, 0, \
-   false, false, {0}}
+  {sizeof(tenure_orchestrator_opts), 0, NULL, 0, 0, 0, false, \
+   false, {0}}
 
 /** The defaults of #tenure_run_opts. */
 #define TENURE_RUN_OPTS_INIT \

@@ -87,13 +87,15 @@ class DatabaseMaintenanceOrchestrator {
     orchestrator_ = orchestrator;
     return {};
   }
-  /// Signals this node's jobs to stop, and waits for them.
-  void stop(milliseconds timeout = milliseconds(5'000)) {
+  /// Signals this node's jobs to stop, and waits up to `timeout` for them. Returns false if a job
+  /// remains, whose run is then lost. To let the jobs finish, drain the node first.
+  bool stop(milliseconds timeout = milliseconds(5'000)) {
     const auto orchestrator = running();
-    if (!orchestrator) return;
-    static_cast<void>(orchestrator->close(timeout).has_value());
+    if (!orchestrator) return true;
+    const bool has_stopped = orchestrator->close(timeout).has_value();
     const std::lock_guard<std::mutex> lock(mutex_);
     if (orchestrator_ == orchestrator) orchestrator_.reset();
+    return has_stopped;
   }
   bool isRunning() const noexcept { return running() != nullptr; }
 

@@ -41,7 +41,7 @@ from tenure._locks.once import tick_ms, to_datetime
 from tenure._locks.shutdown import CLOSE_TIMEOUT_S, stop_work
 from tenure._runtime.inbox import inbox
 from tenure._runtime.log import log
-from tenure._runtime.threads import current_owner
+from tenure._runtime.threads import current_owner, now
 from tenure.enums import EventKind, GateMode
 from tenure.errors import ClosedError, Error, ForkedError, LockTimeout, OperationTimeout
 from tenure.gate import Gate
@@ -75,8 +75,14 @@ else:
 
 __all__ = ["Node", "Session", "connect"]
 
-_ORCHESTRATOR_TIMEOUT_S = 30.0
-"""Longest wait for task handlers, so that a stuck handler cannot keep the node open."""
+
+def _stop_runs(services: Iterable[object], timeout: float) -> OperationTimeout | None:
+    """Closes the orchestrators among a node's services. Returns the error if a handler remains."""
+    deadline, unfinished = now() + timeout, None
+    for service in services:
+        if stop_runs := getattr(service, "_stop_runs", None):
+            unfinished = stop_runs(max(deadline - now(), 0.0)) or unfinished
+    return unfinished
 
 
 class PeerSubscription:
@@ -425,9 +431,8 @@ class Node(LocksAndElections, BaseNode):
         self,
         labels: Mapping[str, str] | None = None,
         version: int = 0,
-        capacity: int = 0,
+        capacity: int = 256,
         drive: bool = True,
-        ramp_up: Duration = 30.0,
         lock_only: bool = False,
         wall_offset: Duration = 0.0,
     ) -> tenure.orchestrator.Orchestrator:
@@ -436,8 +441,6 @@ class Node(LocksAndElections, BaseNode):
         - ``labels``, ``version``: properties of this node that schedules can require.
         - ``capacity``: maximum concurrent runs on this node. 0 means no limit.
         - ``drive``: whether this node is eligible to assign runs to workers.
-        - ``ramp_up``: length of a slow start. For this long after the node begins to assign runs,
-          it starts at most ten runs per second per worker.
         - ``lock_only``: an unsafe option that reproduces the scheduler of the ThemisDB database.
           Schedules are kept in this node's memory and only a lock coordinates the nodes, so a tick
           can run on several nodes.
@@ -453,9 +456,7 @@ class Node(LocksAndElections, BaseNode):
             "lock_only": lock_only,
             "wall_offset_ms": offset_ms,
         }
-        return tenure.orchestrator.create_orchestrator(
-            self, labels, ramp_up_ms=milliseconds("ramp_up", ramp_up), **options
-        )
+        return tenure.orchestrator.create_orchestrator(self, labels, **options)
 
     @with_options(REPLICA_OPTIONS)
     def replica(
@@ -563,6 +564,9 @@ class Node(LocksAndElections, BaseNode):
     def close(self, *, timeout: Duration = 5.0) -> None:
         """Closes the node: first its orchestrator, then its gates and sessions.
 
+        Running jobs are signaled to stop, and get all of ``timeout`` but 5 s, or all but 40 s if
+        the node stores replicas, and at least half of it. To let them finish, drain the node first.
+
         Leaders and ``with`` blocks on other threads see their grants as lost, and get up to
         ``timeout`` to finish and release them. A lock that is still held afterwards is left to
         expire, as after a crash, so release other grants first. No callback runs after this
@@ -570,9 +574,9 @@ class Node(LocksAndElections, BaseNode):
 
         Raises ``OperationTimeout`` if the ledger does not confirm within ``timeout`` that the
         sessions are closed. The sessions then expire on their own. The same error is raised if a
-        callback of a replica host or a shard host is still running after a further ``timeout``, or
-        if the node was the primary of an ``async`` group and its last writes may be lost. The node
-        is closed all the same.
+        task handler remains, if a callback of a replica host or a shard host is still running after
+        a further ``timeout``, or if the node was the primary of an ``async`` group and its last
+        writes may be lost. The node is closed all the same.
         """
         self._close(timeout, current_owner())
 
@@ -581,36 +585,33 @@ class Node(LocksAndElections, BaseNode):
             return
         limit = milliseconds("timeout", timeout) / 1000
         services = self._services.copy()
-        # Task handlers stop first, because they may need their locks to finish.
-        for service in services:
-            if stop_runs := getattr(service, "_stop_runs", None):
-                stop_runs(min(limit / 2, _ORCHESTRATOR_TIMEOUT_S))
-        stop_work(self, limit, caller)
         try:
-            self._close_core(timeout)
+            # Task handlers stop first, because they may need their locks to finish.
+            start, jobs_timeout = now(), self._open.jobs_timeout(limit)
+            unfinished = _stop_runs(services, jobs_timeout)
+            remaining = limit - min(now() - start, jobs_timeout)
+            stop_work(self, remaining, caller)
+            self._close_core(remaining)
         except ForkedError:
             # The node belongs to the parent process. There is nothing to close in a forked child.
+            self._closed = True
             return
         except OperationTimeout:
             # The core is closed despite the timeout, and a second `close` does nothing.
             self._stop_callbacks(services, timeout)
             raise
         self._stop_callbacks(services, timeout)
+        if unfinished is not None:
+            raise unfinished
 
-    def _close_core(self, timeout: Duration) -> None:
-        is_closed = True
+    def _close_core(self, timeout: float) -> None:
         try:
             self._open.close(timeout)
-        except (TypeError, ValueError):
-            # The timeout was rejected, so the node still holds its locks.
-            is_closed = False
-            raise
         finally:
-            if is_closed:
-                self._closed = True
-                self._unpin_grants()
-                for service in self._services.copy():
-                    mark_closed(self, service)
+            self._closed = True
+            self._unpin_grants()
+            for service in self._services.copy():
+                mark_closed(self, service)
 
     def _stop_callbacks(self, services: Iterable[object], timeout: Duration) -> None:
         if self._runner is not None:

@@ -33,7 +33,7 @@ import inspect
 import json
 import logging
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
 from datetime import datetime, timedelta
 from typing import Any, TypeVar, Union, cast
@@ -79,6 +79,9 @@ It returns ``None`` if the run may start on this node now, or the reason for pos
 
 Topology = Callable[[str], Mapping[str, "list[str]"]]
 """A function that takes a schedule ID and maps each target to the nodes that store it."""
+
+_RUNNING_POLL_S = 0.25
+_STOPPING_POLL_S = 0.02
 
 PreconditionT = TypeVar("PreconditionT", bound=Precondition)
 HandlerT = TypeVar("HandlerT", bound=TaskHandler)
@@ -221,6 +224,28 @@ class Task(NonCopyable):
         return f"<tenure.orchestrator.Task {details}>"
 
 
+async def _await_handler(core: _core.Task, handler: Awaitable[object]) -> None:
+    """Awaits a handler, and cancels it if it ignores a stop signal for too long."""
+    import asyncio  # noqa: PLC0415  # Slow to import, and few handlers need it.
+
+    loop = asyncio.get_running_loop()
+    task = cast("asyncio.Task[None]", asyncio.current_task())
+    timer: asyncio.TimerHandle
+
+    def poll() -> None:
+        nonlocal timer
+        if core.is_out_of_time:
+            task.cancel()
+        else:
+            timer = loop.call_later(_STOPPING_POLL_S if core.stop() else _RUNNING_POLL_S, poll)
+
+    timer = loop.call_later(_RUNNING_POLL_S, poll)
+    try:
+        await handler
+    finally:
+        timer.cancel()
+
+
 def _run_handler(orchestrator: Orchestrator, handler: TaskHandler, core: _core.Task) -> None:
     """Runs a handler and reports its result, even if the handler fails."""
     failure: str | None = None
@@ -231,7 +256,7 @@ def _run_handler(orchestrator: Orchestrator, handler: TaskHandler, core: _core.T
         if inspect.iscoroutine(result):
             import asyncio  # noqa: PLC0415  # Slow to import, and few handlers need it.
 
-            asyncio.run(result)
+            asyncio.run(_await_handler(core, result))
     except BaseException as error:
         # Even a sys.exit() in the handler fails only this task.
         log(logging.WARNING, "task %s of %s failed", core.kind, core.idempotency_key, error=error)
@@ -323,6 +348,9 @@ class Orchestrator(NonCopyable):
 
         The handler is called with a :class:`Task` on a dedicated thread. A coroutine function runs
         on that thread in a new event loop. The task fails if the handler raises an exception.
+
+        A coroutine that ignores a stop signal is cancelled shortly before the schedule's
+        ``grace_ms`` or the timeout of :meth:`close` ends.
         """
 
         def register(handler: HandlerT) -> HandlerT:
@@ -585,15 +613,11 @@ class Orchestrator(NonCopyable):
     def close(self, *, timeout: Duration = 5.0) -> None:
         """Stops accepting runs, signals the handlers to stop, and waits up to ``timeout``.
 
-        Raises ``OperationTimeout`` if a handler does not stop in time. A call from inside a handler
+        The runs keep their leases meanwhile, and their results are recorded. Raises
+        ``OperationTimeout``, naming the runs, if a handler remains. A call from inside a handler
         raises ``WouldDeadlockError`` immediately and closes nothing.
         """
-        scope = _CURRENT_HANDLER.get()
-        if scope is not None and scope.orchestrator is self:
-            raise WouldDeadlockError(
-                "cannot close the orchestrator from one of its handlers: it would wait for "
-                "itself; close it from another thread"
-            )
+        self._check_not_in_handler()
         self._core.close(timeout)
         if self._node is not None:
             mark_closed(self._node, self)
@@ -606,14 +630,24 @@ class Orchestrator(NonCopyable):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _stop_runs(self, timeout: float) -> None:
+    def _check_not_in_handler(self) -> None:
+        scope = _CURRENT_HANDLER.get()
+        if scope is not None and scope.orchestrator is self:
+            raise WouldDeadlockError(
+                "cannot close the orchestrator from one of its handlers: it would wait for "
+                "itself; close it from another thread"
+            )
+
+    def _stop_runs(self, timeout: float) -> OperationTimeout | None:
+        self._check_not_in_handler()
         try:
             self._core.close(timeout)
         except OperationTimeout as error:
-            log(logging.WARNING, "cannot close the orchestrator: %s", error)
+            return error
         except Error:
             # Closing the node reports the same error.
-            return
+            pass
+        return None
 
     def _query(self, kind: str, name: str, number: int) -> Any:
         return json.loads(self._core.query(kind, name, number))

@@ -1,8 +1,9 @@
 //! Node drain over HTTP. `POST` starts a drain and waits for it to finish; `DELETE` undoes the
 //! drain.
 //!
-//! Draining a node drains each of its gates, releases their leases and transfers Raft leadership.
-//! The process can then be stopped without waiting for a lease to expire.
+//! Draining a node drains each of its gates, releases their leases, waits for its jobs and
+//! transfers Raft leadership. The process can then be stopped without waiting for a lease to
+//! expire.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use super::{OpsRequest, OpsResponse, access};
 use crate::base::{Error, Status};
 use crate::node::Node;
 
-/// Default time allowed for in-flight writes to finish, in seconds.
+/// Default time allowed for in-flight writes and jobs to finish, in seconds.
 const DEFAULT_TIMEOUT_SECS: u64 = 30;
 /// Maximum value of the `timeout` parameter, in seconds.
 const TIMEOUT_MAX: u64 = 3_600;

@@ -65,6 +65,7 @@ pub(crate) fn setup_requests() -> Vec<Request> {
         version: 0,
         capacity: 0,
         now_ms: 1,
+        is_draining: false,
     };
     let window = WindowStatus::Open { until_ms: i64::MAX };
     let assign = OrchOp::Assign { run: RUN, revision: 1, worker: SESSION, now_ms: 1, window };
@@ -157,7 +158,7 @@ pub(super) fn skip(schedule: &str, target: &str) -> Op {
 }
 
 pub(super) fn join(kinds: Vec<String>, labels: BTreeMap<String, String>) -> Op {
-    Op::from(OrchOp::Join { kinds, labels, version: 0, capacity: 0, now_ms: 1 })
+    Op::from(OrchOp::Join { kinds, labels, version: 0, capacity: 0, now_ms: 1, is_draining: false })
 }
 
 pub(super) fn replication(op: ReplicationOp) -> Op {

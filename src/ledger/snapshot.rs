@@ -622,6 +622,7 @@ mod tests {
             version: 0,
             capacity: 0,
             now_ms: 1,
+            is_draining: false,
         };
         let id = |serial: u64| SessionId(serial << 24 | (serial - 1));
         for end in [

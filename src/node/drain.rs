@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::Node;
 use super::delivery::check_may_block;
 use super::wake::Deadline;
-use crate::base::{Error, Result, Status, interrupt};
+use crate::base::{Error, Result, SessionId, Status, interrupt};
 use crate::engine::ClusterEngine;
 
 /// Poll interval while waiting for a concurrent drain.
@@ -20,24 +20,26 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DrainReport {
     /// What the drain has not finished; empty if the drain is complete. There is one message for
-    /// each gate that still has in-flight writes or a lease, and one for each group whose primary
-    /// is still this node. A further message reports a failed transfer of Raft leadership.
+    /// each gate that still has in-flight writes or a lease, for each group whose primary is still
+    /// this node, and for each job that is still running. A further message reports a failed
+    /// transfer of Raft leadership.
     pub remaining: Vec<String>,
     /// Number of locks that the node's sessions still hold. Only the host can release them.
     pub locks: usize,
 }
 
 impl Node {
-    /// Transfers this node's responsibilities to other nodes. Each gate stops admitting writes,
-    /// waits for in-flight writes and releases its lease, so that successors need not wait for
-    /// expiry. Raft leadership is then transferred to another member. No gate campaigns until
+    /// Transfers this node's responsibilities to other nodes. Each gate keeps admitting writes
+    /// while a long one is in flight. It then drains briefly and releases its lease, so that
+    /// successors need not wait for expiry. The node's jobs run to their end. Raft leadership is
+    /// then transferred to another member. No gate campaigns, and no job starts, until
     /// [`Node::undrain`]. Concurrent calls are serialized.
     ///
     /// A replica group's primary switches over to a replica once that replica has caught up. If no
     /// replica catches up, the primary keeps its lease and continues to admit writes.
     ///
-    /// `timeout` limits the total wait for a concurrent drain, in-flight writes and switchovers.
-    /// Call again to resume an incomplete drain.
+    /// `timeout` limits the total wait for a concurrent drain, in-flight writes, switchovers and
+    /// jobs. Call again to resume an incomplete drain.
     ///
     /// # Errors
     /// [`Status::WouldDeadlock`] inside a callback; [`Status::Timeout`] if another drain is still
@@ -48,6 +50,7 @@ impl Node {
         check_may_block()?;
         let deadline = Deadline::after(timeout);
         context.draining.store(true, SeqCst);
+        context.subsystems.schedules_changed(SessionId(0));
         // Poll with `try_lock`. A blocking `lock` could deadlock, because a signal handler may call
         // `drain` on a thread that already holds the drain lock.
         let _guard = loop {
@@ -72,9 +75,10 @@ impl Node {
         Ok(DrainReport { remaining, locks })
     }
 
-    /// Reverses [`Node::drain`]. Gates resume their campaigns, and gates that are still draining
-    /// admit writes again as long as their leases are valid. If a drained gate gets its lease from
-    /// a controller's heartbeats, the gate reopens only for a higher epoch.
+    /// Reverses [`Node::drain`]. The node runs jobs again, gates resume their campaigns, and gates
+    /// that are still draining admit writes again as long as their leases are valid. If a drained
+    /// gate gets its lease from a controller's heartbeats, the gate reopens only for a higher
+    /// epoch.
     ///
     /// # Errors
     /// The common errors; see [`Node`].
@@ -83,6 +87,7 @@ impl Node {
         self.0.context.draining.store(false, SeqCst);
         self.0.core.gates.cancel_drains();
         self.0.context.wake.raise();
+        self.0.context.subsystems.schedules_changed(SessionId(0));
         Ok(())
     }
 

@@ -222,9 +222,6 @@ impl std::fmt::Debug for Node {
 
 /// Close timeout when the last handle is dropped without an explicit [`Node::close`].
 const DROP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Upper bound on the wait for orchestrator handlers during close, regardless of the caller's
-/// timeout. A stuck handler must not keep the node open.
-const ORCHESTRATORS_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl OpenNode {
     fn close(&self, timeout: Duration) -> Result<()> {
@@ -233,8 +230,7 @@ impl OpenNode {
         context.draining.store(true, SeqCst);
         // Close subsystems, such as orchestrators, first. Their running jobs still need locks and
         // gates in order to finish and record a result.
-        let jobs_timeout = (timeout / 2).min(ORCHESTRATORS_TIMEOUT);
-        let secured = context.subsystems.close_all(&context.id, jobs_timeout, &deadline);
+        let secured = context.subsystems.close_all(&context.id, &deadline);
         core.gates.close_all();
         // Closing a session frees its leases for a successor, so in-flight writes must finish
         // first. If the writes do not finish in time, the sessions are left to expire.
@@ -723,14 +719,21 @@ impl Node {
         self.0.core.poison(reason);
     }
 
+    /// Returns the part of a close's `timeout` that running jobs get. It is all but 5 s, or all but
+    /// 40 s if the node stores replicas, and at least half.
+    pub fn jobs_timeout(&self, timeout: Duration) -> Duration {
+        self.0.context.subsystems.jobs_timeout(timeout)
+    }
+
     /// Shuts the node down. Idempotent.
     ///
-    /// Orchestrators are closed first. They get half of `timeout`, but at most 30 s. Replicas get
-    /// four fifths of the remaining time, and the call fails if they could not secure their last
-    /// writes. The node then shuts down its gates, closes its sessions (see [`Session::close`]),
-    /// stops its threads and delivers all queued callbacks. The node waits up to `timeout` for the
-    /// ledger to record that the sessions are closed. Any session not recorded as closed by then is
-    /// left to expire. So are all sessions, without an error, if the cluster is silent for 1.8 s.
+    /// Orchestrators are closed first, within [`Node::jobs_timeout`], and the call fails if a
+    /// handler remains. Replicas get four fifths of the remaining time, and the call fails if they
+    /// could not secure their last writes. The node then shuts down its gates, closes its sessions
+    /// (see [`Session::close`]), stops its threads and delivers all queued callbacks. The node
+    /// waits up to `timeout` for the ledger to record that the sessions are closed. Any session not
+    /// recorded as closed by then is left to expire. So are all sessions, without an error, if the
+    /// cluster is silent for 1.8 s.
     ///
     /// # Errors
     /// [`Status::WouldDeadlock`] inside a callback, [`Status::Timeout`], [`Status::Forked`].

@@ -7,11 +7,15 @@ use std::time::Duration;
 use super::wake::Deadline;
 use crate::base::histogram::DurationSummary;
 use crate::base::sync::lock;
-use crate::base::{NodeId, Result, SessionId};
+use crate::base::{NodeId, Result, SessionId, Status};
 use crate::ledger::catalog::CatalogStep;
 
 /// Upper bound on the time to close the replicas. A stuck callback must not keep the node open.
 const REPLICAS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The part of a close's timeout that jobs must leave for the writes in flight and the sessions.
+const SESSIONS_RESERVE: Duration = Duration::from_secs(5);
+/// The same if there are replicas too, which get four fifths of it.
+const REPLICAS_RESERVE: Duration = Duration::from_secs(40);
 
 /// Receives the result of a host's check of a catalog change.
 pub(crate) type CheckReceiver = mpsc::Receiver<Result<()>>;
@@ -90,25 +94,32 @@ impl SubsystemRegistry {
         lock(&self.open).iter().any(|subsystem| subsystem.strong_count() > 0)
     }
 
+    /// See [`super::Node::jobs_timeout`].
+    pub(super) fn jobs_timeout(&self, timeout: Duration) -> Duration {
+        let open = lock(&self.open).clone();
+        let has_replicas = open.iter().filter_map(Weak::upgrade).any(|open| open.stores_replicas());
+        let reserve = if has_replicas { REPLICAS_RESERVE } else { SESSIONS_RESERVE };
+        timeout - reserve.min(timeout / 2)
+    }
+
     /// Closes the subsystems of `node`, and leaves some of the time until `deadline` for its
     /// sessions. Those that store replicas come last, because the jobs of the others may still
-    /// write. The others get `jobs_timeout`.
+    /// write.
     ///
     /// # Errors
-    /// The error of a subsystem that stores replicas.
-    pub(super) fn close_all(
-        &self,
-        node: &NodeId,
-        jobs_timeout: Duration,
-        deadline: &Deadline,
-    ) -> Result<()> {
+    /// The error of a subsystem that stores replicas, or else the timeout of another.
+    pub(super) fn close_all(&self, node: &NodeId, deadline: &Deadline) -> Result<()> {
+        let jobs_deadline = Deadline::after(self.jobs_timeout(deadline.remaining()));
         let open = std::mem::take(&mut *lock(&self.open));
         let (replicas, others): (Vec<_>, Vec<_>) =
             open.iter().filter_map(Weak::upgrade).partition(|open| open.stores_replicas());
-        let jobs_deadline = Deadline::after(jobs_timeout);
+        let mut jobs = Ok(());
         for subsystem in others {
             if let Err(error) = subsystem.close(jobs_deadline.remaining()) {
                 tracing::warn!(%node, %error, "cannot close a subsystem during node shutdown");
+                if error.status() == Status::Timeout {
+                    jobs = Err(error);
+                }
             }
         }
         let mut result = Ok(());
@@ -116,7 +127,7 @@ impl SubsystemRegistry {
             let timeout = (deadline.remaining() / 5 * 4).min(REPLICAS_TIMEOUT);
             result = result.and(subsystem.close(timeout));
         }
-        result
+        result.and(jobs)
     }
 
     /// Returns whether [`NodeSubsystem::serves_without_quorum`] holds for any subsystem.

@@ -32,8 +32,6 @@ pub const SESSION_TTL: Duration = Duration::from_millis(3_000);
 /// Name of the lease that all gates compete for.
 pub const LEASE_KEY: &str = "lease";
 pub const LEASE_TTL: Duration = Duration::from_millis(2_000);
-/// Period during which a newly started orchestrator limits the number of runs that it starts.
-const RAMP_UP: Duration = Duration::from_millis(500);
 /// Maximum sleep between iterations of the node's background loop.
 const MAX_STEP_INTERVAL: Duration = Duration::from_millis(10);
 /// A gap of this length between background iterations means that the machine was paused.
@@ -373,7 +371,7 @@ async fn open(
     let gate = node.gate("gate", &Config::new())?;
     gate.hold(LEASE_KEY.as_bytes(), LEASE_TTL)?;
     net.serve(&address, server, &machine, stop_error.clone());
-    let options = OrchestratorOptions { ramp_up: RAMP_UP, ..OrchestratorOptions::default() };
+    let options = OrchestratorOptions::default();
     let orchestrator = node.orchestrator(options)?;
     let last_iteration = Mutex::new((Moment::now(&host_clock), 0));
     Ok(NodeProcess {

@@ -1077,7 +1077,7 @@
         <var-decl name='id' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_orchestrator_opts' size-in-bits='384' is-struct='yes' visibility='default' id='5167b0c6'>
+    <class-decl name='tenure_orchestrator_opts' size-in-bits='320' is-struct='yes' visibility='default' id='5167b0c6'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
       </data-member>
@@ -1091,21 +1091,18 @@
         <var-decl name='label_count' type-id='b59d7dce' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='ramp_up_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
         <var-decl name='wall_offset_ms' type-id='9da381c4' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='320'>
+      <data-member access='public' layout-offset-in-bits='256'>
         <var-decl name='capacity' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='352'>
+      <data-member access='public' layout-offset-in-bits='288'>
         <var-decl name='no_drive' type-id='c894953d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='360'>
+      <data-member access='public' layout-offset-in-bits='296'>
         <var-decl name='lock_only' type-id='c894953d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='368'>
+      <data-member access='public' layout-offset-in-bits='304'>
         <var-decl name='reserved' type-id='0f4b9e74' visibility='default'/>
       </data-member>
     </class-decl>

@@ -167,12 +167,11 @@ int main(void) {
     REJECTED(TENURE_ERR_INVALID_ARGUMENT,
              tenure_orchestrator_history(x, bad[i], 1, &o.text, NULL, err));
   }
-  for (int i = 0; i < 4; i++) {
+  for (int i = 0; i < 3; i++) {
     tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
     if (i == 0) opts.struct_size = 8;
-    if (i == 1) opts.ramp_up_ms = 99999999999;
-    if (i == 2) opts.wall_offset_ms = 99999999999;
-    if (i == 3) opts.label_count = 1;
+    if (i == 1) opts.wall_offset_ms = 99999999999;
+    if (i == 2) opts.label_count = 1;
     REJECTED(TENURE_ERR_INVALID_ARGUMENT,
              tenure_orchestrator_open(node, &opts, &o.orchestrator, err));
   }

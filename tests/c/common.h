@@ -90,11 +90,9 @@ static inline void put_singleton(tenure_orchestrator x, const char* id, const ch
   OK(tenure_orchestrator_schedule(x, &schedule, 0, NULL, err));
 }
 
-/* Opens an orchestrator without a ramp-up. */
 static inline tenure_orchestrator open_orchestrator(tenure_node node) {
   tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
   tenure_orchestrator x;
-  opts.ramp_up_ms = TENURE_ZERO;
   OK(tenure_orchestrator_open(node, &opts, &x, err));
   return x;
 }

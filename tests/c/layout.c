@@ -215,7 +215,7 @@ IS(TENURE_ZERO, 0x80000000);
 
 /* A struct that can grow must not end in padding, which a new field would reuse. */
 #define ENDS_WITH(type, field) IS(offsetof(type, field) + sizeof(((type*)0)->field), sizeof(type))
-IS(sizeof(tenure_orchestrator_opts), 48);
+IS(sizeof(tenure_orchestrator_opts), 40);
 IS(sizeof(tenure_run_opts), 64);
 IS(sizeof(tenure_schedule), 304);
 IS(sizeof(tenure_replica_opts), 56);

@@ -100,7 +100,7 @@ int main(int argc, char** argv) {
   tenure_node node = open_node(NULL);
   const tenure_pair ssd = {text("disk"), text("ssd")};
   tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
-  opts.ramp_up_ms = TENURE_ZERO, opts.labels = &ssd, opts.label_count = 1;
+  opts.labels = &ssd, opts.label_count = 1;
   OK(tenure_orchestrator_open(node, &opts, &orchestrator, err));
   OK(tenure_orchestrator_task(orchestrator, text("work"), work, &done, on_free, 0, err));
   OK(tenure_orchestrator_task(orchestrator, text("fail"), fail, NULL, NULL, 0, err));

@@ -13,12 +13,6 @@
 using namespace std::chrono_literals;
 using tenure::DatabaseMaintenanceOrchestrator;
 
-static tenure::OrchestratorOptions no_ramp_up() {
-  tenure::OrchestratorOptions options;
-  options.ramp_up_ms = TENURE_ZERO;
-  return options;
-}
-
 static bool contains(const tenure::Result<std::string>& json, const char* expected) {
   return json && json->find(expected) != std::string::npos;
 }
@@ -81,7 +75,7 @@ static std::string run(DatabaseMaintenanceOrchestrator& o, const char* id, const
 // Several threads set locks and handlers, read the status, and stop and start the orchestrator
 // while jobs run.
 static void from_many_threads(const tenure::Node& node) {
-  DatabaseMaintenanceOrchestrator o(node, no_ramp_up());
+  DatabaseMaintenanceOrchestrator o(node);
   std::atomic<int> ran{0};
   const auto handler = [&](const tenure::Task&) -> tenure::Result<void> {
     ran++;
@@ -128,7 +122,7 @@ static void from_many_threads(const tenure::Node& node) {
 
 // A handler may stop the orchestrator. The stop then does not wait for that handler.
 static void stopped_by_a_job(const tenure::Node& node) {
-  DatabaseMaintenanceOrchestrator o(node, no_ramp_up());
+  DatabaseMaintenanceOrchestrator o(node);
   std::atomic<bool> finished{false};
   const auto handler = [&](const tenure::Task& task) -> tenure::Result<void> {
     o.stop(1h);
@@ -144,6 +138,26 @@ static void stopped_by_a_job(const tenure::Node& node) {
   CHECK(!o.isRunning());
 }
 
+// The stop keeps a job's lease for its own timeout, and says whether the job has ended.
+static void stopped_during_a_job(const tenure::Node& node) {
+  static std::atomic<bool> started, may_end;
+  for (const bool does_end : {true, false}) {
+    DatabaseMaintenanceOrchestrator o(node);
+    started = may_end = false;
+    const auto handler = [does_end](const tenure::Task& task) -> tenure::Result<void> {
+      started = true;
+      WAIT_UNTIL(does_end ? task.stop_reason() == tenure::StopReason::Closing : may_end.load());
+      return {};
+    };
+    CHECK(o.registerTaskHandler("backup", handler) && o.start());
+    const std::string id = does_end ? "short" : "long";
+    CHECK(o.createSchedule(id, R"({"name": "B", "tasks": ["backup"]})") && o.triggerNow(id, true));
+    WAIT_UNTIL(started.load());
+    CHECK(o.stop(does_end ? 1h : 20ms) == does_end);
+    may_end = true;
+  }
+}
+
 int main() {
   CHECK(tenure::set_log(
       tenure::LogLevel::Debug, [](tenure::LogLevel level, std::string_view, std::string_view text) {
@@ -153,7 +167,7 @@ int main() {
       }));
   auto node = tenure::Node::open();
   CHECK(node);
-  DatabaseMaintenanceOrchestrator o(*node, no_ramp_up());
+  DatabaseMaintenanceOrchestrator o(*node);
   CHECK(!o.isRunning() && !o.getStatus() && !o.triggerNow("a"));
   std::atomic<int> ran{0};
   CHECK(
@@ -254,5 +268,6 @@ int main() {
   o.stop();
   CHECK(!o.isRunning());
   from_many_threads(*node);
+  stopped_during_a_job(*node);
   stopped_by_a_job(*node);
 }

@@ -39,11 +39,10 @@ int main() {
   auto node = tenure::Node::open({{"node_id", "c++"}});
   CHECK(node);
   tenure::OrchestratorOptions options;
-  options.ramp_up_ms = TENURE_ZERO;
   auto opened = tenure::Orchestrator::open(*node, options);
   CHECK(opened);
   auto& orchestrator = *opened;
-  options.ramp_up_ms = UINT64_MAX;
+  options.wall_offset_ms = INT64_MAX;
   CHECK(!tenure::Orchestrator::open(*node, options));
 
   // The orchestrator keeps the handler's captures alive until it drops the handler.

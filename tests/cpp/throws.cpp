@@ -70,7 +70,6 @@ int main(int, char** argv) {
   WAIT_UNTIL(thrown >= 5 && logged >= 5);
 
   tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
-  opts.ramp_up_ms = TENURE_ZERO;
   CHECK(!tenure_orchestrator_open(node, &opts, &orchestrator, &err));
   CHECK(!tenure_orchestrator_task(orchestrator, text("bad"), on_task, nullptr, on_free, 0, &err));
   tenure_task_spec task = TENURE_TASK_SPEC_INIT;

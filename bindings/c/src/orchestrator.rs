@@ -12,7 +12,7 @@ use std::time::Duration;
 use tenure::base::Result;
 use tenure::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
 
-use crate::args::{OutParameter, duration_or, given, options, reserved, sized, text};
+use crate::args::{OutParameter, given, options, reserved, sized, text};
 use crate::base::{tenure_bytes, tenure_pair};
 use crate::error::ErrorOut;
 use crate::guard::{guard_blocking, guard_clone, guard_free};
@@ -71,13 +71,9 @@ pub struct tenure_orchestrator_opts {
     pub labels: *const tenure_pair,
     /// Number of labels.
     pub label_count: usize,
-    /// Length of the ramp-up period in ms; at most one day. The period begins when this node
-    /// becomes the driver. During the period, the node limits the rate at which runs start.
-    /// Default: 30000.
-    pub ramp_up_ms: u64,
     /// Unsafe option: offset added to the wall clock to simulate skew; at most one day.
     pub wall_offset_ms: i64,
-    /// Maximum number of concurrent runs on this node; 0 for no limit.
+    /// Maximum number of concurrent runs on this node; `UINT32_MAX` for no limit. Default: 256.
     pub capacity: u32,
     /// Keeps this node from becoming the driver, which assigns runs to workers.
     pub no_drive: bool,
@@ -140,6 +136,9 @@ pub unsafe extern "C" fn tenure_orchestrator_open(
 }
 
 /// Stops accepting work, signals the handlers to stop, and waits for them. Idempotent.
+///
+/// The runs keep their leases for the whole timeout, whatever their `grace_ms`, and their results
+/// are recorded. To let them finish without a signal, drain the node first.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -682,12 +681,14 @@ unsafe fn options_from_c(opts: *const tenure_orchestrator_opts) -> Result<Orches
         Ok(OrchestratorOptions {
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
             version: o.version,
-            capacity: o.capacity,
+            capacity: if o.capacity == 0 {
+                OrchestratorOptions::default().capacity
+            } else {
+                o.capacity
+            },
             drive: !o.no_drive,
-            ramp_up: duration_or(o.ramp_up_ms, OrchestratorOptions::default().ramp_up),
             lock_only: o.lock_only,
             wall_offset_ms: o.wall_offset_ms,
-            ..OrchestratorOptions::default()
         })
     }
 }

@@ -412,6 +412,12 @@ impl Node {
         self.call(py, |n| n.subscribe(listener).map(|_| ()))
     }
 
+    /// Returns the part of a close's timeout that running jobs get, in seconds.
+    fn jobs_timeout(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<f64> {
+        let timeout = args::duration("timeout", timeout)?;
+        self.call(py, |n| Ok(n.jobs_timeout(timeout).as_secs_f64()))
+    }
+
     /// Closes the node. Fails in a forked child.
     fn close(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;

@@ -311,6 +311,12 @@ impl Task {
         self.inner.stop().as_str()
     }
 
+    /// True from shortly before a handler that must stop is given up.
+    #[getter]
+    fn is_out_of_time(&self) -> bool {
+        self.inner.is_out_of_time()
+    }
+
     /// Saves a checkpoint for the next attempt.
     fn save_checkpoint(&self, py: Python<'_>, data: &[u8]) -> PyResult<()> {
         self.call(py, |t| t.save_checkpoint(data))

@@ -316,9 +316,8 @@ class Node(LocksAndElections):
         self,
         labels: Mapping[str, str] | None = None,
         version: int = 0,
-        capacity: int = 0,
+        capacity: int = 256,
         drive: bool = True,
-        ramp_up: Duration = 30.0,
         lock_only: bool = False,
         wall_offset: Duration = 0.0,
     ) -> Orchestrator:
@@ -329,7 +328,6 @@ class Node(LocksAndElections):
             version,
             capacity,
             drive,
-            ramp_up,
             lock_only,
             wall_offset,
         )

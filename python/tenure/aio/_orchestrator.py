@@ -25,6 +25,7 @@ from tenure.aio._threads import to_thread
 from tenure.node import Node
 from tenure.orchestrator import Orchestrator as _SyncOrchestrator
 from tenure.orchestrator import Task as _SyncTask
+from tenure.orchestrator import _await_handler
 from tenure.plug import LockService
 from tenure.status import OrchestratorStatus
 from tenure.types import Duration
@@ -117,7 +118,11 @@ class Orchestrator(NonCopyable):
 
         def register(handler: HandlerT) -> HandlerT:
             if inspect.iscoroutinefunction(handler):
-                call = on_loop(handler)
+
+                async def handle(task: Task) -> None:
+                    await _await_handler(task._core, handler(task))
+
+                call = on_loop(handle)
                 self._sync.task(kind)(lambda task: _run_handler(call, task))
             else:
                 self._sync.task(kind)(handler)

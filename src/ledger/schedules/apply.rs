@@ -43,8 +43,8 @@ impl OrchestratorState {
                 self.define(schedule, *expected, *now_ms, cx)
             }
             OrchOp::Remove { schedule, expected } => self.remove(schedule, *expected, cx),
-            OrchOp::Join { kinds, labels, version, capacity, now_ms } => {
-                self.join(kinds, labels, (*version, *capacity), *now_ms, cx)
+            OrchOp::Join { kinds, labels, version, capacity, now_ms, is_draining } => {
+                self.join(kinds, labels, (*version, *capacity), *is_draining, *now_ms, cx)
             }
             OrchOp::Leave => {
                 if let Some((session, _)) = cx.requester {
@@ -76,7 +76,12 @@ impl OrchestratorState {
             OrchOp::Finish { run, token, end, message, now_ms } => {
                 self.finish(*run, *token, *end, message, *now_ms, cx)
             }
-            OrchOp::Cancel { run, reason, now_ms } => self.cancel(*run, reason, *now_ms, cx),
+            OrchOp::Cancel { run, reason, now_ms } => {
+                if let Some(run) = self.runs.get_mut(run) {
+                    run.is_cancelled_by_operator = true;
+                }
+                self.cancel(*run, reason, *now_ms, cx)
+            }
             OrchOp::Pause { schedule, note, until_ms } => self.set_pause(
                 schedule.as_deref(),
                 Some(Pause { note: truncate_message(note), until_ms: *until_ms }),
@@ -103,7 +108,7 @@ impl OrchestratorState {
         schedule: &Schedule,
         expected: Option<u64>,
         now_ms: i64,
-        cx: &ComponentContext<'_>,
+        cx: &mut ComponentContext<'_>,
     ) -> OrchOutcome {
         if schedule.check().is_err() {
             return OrchOutcome::Invalid(OrchInvalidReason::Schedule);
@@ -188,6 +193,11 @@ impl OrchestratorState {
                 self.schedules.insert(schedule.id.clone(), entry);
             }
         }
+        let entry = &self.schedules[&schedule.id];
+        let excluded = entry.targets.keys().filter(|node| self.excludes_node(entry, node));
+        for node in Vec::from_iter(excluded.cloned()) {
+            self.forget_node(&schedule.id, &node, cx);
+        }
         self.touch(&schedule.id);
         OrchOutcome::Written { revision }
     }
@@ -211,6 +221,9 @@ impl OrchestratorState {
         // Clear the buffer first, or `finish_run` would create runs for the buffered ticks.
         entry.buffer.clear();
         for run in entry.active.clone() {
+            if let Some(run) = self.runs.get_mut(&run) {
+                run.is_cancelled_by_operator = true;
+            }
             self.finish_run(
                 run,
                 RunState::Cancelled,
@@ -282,6 +295,7 @@ impl OrchestratorState {
         kinds: &[String],
         labels: &BTreeMap<String, String>,
         (version, capacity): (u32, u32),
+        is_draining: bool,
         now_ms: i64,
         cx: &mut ComponentContext<'_>,
     ) -> OrchOutcome {
@@ -299,16 +313,19 @@ impl OrchestratorState {
             (kinds.to_vec(), *self.first_seen.entry(name.clone()).or_insert(now_ms));
         kinds.sort_unstable();
         kinds.dedup();
-        let running = self.workers.get(&session.0).map_or(0, |w| w.running);
+        let registered = self.workers.get(&session.0);
+        let is_new = registered.is_none();
         let worker = Worker {
             session,
-            name,
+            name: name.clone(),
             kinds,
             labels: labels.clone(),
             version,
             capacity,
-            running,
+            running: registered.map_or(0, |worker| worker.running),
             since_ms,
+            is_draining,
+            last_assigned: registered.and_then(|worker| worker.last_assigned),
         };
         self.workers.insert(session.0, worker);
         // Also prune workers whose sessions have expired.
@@ -317,6 +334,14 @@ impl OrchestratorState {
             let alive: BTreeSet<&str> =
                 self.workers.values().map(|w| w.name.as_str()).collect_tree();
             self.first_seen.retain(|name, _| alive.contains(name.as_str()));
+        }
+        if is_new {
+            let excluding = self.schedules.iter().filter(|(_, entry)| {
+                entry.targets.contains_key(&name) && self.excludes_node(entry, &name)
+            });
+            for id in Vec::from_iter(excluding.map(|(id, _)| id.clone())) {
+                self.forget_node(&id, &name, cx);
+            }
         }
         self.note_freed();
         OrchOutcome::Done
@@ -404,6 +429,9 @@ impl OrchestratorState {
             Ok(_) => end,
         };
         let now_ms = self.effective_time(now_ms);
+        if end == (AttemptOutcome::Skipped { is_lock_only: false }) {
+            self.record_lock_skip(run, now_ms);
+        }
         match end {
             AttemptOutcome::Postponed { retry_ms } => {
                 self.decline(run, truncate_message(message), u64::from(retry_ms), cx)
@@ -501,6 +529,9 @@ impl OrchestratorState {
         );
         self.update_history_digest(&schedule, &target, words);
         self.touch(&schedule);
+        if self.schedules.get(&schedule).is_some_and(|entry| self.excludes_node(entry, &target)) {
+            self.forget_node(&schedule, &target, cx);
+        }
     }
 
     /// Finishes a run: moves it to the history and creates a run for the next buffered tick.
@@ -518,7 +549,13 @@ impl OrchestratorState {
         self.definition_bytes -= r.definition_bytes();
         cx.release_charge(&Item::Run(run));
         cx.wake(r.worker);
-        if state.is_failure()
+        let is_excused = (state == RunState::Cancelled && r.is_cancelled_by_operator)
+            || self.schedules.get(&r.schedule).is_some_and(|e| self.excludes_node(e, &r.target));
+        let is_cut_off = state == RunState::Cancelled && !is_excused;
+        // The handler knows only that it was cancelled, not why.
+        let message =
+            if is_cut_off && r.state == RunState::Cancelling { &r.reason } else { message };
+        if (state.is_failure() || is_cut_off)
             && let Ok(name) = Key::new(r.schedule.as_bytes())
         {
             let note = format!("{}: {}", state.as_str(), truncate_message(message));
@@ -547,6 +584,9 @@ impl OrchestratorState {
             ended_ms: now_ms,
             tasks,
         };
+        if !is_excused {
+            self.record_result(&r.schedule, &record);
+        }
         self.add_to_history(&r.schedule, record);
         if let Some(entry) = self.schedules.get_mut(&r.schedule) {
             entry.active.remove(&run);
@@ -601,6 +641,7 @@ impl OrchestratorState {
             tried_nodes: Vec::new(),
             declined_since: None,
             skipped_ticks: 0,
+            is_cancelled_by_operator: false,
         };
         self.definition_bytes += run.definition_bytes();
         self.runs.insert(id, run);

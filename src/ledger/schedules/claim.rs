@@ -306,6 +306,7 @@ impl OrchestratorState {
         r.closes_ms =
             if let WindowStatus::Open { until_ms } = window { until_ms } else { i64::MAX };
         w.running += 1;
+        w.last_assigned = Some(cx.now);
         let (until, attempt, definition) = (r.until, r.attempt, r.definition.clone());
         let (schedule, target, tick_ms) = (r.schedule.clone(), r.target.clone(), r.tick_ms);
         self.leases.insert((until, run));

@@ -23,7 +23,7 @@ const DISPATCH_MS: i64 = 2 * MAX_SKEW_MS;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProblemKind {
-    /// A run has failed, and none has succeeded since.
+    /// A run has ended without success, and none has succeeded since.
     #[n(0)]
     Failed,
     /// A handler does not end.
@@ -95,12 +95,18 @@ impl OrchestratorState {
 impl Inspection<'_> {
     fn problems(&self) -> Vec<ScheduleProblem> {
         let mut problems = Vec::new();
+        let succeeded_ms = self.entry.targets.values().filter_map(|t| t.last_success_ms).max();
         for (name, target) in &self.entry.targets {
+            if target.earlier_lock_skip_ms > succeeded_ms {
+                let reason = "its ticks keep being skipped, because a peer holds the run lock";
+                problems.push(ScheduleProblem::new(name, ProblemKind::Missed, reason.to_owned()));
+            }
             let Some((state, cause)) = &target.failure else { continue };
             let (kind, summary) = match state {
                 RunState::Missed => (ProblemKind::Missed, "a tick was missed"),
                 RunState::Stuck => (ProblemKind::Stuck, "the last run is stuck"),
                 RunState::Lost => (ProblemKind::Failed, "the last run was lost"),
+                RunState::Cancelled => (ProblemKind::Failed, "the last run was cut off"),
                 _ => (ProblemKind::Failed, "the last run failed"),
             };
             problems.push(ScheduleProblem::new(name, kind, format!("{summary}: {cause}")));
@@ -228,7 +234,7 @@ impl Inspection<'_> {
     fn obstacle(&self, definition: &Schedule, target: &str) -> Option<Obstacle> {
         let state = self.state;
         let listed = self.entry.targets.get(target).and_then(|target| target.nodes.as_ref());
-        let workers = self.workers(definition, target);
+        let mut workers = self.workers(definition, target);
         if workers.is_empty() {
             let cause = match (definition.scope, listed) {
                 (Some(RunScope::EachNode { .. }), _) => "that node is not an eligible worker",
@@ -237,6 +243,21 @@ impl Inspection<'_> {
                 }
                 _ => "no eligible worker is running",
             };
+            return Some(Obstacle::Fault(cause.to_owned()));
+        }
+        workers.retain(|worker| !worker.is_draining);
+        if workers.is_empty() {
+            return Some(Obstacle::Fault("every eligible worker is drained".to_owned()));
+        }
+        let has_started_recently = |worker: &Worker| {
+            worker.last_assigned.is_some_and(|at| self.clock < at + OVERDUE_MS as u64)
+        };
+        let waits_for_own_run =
+            self.runs().any(|run| run.target == target && run.state != RunState::Due);
+        if !waits_for_own_run
+            && workers.iter().all(|w| !w.has_capacity() && !has_started_recently(w))
+        {
+            let cause = "long runs occupy the whole capacity of every eligible worker";
             return Some(Obstacle::Fault(cause.to_owned()));
         }
         for (name, amount) in &definition.budgets {
@@ -252,7 +273,7 @@ impl Inspection<'_> {
         let is_queued = may_lack_budget
             || !workers.iter().any(|worker| worker.has_capacity())
             || state.check_parallelism(self.entry).is_some()
-            || self.runs().any(|run| run.target == target && run.state != RunState::Due);
+            || waits_for_own_run;
         is_queued.then_some(Obstacle::Queue)
     }
 

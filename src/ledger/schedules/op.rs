@@ -150,7 +150,11 @@ pub enum AttemptOutcome {
     WindowClosed,
     /// The attempt could not acquire the lock that the host requires around each run.
     #[n(7)]
-    Skipped,
+    Skipped {
+        /// True if the lock's holder may have run the tick, which this ledger would not show.
+        #[n(0)]
+        is_lock_only: bool,
+    },
     /// The attempt stopped because its worker shut down. It counts as a lost attempt.
     #[n(8)]
     Interrupted,
@@ -201,6 +205,9 @@ pub enum OrchOp {
         /// The proposer's wall clock.
         #[n(4)]
         now_ms: i64,
+        /// See [`super::Worker::is_draining`].
+        #[n(5)]
+        is_draining: bool,
     },
     /// Deregisters the calling session as a worker and drops its clock report.
     #[n(3)]

@@ -98,7 +98,7 @@ impl RunState {
             AttemptOutcome::TimedOut => RunState::TimedOut,
             AttemptOutcome::Stuck => RunState::Stuck,
             AttemptOutcome::Interrupted => RunState::Lost,
-            AttemptOutcome::Skipped => RunState::Skipped,
+            AttemptOutcome::Skipped { .. } => RunState::Skipped,
             AttemptOutcome::Postponed { .. } | AttemptOutcome::WindowClosed => RunState::Due,
         }
     }
@@ -186,6 +186,9 @@ pub struct Run {
     /// Number of ticks that were skipped because this run was active.
     #[n(25)]
     pub skipped_ticks: u32,
+    /// True if an operator has cancelled the run, so that its end is no problem.
+    #[n(26)]
+    pub is_cancelled_by_operator: bool,
 }
 
 /// An entry in a schedule's history: a finished run, or a range of skipped ticks.
@@ -273,23 +276,34 @@ pub struct Worker {
     #[serde(skip)]
     #[n(7)]
     pub since_ms: i64,
+    /// True if the worker gets no new run, because its node is being taken out of service.
+    #[serde(rename = "draining")]
+    #[n(8)]
+    pub is_draining: bool,
+    /// When the worker was last assigned a run, in ms on the ledger clock.
+    #[serde(skip)]
+    #[n(9)]
+    pub last_assigned: Option<u64>,
 }
 
 impl Worker {
     /// Returns whether the worker is eligible for a schedule: it has the required handlers, labels
     /// and version.
     pub fn is_eligible(&self, schedule: &Schedule) -> bool {
-        self.version >= schedule.min_version
-            && schedule
-                .tasks
-                .iter()
-                .all(|t| self.version >= t.min_version && self.kinds.binary_search(&t.kind).is_ok())
-            && schedule.requires.iter().all(|(label, value)| self.labels.get(label) == Some(value))
+        !self.is_excluded(schedule)
+            && schedule.tasks.iter().all(|task| self.kinds.binary_search(&task.kind).is_ok())
     }
 
-    /// Returns whether the worker has capacity for another run.
+    /// Returns whether the worker lacks the labels or the version that a schedule requires.
+    pub(super) fn is_excluded(&self, schedule: &Schedule) -> bool {
+        self.version < schedule.min_version
+            || schedule.tasks.iter().any(|task| self.version < task.min_version)
+            || schedule.requires.iter().any(|(label, value)| self.labels.get(label) != Some(value))
+    }
+
+    /// Returns whether the worker can take another run.
     pub fn has_capacity(&self) -> bool {
-        self.capacity == 0 || self.running < self.capacity
+        !self.is_draining && (self.capacity == 0 || self.running < self.capacity)
     }
 }
 
@@ -629,7 +643,6 @@ impl OrchestratorState {
             record.state as u64,
         ];
         self.update_history_digest(schedule, &record.target, words);
-        self.record_result(schedule, &record);
         if let Some(entry) = self.schedules.get_mut(schedule) {
             if entry.history.len() == HISTORY_MAX {
                 entry.history.pop_front();
@@ -671,6 +684,7 @@ impl OrchestratorState {
             ended_ms: now_ms,
             tasks: BTreeMap::new(),
         };
+        self.record_result(schedule, &record);
         self.add_to_history(schedule, record);
     }
 }

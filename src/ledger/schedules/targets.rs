@@ -3,7 +3,9 @@
 
 use crate::base::tagged::{self, Decode, Encode};
 
+use super::super::component::ComponentContext;
 use super::op::OrchOutcome;
+use super::schedule::RunScope;
 use super::state::{HistoryRecord, OrchestratorState, RunState, ScheduleEntry};
 
 /// Maximum number of [`TargetRecord`]s per schedule.
@@ -26,6 +28,12 @@ pub struct TargetRecord {
     /// The nodes that the topology lists for a target of an `each_target` schedule.
     #[cbor(n(3), decode_with = "tagged::optional")]
     pub nodes: Option<Vec<String>>,
+    /// When a run was last skipped because a peer held its lock, in Unix ms.
+    #[n(4)]
+    pub last_lock_skip_ms: Option<i64>,
+    /// When that happened the time before, in Unix ms.
+    #[n(5)]
+    pub earlier_lock_skip_ms: Option<i64>,
 }
 
 impl ScheduleEntry {
@@ -47,20 +55,54 @@ impl ScheduleEntry {
 }
 
 impl OrchestratorState {
+    /// Records the end of a run, or skipped ticks. Any outcome that is not listed as good is a
+    /// problem until the next success.
     pub(super) fn record_result(&mut self, schedule: &str, record: &HistoryRecord) {
         let paused_until = self.schedules.get(schedule).and_then(|entry| self.paused_until(entry));
-        let is_missed = record.state == RunState::Missed
-            && paused_until.is_none_or(|until_ms| record.tick_ms > until_ms);
         let Some(entry) = self.schedules.get_mut(schedule) else { return };
-        if record.state == RunState::Succeeded {
-            let target = entry.target_mut(&record.target);
-            (target.last_success_ms, target.failure) = (Some(record.ended_ms), None);
-        } else if record.state.is_failure() {
-            entry.target_mut(&record.target).failure = Some((record.state, record.reason.clone()));
-        } else if is_missed {
-            let failure = &mut entry.target_mut(&record.target).failure;
-            failure.get_or_insert((record.state, record.reason.clone()));
+        let failure = (record.state, record.reason.clone());
+        match record.state {
+            RunState::Succeeded => {
+                let target = entry.target_mut(&record.target);
+                (target.last_success_ms, target.failure) = (Some(record.ended_ms), None);
+            }
+            // Repeated skips for an overlap or a peer's lock are counted where they occur.
+            RunState::Skipped => {}
+            RunState::Missed if paused_until.is_some_and(|until_ms| record.tick_ms <= until_ms) => {
+            }
+            // An earlier failure says more than the tick that was missed after it.
+            RunState::Missed => _ = entry.target_mut(&record.target).failure.get_or_insert(failure),
+            _ => entry.target_mut(&record.target).failure = Some(failure),
         }
+    }
+
+    pub(super) fn record_lock_skip(&mut self, run: u64, now_ms: i64) {
+        let Some(run) = self.runs.get(&run) else { return };
+        let Some(entry) = self.schedules.get_mut(&run.schedule) else { return };
+        let target = entry.target_mut(&run.target);
+        target.earlier_lock_skip_ms = target.last_lock_skip_ms.replace(now_ms);
+    }
+
+    /// Returns whether `node` is a worker that a per-node schedule's labels or version exclude.
+    pub(super) fn excludes_node(&self, entry: &ScheduleEntry, node: &str) -> bool {
+        // A restarted node may be registered twice. Its newer session is the live one.
+        let worker = || self.workers.values().rfind(|worker| worker.name == node);
+        matches!(entry.definition.scope, Some(RunScope::EachNode { .. }))
+            && worker().is_some_and(|worker| worker.is_excluded(&entry.definition))
+    }
+
+    /// Forgets a node that a per-node schedule excludes, with the ticks that wait for it.
+    pub(super) fn forget_node(&mut self, id: &str, node: &str, cx: &mut ComponentContext<'_>) {
+        let Some(entry) = self.schedules.get_mut(id) else { return };
+        entry.targets.remove(node);
+        entry.buffer.retain(|(target, _)| target != node);
+        let runs = entry.active.iter().filter_map(|run| self.runs.get(run));
+        let waiting = runs.filter(|run| run.target == node && run.state == RunState::Due);
+        for run in Vec::from_iter(waiting.map(|run| run.id)) {
+            let reason = "the schedule no longer applies to this node";
+            self.finish_run(run, RunState::Cancelled, reason, self.current_time(), cx);
+        }
+        self.touch(id);
     }
 
     /// Returns the end of the latest pause, past or present, in Unix ms.
@@ -89,6 +131,7 @@ impl OrchestratorState {
         let Some(entry) = self.schedules.get_mut(schedule) else { return };
         entry.targets.retain(|name, target| {
             target.failure = None;
+            (target.last_lock_skip_ms, target.earlier_lock_skip_ms) = (None, None);
             let is_worker = self.workers.values().any(|worker| worker.name == *name);
             name.is_empty() || target.nodes.is_some() || is_worker
         });

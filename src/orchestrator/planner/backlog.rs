@@ -1,4 +1,4 @@
-//! Backlog of starts that are blocked on a worker, a budget or the start rate limit.
+//! Backlog of starts that are blocked on a worker, a budget or the size of a planning round.
 //!
 //! A *start* is a proposal to the ledger to start a run. A start's *rank* is the time at which it
 //! began to wait, minus one second per priority level. The lowest rank is served first.
@@ -28,7 +28,7 @@ const STARVATION_MS: i64 = 256_000;
 enum MissingResource {
     /// An eligible worker with free capacity.
     Worker,
-    /// Start quota: a newly elected driver at first limits how many runs it starts per second.
+    /// Room in a planning round.
     Start,
     /// Enough free units of the named budget.
     Budget(String),
@@ -47,22 +47,24 @@ pub(crate) struct AvailableCapacity {
     /// Assigned runs per worker.
     load: Vec<u32>,
     budgets: BTreeMap<String, RunBudget>,
-    /// Remaining start quota.
-    starts: usize,
+    /// Number of proposals that still fit into the round.
+    proposals: usize,
 }
 
 impl AvailableCapacity {
     pub fn new(
         workers: Vec<Worker>,
         budgets: BTreeMap<String, RunBudget>,
-        starts: usize,
+        proposals: usize,
     ) -> AvailableCapacity {
-        let free_slots = workers
-            .iter()
-            .map(|w| if w.capacity == 0 { u32::MAX } else { w.capacity.saturating_sub(w.running) })
-            .collect();
+        let free_slots = |worker: &Worker| match worker.capacity {
+            _ if worker.is_draining => 0,
+            0 => u32::MAX,
+            capacity => capacity.saturating_sub(worker.running),
+        };
+        let free_slots = workers.iter().map(free_slots).collect();
         let load = workers.iter().map(|w| w.running).collect();
-        AvailableCapacity { workers, free_slots, load, budgets, starts }
+        AvailableCapacity { workers, free_slots, load, budgets, proposals }
     }
 
     /// Deducts a run's worker slot and budgets.
@@ -78,10 +80,10 @@ impl AvailableCapacity {
         }
     }
 
-    /// Returns whether any worker is eligible for the run, ignoring capacity.
+    /// Returns whether any worker could take the run once its other runs have ended.
     fn has_eligible_worker(&self, proposal: &RunProposal) -> bool {
         let request = proposal.placement_request();
-        self.workers.iter().any(|worker| request.is_eligible(worker))
+        self.workers.iter().any(|worker| !worker.is_draining && request.is_eligible(worker))
     }
 
     /// Chooses a worker with a free slot in `free_slots` and returns its index.
@@ -127,8 +129,8 @@ impl ProposalBacklog {
         }
     }
 
-    /// Returns whether a proposal waits for start quota, the only resource that refills with time.
-    pub fn waits_for_start_quota(&self) -> bool {
+    /// Returns whether a proposal did not fit into the last round.
+    pub fn waits_for_next_round(&self) -> bool {
         self.by_resource.contains_key(&MissingResource::Start)
     }
 
@@ -155,6 +157,20 @@ impl ProposalBacklog {
         self.by_resource.entry(resource).or_default().insert(rank, proposal);
     }
 
+    /// Returns a proposal that needs no worker, or queues it if the round is full.
+    pub fn admit(
+        &mut self,
+        proposal: RunProposal,
+        capacity: &mut AvailableCapacity,
+    ) -> Option<RunProposal> {
+        if capacity.proposals == 0 {
+            self.put(MissingResource::Start, proposal);
+            return None;
+        }
+        capacity.proposals -= 1;
+        Some(proposal)
+    }
+
     /// Allocates resources and returns the operation with its worker set. If a resource is
     /// unavailable, queues the proposal and returns `None`.
     pub fn allocate(
@@ -163,7 +179,7 @@ impl ProposalBacklog {
         capacity: &mut AvailableCapacity,
         now_ms: i64,
     ) -> Option<OrchOp> {
-        if capacity.starts == 0 {
+        if capacity.proposals == 0 {
             self.put(MissingResource::Start, proposal);
             return None;
         }
@@ -184,7 +200,7 @@ impl ProposalBacklog {
             return None;
         };
         let worker = capacity.workers[index].session;
-        capacity.starts -= 1;
+        capacity.proposals -= 1;
         capacity.deduct(&proposal.definition, worker);
         Some(proposal.assign_to(worker))
     }
@@ -237,7 +253,7 @@ impl ProposalBacklog {
             let waiting = waiting.iter().filter(|((_, id, _), _)| !seen.contains(id));
             match resource {
                 MissingResource::Start => {
-                    ready.extend(waiting.take(capacity.starts).map(|(rank, _)| rank))
+                    ready.extend(waiting.take(capacity.proposals).map(|(rank, _)| rank))
                 }
                 MissingResource::Budget(name) => {
                     let (mut free, starving) =

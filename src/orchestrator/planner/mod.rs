@@ -9,6 +9,9 @@
 //! If the cache shows that a start lacks a budget or a free worker, the start is queued instead of
 //! proposed. It is retried when a run finishes, a limit is raised or a worker registers. Each of
 //! these changes triggers a planning round.
+//!
+//! A round has few proposals, and the next round waits for their responses. The driver's load
+//! therefore falls when the cluster slows down, and a lease renewal never has much ahead of it.
 
 mod backlog;
 pub mod dag;
@@ -21,7 +24,7 @@ pub mod themis;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::base::{CollectTree, SessionId};
+use crate::base::SessionId;
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
     OrchOp, OrchOutcome, OrchestratorState, Pause, RunBudget, Schedule, ScheduleEntry, SkipReason,
@@ -30,12 +33,15 @@ use crate::ledger::schedules::{
 
 use self::backlog::{AvailableCapacity, ProposalBacklog};
 use self::proposals::{
-    CachedSchedule, ScheduleProposals, TargetLookup, UNAVAILABLE_POLL_MS, schedule_proposals,
+    CachedSchedule, RunProposal, ScheduleProposals, TargetLookup, UNAVAILABLE_POLL_MS,
+    schedule_proposals,
 };
 
 /// Backoff before retrying a rejected proposal, in ms. A change to the proposal's schedule cancels
 /// the backoff.
 const REJECTION_BACKOFF_MS: i64 = 250;
+/// Maximum number of proposals per planning round, and thereby in flight.
+const MAX_PROPOSALS_PER_ROUND: usize = 64;
 /// Maximum number of schedules evaluated per planning round.
 const MAX_SCHEDULES_PER_ROUND: usize = 4_096;
 
@@ -112,30 +118,17 @@ pub struct Planner {
     /// Schedules whose proposal was rejected for lack of a resource that the cache shows as free.
     /// They are re-evaluated on the next cache update.
     stale_rejections: BTreeSet<String>,
-    /// Maximum number of starts per planning round.
-    max_starts: usize,
 }
 
 impl Planner {
     /// Creates a planner with an empty cache.
     pub fn new() -> Planner {
-        Planner { max_starts: usize::MAX, ..Planner::default() }
+        Planner::default()
     }
 
     /// Returns the state version that the cache reflects.
     pub fn version(&self) -> u64 {
         self.version
-    }
-
-    /// Limits the number of starts in each subsequent planning round.
-    pub fn set_max_starts(&mut self, limit: usize) {
-        self.max_starts = limit;
-    }
-
-    /// Returns the number of registered workers. A restarted worker counts once, even if its old
-    /// session has not expired yet.
-    pub fn workers(&self) -> usize {
-        self.workers.iter().map(|w| w.name.as_str()).collect_tree::<BTreeSet<_>>().len()
     }
 
     /// Returns the number of blocked starts per resource: `worker`, `start` or `budget NAME`.
@@ -246,7 +239,7 @@ impl Planner {
         let mut capacity = AvailableCapacity::new(
             std::mem::take(&mut self.workers),
             self.budgets.clone(),
-            self.max_starts,
+            MAX_PROPOSALS_PER_ROUND,
         );
         for (_, definition, worker) in &self.pending_assignments {
             capacity.deduct(definition, *worker);
@@ -278,7 +271,9 @@ impl Planner {
             let mut started: BTreeMap<String, usize> = BTreeMap::new();
             for (proposal, slots) in all {
                 if !proposal.is_start() || proposal.overlaps {
-                    ops.push(proposal.into_op());
+                    ops.extend(
+                        self.backlog.admit(proposal, &mut capacity).map(RunProposal::into_op),
+                    );
                     continue;
                 }
                 let started = started.entry(proposal.definition.id.clone()).or_default();
@@ -293,7 +288,7 @@ impl Planner {
             }
         }
         self.workers = capacity.workers;
-        let starts = self.backlog.waits_for_start_quota().then_some(now_ms + REJECTION_BACKOFF_MS);
+        let starts = self.backlog.waits_for_next_round().then_some(now_ms);
         Plan {
             ops,
             next_ms: self.timers.first().map(|(at, _)| *at).into_iter().chain(starts).min(),

@@ -78,6 +78,8 @@ mod tests {
             capacity: 0,
             running: 0,
             since_ms: 0,
+            is_draining: false,
+            last_assigned: None,
         };
         let all: Vec<Worker> = (1..=5).map(worker).collect();
         let schedule = |n: u32| Schedule {

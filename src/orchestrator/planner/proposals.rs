@@ -73,6 +73,7 @@ pub(crate) struct CachedSchedule {
     /// not start again when their time comes.
     early: BTreeMap<String, BTreeSet<i64>>,
     targets: BTreeMap<String, TargetRecord>,
+    /// The active runs, sorted by target and ID.
     pub runs: Vec<CachedRun>,
     pub calendar: Option<Arc<Calendar>>,
     /// End of the backoff after a rejected proposal, in Unix ms.
@@ -90,6 +91,9 @@ impl CachedSchedule {
         clock: u64,
         local_ms: u64,
     ) -> CachedSchedule {
+        let runs = entry.active.iter().filter_map(|id| state.run(*id));
+        let mut runs = Vec::from_iter(runs.map(|run| CachedRun::read(run, clock, local_ms)));
+        runs.sort_by(|a, b| a.target.cmp(&b.target));
         CachedSchedule {
             definition: entry.definition.clone(),
             revision: entry.revision,
@@ -98,12 +102,7 @@ impl CachedSchedule {
             watermarks: entry.watermarks.clone(),
             early: state.early(&entry.definition.id),
             targets: entry.targets.clone(),
-            runs: entry
-                .active
-                .iter()
-                .filter_map(|id| state.run(*id))
-                .map(|r| CachedRun::read(r, clock, local_ms))
-                .collect(),
+            runs,
             calendar: None,
             backoff_until_ms: i64::MIN,
             waiting_since: BTreeMap::new(),
@@ -426,7 +425,8 @@ fn propose_ticks(
     let tick_ms = due.start.first().copied()?;
     // Only the latest due tick is subject to the overlap policy. Earlier due ticks wait until the
     // target has no active run.
-    let active_runs = cached.runs.iter().filter(|r| r.target == target.name).count();
+    let first_run = cached.runs.partition_point(|run| run.target < target.name);
+    let active_runs = cached.runs[first_run..].partition_point(|run| run.target == target.name);
     if due.start.len() > 1 && active_runs > 0 {
         return None;
     }

@@ -16,6 +16,9 @@ const NS_PER_S: u128 = 1_000_000_000;
 /// How often a throttled handler rereads the schedule's throttle while sleeping, in ns.
 const THROTTLE_POLL_NS: u64 = 1_000 * NS_PER_MS;
 
+/// Time that a cancelled coroutine gets to clean up, at most, in ns.
+const CLEANUP_MAX_NS: u64 = 1_000 * NS_PER_MS;
+
 /// Why an attempt must stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -73,6 +76,19 @@ fn safe_lease_ns(lease_ms: u32) -> u64 {
     lease - lease / 50 - (200 * NS_PER_MS).min(lease / 4)
 }
 
+/// State of the request that an attempt cannot continue without: first the renewal that confirms
+/// it, and finally its outcome. A late response is no reason to repeat it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RequestState {
+    Unsent,
+    InFlight,
+    /// The request ended with an error or a timeout.
+    Failed {
+        /// When to repeat it, in BOOTTIME ns.
+        retry_ns: u64,
+    },
+}
+
 /// State of an attempt that is shared between its handlers and the orchestrator's threads.
 pub(super) struct RunAttempt {
     pub(super) run: u64,
@@ -95,9 +111,9 @@ pub(super) struct RunAttempt {
     acked: Mutex<Moment>,
     /// Send time of the latest renewal, acknowledged or not, in BOOTTIME ns.
     pub(super) sent_ns: AtomicU64,
-    /// Set when the first renewal, which confirms the attempt, is sent. Cleared if that renewal
-    /// fails with an error, so that it is resent immediately.
-    pub(super) renewing: AtomicBool,
+    pub(super) request: Mutex<RequestState>,
+    /// See [`TaskContext::is_out_of_time`], in BOOTTIME ns.
+    out_of_time_ns: AtomicU64,
     /// Notified when the attempt must stop.
     stop_signal: (Mutex<()>, Condvar),
     /// A run lock that is no longer renewed. It is released when the last handler is gone.
@@ -127,7 +143,8 @@ impl RunAttempt {
             is_finished: AtomicBool::new(false),
             acked: Mutex::default(),
             sent_ns: AtomicU64::new(0),
-            renewing: AtomicBool::new(false),
+            request: Mutex::new(RequestState::Unsent),
+            out_of_time_ns: AtomicU64::new(u64::MAX),
             stop_signal: Default::default(),
             abandoned_lock: OnceLock::new(),
         }
@@ -157,6 +174,12 @@ impl RunAttempt {
             let _guard = self.stop_signal.0.lock().unwrap_or_else(PoisonError::into_inner);
             self.stop_signal.1.notify_all();
         }
+    }
+
+    /// Notes that the handlers are given up `time_ns` after `since_ns` (BOOTTIME), or earlier.
+    pub(super) fn limit_stop(&self, since_ns: u64, time_ns: u64) {
+        let cleanup_ns = (time_ns / 5).min(CLEANUP_MAX_NS);
+        self.out_of_time_ns.fetch_min(since_ns.saturating_add(time_ns - cleanup_ns), SeqCst);
     }
 
     /// Starts the local lease from the first acknowledged renewal.
@@ -326,6 +349,11 @@ impl TaskContext {
             .ok_or_else(|| Error::new(Status::Closed, "the orchestrator is closed"))
     }
 
+    /// Identifies the handler's call among those that are running.
+    pub(super) fn key(&self) -> (u64, Token, usize) {
+        (self.run(), self.token(), self.0.task)
+    }
+
     /// Returns the run ID.
     pub fn run(&self) -> u64 {
         self.0.attempt.run
@@ -432,6 +460,14 @@ impl TaskContext {
             return Stop::Lost;
         }
         self.0.attempt.stop()
+    }
+
+    /// Returns true from shortly before a handler that was signaled to stop is given up, at the end
+    /// of `grace_ms` or of a close's timeout. A binding that can interrupt the handler does so
+    /// then.
+    pub fn is_out_of_time(&self) -> bool {
+        let limit_ns = self.0.attempt.out_of_time_ns.load(SeqCst);
+        self.0.core.upgrade().is_none_or(|core| core.now().boottime_ns >= limit_ns)
     }
 
     /// Waits up to `timeout` for a stop signal. Returns whether the handler must stop.

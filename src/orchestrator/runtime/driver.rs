@@ -2,8 +2,7 @@
 //! the node that holds the driver lock.
 //!
 //! The driver's planner finds the ticks that are due and chooses a node for each run. The driver
-//! submits each decision as a proposal, which the ledger may reject. During *ramp-up*, the period
-//! just after its election, the driver limits how many runs it starts per second.
+//! submits each decision as a proposal, which the ledger may reject.
 //!
 //! The driver works in *rounds*. Each round refreshes the planner's copy of the schedules, proposes
 //! the starts that are due, and handles the responses that have arrived. Nothing in this module
@@ -30,8 +29,6 @@ pub(super) struct ScheduleDriver {
     planner: Planner,
     /// Latest time for which the driver has planned, in Unix ms.
     planned_ms: i64,
-    /// When this node became the driver, in BOOTTIME ns.
-    elected_ns: u64,
     /// Start of the current round, in BOOTTIME ns.
     now_ns: u64,
 }
@@ -57,22 +54,6 @@ impl ScheduleDriver {
             self.planner.invalidate(&id);
         }
     }
-
-    /// Returns how many more runs the ramp-up limit allows in the current second.
-    fn max_starts(&self, core: &OrchestratorCore) -> usize {
-        let second = self.now_ns / 1_000_000_000;
-        let mut starts = lock(&core.starts_in_second);
-        if starts.0 != second {
-            *starts = (second, 0);
-        }
-        let ramp_ns = core.options.ramp_up.as_nanos() as u64;
-        if self.now_ns.saturating_sub(self.elected_ns) >= ramp_ns {
-            return usize::MAX;
-        }
-        let workers = self.planner.workers() as u64;
-        let limit = u64::from(core.options.ramp_starts).saturating_mul(workers);
-        limit.saturating_sub(starts.1) as usize
-    }
 }
 
 impl Proposal for OrchOp {
@@ -92,7 +73,7 @@ impl ElectedPlanner for ScheduleDriver {
     type Owner = OrchestratorCore;
 
     fn new(now_ns: u64, _: Token) -> ScheduleDriver {
-        ScheduleDriver { planner: Planner::new(), planned_ms: 0, elected_ns: now_ns, now_ns }
+        ScheduleDriver { planner: Planner::new(), planned_ms: 0, now_ns }
     }
 
     fn plan(&mut self, core: &OrchestratorCore) -> Result<(Vec<OrchOp>, Option<u64>)> {
@@ -103,7 +84,6 @@ impl ElectedPlanner for ScheduleDriver {
         self.planner.apply(changes);
         let wall_ms = core.cluster_time_ms();
         self.planned_ms = self.planned_ms.max(wall_ms);
-        self.planner.set_max_starts(self.max_starts(core));
         let targets = |schedule: &Schedule| lock(&core.targets).get(schedule, self.now_ns);
         let plan = self.planner.plan(wall_ms, local_ms, &targets);
         let now_ms = self.planner.now_ms(wall_ms);
@@ -129,7 +109,6 @@ impl ElectedPlanner for ScheduleDriver {
                     }
                     if let OrchOutcome::Claimed { .. } = response {
                         metrics.claims.record(latency_ms);
-                        lock(&core.starts_in_second).1 += 1;
                     }
                     drop(metrics);
                     follow_ups.extend(self.planner.on_response(op, response, wall_ms));

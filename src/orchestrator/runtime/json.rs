@@ -4,9 +4,7 @@
 //! replace.
 
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Duration;
 
-use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 use super::driver::ScheduleDriver;
@@ -17,16 +15,8 @@ use crate::base::{Error, Result};
 use crate::engine::LedgerReader;
 use crate::ledger::schedules::{MAX_SKEW_MS, OrchQuery};
 
-/// Maximum `ramp_up_ms`, the time for which a new driver limits its start rate: one day.
-const RAMP_UP_MAX_MS: u64 = 86_400_000;
 /// Maximum absolute `wall_offset_ms`: one day.
 const OFFSET_MAX_MS: u64 = 86_400_000;
-
-pub(super) fn milliseconds<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> std::result::Result<Duration, D::Error> {
-    u64::deserialize(deserializer).map(Duration::from_millis)
-}
 
 impl OrchestratorOptions {
     /// Parses options from JSON. Missing fields take their defaults. An empty string is treated as
@@ -38,11 +28,8 @@ impl OrchestratorOptions {
         parse_options("options", text)
     }
 
-    /// Checks that the durations are in range.
+    /// Checks that the clock offset is in range.
     pub(super) fn check(&self) -> Result<()> {
-        if self.ramp_up > Duration::from_millis(RAMP_UP_MAX_MS) {
-            return Err(Error::invalid("ramp_up_ms", format_args!("exceeds {RAMP_UP_MAX_MS}")));
-        }
         if self.wall_offset_ms.unsigned_abs() > OFFSET_MAX_MS {
             return Err(Error::invalid("wall_offset_ms", format_args!("exceeds {OFFSET_MAX_MS}")));
         }
@@ -107,8 +94,8 @@ impl Orchestrator {
     ///   `_p99_ms`: quantiles of this node's delay from tick to start, of the ledger's latency in
     ///   starting a run, and of the run time. Each is rounded up to a histogram bucket boundary.
     /// - `waiting` (driver only): the number of runs waiting to start, by the resource that they
-    ///   wait for: `worker` (a free worker), `start` (the start rate limit) or `budget NAME` (units
-    ///   of that cluster-wide semaphore).
+    ///   wait for: `worker` (a free worker), `start` (the responses to earlier starts) or
+    ///   `budget NAME` (units of that cluster-wide semaphore).
     /// - `targets` (driver only): for each schedule, the result of the last call of the topology
     ///   callback, which lists the schedule's targets.
     /// - `warnings`: the schedules whose run lock (the optional lock around a run) may expire

@@ -19,6 +19,7 @@ mod metrics;
 mod phase;
 mod run_lock;
 mod runner;
+mod shutdown;
 mod simulation;
 mod themis_api;
 
@@ -48,13 +49,13 @@ use self::runner::AttemptState;
 use self::themis_api::ChangeRateLimiter;
 use crate::base::clock::NS_PER_MS;
 use crate::base::histogram::DurationSummary;
-use crate::base::interrupt::is_interrupted;
 use crate::base::sync::lock;
-use crate::base::thread::{self, JoinHandle};
+use crate::base::thread::JoinHandle;
 use crate::base::{CollectTree, Config, Error, Result, SessionId, Status, Token, process};
 use crate::engine::Engine;
 use crate::ledger::schedules::{OrchOp, OrchOutcome, check_labels};
 use crate::node::Node;
+use crate::node::context::NodeContext;
 use crate::node::planner_election::{PlannerElection, Proposal, propose};
 use crate::node::session::Session;
 use crate::node::subsystems::NodeSubsystem;
@@ -98,17 +99,11 @@ pub struct OrchestratorOptions {
     pub labels: BTreeMap<String, String>,
     /// Version of this node, compared with a schedule's `min_version`.
     pub version: u32,
-    /// Maximum number of concurrent runs on this node; 0 for no limit.
+    /// Maximum number of concurrent runs on this node; 0 for no limit. Each run needs a thread and
+    /// renews a lease, so the default is finite.
     pub capacity: u32,
     /// Allows this node to become the driver, which dispatches work.
     pub drive: bool,
-    /// Length of the ramp-up after this node becomes the driver. During ramp-up the driver starts
-    /// at most [`OrchestratorOptions::ramp_starts`] runs per second per worker.
-    #[serde(rename = "ramp_up_ms", deserialize_with = "json::milliseconds")]
-    pub ramp_up: Duration,
-    /// Maximum starts per second per worker during ramp-up.
-    #[serde(skip)]
-    pub ramp_starts: u32,
     /// Unsafe option for hosts that migrate from the ThemisDB database's own orchestrator: **a tick
     /// can run on several nodes**.
     ///
@@ -126,23 +121,27 @@ impl Default for OrchestratorOptions {
         OrchestratorOptions {
             labels: BTreeMap::new(),
             version: 0,
-            capacity: 0,
+            capacity: 256,
             drive: true,
-            ramp_up: Duration::from_secs(30),
-            ramp_starts: 10,
             lock_only: false,
             wall_offset_ms: 0,
         }
     }
 }
 
-/// Worker registration state. A registration is identified by (session, number of task kinds).
-/// Handlers are never removed, so the number changes whenever the set of task kinds changes.
+/// What can change in a worker's registration.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Registration {
+    session: SessionId,
+    /// Handlers are never removed, so their number identifies the set of task kinds.
+    kinds: usize,
+    is_draining: bool,
+}
+
 #[derive(Default)]
 struct WorkerRegistration {
-    confirmed: (SessionId, usize),
-    /// The registration request in flight, if any.
-    in_flight: Option<(SessionId, usize)>,
+    confirmed: Option<Registration>,
+    is_in_flight: bool,
 }
 
 /// Result of a try, queued for the main thread: (run, token, task, result).
@@ -150,6 +149,8 @@ type TaskCompletion = (u64, Token, usize, TaskResult);
 
 pub(crate) struct OrchestratorCore {
     session: Session,
+    /// The host's node. In `lock_only` mode, `session` belongs to a private one.
+    host: Arc<NodeContext>,
     options: OrchestratorOptions,
     /// Whether this node can dispatch and execute runs. False on clients.
     is_worker: bool,
@@ -163,11 +164,11 @@ pub(crate) struct OrchestratorCore {
     registration: Mutex<WorkerRegistration>,
     clock_report: Mutex<WallClockReport>,
     election: Mutex<PlannerElection<ScheduleDriver>>,
-    /// Ramp-up counter: (BOOTTIME second, starts in that second). It outlives the driver, so the
-    /// rate limit holds even if this node is elected twice within a second.
-    starts_in_second: Mutex<(u64, u64)>,
     /// Attempts by (run, token). An ordered map keeps simulation runs deterministic.
     runs: Mutex<BTreeMap<(u64, u64), AttemptState>>,
+    /// The schedule of each handler that has not returned, by (run, token, task). A handler can
+    /// outlast its attempt.
+    running_handlers: Mutex<BTreeMap<(u64, Token, usize), String>>,
     /// Attempts of this session that must not start here. Some have already finished on this node.
     /// The others were assigned before this orchestrator was opened, so a previous orchestrator on
     /// the same session may have started them. The leases of those earlier attempts are left to
@@ -233,7 +234,7 @@ impl Drop for OpenOrchestrator {
         if !self.core.closed.swap(true, SeqCst) {
             self.core.deregister();
         }
-        self.core.stop_all(Stop::Closing);
+        self.core.stop_all(Duration::ZERO);
         self.core.wake.stop();
         self.core.renewals.stop();
     }
@@ -242,6 +243,10 @@ impl Drop for OpenOrchestrator {
 impl NodeSubsystem for OpenOrchestrator {
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()> {
         Orchestrator(self).close(timeout)
+    }
+
+    fn drain(&self, deadline: &Deadline) -> Vec<String> {
+        self.core.drain(deadline)
     }
 
     fn start_lags(&self) -> Option<DurationSummary> {
@@ -278,7 +283,7 @@ impl Session {
         let orchestrator = if options.lock_only {
             self.open_lock_only(options, manual)
         } else {
-            self.open_orchestrator(options, manual, None)
+            self.open_orchestrator(options, manual, &self.context, None)
         }?;
         if orchestrator.0.core.is_worker && !manual {
             let subsystem: Weak<OpenOrchestrator> = Arc::downgrade(&orchestrator.0);
@@ -299,8 +304,12 @@ impl Session {
         let mut config = Config::new();
         config.set("node_id", self.name())?;
         let private_node = Node::open(&config)?;
-        let orchestrator =
-            private_node.session().open_orchestrator(options, false, Some(private_node))?;
+        let orchestrator = private_node.session().open_orchestrator(
+            options,
+            false,
+            &self.context,
+            Some(private_node),
+        )?;
         orchestrator.set_distributed_lock(Some(self.lock_service()))?;
         Ok(orchestrator)
     }
@@ -309,6 +318,7 @@ impl Session {
         &self,
         options: OrchestratorOptions,
         manual: bool,
+        host: &Arc<NodeContext>,
         private_node: Option<Node>,
     ) -> Result<Orchestrator> {
         self.context.engine.check_can_store("schedules")?;
@@ -332,6 +342,7 @@ impl Session {
         let wake = Arc::<WakeSignal>::default();
         let core = Arc::new(OrchestratorCore {
             session: self.clone(),
+            host: host.clone(),
             options,
             is_worker,
             manual,
@@ -343,8 +354,8 @@ impl Session {
             registration: Mutex::default(),
             clock_report: Mutex::default(),
             election: Mutex::new(PlannerElection::new(self.clone(), wake.clone(), manual)),
-            starts_in_second: Mutex::default(),
             runs: Mutex::default(),
+            running_handlers: Mutex::default(),
             excluded_attempts: Mutex::new(inherited),
             claims_session: AtomicBool::new(is_worker),
             task_results: Mutex::default(),
@@ -494,20 +505,24 @@ impl OrchestratorCore {
         self.closed.load(SeqCst)
     }
 
-    /// Registers this node as a worker, unless the registration already covers its current session
-    /// and handlers.
+    /// Registers this node as a worker, unless its registration is up to date.
     fn register_worker(self: &Arc<Self>) {
         let kinds: Vec<String> = lock(&self.handlers).keys().cloned().collect();
-        let current = (self.session.id(), kinds.len());
-        if current.0.0 == 0 || kinds.is_empty() || self.is_closed() {
+        let current = Registration {
+            session: self.session.id(),
+            kinds: kinds.len(),
+            is_draining: self.host.is_leaving_service(),
+        };
+        if current.session.0 == 0 || kinds.is_empty() || self.is_closed() {
             return;
         }
         {
             let mut registration = lock(&self.registration);
-            if registration.confirmed == current || registration.in_flight.is_some() {
+            if registration.confirmed == Some(current) || registration.is_in_flight {
                 return;
             }
-            registration.in_flight = Some(current);
+            // The request may be applied even if it fails.
+            *registration = WorkerRegistration { confirmed: None, is_in_flight: true };
         }
         let op = OrchOp::Join {
             kinds,
@@ -515,21 +530,22 @@ impl OrchestratorCore {
             version: self.options.version,
             capacity: self.options.capacity,
             now_ms: self.wall_ms(),
+            is_draining: current.is_draining,
         };
-        self.submit_with_callback(current.0, op, move |core, response| {
+        self.submit_with_callback(current.session, op, move |core, response| {
             core.on_register_response(current, response)
         });
     }
 
     fn on_register_response(
         self: &Arc<Self>,
-        registration: (SessionId, usize),
+        registration: Registration,
         response: Result<OrchOutcome>,
     ) {
-        lock(&self.registration).in_flight = None;
+        let confirmed = matches!(response, Ok(OrchOutcome::Done)).then_some(registration);
+        *lock(&self.registration) = WorkerRegistration { confirmed, is_in_flight: false };
         match response {
             Ok(OrchOutcome::Done) => {
-                lock(&self.registration).confirmed = registration;
                 self.wake.raise();
                 if self.is_closed() {
                     // The orchestrator closed while the registration was in flight.
@@ -592,75 +608,5 @@ impl Orchestrator {
     /// an effect.
     pub(crate) fn set_clock_advancer(&self, clock_advancer: Arc<ClockAdvancer>) {
         let _ = self.0.core.clock_advancer.set(clock_advancer);
-    }
-
-    /// Closes the orchestrator: stops accepting work and signals its runs to stop. Records the
-    /// outcome of each run that stops within `timeout`. Idempotent.
-    ///
-    /// # Errors
-    /// - [`Status::Timeout`] if handlers did not stop in time. Their runs are lost when their
-    ///   leases expire.
-    /// - [`Status::WouldDeadlock`] if called from a blocking handler or a callback. The
-    ///   orchestrator stays open.
-    pub fn close(&self, timeout: Duration) -> Result<()> {
-        let core = &self.0.core;
-        crate::node::delivery::check_may_block()?;
-        if runner::is_in_handler(core) {
-            let message = "cannot close the orchestrator from one of its handlers: the call would \
-                 deadlock; close it from another thread";
-            return Err(Error::new(Status::WouldDeadlock, message));
-        }
-        if core.closed.swap(true, SeqCst) {
-            return Ok(());
-        }
-        let deadline = Deadline::after(timeout);
-        let session = core.session.id();
-        if core.is_worker && session.0 != 0 && core.session.context.check().is_ok() {
-            if core.manual {
-                let _ = core.execute_as(session, OrchOp::Leave);
-            } else {
-                let has_left = Arc::new(AtomicBool::new(false));
-                let answered = has_left.clone();
-                core.session.state.deregister(
-                    session,
-                    OrchOp::Leave.into(),
-                    Box::new(move |_| answered.store(true, SeqCst)),
-                );
-                // Signal the runs before waiting for the response to `Leave`.
-                core.stop_all(Stop::Closing);
-                core.session.context.wait_for_cluster(&deadline, || has_left.load(SeqCst));
-            }
-        }
-        let mut running = core.stop_all(Stop::Closing);
-        let should_stop = || deadline.remaining().is_zero() || is_interrupted();
-        while running > 0 && !should_stop() && core.session.context.check().is_ok() {
-            if self.0.core.manual {
-                self.step();
-            } else {
-                core.wake.raise();
-            }
-            running = lock(&core.runs).len();
-            if running > 0 {
-                thread::sleep(Duration::from_millis(2));
-            }
-        }
-        lock(&core.election).resign();
-        core.wake.stop();
-        core.renewals.stop();
-        for thread in std::mem::take(&mut *lock(&self.0.threads)) {
-            if !thread.is_current() {
-                // A panic in that thread has already been logged.
-                let _ = thread.join();
-            }
-        }
-        core.release_session();
-        if let Some(private_node) = &self.0.private_node {
-            private_node.close(deadline.remaining())?;
-        }
-        if running == 0 {
-            Ok(())
-        } else {
-            Err(Error::new(Status::Timeout, format!("{running} runs did not stop in time")))
-        }
     }
 }

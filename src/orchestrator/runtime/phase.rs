@@ -10,13 +10,13 @@
 
 use std::sync::Arc;
 
-use super::context::Stop;
+use super::context::{RequestState, Stop};
 use super::run_lock::{RunLockGuard, RunLockService};
 use crate::base::clock::NS_PER_MS;
 use crate::ledger::schedules::{AttemptOutcome, Schedule};
 
-/// Retry interval for an unacknowledged operation, in ns.
-pub(super) const RESEND_NS: u64 = 300 * NS_PER_MS;
+/// Delay before a failed request is repeated, in ns.
+pub(super) const RETRY_NS: u64 = 300 * NS_PER_MS;
 /// Timeout for host callbacks, in ns.
 pub(super) const CALLBACK_TIMEOUT_NS: u64 = 5_000 * NS_PER_MS;
 /// Delay before retrying a run that a precondition has postponed, in ms.
@@ -53,11 +53,7 @@ pub(super) enum RunPhase {
     /// The attempt has finished, and its run lock is being released.
     ReleasingLock { end: RunOutcome },
     /// The outcome is being written to the ledger.
-    Reporting {
-        end: RunOutcome,
-        /// When the outcome was last sent, in BOOTTIME ns.
-        sent_ns: Option<u64>,
-    },
+    Reporting { end: RunOutcome },
     /// Terminal state.
     #[default]
     Finished,
@@ -96,8 +92,7 @@ pub(super) struct PhaseInputs<'a> {
     pub(super) lease_remaining_ns: u64,
     /// Set once the ledger has acknowledged the first renewal.
     pub(super) confirmed: bool,
-    /// Time until the first renewal must be sent or resent, in ns.
-    pub(super) renewal_due_ns: u64,
+    pub(super) request: RequestState,
     /// Whether the host has registered preconditions.
     pub(super) has_preconditions: bool,
     /// Lock service for run locks, if configured.
@@ -175,10 +170,14 @@ impl RunPhase {
                 after_preconditions(inputs)
             }
             RunPhase::Confirming if stop == Stop::Lost => (RunPhase::Finished, RunAction::Discard),
-            RunPhase::Confirming if inputs.renewal_due_ns == 0 => {
-                (RunPhase::Confirming, RunAction::Confirm)
+            RunPhase::Confirming
+                if stop == Stop::Closing && inputs.request == RequestState::Unsent =>
+            {
+                (RunPhase::Finished, RunAction::Retire)
             }
-            RunPhase::Confirming => (RunPhase::Confirming, RunAction::Wait(inputs.renewal_due_ns)),
+            RunPhase::Confirming => {
+                (RunPhase::Confirming, send_if_due(&inputs, RunAction::Confirm))
+            }
             RunPhase::CheckingPreconditions { since_ns } => match result {
                 Some(HostResult::Rejected(end)) => finish_attempt(end, None, stop),
                 Some(_) => after_preconditions(inputs),
@@ -216,7 +215,7 @@ impl RunPhase {
             RunPhase::Stopping { lock, since_ns } => stopping(lock, since_ns, inputs),
             // Report the outcome even if the release failed: the lock will expire.
             RunPhase::ReleasingLock { end } if result.is_some() => {
-                (RunPhase::Reporting { end, sent_ns: None }, RunAction::Continue)
+                (RunPhase::Reporting { end }, RunAction::Continue)
             }
             RunPhase::ReleasingLock { end } => (
                 RunPhase::ReleasingLock { end },
@@ -225,17 +224,25 @@ impl RunPhase {
             RunPhase::Reporting { .. } if stop == Stop::Lost => {
                 (RunPhase::Finished, RunAction::Retire)
             }
-            RunPhase::Reporting { end, sent_ns } => {
-                let wait_ns =
-                    sent_ns.map_or(0, |sent_ns| (sent_ns + RESEND_NS).saturating_sub(now_ns));
-                if wait_ns > 0 {
-                    return (RunPhase::Reporting { end, sent_ns }, RunAction::Wait(wait_ns));
-                }
-                let report = RunAction::Report { end: end.clone(), is_retry: sent_ns.is_some() };
-                (RunPhase::Reporting { end, sent_ns: Some(now_ns) }, report)
+            RunPhase::Reporting { end } => {
+                let is_retry = inputs.request != RequestState::Unsent;
+                let report = RunAction::Report { end: end.clone(), is_retry };
+                (RunPhase::Reporting { end }, send_if_due(&inputs, report))
             }
             RunPhase::Finished => (RunPhase::Finished, RunAction::Retire),
         }
+    }
+}
+
+/// Returns `send`, unless the request is in flight or has only just failed.
+fn send_if_due(inputs: &PhaseInputs<'_>, send: RunAction) -> RunAction {
+    match inputs.request {
+        // The response wakes the thread, but an orchestrator in manual mode has none.
+        RequestState::InFlight => RunAction::Wait(RETRY_NS),
+        RequestState::Failed { retry_ns } if retry_ns > inputs.now_ns => {
+            RunAction::Wait(retry_ns - inputs.now_ns)
+        }
+        RequestState::Unsent | RequestState::Failed { .. } => send,
     }
 }
 
@@ -250,7 +257,7 @@ fn after_preconditions(inputs: PhaseInputs<'_>) -> (RunPhase, RunAction) {
 }
 
 /// Transition for an attempt whose handlers were signaled to stop. The attempt finishes when the
-/// handlers have stopped or the grace period expires.
+/// handlers have stopped or the grace period expires. A close has a timeout of its own instead.
 fn stopping(
     lock: Option<RunLockGuard>,
     since_ns: u64,
@@ -259,7 +266,7 @@ fn stopping(
     if let RunProgress::Finished(end) = inputs.progress {
         return finish_attempt(end, lock, inputs.stop);
     }
-    let grace_ns = u64::from(inputs.schedule.grace_ms) * NS_PER_MS;
+    let grace_ns = grace_ns(inputs.schedule, inputs.stop);
     let remaining_ns = grace_ns.saturating_sub(inputs.now_ns.saturating_sub(since_ns));
     if remaining_ns > 0 {
         // No task can start now, and a handler that stops wakes the thread, so sleep until the
@@ -281,14 +288,18 @@ fn stopping(
     );
     let message = format!("did not stop within the grace period ({reason})");
     let phase = match inputs.stop {
-        // A stuck run is not retried. At a shutdown, let the lease expire instead, as in a crash.
-        Stop::Lost | Stop::Closing => RunPhase::Finished,
+        Stop::Lost => RunPhase::Finished,
         _ => {
             let end = RunOutcome { end: AttemptOutcome::Stuck, message };
-            RunPhase::Reporting { end, sent_ns: None }
+            RunPhase::Reporting { end }
         }
     };
     (phase, lock.map_or(RunAction::Continue, RunAction::AbandonLock))
+}
+
+/// Returns how long handlers get to stop, in ns.
+pub(super) fn grace_ns(schedule: &Schedule, stop: Stop) -> u64 {
+    if stop == Stop::Closing { u64::MAX } else { u64::from(schedule.grace_ms) * NS_PER_MS }
 }
 
 /// Transition for a finished attempt. The run lock is released before the outcome is reported. A
@@ -302,7 +313,7 @@ fn finish_attempt(
     match lock {
         _ if stop == Stop::Lost => (RunPhase::Finished, RunAction::Retire),
         Some(lock) => (RunPhase::ReleasingLock { end }, RunAction::ReleaseLock(lock)),
-        None => (RunPhase::Reporting { end, sent_ns: None }, RunAction::Continue),
+        None => (RunPhase::Reporting { end }, RunAction::Continue),
     }
 }
 
@@ -363,6 +374,7 @@ mod tests {
         now_ns: u64,
         stop: Stop,
         confirmed: bool,
+        request: RequestState,
         has_preconditions: bool,
         locks: Arc<RunLockService>,
         released: Receiver<u64>,
@@ -381,6 +393,7 @@ mod tests {
                 now_ns: 100 * S,
                 stop: Stop::No,
                 confirmed: true,
+                request: RequestState::Unsent,
                 has_preconditions: true,
                 locks: Arc::new(locks),
                 released,
@@ -402,7 +415,7 @@ mod tests {
                 stop: self.stop,
                 lease_remaining_ns: if self.stop == Stop::Lost { 0 } else { 10 * S },
                 confirmed: self.confirmed,
-                renewal_due_ns: 0,
+                request: self.request,
                 has_preconditions: self.has_preconditions,
                 locks: Some(&self.locks),
                 result,
@@ -440,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn attempt_passes_all_phases_and_resends_its_outcome() {
+    fn attempt_passes_all_phases_and_repeats_its_outcome_only_after_an_error() {
         let mut harness = PhaseHarness::from(RunPhase::Confirming);
         harness.confirmed = false;
         assert!(matches!(harness.poll(), RunAction::Confirm));
@@ -466,8 +479,12 @@ mod tests {
         assert!(matches!(harness.poll(), RunAction::Wait(_)), "the lock is released first");
         assert!(matches!(harness.deliver(HostResult::LockReleased), RunAction::Continue));
         assert!(matches!(harness.poll(), RunAction::Report { is_retry: false, .. }));
-        assert!(matches!(harness.poll(), RunAction::Wait(RESEND_NS)));
-        harness.now_ns += RESEND_NS;
+        harness.request = RequestState::InFlight;
+        harness.now_ns += 5 * S;
+        assert!(matches!(harness.poll(), RunAction::Wait(_)));
+        harness.request = RequestState::Failed { retry_ns: harness.now_ns + RETRY_NS };
+        assert!(matches!(harness.poll(), RunAction::Wait(RETRY_NS)));
+        harness.now_ns += RETRY_NS;
         let RunAction::Report { end: sent, is_retry: true } = harness.poll() else {
             panic!("the outcome was not resent");
         };
@@ -508,10 +525,8 @@ mod tests {
 
     #[test]
     fn lock_granted_after_finish_is_released() {
-        let mut harness = PhaseHarness::from(RunPhase::Reporting {
-            end: end(AttemptOutcome::Failed),
-            sent_ns: None,
-        });
+        let mut harness =
+            PhaseHarness::from(RunPhase::Reporting { end: end(AttemptOutcome::Failed) });
         let acquired = HostResult::LockAcquired(harness.lock());
         assert!(
             matches!(harness.deliver(acquired), RunAction::Report { .. }) && harness.is_released()

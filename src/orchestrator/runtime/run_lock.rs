@@ -300,6 +300,7 @@ impl OrchestratorCore {
         let (schedule, target) = (attempt.schedule.clone(), attempt.target.clone());
         let lease = Duration::from_millis(schedule.lease_ms.into());
         let (is_retry, now_ns) = (attempt.number > 1, self.now().boottime_ns);
+        let is_lock_only = self.options.lock_only;
         self.run_blocking(key, move || {
             let id = schedule.id.as_str();
             let name = if target.is_empty() { id.to_owned() } else { format!("{id}/{target}") };
@@ -321,7 +322,7 @@ impl OrchestratorCore {
                     let node = holder.map_or_else(|| "<unknown>".to_owned(), |holder| holder.node);
                     tracing::debug!("schedule {id} skipped — lock held by peer {node}");
                     rejected(
-                        AttemptOutcome::Skipped,
+                        AttemptOutcome::Skipped { is_lock_only },
                         format!("Skipped: distributed lock held by peer {node}"),
                     )
                 }

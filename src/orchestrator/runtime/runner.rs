@@ -15,20 +15,21 @@
 //! writes, because its token is stale.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
-use super::context::{RunAttempt, Stop, TaskContext, TaskResult};
+use super::context::{RequestState, RunAttempt, Stop, TaskContext, TaskResult};
 use super::phase::{
-    CALLBACK_TIMEOUT_NS, HostResult, PhaseInputs, RESEND_NS, RunAction, RunOutcome, RunPhase,
-    RunProgress,
+    CALLBACK_TIMEOUT_NS, HostResult, PhaseInputs, RETRY_NS, RunAction, RunOutcome, RunPhase,
+    RunProgress, grace_ns,
 };
 use super::{Handler, OrchestratorCore};
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
-use crate::base::{Clock, CollectTree, Moment, Token};
+use crate::base::{Clock, CollectTree, Error, Moment, SessionId, Token};
 use crate::ledger::schedules::{
     self, AttemptOutcome, OrchOp, OrchOutcome, RunState, Schedule, TaskRecord, WindowClosePolicy,
 };
@@ -68,6 +69,10 @@ impl Drop for AttemptState {
 }
 
 impl AttemptState {
+    pub(super) fn attempt(&self) -> &RunAttempt {
+        &self.attempt
+    }
+
     /// Signals the attempt to stop if a time limit has expired, its window has closed, or a task
     /// has failed under `halt_on_failure`. Returns the time until the next check, in ns.
     fn check_limits(&self, now: Moment, wall_ms: i64) -> u64 {
@@ -228,11 +233,10 @@ impl OrchestratorCore {
         let Ok(Some((version, assigned))) = assigned else { return };
         *lock(&self.seen) = version;
         let (mut runs, mut excluded) = (lock(&self.runs), lock(&self.excluded_attempts));
-        excluded.retain(|key| assigned.iter().any(|run| (run.run, run.token.0) == *key));
+        let keys: BTreeSet<_> = assigned.iter().map(|run| (run.run, run.token.0)).collect_tree();
+        excluded.retain(|key| keys.contains(key));
         for (key, running) in runs.iter() {
-            if !running.phase.is_finished()
-                && !assigned.iter().any(|run| (run.run, run.token.0) == *key)
-            {
+            if !running.phase.is_finished() && !keys.contains(key) {
                 running.attempt.signal_stop(Stop::Lost);
             }
         }
@@ -350,7 +354,7 @@ impl OrchestratorCore {
                     // An in-memory ledger has already responded, so the loop can continue. With any
                     // other ledger, wait for the response.
                     if !attempt.is_confirmed() {
-                        return RESEND_NS;
+                        return RETRY_NS;
                     }
                 }
                 RunAction::CheckPreconditions => {
@@ -375,18 +379,21 @@ impl OrchestratorCore {
                     if !is_retry {
                         lock(&self.metrics).durations.record(attempt.elapsed_ns(now) / NS_PER_MS);
                     }
-                    self.report(key, end);
-                    return RESEND_NS;
+                    self.report(&attempt, end);
+                    return RETRY_NS;
                 }
                 RunAction::Discard => drop(lock(&self.runs).remove(&key)),
                 RunAction::Retire => {
                     self.retire(&mut lock(&self.runs), key);
-                    // The ledger's clock stalls without a leader, so its lease may have outlasted
-                    // ours. The run then need not count as lost.
+                    // The run need not count as lost. Even after a lost lease, the ledger may still
+                    // accept this, because its clock stalls without a leader.
                     if !attempt.has_started.load(SeqCst) {
                         let end = AttemptOutcome::Postponed { retry_ms: 0 };
-                        let message = "the lease expired before a handler started".to_owned();
-                        self.report(key, RunOutcome { end, message });
+                        let message = match attempt.stop() {
+                            Stop::Closing => "the worker is leaving",
+                            _ => "the lease expired before a handler started",
+                        };
+                        self.report(&attempt, RunOutcome { end, message: message.to_owned() });
                     }
                 }
             }
@@ -406,6 +413,11 @@ impl OrchestratorCore {
         let mut runs = lock(&self.runs);
         let running = runs.get_mut(&key)?;
         let attempt = running.attempt.clone();
+        // The driver may assign a run before it learns that this node takes none.
+        if !attempt.has_started.load(SeqCst) && (self.is_closed() || self.host.is_leaving_service())
+        {
+            attempt.signal_stop(Stop::Closing);
+        }
         let confirmed = attempt.is_confirmed();
         if confirmed && attempt.remaining_ns(now) == 0 {
             attempt.signal_stop(Stop::Lost);
@@ -415,12 +427,6 @@ impl OrchestratorCore {
         } else {
             u64::MAX
         };
-        let renewal_due_ns = if attempt.renewing.load(SeqCst) {
-            let since_ns = now.boottime_ns.saturating_sub(attempt.sent_ns.load(SeqCst));
-            RESEND_NS.saturating_sub(since_ns)
-        } else {
-            0
-        };
         let stop = attempt.stop();
         let inputs = PhaseInputs {
             run: attempt.run,
@@ -429,7 +435,7 @@ impl OrchestratorCore {
             stop,
             lease_remaining_ns: attempt.remaining_ns(now),
             confirmed,
-            renewal_due_ns,
+            request: *lock(&attempt.request),
             has_preconditions,
             locks: locks.as_ref(),
             result,
@@ -441,6 +447,9 @@ impl OrchestratorCore {
             // Mark the tasks as running under the mutex, so that no other thread starts them too.
             tasks.iter().for_each(|task| running.begin_try(*task, now));
         }
+        if let RunPhase::Stopping { since_ns, .. } = running.phase {
+            attempt.limit_stop(since_ns, grace_ns(&attempt.schedule, stop));
+        }
         if running.phase.is_finished() {
             // Invalidate the local lease before anyone can observe that the attempt has finished.
             // In particular, this must happen before the next holder acquires the run lock.
@@ -451,33 +460,27 @@ impl OrchestratorCore {
 
     /// Sends an attempt's first renewal. The local lease is measured from the send time.
     fn confirm(self: &Arc<Self>, attempt: &Arc<RunAttempt>, now: Moment) {
-        attempt.renewing.store(true, SeqCst);
-        attempt.sent_ns.store(now.boottime_ns, SeqCst);
-        let (weak, attempt) = (Arc::downgrade(self), attempt.clone());
-        let op = attempt.renewal();
-        let done = Box::new(move |result: crate::base::Result<Outcome>| {
-            let Some(core) = weak.upgrade() else { return };
-            match result {
-                // The first renewal may be sent more than once. Only the first response matters.
-                _ if attempt.is_confirmed() => {}
-                Ok(Outcome::Component(ComponentOutcome::Schedules(OrchOutcome::Renewed {
-                    ..
-                }))) => {
+        *lock(&attempt.request) = RequestState::InFlight;
+        let attempt = attempt.clone();
+        self.submit_with_callback(SessionId(0), attempt.renewal(), move |core, response| {
+            match response {
+                Ok(OrchOutcome::Renewed { .. }) => {
+                    // A step that sees the new state before the confirmation would send it again.
+                    let _runs = lock(&core.runs);
                     attempt.confirm(now);
+                    *lock(&attempt.request) = RequestState::Unsent;
                 }
                 Ok(_) => attempt.signal_stop(Stop::Lost),
-                Err(error) => {
-                    attempt.renewing.store(false, SeqCst);
-                    tracing::warn!(
-                        run = attempt.run,
-                        %error,
-                        "cannot confirm the run's lease; retrying"
-                    );
-                }
+                Err(error) => core.retry_later(&attempt, "confirm the run's lease", &error),
             }
             core.wake.raise();
         });
-        self.engine().submit_op(crate::base::SessionId(0), op, done);
+    }
+
+    fn retry_later(&self, attempt: &RunAttempt, action: &str, error: &Error) {
+        tracing::warn!(run = attempt.run, %error, "cannot {action}; retrying");
+        let retry_ns = self.now().boottime_ns + RETRY_NS;
+        *lock(&attempt.request) = RequestState::Failed { retry_ns };
     }
 
     /// Called before a handler starts.
@@ -513,6 +516,7 @@ impl OrchestratorCore {
     }
 
     fn start(self: &Arc<Self>, context: TaskContext) {
+        lock(&self.running_handlers).insert(context.key(), context.schedule().to_owned());
         let handler = lock(&self.handlers).get(context.kind()).cloned();
         match handler {
             None => context.finish(Err(format!("this node has no handler for {}", context.kind()))),
@@ -551,6 +555,8 @@ impl OrchestratorCore {
         task: usize,
         result: TaskResult,
     ) {
+        // In this order, because the task's next try has the same key.
+        lock(&self.running_handlers).remove(&(run, token, task));
         lock(&self.task_results).push((run, token, task, result));
         self.wake.raise();
     }
@@ -563,25 +569,25 @@ impl OrchestratorCore {
     }
 
     /// Sends an attempt's outcome to the ledger.
-    fn report(self: &Arc<Self>, key: (u64, u64), RunOutcome { end, message }: RunOutcome) {
+    fn report(self: &Arc<Self>, attempt: &Arc<RunAttempt>, outcome: RunOutcome) {
         let op = OrchOp::Finish {
-            run: key.0,
-            token: Token(key.1),
-            end,
-            message: schedules::truncate_message(&message),
+            run: attempt.run,
+            token: attempt.token,
+            end: outcome.end,
+            message: schedules::truncate_message(&outcome.message),
             now_ms: self.cluster_time_ms(),
         };
-        let weak = Arc::downgrade(self);
-        let done = Box::new(move |result: crate::base::Result<Outcome>| {
-            let Some(core) = weak.upgrade() else { return };
-            // Any response from the ledger ends the attempt: either the outcome was recorded, or
-            // the attempt's token is stale and a retry would fail too.
-            if let Ok(Outcome::Component(ComponentOutcome::Schedules(_))) = result {
-                core.retire(&mut lock(&core.runs), key);
+        *lock(&attempt.request) = RequestState::InFlight;
+        let attempt = attempt.clone();
+        self.submit_with_callback(SessionId(0), op, move |core, response| {
+            match response {
+                // Either the outcome was recorded, or the token is stale and a retry would fail
+                // too.
+                Ok(_) => core.retire(&mut lock(&core.runs), (attempt.run, attempt.token.0)),
+                Err(error) => core.retry_later(&attempt, "record the run's outcome", &error),
             }
             core.wake.raise();
         });
-        self.engine().submit_op(crate::base::SessionId(0), op, done);
     }
 
     /// Sends the renewals that are due without waiting for responses. Returns the time until the
@@ -637,15 +643,19 @@ impl OrchestratorCore {
                     }
                 }
             });
-            self.engine().submit_op(crate::base::SessionId(0), op, done);
+            self.engine().submit_op(SessionId(0), op, done);
         }
         next
     }
 
-    pub(super) fn stop_all(&self, reason: Stop) -> usize {
-        let runs: &AttemptTable = &lock(&self.runs);
-        runs.values().for_each(|r| r.attempt.signal_stop(reason));
-        runs.len()
+    /// Signals all handlers that the orchestrator is closing, and that they have `timeout` to stop.
+    pub(super) fn stop_all(&self, timeout: Duration) {
+        let now_ns = self.now().boottime_ns;
+        let timeout_ns = u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX);
+        for running in lock(&self.runs).values() {
+            running.attempt.signal_stop(Stop::Closing);
+            running.attempt.limit_stop(now_ns, timeout_ns);
+        }
     }
 
     pub(super) fn now(&self) -> Moment {

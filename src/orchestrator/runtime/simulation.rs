@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
 use super::{Handler, Orchestrator, OrchestratorOptions, TaskContext};
 use crate::base::clock::NS_PER_MS;
@@ -82,9 +81,7 @@ impl Simulation {
             manual: true,
         };
         let node = Node::open_with(&config, env)?;
-        let options =
-            OrchestratorOptions { ramp_up: Duration::ZERO, ..OrchestratorOptions::default() };
-        let orchestrator = node.orchestrator(options)?;
+        let orchestrator = node.orchestrator(OrchestratorOptions::default())?;
         let simulated = Arc::new(SimulatedNode {
             node,
             clock,

@@ -375,8 +375,8 @@ fn documented_defaults_are_those_of_the_core() {
     );
     let retry = tenure::ledger::schedules::RetryPolicy::default();
     expect("TASK_SPEC", format!("{:?}", (retry.base_ms, retry.cap_ms, retry.jitter_percent)));
-    let ramp_up = tenure::orchestrator::OrchestratorOptions::default().ramp_up;
-    expect("ORCHESTRATOR_OPTS", format!("({})", ramp_up.as_millis()));
+    let capacity = tenure::orchestrator::OrchestratorOptions::default().capacity;
+    expect("ORCHESTRATOR_OPTS", format!("({capacity})"));
     expect(
         "LOCK_OPTS",
         format!("(1, 1, {})", tenure::node::LockOptions::default().ttl.as_millis()),

@@ -50,6 +50,7 @@ impl World {
                 version,
                 capacity: 1,
                 now_ms: START,
+                is_draining: false,
             };
             assert_eq!(
                 world.request(id, Op::from(join)),

@@ -14,13 +14,13 @@ use tenure::ledger::{
 };
 use tenure::orchestrator::{OrchestratorOptions, RunNow};
 
-use super::workers::{MINUTE, SECOND, START, Workers, no_ramp_up};
+use super::workers::{MINUTE, SECOND, START, Workers};
 
 const HOUR_MS: i64 = 3_600_000;
 const YEARS_MS: i64 = 20 * 365 * 24 * HOUR_MS;
 
 fn with_clock_offset(wall_offset_ms: i64) -> OrchestratorOptions {
-    OrchestratorOptions { wall_offset_ms, ..no_ramp_up() }
+    OrchestratorOptions { wall_offset_ms, ..OrchestratorOptions::default() }
 }
 
 fn put(workers: &Workers, fields: Value) {
@@ -49,7 +49,11 @@ fn started(workers: &Workers) -> usize {
 fn one_skewed_clock_of_three_is_ignored_and_reported() {
     for offset in [HOUR_MS, -HOUR_MS, 24 * HOUR_MS] {
         // The first worker to join dispatches the runs.
-        let workers = Workers::new(vec![with_clock_offset(offset), no_ramp_up(), no_ramp_up()]);
+        let workers = Workers::new(vec![
+            with_clock_offset(offset),
+            OrchestratorOptions::default(),
+            OrchestratorOptions::default(),
+        ]);
         workers.run(SECOND);
         put(&workers, json!({"every_ms": 1_000}));
         workers.all[0]
@@ -70,7 +74,7 @@ fn one_skewed_clock_of_three_is_ignored_and_reported() {
 
 #[test]
 fn schedule_recovers_after_a_fast_clock_is_corrected() {
-    let workers = Workers::new(vec![no_ramp_up()]);
+    let workers = Workers::new(vec![OrchestratorOptions::default()]);
     put(&workers, json!({"every_ms": 1_000}));
     let before = workers.run(10 * SECOND).len();
     let read_clocks =
@@ -88,7 +92,7 @@ fn schedule_recovers_after_a_fast_clock_is_corrected() {
 
 #[test]
 fn ticks_started_early_are_not_repeated() {
-    let workers = Workers::new(vec![no_ramp_up()]);
+    let workers = Workers::new(vec![OrchestratorOptions::default()]);
     put(&workers, json!({"every_ms": 10_000}));
     workers.run(20 * SECOND);
     let (since, wall) = (workers.clock.monotonic_ns(), workers.clock.realtime_ns());
@@ -110,7 +114,7 @@ fn ticks_started_early_are_not_repeated() {
 #[test]
 fn clock_of_a_departed_node_is_ignored() {
     for offset in [HOUR_MS, -HOUR_MS] {
-        let workers = Workers::new(vec![with_clock_offset(offset), no_ramp_up()]);
+        let workers = Workers::new(vec![with_clock_offset(offset), OrchestratorOptions::default()]);
         workers.run(SECOND);
         put(&workers, json!({"every_ms": 1_000}));
         workers.run(5 * SECOND);
@@ -148,7 +152,7 @@ fn clock_of_a_departed_node_is_ignored() {
 // G1: the ledger clock stops during a suspend.
 #[test]
 fn schedule_created_after_a_suspend_has_no_missed_ticks() {
-    let workers = Workers::new(vec![no_ramp_up()]);
+    let workers = Workers::new(vec![OrchestratorOptions::default()]);
     workers.run(SECOND);
     workers.clock.suspend(30 * MINUTE * 1_000_000);
     put(&workers, json!({"every_ms": 20 * MINUTE}));
@@ -181,6 +185,7 @@ impl BareLedger {
             version: 0,
             capacity: 0,
             now_ms: START as i64,
+            is_draining: false,
         };
         assert_eq!(bare.orch(join), OrchOutcome::Done);
         let schedule = json!({
@@ -341,6 +346,7 @@ fn closed_worker_is_removed_before_any_clock_report() {
         version: 0,
         capacity: 0,
         now_ms: START as i64,
+        is_draining: false,
     };
     assert_eq!(bare.orch(join), OrchOutcome::Done);
     assert_eq!(bare.request(Op::CloseSession), Outcome::Closed);
@@ -371,7 +377,14 @@ fn future_join_time_is_rewound_with_cluster_time() {
     let Outcome::Session { id, .. } = bare.request(open) else { panic!("no session") };
     bare.worker = id;
     let (kinds, now_ms) = (vec!["work".to_owned()], start + HOUR_MS);
-    bare.orch(OrchOp::Join { kinds, labels: BTreeMap::new(), version: 0, capacity: 0, now_ms });
+    bare.orch(OrchOp::Join {
+        kinds,
+        labels: BTreeMap::new(),
+        version: 0,
+        capacity: 0,
+        now_ms,
+        is_draining: false,
+    });
     bare.worker = first;
     bare.orch(OrchOp::Time { now_ms: start + 5_000 });
     let since: Vec<i64> =

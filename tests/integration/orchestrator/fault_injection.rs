@@ -229,6 +229,7 @@ impl World {
                 version: 0,
                 capacity: 0,
                 now_ms,
+                is_draining: false,
             };
             self.request(id, Op::from(join));
             let n = &mut self.nodes[node];

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tenure::base::rng::SeededRng;
 use tenure::base::{Clock, Config, VirtualClock};
 use tenure::node::{Env, Node, Session};
-use tenure::orchestrator::{Handler, Orchestrator, OrchestratorOptions, TaskContext};
+use tenure::orchestrator::{Handler, Orchestrator, OrchestratorOptions, Stop, TaskContext};
 
 use super::workers::{SECOND, START};
 
@@ -33,7 +33,7 @@ pub enum Condition {
     Unfit,
     /// Its handler fails.
     Failing,
-    /// Its handler does not return until [`Fleet::release`].
+    /// Its handler does not return until [`Fleet::release`] or [`Fleet::obey_stops`].
     Hanging,
     /// It does nothing, although its session lives on.
     Frozen,
@@ -51,7 +51,7 @@ pub type Topology = Arc<Mutex<Vec<(String, Vec<String>)>>>;
 
 pub struct Fleet {
     clock: VirtualClock,
-    node: Node,
+    pub node: Node,
     pub admin: Orchestrator,
     pub options: OrchestratorOptions,
     pub topology: Topology,
@@ -130,13 +130,27 @@ impl Fleet {
     }
 
     /// Closes the orchestrator of an idle server.
-    pub fn drain(&mut self, server: &str) {
+    pub fn close(&mut self, server: &str) {
         self.servers.remove(server).unwrap().1.close(Duration::ZERO).unwrap();
     }
 
     /// Lets the hanging handlers succeed.
     pub fn release(&self) {
         self.hosts.lock().unwrap().hanging.drain(..).for_each(|task| task.finish(Ok(())));
+    }
+
+    /// Lets the hanging handlers fail that were signaled to stop.
+    pub fn obey_stops(&self) {
+        let hanging = &mut self.hosts.lock().unwrap().hanging;
+        for task in hanging.extract_if(.., |task| task.stop() != Stop::No) {
+            task.finish(Err(task.stop().as_str().to_owned()));
+        }
+    }
+
+    /// Makes each run on `server` take a lock, as in ThemisDB.
+    pub fn use_run_locks(&self, server: &str) {
+        let (session, orchestrator) = &self.servers[server];
+        orchestrator.set_distributed_lock(Some(session.lock_service())).unwrap();
     }
 
     /// Defines a singleton that is due every `every_ms`, overridden by `fields`.

@@ -1,6 +1,10 @@
 //! The rule for the health of schedules.
 
+use std::time::Duration;
+
 use serde_json::json;
+use tenure::node::LockOptions;
+use tenure::orchestrator::RunNow;
 
 use super::fleet::{Condition, Fleet};
 use super::workers::{MINUTE, SECOND, START};
@@ -140,4 +144,164 @@ fn target_that_leaves_the_topology_takes_its_problem_along() {
     fleet.topology.lock().unwrap().pop();
     fleet.run(5 * SECOND);
     fleet.assert_reasons(&[]);
+}
+
+#[test]
+fn run_that_is_cut_off_is_a_problem_until_one_succeeds() {
+    let window = json!({"windows": [{"from_min": 0, "to_min": 3}], "cron": "1 0 * * *"});
+    for (every_ms, fields, cause) in [
+        (0, window, "window_closed"),
+        (100 * SECOND, json!({"overlap": "cancel_other"}), "superseded by the next tick"),
+    ] {
+        let fleet = Fleet::new(&["a"]);
+        fleet.set("a", Condition::Hanging);
+        fleet.define("backup", every_ms, fields);
+        fleet.run_until(205 * SECOND);
+        fleet.obey_stops();
+        fleet.run(SECOND);
+        fleet.assert_reasons(&[cause]);
+        fleet.set("a", Condition::Fit);
+        fleet.release();
+        fleet.admin.run_now("backup", &RunNow { force: true, ..RunNow::default() }).unwrap();
+        fleet.run(2 * SECOND);
+        fleet.assert_reasons(&[]);
+    }
+}
+
+#[test]
+fn themis_job_that_outgrows_its_window_is_a_problem() {
+    let fleet = Fleet::new(&["a"]);
+    fleet.set("a", Condition::Hanging);
+    let backup = json!({
+        "id": "backup",
+        "tasks": ["work"],
+        "cron_expression": "58 0 * * *",
+        "window_start_hour": 0,
+        "window_end_hour": 1,
+    });
+    fleet.admin.put_themis(&backup.to_string(), None).unwrap();
+    fleet.run_until(60 * MINUTE + SECOND);
+    fleet.obey_stops();
+    fleet.run(SECOND);
+    fleet.assert_reasons(&["backup: the last run was cut off"]);
+}
+
+#[test]
+fn cancellation_by_an_operator_and_a_checkpoint_are_no_problem() {
+    let fleet = Fleet::new(&["a"]);
+    fleet.set("a", Condition::Hanging);
+    let windows = json!([{"from_min": 0, "to_min": 3}]);
+    let fields = json!({"windows": windows, "cron": "1 0 * * *", "on_window_close": "checkpoint"});
+    fleet.define("resumes", 0, fields);
+    fleet.define("cancelled", 0, json!({}));
+    let run = fleet.admin.run_now("cancelled", &RunNow::default()).unwrap();
+    fleet.run_until(185 * SECOND);
+    fleet.admin.cancel(run, "not today").unwrap();
+    fleet.run(SECOND);
+    fleet.obey_stops();
+    fleet.run(2 * MINUTE);
+    assert_eq!(fleet.starts().len(), 2);
+    fleet.assert_reasons(&[]);
+}
+
+#[test]
+fn second_skip_for_a_peers_lock_is_a_problem_until_a_run_succeeds() {
+    let fleet = Fleet::new(&["a"]);
+    fleet.use_run_locks("a");
+    let held = fleet.node.session().try_acquire_token(b"job", &LockOptions::default()).unwrap();
+    fleet.define("job", MINUTE, json!({}));
+    fleet.run_until(110 * SECOND);
+    fleet.assert_reasons(&[]);
+    fleet.run(20 * SECOND);
+    fleet.assert_reasons(&["a peer holds the run lock"]);
+    fleet.node.session().release(b"job", held).unwrap();
+    fleet.run(MINUTE);
+    assert_eq!(fleet.starts().len(), 1);
+    fleet.assert_reasons(&[]);
+}
+
+#[test]
+fn node_that_a_per_node_job_excludes_is_forgotten() {
+    for does_node_change in [true, false] {
+        let mut fleet = Fleet::new(&["a"]);
+        fleet.options.labels.insert("disk".to_owned(), "ssd".to_owned());
+        fleet.options.version = 2;
+        fleet.start("b");
+        fleet.options.version = 1;
+        fleet.start("c");
+        fleet.set("c", Condition::Failing);
+        let mut fields = json!({"scope": "each_node", "requires": {"disk": "ssd"}});
+        fleet.define("trim", MINUTE, fields.clone());
+        fleet.run(70 * SECOND);
+        // The next run waits for c.
+        fleet.set("c", Condition::Unfit);
+        fleet.run(MINUTE);
+        fleet.assert_reasons(&["on c, "]);
+        if does_node_change {
+            fleet.crash("c");
+            fleet.options.labels.clear();
+            fleet.start("c");
+        } else {
+            fields["min_version"] = json!(2);
+            fleet.define("trim", MINUTE, fields);
+        }
+        fleet.run(30 * SECOND);
+        fleet.assert_reasons(&[]);
+        fleet.close("c");
+        fleet.run(3 * MINUTE);
+        fleet.assert_reasons(&[]);
+    }
+}
+
+#[test]
+fn lost_run_is_not_retried_on_a_node_that_is_now_excluded() {
+    let mut fleet = Fleet::new(&[]);
+    fleet.options.version = 2;
+    fleet.start("a");
+    fleet.start("b");
+    fleet.set("b", Condition::Hanging);
+    fleet.define(
+        "trim",
+        MINUTE,
+        json!({"scope": "each_node", "min_version": 2, "lost_retries": 1}),
+    );
+    fleet.run(MINUTE);
+    fleet.crash("b");
+    fleet.options.version = 1;
+    fleet.start("b");
+    fleet.run(2 * MINUTE);
+    fleet.assert_reasons(&[]);
+}
+
+#[test]
+fn tick_waits_for_a_drained_node_which_stays_a_target() {
+    let fleet = Fleet::new(&["a"]);
+    fleet.define("trim", 2 * MINUTE, json!({"scope": "each_node"}));
+    assert!(fleet.node.drain(Duration::ZERO).unwrap().remaining.is_empty());
+    fleet.run_until(190 * SECOND);
+    assert_eq!(fleet.starts(), []);
+    fleet.assert_reasons(&["on a, a due tick cannot start: every eligible worker is drained"]);
+    fleet.node.undrain().unwrap();
+    fleet.run(2 * SECOND);
+    assert_eq!(fleet.starts().len(), 1);
+    fleet.assert_reasons(&[]);
+}
+
+#[test]
+fn job_behind_long_runs_is_a_problem_unless_the_queue_moves() {
+    let mut fleet = Fleet::new(&[]);
+    fleet.options.capacity = 1;
+    fleet.start("a");
+    fleet.set("a", Condition::Hanging);
+    for n in 0..5 {
+        fleet.define(&format!("job{n}"), 0, json!({"cron": "1 0 * * *"}));
+    }
+    fleet.run_until(MINUTE);
+    for _ in 0..3 {
+        fleet.run(50 * SECOND);
+        fleet.assert_reasons(&[]);
+        fleet.release();
+    }
+    fleet.run(70 * SECOND);
+    fleet.assert_reasons(&["long runs occupy the whole capacity"]);
 }

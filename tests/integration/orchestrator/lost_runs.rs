@@ -9,7 +9,7 @@ use tenure::base::{Clock, Status};
 use tenure::orchestrator::{Handler, OrchestratorOptions, Stop, TaskContext};
 use tenure::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
 
-use super::workers::{MINUTE, SECOND, START, Workers, no_ramp_up};
+use super::workers::{MINUTE, SECOND, START, Workers};
 use crate::waiting::{LIMIT, wait_until};
 
 /// Worker 0 only dispatches. Workers 1 and 2 have the label that `put` requires.
@@ -17,9 +17,9 @@ fn dispatcher_and_two_workers() -> Workers {
     let eligible = || OrchestratorOptions {
         drive: false,
         labels: BTreeMap::from([("eligible".to_owned(), "yes".to_owned())]),
-        ..no_ramp_up()
+        ..OrchestratorOptions::default()
     };
-    let workers = Workers::new(vec![no_ramp_up(), eligible(), eligible()]);
+    let workers = Workers::new(vec![OrchestratorOptions::default(), eligible(), eligible()]);
     workers.run(SECOND);
     workers
 }
@@ -157,7 +157,7 @@ fn pause_is_cluster_wide_has_a_note_and_expires() {
 
 #[test]
 fn host_lock_is_released_after_every_outcome() {
-    let workers = Workers::new(vec![no_ramp_up()]);
+    let workers = Workers::new(vec![OrchestratorOptions::default()]);
     let session = workers.node.session();
     workers.all[0].set_distributed_lock(Some(session.lock_service())).unwrap();
     let panics = |_: &TaskContext| -> Result<(), String> { panic!("in a handler") };
@@ -265,7 +265,7 @@ fn themis(lock_ttl_ms: u64) -> String {
 // H.
 #[test]
 fn run_lock_covers_a_24_hour_window() {
-    let workers = Workers::new(vec![no_ramp_up()]);
+    let workers = Workers::new(vec![OrchestratorOptions::default()]);
     let session = workers.node.session();
     workers.all[0].set_distributed_lock(Some(session.lock_service())).unwrap();
     workers.all[0].put_themis(&themis(0), None).unwrap();
@@ -292,7 +292,7 @@ fn run_lock_covers_a_24_hour_window() {
 // H.
 #[test]
 fn excessive_lock_ttl_is_rejected_and_short_ttl_warns() {
-    let workers = Workers::new(vec![no_ramp_up()]);
+    let workers = Workers::new(vec![OrchestratorOptions::default()]);
     let orchestrator = &workers.all[0];
     orchestrator.set_distributed_lock(Some(Arc::new(HourlyLockService))).unwrap();
     for ttl in [0, 2 * 3_600_000] {
@@ -320,7 +320,7 @@ fn excessive_lock_ttl_is_rejected_and_short_ttl_warns() {
 // Otherwise `close` would wait for its own caller until the timeout.
 #[test]
 fn close_from_a_handler_fails_with_would_deadlock() {
-    let workers = Workers::new(vec![no_ramp_up()]);
+    let workers = Workers::new(vec![OrchestratorOptions::default()]);
     let (own, close_status) = (workers.all[0].clone(), Arc::new(Mutex::new(None)));
     let sink = close_status.clone();
     let closes = move |_: &TaskContext| {
@@ -369,7 +369,7 @@ fn lost_run_frees_its_lock_for_the_retry() {
 
 #[test]
 fn run_stops_if_its_lock_cannot_be_renewed() {
-    let workers = Workers::new(vec![no_ramp_up()]);
+    let workers = Workers::new(vec![OrchestratorOptions::default()]);
     let session = workers.node.open_session("locks", Duration::from_secs(60)).unwrap();
     workers.all[0].set_distributed_lock(Some(session.lock_service())).unwrap();
     workers.put_long("s", json!({"scope": "singleton"}));

@@ -9,15 +9,20 @@ use tenure::base::{Clock, Status};
 use tenure::ledger::schedules::Schedule;
 use tenure::orchestrator::{Orchestrator, OrchestratorOptions, RunNow, Stop, TaskContext};
 
-use super::workers::{MINUTE, SECOND, START, Workers, no_ramp_up};
+use super::workers::{MINUTE, SECOND, START, Workers};
 
 #[test]
 fn labels_and_versions_choose_the_worker() {
     let disk = |kind: &str| BTreeMap::from([("disk".to_owned(), kind.to_owned())]);
     let workers = Workers::new(vec![
-        OrchestratorOptions { version: 1, labels: disk("ssd"), ..no_ramp_up() },
-        OrchestratorOptions { version: 2, labels: disk("hdd"), ..no_ramp_up() },
-        OrchestratorOptions { version: 2, labels: disk("ssd"), capacity: 1, ..no_ramp_up() },
+        OrchestratorOptions { version: 1, labels: disk("ssd"), ..OrchestratorOptions::default() },
+        OrchestratorOptions { version: 2, labels: disk("hdd"), ..OrchestratorOptions::default() },
+        OrchestratorOptions {
+            version: 2,
+            labels: disk("ssd"),
+            capacity: 1,
+            ..OrchestratorOptions::default()
+        },
     ]);
     let put = |id: &str, fields: Value| {
         let mut schedule = json!({
@@ -60,7 +65,11 @@ fn labels_and_versions_choose_the_worker() {
 #[test]
 fn least_loaded_placement_spreads_runs_evenly() {
     for (placement, even) in [("least_loaded", true), ("rendezvous", false)] {
-        let workers = Workers::new(vec![no_ramp_up(), no_ramp_up(), no_ramp_up()]);
+        let workers = Workers::new(vec![
+            OrchestratorOptions::default(),
+            OrchestratorOptions::default(),
+            OrchestratorOptions::default(),
+        ]);
         workers.run(SECOND);
         for n in 0..30 {
             workers
@@ -83,8 +92,12 @@ fn least_loaded_placement_spreads_runs_evenly() {
 fn run_needing_a_budget_and_a_worker_is_not_starved() {
     let label = |what: &str| BTreeMap::from([(what.to_owned(), "yes".to_owned())]);
     let workers = Workers::new(vec![
-        OrchestratorOptions { labels: label("pinned"), capacity: 1, ..no_ramp_up() },
-        OrchestratorOptions { labels: label("other"), ..no_ramp_up() },
+        OrchestratorOptions {
+            labels: label("pinned"),
+            capacity: 1,
+            ..OrchestratorOptions::default()
+        },
+        OrchestratorOptions { labels: label("other"), ..OrchestratorOptions::default() },
     ]);
     workers.run(SECOND);
     workers.all[0].set_budget("disk", 1).unwrap();
@@ -131,7 +144,11 @@ fn run_needing_a_budget_and_a_worker_is_not_starved() {
 
 #[test]
 fn triggers_with_the_same_key_create_one_run() {
-    let workers = Workers::new(vec![no_ramp_up(), no_ramp_up(), no_ramp_up()]);
+    let workers = Workers::new(vec![
+        OrchestratorOptions::default(),
+        OrchestratorOptions::default(),
+        OrchestratorOptions::default(),
+    ]);
     let schedule: Schedule = serde_json::from_value(
         json!({"id": "s", "scope": "singleton", "tasks": [{"kind": "work"}]}),
     )
@@ -144,32 +161,19 @@ fn triggers_with_the_same_key_create_one_run() {
 }
 
 #[test]
-fn new_dispatcher_limits_starts_during_ramp_up() {
-    let ramp = || OrchestratorOptions {
-        ramp_up: Duration::from_secs(5),
-        ramp_starts: 10,
-        ..OrchestratorOptions::default()
-    };
-    let workers = Workers::new(vec![ramp(), ramp()]);
+fn burst_of_runs_starts_at_once_up_to_the_default_capacity() {
+    let workers = Workers::new(vec![OrchestratorOptions::default()]);
     workers.run(SECOND / 2);
     for n in 0..300 {
-        let schedule =
-            json!({"id": format!("s{n}"), "scope": "singleton", "tasks": [{"kind": "work"}]});
-        workers.all[0].put_json(&schedule.to_string(), None).unwrap();
-        workers.all[0].run_now(&format!("s{n}"), &RunNow::default()).unwrap();
+        workers.put_long(&format!("s{n}"), json!({"scope": "singleton"}));
+        workers.trigger(&format!("s{n}"));
     }
-    let slow: Vec<usize> = (0..4).map(|_| workers.run(SECOND).len()).collect();
-    // The limit applies per clock second, and a measured interval may span two of them.
-    assert!(slow.iter().all(|n| (10..=40).contains(n)), "{slow:?}");
-    assert!(slow.iter().sum::<usize>() <= 5 * 20, "{slow:?}");
-    let rest = workers.run(3 * SECOND).len();
-    assert_eq!(rest + slow.iter().sum::<usize>(), 300);
-}
-
-#[test]
-fn default_ramp_up_is_ten_starts_per_second_for_30_seconds() {
-    let options = OrchestratorOptions::default();
-    assert_eq!((options.ramp_up, options.ramp_starts), (Duration::from_secs(30), 10));
+    for expected in [256, 44] {
+        workers.run(SECOND / 10);
+        let tasks = workers.take_long_tasks();
+        assert_eq!(tasks.len(), expected);
+        tasks.iter().for_each(|(_, task)| task.finish(Ok(())));
+    }
 }
 
 #[test]
@@ -183,7 +187,7 @@ fn each_node_scope_respects_max_parallel() {
         (json!({"max_parallel": 3, "max_parallel_percent": 40}), 2),
         (json!({"max_parallel": 0, "max_parallel_percent": 1}), 1),
     ] {
-        let workers = Workers::new((0..5).map(|_| no_ramp_up()).collect());
+        let workers = Workers::new((0..5).map(|_| OrchestratorOptions::default()).collect());
         workers.run(SECOND);
         workers.put_long("s", json!({"scope": {"each_node": scope}, "every_ms": MINUTE}));
         let (mut running, mut done, mut max_running) = (Vec::new(), BTreeSet::new(), 0);
@@ -209,7 +213,7 @@ fn each_target_scope_runs_on_one_replica_and_respects_max_parallel() {
     for (scope, expected_parallel) in
         [(json!({}), 6), (json!({"max_parallel": 1}), 1), (json!({"max_parallel": 4}), 4)]
     {
-        let workers = Workers::new((0..3).map(|_| no_ramp_up()).collect());
+        let workers = Workers::new((0..3).map(|_| OrchestratorOptions::default()).collect());
         // Each target has two replicas, and only one of them runs the task.
         let owners =
             |target: usize| vec![format!("w{}", target % 3), format!("w{}", (target + 1) % 3)];
@@ -245,7 +249,7 @@ fn each_target_scope_runs_on_one_replica_and_respects_max_parallel() {
 #[test]
 #[ignore = "slow"]
 fn halt_after_failures_applies_per_tick() {
-    let workers = Workers::new((0..5).map(|_| no_ramp_up()).collect());
+    let workers = Workers::new((0..5).map(|_| OrchestratorOptions::default()).collect());
     workers.run(SECOND);
     let scope = json!({"each_node": {"max_parallel": 1, "halt_after_failures": 2}});
     workers.put_long("s", json!({"scope": scope, "every_ms": 10 * MINUTE}));
@@ -278,9 +282,9 @@ fn wall_clock_steps_do_not_affect_a_run_lease() {
     let eligible = || OrchestratorOptions {
         drive: false,
         labels: BTreeMap::from([("eligible".to_owned(), "yes".to_owned())]),
-        ..no_ramp_up()
+        ..OrchestratorOptions::default()
     };
-    let workers = Workers::new(vec![no_ramp_up(), eligible(), eligible()]);
+    let workers = Workers::new(vec![OrchestratorOptions::default(), eligible(), eligible()]);
     workers.put_long(
         "s",
         json!({"scope": "singleton", "lost_retries": 3, "requires": {"eligible": "yes"}}),
@@ -314,7 +318,7 @@ fn wall_clock_steps_do_not_affect_a_run_lease() {
 
 #[test]
 fn task_detects_lease_expiry_when_renewals_stall() {
-    let workers = Workers::new(vec![no_ramp_up()]);
+    let workers = Workers::new(vec![OrchestratorOptions::default()]);
     workers.put_long("s", json!({"scope": "singleton"}));
     workers.all[0].run_now("s", &RunNow::default()).unwrap();
     workers.run(SECOND);
@@ -333,7 +337,8 @@ fn task_detects_lease_expiry_when_renewals_stall() {
 
 #[test]
 fn status_reports_skip_reasons_and_waiting_runs() {
-    let workers = Workers::new(vec![OrchestratorOptions { capacity: 2, ..no_ramp_up() }]);
+    let workers =
+        Workers::new(vec![OrchestratorOptions { capacity: 2, ..OrchestratorOptions::default() }]);
     workers.all[0].set_budget("disk", 1).unwrap();
     workers.put_long(
         "a",
@@ -388,7 +393,8 @@ fn status_reports_skip_reasons_and_waiting_runs() {
 
 #[test]
 fn dropped_orchestrator_neither_dispatches_nor_runs_tasks() {
-    let mut workers = Workers::new(vec![no_ramp_up(), no_ramp_up()]);
+    let mut workers =
+        Workers::new(vec![OrchestratorOptions::default(), OrchestratorOptions::default()]);
     workers.all[0]
         .put_json(
             r#"{"id": "s", "scope": "singleton", "every_ms": 1000, "tasks": [{"kind": "work"}]}"#,
@@ -406,7 +412,8 @@ fn dropped_orchestrator_neither_dispatches_nor_runs_tasks() {
 
 #[test]
 fn dispatch_resumes_after_the_lock_expires_locally() {
-    let workers = Workers::new(vec![no_ramp_up(), no_ramp_up()]);
+    let workers =
+        Workers::new(vec![OrchestratorOptions::default(), OrchestratorOptions::default()]);
     workers.all[0]
         .put_json(
             r#"{"id": "s", "scope": "singleton", "every_ms": 1000, "tasks": [{"kind": "work"}]}"#,
@@ -426,7 +433,7 @@ fn dispatch_resumes_after_the_lock_expires_locally() {
 
 #[test]
 fn locally_lost_attempt_is_not_restarted() {
-    let workers = Workers::new(vec![no_ramp_up()]);
+    let workers = Workers::new(vec![OrchestratorOptions::default()]);
     workers.put_long("s", json!({"scope": "singleton", "lease_ms": 1000, "lost_retries": 1}));
     workers.all[0].run_now("s", &RunNow::default()).unwrap();
     workers.run(50);

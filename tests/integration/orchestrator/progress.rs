@@ -62,7 +62,7 @@ fn server_that_accepts_too_late_starts_nothing() {
 #[test]
 fn jobs_run_after_all_servers_were_down_over_the_tick() {
     let mut fleet = twelve_jobs();
-    fleet.drain("a");
+    fleet.close("a");
     // Without a quorum, the last servers to stop cannot deregister.
     fleet.crash("b");
     fleet.crash("c");
@@ -186,7 +186,7 @@ fn check_progress(seed: u64) {
             match (fleet.condition(server), rng.below(6)) {
                 (None, _) => fleet.start(server),
                 (_, 0 | 1) => fleet.crash(server),
-                (_, 2) => fleet.drain(server),
+                (_, 2) => fleet.close(server),
                 (_, 3) => fleet.set(server, Condition::Fit),
                 _ => fleet.set(server, Condition::Unfit),
             }

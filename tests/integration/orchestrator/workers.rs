@@ -101,7 +101,3 @@ impl Workers {
         lines.as_array().unwrap().clone()
     }
 }
-
-pub fn no_ramp_up() -> OrchestratorOptions {
-    OrchestratorOptions { ramp_up: Duration::ZERO, ..OrchestratorOptions::default() }
-}

@@ -205,9 +205,7 @@ int main() {
     tenure::DatabaseMaintenanceOrchestrator themis(*node);
     if (!themis.start() || !share_lock(themis, *node, "a")) return 5;
   }
-  tenure::OrchestratorOptions options;
-  options.ramp_up_ms = TENURE_ZERO;
-  auto orch = tenure::Orchestrator::open(*node, options);
+  auto orch = tenure::Orchestrator::open(*node);
   if (!orch) return 2;
   auto run = compact_nightly(*orch);
   if (!run) return 3;

@@ -143,7 +143,7 @@ def test_cancellation_reaches_a_running_handler():
 
 def test_run_that_ignores_cancellation_is_fenced_and_reported(caplog):
     caplog.set_level(logging.ERROR, "tenure")
-    with tenure.Node() as node, node.orchestrator(ramp_up=0) as orch:
+    with tenure.Node() as node, node.orchestrator() as orch:
         started, unblock, errors = threading.Event(), threading.Event(), []
 
         @orch.task("unresponsive")

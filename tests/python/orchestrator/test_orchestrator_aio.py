@@ -26,7 +26,7 @@ def test_asyncio_orchestrator_mirrors_the_blocking_api():
 
 def run_on_node(scenario, **settings):
     async def main():
-        async with tenure.aio.Node(**settings) as node, await node.orchestrator(ramp_up=0) as orch:
+        async with tenure.aio.Node(**settings) as node, await node.orchestrator() as orch:
             await asyncio.wait_for(scenario(node, orch), LIMIT)
 
     asyncio.run(main())
@@ -115,7 +115,7 @@ def test_coroutines_work_as_precondition_and_topology_callbacks():
 
 
 def test_handler_whose_loop_is_closed_fails_its_task():
-    with tenure.Node() as node, node.orchestrator(ramp_up=0) as plain:
+    with tenure.Node() as node, node.orchestrator() as plain:
 
         async def register():
             orch = tenure.aio.Orchestrator(plain, False)

@@ -53,7 +53,7 @@ class Members:
             )
         for name in names:
             self.nodes[name].wait_ready(timeout=LIMIT)
-            self.orchs[name] = self.nodes[name].orchestrator(ramp_up=0)
+            self.orchs[name] = self.nodes[name].orchestrator()
             self.orchs[name].task("work")(lambda task: self.ran.append(task.tick))
 
     def stop(self, *names):

@@ -60,7 +60,7 @@ def test_precondition_defers_a_run_and_its_reason_is_reported():
 
 @pytest.mark.suite("slow")
 def test_hung_precondition_defers_the_run():
-    with tenure.Node() as node, node.orchestrator(ramp_up=0) as orch:
+    with tenure.Node() as node, node.orchestrator() as orch:
         ran, hung, unblock = [], threading.Event(), threading.Event()
         orch.task("work")(lambda task: ran.append(task.attempt))
 
@@ -144,7 +144,7 @@ def test_targets_run_on_their_owners_in_a_cluster(tmp_path):
         )
         for name, node in zip(names, nodes, strict=True):
             node.wait_ready(timeout=LIMIT)
-            orch = node.orchestrator(ramp_up=0)
+            orch = node.orchestrator()
             orch.task("work")(lambda task, name=name: ran.append((name, task.target, task.tick)))
             orch.set_topology(lambda _schedule: owners)
             orchestrators.append(orch)

@@ -33,7 +33,7 @@ WORKER = textwrap.dedent("""
     config = json.loads(sys.argv[1])
     node = tenure.Node(**config["settings"])
     node.wait_ready(timeout=config["limit"])
-    orch = node.orchestrator(ramp_up=0)
+    orch = node.orchestrator()
     emit = lambda *values: os.write(1, json.dumps([*values, time.time()]).encode() + b"\\n")
     @orch.task("work")
     def work(task):

@@ -27,7 +27,7 @@ def test_schedule_resumes_after_a_clock_that_was_an_hour_ahead_is_corrected():
     with tenure.Node() as node:
         for offset in (0.0, 3600.0, 0.0):
             ran: list = []
-            with node.orchestrator(ramp_up=0, wall_offset=offset) as orch:
+            with node.orchestrator(wall_offset=offset) as orch:
                 every_second(orch, ran)
                 wait_until(lambda ran=ran: len(ran) >= 2)
                 # Take a copy, because handlers are still appending.
@@ -113,7 +113,7 @@ def test_shorthand_forms_are_accepted():
 
 
 def test_schedule_without_a_handler_is_reported_in_log_and_health(caplog):
-    with tenure.Node() as node, node.orchestrator(ramp_up=0) as orch:
+    with tenure.Node() as node, node.orchestrator() as orch:
         orch.task("vacuum")(lambda _task: None)
         wait_until(lambda: orch.status()["workers"])
         with caplog.at_level(logging.WARNING, logger="tenure"):
@@ -143,7 +143,7 @@ def test_schedule_without_a_handler_is_reported_in_log_and_health(caplog):
 
 def test_close_inside_a_handler_is_rejected():
     """The call fails immediately and closes nothing, in both APIs."""
-    with tenure.Node() as node, node.orchestrator(ramp_up=0) as orch:
+    with tenure.Node() as node, node.orchestrator() as orch:
         errors: list = []
 
         def close_orchestrator(_task):
@@ -160,7 +160,7 @@ def test_close_inside_a_handler_is_rejected():
         assert errors
 
     async def main():
-        async with tenure.aio.Node() as node, await node.orchestrator(ramp_up=0) as orch:
+        async with tenure.aio.Node() as node, await node.orchestrator() as orch:
             rejected = asyncio.Event()
 
             @orch.task("t")
@@ -179,7 +179,7 @@ def test_close_inside_a_handler_is_rejected():
 WORKER = """
 import sys, time, tenure
 node = tenure.Node(node_id="a", data_dir=sys.argv[1], session_ttl=float(sys.argv[3]))
-orch = node.orchestrator(ramp_up=0)
+orch = node.orchestrator()
 orch.task(sys.argv[2])(lambda task: None)
 while [worker["kinds"] for worker in orch.status()["workers"]] != [[sys.argv[2]]]: time.sleep(0.05)
 print("alone")

@@ -70,7 +70,7 @@ def wait_for_job(orch, run):
 def test_job_is_skipped_and_names_the_peer_that_holds_its_lock(pair, caplog):
     a, b = pair
     ran = []
-    with a.orchestrator(ramp_up=0) as orch:
+    with a.orchestrator() as orch:
         orch.task("compact")(lambda task: ran.append(task.run))
         orch.set_distributed_lock(a)
         orch.put_themis(entry("s"))
@@ -95,7 +95,7 @@ def test_job_is_skipped_and_names_the_peer_that_holds_its_lock(pair, caplog):
 
 def test_lock_is_held_until_a_cancelled_job_returns(pair):
     a, b = pair
-    with a.orchestrator(ramp_up=0) as orch:
+    with a.orchestrator() as orch:
         seen, unblock = [], threading.Event()
 
         @orch.task("compact")
@@ -124,7 +124,7 @@ def test_peer_can_acquire_the_lock_after_its_ttl_expires(pair):
     A job that outlasts the TTL continues without the lock, which is why ticks are also claimed.
     """
     a, b = pair
-    with a.orchestrator(ramp_up=0) as orch:
+    with a.orchestrator() as orch:
         started, unblock = threading.Event(), threading.Event()
         orch.task("compact")(lambda task: (started.set(), unblock.wait(2 * LIMIT)))
         orch.set_distributed_lock(a)
@@ -153,7 +153,7 @@ def test_run_is_deferred_while_the_lock_service_is_unreachable():
             raise ConnectionError("no route")
 
     ran = []
-    with tenure.Node() as node, node.orchestrator(ramp_up=0) as orch:
+    with tenure.Node() as node, node.orchestrator() as orch:
         orch.task("compact")(lambda task: ran.append(task.run))
         orch.put_themis(entry("s"))
         orch.set_distributed_lock(Broken())
@@ -202,7 +202,7 @@ def test_lock_only_mode_duplicates_ticks_and_is_reported_as_unsafe():
     try:
 
         def lock_only(i, offset):
-            orch = nodes[i].orchestrator(ramp_up=0, lock_only=True, wall_offset=offset)
+            orch = nodes[i].orchestrator(lock_only=True, wall_offset=offset)
             orch.set_distributed_lock(Plain(table, f"n{i}"))
             assert any("lock_only" in option for option in orch.status()["unsafe_options"])
             assert orch.health()["status"] == "degraded"
@@ -229,7 +229,7 @@ def test_claims_prevent_duplicate_ticks(tmp_path):
         for node in nodes:
             node.wait_ready(timeout=LIMIT)
         runs = count_runs_per_tick(
-            lambda i, offset: nodes[i].orchestrator(ramp_up=0, wall_offset=offset),
+            lambda i, offset: nodes[i].orchestrator(wall_offset=offset),
             lambda counts: len(counts) > 3,
         )
         assert max(runs.values()) == 1, runs
@@ -241,7 +241,7 @@ def test_node_has_one_orchestrator_at_a_time():
     A later orchestrator does not repeat an attempt that its predecessor started.
     """
     with tenure.Node() as node:
-        attempts, unblock, orch = [], threading.Event(), node.orchestrator(ramp_up=0)
+        attempts, unblock, orch = [], threading.Event(), node.orchestrator()
         with pytest.raises(tenure.MisuseError):
             node.orchestrator()
         orch.task("t")(
@@ -257,7 +257,7 @@ def test_node_has_one_orchestrator_at_a_time():
         with pytest.raises(tenure.OperationTimeout):
             orch.close(timeout=0.05)
         unblock.set()
-        with node.orchestrator(ramp_up=0) as later:
+        with node.orchestrator() as later:
             later.task("t")(lambda task: attempts.append(task.attempt))
             wait_until(lambda: later.run(run)["state"] == "succeeded", "the run is retried")
         assert attempts == [1, 2]

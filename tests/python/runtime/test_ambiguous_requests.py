@@ -30,7 +30,7 @@ REQUESTS = {
     ],
     "group_keywords": [('{"lease_ttl": 1, "lease_ttl_ms": 5}', "lease_ttl_ms")],
     "orchestrator_options": [
-        ('{"ramp_starts": 1}', "ramp_starts"),
+        ('{"threads": 1}', "threads"),
         ('{"drive": true, "drive": false}', "drive"),
     ],
     "run_options": [('{"colour": 1}', "colour"), ('{"key": "a", "key": "b"}', "key")],

@@ -135,7 +135,7 @@ def commit():
         change.create("collection", "c", b"")
 
 started = threading.Event()
-orch = node.orchestrator(ramp_up=0)
+orch = node.orchestrator()
 orch.task("work")(lambda task: (started.set(), time.sleep(600)))
 orch.schedule("s", "work", scope="singleton")
 orch.run_now("s")

@@ -63,7 +63,7 @@ with tenure.Node() as node:
     assert sorted(map(str, steps)) == ["True", "locked"], steps
     assert [event.kind for event in events] == ["lost"], events
     wait_until(lambda: node.holder("k") is None)
-    with node.orchestrator(ramp_up=0) as orch:
+    with node.orchestrator() as orch:
         done = []
         orch.task("t")(lambda task: done.append(task.tick))
         orch.schedule("s", "t", every=3600, scope="singleton")

@@ -12,7 +12,7 @@ def test_closing_a_node_closes_its_orchestrator_first(tmp_path):
     """A run is cancelled while it still holds its lease, so its result is recorded."""
     started, seen = threading.Event(), []
     with tenure.Node(node_id="a", data_dir=tmp_path) as node:
-        orch = node.orchestrator(ramp_up=0)
+        orch = node.orchestrator()
 
         @orch.task("work")
         def work(task):

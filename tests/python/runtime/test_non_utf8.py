@@ -25,7 +25,7 @@ def fail(*_: object) -> None:
 
 
 def test_task_failure_with_a_non_utf8_message_is_reported(node):
-    with node.orchestrator(ramp_up=0) as orch:
+    with node.orchestrator() as orch:
         orch.task("read")(fail)
         orch.schedule("s", "read", every=86400, scope="singleton")
         run = orch.run_now("s")

@@ -17,7 +17,7 @@ grant = node.acquire("k")
 notified, done = threading.Event(), threading.Event()
 grant.lost.add_callback(lambda lost: notified.set())
 gate = node.gate("w")
-orch = node.orchestrator(ramp_up=0)
+orch = node.orchestrator()
 
 def fail(task):
     raise RuntimeError("x" * 4000)

@@ -27,7 +27,7 @@ def test_client_clock_skew_does_not_shift_schedules(tmp_path: Path) -> None:
             node_id="a", data_dir=tmp_path, listen=address, peers={"a": address}, **PATIENT
         ) as member,
         tenure.connect(address, **PATIENT) as client,
-        member.orchestrator(ramp_up=0) as worker,
+        member.orchestrator() as worker,
         client.orchestrator(wall_offset=DAY) as skewed,
     ):
         client.wait_ready(timeout=LIMIT)

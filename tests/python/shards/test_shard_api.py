@@ -349,7 +349,7 @@ def test_each_target_schedules_target_groups():
     with (
         tenure.Node(node_id="solo", **NODE_SETTINGS) as node,
         node.shards(EmptyHost(), address="here:1", max_groups=2, callback_timeout=LIMIT) as shards,
-        node.orchestrator(ramp_up=0) as orch,
+        node.orchestrator() as orch,
     ):
         wait_until(node.servers.list, "the node is registered")
         for group in ("g1", "g2"):

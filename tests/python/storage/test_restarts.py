@@ -82,7 +82,7 @@ RUN = (
 if sys.argv[3] == "again" and node.holder("tenure/orchestrator/driver"):
     print("busy", flush=True)
     os._exit(1)
-orch = node.orchestrator(ramp_up=0)
+orch = node.orchestrator()
 @orch.task("work")
 def work(task):
     print("attempt", task.attempt, flush=True)

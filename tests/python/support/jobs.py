@@ -59,7 +59,7 @@ class Jobs:
         self.database = Database(database)
         self.finish = threading.Event()
         self.attempts: list[dict[str, Any]] = []
-        self.orch = node.orchestrator(ramp_up=0)
+        self.orch = node.orchestrator()
         self.orch.task("work")(self.work)
 
     def work(self, task: tenure.orchestrator.Task) -> None:

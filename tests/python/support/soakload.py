@@ -19,7 +19,7 @@ class Worker:
 
     def __init__(self, node: tenure.Node) -> None:
         self.runs = 0
-        self._orchestrator = node.orchestrator(ramp_up=0)
+        self._orchestrator = node.orchestrator()
         self._orchestrator.task("count")(self._count)
 
     def _count(self, _: tenure.orchestrator.Task) -> None:

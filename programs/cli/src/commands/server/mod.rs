@@ -23,8 +23,9 @@ pub enum Action {
     /// Move all primaries off a node, for example before a restart
     ///
     /// The node remains a replica of its groups and keeps its data. It does not become a primary
-    /// again until `tenure server restore`, even after a restart. Exit status 1: a switchover has
-    /// not completed; the error gives the reason, and the evacuation continues.
+    /// again until `tenure server restore`, even after a restart, and starts no job while its
+    /// replica is open. Exit status 1: a switchover has not completed; the error gives the reason,
+    /// and the evacuation continues.
     Evacuate {
         /// Node name
         node: Id,

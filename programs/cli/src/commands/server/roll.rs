@@ -15,6 +15,8 @@ use rustix::fs::{Access, access};
 use serde_json::json;
 use tenure::Node;
 use tenure::base::{self, Status};
+use tenure::ledger::schedules::{OrchQuery, OrchQueryResult};
+use tenure::orchestrator::OrchestratorOptions;
 use tenure::replication::{GroupStatus, NodeState, ServerStatus};
 
 use super::{evacuate_until_clear, missing_successor};
@@ -35,8 +37,8 @@ pub struct Roll {
     /// How long a node must stay in sync before the next one is restarted
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = time::duration)]
     settle: Duration,
-    /// Timeout for each of two waits per node: for its evacuation, and for it to catch up after the
-    /// restart
+    /// Timeout for each of two waits per node: for its evacuation and its jobs, and for it to catch
+    /// up after the restart
     #[arg(long, value_name = "SECONDS", default_value = "600", value_parser = time::duration)]
     timeout: Duration,
     /// The command that restarts one node; {node} is replaced with the node's name
@@ -54,6 +56,8 @@ impl Roll {
                 let message = format!("cannot roll {name}: {problems}; see `tenure group status`");
                 return Err(base::Error::new(Status::Unsafe, message).into());
             }
+            // A missing permission must show before the node is evacuated.
+            running_jobs(&node, client)?;
             self.restart(&node, program, client, out)
                 .map_err(|error| left_evacuated(&name, &error, out))?;
         }
@@ -99,7 +103,9 @@ impl Roll {
             let groups = groups_of(node, client)?;
             let pending: Vec<_> =
                 groups.iter().filter_map(|g| missing_successor(node, g)).collect();
-            Ok(if pending.is_empty() { degraded(&groups) } else { pending })
+            let mut blockers = if pending.is_empty() { degraded(&groups) } else { pending };
+            blockers.extend(running_jobs(node, client)?);
+            Ok(blockers)
         })?;
         report("evacuated", "evacuated")?;
 
@@ -221,6 +227,23 @@ fn degraded(groups: &[GroupStatus]) -> Vec<String> {
         }
     }
     problems
+}
+
+/// Describes the jobs that a restart of the node would interrupt.
+fn running_jobs(node: &str, client: &Node) -> Result<Vec<String>> {
+    let orchestrator = client.orchestrator(OrchestratorOptions::default())?;
+    let OrchQueryResult::Status(status) = orchestrator.query(OrchQuery::Status)? else {
+        return Err(base::Error::from(Status::Internal).into());
+    };
+    let mut jobs = Vec::new();
+    for worker in status.workers.iter().filter(|worker| worker.name == node) {
+        if worker.running > 0 {
+            jobs.push(format!("jobs that are still running on it: {}", worker.running));
+        } else if !worker.is_draining {
+            jobs.push("it still accepts jobs".to_owned());
+        }
+    }
+    Ok(jobs)
 }
 
 /// Returns the random ID (not the PID) of the process that is registered as `node`, or `None` if

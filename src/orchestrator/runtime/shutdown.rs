@@ -1,0 +1,138 @@
+//! The two ways in which a node stops running jobs. A drain lets its handlers run to their end, and
+//! a close signals them to stop. Both keep the runs' leases while they wait.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+
+use super::{Orchestrator, OrchestratorCore, runner};
+use crate::base::interrupt::is_interrupted;
+use crate::base::sync::lock;
+use crate::base::{Error, Result, Status, thread};
+use crate::ledger::schedules::OrchOp;
+use crate::node::delivery::check_may_block;
+use crate::node::wake::Deadline;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Maximum number of runs that the error of a close names.
+const NAMED_RUNS_MAX: usize = 5;
+
+impl OrchestratorCore {
+    /// Waits for the jobs of a draining node, and describes those that remain.
+    pub(super) fn drain(&self, deadline: &Deadline) -> Vec<String> {
+        if self.is_closed() {
+            return self.unfinished_runs();
+        }
+        self.wake.raise();
+        // Until then, the driver assigns runs that would have to time out if the node stopped.
+        let is_known = || lock(&self.registration).confirmed.is_some_and(|r| r.is_draining);
+        let is_undone = || !self.host.is_leaving_service();
+        if !lock(&self.handlers).is_empty() {
+            self.session.context.wait_for_cluster(deadline, || is_known() || is_undone());
+        }
+        self.wait_for_runs(deadline, is_undone);
+        self.unfinished_runs()
+    }
+
+    /// Waits until all handlers have returned, and the ledger has their results. Calls `gives_up`
+    /// once per poll.
+    fn wait_for_runs(&self, deadline: &Deadline, gives_up: impl Fn() -> bool) {
+        let context = &self.session.context;
+        while !gives_up() && context.check().is_ok() {
+            let has_handlers = !lock(&self.running_handlers).is_empty();
+            let has_attempts = !lock(&self.runs).is_empty();
+            let is_waiting = has_handlers || (has_attempts && !context.is_cluster_gone());
+            if !is_waiting || deadline.remaining().is_zero() || is_interrupted() {
+                return;
+            }
+            thread::sleep(POLL_INTERVAL.min(deadline.remaining()));
+        }
+    }
+
+    /// Describes each run that would be lost if the process stopped now.
+    fn unfinished_runs(&self) -> Vec<String> {
+        let mut runs = BTreeMap::new();
+        for state in lock(&self.runs).values() {
+            let attempt = state.attempt();
+            if attempt.has_started.load(SeqCst) {
+                runs.insert(attempt.run, (attempt.schedule.id.clone(), "has no recorded result"));
+            }
+        }
+        for ((run, ..), schedule) in lock(&self.running_handlers).iter() {
+            runs.insert(*run, (schedule.clone(), "is still running"));
+        }
+        runs.into_iter().map(|(run, (id, state))| format!("job {id}: run {run} {state}")).collect()
+    }
+
+    /// Deregisters as a worker, and waits for the response.
+    fn leave(&self, deadline: &Deadline) {
+        let session = self.session.id();
+        if !self.is_worker || session.0 == 0 || self.session.context.check().is_err() {
+            return;
+        }
+        if self.manual {
+            return drop(self.execute_as(session, OrchOp::Leave));
+        }
+        let has_left = Arc::new(AtomicBool::new(false));
+        let answered = has_left.clone();
+        let done = Box::new(move |_| answered.store(true, SeqCst));
+        self.session.state.deregister(session, OrchOp::Leave.into(), done);
+        self.session.context.wait_for_cluster(deadline, || has_left.load(SeqCst));
+    }
+}
+
+impl Orchestrator {
+    /// Closes the orchestrator: stops accepting work and signals its runs to stop. Keeps their
+    /// leases for up to `timeout`, whatever their `grace_ms`, and records the outcome of each run
+    /// that ends by then. To let the runs finish without a signal, drain the node first.
+    /// Idempotent.
+    ///
+    /// # Errors
+    /// - [`Status::Timeout`], naming the runs, if a handler remains or a result could not be
+    ///   recorded. Those runs are lost when their leases expire.
+    /// - [`Status::WouldDeadlock`] if called from a blocking handler or a callback. The
+    ///   orchestrator stays open.
+    pub fn close(&self, timeout: Duration) -> Result<()> {
+        let core = &self.0.core;
+        check_may_block()?;
+        if runner::is_in_handler(core) {
+            let message = "cannot close the orchestrator from one of its handlers: the call would \
+                 deadlock; close it from another thread";
+            return Err(Error::new(Status::WouldDeadlock, message));
+        }
+        if core.closed.swap(true, SeqCst) {
+            return Ok(());
+        }
+        let deadline = Deadline::after(timeout);
+        // Another node must drive while this one waits.
+        lock(&core.election).resign();
+        core.stop_all(timeout);
+        core.leave(&deadline);
+        core.wake.raise();
+        core.wait_for_runs(&deadline, || {
+            if core.manual {
+                self.step();
+            }
+            false
+        });
+        core.wake.stop();
+        core.renewals.stop();
+        for thread in std::mem::take(&mut *lock(&self.0.threads)) {
+            if !thread.is_current() {
+                // A panic in that thread has already been logged.
+                let _ = thread.join();
+            }
+        }
+        let unfinished = core.unfinished_runs();
+        core.release_session();
+        let private_node = self.0.private_node.as_ref();
+        let closed = private_node.map_or(Ok(()), |node| node.close(deadline.remaining()));
+        if unfinished.is_empty() {
+            return closed;
+        }
+        let named = unfinished[..unfinished.len().min(NAMED_RUNS_MAX)].join("; ");
+        let message = format!("{} runs did not stop in time: {named}", unfinished.len());
+        Err(Error::new(Status::Timeout, message))
+    }
+}
