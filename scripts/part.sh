@@ -168,6 +168,10 @@ case $1 in
     make python
     sweep 20 tests/python/elections/nemesis.py
     ;;
+  maintenance)
+    make python
+    sweep 10 tests/python/maintenance/operations.py
+    ;;
   hostile)
     make python
     "$python" tests/python/security/hostile.py --seconds "$((60 * ${MINUTES:-1}))" \

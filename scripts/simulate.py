@@ -41,6 +41,9 @@ SIMULATORS = {
     "lingering": Simulator(
         "sim::deployment::tests::random_lingering_faults_lose_no_more_than_claimed", 3
     ),
+    "maintenance": Simulator(
+        "sim::deployment::tests::maintenance::random_operations_cost_nothing", 3
+    ),
     "three-members": Simulator("sim::runs::three_members", 2),
     "five-members": Simulator("sim::runs::five_members", 2),
     "shards": Simulator(

@@ -31,6 +31,7 @@ jobs:
           - tsan
           - upgrade
           - sim
+          - maintenance
           - mutants
           - models
           - fuzz

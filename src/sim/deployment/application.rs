@@ -66,7 +66,7 @@ pub fn start(deployment: &Arc<Deployment>, process: &Arc<Process>, node: &Node) 
         deployment.repeat(process, |_, process| use_catalog(process));
     }
     if deployment.members.contains(&process.name) {
-        run_jobs(deployment, node);
+        run_jobs(deployment, process, node);
     }
 }
 
@@ -107,9 +107,9 @@ fn use_catalog(process: &Process) {
     }
 }
 
-/// Keeps an orchestrator open for the lifetime of the process.
-fn run_jobs(deployment: &Arc<Deployment>, node: &Node) -> ! {
+fn run_jobs(deployment: &Arc<Deployment>, process: &Process, node: &Node) {
     let orchestrator = node.orchestrator(OrchestratorOptions::default()).unwrap();
+    let orchestrator = process.orchestrator.get_or_init(|| orchestrator);
     let ran_at = deployment.job_ran_at.clone();
     let handler = Handler::Blocking(Arc::new(move |_| {
         *lock(&ran_at) = Some(Instant::now());
@@ -125,8 +125,5 @@ fn run_jobs(deployment: &Arc<Deployment>, node: &Node) -> ! {
     };
     while lock(&deployment.job_ran_at).is_none() && orchestrator.put(&schedule, None).is_err() {
         sleep(RETRY_DELAY);
-    }
-    loop {
-        sleep(Duration::MAX);
     }
 }

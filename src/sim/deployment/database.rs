@@ -84,6 +84,8 @@ pub struct Database {
     pub is_promotion_stuck: Mutex<bool>,
     /// If set, the clients' writes fail in this way.
     pub write_fault: Mutex<Option<WriteFault>>,
+    /// How much longer than usual storage needs for each write.
+    pub write_time: Mutex<Duration>,
     /// Until this time, the host answers no callback, client or replica.
     pub stalled_until: Mutex<Instant>,
     pub stream: Mutex<Stream>,
@@ -157,6 +159,7 @@ impl Server {
             role: Mutex::new(Role::Detached),
             is_promotion_stuck: Mutex::new(false),
             write_fault: Mutex::new(None),
+            write_time: Mutex::default(),
             stalled_until: Mutex::new(Instant::now()),
             stream: Mutex::new(Stream::Flowing),
         });
@@ -172,7 +175,10 @@ impl Server {
         for _ in 0..2 {
             deployment.repeat(process, |deployment, process| {
                 deployment.think(Duration::from_millis(400));
-                process.server.get().unwrap().write(deployment, process.name);
+                let server = process.server.get().unwrap();
+                if let Ok(permit) = server.replica.gate().enter() {
+                    server.commit(deployment, process.name, permit);
+                }
             });
         }
         deployment.repeat(process, |deployment, process| {
@@ -193,7 +199,8 @@ impl Server {
 
     /// Waits until storage accepts a write. Returns the permit, unless the write has failed.
     fn reach_storage(&self, deployment: &Deployment, permit: GroupPermit) -> Option<GroupPermit> {
-        sleep(deployment.up_to(Duration::from_millis(20)));
+        let write_time = *lock(&self.database.write_time);
+        sleep(write_time + deployment.up_to(Duration::from_millis(20)));
         while *lock(&self.database.write_fault) == Some(WriteFault::Hang) {
             sleep(REPLICATION_INTERVAL);
         }
@@ -240,12 +247,18 @@ impl Server {
         Some(verdict)
     }
 
-    fn write(&self, deployment: &Deployment, name: &str) {
-        let Ok(permit) = self.replica.gate().enter() else { return };
-        let Some(permit) = self.reach_storage(deployment, permit) else { return };
+    /// Appends an admitted write to the log. Returns `None` if storage has rejected it.
+    pub fn commit(
+        &self,
+        deployment: &Deployment,
+        name: &str,
+        permit: GroupPermit,
+    ) -> Option<Verdict> {
+        let permit = self.reach_storage(deployment, permit)?;
         let written_at = Instant::now();
         let record = lock(&self.database.log).append(permit.epoch());
-        if permit.finish_at(record.offset, WRITE_TIMEOUT) == Verdict::Held {
+        let verdict = permit.finish_at(record.offset, WRITE_TIMEOUT);
+        if verdict == Verdict::Held {
             deployment.trace.record(format_args!("{name} wrote {record}"));
             deployment.counts.record("group write");
             let log = lock(&self.database.log).clone();
@@ -253,6 +266,7 @@ impl Server {
         } else {
             deployment.counts.record("uncertain write");
         }
+        Some(verdict)
     }
 
     /// Copies the primary's log and confirms it. Returns `None` if the primary is not reachable.

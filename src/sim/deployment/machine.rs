@@ -21,7 +21,8 @@ use crate::consensus::{
 use crate::engine::{ClientEngine, Engine, EventSink, RaftEngine};
 use crate::ledger::Params;
 use crate::net::{BreakerSettings, NetSettings, TransportSecurity};
-use crate::node::{Env, Node};
+use crate::node::{Env, Gate, Node};
+use crate::orchestrator::Orchestrator;
 use crate::store::crash_disk::CrashDisk;
 
 const CLUSTER: &str = "sim";
@@ -47,6 +48,8 @@ pub struct Process {
     pub node: OnceLock<Node>,
     pub consensus: OnceLock<ConsensusHandle>,
     pub server: OnceLock<Server>,
+    pub orchestrator: OnceLock<Orchestrator>,
+    pub plain_gate: OnceLock<Gate>,
     pub progress: Mutex<application::Progress>,
 }
 
@@ -131,6 +134,8 @@ impl Machine {
             node: OnceLock::new(),
             consensus: OnceLock::new(),
             server: OnceLock::new(),
+            orchestrator: OnceLock::new(),
+            plain_gate: OnceLock::new(),
             progress: Mutex::default(),
         });
         process.tasks.set_observer(self.name);

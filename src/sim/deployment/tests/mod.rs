@@ -6,11 +6,12 @@ mod closing;
 mod exits;
 mod fleet;
 mod in_sync;
+mod maintenance;
 mod outages;
 mod status;
 mod verdicts;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -20,9 +21,8 @@ use super::super::counts::Counts;
 use super::machine::Process;
 use super::oracle::Service;
 use super::{Deployment, GROUP, OPERATOR, SECOND, VARIANTS, faults, run};
-use crate::base::sync::lock;
-use crate::base::{Status, thread};
-use crate::ledger::schedules::{OrchestratorState, RunScope, Schedule, Task};
+use crate::base::{Clock, Status, thread};
+use crate::ledger::schedules::OrchestratorState;
 use crate::node::LockOptions;
 use crate::orchestrator::Handler;
 use crate::replication::{ExitDetection, GroupStatus, Groups};
@@ -53,6 +53,11 @@ impl Deployment {
 
     async fn status(&self) -> GroupStatus {
         self.command(|groups| groups.status(GROUP)).await.unwrap()
+    }
+
+    /// Returns the operator's wall clock, in Unix ms.
+    fn wall_ms(&self) -> i64 {
+        (self.machine(OPERATOR).clock.realtime_ns() / 1_000_000) as i64
     }
 
     /// Returns the time until the group acknowledges another write.
@@ -234,37 +239,6 @@ fn orchestrator_that_closes_in_an_outage_is_deregistered() {
         deployment.heal(&deployment.names());
         sleep(5 * SECOND).await;
         assert!(!is_registered());
-    });
-}
-
-#[test]
-#[ignore = "slow"]
-fn close_does_not_wait_for_a_stuck_job() {
-    run(0, async |deployment| {
-        let (sender, receiver) = oneshot::channel();
-        deployment.machine("t1").process().unwrap().spawn(|process| {
-            let node = process.node.get().unwrap();
-            let session = node.open_session("extra", 10 * SECOND).unwrap();
-            let orchestrator = session.orchestrator(Default::default(), false).unwrap();
-            let unfinished = Mutex::new(Vec::new());
-            let hang = Handler::Deferred(Arc::new(move |task| lock(&unfinished).push(task)));
-            orchestrator.register("stuck", hang).unwrap();
-            let schedule = Schedule {
-                id: "stuck".to_owned(),
-                every_ms: 1_000,
-                grace_ms: 300_000,
-                scope: Some(RunScope::Singleton),
-                tasks: vec![Task { kind: "stuck".to_owned(), ..Task::default() }],
-                ..Schedule::default()
-            };
-            orchestrator.put(&schedule, None).unwrap();
-            thread::sleep(20 * SECOND);
-            let start = thread::now();
-            drop(node.close(600 * SECOND));
-            sender.send(thread::now() - start).unwrap();
-        });
-        let elapsed = receiver.await.unwrap();
-        assert!((29 * SECOND..31 * SECOND).contains(&elapsed), "{elapsed:?}");
     });
 }
 

@@ -10,11 +10,11 @@ use crate::base::sync::lock;
 use crate::ledger::replication::GroupConfig;
 
 impl Deployment {
-    async fn is_ready(&self, name: &str) -> bool {
+    pub(super) async fn is_ready(&self, name: &str) -> bool {
         self.call(name, |process| process.node.get().unwrap().not_ready().is_empty()).await
     }
 
-    async fn problems(&self) -> String {
+    pub(super) async fn problems(&self) -> String {
         self.status().await.problem_summary().unwrap_or_default()
     }
 }

@@ -1,0 +1,170 @@
+//! Drains, shutdowns and bursts beside running jobs.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::super::super::machine::Process;
+use super::super::super::{Deployment, SECOND, run};
+use super::super::SYNC;
+use super::workload::{Workload, long_handler};
+use crate::base::sync::lock;
+use crate::base::{Status, thread};
+use crate::ledger::schedules::{OrchCounts, OrchestratorState, RunScope, Schedule, Task};
+use crate::orchestrator::{Handler, RunNow};
+
+const DAY: Duration = Duration::from_secs(86_400);
+/// The seed of a deployment whose servers are its members.
+const EMBEDDED: u64 = 3;
+
+impl Deployment {
+    fn job_counts(&self) -> OrchCounts {
+        self.read_ledger(|ledger| ledger.with_orchestrator(OrchestratorState::counts)).unwrap()
+    }
+
+    /// Starts a run on `name` whose handler ignores the stop signal. Returns the run's ID.
+    async fn start_deaf_job(&self, name: &str, time: Duration, grace: Duration) -> u64 {
+        let start = move |process: &Process| {
+            let orchestrator = process.orchestrator.get().unwrap();
+            orchestrator.register("dump", long_handler(move |_| thread::sleep(time)))?;
+            orchestrator.put(&singleton("dump", "dump", grace), None)?;
+            orchestrator.run_now("dump", &RunNow::default())
+        };
+        let run = self.call(name, start).await.unwrap();
+        sleep(SECOND).await;
+        run
+    }
+}
+
+fn singleton(id: &str, kind: &str, grace: Duration) -> Schedule {
+    Schedule {
+        id: id.to_owned(),
+        grace_ms: grace.as_millis() as u32,
+        scope: Some(RunScope::Singleton),
+        tasks: vec![Task { kind: kind.to_owned(), ..Task::default() }],
+        ..Schedule::default()
+    }
+}
+
+#[test]
+fn drained_node_gets_no_run_until_the_drain_is_undone() {
+    run(SYNC, async |deployment| {
+        let workload = Workload::start(deployment, false).await;
+        for _ in 0..12 {
+            workload.schedule(RunScope::Singleton, 5 * SECOND, 3 * SECOND, 8 * SECOND).await;
+        }
+        workload.drain("t2").await;
+        sleep(5 * SECOND).await;
+        assert_eq!(workload.handlers_on("t2"), 0);
+        assert_eq!(workload.handlers_on("t1") + workload.handlers_on("t3"), 12);
+        workload.undrain("t2").await;
+        sleep(7 * SECOND).await;
+        let running = workload.handlers_on("t2");
+        let remaining = workload.try_drain("t2", SECOND).await;
+        assert!(running > 0 && remaining.len() == running, "{running}: {remaining:?}");
+        assert!(remaining.iter().all(|line| line.starts_with("job long")), "{remaining:?}");
+        workload.drain("t2").await;
+        workload.assert_nothing_lost().await;
+    });
+}
+
+#[test]
+fn evacuated_server_gets_no_run() {
+    run(EMBEDDED, async |deployment| {
+        let workload = Workload::start(deployment, false).await;
+        for _ in 0..12 {
+            workload.schedule(RunScope::Singleton, 5 * SECOND, 4 * SECOND, DAY).await;
+        }
+        workload.evacuate("b").await;
+        sleep(6 * SECOND).await;
+        assert_eq!(workload.handlers_on("a") + workload.handlers_on("c"), 12);
+    });
+}
+
+#[test]
+fn close_waits_beyond_the_grace_period_while_another_node_drives() {
+    run(SYNC, async |deployment| {
+        let is_driver = |process: &Process| {
+            process.orchestrator.get().unwrap().status().unwrap()["is_driver"] == true
+        };
+        let mut driver = None;
+        for name in deployment.members {
+            driver = driver.or(deployment.call(name, is_driver).await.then_some(name));
+        }
+        let driver = driver.unwrap();
+        let grace = Duration::from_millis(Schedule::default().grace_ms.into());
+        let run = deployment.start_deaf_job(driver, grace + 5 * SECOND, grace).await;
+        let close = |process: &Process| process.orchestrator.get().unwrap().close(120 * SECOND);
+        deployment.call(driver, close).await.unwrap();
+        assert!(lock(&deployment.job_ran_at).unwrap().elapsed() < 6 * SECOND);
+        let other = deployment.members.into_iter().find(|name| *name != driver).unwrap();
+        let read = move |process: &Process| {
+            process.orchestrator.get().unwrap().query_json("run", "", run).unwrap()
+        };
+        assert_eq!(deployment.call(other, read).await["state"], "succeeded");
+    });
+}
+
+#[test]
+fn node_close_reports_a_handler_that_remains_and_still_hands_over() {
+    run(EMBEDDED, async |deployment| {
+        let primary = deployment.primaries()[0];
+        let run = deployment.start_deaf_job(primary, DAY, SECOND).await;
+        // The ledger then records the run as stuck, but its handler is still there.
+        let cancel = move |process: &Process| process.orchestrator.get().unwrap().cancel(run, "");
+        deployment.call(primary, cancel).await.unwrap();
+        sleep(2 * SECOND).await;
+        let start = Instant::now();
+        let close = |process: &Process| process.node.get().unwrap().close(8 * SECOND);
+        let error = deployment.call(primary, close).await.unwrap_err();
+        assert!((4 * SECOND..8 * SECOND).contains(&start.elapsed()), "{:?}", start.elapsed());
+        assert!(error.status() == Status::Timeout && error.message().contains("dump"), "{error}");
+        assert!(deployment.await_write().await < SECOND);
+        assert_eq!(deployment.status().await.recent.counts.failovers, 0);
+    });
+}
+
+#[test]
+fn burst_on_a_slow_cluster_is_paced_and_repeats_no_request() {
+    const TABLES: usize = 400;
+    run(SYNC, async |deployment| {
+        let starts = Arc::new(Mutex::new(0));
+        for name in deployment.members {
+            let starts = starts.clone();
+            let prepare = move |process: &Process| {
+                let orchestrator = process.orchestrator.get().unwrap();
+                let handler = Handler::Blocking(Arc::new(move |_| {
+                    *lock(&starts) += 1;
+                    Ok(())
+                }));
+                orchestrator.register("compact", handler)?;
+                let table = |n| (format!("table{n}"), vec![format!("t{}", 1 + n % 3)]);
+                orchestrator
+                    .set_topology(Some(Arc::new(move |_| Ok((0..TABLES).map(table).collect()))))
+            };
+            deployment.call(name, prepare).await.unwrap();
+        }
+        let schedule = Schedule {
+            scope: Some(RunScope::EachTarget { max_parallel: 0 }),
+            every_ms: DAY.as_millis() as u64,
+            anchor_ms: deployment.wall_ms() + 3_000,
+            ..singleton("compact", "compact", SECOND)
+        };
+        let put = move |process: &Process| process.orchestrator.get().unwrap().put(&schedule, None);
+        deployment.call("t1", put).await.unwrap();
+        sleep(2 * SECOND).await;
+        deployment.processes().for_each(|process| process.set_sync_time(SECOND / 3));
+        let (before, deadline) = (deployment.job_counts(), Instant::now() + 30 * SECOND);
+        let mut claimed = before.claimed;
+        while *lock(&starts) < TABLES {
+            assert!(Instant::now() < deadline, "{} runs have started", lock(&starts));
+            sleep(SECOND / 10).await;
+            let earlier = std::mem::replace(&mut claimed, deployment.job_counts().claimed);
+            assert!(claimed - earlier <= 64, "{} claims at once", claimed - earlier);
+        }
+        let after = deployment.job_counts();
+        assert!(after.renewals - before.renewals <= claimed - before.claimed + 1, "{after:?}");
+        assert_eq!(after.stale_tokens, before.stale_tokens);
+    });
+}
