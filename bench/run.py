@@ -116,7 +116,10 @@ SUITES = {
             "redis_module/throughput.py", (rounds(15),), ("redis-module", "extension")
         ),
     },
-    "orchestrator": {"all": Benchmark("orchestrator/scheduling.py", needs=("extension",))},
+    "orchestrator": {
+        "scheduling": Benchmark("orchestrator/scheduling.py", needs=("extension",)),
+        "burst": Benchmark("orchestrator/burst.py", needs=("extension",)),
+    },
     "shards": {
         "routed": Benchmark("routed", (rounds(301),)),
         "plan": Benchmark("tenure-bench", ("plan",)),

@@ -11,6 +11,7 @@ import resource
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import tenure
@@ -22,12 +23,23 @@ class Calls:
     def __init__(self, node: tenure.Node) -> None:
         self.node = node
         self.spans: list[tuple[float, float]] = []
+        self.starts: list[tuple[str, float]] = []
         self.lock = threading.Lock()
 
     def timed(self, _task: tenure.orchestrator.Task) -> None:
         start = time.monotonic()
         with self.lock:
             self.spans.append((start, time.monotonic()))
+
+    def late(self, task: tenure.orchestrator.Task) -> None:
+        self.starts.append((task.schedule, time.time() - task.tick.timestamp()))
+
+    def start_count(self) -> int:
+        return len(self.starts)
+
+    def take_starts(self) -> list[tuple[str, float]]:
+        starts, self.starts = self.starts, []
+        return starts
 
     def cpu(self) -> float:
         usage = resource.getrusage(resource.RUSAGE_SELF)
@@ -37,10 +49,11 @@ class Calls:
         self.orch = self.node.orchestrator()
         self.orch.task("nothing")(lambda _task: None)
         self.orch.task("timed")(self.timed)
+        self.orch.task("late")(self.late)
 
     def put(self, schedules: list[dict[str, Any]]) -> None:
-        for fields in schedules:
-            self.orch.schedule(**fields)
+        with ThreadPoolExecutor(16) as pool:
+            list(pool.map(lambda fields: self.orch.schedule(**fields), schedules))
 
     def remove(self, schedules: list[str]) -> None:
         for schedule in schedules:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import json
 import os
@@ -11,6 +12,7 @@ import sys
 import tempfile
 import threading
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -188,8 +190,9 @@ def year() -> None:
         raise SystemExit(f"the digest differs from the golden file: {golden.read_text().strip()}")
 
 
-def main() -> None:
-    year()
+@contextlib.contextmanager
+def cluster() -> Iterator[tuple[list[Member], str]]:
+    """Starts three members. Yields them, and an address for clients."""
     ports = []
     for _ in range(3):
         with socket.socket() as probe:
@@ -212,19 +215,25 @@ def main() -> None:
         try:
             for member in members:
                 member.call("cpu")
-            time.sleep(2)
-            baseline = cpu_usage(members)
-            for member in members:
-                member.call("open")
-            # Measure lag first, because its percentiles are cumulative.
-            lag(members)
-            idle(members, baseline)
-            wake(members)
-            claims(members)
+            yield members, f"127.0.0.1:{ports[0]}"
         finally:
             for member in members:
                 member.process.kill()
                 member.process.wait()
+
+
+def main() -> None:
+    year()
+    with cluster() as (members, _):
+        time.sleep(2)
+        baseline = cpu_usage(members)
+        for member in members:
+            member.call("open")
+        # Measure lag first, because its percentiles are cumulative.
+        lag(members)
+        idle(members, baseline)
+        wake(members)
+        claims(members)
 
 
 if __name__ == "__main__":
