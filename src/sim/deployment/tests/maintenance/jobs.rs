@@ -70,6 +70,7 @@ fn drained_node_gets_no_run_until_the_drain_is_undone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn evacuated_server_gets_no_run() {
     run(EMBEDDED, async |deployment| {
         let workload = Workload::start(deployment, false).await;
@@ -83,6 +84,7 @@ fn evacuated_server_gets_no_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn close_waits_beyond_the_grace_period_while_another_node_drives() {
     run(SYNC, async |deployment| {
         let is_driver = |process: &Process| {

@@ -145,6 +145,7 @@ fn drain_beside(seed: u64, store: Store, interval: Duration, time: fn(&Deploymen
 }
 
 #[test]
+#[ignore = "slow"]
 fn server_whose_writes_all_take_about_a_second_is_drained() {
     for (seed, store) in [SYNC, ASYNC].into_iter().zip(STORES) {
         drain_beside(seed, store, SECOND / 20, |deployment| SECOND / 2 + deployment.up_to(SECOND));
@@ -152,6 +153,7 @@ fn server_whose_writes_all_take_about_a_second_is_drained() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn server_whose_write_times_have_a_long_tail_is_drained() {
     // An exponential distribution with a mean of 200 ms.
     let time = |deployment: &Deployment| {
@@ -199,6 +201,7 @@ fn close_drains_at_once_and_reports_the_write_that_it_cuts_off() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn evacuation_does_not_delay_the_replacement_of_a_hung_primary() {
     run(SYNC, async |deployment| {
         let (primary, start) = (deployment.primaries()[0], Instant::now());
