@@ -223,12 +223,6 @@ fn migrations_complete_or_roll_back_at_every_crash_point() {
     }
 }
 
-// In this run, every server of a damaged group has restarted, so accepting the loss needs force.
-#[test]
-fn operator_recovers_a_group_whose_promises_are_unknown() {
-    simulate(8_820_011);
-}
-
 #[test]
 fn migration_pauses_writes_only_briefly() {
     let mut c = three_groups(1, ReplicationOptions::default(), Sync);

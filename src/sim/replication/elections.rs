@@ -440,6 +440,25 @@ fn log_of_an_abandoned_promotion_does_not_pass_the_floor() {
 }
 
 #[test]
+fn keep_alive_after_a_handover_does_not_raise_the_floor() {
+    let mut c = one_group(3, Async);
+    c.machines[1].callback_faults.insert("promote", CallbackFault::LateReturn(SECOND / 10));
+    c.switch_to(1);
+    c.run_until("the handover", SECOND, |c| c.group().serving().is_none());
+    // Only n3 receives this record, and it receives nothing from n2.
+    c.cut_replication(1);
+    c.append(c.pid(0).unwrap(), "g1", |_| {});
+    c.run_for(SECOND / 100);
+    c.kill(0);
+    assert_eq!(c.await_promotion(), 1);
+    c.fail_over(Some("n3"), true).unwrap();
+    assert_eq!(c.await_promotion(), 2);
+    c.run_for(SECOND);
+    c.kill(2);
+    assert_eq!(c.await_promotion(), 1);
+}
+
+#[test]
 fn diverged_log_ranks_at_its_branch_point_and_may_win() {
     for (priority, winner) in [(200, 2), (50, 0)] {
         let mut c = one_group(3, Async);

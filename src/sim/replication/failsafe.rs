@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use super::cluster::{Cluster, group_spec};
-use super::host::CallbackFault;
+use super::host::{CallbackFault, Disk};
+use super::liveness::PermanentFault;
 use super::promises::Tampering;
 use super::scenario::{FOREVER, LOSSLESS, SECOND, UNBOUNDED, one_group, spec};
 use super::{migrate, step_of};
@@ -131,6 +132,34 @@ fn replica_without_a_session_vouches_for_a_primary_that_writes() {
         assert!(c.checks.ack_count > acks, "{mode:?}: {}", c.describe());
         assert_eq!((c.primary_of("g1"), &c.group().primary_fault), (Some(0), &None));
     }
+}
+
+#[test]
+fn replica_that_cannot_report_its_link_does_not_vouch_for_an_idle_primary() {
+    for fault in [PermanentFault::NoLedger, PermanentFault::NoPosition] {
+        let mut c = armed_group(3, Async);
+        c.host_params.reports_link = true;
+        c.apply_fault(2, fault);
+        c.assert_stable(8 * SECOND);
+        c.apply_fault(0, PermanentFault::Unreachable);
+        assert_eq!(c.await_promotion(), 1, "{fault:?}");
+    }
+}
+
+#[test]
+fn primary_whose_promises_are_not_recorded_is_replaced() {
+    let mut c = armed_group(3, Sync);
+    c.machines[2].link_partition_until_us = FOREVER;
+    c.run_until("the missing promise", 3 * SECOND, |c| !c.group().is_armed());
+    c.cut_from_ledger(0, FOREVER);
+    c.machines[2].link_partition_until_us = 0;
+    // Clients find the primary through the table.
+    c.run_for(3 * SECOND);
+    let acks = c.checks.ack_count;
+    c.start_writers(100_000);
+    c.run_until("a write", 5 * SECOND, |c| {
+        c.checks.ack_count > acks && c.primary_of("g1") > Some(0)
+    });
 }
 
 #[test]
@@ -432,6 +461,24 @@ fn election_without_a_witness_claims_no_bound() {
     }
     c.await_promotion();
     assert_eq!(c.checks.events, [UNBOUNDED]);
+}
+
+#[test]
+fn loss_is_accepted_only_by_force_if_no_server_can_rule_out_promises() {
+    let mut c = armed_group(2, Sync);
+    (0..2).for_each(|machine| c.kill(machine));
+    // After the sessions have expired, the new processes present no proof of exit.
+    c.run_for(8 * SECOND);
+    for machine in 0..2 {
+        c.start(machine);
+        c.machines[machine].process.as_mut().unwrap().sees_predecessor = false;
+        c.replace_disk(machine, "g1", Disk::default());
+    }
+    c.checks.damaged_groups.insert("g1".into());
+    c.assert_blocked();
+    let accept = ReplicationCommand::AcceptLoss { group: "g1".into(), node: None };
+    assert_eq!(c.execute(accept), Err(ReplicationRejection::MayBeServing));
+    c.await_convergence();
 }
 
 #[test]

@@ -200,32 +200,6 @@ fn simulate(seed: u64) -> &'static str {
     }
 }
 
-// In this run, the primary is unreachable, and one replica promises but cannot report its link.
-#[test]
-fn replica_without_a_session_does_not_vouch_for_an_idle_primary() {
-    assert_eq!(simulate(1_030_731_119), "resumed");
-}
-
-// In these runs, the primary is unreachable, and the host of one replica answers no callback.
-#[test]
-fn replica_without_a_position_does_not_vouch_for_an_idle_primary() {
-    for seed in [365_072_087, 365_073_525] {
-        assert_eq!(simulate(seed), "resumed");
-    }
-}
-
-// In this run, the last promise first arrives after the primary has been cut off from the ledger.
-#[test]
-fn primary_whose_promises_are_not_recorded_is_replaced() {
-    assert_eq!(simulate(365_073_085), "resumed");
-}
-
-// In this run, a keep-alive follows a handover, and the next two primaries become unreachable.
-#[test]
-fn keep_alive_after_a_handover_does_not_raise_the_floor() {
-    assert_eq!(simulate(700_100_157), "resumed");
-}
-
 #[test]
 fn stopped_clone_is_not_a_running_server() {
     let mut c = one_group(2, Sync);

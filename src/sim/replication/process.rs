@@ -216,7 +216,7 @@ pub struct Process {
     pub held: Vec<u32>,
     /// Whether the process can prove that the machine's previous process has exited. False models a
     /// start after a reboot.
-    sees_predecessor: bool,
+    pub sees_predecessor: bool,
     is_closing: bool,
     /// Arrival time of the last session or lease request. Those requests arrive in order.
     last_request_us: u64,
