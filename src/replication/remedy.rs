@@ -42,7 +42,7 @@ fn describe_loss(loss: ExpectedLoss) -> String {
                 "acknowledged more"
             };
             format!(
-                "loses every write after {kept} (the log had reached at least {reached}, and the \
+                "loses any write after {kept} (the log had reached at least {reached}, and the \
                  primary may have {since})"
             )
         }

@@ -192,7 +192,9 @@ impl TableChange<'_> {
                 Ok(outcome)
             }
             PrimaryOp::ReportLapse(lapse) => self.record_lapse(&group, *lapse),
-            PrimaryOp::HandOver { position, pause, .. } => self.hand_over(group, *position, *pause),
+            PrimaryOp::HandOver { position, last_write, pause, .. } => {
+                self.hand_over(group, *position, *last_write, *pause)
+            }
             PrimaryOp::CancelSwitchover(reason) => {
                 if let Some(successor) = group.successor.take() {
                     group.record_failure(&successor, FailureKind::SlowCatchUp, self.now);

@@ -440,6 +440,9 @@ pub enum PrimaryOp {
         /// Revision of the group's row, as for `Admit`.
         #[n(2)]
         rev: u64,
+        /// Like [`PositionReport::written`]; `None` if no write has finished in this epoch.
+        #[cbor(n(3), decode_with = "tagged::optional")]
+        last_write: Option<LogPosition>,
     },
     /// Abandons a switchover. The string is the reason.
     #[n(9)]

@@ -408,7 +408,10 @@ impl SwitchoverMachine {
                 let pause = now - paused_at;
                 let rev = group.rev;
                 self.pause.iter_mut().for_each(|pause| pause.is_proposed = true);
-                return self.propose(group, PrimaryOp::HandOver { position, pause, rev }, context);
+                let written = lag.all_written().unwrap_or(position);
+                let last_write = lag.last_write_at.map(|_| written);
+                let op = PrimaryOp::HandOver { position, last_write, pause, rev };
+                return self.propose(group, op, context);
             }
         }
         // This node is not notified when the successor confirms or reports a new position, so poll.
@@ -470,7 +473,7 @@ impl SwitchoverMachine {
         }
         // A floor cannot save writes that end with this process.
         let is_volatile = group.settings.persistence == Persistence::None;
-        if is_replicated(group) || is_volatile {
+        if group.has_complete_replica() || is_volatile {
             return true;
         }
         let is_final = self.is_drained() && lag.all_written().is_some();
@@ -512,8 +515,8 @@ impl SwitchoverMachine {
                 && host.is_some_and(|host| host.stage == HostStage::Open)
         };
         let furthest = group.others().filter(is_staying).map(|r| reached(group, r, context)).max();
-        let is_needed =
-            !is_replicated(group) && furthest.is_some_and(|position| position < lag.written());
+        let is_needed = !group.has_complete_replica()
+            && furthest.is_some_and(|position| position < lag.written());
         self.is_closed = !is_needed || context.is_due(deadlines.switchover);
     }
 }
@@ -534,11 +537,4 @@ fn choose_successor(group: &GroupRow, lag: &LagMeter, context: &PollContext<'_>)
     };
     let (best, drawback) = context.table.choose_successor(group, context.clock, catch_up)?;
     (drawback != Some(Drawback::Unlikely)).then(|| best.node.clone())
-}
-
-/// Returns whether another replica has every acknowledged write. The primary's log may still end
-/// with unacknowledged writes, and a floor at its end would needlessly prevent that replica's
-/// election.
-fn is_replicated(group: &GroupRow) -> bool {
-    group.settings.mode == ReplicationMode::Sync && group.in_sync() > 1
 }

@@ -459,6 +459,27 @@ fn keep_alive_after_a_handover_does_not_raise_the_floor() {
 }
 
 #[test]
+fn replica_that_lacks_only_keep_alives_succeeds_the_successor_of_a_closed_primary() {
+    for writes in [0, 1] {
+        let mut c = one_group(3, Async);
+        c.host_params.writes_keep_alives = true;
+        c.cut_replication(2);
+        c.write_to(0, writes);
+        c.run_for(3 * SECOND);
+        c.stop(0);
+        assert_eq!(c.primary_of("g1"), Some(1));
+        c.run_for(3 * SECOND);
+        c.kill(1);
+        if writes == 0 {
+            assert_eq!(c.await_promotion(), 2);
+        } else {
+            c.assert_blocked();
+        }
+        c.assert_recovers_without_loss();
+    }
+}
+
+#[test]
 fn diverged_log_ranks_at_its_branch_point_and_may_win() {
     for (priority, winner) in [(200, 2), (50, 0)] {
         let mut c = one_group(3, Async);

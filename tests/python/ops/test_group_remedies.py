@@ -56,7 +56,7 @@ def leave_b_behind(group, **settings):
 def test_missing_report(group):
     end = leave_b_behind(group)
     group.kill("a")
-    loss = f"loses every write after {end} (the log had reached at least"
+    loss = f"loses any write after {end} (the log had reached at least"
     follow_advice(group, "missing_reports", "group accept-loss orders b", "start or repair a", loss)
 
 
@@ -67,7 +67,7 @@ def test_replicas_behind_the_floor(group):
     group["a"].truncate(0)
     group["b"].truncate(2)
     group.start("ab")
-    loss = f"loses every write after {group['b'].log()[-1].epoch}:2 "
+    loss = f"loses any write after {group['b'].log()[-1].epoch}:2 "
     follow_advice(group, "behind_floor", "group accept-loss orders b", loss)
 
 

@@ -99,7 +99,7 @@ def test_blocked_group_is_resolved_from_the_page(tmp_path: Path) -> None:
         group.wait_in_sync("a")
         group.kill("a")
         browser.get(f"http://{address}/")
-        browser.wait("#groups .problem", "elects b now, and loses every write after")
+        browser.wait("#groups .problem", "elects b now, and loses any write after")
         browser.wait("#groups .events li:first-child", "no primary")
         run(browser.text(".alerts .critical .command code"))
         browser.wait("#groups .term", "b")

@@ -36,7 +36,7 @@ impl TableChange<'_> {
             && let Some(position @ ReplicaPosition::At(log)) = position
             && !self.is_forced
         {
-            let is_better = match progress.epochs.rank(node, position) {
+            let is_better = match progress.epochs.compare(node, position) {
                 LogRank::Foreign(_) => true,
                 // Such as the primary that a restored snapshot did not know.
                 LogRank::Unrelated(_) => progress.epochs.origin().is_none_or(|origin| log > origin),

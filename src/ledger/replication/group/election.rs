@@ -265,7 +265,8 @@ impl TableChange<'_> {
         {
             at = at.max(since + RECOVERY_WAIT);
         }
-        let has_backlog = progress.history.last().is_some_and(|(_, end)| !winner.rank.reaches(end));
+        let written = progress.history.last().map(|(_, end)| progress.epochs.trim(end));
+        let has_backlog = written.is_some_and(|end| !winner.rank.reaches(end));
         for replica in tally.silent() {
             if replica.session.is_some() {
                 at = at.max(since + REPORT_WAIT);
@@ -373,9 +374,7 @@ impl TableChange<'_> {
         self.record_promotion_event(&group, &elect, epoch);
         let rev = self.rev;
         let progress = self.progress(group.id);
-        let handover =
-            elect.position.log().filter(|end| election.is_none() && group.is_in_epoch(*end));
-        let start = progress.epochs.promote(epoch, handover);
+        let start = progress.epochs.promote(epoch);
         // The loop below shrinks the in-sync set in this order and stops at `min_in_sync`. The
         // replicas to keep must therefore come last. Prefer to keep replicas that are likely to be
         // running, and then replicas that are early in the group's list.
@@ -404,17 +403,16 @@ impl TableChange<'_> {
             }
         }
         if is_reset {
-            progress.floor = start.filter(|start| start.epoch < epoch.0);
+            progress.floor = None;
             group.previous_members = None;
         }
-        if group.settings.mode == ReplicationMode::Async {
+        if is_reset || group.settings.mode == ReplicationMode::Async {
             // Replica lag is measured from zero again under the new primary. Raise the floor to the
             // winner's position. Otherwise a second failover could lose twice the lag limit: once
             // from the old primary's writes and once from the new primary's.
-            progress.floor = progress.floor.max(start.filter(|start| start.epoch < epoch.0));
+            progress.move_floor(start.filter(|start| start.epoch < epoch.0));
         }
         progress.history = PositionHistory::default();
-        progress.final_position = None;
         progress.vacant_since = None;
         let max_loss = group.settings.max_loss(lease_ttl);
         group.last_promotion = Some(Promotion {

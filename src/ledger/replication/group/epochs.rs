@@ -3,6 +3,10 @@
 //! A higher epoch does not imply more data. A winner can write the first record of its epoch and
 //! then fail, and a deposed primary can have records that its successor never received. The history
 //! tells how much of the last primary's log such a log contains.
+//!
+//! Nor does a longer log, because hosts append records without client data, such as keep-alives.
+//! Whenever an epoch's last client write is known, the history records it, and later records of
+//! that epoch count for nothing.
 
 use std::collections::VecDeque;
 
@@ -50,10 +54,10 @@ struct PromotedEpoch {
     /// The end of the winner's log before its promotion, if that was known.
     #[cbor(n(1), decode_with = "tagged::optional")]
     start: Option<LogPosition>,
-    /// The last primary's final position, if it has handed over. Its host can append further
-    /// records, such as keep-alives, which the winner may or may not have received.
+    /// A position that covers every client write, once the primary has drained its gate for good.
+    /// It is in an earlier epoch if this one had no write.
     #[cbor(n(2), decode_with = "tagged::optional")]
-    handover: Option<LogPosition>,
+    last_write: Option<LogPosition>,
 }
 
 /// The epochs that a winner may have received, but in which no gate has opened. The lock table
@@ -115,9 +119,13 @@ impl EpochHistory {
         self.promoted.front()?.start
     }
 
-    /// Returns the position at which the last primary's epoch began.
-    pub(crate) fn current_start(&self) -> Option<LogPosition> {
-        self.promoted.back()?.start
+    /// Returns [`PromotedEpoch::last_write`] of the last primary.
+    pub(crate) fn last_write(&self) -> Option<LogPosition> {
+        self.promoted.back()?.last_write
+    }
+
+    fn promotion(&self, epoch: u64) -> Option<&PromotedEpoch> {
+        self.promoted.iter().find(|entry| entry.epoch.0 == epoch)
     }
 
     /// Records that a new group starts above `last_token`, from logs with epochs up to `adopted`.
@@ -134,7 +142,6 @@ impl EpochHistory {
         last_token: Token,
         in_use: &[ReplicaPosition],
     ) {
-        let position = self.up_to_handover(position);
         let start = self.without_abandoned(node, position);
         if start != position
             && let Some(epochs) = self.abandoned.iter_mut().find(|epochs| epochs.contains(position))
@@ -170,28 +177,31 @@ impl EpochHistory {
     }
 
     /// Records the winner's promotion. Returns the position at which `epoch` began.
-    pub(crate) fn promote(
-        &mut self,
-        epoch: Token,
-        handover: Option<LogPosition>,
-    ) -> Option<LogPosition> {
+    pub(crate) fn promote(&mut self, epoch: Token) -> Option<LogPosition> {
         // The winner may have lost an earlier lease in the middle of `promote`.
         let start = self.abandon(Token(epoch.0.saturating_sub(1)));
         if self.promoted.len() >= EPOCHS_MAX {
             self.promoted.pop_front();
         }
-        self.promoted.push_back(PromotedEpoch { epoch, start, handover });
+        self.promoted.push_back(PromotedEpoch { epoch, start, last_write: None });
         start
     }
 
-    /// The records that follow a handover contain no client write, so they add nothing to a log.
-    fn up_to_handover(&self, position: ReplicaPosition) -> ReplicaPosition {
-        let Some(log) = position.log() else { return position };
-        let mut handovers = self.promoted.iter().filter_map(|entry| entry.handover);
-        match handovers.find(|handover| handover.epoch == log.epoch) {
-            Some(handover) => ReplicaPosition::At(log.min(handover)),
-            None => position,
+    /// Records that the last primary takes no more writes, and that `written` covers them all.
+    pub(crate) fn end_writes(&mut self, written: LogPosition, has_writes: bool) {
+        // Logs from outside the history can have the same positions, but other data.
+        let start = self.promoted.back().and_then(|current| current.start);
+        let start = start.filter(|start| !has_writes && self.promotion(start.epoch).is_some());
+        let last_write = self.trim(start.unwrap_or(written));
+        if let Some(current) = self.promoted.back_mut() {
+            current.last_write = Some(last_write);
         }
+    }
+
+    /// Returns `position` without the records that are known to follow its last client write.
+    pub(crate) fn trim(&self, position: LogPosition) -> LogPosition {
+        let last_write = self.promotion(position.epoch).and_then(|entry| entry.last_write);
+        last_write.map_or(position, |last_write| position.min(last_write))
     }
 
     /// An abandoned epoch contains no client write, so it adds nothing to a log.
@@ -208,14 +218,21 @@ impl EpochHistory {
     /// Returns the end of each epoch of a log, newest first.
     fn ancestry(&self, end: LogPosition) -> impl Iterator<Item = LogPosition> {
         std::iter::successors(Some(end), |end| {
-            let promoted = self.promoted.iter().find(|entry| entry.epoch.0 == end.epoch)?;
-            promoted.start.filter(|start| start.epoch < end.epoch)
+            self.promotion(end.epoch)?.start.filter(|start| start.epoch < end.epoch)
         })
+    }
+
+    /// Like [`EpochHistory::compare`], but counts only the records up to the last client write.
+    pub(crate) fn rank(&self, node: &str, position: ReplicaPosition) -> LogRank {
+        match self.compare(node, position) {
+            LogRank::Shares(shared) => LogRank::Shares(self.trim(shared)),
+            rank => rank,
+        }
     }
 
     /// Compares the log of `node` with the last primary's. Without a promotion, takes it at face
     /// value.
-    pub(crate) fn rank(&self, node: &str, position: ReplicaPosition) -> LogRank {
+    pub(crate) fn compare(&self, node: &str, position: ReplicaPosition) -> LogRank {
         let log = match self.without_abandoned(node, position) {
             ReplicaPosition::Resyncing => return LogRank::Resyncing,
             ReplicaPosition::Empty => return LogRank::Empty,
@@ -232,7 +249,7 @@ impl EpochHistory {
                 return LogRank::Shares(own.min(*shared));
             }
         }
-        let is_issued = self.promoted.iter().any(|entry| entry.epoch.0 == log.epoch);
+        let is_issued = self.promotion(log.epoch).is_some();
         let is_skipped = self
             .skipped
             .is_some_and(|skipped| skipped.after.0 < log.epoch && log.epoch <= skipped.last.0);
@@ -255,7 +272,7 @@ mod tests {
 
     fn promote(history: &mut EpochHistory, position: ReplicaPosition, epoch: u64) {
         history.begin("a", position, Token(epoch - 1), &[]);
-        history.promote(Token(epoch), None);
+        history.promote(Token(epoch));
     }
 
     #[test]
@@ -274,17 +291,25 @@ mod tests {
     }
 
     #[test]
-    fn only_records_after_a_handover_add_nothing() {
-        for (handover, start) in [(Some(at(3, 100)), at(3, 100)), (None, at(3, 101))] {
-            let mut history = EpochHistory::default();
-            promote(&mut history, Empty, 3);
-            history.begin("a", At(at(3, 100)), Token(4), &[]);
-            history.promote(Token(5), handover);
-            promote(&mut history, At(at(3, 101)), 7);
-            assert_eq!(history.current_start(), Some(start));
-            assert_eq!(history.rank("a", At(at(5, 120))).reaches(start), handover.is_some());
-            assert!(!history.rank("a", At(at(3, 99))).reaches(start));
+    fn records_after_the_last_write_add_nothing() {
+        let mut history = EpochHistory::default();
+        promote(&mut history, Empty, 3);
+        assert_eq!(history.rank("a", At(at(3, 101))), LogRank::Shares(at(3, 101)));
+        history.end_writes(at(3, 100), true);
+        promote(&mut history, At(at(3, 102)), 5);
+        history.end_writes(at(5, 103), false);
+        for log in [at(3, 100), at(3, 101), at(3, 104), at(5, 110)] {
+            assert_eq!(history.rank("a", At(log)), LogRank::Shares(at(3, 100)));
         }
+        assert_eq!(history.rank("a", At(at(3, 99))), LogRank::Shares(at(3, 99)));
+    }
+
+    #[test]
+    fn adopted_data_is_not_mistaken_for_other_data_at_its_position() {
+        let mut history = EpochHistory::default();
+        promote(&mut history, At(at(0, 100)), 3);
+        history.end_writes(at(3, 101), false);
+        assert!(history.rank("a", At(at(3, 101))) > history.rank("b", At(at(0, 500))));
     }
 
     #[test]

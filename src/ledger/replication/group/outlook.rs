@@ -14,7 +14,7 @@ use crate::ledger::replication::{
 pub enum ExpectedLoss {
     /// At most the acknowledged writes of this long.
     Bounded(Duration),
-    /// Every write beyond the replica's part of the last primary's log.
+    /// Any write beyond the replica's part of the last primary's log. There may be none.
     After {
         /// The end of that part.
         kept: LogPosition,
@@ -53,7 +53,8 @@ impl Suggestion {
             _ if group.last_promotion.is_none() => ExpectedLoss::OtherCopies,
             (Some(bound), _) => ExpectedLoss::Bounded(bound),
             (None, LogRank::Shares(kept)) => {
-                let known = [progress.floor, progress.primary_position, progress.final_position];
+                let known =
+                    [progress.floor, progress.primary_position, progress.epochs.last_write()];
                 ExpectedLoss::After {
                     kept,
                     reached: known.into_iter().flatten().fold(kept, Ord::max),

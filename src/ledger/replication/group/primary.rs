@@ -8,7 +8,7 @@ use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     AbortReason, FailureKind, GroupId, GroupPhase, GroupRow, LogPosition, Migration,
     MigrationOutcome, MigrationStep, PrimaryElect, PromotionCause, ReplicaPosition,
-    ReplicationMode, ReplicationRejection,
+    ReplicationRejection,
 };
 
 impl TableChange<'_> {
@@ -16,6 +16,7 @@ impl TableChange<'_> {
         &mut self,
         mut group: GroupRow,
         position: LogPosition,
+        last_write: Option<LogPosition>,
         pause: Duration,
     ) -> ChangeResult {
         let successor = group.successor.as_ref().and_then(|node| group.replica(node));
@@ -27,20 +28,21 @@ impl TableChange<'_> {
             cause: PromotionCause::Switchover { pause },
             since: self.now,
         };
-        if group.settings.mode == ReplicationMode::Async {
-            // If the successor fails before its promotion, no lagging replica may take its place.
-            // Raising the floor prevents that, because no replica behind the floor is elected
-            // automatically.
-            let progress = self.progress(group.id);
-            progress.floor = progress.floor.max(Some(position));
-        }
-        self.progress(group.id).final_position = Some(position);
+        self.end_writes(&group, last_write.unwrap_or(position), last_write.is_some());
         if group.primary_fault.is_some() {
             group.record_primary_failure(FailureKind::Interrupted, self.now);
             self.back_off(&mut group);
         }
         self.set_phase(group, GroupPhase::Elected(elect));
         Ok(self.done())
+    }
+
+    /// Records the last write of a primary that gives up its role. If its successor fails, no
+    /// replica without that write may take its place.
+    fn end_writes(&mut self, group: &GroupRow, written: LogPosition, has_writes: bool) {
+        let progress = self.progress(group.id);
+        progress.epochs.end_writes(written, has_writes);
+        progress.move_floor((!group.has_complete_replica()).then_some(written));
     }
 
     /// Makes the floor cover the writes of a primary that is closing.
@@ -51,15 +53,10 @@ impl TableChange<'_> {
         is_final: bool,
         has_writes: bool,
     ) -> ChangeResult {
-        let progress = self.progress(group.id);
         if is_final {
-            // Later records hold no client data. When a group shuts down one server at a time, the
-            // last primary often has nothing more than the record that started its epoch.
-            let start = if has_writes { None } else { progress.epochs.current_start() };
-            progress.final_position = start.or(Some(position));
-            progress.floor = progress.final_position;
+            self.end_writes(&group, position, has_writes);
         } else {
-            progress.floor = progress.floor.max(Some(position));
+            self.progress(group.id).move_floor(Some(position));
         }
         // A new revision makes the replicas report at short intervals.
         self.put_group(group);

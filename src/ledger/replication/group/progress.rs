@@ -100,21 +100,17 @@ pub struct GroupProgress {
     /// The highest position that the current or former primary has reported in its epoch.
     #[cbor(n(8), decode_with = "tagged::optional")]
     pub primary_position: Option<LogPosition>,
-    /// A position that covers all writes of the last primary, which has drained its gate and cannot
-    /// resume.
-    #[cbor(n(9), decode_with = "tagged::optional")]
-    pub final_position: Option<LogPosition>,
     /// Ledger time at which an election ended the last primary's epoch.
-    #[cbor(n(10), decode_with = "tagged::optional")]
+    #[cbor(n(9), decode_with = "tagged::optional")]
     pub(crate) vacant_since: Option<LedgerTime>,
     /// The end of the last lock-delay of the group's lock.
-    #[cbor(n(11), decode_with = "tagged::optional")]
+    #[cbor(n(10), decode_with = "tagged::optional")]
     pub(crate) lock_delayed_until: Option<LedgerTime>,
     /// A summary of the group's events.
-    #[n(12)]
+    #[n(11)]
     pub events: EventSummary,
     /// No primary is elected before this time, because the last one exited just after a failover.
-    #[cbor(n(13), decode_with = "tagged::optional")]
+    #[cbor(n(12), decode_with = "tagged::optional")]
     pub(crate) exit_backoff_until: Option<LedgerTime>,
 }
 
@@ -129,7 +125,7 @@ impl GroupProgress {
     /// between routine reports (1.25 s by default).
     pub fn lag(&self, group: &GroupRow, node: &str, now: LedgerTime) -> Option<Duration> {
         self.history.last()?;
-        let shared = match self.epochs.rank(node, self.position(node)?) {
+        let shared = match self.epochs.compare(node, self.position(node)?) {
             LogRank::Shares(position) => Some(position),
             _ => None,
         };
@@ -188,7 +184,7 @@ impl GroupProgress {
 
     /// Formats a position for an operator, with a remark if the numbers alone would mislead.
     pub fn describe(&self, node: &str, position: ReplicaPosition) -> String {
-        match self.epochs.rank(node, position) {
+        match self.epochs.compare(node, position) {
             LogRank::Shares(shared) if Some(shared) != position.log() => {
                 format!("{position} (diverged at {shared})")
             }
@@ -199,7 +195,7 @@ impl GroupProgress {
 
     /// Returns whether a log has records that the last primary's log lacks.
     pub fn has_diverged(&self, node: &str, position: LogPosition) -> bool {
-        match self.epochs.rank(node, ReplicaPosition::At(position)) {
+        match self.epochs.compare(node, ReplicaPosition::At(position)) {
             LogRank::Shares(shared) => shared != position,
             rank => matches!(rank, LogRank::Foreign(_)),
         }
@@ -231,6 +227,11 @@ impl GroupProgress {
     /// Returns whether the primary of `epoch` has opened its gate. Only then does it report writes.
     pub(crate) fn has_opened_gate(&self, epoch: Token) -> bool {
         self.history.last().is_some_and(|(_, written)| Token(written.epoch) == epoch)
+    }
+
+    /// Raises the floor to `position`, but keeps it from covering records that nobody would miss.
+    pub(super) fn move_floor(&mut self, position: Option<LogPosition>) {
+        self.floor = self.floor.max(position).map(|floor| self.epochs.trim(floor));
     }
 
     pub(super) fn known_positions(&self) -> impl Iterator<Item = ReplicaPosition> {
@@ -359,11 +360,8 @@ impl TableChange<'_> {
         let held = in_sync.map(|replica| log_of(&replica.node)).min().flatten();
         let slowest = group.replicas.iter().map(|replica| log_of(&replica.node)).min().flatten();
         // A position in another epoch may belong to a log that has diverged from the primary's.
-        if group.serving().is_some()
-            && progress.final_position.is_none()
-            && held.is_some_and(|held| group.is_in_epoch(held))
-        {
-            progress.floor = progress.floor.max(held);
+        if group.serving().is_some() && held.is_some_and(|held| group.is_in_epoch(held)) {
+            progress.move_floor(held);
         }
         if let Some(slowest) = slowest {
             progress.history.forget_up_to(slowest);

@@ -495,6 +495,13 @@ impl GroupRow {
         self.replicas.iter().filter(|replica| replica.in_sync && replica.node != node).count()
     }
 
+    /// Returns whether the mode guarantees that another replica has every acknowledged write. The
+    /// primary's log may still end with unacknowledged writes, so a floor at its end would
+    /// needlessly prevent that replica's election.
+    pub fn has_complete_replica(&self) -> bool {
+        self.settings.mode == ReplicationMode::Sync && self.in_sync() > 1
+    }
+
     /// Returns the node of the last promotion.
     pub fn last_primary(&self) -> Option<&str> {
         self.last_promotion.as_ref().map(|promotion| promotion.node.as_str())

@@ -8,8 +8,8 @@
 //! # Rules
 //!
 //! 1. An election needs a witness, or reports from all in-sync replicas, or a log that has reached
-//!    the final position of a primary that drained its gate.
-//! 2. The winner is a witness, has reached that final position, or is behind no reporter. It has
+//!    the last write of a primary that drained its gate.
+//! 2. The winner is a witness, has reached that last write, or is behind no reporter. It has
 //!    also reached the *floor*, the highest position that all in-sync replicas have reported.
 //! 3. A replica that is not eligible cannot win, but its report counts.
 //! 4. If every replica that could have the best copy has reported and these rules find no winner,
@@ -211,7 +211,7 @@ impl<'a> ElectionTally<'a> {
 
     /// Returns whether a reporter provably has every write of the last primary.
     fn has_whole_log(&self, reporter: &Reporter<'_>) -> bool {
-        if self.progress.final_position.is_some_and(|end| reporter.rank.reaches(end)) {
+        if self.progress.epochs.last_write().is_some_and(|end| reporter.rank.reaches(end)) {
             return true;
         }
         let incumbent = self.group.last_primary().and_then(|node| self.reporter(node));
@@ -426,7 +426,7 @@ impl<'a> ElectionTally<'a> {
             is_incumbent && replica.is_proven(),
             priority,
             // A shorter log would make the other replicas truncate theirs.
-            is_complete.then_some(reporter.rank),
+            self.progress.epochs.compare(node, reporter.position),
             replica.in_sync,
         );
         let is_forced = is_target && self.group.named_primary().is_some();

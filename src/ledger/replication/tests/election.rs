@@ -301,6 +301,7 @@ fn handover_is_rejected_after_the_switchover_was_cancelled() {
     let request = || PrimaryOp::RequestSwitchover("n2".into());
     let hand_over = |c: &TableFixture| PrimaryOp::HandOver {
         position: c.at(5),
+        last_write: Some(c.at(5)),
         pause: Duration::from_micros(0),
         rev: c.row(1).rev,
     };
