@@ -42,10 +42,12 @@ struct Position {
   }
   static Position empty() noexcept { return {PositionKind::Empty, {}}; }
   static Position resyncing() noexcept { return {PositionKind::Resyncing, {}}; }
-  static Position unknown() noexcept { return {PositionKind::Unknown, {}}; }
+  static Position unknown(std::optional<uint64_t> epoch = std::nullopt) noexcept {
+    return {PositionKind::Unknown, {epoch.value_or(0), 0}};
+  }
 
   PositionKind kind;
-  LogPosition log;  ///< With PositionKind::At, the end of the log.
+  LogPosition log;  ///< The end of the log, or with PositionKind::Unknown its epoch, if known.
 };
 
 /// See #tenure_upstream.

@@ -393,7 +393,7 @@ fn replica_problem(
         Some(ReplicaPosition::At(log)) if Some(log) >= progress.primary_position => {
             format!("the primary has not confirmed its position ({log}) yet")
         }
-        Some(ReplicaPosition::Unknown) => "it cannot determine its position".to_owned(),
+        Some(ReplicaPosition::Unknown { .. }) => "it cannot determine its position".to_owned(),
         Some(position) => format!("it is behind the primary (position: {position})"),
         None => "it has not reported its position".to_owned(),
     };

@@ -683,7 +683,7 @@ impl TableView<'_> {
                 Some(ReplicaPosition::At(_)) => ReplicaState::InSync,
                 // All replicas of a new group start in the in-sync set, before they have any data.
                 Some(ReplicaPosition::Empty | ReplicaPosition::Resyncing) => ReplicaState::Syncing,
-                Some(ReplicaPosition::Unknown) | None => ReplicaState::Unknown,
+                Some(ReplicaPosition::Unknown { .. }) | None => ReplicaState::Unknown,
             },
             alive: replica.session.is_some(),
             unreachable: unreachable.contains(node),
@@ -696,7 +696,7 @@ impl TableView<'_> {
                 Some(ReplicaPosition::At(_)) => ReplicaData::Known,
                 Some(ReplicaPosition::Empty) => ReplicaData::Empty,
                 Some(ReplicaPosition::Resyncing) => ReplicaData::Resyncing,
-                Some(ReplicaPosition::Unknown) => ReplicaData::Unknown,
+                Some(ReplicaPosition::Unknown { .. }) => ReplicaData::Unknown,
                 None => ReplicaData::Unreported,
             },
             position,

@@ -63,7 +63,8 @@ pub enum tenure_position_kind {
     Empty = 2,
     /// A full resynchronization has started to replace the data, and has not finished.
     Resyncing = 3,
-    /// The replica has data, but cannot determine its offset.
+    /// The replica has data, but cannot determine its offset. Set `epoch` if it is known, so that
+    /// foreign or stale data is not elected.
     Unknown = 4,
 }
 
@@ -253,7 +254,9 @@ impl ReplicaHost for HostCallbacks {
             _ if kind == Kind::At as i32 => Ok(ReplicaPosition::At(LogPosition { epoch, offset })),
             _ if kind == Kind::Empty as i32 => Ok(ReplicaPosition::Empty),
             _ if kind == Kind::Resyncing as i32 => Ok(ReplicaPosition::Resyncing),
-            _ if kind == Kind::Unknown as i32 => Ok(ReplicaPosition::Unknown),
+            _ if kind == Kind::Unknown as i32 => {
+                Ok(ReplicaPosition::Unknown { epoch: (epoch != 0).then_some(epoch) })
+            }
             _ => Err(Error::new(
                 Status::ServiceFailed,
                 format!("cannot use the position: kind {kind} is not a tenure_position_kind"),

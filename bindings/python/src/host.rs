@@ -211,11 +211,17 @@ impl ShardPlug {
         let position = match reason {
             "empty" => ReplicaPosition::Empty,
             "resyncing" => ReplicaPosition::Resyncing,
-            "unknown" => ReplicaPosition::Unknown,
+            "unknown" => ReplicaPosition::Unknown { epoch: None },
             _ => return Err(invalid(py, "reason", "expected empty, resyncing or unknown")),
         };
         self.calls.respond(number, HostReply::Position(position));
         Ok(())
+    }
+
+    /// Completes a `position` call with only an epoch.
+    fn unknown_offset(&self, number: u64, epoch: u64) {
+        let position = ReplicaPosition::Unknown { epoch: (epoch != 0).then_some(epoch) };
+        self.calls.respond(number, HostReply::Position(position));
     }
 
     /// Completes a `copy_poll` call.

@@ -29,6 +29,7 @@ them, writes are rejected until the cluster is back. That is not a demotion: onl
 
 from __future__ import annotations
 
+import dataclasses
 import enum
 import json
 from collections.abc import Mapping, Sequence
@@ -64,6 +65,7 @@ __all__ = [
     "ReplicaStatus",
     "RouteReplica",
     "ShardLocation",
+    "UnknownOffset",
     "Upstream",
 ]
 
@@ -96,6 +98,14 @@ class NoPosition(enum.Enum):
     """A full resynchronization has started to replace the data, and has not finished."""
     UNKNOWN = "unknown"
     """The replica has data, but cannot determine its offset."""
+
+
+@dataclasses.dataclass(frozen=True)
+class UnknownOffset:
+    """Like ``UNKNOWN``, but with the epoch, so that foreign or stale data is not elected."""
+
+    epoch: int
+    """Epoch of the primary that wrote the last record."""
 
 
 EMPTY: Final = NoPosition.EMPTY
@@ -326,8 +336,8 @@ class ReplicaHost(Protocol):
         once, when the replica is opened.
         """
 
-    def position(self, group: str) -> Position | NoPosition:
-        """Returns the end of the local log, or ``EMPTY``, ``RESYNCING`` or ``UNKNOWN``.
+    def position(self, group: str) -> Position | UnknownOffset | NoPosition:
+        """Returns the end of the local log, or why the replica has no position.
 
         Offsets must be comparable between the replicas. Store the epoch where clients cannot delete
         it, and replicate it with the log. The position must cover every write that this node has
@@ -378,11 +388,14 @@ class ReplicaRunner(HostRunner):
             self.plug.done(number)
         elif isinstance(result, NoPosition):
             self.plug.no_position(number, result.value)
+        elif isinstance(result, UnknownOffset):
+            self.plug.unknown_offset(number, result.epoch)
         elif isinstance(result, tuple):
             self.plug.position(number, result)
         else:
             raise TypeError(
-                f"position: expected a Position, EMPTY, RESYNCING or UNKNOWN, not {result!r}"
+                "position: expected a Position, an UnknownOffset, EMPTY, RESYNCING or UNKNOWN, "
+                f"not {result!r}"
             )
 
 

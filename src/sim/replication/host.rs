@@ -174,7 +174,11 @@ impl Cluster {
     pub fn position(&self, machine: usize, group: &str) -> ReplicaPosition {
         match self.disk(machine, group) {
             Disk { is_resyncing: true, .. } => ReplicaPosition::Resyncing,
-            Disk { is_unknown: true, .. } => ReplicaPosition::Unknown,
+            Disk { is_unknown: true, head, .. } => {
+                // Only some hosts know their epoch.
+                let epoch = Some(self.records[head].epoch).filter(|_| machine.is_multiple_of(2));
+                ReplicaPosition::Unknown { epoch: epoch.filter(|_| head != 0) }
+            }
             Disk { head: 0, .. } => ReplicaPosition::Empty,
             Disk { head, .. } => ReplicaPosition::At(self.log_position(head)),
         }
@@ -303,7 +307,11 @@ impl Cluster {
     fn read_position(&mut self, pid: Pid, group: &str) -> ReplicaPosition {
         if group.is_empty() {
             let has_data = self.machines[pid.machine].disks.values().any(|disk| disk.head != 0);
-            return if has_data { ReplicaPosition::Unknown } else { ReplicaPosition::Empty };
+            return if has_data {
+                ReplicaPosition::Unknown { epoch: None }
+            } else {
+                ReplicaPosition::Empty
+            };
         }
         // The shard driver polls the position periodically, so this call also serves as the timer
         // for retransmissions.

@@ -6,8 +6,7 @@ use super::tally::{ElectionBlocker, ElectionTally};
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
-    GroupId, GroupPhase, GroupProgress, GroupRow, OperatorChoice, ReplicaPosition,
-    ReplicationRejection,
+    GroupId, GroupPhase, GroupProgress, GroupRow, OperatorChoice, ReplicationRejection,
 };
 
 impl TableChange<'_> {
@@ -33,14 +32,15 @@ impl TableChange<'_> {
     ) -> Result<(), ReplicationRejection> {
         let position = self.table().host(group, node).and_then(|host| host.position);
         if let Some(progress) = self.replication.progress.get(&group.id)
-            && let Some(position @ ReplicaPosition::At(log)) = position
+            && let Some(position) = position
             && !self.is_forced
         {
-            let is_better = match progress.epochs.compare(node, position) {
-                LogRank::Foreign(_) => true,
+            let origin = progress.epochs.origin();
+            let is_better = match (progress.epochs.compare(node, position), position.log()) {
+                (LogRank::Foreign(_), _) => true,
                 // Such as the primary that a restored snapshot did not know.
-                LogRank::Unrelated(_) => progress.epochs.origin().is_none_or(|origin| log > origin),
-                LogRank::Shares(shared) => Some(shared) == progress.epochs.origin() && log > shared,
+                (LogRank::Unrelated(_), log @ Some(_)) => log > origin,
+                (LogRank::Shares(shared), log) => Some(shared) == origin && log > origin,
                 _ => false,
             };
             if is_better {

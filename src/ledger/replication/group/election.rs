@@ -32,7 +32,8 @@ use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     ElectionResult, ElectionRule, FailureKind, GroupId, GroupPhase, GroupProgress, GroupReplica,
     GroupRow, NodeRow, PositionHistory, PrimaryElect, PromiseUse, Promotion, PromotionCause,
-    ReplicationMode, ReplicationRejection, TOKEN_JUMP_MAX, UnboundedLoss, group_lock_key,
+    ReplicaPosition, ReplicationMode, ReplicationRejection, TOKEN_JUMP_MAX, UnboundedLoss,
+    group_lock_key,
 };
 
 /// How long an election that has enough reports waits for the remaining ones.
@@ -217,7 +218,7 @@ impl TableChange<'_> {
             cause: PromotionCause::Election(result),
             since: now,
         };
-        let epochs = progress.known_positions().filter_map(|p| Some(p.log()?.epoch));
+        let epochs = progress.known_positions().filter_map(ReplicaPosition::epoch);
         let adopted = Token(epochs.filter(|epoch| *epoch <= ADOPTED_EPOCH_MAX).max().unwrap_or(0));
         if result.rule == ElectionRule::Regular {
             if group.is_new() {
@@ -287,7 +288,7 @@ impl TableChange<'_> {
                 at = at.max(since + group.settings.lease_ttl);
             }
             let last_rank =
-                progress.last_known(&replica.node).map(|p| progress.epochs.rank(&replica.node, p));
+                progress.last_known(&replica.node).map(|p| progress.rank(&replica.node, p));
             let may_have_more = replica.is_proven() || last_rank > Some(winner.rank);
             let is_named = group.named_primary() == Some(&replica.node);
             let is_awaited = risks_confirmed_writes && may_have_more

@@ -81,8 +81,8 @@ struct AbandonedEpochs {
 
 impl AbandonedEpochs {
     fn contains(&self, position: ReplicaPosition) -> bool {
-        let Some(log) = position.log() else { return false };
-        Token(log.epoch) > self.after && self.last.is_none_or(|last| Token(log.epoch) <= last)
+        let Some(epoch) = position.epoch().map(Token) else { return false };
+        epoch > self.after && self.last.is_none_or(|last| epoch <= last)
     }
 }
 
@@ -231,12 +231,13 @@ impl EpochHistory {
     }
 
     /// Compares the log of `node` with the last primary's. Without a promotion, takes it at face
-    /// value.
+    /// value. Of a log without an offset, only the start of its epoch is certain.
     pub(crate) fn compare(&self, node: &str, position: ReplicaPosition) -> LogRank {
         let log = match self.without_abandoned(node, position) {
             ReplicaPosition::Resyncing => return LogRank::Resyncing,
             ReplicaPosition::Empty => return LogRank::Empty,
-            ReplicaPosition::Unknown => return LogRank::Unknown,
+            ReplicaPosition::Unknown { epoch: None } => return LogRank::Unknown,
+            ReplicaPosition::Unknown { epoch: Some(epoch) } => LogPosition { epoch, offset: 0 },
             ReplicaPosition::At(log) => log,
         };
         let (Some(oldest), Some(newest)) = (self.promoted.front(), self.promoted.back()) else {
@@ -319,7 +320,7 @@ mod tests {
         let stuck = At(at(2, 11));
         history.begin("a", At(at(1, 10)), Token(1), &[]);
         history.abandon(Token(2));
-        let mut failing = Unknown;
+        let mut failing = Unknown { epoch: None };
         for epoch in 3..1_000 {
             history.begin("a", failing, Token(epoch - 1), &[stuck, failing]);
             history.abandon(Token(epoch));

@@ -45,7 +45,12 @@ pub enum ReplicaPosition {
     Empty,
     /// The replica has data, but cannot determine its offset.
     #[n(2)]
-    Unknown,
+    Unknown {
+        /// Epoch of the last record, if that is known. It can show that the data is foreign or
+        /// stale.
+        #[n(0)]
+        epoch: Option<u64>,
+    },
     /// The log ends at this position. Offset 0 is an ordinary position.
     #[n(3)]
     At(#[n(0)] LogPosition),
@@ -57,6 +62,15 @@ impl ReplicaPosition {
         match self {
             ReplicaPosition::At(position) => Some(position),
             _ => None,
+        }
+    }
+
+    /// Returns the epoch of the last record, if it is known.
+    pub fn epoch(self) -> Option<u64> {
+        match self {
+            ReplicaPosition::At(position) => Some(position.epoch),
+            ReplicaPosition::Unknown { epoch } => epoch,
+            ReplicaPosition::Resyncing | ReplicaPosition::Empty => None,
         }
     }
 
@@ -72,7 +86,8 @@ impl fmt::Display for ReplicaPosition {
         match self {
             ReplicaPosition::Resyncing => f.write_str("resyncing"),
             ReplicaPosition::Empty => f.write_str("no data"),
-            ReplicaPosition::Unknown => f.write_str("unknown"),
+            ReplicaPosition::Unknown { epoch: None } => f.write_str("unknown"),
+            ReplicaPosition::Unknown { epoch: Some(epoch) } => write!(f, "{epoch}:unknown"),
             ReplicaPosition::At(position) => position.fmt(f),
         }
     }

@@ -182,10 +182,19 @@ impl GroupProgress {
         (!is_current && !group.is_new()).then(|| now - report.reported_at)
     }
 
+    /// Returns how much of the last primary's log a replica has. The epoch of an unknown position
+    /// counts only against it.
+    pub(super) fn rank(&self, node: &str, position: ReplicaPosition) -> LogRank {
+        let rank = self.epochs.rank(node, position);
+        let ReplicaPosition::Unknown { epoch: Some(epoch) } = position else { return rank };
+        let is_stale = self.floor.is_some_and(|floor| epoch < floor.epoch);
+        if is_stale || matches!(rank, LogRank::Foreign(_)) { rank } else { LogRank::Unknown }
+    }
+
     /// Formats a position for an operator, with a remark if the numbers alone would mislead.
     pub fn describe(&self, node: &str, position: ReplicaPosition) -> String {
         match self.epochs.compare(node, position) {
-            LogRank::Shares(shared) if Some(shared) != position.log() => {
+            LogRank::Shares(shared) if position.log().is_some_and(|log| log != shared) => {
                 format!("{position} (diverged at {shared})")
             }
             LogRank::Foreign(_) => format!("{position} (foreign epoch)"),
@@ -290,7 +299,7 @@ impl TableChange<'_> {
             // A server that has forgotten its position in a restart still has the foreign data.
             let rank = replica.last_known.map(|last| progress.epochs.rank(name, last));
             let is_foreign = matches!(rank, Some(LogRank::Foreign(_)));
-            if !is_foreign || report.position != ReplicaPosition::Unknown {
+            if !is_foreign || report.position != (ReplicaPosition::Unknown { epoch: None }) {
                 replica.last_known = Some(report.position);
             }
             let clean_restart_rev = replica.clean_restart_rev.take();

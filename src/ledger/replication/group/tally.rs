@@ -110,6 +110,10 @@ impl Reporter<'_> {
     fn is_witness(&self) -> bool {
         self.replica.in_sync && self.is_proven()
     }
+
+    fn lacks_offset(&self) -> bool {
+        matches!(self.position, ReplicaPosition::Unknown { .. })
+    }
 }
 
 /// How good a copy is if no copy is provably complete, in ascending order.
@@ -155,11 +159,7 @@ impl<'a> ElectionTally<'a> {
     ) -> ElectionTally<'a> {
         let reporter = |replica: &'a GroupReplica| {
             let position = progress.last_known(&replica.node)?;
-            Some(Reporter {
-                replica,
-                position,
-                rank: progress.epochs.rank(&replica.node, position),
-            })
+            Some(Reporter { replica, position, rank: progress.rank(&replica.node, position) })
         };
         let reporters = group.replicas.iter().filter(|r| includes(r)).filter_map(reporter);
         ElectionTally { table, group, progress, reporters: reporters.collect() }
@@ -426,7 +426,7 @@ impl<'a> ElectionTally<'a> {
             is_incumbent && replica.is_proven(),
             priority,
             // A shorter log would make the other replicas truncate theirs.
-            self.progress.epochs.compare(node, reporter.position),
+            reporter.rank.is_exact().then(|| self.progress.epochs.compare(node, reporter.position)),
             replica.in_sync,
         );
         let is_forced = is_target && self.group.named_primary().is_some();
@@ -439,7 +439,7 @@ impl<'a> ElectionTally<'a> {
         } else if reporter.rank == LogRank::Unknown && reporter.replica.in_sync {
             CopyQuality::Unknown
         } else {
-            CopyQuality::Stale(reporter.rank)
+            CopyQuality::Stale(self.progress.epochs.rank(&reporter.replica.node, reporter.position))
         }
     }
 
@@ -485,13 +485,15 @@ impl<'a> ElectionTally<'a> {
         if self.is_restored() || self.shortest_intact_log().is_some() {
             return None;
         }
-        let in_sync = || self.reporters.iter().filter(|r| r.replica.in_sync).map(|r| r.rank);
+        let in_sync = || self.reporters.iter().filter(|r| r.replica.in_sync);
         let allows_cold_start = match self.group.settings.persistence {
             Persistence::Fsync => false,
-            Persistence::Buffered => in_sync().any(|rank| rank >= LogRank::Unknown),
+            Persistence::Buffered => {
+                in_sync().any(|r| r.lacks_offset() || r.rank > LogRank::Unknown)
+            }
             Persistence::None => true,
         };
-        let rule = if self.is_async() && in_sync().all(|rank| rank == LogRank::Unknown) {
+        let rule = if self.is_async() && in_sync().all(Reporter::lacks_offset) {
             ElectionRule::UnknownPositions
         } else if allows_cold_start {
             ElectionRule::ColdStart

@@ -15,6 +15,7 @@ use crate::ledger::{
 };
 use crate::ledger::{HistoryQuery, HistoryRange};
 
+const UNKNOWN: ReplicaPosition = Unknown { epoch: None };
 const NODES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 
 /// Bootstraps a group on the first `size` nodes. Its primary is `n1`.
@@ -177,7 +178,7 @@ fn unproven_replica_is_elected_only_after_all_in_sync_replicas_have_reported() {
         c.report(1, "n2", position);
         assert_eq!(c.blocker(), missing(&["n1"]));
         c.start("n1");
-        c.report(1, "n1", Unknown);
+        c.report(1, "n1", UNKNOWN);
         assert_eq!(c.blocker(), missing(&["n1"]), "n1 may have the latest writes");
         c.report(1, "n1", Resyncing);
         assert_eq!(c.elected(1), "n2");
@@ -465,11 +466,11 @@ fn command_that_would_discard_a_better_copy_needs_force() {
         (c, ReplicationCommand::create_group(spec))
     }
     let mut cases = Vec::from(
-        [Empty, Resyncing, Unknown, At(LogPosition::default())].map(create_with_first_primary),
+        [Empty, Resyncing, UNKNOWN, At(LogPosition::default())].map(create_with_first_primary),
     );
 
     let (mut c, create) = create_with_first_primary(FURTHER);
-    c.offer("n2", Unknown);
+    c.offer("n2", UNKNOWN);
     cases.push((c, create));
 
     for start in [Empty, At(LogPosition { epoch: 900, offset: 1 })] {
@@ -571,6 +572,54 @@ fn foreign_log_stays_foreign_when_its_server_forgets_its_position() {
     c.lose_primary();
     c.report(1, "n2", At(LogPosition { epoch: 1_000, offset: 9 }));
     c.restart("n2");
-    c.report(1, "n2", Unknown);
+    c.report(1, "n2", UNKNOWN);
     assert_eq!(c.blocker(), missing(&["n1"]));
+}
+
+#[test]
+fn epoch_of_an_unknown_position_counts_only_against_it() {
+    for (shift, winner) in [(None, "n1"), (Some(0), "n1"), (Some(-1), "n2"), (Some(1_000), "n2")] {
+        let mut c = serving(Async, 3);
+        c.report_offsets(&[("n1", 9), ("n2", 9), ("n3", 9)]);
+        let epoch = c.at(0).epoch;
+        NODES[..3].iter().for_each(|node| c.restart(node));
+        c.open_election(1).unwrap();
+        c.report(1, "n1", Unknown { epoch: shift.map(|by| epoch.saturating_add_signed(by)) });
+        c.report(1, "n2", UNKNOWN);
+        assert_eq!(c.blocker(), missing(&["n3"]));
+        c.report(1, "n3", Unknown { epoch: Some(epoch) });
+        assert_eq!((c.reported_loss_ms(), c.primary(1)), (None, winner), "{shift:?}");
+    }
+}
+
+#[test]
+fn only_in_sync_replica_on_the_wrong_volume_gives_way_to_the_others() {
+    for shift in [-1, 1_000] {
+        let mut c = serving(Async, 2);
+        c.propose(1, PrimaryOp::Exclude { node: "n2".into() }).unwrap();
+        c.report_offsets(&[("n1", 9)]);
+        let epoch = c.at(0).epoch;
+        NODES[..2].iter().for_each(|node| c.restart(node));
+        c.open_election(1).unwrap();
+        c.report(1, "n1", Unknown { epoch: Some(epoch.saturating_add_signed(shift)) });
+        assert_eq!(c.blocker(), ElectionBlocker::BehindFloor(c.at(9)));
+        c.report(1, "n2", Unknown { epoch: Some(epoch) });
+        assert_eq!((c.reported_loss_ms(), c.primary(1)), (None, "n2"), "{shift}");
+    }
+}
+
+#[test]
+fn unknown_position_in_the_epoch_of_an_abandoned_promotion_is_not_foreign() {
+    let mut c = serving(Async, 1);
+    let epoch = c.at(0).epoch;
+    c.restart("n1");
+    c.open_election(1).unwrap();
+    c.report(1, "n1", Unknown { epoch: Some(epoch) });
+    c.campaign(1, "n1");
+    let abandoned = c.row(1).lease.unwrap().0;
+    c.restart("n1");
+    c.open_election(1).unwrap();
+    c.report(1, "n1", Unknown { epoch: Some(abandoned) });
+    c.advance(2_000);
+    assert_eq!(c.elected(1), "n1");
 }
