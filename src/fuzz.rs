@@ -93,7 +93,8 @@ pub(crate) fn promise_samples() -> Vec<Vec<u8>> {
     let wanted =
         vec![WantedPromise { group, epoch, standing: PrimaryStanding::Promised, written: None }];
     let position = Some(LogPosition { epoch: epoch.0, offset: 1 << 40 });
-    let promises = vec![Promise { group, epoch, replica_id: ReplicaId(9), position }];
+    let promises =
+        vec![Promise { group, epoch, replica_id: ReplicaId(9), position, is_link_up: Some(true) }];
     let messages = [
         PromiseRequest { nonce, wanted }.to_bytes(),
         PromiseResponse { nonce, promises }.to_bytes(),

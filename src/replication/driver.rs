@@ -325,12 +325,6 @@ impl ReplicationDriver {
     }
 
     fn promise(&mut self, caller: &str, wanted: &WantedPromise, now: LocalTime) -> Option<Promise> {
-        let promise = |replica_id, position| Promise {
-            group: wanted.group,
-            epoch: wanted.epoch,
-            replica_id,
-            position,
-        };
         let group = self.table.groups.get(&wanted.group)?;
         let promotion = group.incumbent()?;
         let is_primary = self.table.endpoint(&promotion.node)?.identity == caller;
@@ -343,7 +337,13 @@ impl ReplicationDriver {
         }
         let machine = self.groups.get_mut(&group.name)?;
         machine.promiser.record(wanted, promotion.lease_ttl, now);
-        Some(promise(registered.id, machine.sampler.position().and_then(ReplicaPosition::log)))
+        Some(Promise {
+            group: wanted.group,
+            epoch: wanted.epoch,
+            replica_id: registered.id,
+            position: machine.sampler.position().and_then(ReplicaPosition::log),
+            is_link_up: machine.is_link_up(),
+        })
     }
 
     /// Returns the standing of a group's primary, as far as this node knows it without the ledger.

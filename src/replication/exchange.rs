@@ -75,6 +75,9 @@ pub(crate) struct Promise {
     pub(crate) replica_id: ReplicaId,
     #[cbor(n(3), decode_with = "tagged::optional")]
     pub(crate) position: Option<LogPosition>,
+    /// Whether the host can reach the primary; `None` if it cannot tell.
+    #[n(4)]
+    pub(crate) is_link_up: Option<bool>,
 }
 
 /// The promises that a server gives. It omits those that it refuses.

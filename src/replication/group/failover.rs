@@ -52,7 +52,7 @@ use crate::replication::latency::is_too_slow;
 use crate::replication::status::ReplicaRole;
 
 /// A link is reported once it has been down for this long, so that reconnections cost no operation.
-const LINK_REPORT_DELAY: Duration = Duration::from_secs(1);
+pub(super) const LINK_REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// The host's current replication role.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -234,6 +234,13 @@ impl ReplicaMachine {
     /// plus `grace`.
     pub(crate) fn is_link_down(&self, grace: Duration, now: LocalTime) -> bool {
         self.link_down_since.is_some_and(|since| now - since >= LINK_REPORT_DELAY + grace)
+    }
+
+    /// Returns whether the link to the primary is up; `None` unless the host follows and answers.
+    pub(crate) fn is_link_up(&self) -> Option<bool> {
+        let is_following = matches!(self.host, HostRole::Following(..));
+        (is_following && self.sampler.position().is_some())
+            .then_some(self.link_down_since.is_none())
     }
 
     /// Returns this replica's lag, if the primary's requests for promises show it.

@@ -9,7 +9,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::lag::{LagMeter, reached, reported};
+use super::lag::{LagMeter, Reception, reached, reported};
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{GroupReplica, GroupRow, PrimaryOp, ReplicaPosition};
 use crate::replication::calls::CallPacer;
@@ -212,12 +212,6 @@ impl PrimaryHealth {
         if reading_since.is_some_and(has_lasted) {
             return Some(PrimaryFault::NoPosition);
         }
-        // Without news of the replicas, as after its deposal, the primary keeps its last verdict.
-        let is_uninformed = lag.unleased_at == Some(context.now)
-            && !group.others().all(|replica| context.relies_on_promises(group, replica));
-        if is_uninformed && self.fault == Some(PrimaryFault::Unreachable) {
-            return self.fault.clone();
-        }
         if is_unreachable {
             return Some(PrimaryFault::Unreachable);
         }
@@ -228,29 +222,23 @@ impl PrimaryHealth {
 /// Returns whether too few replicas receive the log, and the primary is the likely cause.
 fn is_unreachable(group: &GroupRow, lag: &LagMeter, context: &PollContext<'_>) -> bool {
     let needed = group.settings.min_in_sync as usize - 1;
-    let running = group.others().filter(|replica| context.is_running(group, replica));
-    let is_stalled = |replica: &&GroupReplica| {
-        lag.stalled_for(replica, context.now) >= group.settings.failure_timeout
-    };
-    let (mut stalled, mut connected): (Vec<_>, Vec<_>) = running.partition(is_stalled);
-    // Without writes, only a link report reveals a stall, so a silent replica proves nothing. In an
-    // outage, the other replicas' reports are outdated too.
-    let has_lease = lag.unleased_at != Some(context.now);
-    if has_lease && lag.idle_for(context.now) >= group.settings.failure_timeout {
-        connected.retain(|replica| {
-            replica.session.is_some() && context.table.can_report(group, &replica.node)
-        });
-    }
-    if connected.len() >= needed.max(1) {
+    let reception = |replica: &GroupReplica| lag.reception(group, replica, context);
+    let receiving = group.others().filter(|replica| reception(replica) == Reception::Receiving);
+    if receiving.count() >= needed.max(1) {
         return false;
     }
-    // These replicas have their own reason not to advance.
-    stalled.retain(|replica| {
+    // An unhealthy or resynchronizing replica has its own reason not to advance.
+    let mut stalled = Vec::new();
+    for replica in group.others().filter(|r| context.table.unhealthy(group, &r.node).is_none()) {
         let position = context.progress(group, None).and_then(|p| p.position(&replica.node));
-        context.table.unhealthy(group, &replica.node).is_none()
-            && context.table.can_report(group, &replica.node)
-            && (replica.is_link_down || position != Some(ReplicaPosition::Resyncing))
-    });
+        match reception(replica) {
+            Reception::Stalled { is_link_up: false } => return true,
+            Reception::Stalled { .. } if position != Some(ReplicaPosition::Resyncing) => {
+                stalled.push(replica);
+            }
+            _ => {}
+        }
+    }
     let awaited = lag.activity.awaited.filter(|last| group.is_in_epoch(*last));
     let blocks_writes =
         needed > 0 && stalled.iter().any(|replica| reached(group, replica, context) < awaited);
@@ -260,7 +248,5 @@ fn is_unreachable(group: &GroupRow, lag: &LagMeter, context: &PollContext<'_>) -
         reached(group, replica, context).is_some() || replica.is_settled() && has_log
     };
     // One stalled replica is as likely to be at fault as its primary.
-    blocks_writes
-        || stalled.iter().any(|replica| replica.is_link_down)
-        || stalled.iter().filter(|replica| needs_only_the_log(replica)).count() >= 2
+    blocks_writes || stalled.iter().filter(|replica| needs_only_the_log(replica)).count() >= 2
 }

@@ -6,12 +6,14 @@
 //! if a write has finished since the previous sample. A missing sample or report makes the lag of
 //! an `async` group look larger, never smaller.
 //!
-//! A replica is *stalled* while it lacks any record and does not advance.
+//! A replica *receives the log* only if fresh evidence shows that: it advances, or it has every
+//! record and reports its link as up. Otherwise it is *stalled*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::acks::WriteActivity;
+use super::failover::LINK_REPORT_DELAY;
 use super::sampler::{PendingRead, PositionSample};
 use crate::base::LocalTime;
 use crate::ledger::replication::{
@@ -20,6 +22,7 @@ use crate::ledger::replication::{
 };
 use crate::replication::command::CallId;
 use crate::replication::context::PollContext;
+use crate::replication::latency::is_too_slow;
 
 /// Returns the position that a replica has reported since it last became unproven.
 pub(crate) fn reported(
@@ -53,11 +56,37 @@ pub(crate) fn reached(
     position.filter(|position| group.is_in_epoch(*position))
 }
 
-/// The position at which a replica is stalled.
-#[derive(Clone, Copy, Debug)]
-struct ReplicaStall {
+/// Returns whether a replica's link to the primary is up; `None` if the replica cannot report it.
+fn is_link_up(group: &GroupRow, replica: &GroupReplica, context: &PollContext<'_>) -> Option<bool> {
+    if context.relies_on_promises(group, replica) {
+        return context.promise(group, replica)?.promise.is_link_up;
+    }
+    let can_report = replica.session.is_some()
+        && context.table.can_report(group, &replica.node)
+        && !context.table.is_failing(group, &replica.node, "follow");
+    can_report.then_some(!replica.is_link_down)
+}
+
+/// What a replica's reception of the log says about its primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reception {
+    /// It has recently received the log.
+    Receiving,
+    /// It has not, but it may not have tried.
+    Unknown,
+    /// It has not, although it was running all the time.
+    Stalled { is_link_up: bool },
+}
+
+/// The primary's evidence about one replica.
+#[derive(Clone, Copy, Debug, Default)]
+struct ReplicaEvidence {
+    /// The last position that it has reached.
     position: Option<LogPosition>,
-    since: LocalTime,
+    /// When it last received the log.
+    received_at: LocalTime,
+    /// When it was last unable to report its link.
+    silent_at: Option<LocalTime>,
 }
 
 #[derive(Debug)]
@@ -79,7 +108,7 @@ pub(crate) struct LagMeter {
     covered_until: LocalTime,
     /// The end of the primary's log.
     end: Option<LogPosition>,
-    stalls: BTreeMap<String, ReplicaStall>,
+    evidence: BTreeMap<String, ReplicaEvidence>,
 }
 
 impl LagMeter {
@@ -95,7 +124,7 @@ impl LagMeter {
             uncovered_at: Some(context.calls.last_call),
             covered_until: context.now,
             end: None,
-            stalls: BTreeMap::new(),
+            evidence: BTreeMap::new(),
         }
     }
 
@@ -139,7 +168,7 @@ impl LagMeter {
         }
         // Older samples cannot matter, and would make the others less dense.
         self.history.forget_older_than(2 * group.lag_limit(), context.now);
-        self.update_stalls(group, context);
+        self.collect_evidence(group, context);
     }
 
     fn record(&mut self, at: LocalTime, written: LogPosition) {
@@ -147,21 +176,54 @@ impl LagMeter {
         self.history.push(at.max(last_at), written.max(last));
     }
 
-    fn update_stalls(&mut self, group: &GroupRow, context: &PollContext<'_>) {
-        let mut old = std::mem::take(&mut self.stalls);
-        for replica in group.others().filter(|replica| context.is_running(group, replica)) {
-            // Without the ledger, a replica that sends no promises may only seem to stall.
-            if self.unleased_at == Some(context.now) && !context.relies_on_promises(group, replica)
-            {
-                continue;
-            }
+    fn collect_evidence(&mut self, group: &GroupRow, context: &PollContext<'_>) {
+        let (now, ttl) = (context.now, group.settings.lease_ttl);
+        let lacks_reports = self.unleased_at == Some(now)
+            || group.settings.mode == ReplicationMode::Async
+                && is_too_slow(context.latency.longest(ttl, now), ttl);
+        let mut old = std::mem::take(&mut self.evidence);
+        for replica in group.others() {
+            let new = ReplicaEvidence { received_at: now, ..ReplicaEvidence::default() };
+            let mut evidence = old.remove(&replica.node).unwrap_or(new);
             let position = reached(group, replica, context);
-            if position < self.end || replica.is_link_down {
-                let unchanged =
-                    old.remove(&replica.node).filter(|stall| stall.position == position);
-                let stall = unchanged.unwrap_or(ReplicaStall { position, since: context.now });
-                self.stalls.insert(replica.node.clone(), stall);
+            let is_link_up = is_link_up(group, replica, context);
+            let has_promises = context.relies_on_promises(group, replica);
+            if position > evidence.position || is_link_up == Some(true) && position >= self.end {
+                evidence.received_at = now;
+            } else if lacks_reports && !has_promises {
+                // Without news, the last verdict stands.
+                if now - evidence.received_at < group.settings.stall_timeout() {
+                    evidence.received_at = now;
+                }
+            } else if is_link_up == Some(false) && !has_promises {
+                let down_since = LocalTime(now.0.saturating_sub(LINK_REPORT_DELAY));
+                evidence.received_at = evidence.received_at.min(down_since);
             }
+            if is_link_up.is_none() {
+                evidence.silent_at = Some(now);
+            }
+            evidence.position = position.or(evidence.position);
+            self.evidence.insert(replica.node.clone(), evidence);
+        }
+    }
+
+    /// Returns whether a replica has received the log within the group's stall timeout.
+    pub(crate) fn reception(
+        &self,
+        group: &GroupRow,
+        replica: &GroupReplica,
+        context: &PollContext<'_>,
+    ) -> Reception {
+        let timeout = group.settings.stall_timeout();
+        if self.stalled_for(replica, context.now) < timeout {
+            return Reception::Receiving;
+        }
+        let silent_at = self.evidence.get(&replica.node).and_then(|evidence| evidence.silent_at);
+        match is_link_up(group, replica, context) {
+            Some(is_link_up) if silent_at.is_none_or(|at| context.now - at >= timeout) => {
+                Reception::Stalled { is_link_up }
+            }
+            _ => Reception::Unknown,
         }
     }
 
@@ -206,8 +268,9 @@ impl LagMeter {
         now - self.last_stored_at.unwrap_or(self.promoted_at)
     }
 
-    /// Returns how long a replica has been stalled, or has reported that its link is down.
+    /// Returns how long a replica has been stalled.
     pub(crate) fn stalled_for(&self, replica: &GroupReplica, now: LocalTime) -> Duration {
-        self.stalls.get(&replica.node).map_or(Duration::ZERO, |stall| now - stall.since)
+        let evidence = self.evidence.get(&replica.node);
+        evidence.map_or(Duration::ZERO, |evidence| now - evidence.received_at)
     }
 }

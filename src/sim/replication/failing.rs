@@ -158,6 +158,33 @@ fn link_reports_reveal_an_unreachable_primary_of_an_idle_pair() {
 }
 
 #[test]
+fn replica_that_keeps_restarting_does_not_vouch_for_an_unreachable_primary() {
+    let mut c = one_group(3, Async);
+    c.host_params.reports_link = true;
+    c.cut_replication(0);
+    for _ in 0..6 {
+        c.kill_with_proof(2);
+        c.run_for(2 * SECOND);
+        c.machines[2].callback_faults.insert("follow", CallbackFault::Fail);
+        c.start(2);
+        c.run_for(2 * SECOND);
+    }
+    assert_eq!(c.primary_of("g1"), Some(1));
+}
+
+#[test]
+fn replicas_that_return_get_time_to_reconnect() {
+    let mut c = one_group(3, Sync);
+    c.start_writers(100_000);
+    for machine in &mut c.machines[1..3] {
+        machine.paused_until_us = c.now_us + 8 * SECOND;
+        machine.host_partition_until_us = c.now_us + 16 * SECOND;
+    }
+    c.assert_stable(25 * SECOND);
+    assert!(!c.has_fault_report);
+}
+
+#[test]
 fn primary_without_a_successor_is_kept_until_an_operator_accepts_the_loss() {
     let mut c = one_group(3, Async);
     c.set_priority(2, 0);

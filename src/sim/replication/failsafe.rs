@@ -147,6 +147,34 @@ fn replica_that_cannot_report_its_link_does_not_vouch_for_an_idle_primary() {
 }
 
 #[test]
+fn promise_vouches_for_an_idle_primary_that_one_replica_cannot_reach() {
+    for mode in [Sync, Async] {
+        let mut c = armed_group(3, mode);
+        c.host_params.reports_link = true;
+        c.cut_from_ledger(2, FOREVER);
+        c.cut_replication(1);
+        c.assert_stable(40 * SECOND);
+        assert!(!c.has_fault_report, "{mode:?}");
+    }
+}
+
+#[test]
+fn outage_is_no_fault_of_the_primary_however_short_the_failure_timeout() {
+    for (mode, is_armed) in [(Sync, false), (Sync, true), (Async, false), (Async, true)] {
+        let mut c = if is_armed { armed_group(3, mode) } else { one_group(3, mode) };
+        c.alter(GroupConfig::new().failure_timeout(Duration::from_millis(500)));
+        c.start_writers(50_000);
+        for outage_us in [SECOND, 2 * SECOND, 3 * SECOND, 10 * SECOND] {
+            c.assert_stable(5 * SECOND + outage_us / 7);
+            c.begin_outage(outage_us);
+            c.assert_stable(outage_us);
+        }
+        c.assert_stable(5 * SECOND);
+        assert!(!c.has_fault_report, "{mode:?}, armed: {is_armed}");
+    }
+}
+
+#[test]
 fn primary_whose_promises_are_not_recorded_is_replaced() {
     let mut c = armed_group(3, Sync);
     c.machines[2].link_partition_until_us = FOREVER;

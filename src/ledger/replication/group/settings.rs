@@ -18,6 +18,8 @@ use crate::ledger::replication::{Persistence, REPLICAS_MAX, ReplicationMode};
 
 /// Maximum length of a setting's name or value, in bytes.
 const TEXT_MAX: usize = 64;
+/// The floor is only as recent as the reports, however high the lag limit is.
+const ROUTINE_INTERVAL_MAX: Duration = Duration::from_millis(2_500);
 const MODE: SettingType = SettingType::Choice(&["sync", "async"]);
 const PERSISTENCE: SettingType = SettingType::Choice(&["fsync", "buffered", "none"]);
 const REPLICAS: SettingType = SettingType::Number(1, REPLICAS_MAX as u64);
@@ -313,7 +315,18 @@ impl GroupSettings {
     /// default. Without failsafe, an `async` primary may overestimate a replica's lag by this
     /// interval and two reporting intervals.
     pub(crate) fn routine_interval(&self) -> Duration {
-        (5 * self.report_interval()).min(self.failure_timeout / 4)
+        (5 * self.report_interval()).min(ROUTINE_INTERVAL_MAX)
+    }
+
+    /// Returns how long a replica must be stalled before that counts against its primary. An
+    /// `async` primary sees its replicas advance only as often as they report.
+    pub(crate) fn stall_timeout(&self) -> Duration {
+        match self.mode {
+            ReplicationMode::Sync => self.failure_timeout,
+            ReplicationMode::Async => {
+                self.failure_timeout.max(2 * (self.routine_interval() + self.report_interval()))
+            }
+        }
     }
 }
 
