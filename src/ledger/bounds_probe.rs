@@ -403,7 +403,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "note",
         max: NOTE_MAX,
-        op: |n| primary_op(PrimaryOp::SetFault { fault: Some(text(n)), has_served: false }),
+        op: |n| primary_op(PrimaryOp::SetFault(Some(text(n)))),
     },
     BoundedField {
         name: "hosts",

@@ -37,6 +37,9 @@ use crate::ledger::replication::{
     ReplicationOutcome, ReplicationRejection, ReplicationTable, TablePage, TableRow, TableScope,
 };
 
+/// A short `failure_timeout` must not make a close give up on a long write.
+const CLOSE_PATIENCE_MIN: Duration = Duration::from_secs(10);
+
 /// The exclusive right to write one batch of a migration, from [`ReplicationDriver::begin_import`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct ImportTicket {
@@ -220,7 +223,9 @@ impl ReplicationDriver {
     /// node's last writes (see the `switchover` module).
     pub fn close(&mut self, host: Option<&str>, now: LocalTime, timeout: Duration) {
         // A timeout may be infinite, but a replica or a write that takes longer than this is stuck.
-        let patience = |s: &GroupSettings| s.switchover_timeout + s.lag_limit + s.failure_timeout;
+        let patience = |s: &GroupSettings| {
+            s.switchover_timeout + s.lag_limit + s.failure_timeout.max(CLOSE_PATIENCE_MIN)
+        };
         let groups = self
             .table
             .groups_of(&self.name)

@@ -207,8 +207,9 @@ impl TableChange<'_> {
             PrimaryOp::RaiseFloor { position, is_final, has_writes } => {
                 self.secure_writes(group, *position, *is_final, *has_writes)
             }
-            PrimaryOp::SetFault { fault, has_served } => {
-                self.set_fault(group, fault.as_ref(), *has_served)
+            PrimaryOp::SetFault(fault) => {
+                self.put_group(GroupRow { primary_fault: fault.clone(), ..group });
+                Ok(self.done())
             }
             PrimaryOp::Resume => self.resume(group, session),
             PrimaryOp::SetPromisers { promisers, .. } => self.set_promisers(group, promisers),

@@ -234,7 +234,7 @@ fn check_primary_op(step: &PrimaryOp) -> Result<()> {
     match step {
         PrimaryOp::Migrate { step: MigrationOp::Unfence { note, .. }, .. }
         | PrimaryOp::Abort { note, .. }
-        | PrimaryOp::SetFault { fault: Some(note), .. }
+        | PrimaryOp::SetFault(Some(note))
         | PrimaryOp::CancelSwitchover(note) => check_bytes("note", note, NOTE_MAX),
         PrimaryOp::Admit { node, .. }
         | PrimaryOp::Exclude { node }
@@ -252,7 +252,7 @@ fn check_primary_op(step: &PrimaryOp) -> Result<()> {
         | PrimaryOp::RemoveReplica(_)
         | PrimaryOp::Promoted { .. }
         | PrimaryOp::HandOver { .. }
-        | PrimaryOp::SetFault { fault: None, .. }
+        | PrimaryOp::SetFault(None)
         | PrimaryOp::StepDown
         | PrimaryOp::ReportLapse(_)
         | PrimaryOp::RaiseFloor { .. } => Ok(()),

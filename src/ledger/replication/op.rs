@@ -461,16 +461,9 @@ pub enum PrimaryOp {
         #[n(2)]
         has_writes: bool,
     },
-    /// Sets [`super::GroupRow::primary_fault`].
+    /// Sets [`super::GroupRow::primary_fault`]; `None` if the primary has recovered.
     #[n(11)]
-    SetFault {
-        /// Why the primary cannot serve; `None` if it has recovered.
-        #[n(0)]
-        fault: Option<String>,
-        /// True if the primary served clients for a while before the fault, which ends the backoff.
-        #[n(1)]
-        has_served: bool,
-    },
+    SetFault(#[n(0)] Option<String>),
     /// Deposes the primary, which cannot serve, if another replica can take over.
     #[n(12)]
     StepDown,

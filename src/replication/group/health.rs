@@ -89,10 +89,6 @@ pub(crate) struct PrimaryHealth {
     epoch: Token,
     pub(crate) pacer: CallPacer<()>,
     pub(crate) fault: Option<PrimaryFault>,
-    /// Time of the promotion, or of the end of the last fault.
-    sound_since: LocalTime,
-    /// True if the primary served clients for a while before `fault`.
-    has_served: bool,
     unhealthy_since: Option<LocalTime>,
     /// The gate's count of storage failures at the last poll.
     failure_count: u64,
@@ -108,8 +104,6 @@ impl PrimaryHealth {
             epoch,
             pacer: CallPacer::default(),
             fault: None,
-            sound_since: now,
-            has_served: false,
             unhealthy_since: None,
             failure_count: lag.activity.storage_failures,
             failures: None,
@@ -129,29 +123,25 @@ impl PrimaryHealth {
         was_paused: bool,
         context: &mut PollContext<'_>,
     ) {
-        let now = context.now;
         self.observe(lag, was_paused, context);
         let fault = self.diagnose(group, lag, reading_since, context);
         match (&self.fault, &fault) {
             (None, Some(fault)) => {
                 tracing::error!(group = group.name, %fault, "the primary cannot serve");
-                // A request that hangs every server may recur, between periods of normal service.
-                let has_lasted = group
-                    .backoff
-                    .is_some_and(|backoff| now - self.sound_since >= 4 * backoff.delay);
-                self.has_served = has_lasted && lag.last_stored_at > Some(self.sound_since);
             }
-            (Some(_), None) => {
-                tracing::info!(group = group.name, "the primary can serve again");
-                self.sound_since = now;
-            }
+            (Some(_), None) => tracing::info!(group = group.name, "the primary can serve again"),
             _ => {}
         }
         self.fault = fault;
         let fault = self.fault.as_ref().map(|fault| truncate_note(fault.to_string()));
         if fault != group.primary_fault && context.can_call(&self.pacer) {
-            let op = PrimaryOp::SetFault { fault, has_served: self.has_served };
-            context.propose(&mut self.pacer, (), &group.name, self.epoch, op);
+            context.propose(
+                &mut self.pacer,
+                (),
+                &group.name,
+                self.epoch,
+                PrimaryOp::SetFault(fault),
+            );
         }
     }
 

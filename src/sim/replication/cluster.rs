@@ -298,7 +298,7 @@ impl Cluster {
     pub fn apply_route_op(&mut self, session: SessionId, op: ReplicationOp) -> Outcome {
         self.route_ops += 1;
         self.has_fault_report |=
-            matches!(op, ReplicationOp::Primary { step: PrimaryOp::SetFault { .. }, .. });
+            matches!(op, ReplicationOp::Primary { step: PrimaryOp::SetFault(_), .. });
         self.apply(session, Op::Component(ComponentOp::Replication(op)))
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::failsafe::armed_group;
+use super::process::LEASE_TTL_US;
 use super::scenario::{FOREVER, SECOND, one_group};
 use crate::ledger::replication::GroupConfig;
 use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
@@ -88,6 +89,20 @@ fn host_that_reports_no_link_is_awaited_only_for_the_lease() {
     c.kill_with_proof(0);
     let time_us = c.time_promotion();
     assert!((LONG_LEASE_US / 2..LONG_LEASE_US + SECOND).contains(&time_us), "{time_us} us");
+}
+
+#[test]
+fn exit_just_after_a_failover_delays_the_next_one() {
+    for (lifetime_us, is_delayed) in [(SECOND, true), (3 * SECOND, false)] {
+        let mut c = one_group(5, Sync);
+        c.kill_with_proof(0);
+        let successor = c.await_promotion();
+        c.run_for(lifetime_us);
+        c.kill_with_proof(successor);
+        let expected_us = if is_delayed { LEASE_TTL_US } else { 0 };
+        let time_us = c.time_promotion();
+        assert!((expected_us..expected_us + SECOND / 10).contains(&time_us), "{time_us} us");
+    }
 }
 
 #[test]

@@ -18,30 +18,17 @@ use crate::ledger::replication::{
     ReplicationRejection, group_lock_key,
 };
 
-/// Longest backoff between two replacements of a primary that cannot serve.
+/// The first and the longest backoff between two replacements of a primary that cannot serve.
+const BACKOFF_MIN: Duration = Duration::from_secs(30);
 const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 
 impl TableChange<'_> {
-    pub(crate) fn set_fault(
-        &mut self,
-        mut group: GroupRow,
-        fault: Option<&String>,
-        has_served: bool,
-    ) -> ChangeResult {
-        group.primary_fault = fault.cloned();
-        if has_served {
-            group.backoff = None;
-        }
-        self.put_group(group);
-        Ok(self.done())
-    }
-
     /// Delays the next replacement. A fault that all servers share would otherwise move the primary
-    /// role once per `failure_timeout`.
+    /// role once per `failure_timeout`. A primary that has lasted for four delays starts over.
     pub(crate) fn back_off(&self, group: &mut GroupRow) {
         let delay = match group.backoff {
-            Some(last) if self.now < last.until + 2 * BACKOFF_MAX => 4 * last.delay,
-            _ => 3 * group.settings.failure_timeout,
+            Some(last) if self.now < last.until + 3 * last.delay => 4 * last.delay,
+            _ => BACKOFF_MIN,
         };
         let delay = delay.min(BACKOFF_MAX);
         group.backoff = Some(FailoverBackoff { delay, until: self.now + delay });

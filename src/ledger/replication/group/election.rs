@@ -72,6 +72,15 @@ fn retry_time(group: &GroupRow, winner: &str) -> Option<LedgerTime> {
     Some(latest + delay.min(MAX_RETRY_DELAY))
 }
 
+/// Returns the end of the backoff after a primary has exited just after a failover. A client may be
+/// retrying a fatal request, which would kill the last server before the first has recovered.
+fn exit_backoff(group: &GroupRow, progress: &GroupProgress) -> Option<LedgerTime> {
+    let promotion = group.last_promotion.as_ref().filter(|p| p.exit_deadline.is_some())?;
+    let vacant_since = progress.vacant_since?;
+    let is_short_lived = vacant_since - *progress.events.failovers.first()? < promotion.lease_ttl;
+    is_short_lived.then(|| vacant_since + promotion.lease_ttl)
+}
+
 impl TableChange<'_> {
     /// Starts an election. `round` identifies the phase that the caller saw: it is the table
     /// revision at which that phase started. Does nothing if the phase has changed or an election
@@ -258,7 +267,7 @@ impl TableChange<'_> {
         let risks_confirmed_writes =
             result.rule == ElectionRule::Regular && !result.keeps_confirmed_writes;
         let mut at = since.max(retry_time(group, &winner.replica.node).unwrap_or(since));
-        at = at.max(progress.exit_backoff_until.unwrap_or(since));
+        at = at.max(exit_backoff(group, progress).unwrap_or(since));
         let last_primary = group.last_primary().and_then(|node| group.replica(node));
         if group.primary_fault.is_some()
             && last_primary.is_some_and(|replica| replica.session.is_some())

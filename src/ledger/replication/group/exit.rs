@@ -20,17 +20,13 @@
 //! - The process's session and its other locks expire as usual, because work under a lock can
 //!   outlive a process.
 
-use std::time::Duration;
-
 use serde::Serialize;
 
 use crate::base::tagged::{Decode, Encode};
 use crate::base::{LedgerTime, SessionId};
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
-use crate::ledger::replication::{
-    GroupId, GroupRow, HostStage, NodeRow, ReplicationMode, group_lock_key,
-};
+use crate::ledger::replication::{GroupRow, HostStage, NodeRow, ReplicationMode, group_lock_key};
 
 /// A file that a process keeps locked until it exits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -152,7 +148,6 @@ impl TableChange<'_> {
             let is_primary = promotion.node == node.name && is_host;
             if is_primary && !promotion.is_revoked {
                 promotion.exit_deadline = Some(deadline);
-                self.back_off_after_exit(group.id, promotion.lease_ttl);
                 group.revoke();
                 group.end_promises();
                 self.put_group(group);
@@ -167,16 +162,6 @@ impl TableChange<'_> {
         node.spec.process.exit_lock = None;
         node.watcher = None;
         self.unregister(node);
-    }
-
-    /// A client may be retrying the request that has killed two primaries. Without a wait, it would
-    /// kill the last server before the first has recovered.
-    fn back_off_after_exit(&mut self, id: GroupId, ttl: Duration) {
-        let now = self.now;
-        let progress = self.progress(id);
-        if progress.events.failovers.first().is_some_and(|at| now - *at < ttl) {
-            progress.exit_backoff_until = Some(now + ttl);
-        }
     }
 
     /// Returns when the replicas would have detached without a proof of the primary's exit.

@@ -18,6 +18,9 @@ use crate::ledger::replication::{
     PositionReport, ReplicaId, ReplicaPosition, ReplicationRejection,
 };
 
+/// How long after the last write a confirmation time is still shown.
+const CONFIRMATION_TIME_MEMORY: Duration = Duration::from_secs(10);
+
 /// The latest report of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ReplicaProgress {
@@ -109,9 +112,6 @@ pub struct GroupProgress {
     /// A summary of the group's events.
     #[n(11)]
     pub events: EventSummary,
-    /// No primary is elected before this time, because the last one exited just after a failover.
-    #[cbor(n(12), decode_with = "tagged::optional")]
-    pub(crate) exit_backoff_until: Option<LedgerTime>,
 }
 
 impl GroupProgress {
@@ -158,7 +158,7 @@ impl GroupProgress {
         now: LedgerTime,
     ) -> Option<Duration> {
         let (written_at, _) = self.history.last()?;
-        if now - written_at > group.settings.failure_timeout {
+        if now - written_at > CONFIRMATION_TIME_MEMORY {
             return None;
         }
         self.replicas.get(&group.serving()?.node)?.confirmation_times.get(&replica).copied()

@@ -405,7 +405,7 @@ pub struct GroupRow {
     /// Why the last primary cannot serve.
     #[n(15)]
     pub primary_fault: Option<String>,
-    /// Set from the replacement of a primary that could not serve until a successor has served.
+    /// The wait that has followed the last replacement of a primary that could not serve.
     #[cbor(n(16), decode_with = "tagged::optional")]
     pub backoff: Option<FailoverBackoff>,
     /// The last failover that had no bound on the lost writes.
