@@ -113,7 +113,8 @@ enum tenure_position_kind
    */
   TENURE_POSITION_KIND_RESYNCING = 3,
   /**
-   * The replica has data, but cannot determine its offset.
+   * The replica has data, but cannot determine its offset. Set `epoch` if it is known, so that
+   * foreign or stale data is not elected.
    */
   TENURE_POSITION_KIND_UNKNOWN = 4,
 };

@@ -92,6 +92,19 @@ def test_sync_primary_that_restarts_on_a_foreign_disk_is_not_elected(group, epoc
     assert not group.lost()
 
 
+def test_foreign_disk_is_not_elected_although_no_server_knows_its_offset(group):
+    group.form("async")
+    group.quiesce()
+    foreign = Record(end_of(group["a"])["epoch"] + 1000, value=None, written=0.0)
+    group.kill("abc")
+    write_log(group["a"].path, [foreign])
+
+    group.start("abc", no_position="unknown offset")
+
+    assert group.wait_for_writes().server != "a"
+    assert not group.lost()
+
+
 def test_new_cluster_issues_no_epoch_that_a_log_already_has(group):
     group.form("sync")
     group.quiesce()

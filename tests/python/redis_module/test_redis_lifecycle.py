@@ -10,7 +10,17 @@ from pathlib import Path
 
 import pytest
 import redis
-from redis_group import GROUP, MODULE, NAMES, Layout, connect, server_command, wait_for
+from redis_group import (
+    GROUP,
+    MODULE,
+    NAMES,
+    Layout,
+    Manager,
+    RedisGroup,
+    connect,
+    server_command,
+    wait_for,
+)
 
 from cluster import free_address
 from waiting import LIMIT
@@ -199,6 +209,25 @@ def test_whole_group_restarts_from_append_only_files_and_claims_no_bound(start_g
         group.start(name)
     assert group.read("k") == "v"
     assert wait_for(lambda: group.operator.groups.status(GROUP), "the status")["last_loss"]
+
+
+def test_append_only_file_of_another_cluster_erases_no_copy(start_group, program, tmp_path):
+    options = ("--appendonly", "yes", "--appendfsync", "always")
+    (directory := tmp_path / "other").mkdir()
+    with RedisGroup(
+        directory, Manager.TENURE, *options, program=program, layout=Layout.ONE_MEMBER
+    ) as other:
+        foreign = directory / other.write("SET", "k", "theirs")
+    group = start_group(*options)
+    primary = group.write("SET", "k", "ours")
+    for name in NAMES:
+        wait_for_persistence(group, name)
+    group.kill(*NAMES)
+    group.wipe(primary)
+    foreign.rename(group.directory / primary)
+    for name in NAMES:
+        group.start(name)
+    assert group.read("k") == "ours"
 
 
 ARGUMENTS = "group g address localhost:1 node_id a connect localhost:2"

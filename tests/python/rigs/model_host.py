@@ -25,7 +25,7 @@ from typing import Any, Literal, NamedTuple
 
 import tenure
 from tenure.errors import DeniedError, OperationTimeout, UncertainError
-from tenure.replica import EMPTY, NoPosition, Position, Upstream
+from tenure.replica import EMPTY, NoPosition, Position, UnknownOffset, Upstream
 
 GROUP = "orders"
 KEEP_ALIVE_INTERVAL = 1.0
@@ -53,7 +53,7 @@ class Switches:
     """Affects ``promote`` after it has written the record of the new epoch."""
     lag: float = 0.0
     """A replica receives only records that are this many seconds old."""
-    no_position: Literal["resyncing", "unknown"] | None = None
+    no_position: Literal["resyncing", "unknown", "unknown offset"] | None = None
     """What ``position`` returns until the server is promoted or has reached a primary."""
     cut_from: tuple[str, ...] = ()
     """Servers with which no records are exchanged."""
@@ -176,9 +176,11 @@ class ModelHost:
             self.changed.notify_all()
             return len(self.log)
 
-    def position(self, group: str) -> Position | NoPosition:
+    def position(self, group: str) -> Position | NoPosition | UnknownOffset:
         self.position_calls += 1
         self.inject("position")
+        if self.switches.no_position == "unknown offset":
+            return UnknownOffset(self.log[-1].epoch)
         if reason := self.switches.no_position:
             return NoPosition(reason)
         log = self.log
