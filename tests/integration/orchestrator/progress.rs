@@ -224,5 +224,15 @@ fn due_job_starts_or_is_reported() {
 
 #[test]
 fn declined_run_is_reported_while_another_has_the_slot() {
-    check_progress(741_065);
+    let fleet = Fleet::new(&["a", "b"]);
+    fleet.set("a", Condition::Unfit);
+    fleet.set("b", Condition::Unfit);
+    *fleet.topology.lock().unwrap() =
+        vec![("s1".to_owned(), vec!["a".to_owned()]), ("s2".to_owned(), vec!["b".to_owned()])];
+    fleet.define("job", PERIOD, json!({"scope": "each_target", "max_parallel": 1}));
+    fleet.run_until(PERIOD + MINUTE);
+    fleet.set("a", Condition::Hanging);
+    fleet.run(2 * MINUTE);
+    assert_eq!(Vec::from_iter(fleet.starts().into_iter().map(|start| start.target)), ["s1"]);
+    fleet.assert_reasons(&["cannot start: disk 12% free"]);
 }
