@@ -106,6 +106,11 @@ static void on_swap(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t phase,
   on_write(ctx);
 }
 
+// The child's snapshot will lower the count of changes, perhaps before it is read again.
+static void on_fork(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t phase, void* data) {
+  if (phase == REDISMODULE_SUBEVENT_FORK_CHILD_BORN && has_permit) gate_look_for_writes(ctx);
+}
+
 // Tracking the actual role also fences a server that was promoted without the module.
 static void on_role_change(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t role, void* data) {
   is_primary = role == REDISMODULE_EVENT_REPLROLECHANGED_NOW_MASTER;
@@ -118,6 +123,7 @@ void gate_start(RedisModuleCtx* ctx) {
   RedisModule_SubscribeToKeyspaceEvents(ctx, REDISMODULE_NOTIFY_ALL & ~own_writes, on_key_change);
   RedisModule_SubscribeToServerEvent(ctx, RedisModuleEvent_FlushDB, on_flush);
   RedisModule_SubscribeToServerEvent(ctx, RedisModuleEvent_SwapDB, on_swap);
+  RedisModule_SubscribeToServerEvent(ctx, RedisModuleEvent_ForkChild, on_fork);
   RedisModule_SubscribeToServerEvent(ctx, RedisModuleEvent_ReplicationRoleChanged, on_role_change);
 }
 

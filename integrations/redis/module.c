@@ -98,7 +98,9 @@ static void close_replica(void) {
 static void on_persistence(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t phase,
                            void* data) {
   if (phase != REDISMODULE_SUBEVENT_PERSISTENCE_SYNC_RDB_START) return;
-  if (!is_running || !gate_has_permit() || !host_is_saving_to_exit(ctx)) return;
+  if (!is_running || !gate_has_permit()) return;
+  gate_look_for_writes(ctx);  // The snapshot will reset the count of changes.
+  if (!host_is_saving_to_exit(ctx)) return;
   host_freeze(ctx);
   gate_release_permit(ctx);
   tenure_error err;
