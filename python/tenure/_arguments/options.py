@@ -432,9 +432,7 @@ class AlterableGroupOptions(TypedDict, total=False):
     position anyway.
     """
     failure_timeout: Duration | None
-    """How long a running primary may be unable to serve before it is replaced. An election that
-    could end also waits at most this long for a slow replica.
-    """
+    """How long a running primary may be unable to serve before it is replaced."""
     failure_timeout_ms: int | None
     require_majority: bool | None
     """In `async` mode, block an election rather than risk a write that a majority of the
@@ -495,9 +493,7 @@ class GroupSettings(TypedDict):
     position anyway.
     """
     failure_timeout_ms: int
-    """How long a running primary may be unable to serve before it is replaced. An election that
-    could end also waits at most this long for a slow replica.
-    """
+    """How long a running primary may be unable to serve before it is replaced."""
     require_majority: bool
     """In `async` mode, block an election rather than risk a write that a majority of the
     replicas has confirmed, such as with Redis's `WAIT`.

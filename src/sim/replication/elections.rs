@@ -83,7 +83,7 @@ fn single_survivor_waits_one_ttl_for_a_majority_and_warns() {
 }
 
 #[test]
-fn slow_replica_is_awaited_up_to_the_failure_timeout() {
+fn slow_replica_is_awaited_for_ten_seconds() {
     for (delay_us, winner) in [(8 * SECOND, 2), (FOREVER, 1)] {
         let mut c = one_group(3, Async);
         c.cut_replication(1);

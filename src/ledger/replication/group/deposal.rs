@@ -46,7 +46,8 @@ impl TableChange<'_> {
         }
         ElectionTally::of_last_reports(self.table(), group, progress, |replica| {
             !group.is_last_primary(&replica.node)
-                && self.in_contact_until(group, replica).is_some()
+                && replica.session.is_some()
+                && self.in_contact_until(group, &replica.node).is_some()
                 && self.table().can_report(group, &replica.node)
         })
     }

@@ -38,6 +38,9 @@ use crate::ledger::replication::{
 
 /// How long an election that has enough reports waits for the remaining ones.
 pub const REPORT_WAIT: Duration = Duration::from_millis(200);
+/// How long it waits for a replica that is in contact and may be a better primary, unless the lease
+/// TTL is longer.
+const BETTER_REPLICA_WAIT: Duration = Duration::from_secs(10);
 /// How long an election waits for enough reports before `unclean_election` takes effect. The wait
 /// starts with the first report.
 pub const UNSAFE_WAIT: Duration = Duration::from_secs(10);
@@ -277,82 +280,70 @@ impl TableChange<'_> {
         }
         let written = progress.history.last().map(|(_, end)| progress.epochs.trim(end));
         let has_backlog = written.is_some_and(|end| !winner.rank.reaches(end));
+        let ttl = group.settings.lease_ttl;
         for replica in tally.silent() {
-            if replica.session.is_some() {
+            let node = &replica.node;
+            let is_last_primary = group.is_last_primary(node);
+            let is_suspect = group.is_suspect(node);
+            let is_back = is_last_primary && !is_suspect && self.is_back(group, progress, replica);
+            // In `sync` mode, a primary that has failed has no write that the winner needs.
+            let is_written_off =
+                is_last_primary && !is_back && group.settings.mode == ReplicationMode::Sync;
+            if replica.session.is_some() && !is_written_off {
                 at = at.max(since + REPORT_WAIT);
             }
             // An exited primary may restart with the writes that it had not sent.
-            let may_report =
-                replica.session.is_some() || has_backlog && group.is_last_primary(&replica.node);
+            let may_report = replica.session.is_some() || has_backlog && is_last_primary;
             if let Some(until) = group.applying_until()
                 && replica.in_sync
                 && may_report
             {
                 at = at.max(until + REPORT_WAIT);
             }
-            if let Some(end) = self.incumbent_awaited_until(group, progress, replica) {
-                at = at.max(end.min(since + group.settings.failure_timeout));
-            }
             if risks_confirmed_writes && !tally.covers_majorities() {
-                at = at.max(since + group.settings.lease_ttl);
+                at = at.max(since + ttl);
             }
-            let last_rank =
-                progress.last_known(&replica.node).map(|p| progress.rank(&replica.node, p));
+            let last_rank = progress.last_known(node).map(|p| progress.rank(node, p));
             let may_have_more = replica.is_proven() || last_rank > Some(winner.rank);
-            let is_named = group.named_primary() == Some(&replica.node);
-            let is_awaited = risks_confirmed_writes && may_have_more
+            let has_only_lost_its_lease = is_back
+                && progress.vacant_since.is_some()
+                && group.last_promotion.as_ref().is_some_and(|promotion| !promotion.is_revoked)
+                && group.failure_kind(node).is_none()
+                && self.table().can_take_over(group, replica);
+            let is_named = group.named_primary() == Some(node);
+            let may_be_better = risks_confirmed_writes && may_have_more
+                || has_only_lost_its_lease
                 || group.is_suspect(&winner.replica.node) && (replica.in_sync || is_named)
-                || group.failover_target() == Some(&replica.node);
-            if is_awaited
-                && !group.is_suspect(&replica.node)
-                && let Some(end) = self.in_contact_until(group, replica)
+                || group.failover_target() == Some(node);
+            if may_be_better
+                && !is_suspect
+                && replica.session.is_some()
+                && let Some(end) = self.in_contact_until(group, node)
             {
-                let deadline = since + group.settings.failure_timeout;
-                at = at.max(end.min(deadline));
+                at = at.max(end.min(since + BETTER_REPLICA_WAIT.max(ttl)));
             }
         }
         at
     }
 
-    /// Like [`TableChange::in_contact_until`], if `replica` is a healthy primary that has only lost
-    /// its lease, and the ledger has heard from it since. A primary that has crashed delays
-    /// nothing.
-    fn incumbent_awaited_until(
-        &self,
-        group: &GroupRow,
-        progress: &GroupProgress,
-        replica: &GroupReplica,
-    ) -> Option<LedgerTime> {
-        let promotion =
-            group.last_promotion.as_ref().filter(|p| p.node == replica.node && !p.is_revoked)?;
-        let report = progress.replicas.get(&replica.node)?;
-        if group.failure_kind(&replica.node).is_some()
-            || !self.table().can_take_over(group, replica)
-        {
-            return None;
-        }
-        let reported_at = report.reported_at;
-        let renewed_at = self.renewed_at(replica.session?)?;
-        let vacant_since = progress.vacant_since?;
-        if reported_at < vacant_since && renewed_at + promotion.lease_ttl <= vacant_since {
-            return None;
-        }
-        // Its renewals may be as late as those that cost it the lease.
-        let renewal_interval = self.table().nodes.get(&replica.node)?.spec.session_ttl / 3;
-        Some(renewed_at.max(reported_at) + renewal_interval + promotion.lease_ttl)
+    /// Returns whether the ledger has heard from the last primary since its lease has lapsed.
+    fn is_back(&self, group: &GroupRow, progress: &GroupProgress, primary: &GroupReplica) -> bool {
+        let reported_at = progress.replicas.get(&primary.node).map(|report| report.reported_at);
+        let renewed_at = primary.session.and_then(|session| self.renewed_at(session));
+        // Any earlier renewal would have kept the lease.
+        let kept_until =
+            renewed_at.zip(group.last_promotion.as_ref()).map(|(at, p)| at + p.lease_ttl);
+        reported_at >= progress.vacant_since || kept_until > progress.vacant_since
     }
 
-    /// Returns until when a replica is *in contact* unless the ledger hears from it again; `None`
-    /// if it is not in contact now.
-    pub(crate) fn in_contact_until(
-        &self,
-        group: &GroupRow,
-        replica: &GroupReplica,
-    ) -> Option<LedgerTime> {
+    /// Returns until when a server is *in contact* unless the ledger hears from it again; `None` if
+    /// it is not in contact now.
+    pub(crate) fn in_contact_until(&self, group: &GroupRow, node: &str) -> Option<LedgerTime> {
         let ttl = group.settings.lease_ttl;
+        let node = self.table().nodes.get(node)?;
         // A server that holds no lease renews its session only three times per session TTL.
-        let renewal_interval = self.table().nodes.get(&replica.node)?.spec.session_ttl / 3;
-        let end = self.renewed_at(replica.session?)? + ttl.max(renewal_interval + ttl / 4);
+        let renewal_interval = node.spec.session_ttl / 3;
+        let end = self.renewed_at(node.session?)? + ttl.max(renewal_interval + ttl / 4);
         (end > self.now).then_some(end)
     }
 

@@ -227,8 +227,7 @@ group_settings! {
         default: "10000",
         kind: Alterable,
         level: FeatureLevel::FIRST,
-        description: "How long a running primary may be unable to serve before it is replaced. An \
-                      election that could end also waits at most this long for a slow replica.",
+        description: "How long a running primary may be unable to serve before it is replaced.",
     }
     require_majority: bool {
         name: "require_majority",

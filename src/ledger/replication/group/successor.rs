@@ -1,12 +1,12 @@
-//! The one policy for the target of a switchover. A primary that must leave, a command that names
-//! no target and the rebalancer all use it. `tally` has the policy for elections.
+//! The target of a switchover, for a primary that must leave, a command that names no target and
+//! the rebalancer. Among replicas with the same data, elections use the same ranking.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
 use crate::base::LedgerTime;
 use crate::ledger::replication::{
-    GroupReplica, GroupRow, LogPosition, Migration, MigrationStep, ReplicationTable,
+    GroupReplica, GroupRow, LogPosition, Migration, MigrationStep, ReplicaFailure, ReplicationTable,
 };
 
 /// How far a replica is, as well as the caller knows it.
@@ -21,8 +21,6 @@ pub struct CatchUp {
 /// What speaks against a successor, in ascending order of weight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Drawback {
-    /// It has recently lost the primary role.
-    FailedAsPrimary,
     /// It may need long to catch up.
     Behind,
     /// It is being removed from the group.
@@ -50,11 +48,33 @@ impl ReplicationTable {
             Some(Drawback::Departing)
         } else if !replica.is_proven() || replica.is_link_down || lag > group.lag_limit() / 2 {
             Some(Drawback::Behind)
-        } else if failure.is_some() {
-            Some(Drawback::FailedAsPrimary)
         } else {
             None
         }
+    }
+
+    /// Returns a key by which the best primary sorts last, among replicas whose data is as good.
+    /// `failure` is the replica's recent failure.
+    pub(super) fn suitability(
+        &self,
+        group: &GroupRow,
+        replica: &GroupReplica,
+        failure: Option<ReplicaFailure>,
+    ) -> impl Ord + use<> {
+        let node = replica.node.as_str();
+        // The role of a replica that is being replaced goes to its replacement.
+        let replacement = self.replica_migration(group.id).and_then(|row| match row.step {
+            MigrationStep::Replace => row.replica_change()?.added(),
+            MigrationStep::Rollback => row.replica_change()?.removed(),
+            _ => None,
+        });
+        (
+            Reverse(failure.filter(|failure| failure.kind.loses_ties()).map(|failure| failure.at)),
+            self.is_available(group, node),
+            group.is_last_primary(node) && replica.is_proven(),
+            replacement == Some(node),
+            self.priority(group, node),
+        )
     }
 
     /// Returns the best target of a switchover, and its drawback.
@@ -64,12 +84,6 @@ impl ReplicationTable {
         now: LedgerTime,
         catch_up: impl Fn(&GroupReplica) -> CatchUp,
     ) -> Option<(&'a GroupReplica, Option<Drawback>)> {
-        // The role of a replica that is being replaced goes to its replacement.
-        let replacement = self.replica_migration(group.id).and_then(|row| match row.step {
-            MigrationStep::Replace => row.replica_change()?.added(),
-            MigrationStep::Rollback => row.replica_change()?.removed(),
-            _ => None,
-        });
         group
             .others()
             .filter(|replica| self.is_primary_candidate(group, replica))
@@ -77,14 +91,8 @@ impl ReplicationTable {
             .min_by_key(|(replica, drawback)| {
                 let node = replica.node.as_str();
                 let roles = self.groups_of(node).filter(|other| other.is_served_by(node)).count();
-                (
-                    *drawback,
-                    replica.recent_failure(now).is_some(),
-                    Some(node) != replacement,
-                    Reverse(self.priority(group, node)),
-                    roles,
-                    Reverse(catch_up(replica).position),
-                )
+                let suitability = self.suitability(group, replica, replica.recent_failure(now));
+                (*drawback, Reverse(suitability), roles, Reverse(catch_up(replica).position))
             })
     }
 }

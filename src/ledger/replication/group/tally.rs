@@ -416,18 +416,11 @@ impl<'a> ElectionTally<'a> {
         let data = if is_complete { (true, None) } else { (false, Some(reporter.rank)) };
         // No position shows it, but the last primary had every write.
         let is_likely_furthest = is_incumbent && reporter.rank == LogRank::Unknown;
-        let failure = replica.failure.filter(|failure| failure.kind.loses_ties());
-        let failed_at = failure.map(|f| f.at);
-        let priority = self.table.priority(self.group, node);
         let among_equals = (
             is_target,
-            Reverse(failed_at),
-            self.table.is_available(self.group, node),
-            is_incumbent && replica.is_proven(),
-            priority,
+            self.table.suitability(self.group, replica, replica.failure),
             // A shorter log would make the other replicas truncate theirs.
             reporter.rank.is_exact().then(|| self.progress.epochs.compare(node, reporter.position)),
-            replica.in_sync,
         );
         let is_forced = is_target && self.group.named_primary().is_some();
         (Reverse(turn), is_forced, data, is_likely_furthest, among_equals)
