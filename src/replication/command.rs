@@ -203,6 +203,8 @@ pub enum DriverCommand {
     Withdraw {
         /// The group.
         group: String,
+        /// True if the lock need not wait for the writes, because none can be acknowledged.
+        is_deposed: bool,
     },
     /// Notify a group's gate that another node is primary.
     Observe {

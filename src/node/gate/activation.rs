@@ -154,6 +154,16 @@ impl Gate {
         }
     }
 
+    /// Like [`Gate::withdraw`], but releases the lease although writes are in flight. That is safe
+    /// only for a deposed primary: those writes reach only its own log, and end as uncertain.
+    pub(crate) fn abandon(&self) {
+        if self.context.check().is_ok() {
+            self.state.withdraw();
+            self.state.abandon_writes();
+            self.registry.release_when_idle(&self.state);
+        }
+    }
+
     /// See [`super::grace::GracePeriods::write_times`].
     pub(crate) fn write_times(&self, excused: impl Iterator<Item = u32>) -> WriteTimes {
         let now = Duration::from_nanos(self.context.clock.monotonic_ns());

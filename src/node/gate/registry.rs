@@ -98,7 +98,8 @@ impl GateRegistry {
         self.release_when_idle(gate);
     }
 
-    fn release_when_idle(&self, gate: &Arc<GateState>) {
+    /// Releases the leases that a gate has given up, once its last write has finished.
+    pub(super) fn release_when_idle(&self, gate: &Arc<GateState>) {
         gate.release_idle_leases();
         if gate.has_pending_releases() {
             lock(&self.releasing).push(gate.clone());

@@ -11,7 +11,7 @@
 //! gate after its lease was released.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst, fence};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
 
@@ -705,6 +705,18 @@ impl GateState {
                 log!(debug, self, %error, "cannot drop the gate's lease");
             }
         });
+    }
+
+    /// Ends the wait of [`GateState::release_idle_leases`] for the writes of a withdrawn gate.
+    pub(super) fn abandon_writes(&self) {
+        // A host that uses hard fencing needs its writes to have stopped, not only their replies.
+        if self.on_expiry != OnExpiry::None || self.watchdog.is_some() {
+            return;
+        }
+        // No write may find the gate open once the ledger has seen the release.
+        fence(SeqCst);
+        let now_ns = self.context.clock.boottime_ns();
+        lock(&self.pending_releases).iter_mut().for_each(|(_, until_ns)| *until_ns = now_ns);
     }
 
     fn stop_campaign(&self, close_gate: impl FnOnce(&mut Publisher, &mut Vec<GateEvent>)) {

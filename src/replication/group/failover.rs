@@ -635,6 +635,9 @@ impl ReplicaMachine {
 
     /// Stops the campaign, and gives up the lease.
     fn withdraw(&mut self, context: &mut PollContext<'_>) {
+        let group = context.table.group(&self.name);
+        let revoked = group.and_then(GroupRow::serving).filter(|promotion| promotion.is_revoked);
+        let is_deposed = revoked.is_some_and(|p| Some(p.epoch) == self.lease_epoch());
         let cause = match &self.lease {
             LeaseRole::Idle | LeaseRole::Resigned => return,
             LeaseRole::Candidate { .. } | LeaseRole::Winner { .. } => None,
@@ -645,7 +648,7 @@ impl ReplicaMachine {
             self.ended = Some(EndedEpoch { epoch, cause });
         }
         self.lease = LeaseRole::Idle;
-        context.commands.push(DriverCommand::Withdraw { group: self.name.clone() });
+        context.commands.push(DriverCommand::Withdraw { group: self.name.clone(), is_deposed });
     }
 
     /// Returns the role that the host needs while this node has no lease; `None` to keep its role.

@@ -276,7 +276,15 @@ impl SwitchoverMachine {
         let may_try = is_replaceable && !(may_depose && has_cancelled);
         let must_leave = self.must_leave(group, may_try, context);
         let successor = if must_leave { choose_successor(group, lag, context) } else { None };
-        let has_tried = successor.is_none() || has_cancelled;
+        // A switchover that can complete only by luck is worth its time only if it saves writes.
+        let has_every_write = |replica: &GroupReplica| {
+            context.table.can_take_over(group, replica)
+                && (group.has_complete_replica()
+                    || lag.behind_since(group, reached(group, replica, context)).is_none())
+        };
+        let is_futile = fault.is_some_and(|fault| !fault.allows_switchover())
+            && group.others().any(has_every_write);
+        let has_tried = successor.is_none() || has_cancelled || is_futile;
         if context.closing.is_none() {
             if may_depose && has_tried && context.is_due(self.next_step_down) {
                 self.next_step_down = context.now + STEP_DOWN_INTERVAL;

@@ -55,9 +55,13 @@ impl ReplicationCore {
         for command in commands {
             match command {
                 DriverCommand::Campaign { group, ttl } => self.campaign(&group, ttl),
-                DriverCommand::Withdraw { group } => {
+                DriverCommand::Withdraw { group, is_deposed } => {
                     lock(&self.state).gates.campaign_retries.remove(&group);
-                    self.gate(&group).iter().for_each(Gate::withdraw);
+                    match self.gate(&group) {
+                        Some(gate) if is_deposed => gate.abandon(),
+                        Some(gate) => gate.withdraw(),
+                        None => {}
+                    }
                 }
                 DriverCommand::Observe { group, epoch, node } => {
                     observed.extend(self.gate(&group).map(|gate| (gate, epoch, node)));

@@ -35,6 +35,26 @@ fn primary_that_cannot_serve_is_replaced_after_the_failure_timeout() {
 }
 
 #[test]
+fn silent_fault_costs_half_a_second_beyond_its_timeout() {
+    use PermanentFault::*;
+    for fault in [HungDisk, Unreachable, NoPosition] {
+        let mut c = one_group(3, Sync);
+        c.host_params.reports_link = true;
+        c.start_writers(50_000);
+        c.run_for(SECOND);
+        c.apply_fault(0, fault);
+        let failed_us = c.now_us;
+        c.await_promotion();
+        assert!(
+            c.now_us - failed_us < 10 * SECOND + SECOND / 2,
+            "{fault:?} {}",
+            c.now_us - failed_us
+        );
+        c.assert_recovers_without_loss();
+    }
+}
+
+#[test]
 fn slow_or_briefly_failing_primary_keeps_its_role() {
     for mode in [Sync, Async] {
         let mut c = one_group(3, mode);

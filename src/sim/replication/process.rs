@@ -702,7 +702,7 @@ impl Cluster {
                 );
                 self.campaign(pid, &group);
             }
-            DriverCommand::Withdraw { group } => self.withdraw(pid, &group),
+            DriverCommand::Withdraw { group, is_deposed } => self.withdraw(pid, &group, is_deposed),
             DriverCommand::ReadProgress(call, groups) => {
                 self.read(pid, call, |c| CallResult::Progress(c.query_progress(groups)))
             }
@@ -833,7 +833,7 @@ impl Cluster {
     }
 
     /// Closes a group's gate, and releases its lease after the last in-flight write.
-    fn withdraw(&mut self, pid: Pid, group: &str) {
+    fn withdraw(&mut self, pid: Pid, group: &str, is_deposed: bool) {
         let Some(process) = self.process_mut(pid) else { return };
         let Some(lease) = process.leases.remove(group) else { return };
         if let Some(gate) = process.gates.get_mut(group) {
@@ -841,6 +841,7 @@ impl Cluster {
         }
         let (group, req) = (group.to_owned(), lease.req);
         match lease.token {
+            Some(token) if is_deposed => self.release_lease(pid, token),
             Some(token) => self.release_when_drained(pid, group, token, lease.deadline_us),
             None => {
                 let keys = group_lock_key(&group).into_iter().collect();

@@ -159,6 +159,19 @@ fn withdrawn_lease_is_held_until_last_write_finishes() {
 }
 
 #[test]
+fn abandoned_lease_is_released_although_a_write_is_in_flight() {
+    let fixture = GateFixture::new();
+    let (gate, elected) = fixture.gate();
+    gate.activate_lease(elected.try_recv().unwrap()).unwrap();
+    let peer_grant = request_lease(&fixture.peer(), &gate);
+    let permit = gate.enter().unwrap();
+    gate.abandon();
+    fixture.advance(20);
+    peer_grant.try_recv().unwrap();
+    assert_eq!(permit.finish(), Verdict::Uncertain);
+}
+
+#[test]
 fn campaign_can_restart_immediately_after_withdrawal() {
     let fixture = GateFixture::new();
     let (gate, elected) = fixture.gate();
