@@ -49,12 +49,21 @@ impl LedgerLatency {
         }
     }
 
-    /// Returns the longest wait that is in progress, or has ended within `period`.
+    /// Returns the end and the length of the waits that are in progress, or have ended within
+    /// `period`, unless a later one was longer.
+    pub(super) fn waits(
+        &self,
+        period: Duration,
+        now: LocalTime,
+    ) -> impl Iterator<Item = (LocalTime, Duration)> {
+        let pending = self.pending.values().next().map(|started_at| (now, now - *started_at));
+        let ended = self.samples.iter().copied().filter(move |(end, _)| now - *end < period);
+        ended.chain(pending).chain([(now, self.renewal)])
+    }
+
+    /// Returns the longest of the [`LedgerLatency::waits`].
     pub(super) fn longest(&self, period: Duration, now: LocalTime) -> Duration {
-        let pending = self.pending.values().next().map(|started_at| now - *started_at);
-        let ended =
-            self.samples.iter().find(|(end, _)| now - *end < period).map(|(_, length)| *length);
-        pending.max(ended).unwrap_or_default().max(self.renewal)
+        self.waits(period, now).map(|(_, length)| length).max().unwrap_or_default()
     }
 }
 

@@ -64,14 +64,17 @@ impl VacancyWatch {
                 return;
             }
             GroupPhase::Serving => {
-                // The incumbent gets as long to reconnect as the stall may have lasted, so that a
-                // brief one adds little to a real failover.
-                let has_stalled = latency >= interval;
-                let grace = if has_stalled { ttl.min(latency + interval) } else { Duration::ZERO };
+                // After a stall, the incumbent gets as long to reconnect as the stall may have
+                // lasted. A brief or early one thus adds little to a real failover.
+                let stalls = context.latency.waits(ttl, context.now);
+                let reconnected_at = stalls
+                    .filter(|(_, length)| *length >= interval)
+                    .map(|(end, length)| end.min(free_since) + ttl.min(length + interval))
+                    .fold(free_since, LocalTime::max);
                 // Clients are routed to a primary without a lease only if the ledger knows that
                 // it has promises, and the primary cannot record that until it has a lease again.
                 let serving_until = serving_until.filter(|_| group.is_served_on_promises());
-                (free_since + grace).max(serving_until.unwrap_or_default())
+                reconnected_at.max(serving_until.unwrap_or_default())
             }
         };
         if context.session.is_some() && context.is_due(open_at) && context.can_call(&self.pacer) {
