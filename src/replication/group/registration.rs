@@ -18,6 +18,8 @@ const ERRORS_INTERVAL: Duration = Duration::from_secs(1);
 /// Backoff after the ledger has rejected a registration. A change in `circumstances` ends the
 /// backoff early.
 const REJECTED_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The same while another process has this node's name. No row shows when that one loses contact.
+const NAME_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The inputs that determine whether the ledger accepts a registration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -187,8 +189,11 @@ impl NodeRegistration {
         }
         match result {
             CallResult::Submitted(ReplicationOutcome::Rejected(reason)) => {
+                self.pacer.retry_at = match reason {
+                    ReplicationRejection::NameInUse => now + NAME_RETRY_DELAY,
+                    _ => now + REJECTED_RETRY_DELAY,
+                };
                 self.rejection = Some(reason);
-                self.pacer.retry_at = now + REJECTED_RETRY_DELAY;
             }
             CallResult::Submitted(_) => self.rejection = None,
             _ => {}

@@ -85,6 +85,8 @@ pub struct Checks {
     /// Nodes that are allowed to keep the data of their former groups. Either a clone received the
     /// node's deletion commands, or an operator removed the node from the table while it was down.
     forgotten_nodes: BTreeSet<String>,
+    /// True if a process with failsafe keeps running once a clone has taken over its name.
+    pub keeps_originals: bool,
 }
 
 impl Checks {
@@ -301,7 +303,7 @@ impl Cluster {
             // as if the node's disk had been replaced.
             self.checks.forgotten_nodes.insert(name.clone());
             let new = self.machine_of(name);
-            if self.has_failsafe {
+            if self.has_failsafe && !self.checks.keeps_originals {
                 // Failsafe assumes that a duplicate does not report for a process that still runs.
                 self.machines[old].process = None;
                 self.restart_later(old);

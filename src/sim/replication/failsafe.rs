@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::cluster::{Cluster, group_spec};
-use super::host::{CallbackFault, Disk};
+use super::host::{CallbackFault, Disk, HostRole};
 use super::liveness::PermanentFault;
 use super::promises::Tampering;
 use super::scenario::{FOREVER, LOSSLESS, SECOND, UNBOUNDED, one_group, spec};
@@ -536,6 +536,28 @@ fn copy_of_a_primary_ends_no_promise() {
     c.await_election();
     c.assert_stable(SECOND);
     c.await_promotion();
+}
+
+#[test]
+fn duplicate_of_a_primary_that_is_cut_off_opens_no_second_gate() {
+    for mode in [Sync, Async] {
+        let mut c = armed_group(3, mode);
+        c.checks.keeps_originals = true;
+        let (original, clone) = (c.pid(0), c.start_clone(0));
+        c.start_writers(50_000);
+        c.run_for(10 * SECOND);
+        assert_eq!((c.machine_of("n1"), c.primary_of("g1")), (0, Some(0)));
+        c.cut_from_ledger(0, 5 * SECOND);
+        c.run_until("the takeover", 5 * SECOND, |c| c.machine_of("n1") == clone);
+        assert_eq!(c.primary_of("g1"), Some(0), "the promises have yet to expire");
+        assert_ne!(c.await_promotion(), clone);
+        c.run_for(5 * SECOND);
+        assert_eq!(
+            (c.machine_of("n1"), c.role(original.unwrap(), "g1")),
+            (clone, HostRole::Detached)
+        );
+        assert!(c.checks.lost_count == 0 || mode == Async);
+    }
 }
 
 #[test]

@@ -408,9 +408,9 @@ fn clone_is_rejected_while_the_original_runs() {
         let process = c.machines[clone].process.as_ref().unwrap();
         assert_eq!(process.driver.registration_rejection(), Some(ReplicationRejection::NameInUse));
         assert_eq!((c.role(process.pid, "g1"), c.group()), (HostRole::Detached, &row));
-        // The clone takes over once the original's session has ended, and then has to catch up.
+        // The clone takes over once the original has lost contact, and then has to catch up.
         c.kill(original);
-        c.run_until("the takeover", 10 * SECOND, |c| {
+        c.run_until("the takeover", 4 * SECOND + SECOND / 5, |c| {
             c.machine_of(&row.replicas[original].node) == clone
         });
         assert!(!c.group().replicas[original].is_proven());

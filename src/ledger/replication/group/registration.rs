@@ -2,7 +2,8 @@
 //!
 //! A name does not prove identity, because a cloned machine has the same name as its original. Each
 //! registration therefore carries a random process ID, and only one process at a time can be
-//! registered under a name.
+//! registered under a name. A new process displaces one that has lost contact with the ledger. That
+//! is no proof of exit: the old process's leases and promises run out as usual.
 
 use crate::base::SessionId;
 use crate::ledger::AclTable;
@@ -33,7 +34,8 @@ impl TableChange<'_> {
             return Err(ReplicationRejection::Decommissioned);
         }
         let is_restart = old.spec.process.id != spec.process.id;
-        let is_running = old.session.is_some_and(|other| other != session && is_alive(other));
+        let is_running = old.session.is_some_and(|other| other != session && is_alive(other))
+            && !self.has_lost_contact(name);
         let exited = exited.filter(|_| is_restart).and_then(|lock| self.holder_of(name, lock));
         if is_restart && is_running && exited.is_none() {
             return Err(ReplicationRejection::NameInUse);
@@ -74,6 +76,12 @@ impl TableChange<'_> {
             self.put_node_unversioned(node);
         }
         Ok(self.done())
+    }
+
+    /// Returns whether a node has replicas, and is out of contact for all of their groups.
+    fn has_lost_contact(&self, name: &str) -> bool {
+        let mut groups = self.table().groups_of(name).peekable();
+        groups.peek().is_some() && groups.all(|group| self.in_contact_until(group, name).is_none())
     }
 
     /// Stores a node's row, and updates the replicas whose host or session has changed.

@@ -344,7 +344,7 @@ pub(crate) fn rejection_error(
             Status::Refused,
             "another process is registered under this node ID; stop it, or give each server of the \
              cluster its own node_id, even in different groups (after a crash, registration \
-                 succeeds once the old session has expired)"
+             succeeds within seconds)"
                 .to_owned(),
         ),
         ReplicationRejection::StillDropping => error(
