@@ -43,7 +43,7 @@ pub struct ClockStatus {
     /// Number of clock checks. Increases at least twice per second on a healthy node.
     pub checks: u64,
     /// Number of times the local clock fell behind the ledger clock by more than the safety
-    /// margins. Each occurrence closes the gates.
+    /// margins. Each occurrence closes the gates. A single short step does not count.
     pub anomalies: u64,
     /// Number of suspends, detected when `CLOCK_BOOTTIME` advances further than
     /// `CLOCK_MONOTONIC_RAW`. Each suspend closes the gates.
@@ -235,6 +235,15 @@ const CLEAN_RENEWALS_REQUIRED: u32 = 3;
 /// only when an entry is timestamped.
 const TOLERANCE_MS: u64 = 10;
 
+/// What a renewal shows about the local clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ClockVerdict {
+    Agrees,
+    /// It has stopped once, too briefly for any lock to expire, as in a live migration.
+    Stepped,
+    Slow,
+}
+
 /// Compares the local clock with the ledger clock over recent renewals. The ledger clock runs at
 /// most 1% fast and never jumps ahead to make up for a pause. A healthy local clock runs at most 1%
 /// slow. Healthy clocks therefore differ by at most about 2%. If the ledger clock is further ahead
@@ -245,12 +254,20 @@ pub(super) struct LedgerClockCheck {
     /// Number of further renewals that must show no discrepancy before the local clock is trusted
     /// again.
     clean_renewals_needed: u32,
+    /// The same before a step is forgiven. A slow clock looks like a series of steps.
+    strict_renewals: usize,
 }
 
 impl LedgerClockCheck {
-    /// Records a renewal whose response carried the ledger time `clock_ms`. Returns true if the
-    /// local clock is slow against the ledger clock.
-    pub(super) fn record_renewal(&mut self, sent: Moment, received: Moment, clock_ms: u64) -> bool {
+    /// Records a renewal whose response carried the ledger time `clock_ms`. `ttl_ns` is the
+    /// shortest TTL that the renewal extends.
+    pub(super) fn record_renewal(
+        &mut self,
+        sent: Moment,
+        received: Moment,
+        clock_ms: u64,
+        ttl_ns: u64,
+    ) -> ClockVerdict {
         let is_slow = |(from, sample_clock_ms): &(Moment, u64)| {
             // The time span from sending the older renewal to receiving the newer renewal's
             // response contains both ledger timestamps. Network latency can only lengthen that
@@ -260,18 +277,26 @@ impl LedgerClockCheck {
             local_ms + TOLERANCE_MS < ledger_ms * 98 / 100
         };
         if self.samples.iter().any(is_slow) {
+            let previous_ms = self.samples.back().map_or(0, |(_, clock_ms)| *clock_ms);
+            let has_kept_locks = clock_ms.saturating_sub(previous_ms) < ttl_ns / MS;
+            let is_first = std::mem::replace(&mut self.strict_renewals, SAMPLES_MAX) == 0;
             self.samples.clear();
+            if is_first && has_kept_locks {
+                self.samples.push_back((sent, clock_ms));
+                return ClockVerdict::Stepped;
+            }
             self.clean_renewals_needed = CLEAN_RENEWALS_REQUIRED;
-            return true;
+            return ClockVerdict::Slow;
         }
         if !self.samples.is_empty() {
             self.clean_renewals_needed = self.clean_renewals_needed.saturating_sub(1);
+            self.strict_renewals = self.strict_renewals.saturating_sub(1);
         }
         if self.samples.len() == SAMPLES_MAX {
             self.samples.pop_front();
         }
         self.samples.push_back((sent, clock_ms));
-        false
+        ClockVerdict::Agrees
     }
 
     /// Returns whether the local clock is reliable enough to hold gate leases.
@@ -326,28 +351,29 @@ mod tests {
     #[test]
     fn detects_slow_clock_but_tolerates_late_responses() {
         let at = |ms: u64| Moment { boottime_ns: ms * MS, raw_ns: ms * MS };
+        let record = |check: &mut LedgerClockCheck, sent, received, clock_ms| {
+            check.record_renewal(at(sent), at(received), clock_ms, 3 * S)
+        };
         let mut check = LedgerClockCheck::default();
         // Responses take up to 900 ms. The ledger clock is read halfway.
         for i in 0..100u64 {
             let (sent, delay) = (i * 1_000, i * 37 % 900);
-            assert!(
-                !check.record_renewal(at(sent), at(sent + delay), 50_000 + sent + delay / 2),
-                "{i}"
-            );
+            let verdict = record(&mut check, sent, sent + delay, 50_000 + sent + delay / 2);
+            assert_eq!(verdict, ClockVerdict::Agrees, "{i}");
         }
         // The local clock runs 5 % slow.
         let mut check = LedgerClockCheck::default();
-        let detected_at =
-            (0..30u64).find(|i| check.record_renewal(at(i * 950), at(i * 950 + 5), i * 1_000 + 5));
+        let detected_at = (0..30u64).find(|i| {
+            record(&mut check, i * 950, i * 950 + 5, i * 1_000 + 5) == ClockVerdict::Slow
+        });
         assert!(detected_at.is_some_and(|i| (1..=3).contains(&i)), "{detected_at:?}");
         assert!(!check.is_trusted());
         // 1 % is within the margin.
         let mut check = LedgerClockCheck::default();
-        assert!((0..100u64).all(|i| !check.record_renewal(
-            at(i * 990),
-            at(i * 990 + 5),
-            i * 1_000 + 5
-        )));
+        for i in 0..100u64 {
+            let verdict = record(&mut check, i * 990, i * 990 + 5, i * 1_000 + 5);
+            assert_eq!(verdict, ClockVerdict::Agrees, "{i}");
+        }
         assert!(check.is_trusted());
     }
 }

@@ -246,6 +246,10 @@ impl SessionObserver for NodeCore {
         self.gates.invalidate_leases(DenialReason::Clock, Some(session));
     }
 
+    fn clock_has_stepped(&self, session: SessionId) {
+        self.gates.clock_has_stepped(session);
+    }
+
     fn grant_lost(&self, token: Token) {
         self.gates.lease_lost(token);
     }

@@ -136,6 +136,13 @@ impl GateRegistry {
         }
     }
 
+    /// See [`GateState::clock_has_stepped`].
+    pub(in crate::node) fn clock_has_stepped(&self, session: SessionId) {
+        if self.belong_to(session) {
+            self.iter().for_each(|gate| gate.clock_has_stepped());
+        }
+    }
+
     /// Returns the tokens of the session's gate leases, including the leases of gates that were
     /// shut down but still have writes in flight. Returns `None` if the session has no gate.
     pub(in crate::node) fn leases(&self, session: SessionId) -> Option<HashSet<Token>> {

@@ -283,6 +283,20 @@ impl GateState {
         }
     }
 
+    /// Handles a step of the local clock, after which the ledger has renewed this node's locks. That
+    /// renewal outlasts the deadline of a gate that holds a lock, but nothing vouches for a
+    /// heartbeat or a promise.
+    pub(super) fn clock_has_stepped(&self) {
+        let mut slot = lock(&self.campaign);
+        if let Some(campaign) = slot.as_mut().filter(|campaign| campaign.active_lease().is_some()) {
+            self.clock_anomaly_ns.store(self.context.clock.boottime_ns(), SeqCst);
+            campaign.promised = None;
+        } else {
+            drop(slot);
+            self.invalidate_lease(DenialReason::Clock);
+        }
+    }
+
     /// Invalidates the lease if the host has missed its watchdog ping.
     fn check_watchdog(&self) {
         let since_ping_ns =

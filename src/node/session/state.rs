@@ -21,7 +21,7 @@ use crate::base::sync::{Condvar, lock};
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token, interrupt};
 use crate::engine::LedgerReader;
 use crate::ledger::{self, Op, Outcome, RenewalMode, Request, SessionGrant};
-use crate::node::clocks::LedgerClockCheck;
+use crate::node::clocks::{ClockVerdict, LedgerClockCheck};
 use crate::node::context::NodeContext;
 use crate::node::convert::unexpected;
 use crate::node::event::{Event, LossReason};
@@ -82,6 +82,8 @@ pub(in crate::node) trait SessionObserver: Send + Sync {
     fn session_renewed(&self, id: SessionId);
     /// A renewal revealed that the local clock is slow or was stopped.
     fn clock_is_slow(&self, id: SessionId);
+    /// A renewal revealed that the local clock has stopped once, and that no lock has expired.
+    fn clock_has_stepped(&self, id: SessionId);
     /// A grant of the session is lost.
     fn grant_lost(&self, token: Token);
     /// Returns whether the grant is the lease of a gate.
@@ -298,10 +300,14 @@ impl SessionState {
     /// Returns the renewal interval: a third of the shortest TTL among the session and its
     /// automatically renewed grants.
     pub(super) fn period_ns(&self) -> u64 {
+        self.shortest_ttl_ns() / 3
+    }
+
+    fn shortest_ttl_ns(&self) -> u64 {
         let session = u64::from(self.ttl_ms) * NS_PER_MS;
         match self.grants.min_ttl_ns() {
-            0 => session / 3,
-            shortest => session.min(shortest) / 3,
+            0 => session,
+            shortest => session.min(shortest),
         }
     }
 
@@ -791,16 +797,24 @@ impl SessionState {
                 self.latency_ns.store(sent.elapsed_ns(now), SeqCst);
                 self.grants.renewed(sent, now);
                 self.retry_in_doubt();
-                if self.clock_check().record_renewal(sent, self.context.now(), clock_ms) {
-                    tracing::warn!(
-                        session = self.name,
-                        "closing gates, because two clocks disagree: the local one is slow or was \
-                         stopped, or the Raft leader's is fast; if other nodes log this too, run \
-                         `tenure member transfer-leadership NAME`"
-                    );
-                    self.notify(|node| node.clock_is_slow(id));
-                } else {
-                    self.notify(|node| node.session_renewed(id));
+                let (now, ttl_ns) = (self.context.now(), self.shortest_ttl_ns());
+                let verdict = self.clock_check().record_renewal(sent, now, clock_ms, ttl_ns);
+                match verdict {
+                    ClockVerdict::Agrees => self.notify(|node| node.session_renewed(id)),
+                    ClockVerdict::Stepped => {
+                        tracing::warn!(session = self.name, "the local clock has stopped briefly");
+                        self.notify(|node| node.clock_has_stepped(id));
+                        self.renew_now();
+                    }
+                    ClockVerdict::Slow => {
+                        tracing::warn!(
+                            session = self.name,
+                            "closing gates, because two clocks disagree: the local one is slow or \
+                             was stopped, or the Raft leader's is fast; if other nodes log this \
+                             too, run `tenure member transfer-leadership NAME`"
+                        );
+                        self.notify(|node| node.clock_is_slow(id));
+                    }
                 }
             }
             Ok(Outcome::Rejected(ledger::Rejection::NoSession)) => {

@@ -121,6 +121,45 @@ impl Clock for DriftingClock {
 }
 
 #[test]
+fn one_short_stop_of_the_clock_rejects_no_write() {
+    // The stops, the time between them, and whether the gate stays open.
+    let cases: [(&[u64], u64, bool); 4] = [
+        (&[200], 5_000, true),
+        (&[200, 200], 40_000, true),
+        (&[200, 200], 5_000, false),
+        (&[2_500], 5_000, false),
+    ];
+    for (stops_ms, interval_ms, stays_open) in cases {
+        let clock =
+            DriftingClock { clock: VirtualClock::new(1_000_000 * MS), offset_ns: Arc::default() };
+        let rng = Box::new(SeededRng::new(3));
+        let env = Env { clock: Arc::new(clock.clone()), rng, manual: true };
+        let node = Node::open_with(&config(&[("delivery", "fd")]), env).unwrap();
+        let gate = node.gate("master", &Config::new()).unwrap();
+        gate.hold(b"lease", TTL).unwrap();
+        let heartbeat_gate = node.gate("fed", &Config::new()).unwrap();
+        assert!(heartbeat(&heartbeat_gate, 1, 60_000));
+        // Returns whether the gate has admitted every write.
+        let pass = |ms: u64| {
+            let step = |_: &u64| {
+                clock.clock.advance(10 * MS);
+                node.step();
+                gate.check().is_err()
+            };
+            (0..ms / 10).filter(step).count() == 0
+        };
+        pass(2_500);
+        let mut was_open = true;
+        for stop_ms in stops_ms {
+            clock.offset_ns.fetch_add(stop_ms * MS, SeqCst);
+            was_open &= pass(interval_ms);
+        }
+        assert_eq!(was_open, stays_open, "{stops_ms:?} {interval_ms}");
+        assert!(heartbeat_gate.check().is_err(), "its controller may have moved on");
+    }
+}
+
+#[test]
 fn excessive_clock_drift_closes_the_gate_until_it_stops() {
     let slow =
         DriftingClock { clock: VirtualClock::new(1_000_000 * MS), offset_ns: Arc::default() };
