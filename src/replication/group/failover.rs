@@ -52,7 +52,10 @@ use crate::replication::latency::is_too_slow;
 use crate::replication::status::ReplicaRole;
 
 /// A link is reported once it has been down for this long, so that reconnections cost no operation.
-pub(super) const LINK_REPORT_DELAY: Duration = Duration::from_secs(1);
+/// The report must reach the primary before the default lag limit of a `sync` group.
+pub(super) const LINK_REPORT_DELAY: Duration = Duration::from_millis(500);
+/// The same for the replica's own probe, which a load balancer acts on.
+const LINK_PROBE_DELAY: Duration = Duration::from_secs(1);
 
 /// The host's current replication role.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -233,7 +236,7 @@ impl ReplicaMachine {
     /// Returns whether the link to the primary has been down for longer than a reconnection takes,
     /// plus `grace`.
     pub(crate) fn is_link_down(&self, grace: Duration, now: LocalTime) -> bool {
-        self.link_down_since.is_some_and(|since| now - since >= LINK_REPORT_DELAY + grace)
+        self.link_down_since.is_some_and(|since| now - since >= LINK_PROBE_DELAY + grace)
     }
 
     /// Returns whether the link to the primary is up; `None` unless the host follows and answers.

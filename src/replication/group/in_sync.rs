@@ -25,14 +25,14 @@
 //!
 //! If all replicas fall behind, the primary is the likely cause, and excluding them would leave
 //! nobody to replace it. A `sync` primary therefore excludes a running replica only if that lets
-//! writes complete. An `async` primary that receives no writes postpones the exclusions until the
-//! next write. A primary that has stalled gives its replicas time to catch up.
+//! writes complete. In either mode, a primary keeps its last candidates until the next write shows
+//! that clients still reach it. A primary that has stalled gives its replicas time to catch up.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::lag::{LagMeter, reached, reported};
+use super::lag::{LagMeter, is_link_up, reached, reported};
 use super::sampler::{PendingRead, PositionMark, PositionSample};
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
@@ -280,10 +280,18 @@ impl InSyncSet {
                 position.is_some() && lag.stalled_for(replica, context.now) < group.lag_limit() / 2;
             replica.node != laggard.node && (is_advancing || position >= lag.written())
         };
-        let helps =
-            in_sync().filter(is_confirming).count() + 1 >= group.settings.min_in_sync as usize;
-        (helps && context.is_due(self.exclusion_time(group, since + group.lag_limit())))
-            .then_some(laggard)
+        let confirming = in_sync().filter(is_confirming).count();
+        let helps = confirming + 1 >= group.settings.min_in_sync as usize;
+        // Writes wait meanwhile, so the candidate must be running, and about to take over.
+        let keeps_candidate = confirming == 0
+            && lag.idle_for(context.now) >= group.settings.report_interval()
+            && is_link_up(group, laggard, context) == Some(false)
+            && context.table.can_take_over(group, laggard)
+            && group.allows_replacement(context.clock);
+        (helps
+            && !keeps_candidate
+            && context.is_due(self.exclusion_time(group, since + group.lag_limit())))
+        .then_some(laggard)
     }
 
     /// Also decides whether writes must wait.

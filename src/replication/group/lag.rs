@@ -57,7 +57,11 @@ pub(crate) fn reached(
 }
 
 /// Returns whether a replica's link to the primary is up; `None` if the replica cannot report it.
-fn is_link_up(group: &GroupRow, replica: &GroupReplica, context: &PollContext<'_>) -> Option<bool> {
+pub(crate) fn is_link_up(
+    group: &GroupRow,
+    replica: &GroupReplica,
+    context: &PollContext<'_>,
+) -> Option<bool> {
     if context.relies_on_promises(group, replica) {
         return context.promise(group, replica)?.promise.is_link_up;
     }

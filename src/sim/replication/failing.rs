@@ -1,6 +1,7 @@
 //! Scenarios with a primary that renews its lease but cannot serve, and the commands for such a
 //! group. All use the default timeouts.
 
+use super::cluster::Cluster;
 use super::host::{CallbackFault, StorageFault};
 use super::liveness::PermanentFault;
 use super::scenario::{BOUNDED, FOREVER, SECOND, UNBOUNDED, one_group};
@@ -136,6 +137,42 @@ fn sync_primary_that_nobody_confirms_expels_only_if_it_can_serve_alone() {
         c.run_for(7 * SECOND);
         assert!(c.checks.ack_count > acks);
         assert_eq!(c.primary_of("g1"), Some(primary));
+    }
+}
+
+/// Returns a `sync` pair whose only client waits for a write that the replica never gets.
+fn pair_with_a_waiting_write(inject: fn(&mut Cluster)) -> Cluster {
+    let mut c = one_group(2, Sync);
+    c.host_params.reports_link = true;
+    inject(&mut c);
+    c.write_to(0, 1);
+    c.run_for(SECOND * 5 / 4);
+    c
+}
+
+#[test]
+fn unreachable_primary_of_a_sync_pair_keeps_its_only_candidate() {
+    let mut c = pair_with_a_waiting_write(|c| c.apply_fault(0, PermanentFault::Unreachable));
+    assert_eq!(c.await_promotion(), 1);
+    c.assert_recovers_without_loss();
+}
+
+#[test]
+fn primary_of_a_sync_pair_continues_alone_if_it_is_not_the_cause() {
+    let mut c = pair_with_a_waiting_write(|c| c.cut_replication(1));
+    c.write_to(0, 1);
+    assert_eq!(
+        (c.checks.ack_count, c.group().in_sync()),
+        (one_group(2, Sync).checks.ack_count + 2, 1)
+    );
+    for inject in [
+        |c: &mut Cluster| c.kill(1),
+        |c: &mut Cluster| {
+            c.execute(ReplicationCommand::Pause("g1".into())).unwrap();
+            c.cut_replication(1);
+        },
+    ] {
+        assert_eq!(pair_with_a_waiting_write(inject).group().in_sync(), 1);
     }
 }
 

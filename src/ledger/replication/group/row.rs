@@ -462,9 +462,12 @@ impl GroupRow {
 
     /// Returns whether the primary cannot serve, and neither a pause nor the backoff protects it.
     pub fn may_replace_primary(&self, now: LedgerTime) -> bool {
-        self.primary_fault.is_some()
-            && !self.is_paused
-            && self.backoff.is_none_or(|backoff| backoff.until <= now)
+        self.primary_fault.is_some() && self.allows_replacement(now)
+    }
+
+    /// Returns whether a primary would be replaced if it had a fault.
+    pub fn allows_replacement(&self, now: LedgerTime) -> bool {
+        !self.is_paused && self.backoff.is_none_or(|backoff| backoff.until <= now)
     }
 
     /// Returns the lag limit in force. In `async` mode it is part of the primary's loss bound, so a
