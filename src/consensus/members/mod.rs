@@ -608,7 +608,9 @@ async fn wait_for_successor(core: &MemberCore, to: Option<&MemberIdentity>) -> R
     let caught_up = wait_for_catch_up(core, &candidates, target, |up| !up.is_empty()).await?;
     caught_up.into_iter().max_by_key(|id| health::persisted_end(core, *id)).ok_or_else(|| {
         let who = to.map_or("every other voter", |to| &to.name);
-        unavailable(format!("cannot transfer leadership: {who} is unreachable or lagging"))
+        // Not `Unavailable`, which is retried until the caller blames the whole cluster.
+        let message = format!("cannot transfer leadership: {who} is unreachable or lagging");
+        Error::new(Status::Unsafe, message)
     })
 }
 

@@ -125,6 +125,7 @@ async fn leadership_is_not_transferred_to_an_unhealthy_member() {
         let transfer = members::admin(core.clone(), AdminCommand::TransferLeader(Some(to))).await;
         let error = transfer.unwrap_err();
         assert!(error.message().contains("is unreachable or lagging"), "{failure:?}: {error}");
+        assert_eq!(error.status(), Status::Unsafe, "a client would retry `Unavailable`");
         assert_eq!(core.role(), role);
         members::admin(core.clone(), AdminCommand::TransferLeader(None)).await.unwrap();
         rig.leader_among(&[(leader + 2) % 3]).await;
