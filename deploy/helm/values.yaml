@@ -25,6 +25,9 @@ redis:
   replicas: 3
   # A primary that is silent for this long is replaced.
   leaseTtlSeconds: 5
+  # So is one that runs but cannot serve for this long. A slower command or script blocks Redis for
+  # that long, and therefore causes a failover.
+  failureTimeoutSeconds: 5
   # Size of each server's volume. To enlarge it later, edit the claims instead.
   storage: 2Gi
   # Leave room for the copy of the data that a rewrite of the append-only file needs.

@@ -6,9 +6,9 @@ servers=$(seq -f "$RELEASE-redis-%g" 0 $((SERVERS - 1)))
 retry read_replicas
 if [ -z "$replicas" ]; then
   retry tenure group create "$GROUP" --replicas "${servers//$'\n'/,}" \
-    --lease-ttl "$LEASE_TTL" --wait
+    --lease-ttl "$LEASE_TTL" --failure-timeout "$FAILURE_TIMEOUT" --wait
 else
   shrink_group
-  retry tenure group alter "$GROUP" --lease-ttl "$LEASE_TTL"
+  retry tenure group alter "$GROUP" --lease-ttl "$LEASE_TTL" --failure-timeout "$FAILURE_TIMEOUT"
   for server in $servers; do retry tenure group add "$GROUP" "$server" --wait; done
 fi

@@ -145,6 +145,7 @@ spec:
             {{- include "tenure.adminEnvironment" $ | nindent 12 }}
             - { name: SERVERS, value: {{ .Values.redis.replicas | quote }} }
             - { name: LEASE_TTL, value: {{ .Values.redis.leaseTtlSeconds | quote }} }
+            - { name: FAILURE_TIMEOUT, value: {{ .Values.redis.failureTimeoutSeconds | quote }} }
           volumeMounts: [{ name: credentials, mountPath: /etc/tenure }]
       volumes: {{- include "tenure.credentialsVolume" (list $ "admin") | nindent 8 }}
 {{- end }}
