@@ -130,6 +130,7 @@ SUITES = {
         "outages": groups("availability.py", "outages", servers=("faults",)),
         "crashes": groups("availability.py", "crashes", rounds(5)),
         "exits": groups("availability.py", "exits", rounds(7)),
+        "faults": groups("availability.py", "faults", rounds(5)),
     },
     "fleet": {
         "costs": groups("fleet.py", "costs", servers=("faults",)),

@@ -1,6 +1,6 @@
-"""Measures what faults in the Tenure cluster, and crashes of primaries, cost a database.
+"""Measures what faults in the Tenure cluster, and failures of primaries, cost a database.
 
-Usage: availability.py outages | crashes ROUNDS | exits ROUNDS
+Usage: availability.py outages | crashes ROUNDS | exits ROUNDS | faults ROUNDS
 
 Groups of both modes, with and without failsafe, run side by side and see the same faults.
 """
@@ -22,6 +22,7 @@ from deployment import (
     Counters,
     DedicatedCluster,
     Deployment,
+    Fault,
     Group,
     Machine,
     Proof,
@@ -165,11 +166,38 @@ def measure_exit(name: str, case: Exit, mode: str, rounds: int) -> None:
         report(f"availability: {name}, {mode}, {label}", "ms", summary(samples), n=rounds)
 
 
+SILENT_FAULTS = {
+    "primary's disk hangs": partial(Deployment.downtimes_after_fault, fault=Fault.HUNG_DISK),
+    "primary's port is unreachable": partial(
+        Deployment.downtimes_after_fault, fault=Fault.UNREACHABLE_PORT
+    ),
+    "all machines lose power": Deployment.downtimes_after_power_failure,
+}
+
+
+def measure_silent_fault(name: str, rounds: int) -> None:
+    groups = [Group(number, mode) for number, mode in enumerate(MODES)]
+    samples = defaultdict(list)
+    for number in range(rounds):
+        # A second replacement in the same group would wait for the backoff.
+        with deployed(DedicatedCluster, groups, TICK_MS) as deployment:
+            # This spreads the faults over the interval between renewals.
+            time.sleep(DEFAULT_TTL_MS / 1000 * (1 + number / rounds))
+            for group, downtime in SILENT_FAULTS[name](deployment).items():
+                samples[group.mode].append(downtime)
+    for mode in MODES:
+        for label, summary in (("p50", statistics.median), ("max", max)):
+            report(f"availability: {name}, {mode}, {label}", "ms", summary(samples[mode]), n=rounds)
+
+
 if __name__ == "__main__":
     if sys.argv[1] == "outages":
         measure_outages()
     elif sys.argv[1] == "exits":
         for (name, case), mode in itertools.product(EXITS.items(), MODES):
             measure_exit(name, case, mode, int(sys.argv[2]))
+    elif sys.argv[1] == "faults":
+        for name in SILENT_FAULTS:
+            measure_silent_fault(name, int(sys.argv[2]))
     else:
         measure_crashes(int(sys.argv[2]))

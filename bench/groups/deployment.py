@@ -41,7 +41,16 @@ class Counters(ctypes.Structure):
         ("resumed_ns", ctypes.c_uint64),
         # Stands for the end of the replication streams.
         ("has_primary_exited", ctypes.c_uint64),
+        ("faulty_zone", ctypes.c_uint64),
+        ("fault", ctypes.c_uint64),
     )
+
+
+class Fault(enum.IntEnum):
+    """A permanent fault of a server whose process keeps running."""
+
+    HUNG_DISK = 1
+    UNREACHABLE_PORT = 2
 
 
 class Proof(enum.Enum):
@@ -174,10 +183,29 @@ class Deployment:
         """Kills servers. Returns the milliseconds until each group acknowledged writes again."""
         killed_ns = time.monotonic_ns()
         self.kill(servers)
+        return self._downtimes_since(killed_ns)
+
+    def downtimes_after_fault(self, fault: Fault) -> dict[Group, float]:
+        """Like `downtimes_after_killing`, for a fault of every primary."""
+        failed_ns = time.monotonic_ns()
+        for counters in self.counters.values():
+            counters.faulty_zone = counters.primary_zone
+            counters.fault = fault
+        return self._downtimes_since(failed_ns)
+
+    def downtimes_after_power_failure(self) -> dict[Group, float]:
+        """Like `downtimes_after_killing`, if all servers and members are killed and restart."""
+        servers, killed_ns = list(self.processes), time.monotonic_ns()
+        self.kill(servers)
+        self.cluster.restart_all()
+        self.start(servers)
+        return self._downtimes_since(killed_ns)
+
+    def _downtimes_since(self, start_ns: int) -> dict[Group, float]:
         for counters in self.counters.values():
             counters.disturbed_ns = time.monotonic_ns()
         self._wait(self._is_writing, "writes", time.monotonic() + RECOVERY_TIMEOUT_S)
-        return {group: (c.resumed_ns - killed_ns) / 1e6 for group, c in self.counters.items()}
+        return {group: (c.resumed_ns - start_ns) / 1e6 for group, c in self.counters.items()}
 
     def downtime_after_killing(
         self, group: Group, servers: Collection[Server], restart: bool

@@ -39,10 +39,14 @@ struct Log {
   std::atomic<uint64_t> serving_epoch, following_epoch, replica_id;
 };
 
+// A fault that leaves the process running. `Fault` in deployment.py mirrors it.
+enum class Fault : uint64_t { None, HungDisk, UnreachablePort };
+
 // The state of a group in FILE. `Counters` in deployment.py mirrors the fields before `logs`.
 struct alignas(256) Group {
   std::atomic<uint64_t> primary_zone, promotions, rejected, lost;
-  std::atomic<uint64_t> disturbed_ns, resumed_ns, has_primary_exited;
+  std::atomic<uint64_t> disturbed_ns, resumed_ns, has_primary_exited, faulty_zone;
+  std::atomic<Fault> fault;
   Log logs[3];
   std::atomic<uint32_t> acknowledged_offset;
 };
@@ -97,8 +101,10 @@ class Host : public tenure::ReplicaHost {
 
   void tick(const tenure::Replica& replica) {
     const std::lock_guard lock(mutex_);
-    if (log_.following_epoch != 0) replicate();
-    if (log_.following_epoch != 0 && group_.has_primary_exited && in_flight_.empty()) {
+    const bool is_cut_off = primary_has(Fault::UnreachablePort);
+    if (log_.following_epoch != 0 && !is_cut_off) replicate();
+    if (log_.following_epoch != 0 &&
+        (is_cut_off || (group_.has_primary_exited && in_flight_.empty()))) {
       static_cast<void>(replica.report_link(false));
     }
     if (log_.serving_epoch != 0 && mode_ == ReplicationMode::Sync) confirm(replica);
@@ -107,6 +113,10 @@ class Host : public tenure::ReplicaHost {
   }
 
  private:
+  bool primary_has(Fault fault) const {
+    return group_.fault == fault && group_.faulty_zone == group_.primary_zone;
+  }
+
   void detach() {
     log_.serving_epoch = 0;
     log_.following_epoch = 0;
@@ -141,8 +151,13 @@ class Host : public tenure::ReplicaHost {
 
   void write(const tenure::Replica& replica) {
     const uint64_t began_ns = now_ns();
+    if (stuck_write_ || primary_has(Fault::UnreachablePort)) return reject();
     tenure::Permit permit = replica.gate().enter();
     if (!permit) return reject();
+    if (primary_has(Fault::HungDisk)) {
+      stuck_write_.emplace(std::move(permit));
+      return reject();
+    }
     const uint32_t offset = append(permit.epoch());
     permit.finish_at_async(offset, kWriteTimeout, [=, this](tenure::Verdict verdict) {
       if (verdict != tenure::Verdict::Held) return reject();
@@ -165,6 +180,7 @@ class Host : public tenure::ReplicaHost {
   const ReplicationMode mode_;
   const milliseconds lag_;
   std::mutex mutex_;
+  std::optional<tenure::Permit> stuck_write_;
   // The primary's positions, each with the time at which it reaches this replica.
   std::deque<std::pair<Clock::time_point, End>> in_flight_;
 };
