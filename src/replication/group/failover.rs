@@ -820,6 +820,7 @@ impl ReplicaMachine {
         self.withdraw(context);
         // If this is a copy of a machine, the original may still have its gate open.
         self.ended = None;
+        self.promiser.registered = None;
         if is_removed {
             self.secured_writes = None;
         }

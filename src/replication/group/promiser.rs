@@ -21,9 +21,9 @@ struct GivenPromise {
 
 #[derive(Debug, Default)]
 pub(crate) struct Promiser {
-    /// The host's last session, and when it was first seen. Another host may have been registered
-    /// between two sessions.
-    registered: Option<(SessionId, LocalTime)>,
+    /// The host's session, and since when it has been registered under it without a break. Another
+    /// host may have promised before that.
+    pub(super) registered: Option<(SessionId, LocalTime)>,
     last: Option<GivenPromise>,
     /// The last promise to a primary that could serve.
     last_serving: Option<GivenPromise>,

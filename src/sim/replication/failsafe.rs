@@ -561,6 +561,23 @@ fn duplicate_of_a_primary_that_is_cut_off_opens_no_second_gate() {
 }
 
 #[test]
+fn displaced_replica_that_returns_waits_out_the_promises_of_its_duplicate() {
+    let mut c = armed_group(2, Sync);
+    c.checks.keeps_originals = true;
+    let (session, clone) = (c.group().replicas[1].session, c.start_clone(1));
+    c.cut_from_ledger(1, 3 * SECOND);
+    c.run_until("the takeover", 3 * SECOND, |c| c.machine_of("n2") == clone);
+    c.run_for(6 * SECOND);
+    // With the duplicate's final position, the original is proven when it returns.
+    c.set_disk(1, "g1", c.disk(clone, "g1"));
+    c.cut_from_ledger(0, 40 * SECOND);
+    c.run_for(3 * SECOND);
+    c.close(clone);
+    assert_eq!(c.await_promotion(), 1);
+    assert_eq!(c.group().replicas[1].session, session);
+}
+
+#[test]
 fn exit_of_a_replica_ends_no_promise() {
     let mut c = armed_group(2, Sync);
     c.isolate_primary();
