@@ -1,13 +1,15 @@
 //! Scenarios with a primary that renews its lease but cannot serve, and the commands for such a
 //! group. All use the default timeouts.
 
+use std::time::Duration;
+
 use super::cluster::Cluster;
 use super::host::{CallbackFault, StorageFault};
 use super::liveness::PermanentFault;
 use super::scenario::{BOUNDED, FOREVER, SECOND, UNBOUNDED, one_group};
 use crate::ledger::replication::ReplicationMode::{Async, Sync};
 use crate::ledger::replication::{
-    ElectionBlocker, PrimaryOp, ReplicationCommand, ReplicationOp, ReplicationOutcome,
+    ElectionBlocker, GroupConfig, PrimaryOp, ReplicationCommand, ReplicationOp, ReplicationOutcome,
     ReplicationRejection, group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
@@ -277,11 +279,14 @@ fn failing_primary_resumes_if_its_successor_dies() {
 
 #[test]
 fn fault_that_all_servers_share_causes_few_failovers() {
-    let mut c = one_group(3, Async);
-    c.host_params.write_us = FOREVER;
-    c.start_writers(SECOND);
-    c.run_for(300 * SECOND);
-    assert_eq!(c.checks.events.len(), 3);
+    for (timeout_s, duration_s, failovers) in [(10, 300, 3), (130, 2_000, 4)] {
+        let mut c = one_group(3, Async);
+        c.alter(GroupConfig::new().failure_timeout(Duration::from_secs(timeout_s)));
+        c.host_params.write_us = FOREVER;
+        c.start_writers(timeout_s * SECOND / 10);
+        c.run_for(duration_s * SECOND);
+        assert_eq!(c.checks.events.len(), failovers);
+    }
 }
 
 #[test]

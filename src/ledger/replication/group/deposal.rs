@@ -26,8 +26,10 @@ impl TableChange<'_> {
     /// Delays the next replacement. A fault that all servers share would otherwise move the primary
     /// role once per `failure_timeout`. A primary that has lasted for four delays starts over.
     pub(crate) fn back_off(&self, group: &mut GroupRow) {
+        // The next primary's fault takes one timeout to show.
+        let grace = 2 * group.settings.failure_timeout;
         let delay = match group.backoff {
-            Some(last) if self.now < last.until + 3 * last.delay => 4 * last.delay,
+            Some(last) if self.now < last.until + grace.max(3 * last.delay) => 4 * last.delay,
             _ => BACKOFF_MIN,
         };
         let delay = delay.min(BACKOFF_MAX);
