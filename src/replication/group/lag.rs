@@ -182,9 +182,10 @@ impl LagMeter {
 
     fn collect_evidence(&mut self, group: &GroupRow, context: &PollContext<'_>) {
         let (now, ttl) = (context.now, group.settings.lease_ttl);
+        let timeout = group.settings.stall_timeout();
+        let is_slow = is_too_slow(context.latency.longest(ttl, now), ttl.min(timeout));
         let lacks_reports = self.unleased_at == Some(now)
-            || group.settings.mode == ReplicationMode::Async
-                && is_too_slow(context.latency.longest(ttl, now), ttl);
+            || group.settings.mode == ReplicationMode::Async && is_slow;
         let mut old = std::mem::take(&mut self.evidence);
         for replica in group.others() {
             let new = ReplicaEvidence { received_at: now, ..ReplicaEvidence::default() };
@@ -196,7 +197,7 @@ impl LagMeter {
                 evidence.received_at = now;
             } else if lacks_reports && !has_promises {
                 // Without news, the last verdict stands.
-                if now - evidence.received_at < group.settings.stall_timeout() {
+                if now - evidence.received_at < timeout {
                     evidence.received_at = now;
                 }
             } else if is_link_up == Some(false) && !has_promises {

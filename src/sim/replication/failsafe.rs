@@ -160,9 +160,13 @@ fn promise_vouches_for_an_idle_primary_that_one_replica_cannot_reach() {
 
 #[test]
 fn outage_is_no_fault_of_the_primary_however_short_the_failure_timeout() {
-    for (mode, is_armed) in [(Sync, false), (Sync, true), (Async, false), (Async, true)] {
+    let kinds = [(Sync, false), (Sync, true), (Async, false), (Async, true)];
+    for ((mode, is_armed), ttl_s) in kinds.into_iter().flat_map(|kind| [(kind, 2), (kind, 6)]) {
         let mut c = if is_armed { armed_group(3, mode) } else { one_group(3, mode) };
         c.alter(GroupConfig::new().failure_timeout(Duration::from_millis(500)));
+        c.alter(GroupConfig::new().lease_ttl(Duration::from_secs(ttl_s)));
+        c.switch_to(1);
+        c.await_convergence();
         c.start_writers(50_000);
         for outage_us in [SECOND, 2 * SECOND, 3 * SECOND, 10 * SECOND] {
             c.assert_stable(5 * SECOND + outage_us / 7);
