@@ -283,8 +283,8 @@ impl GateState {
         }
     }
 
-    /// Handles a step of the local clock, after which the ledger has renewed this node's locks. That
-    /// renewal outlasts the deadline of a gate that holds a lock, but nothing vouches for a
+    /// Handles a step of the local clock, after which the ledger has renewed this node's locks.
+    /// That renewal outlasts the deadline of a gate that holds a lock, but nothing vouches for a
     /// heartbeat or a promise.
     pub(super) fn clock_has_stepped(&self) {
         let mut slot = lock(&self.campaign);

@@ -348,9 +348,7 @@ impl ReplicaMachine {
             (
                 ReplicaCall::Promoted(epoch),
                 CallResult::Submitted(ReplicationOutcome::Rejected(_)),
-            ) => {
-                self.step_down(epoch, StepDown::Voided);
-            }
+            ) => self.step_down(epoch, StepDown::Voided),
             (ReplicaCall::DropGroup, result) => self.is_dropped = result.is_success(),
             (ReplicaCall::Promoted(_) | ReplicaCall::Dropped, _) => {}
         }
@@ -467,13 +465,8 @@ impl ReplicaMachine {
                 context.call(&mut self.lease_pacer, LeaseCall::Open { epoch, token }, command);
             }
             None if group.lease.is_none() && resumer != context.session => {
-                context.propose(
-                    &mut self.lease_pacer,
-                    LeaseCall::Resume,
-                    &group.name,
-                    epoch,
-                    PrimaryOp::Resume,
-                );
+                let (kind, op) = (LeaseCall::Resume, PrimaryOp::Resume);
+                context.propose(&mut self.lease_pacer, kind, &group.name, epoch, op);
             }
             _ => {}
         }
@@ -656,33 +649,28 @@ impl ReplicaMachine {
 
     /// Returns the role that the host needs while this node has no lease; `None` to keep its role.
     fn replica_role(&self, group: &GroupRow, context: &mut PollContext<'_>) -> Option<HostRole> {
+        let is_following = matches!(self.host, HostRole::Following(..));
+        let must_detach = is_following && group.phase == GroupPhase::Electing;
         // The old primary may acknowledge writes until the promise expires.
-        if group.phase == GroupPhase::Electing
-            && matches!(self.host, HostRole::Following(..))
-            && self.promiser.is_bound(group, context)
-        {
+        if must_detach && self.promiser.is_bound(group, context) {
             return None;
         }
         // A primary that has exited may have sent records that the host has yet to apply.
-        if group.phase == GroupPhase::Electing
-            && matches!(self.host, HostRole::Following(..))
+        if must_detach
             && self.link_down_since.is_none()
             && let Some(until) = group.applying_until()
             && !context.is_due(context.now + (until - context.clock))
         {
             return None;
         }
-        let follow = |node: &str, epoch: Token| {
-            let address = context.table.address(group, node).to_owned();
-            let upstream =
-                Upstream { node: node.to_owned(), address, replica_id: context.replica_id?.0 };
-            Some(HostRole::Following(upstream, epoch))
-        };
         let is_settled = !matches!(self.host, HostRole::Initial | HostRole::Changing);
         match (&group.phase, group.lease) {
             (GroupPhase::Serving, _) if !group.is_last_primary(context.name) => {
                 let promotion = group.serving()?;
-                follow(&promotion.node, promotion.epoch)
+                let node = promotion.node.clone();
+                let address = context.table.address(group, &node).to_owned();
+                let upstream = Upstream { node, address, replica_id: context.replica_id?.0 };
+                Some(HostRole::Following(upstream, promotion.epoch))
             }
             (GroupPhase::Serving, _) => Some(HostRole::Detached),
             // Keep the current role until the winner is promoted. In a switchover, the other
@@ -711,11 +699,10 @@ impl ReplicaMachine {
             }
             LeaseRole::Winner { epoch, ttl, .. } => {
                 let epoch = *epoch;
-                if self.host != HostRole::Promoted(epoch) {
-                    if self.sampler.position().is_some() {
+                if self.sampler.position().is_some() {
+                    if self.host != HostRole::Promoted(epoch) {
                         return self.change_role(HostRole::Promoted(epoch), context);
                     }
-                } else if self.sampler.position().is_some() {
                     let kind = ReplicaCall::Promoted(epoch);
                     let op = PrimaryOp::Promoted { lease_ttl: *ttl };
                     return context.propose(&mut self.pacer, kind, &name, epoch, op);
@@ -775,12 +762,9 @@ impl ReplicaMachine {
             && !is_closing
             && group.phase == GroupPhase::Electing
             && !self.promiser.is_bound(group, context);
-        let link_down_in = match (&self.host, self.link_down_since) {
-            (HostRole::Following(_, epoch), Some(since))
-                if context.is_due(since + LINK_REPORT_DELAY) =>
-            {
-                Some(*epoch)
-            }
+        let report_at = self.link_down_since.map(|since| since + LINK_REPORT_DELAY);
+        let link_down_in = match (&self.host, report_at) {
+            (HostRole::Following(_, epoch), Some(at)) if context.is_due(at) => Some(*epoch),
             _ => None,
         };
         let ended_in = self.ended.as_ref().map(|ended| ended.epoch);
@@ -833,22 +817,19 @@ impl ReplicaMachine {
             && context.session.is_some()
             && node.is_some_and(|node| node.is_dropping(&self.name));
         let group = self.name.clone();
+        let is_idle = !context.calls.running().any(|call| call.name_and_group().1 == Some(&group));
         if !matches!(self.host, HostRole::Initial | HostRole::Detached) {
             if context.is_due(self.next_follow) {
                 self.change_role(HostRole::Detached, context);
             }
         } else if !must_drop {
-            self.is_done = is_removed
-                && !context.calls.running().any(|c| c.name_and_group().1 == Some(&group));
+            self.is_done = is_removed && is_idle;
         } else if self.is_dropped {
             context.submit(&mut self.pacer, ReplicaCall::Dropped, ReplicationOp::Dropped(group));
-        } else if !context.calls.running().any(|call| call.name_and_group().1 == Some(&group)) {
+        } else if is_idle {
             self.sampler = PositionSampler::default();
-            context.call_host(
-                &mut self.pacer,
-                ReplicaCall::DropGroup,
-                HostCall::DropGroup { group },
-            );
+            let call = HostCall::DropGroup { group };
+            context.call_host(&mut self.pacer, ReplicaCall::DropGroup, call);
         }
     }
 }

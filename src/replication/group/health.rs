@@ -135,13 +135,8 @@ impl PrimaryHealth {
         self.fault = fault;
         let fault = self.fault.as_ref().map(|fault| truncate_note(fault.to_string()));
         if fault != group.primary_fault && context.can_call(&self.pacer) {
-            context.propose(
-                &mut self.pacer,
-                (),
-                &group.name,
-                self.epoch,
-                PrimaryOp::SetFault(fault),
-            );
+            let op = PrimaryOp::SetFault(fault);
+            context.propose(&mut self.pacer, (), &group.name, self.epoch, op);
         }
     }
 

@@ -287,7 +287,7 @@ impl InSyncSet {
             && lag.idle_for(context.now) >= group.settings.report_interval()
             && is_link_up(group, laggard, context) == Some(false)
             && context.table.can_take_over(group, laggard)
-            && group.allows_replacement(context.clock);
+            && group.may_replace_primary(context.clock);
         (helps
             && !keeps_candidate
             && context.is_due(self.exclusion_time(group, since + group.lag_limit())))

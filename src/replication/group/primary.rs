@@ -139,23 +139,15 @@ impl PrimaryMachine {
         self.in_sync.step(group, &self.lag, read, context);
         let was_paused = self.switchover.is_pausing_writes();
         self.health.step(group, &self.lag, read.map(|read| read.since), was_paused, context);
-        let fault = if group.may_replace_primary(context.clock) {
-            self.health.fault.as_ref()
-        } else {
-            None
-        };
+        let is_due = group.primary_fault.is_some() && group.may_replace_primary(context.clock);
+        let fault = self.health.fault.as_ref().filter(|_| is_due);
         self.switchover.step(group, &self.lag, fault, context);
         self.update_standing(group, has_lease, context);
         if self.is_open {
             self.lapses.step(group, self.epoch, has_lease, self.standing, context);
         }
-        self.promises.step(
-            group,
-            self.standing,
-            self.lag.written(),
-            self.in_sync.exposure != LossExposure::WithinLimit,
-            context,
-        );
+        let is_lagging = self.in_sync.exposure != LossExposure::WithinLimit;
+        self.promises.step(group, self.standing, self.lag.written(), is_lagging, context);
     }
 
     /// A primary that is cut off from the ledger keeps its role only while it does not need the

@@ -97,11 +97,8 @@ impl LocalHost {
             self.spec.position = None;
         } else if !is_dropping && self.closing.is_none() && context.can_call(&self.probe_pacer) {
             context.lane = CallLane::Probe(self.spec.group.clone());
-            context.call_host(
-                &mut self.probe_pacer,
-                (),
-                HostCall::Position { group: self.spec.group.clone() },
-            );
+            let call = HostCall::Position { group: self.spec.group.clone() };
+            context.call_host(&mut self.probe_pacer, (), call);
         }
     }
 
@@ -239,11 +236,8 @@ impl NodeRegistration {
         let leaving: Vec<ReplicaId> = leaving.map(|host| host.spec.id).collect();
         if running().next().is_none() {
             if is_registered {
-                context.submit(
-                    &mut self.pacer,
-                    leaving,
-                    ReplicationOp::Leave(self.spec.process.id),
-                );
+                let op = ReplicationOp::Leave(self.spec.process.id);
+                context.submit(&mut self.pacer, leaving, op);
             }
             return;
         }

@@ -256,11 +256,8 @@ impl SwitchoverMachine {
             let is_cut_off = lag.unleased_at == Some(context.now) || context.session.is_none();
             let is_leaving = fault.is_some_and(PrimaryFault::allows_deposal);
             if is_cut_off && !is_leaving && context.closing.is_none() {
-                return self.cancel(
-                    group,
-                    "the primary cannot renew its lease".to_owned(),
-                    context,
-                );
+                let reason = "the primary cannot renew its lease".to_owned();
+                return self.cancel(group, reason, context);
             }
             return self.switch_over(group, successor, lag, fault, context);
         }
@@ -497,13 +494,8 @@ impl SwitchoverMachine {
         }
         let op =
             PrimaryOp::RaiseFloor { position, is_final, has_writes: lag.last_write_at.is_some() };
-        context.propose(
-            &mut self.pacer,
-            SwitchoverCall::RaiseFloor(floor),
-            &group.name,
-            self.epoch,
-            op,
-        );
+        let kind = SwitchoverCall::RaiseFloor(floor);
+        context.propose(&mut self.pacer, kind, &group.name, self.epoch, op);
         false
     }
 

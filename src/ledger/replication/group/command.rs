@@ -162,12 +162,8 @@ impl TableChange<'_> {
             return Err(ReplicationRejection::InUse);
         }
         // A group that is about to complete a failover counts as serving.
-        let is_serving = group.phase != GroupPhase::Electing
-            || self
-                .replication
-                .progress
-                .get(&id)
-                .is_some_and(|progress| progress.enough_since.is_some());
+        let is_serving =
+            group.phase != GroupPhase::Electing || self.progress(id).enough_since.is_some();
         let is_running = group.replicas.iter().any(|replica| replica.session.is_some());
         if is_serving && is_running && !self.is_forced {
             return Err(ReplicationRejection::HasPrimary);

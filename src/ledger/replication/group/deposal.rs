@@ -56,7 +56,7 @@ impl TableChange<'_> {
 
     /// Deposes a primary that cannot serve, if that loses no more than the group's mode allows.
     pub(crate) fn step_down(&mut self, mut group: GroupRow) -> ChangeResult {
-        if !group.may_replace_primary(self.now) {
+        if group.primary_fault.is_none() || !group.may_replace_primary(self.now) {
             return Err(ReplicationRejection::Stale);
         }
         let progress = self.progress(group.id).clone();

@@ -134,27 +134,19 @@ impl TableChange<'_> {
         let progress = self.progress(group.id);
         progress.first_report_at = None;
         progress.enough_since = None;
+        let mut deadline = None;
         match &phase {
             GroupPhase::Electing => _ = progress.epochs.abandon(last_token),
             GroupPhase::Elected(elect) => {
                 group.end_promises();
                 let in_use: Vec<_> = progress.known_positions().collect();
                 progress.epochs.begin(&elect.node, elect.position, last_token, &in_use);
+                let winner = self.table().nodes.get(&elect.node);
+                deadline = winner.map(|node| self.now + promotion_timeout(&group, node));
+                debug_assert!(deadline.is_some(), "every winner has a deadline");
             }
             GroupPhase::Serving => {}
         }
-        let deadline = match &phase {
-            GroupPhase::Elected(elect) => self
-                .table()
-                .nodes
-                .get(&elect.node)
-                .map(|node| self.now + promotion_timeout(&group, node)),
-            GroupPhase::Electing | GroupPhase::Serving => None,
-        };
-        debug_assert!(
-            deadline.is_some() == matches!(phase, GroupPhase::Elected(_)),
-            "every winner has a deadline"
-        );
         self.set_timer(group.id, deadline);
         self.put_group(GroupRow { phase, round: self.rev, ..group });
     }
@@ -196,10 +188,8 @@ impl TableChange<'_> {
         let tally = ElectionTally::new(self.table(), &group, &progress);
         let has_report = tally.silent().count() < group.replicas.len();
         let first_report_at = has_report.then_some(progress.first_report_at.unwrap_or(now));
-        let unclean_at = match first_report_at {
-            Some(first) if group.settings.unclean_election => Some(first + UNSAFE_WAIT),
-            _ => None,
-        };
+        let unclean_at = first_report_at.map(|first| first + UNSAFE_WAIT);
+        let unclean_at = unclean_at.filter(|_| group.settings.unclean_election);
         let (winner, result) = match tally.count(unclean_at.is_some_and(|at| at <= now)) {
             Ok(count) => count,
             Err(blocker) => {

@@ -217,11 +217,8 @@ impl TableChange<'_> {
                 self.record(new, new.event(HistoryKind::LeaseResumed, None));
             } else if old.is_served_on_promises() && !new.is_served_on_promises() {
                 let reason = self.why_lease_ended(new, promotion) + ", and failsafe has ended";
-                self.record_note(
-                    new,
-                    HistoryKind::LeaseLost { is_armed: false, silence: None },
-                    reason,
-                );
+                let kind = HistoryKind::LeaseLost { is_armed: false, silence: None };
+                self.record_note(new, kind, reason);
             }
         }
         let (successor, reason) = match (&old.phase, &new.phase) {
@@ -242,10 +239,8 @@ impl TableChange<'_> {
             _ => return,
         };
         self.progress(new.id).events.blocker = None;
-        self.record(
-            new,
-            HistoryEvent { successor, ..new.event(HistoryKind::ElectionStarted, reason) },
-        );
+        let event = new.event(HistoryKind::ElectionStarted, reason);
+        self.record(new, HistoryEvent { successor, ..event });
     }
 
     /// Returns the time since the last primary has renewed its session, unless that has ended.
@@ -335,10 +330,8 @@ impl TableChange<'_> {
             }
         };
         let successor = Some(elect.node.clone());
-        self.record(
-            group,
-            HistoryEvent { successor, token: Some(epoch), ..group.event(kind, note) },
-        );
+        let event = group.event(kind, note);
+        self.record(group, HistoryEvent { successor, token: Some(epoch), ..event });
     }
 
     /// Records the start or the failure of a switchover to `successor`.

@@ -72,17 +72,13 @@ impl GroupRow {
     pub(super) fn may_be_promised(&self, progress: &GroupProgress) -> bool {
         let mut required = self.replicas.iter().filter(|replica| !replica.is_joining);
         self.promise_use() == PromiseUse::Possible
-            && !required
-                .any(|r| progress.replicas.get(&r.node).is_some_and(|report| report.is_detached))
+            && !required.any(|replica| progress.is_detached(&replica.node))
     }
 
     /// Like [`GroupRow::may_be_promised`], but does not trust a process that has yet to meet the
     /// primary: it may be a copy of one that still promises. An operator's command needs this much.
     pub(crate) fn may_still_serve(&self, progress: &GroupProgress) -> bool {
-        let has_let_go = |replica: &GroupReplica| {
-            replica.is_proven()
-                && progress.replicas.get(&replica.node).is_some_and(|report| report.is_detached)
-        };
+        let has_let_go = |r: &GroupReplica| r.is_proven() && progress.is_detached(&r.node);
         self.promise_use() == PromiseUse::Possible && !self.replicas.iter().any(has_let_go)
     }
 

@@ -93,15 +93,9 @@ impl ReplicationTable {
         let copies = tally.copies_at_stake();
         let better = copies.better_copy(&best.replica.node).map(|better| better.replica);
         let silent = copies.silent().filter(|replica| tally.is_at_stake(replica));
-        Some(Suggestion {
-            overridden: better.into_iter().chain(silent).map(|r| r.node.clone()).collect(),
-            ..Suggestion::new(
-                group,
-                progress,
-                &best,
-                tally.result(ElectionRule::Operator, &best).max_loss,
-            )
-        })
+        let overridden = better.into_iter().chain(silent).map(|r| r.node.clone()).collect();
+        let bound = tally.result(ElectionRule::Operator, &best).max_loss;
+        Some(Suggestion { overridden, ..Suggestion::new(group, progress, &best, bound) })
     }
 
     /// Returns the winner of a paused group's election once the group is resumed.

@@ -85,9 +85,7 @@ impl TableChange<'_> {
     }
 
     pub(crate) fn admit(&mut self, mut group: GroupRow, node: &str) -> ChangeResult {
-        let replica = group.replicas.iter_mut().find(|replica| replica.node == node);
-        let replica = replica.ok_or(ReplicationRejection::NoReplica)?;
-        replica.admit();
+        group.replica_mut(node).ok_or(ReplicationRejection::NoReplica)?.admit();
         let id = group.id;
         self.put_group(group);
         self.finish_catch_up(id, node);
@@ -113,12 +111,9 @@ impl TableChange<'_> {
             return Err(ReplicationRejection::IsPrimary);
         }
         let enough = group.in_sync_without(node) >= group.settings.min_in_sync as usize;
-        let Some(replica) = group.replicas.iter_mut().find(|replica| replica.node == node) else {
+        let Some(replica) = group.replica_mut(node).filter(|replica| replica.in_sync) else {
             return Ok(self.done());
         };
-        if !replica.in_sync {
-            return Ok(self.done());
-        }
         if !enough {
             return Err(ReplicationRejection::TooFewInSync);
         }

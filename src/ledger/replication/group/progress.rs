@@ -120,6 +120,11 @@ impl GroupProgress {
         self.replicas.get(node)?.position
     }
 
+    /// See [`ReplicaProgress::is_detached`].
+    pub(super) fn is_detached(&self, node: &str) -> bool {
+        self.replicas.get(node).is_some_and(|report| report.is_detached)
+    }
+
     /// Returns how long a replica has lacked a client's write at ledger time `now`; `None` if the
     /// replica or the primary has not reported. The result can be too low by about the interval
     /// between routine reports (1.25 s by default).

@@ -460,13 +460,8 @@ impl GroupRow {
         self.in_sync() == 0
     }
 
-    /// Returns whether the primary cannot serve, and neither a pause nor the backoff protects it.
+    /// Returns whether neither a pause nor the backoff protects a primary that cannot serve.
     pub fn may_replace_primary(&self, now: LedgerTime) -> bool {
-        self.primary_fault.is_some() && self.allows_replacement(now)
-    }
-
-    /// Returns whether a primary would be replaced if it had a fault.
-    pub fn allows_replacement(&self, now: LedgerTime) -> bool {
         !self.is_paused && self.backoff.is_none_or(|backoff| backoff.until <= now)
     }
 

@@ -145,8 +145,7 @@ impl<'a> ElectionTally<'a> {
         progress: &'a GroupProgress,
     ) -> ElectionTally<'a> {
         ElectionTally::of_last_reports(table, group, progress, |replica| {
-            let is_detached = progress.replicas.get(&replica.node).is_some_and(|r| r.is_detached);
-            is_detached && replica.session.is_some()
+            progress.is_detached(&replica.node) && replica.session.is_some()
         })
     }
 
