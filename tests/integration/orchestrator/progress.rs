@@ -229,7 +229,7 @@ fn declined_run_is_reported_while_another_has_the_slot() {
     fleet.set("b", Condition::Unfit);
     *fleet.topology.lock().unwrap() =
         vec![("s1".to_owned(), vec!["a".to_owned()]), ("s2".to_owned(), vec!["b".to_owned()])];
-    fleet.define("job", PERIOD, json!({"scope": "each_target", "max_parallel": 1}));
+    fleet.define("job", PERIOD, json!({"scope": {"each_target": {"max_parallel": 1}}}));
     fleet.run_until(PERIOD + MINUTE);
     fleet.set("a", Condition::Hanging);
     fleet.run(2 * MINUTE);
