@@ -65,6 +65,8 @@ pub struct HostGroup {
     /// On the primary, the offset and ID of each client write that a majority of the replicas has
     /// yet to confirm, as with Redis's `WAIT`. The writes keep waiting after the lease has expired.
     pub waiting: VecDeque<(u64, EntryId)>,
+    /// The replicas of which a majority is counted.
+    members: Vec<String>,
     /// A full resynchronization completes with the first message from the primary that arrives at
     /// or after this time.
     resynced_us: u64,
@@ -501,18 +503,21 @@ impl Cluster {
     }
 
     /// Tells the checker which waiting writes a majority of the group's replicas have confirmed.
-    /// The list of replicas comes from the primary's copy of the routing table.
+    /// The list of replicas comes from the primary's copy of the routing table, as of its epoch.
     pub fn confirm_majority(&mut self, pid: Pid, group: &str) {
         let process = self.process_mut(pid).unwrap();
         let row = process.driver.table().group(group);
         let (Some(row), Some(host)) = (row, process.hosts.get_mut(group)) else { return };
         let HostRole::Primary(epoch) = host.role else { return };
-        let offsets = row.replicas.iter().map(|replica| match replica.node == process.name {
+        if row.epoch() <= Some(epoch) || host.members.is_empty() {
+            host.members = row.members();
+        }
+        let offsets = host.members.iter().map(|node| match *node == process.name {
             true => u64::MAX,
             false => process
                 .driver
                 .table()
-                .host(row, &replica.node)
+                .host(row, node)
                 .and_then(|spec| host.confirmed.get(&spec.id))
                 .copied()
                 .unwrap_or(0),
