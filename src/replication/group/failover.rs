@@ -535,10 +535,8 @@ impl ReplicaMachine {
                 let is_promoted =
                     self.host == HostRole::Promoted(epoch) && self.sampler.position().is_some();
                 if !is_promoted && context.is_due(*since + timeout) {
-                    self.fail(
-                        epoch,
-                        format!("the promotion took longer than {} ms", timeout.as_millis()),
-                    );
+                    let limit = timeout.as_millis();
+                    self.fail(epoch, format!("the promotion took longer than {limit} ms"));
                 }
                 if let Some(elect) = ReplicaMachine::own_election(group, context) {
                     self.check_winner(epoch, elect);
@@ -590,9 +588,10 @@ impl ReplicaMachine {
     fn check_winner(&mut self, epoch: Token, elect: &PrimaryElect) {
         match self.sampler.position() {
             Some(position) if position < elect.position => {
+                let least = elect.position;
                 self.fail(
                     epoch,
-                    format!("the log is at \"{position}\", expected at least {}", elect.position),
+                    format!("the log is at \"{position}\", expected at least {least}"),
                 );
             }
             None if self.read.is_some_and(|read| read.has_failed) => {

@@ -200,8 +200,14 @@ impl InSyncSet {
         }
         self.update_admissions(group, lag, context);
         let laggard = self.laggard(group, lag, read, context);
-        self.needs_ledger =
-            laggard.is_some() || group.in_sync() < group.settings.min_in_sync as usize;
+        // A replica that cannot be excluded yet blocks `sync` writes until another is admitted.
+        let behind_since = |replica| lag.behind_since(group, reached(group, replica, context));
+        let since = self.possible_members(group).filter_map(behind_since).min();
+        let is_blocked = group.settings.mode == ReplicationMode::Sync
+            && since.is_some_and(|since| context.now - since >= group.lag_limit());
+        self.needs_ledger = laggard.is_some()
+            || is_blocked
+            || group.in_sync() < group.settings.min_in_sync as usize;
         let change = self.confirm_membership(group, context);
         if !context.can_call(&self.pacer) {
             return;

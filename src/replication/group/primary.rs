@@ -125,9 +125,8 @@ impl PrimaryMachine {
             "a primary must not act, or resume writes, after its handover or replacement"
         );
         // Writers do not wake the driver, and a `position` callback that hangs does not either.
-        context.wake_at(
-            context.now + group.settings.report_interval().min(group.settings.failure_timeout / 4),
-        );
+        let interval = group.settings.report_interval().min(group.settings.failure_timeout / 4);
+        context.wake_at(context.now + interval);
         if !has_lease {
             self.lag.unleased_at = Some(context.now);
         }

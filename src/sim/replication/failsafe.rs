@@ -469,6 +469,18 @@ fn isolated_primary_that_needs_the_ledger_is_replaced() {
 }
 
 #[test]
+fn isolated_primary_that_needs_an_admission_is_replaced() {
+    let mut c = armed_group(3, Sync);
+    c.start_writers(50_000);
+    c.cut_replication(2);
+    c.run_until("the exclusion", 3 * SECOND, |c| c.group().in_sync() == 2);
+    c.cut_from_ledger(0, 60 * SECOND);
+    c.machines[2].host_partition_until_us = 0;
+    c.cut_replication(1);
+    c.run_until("an election", 20 * SECOND, |c| c.group().phase != GroupPhase::Serving);
+}
+
+#[test]
 fn lag_in_an_outage_stays_within_the_bound() {
     let mut c = armed_group(2, Async);
     c.start_writers(50_000);

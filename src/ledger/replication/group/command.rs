@@ -201,10 +201,8 @@ impl TableChange<'_> {
                 if active.step == MigrationStep::Rollback {
                     // Repeating the command during a rollback resumes the replacement. An operator
                     // needs this if, for example, the old replica was lost after the abort.
-                    self.put_migration(Migration {
-                        step: MigrationStep::Replace,
-                        ..active.clone()
-                    });
+                    let step = MigrationStep::Replace;
+                    self.put_migration(Migration { step, ..active.clone() });
                 }
                 Ok(ReplicationOutcome::Migrating { id })
             } else {
