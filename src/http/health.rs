@@ -102,7 +102,7 @@ pub(super) fn replica(node: &Node, group: &str, request: &OpsRequest<'_>) -> Ops
         ReplicaHealth::Syncing => "syncing: the replica is not known to have the primary's log",
         ReplicaHealth::UnknownLag => "unknown_lag: the primary's position is not known",
         ReplicaHealth::Lagging(lag) => {
-            &format!("lagging: the replica has lacked a write for {:.1} s", lag.as_secs_f64())
+            &format!("lagging: the replica has been behind for {:.1} s", lag.as_secs_f64())
         }
     };
     OpsResponse::text(503, reason)

@@ -359,7 +359,7 @@ fn lag_problem(
     let limit = group.lag_limit() + group.settings.lease_ttl;
     let lag = progress.lag(group, node, now).filter(|lag| *lag > limit)?;
     let message = format!(
-        "{node} has lacked a write for {} s, but is still in the in-sync set",
+        "{node} has been behind its primary for {} s, but is still in the in-sync set",
         lag.as_secs()
     );
     Some(ProblemCode::ReplicaLagging.with(message))
