@@ -293,6 +293,19 @@ fn primary_with_a_slow_connection_is_replaced() {
 }
 
 #[test]
+fn primary_whose_lease_barely_covers_its_round_trip_is_replaced() {
+    for delay_ms in (1_000..1_300).step_by(25) {
+        let mut c = one_group(3, Sync);
+        c.alter(GroupConfig::new().lease_ttl(Duration::from_millis(2_500)));
+        c.switch_to(1);
+        c.await_convergence();
+        c.machines[1].ledger_delay_us = delay_ms * 1_000;
+        c.run_for(40 * SECOND);
+        assert!(c.checks.events.len() <= 3, "{delay_ms}: {:?}", c.checks.events);
+    }
+}
+
+#[test]
 fn crash_takes_no_longer_than_the_lease() {
     for (mode, ttl_ms, stall_us) in
         [(Sync, 2_000, 0), (Async, 2_000, 0), (Sync, 1_000, 0), (Sync, 2_000, 400_000)]

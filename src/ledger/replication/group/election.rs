@@ -271,6 +271,7 @@ impl TableChange<'_> {
         let written = progress.history.last().map(|(_, end)| progress.epochs.trim(end));
         let has_backlog = written.is_some_and(|end| !winner.rank.reaches(end));
         let ttl = group.settings.lease_ttl;
+        let is_slow = |node: &str| progress.replicas.get(node).is_some_and(|r| r.is_ledger_slow);
         for replica in tally.silent() {
             let node = &replica.node;
             let is_last_primary = group.is_last_primary(node);
@@ -299,6 +300,8 @@ impl TableChange<'_> {
                 && progress.vacant_since.is_some()
                 && group.last_promotion.as_ref().is_some_and(|promotion| !promotion.is_revoked)
                 && group.failure_kind(node).is_none()
+                // With a slower connection than the winner's, it would only lose the lease again.
+                && (!is_slow(node) || is_slow(&winner.replica.node))
                 && self.table().can_take_over(group, replica);
             let is_named = group.named_primary() == Some(node);
             let may_be_better = risks_confirmed_writes && may_have_more
@@ -363,8 +366,8 @@ impl TableChange<'_> {
             group.last_loss = Some(UnboundedLoss { at: self.now, rule });
         }
         self.record_promotion_event(&group, &elect, epoch);
-        let rev = self.rev;
-        let progress = self.progress(group.id);
+        let (id, rev) = (group.id, self.rev);
+        let progress = self.progress(id);
         let start = progress.epochs.promote(epoch);
         // The loop below shrinks the in-sync set in this order and stops at `min_in_sync`. The
         // replicas to keep must therefore come last. Prefer to keep replicas that are likely to be
@@ -405,12 +408,11 @@ impl TableChange<'_> {
         }
         progress.history = PositionHistory::default();
         progress.vacant_since = None;
-        let max_loss = group.settings.max_loss(lease_ttl);
         group.last_promotion = Some(Promotion {
             node: elect.node.clone(),
             epoch,
             lease_ttl,
-            max_loss,
+            max_loss: group.settings.max_loss(lease_ttl),
             is_revoked: false,
             resumer: None,
             promises: PromiseUse::Unused,
@@ -419,7 +421,6 @@ impl TableChange<'_> {
         group.choice = None;
         group.successor = None;
         group.primary_fault = None;
-        let id = group.id;
         self.set_phase(group, GroupPhase::Serving);
         self.finish_catch_up(id, &elect.node);
         Ok(self.done())
