@@ -155,9 +155,8 @@ impl TableChange<'_> {
     pub(crate) fn set_paused(&mut self, name: &str, is_paused: bool) -> ChangeResult {
         let group = self.find_group(name)?;
         if group.is_paused != is_paused {
-            let id = group.id;
             self.put_group(GroupRow { is_paused, ..group });
-            self.evaluate_election(id);
+            self.evaluate_election(group.id);
         }
         Ok(self.done())
     }

@@ -131,9 +131,7 @@ impl TableChange<'_> {
 
     /// Returns the row of the node `name`, if its registered process has `lock`.
     pub(super) fn holder_of(&self, name: &str, lock: ExitLock) -> Option<NodeRow> {
-        let row = self.table().nodes.get(name)?;
-        let is_holder = row.spec.process.exit_lock == Some(lock);
-        is_holder.then(|| row.clone())
+        self.table().nodes.get(name).filter(|row| row.spec.process.exit_lock == Some(lock)).cloned()
     }
 
     /// Ends the registration and the group leases of a process that has exited.
