@@ -290,6 +290,16 @@ fn fault_that_all_servers_share_causes_few_failovers() {
 }
 
 #[test]
+fn faulty_servers_do_not_take_turns_while_a_sound_one_waits() {
+    let mut c = one_group(4, Async);
+    c.host_params.reports_link = true;
+    (0..3).for_each(|machine| c.apply_fault(machine, PermanentFault::Unreachable));
+    c.start_writers(SECOND);
+    // The third replacement follows backoffs of 30 and 120 s.
+    c.await_acknowledgement(200 * SECOND);
+}
+
+#[test]
 fn backoff_ends_once_a_failover_has_helped() {
     let mut c = one_group(2, Sync);
     c.start_writers(SECOND);

@@ -118,6 +118,12 @@ impl Cluster {
         self.primary_of("g1").unwrap()
     }
 
+    /// Waits until a client's write is acknowledged.
+    pub fn await_acknowledgement(&mut self, timeout_us: u64) {
+        let count = self.checks.ack_count;
+        self.run_until("an acknowledged write", timeout_us, |c| c.checks.ack_count > count);
+    }
+
     /// Asserts that the election stays blocked for longer than `UNSAFE_WAIT`. After that delay,
     /// an unsafe option would unblock the election.
     pub fn assert_blocked(&mut self) {

@@ -178,10 +178,9 @@ impl TableChange<'_> {
         if table.settings.frozen {
             return;
         }
-        if group.replicas.iter().any(|replica| replica.failure != replica.recent_failure(now)) {
-            for replica in &mut group.replicas {
-                replica.failure = replica.recent_failure(now);
-            }
+        let old = group.clone();
+        group.replicas.iter_mut().for_each(|r| r.failure = old.ranked_failure(r, now));
+        if group != old {
             self.put_group(group.clone());
         }
         let progress = self.progress(id).clone();

@@ -62,15 +62,21 @@ impl GroupReplica {
     /// Returns [`GroupReplica::failure`], unless that is too long ago to matter.
     pub fn recent_failure(&self, now: LedgerTime) -> Option<ReplicaFailure> {
         let failure = self.failure?;
-        let memory = match failure.kind {
-            FailureKind::SlowCatchUp => CATCH_UP_MEMORY,
-            _ => FAILURE_MEMORY,
-        };
+        let is_catch_up = failure.kind == FailureKind::SlowCatchUp;
+        let memory = if is_catch_up { CATCH_UP_MEMORY } else { FAILURE_MEMORY };
         (now - failure.at < memory).then_some(failure)
     }
 }
 
 impl GroupRow {
+    /// Returns the failure that ranks a replica as the next primary. After a fault it must outlast
+    /// the backoff, or the servers that cannot serve would take turns forever.
+    pub fn ranked_failure(&self, of: &GroupReplica, now: LedgerTime) -> Option<ReplicaFailure> {
+        let backoff = self.backoff.filter(|_| self.primary_fault.is_some());
+        let memory = backoff.map_or(Duration::ZERO, |backoff| 2 * backoff.delay);
+        of.failure.filter(|failure| now - failure.at < memory).or(of.recent_failure(now))
+    }
+
     /// Returns how a replica has failed since the last promotion.
     pub(super) fn failure_kind(&self, node: &str) -> Option<FailureKind> {
         let failure = self.replica(node)?.failure?;

@@ -54,7 +54,7 @@ impl ReplicationTable {
     }
 
     /// Returns a key by which the best primary sorts last, among replicas whose data is as good.
-    /// `failure` is the replica's recent failure.
+    /// `failure` is [`GroupRow::ranked_failure`].
     pub(super) fn suitability(
         &self,
         group: &GroupRow,
@@ -91,7 +91,8 @@ impl ReplicationTable {
             .min_by_key(|(replica, drawback)| {
                 let node = replica.node.as_str();
                 let roles = self.groups_of(node).filter(|other| other.is_served_by(node)).count();
-                let suitability = self.suitability(group, replica, replica.recent_failure(now));
+                let suitability =
+                    self.suitability(group, replica, group.ranked_failure(replica, now));
                 (*drawback, Reverse(suitability), roles, Reverse(catch_up(replica).position))
             })
     }
