@@ -302,6 +302,8 @@ fn primary_whose_lease_barely_covers_its_round_trip_is_replaced() {
         c.machines[1].ledger_delay_us = delay_ms * 1_000;
         c.run_for(40 * SECOND);
         assert!(c.checks.events.len() <= 3, "{delay_ms}: {:?}", c.checks.events);
+        c.start_writers(50_000);
+        c.await_acknowledgement(SECOND);
     }
 }
 
@@ -490,7 +492,9 @@ fn isolated_primary_that_needs_an_admission_is_replaced() {
     c.cut_from_ledger(0, 60 * SECOND);
     c.machines[2].host_partition_until_us = 0;
     c.cut_replication(1);
-    c.run_until("an election", 20 * SECOND, |c| c.group().phase != GroupPhase::Serving);
+    c.await_promotion();
+    c.machines[1].host_partition_until_us = 0;
+    c.await_acknowledgement(5 * SECOND);
 }
 
 #[test]
