@@ -374,8 +374,7 @@ void tenure_borrow_written(tenure_borrow *borrow, uint64_t offset);
 void tenure_borrow_observed(tenure_borrow *borrow, uint64_t offset);
 
 /**
- * Ends a borrow whose write was rejected or abandoned. In a replica group, the owner's verdict is
- * then uncertain.
+ * Ends a borrow whose write was rejected or abandoned. The owner's verdict is then uncertain.
  *
  * @param borrow The borrow.
  * @note Non-blocking.

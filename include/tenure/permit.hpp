@@ -98,7 +98,7 @@ void deliver_verdict(void* user, int32_t verdict) noexcept {
 /// One write under a Permit that the caller owns. It has no verdict. The Permit may move or end
 /// meanwhile. Like a Permit, it
 /// has `operator bool`, `reason()`, `reason_name()`, `epoch()` and `precommit()`. If it is
-/// destroyed without having ended, a group's verdict is uncertain.
+/// destroyed without having ended, the Permit's verdict is uncertain.
 class [[nodiscard]] Borrow
     : public detail::WriteGuard<tenure_borrow, tenure_borrow_precommit, tenure_borrow_leave> {
  public:

@@ -53,19 +53,21 @@ static void only_the_first_finish_is_held(GateRef gate) {
   CHECK(!borrow && !is_held(permit) && is_held(moved) && !is_held(moved) && !moved.borrow());
 }
 
-static void group_needs_an_offset_from_every_party(GateRef gate) {
+static void group_needs_an_offset_from_the_owner(GateRef gate) {
   Permit silent = gate.enter();
   silent.borrow().written(1);
   CHECK((silent.finish() == Verdict::Held) == !gate.in_group());
 
-  Permit lender = command(gate);
-  lender.borrow().leave();
-  lender.borrow().written(1);
-  CHECK(is_held(lender) == !gate.in_group());
-
   Permit reader = command(gate);
   reader.borrow().observed(1);
   CHECK(is_held(reader));
+}
+
+static void abandoned_borrow_is_never_acknowledged(GateRef gate) {
+  Permit lender = command(gate);
+  lender.borrow().leave();
+  lender.borrow().written(1);
+  CHECK(!is_held(lender));
 }
 
 static void failed_borrower_stops_the_request(GateRef gate) {
@@ -174,12 +176,13 @@ static void bound_permit_is_uncertain_on_another_thread(GateRef gate) {
 }
 
 static void run_on_open_gate(GateRef gate) {
-  for (const auto test : {only_the_first_finish_is_held, group_needs_an_offset_from_every_party,
-                          group_commit_moves_borrowed_permits, parties_end_in_any_order,
-                          owner_may_end_while_borrowers_write, failed_borrower_stops_the_request,
-                          open_borrow_is_never_acknowledged, borrowers_may_run_on_other_threads,
-                          binding_lasts_until_the_permit_ends, thread_binds_one_permit_of_each_gate,
-                          bound_permit_is_uncertain_on_another_thread}) {
+  for (const auto test :
+       {only_the_first_finish_is_held, group_needs_an_offset_from_the_owner,
+        group_commit_moves_borrowed_permits, parties_end_in_any_order,
+        owner_may_end_while_borrowers_write, failed_borrower_stops_the_request,
+        open_borrow_is_never_acknowledged, borrowers_may_run_on_other_threads,
+        binding_lasts_until_the_permit_ends, thread_binds_one_permit_of_each_gate,
+        bound_permit_is_uncertain_on_another_thread, abandoned_borrow_is_never_acknowledged}) {
     std::thread(test, gate).join();
   }
   CHECK(!gate.enter(WriteClass::Replication));

@@ -446,8 +446,7 @@ pub unsafe extern "C" fn tenure_borrow_observed(borrow: BorrowArg, offset: u64) 
     borrow.with((), |borrower| borrower.end(Some(LogAccess::Observed(offset))));
 }
 
-/// Ends a borrow whose write was rejected or abandoned. In a replica group, the owner's verdict is
-/// then uncertain.
+/// Ends a borrow whose write was rejected or abandoned. The owner's verdict is then uncertain.
 ///
 /// @param borrow The borrow.
 /// @note Non-blocking.

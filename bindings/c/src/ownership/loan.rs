@@ -106,13 +106,15 @@ impl Loan {
         }
     }
 
+    /// Returns whether a borrow has ended without saying what it has done.
+    pub(super) fn has_unknown_write(&self) -> bool {
+        self.has_unknown_write.load(Relaxed)
+    }
+
     /// Adds what the borrowers have done to the owner's access. All borrows have ended.
-    pub(super) fn add_to(&self, own: LogAccess) -> Result<LogAccess, Rejection> {
-        if self.has_unknown_write.load(Relaxed) {
-            return Err(Rejection::CLOSED);
-        }
+    pub(super) fn add_to(&self, own: LogAccess) -> LogAccess {
         let offset = own.offset().max(self.offset.load(Relaxed));
-        Ok(LogAccess::new(offset, own.has_written() || self.has_written.load(Relaxed)))
+        LogAccess::new(offset, own.has_written() || self.has_written.load(Relaxed))
     }
 }
 

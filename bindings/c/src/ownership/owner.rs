@@ -170,6 +170,9 @@ impl Owner {
                     "cannot acknowledge the write: its permit is not bound to this thread",
                 ));
             }
+            if loan.has_unknown_write() {
+                return Err(Rejection::CLOSED);
+            }
         }
         self.progress().check()?;
         if !gate.is_group() {
@@ -185,7 +188,7 @@ impl Owner {
             ));
         };
         if let Some(loan) = &self.loan {
-            access = loan.add_to(access)?;
+            access = loan.add_to(access);
         }
         // A batch of a migration has no such permit, and waits in either mode.
         let permit = &self.admission.permit;
