@@ -16,7 +16,7 @@ use tenure::replication::{
 use crate::args::{self, HostText};
 use crate::errors::{guard, invalid, raise, raise_with_reason};
 use crate::fork_safe::NodeBound;
-use crate::gate::denied;
+use crate::gate::{already_finished, denied};
 use crate::group_permit::GroupPermit;
 use crate::host::ShardPlug;
 use crate::json::to_json;
@@ -313,17 +313,16 @@ impl Shards {
         Ok(GroupPermit::new(permit.into_group_permit()))
     }
 
-    /// Returns whether `permit` also covers `shards`, which is the case if they belong to the
-    /// permit's group.
-    fn extend(&self, py: Python<'_>, permit: &GroupPermit, shards: Vec<u32>) -> PyResult<bool> {
+    /// Fails unless `permit` also covers `shards`, which must belong to the permit's group.
+    fn extend(&self, py: Python<'_>, permit: &GroupPermit, shards: Vec<u32>) -> PyResult<()> {
         let routes = self.routes(py)?;
+        let own = permit.gate().ok_or_else(|| already_finished(py))?;
         for shard in shards {
-            let gate = routes.gate(shard).map_err(|reason| shard_denied(py, shard, reason))?;
-            if permit.gate() != Some(gate) {
-                return Ok(false);
+            if routes.gate(shard).map_err(|reason| shard_denied(py, shard, reason))? != own {
+                return Err(shard_denied(py, shard, RouteDenial::Away));
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Admits a write to all shards of a group.

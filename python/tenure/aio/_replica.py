@@ -55,14 +55,13 @@ class GroupPermit(NonCopyable):
         """The epoch to store with the write."""
         return self._sync.epoch
 
-    @property
-    def nested(self) -> bool:
-        """Whether an enclosing block owns the permit. Only that block may acknowledge the write."""
-        return self._sync.nested
-
     def precommit(self) -> bool:
         """Returns whether the lease is still valid. Call it before the first irreversible step."""
         return self._sync.precommit()
+
+    def borrow(self) -> _permits.Borrow:
+        """Lends the permit for one write. See :meth:`tenure.replica.GroupPermit.borrow`."""
+        return self._sync.borrow()
 
     async def finish_at(
         self, offset: int, *, timeout: Duration = _permits.FINISH_TIMEOUT_S

@@ -43,13 +43,14 @@ from tenure._locks.grant import BaseNode, keep_open, mark_closed
 from tenure.enums import ReplicaRole
 from tenure.errors import OperationTimeout
 from tenure.replica._host import HostRunner, encode_options
-from tenure.replica._permits import GroupPermit, enclosing_scopes
+from tenure.replica._permits import Borrow, GroupPermit
 from tenure.types import Duration
 
 __all__ = [
     "EMPTY",
     "RESYNCING",
     "UNKNOWN",
+    "Borrow",
     "CallbackError",
     "GroupPermit",
     "GroupStatus",
@@ -434,10 +435,7 @@ class Replica(NonCopyable):
         Store ``permit.epoch`` with the write, and call ``permit.finish_at(offset)`` inside the
         block. Raises ``DeniedError`` unless this node is the primary; see :meth:`primary`.
         """
-        for scope in enclosing_scopes(self._core):
-            if nested := scope._nest():
-                return nested
-        return GroupPermit(self._core, self._core.enter(), covered=set())
+        return GroupPermit(self._core, self._core.enter())
 
     def check(self) -> bool:
         """Returns whether a write would be admitted now. It takes no permit."""

@@ -5,47 +5,19 @@ The *core* is the native extension, ``tenure._core``. A *block* is the ``with`` 
 
 from __future__ import annotations
 
-import contextvars
-import sys
-from collections.abc import Iterator
-from typing import NamedTuple, cast
+import functools
+from collections.abc import Iterable
+from typing import NamedTuple
 
 from tenure import _core
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Self
 from tenure._runtime.inbox import Completion, inbox
-from tenure._runtime.threads import Flag, current_owner, greenlets, seconds
+from tenure._runtime.threads import Flag, greenlets, seconds
 from tenure.errors import Error, MisuseError, UncertainError
 from tenure.types import Duration
 
 FINISH_TIMEOUT_S = 10.0
-
-_innermost: contextvars.ContextVar[GroupPermit | None] = contextvars.ContextVar(
-    "tenure_scope", default=None
-)
-"""The permit of the innermost ``with`` block that nested writes may share."""
-
-
-def _caller() -> object:
-    """Returns the identity of the running asyncio task, or else of the thread or greenlet."""
-    asyncio = sys.modules.get("asyncio")
-    try:
-        return (asyncio and asyncio.current_task()) or current_owner()
-    except RuntimeError:
-        # This thread runs no event loop.
-        return current_owner()
-
-
-def enclosing_scopes(service: _core.Replica | _core.Shards) -> Iterator[GroupPermit]:
-    """Yields the unfinished permits of the caller's enclosing ``with`` blocks, innermost first."""
-    scope = _innermost.get()
-    # A task inherits its creator's context, but may outlive the creator's block. The task must
-    # therefore not share the creator's permit, so compare the callers.
-    caller = scope and _caller()
-    while scope is not None:
-        if scope._service is service and scope._caller == caller and not scope._has_ended:
-            yield scope
-        scope = scope._enclosing
 
 
 class LogAccess(NamedTuple):
@@ -140,16 +112,16 @@ class BasePermit(NonCopyable):
             raise MisuseError("cannot finish the permit: it is already finished or released")
         self._has_ended = True
 
-    def _end_at(self, access: LogAccess) -> LogAccess | None:
-        """Ends the request. Returns what to wait for, if anything."""
+    def _end_at(self, access: LogAccess) -> LogAccess:
+        """Ends the request. Returns what to wait for."""
         self._end()
         return access
 
     def _finish(self, access: LogAccess, timeout: Duration) -> None:
         if greenlets():
             self._finish_cooperatively(access, timeout)
-        elif (awaited := self._end_at(access)) is not None:
-            self._service.finish_at(self._core, awaited, timeout)
+        else:
+            self._service.finish_at(self._core, self._end_at(access), timeout)
 
     def _submit(self, access: LogAccess, timeout: Duration, done: Completion) -> bool:
         """Starts ``finish_at`` without blocking. Returns true if there is nothing to wait for.
@@ -157,8 +129,6 @@ class BasePermit(NonCopyable):
         Otherwise it returns false, and ``done`` is called later with the result.
         """
         awaited = self._end_at(access)
-        if awaited is None:
-            return True
         tag, is_complete = inbox().expect(done), True
         try:
             is_complete = self._service.submit_finish_at(self._core, awaited, timeout, tag)
@@ -199,95 +169,113 @@ class GroupPermit(BasePermit):
     :meth:`storage_failed` or :meth:`leave` raises ``MisuseError``. An exception leaves the block
     without a verdict, so finish the permit before raising a refusal that depends on the data.
 
-    A client write to the same group that starts inside the block, on the same thread or task, is
-    *nested* and shares the permit. A switchover therefore cannot reject the second half of a
-    transaction. A nested :meth:`finish_at` does not wait. The outermost :meth:`finish_at` waits for
-    the nested write's offset too. It raises ``UncertainError`` if a nested write has failed or has
-    not ended, because that write's offset is then unknown.
+    Each permit has its own verdict, even inside the block of another. To let a switchover wait for
+    a whole transaction, take one permit, and pass it or a :meth:`borrow` to each write.
     """
 
     def __init__(
         self,
         service: _core.Replica | _core.Shards,
         core: _core.GroupPermit,
-        *,
-        covered: set[int] | None = None,
-        outer: GroupPermit | None = None,
+        shards: Iterable[int] = (),
     ) -> None:
         super().__init__(service, core)
-        self._outer = outer
-        # The shards that have been admitted so far; None if nested writes may not share the permit.
-        self._covered = covered
-        # What the nested requests have finished with.
-        self._nested = LogAccess(0, has_written=False)
-        self._open_nested = 0
-        self._enclosing: GroupPermit | None = None
-        self._caller: object = None
-
-    @property
-    def nested(self) -> bool:
-        """Whether an enclosing block owns the permit. Only that block may acknowledge the write."""
-        return self._outer is not None
+        # The shards that have been admitted so far.
+        self._shards = set(shards)
+        # Borrowers may run on other threads, so each of their updates is one operation.
+        self._open_borrows: set[object] = set()
+        self._accesses: list[LogAccess] = []
+        self._has_unknown_write = False
 
     def precommit(self) -> bool:
         """Returns whether the lease is still valid. Call it before the first irreversible step."""
         return not self._has_ended and self._core.precommit()
 
-    def storage_failed(self) -> None:
-        super().storage_failed()
-        if self._outer is not None:
-            self._outer._has_failed = True
+    def borrow(self) -> Borrow:
+        """Lends the permit to a storage layer for one write: ``with permit.borrow() as borrow:``.
 
-    def __enter__(self) -> Self:
-        if self._covered is not None and self._caller is None:
-            self._enclosing, self._caller = _innermost.get(), _caller()
-            # Skip permits that have ended. Otherwise, blocks that end out of order would make the
-            # chain of enclosing permits grow without bound.
-            while self._enclosing is not None and self._enclosing._has_ended:
-                self._enclosing = self._enclosing._enclosing
-            _innermost.set(self)
-        return self
-
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if _innermost.get() is self:
-            _innermost.set(self._enclosing)
-        super().__exit__(kind)
+        Raises ``MisuseError`` if the permit has ended, and ``UncertainError`` if an earlier
+        borrower's storage has failed.
+        """
+        if self._has_failed:
+            raise self._uncertain("storage has failed")
+        if self._has_ended:
+            raise MisuseError("cannot borrow the permit: it is already finished or released")
+        return Borrow(self)
 
     def _release(self) -> None:
         self._has_ended = True
-        if self._outer is None:
-            super()._release()
+        # A drain must wait for a borrower's write, even if the owner has given up.
+        if not self._open_borrows:
+            self._core.release()
 
-    def _nest(self, shards: tuple[int, ...] = ()) -> GroupPermit | None:
-        """Returns a permit for a nested write, which shares this permit.
-
-        Returns ``None`` if this permit cannot be shared, or if another group owns the shards.
-        """
-        if self._covered is None:
-            return None
-        if self._has_failed:
-            raise self._uncertain("storage has failed")
-        # Check only the shards that the permit does not cover yet. The covered shards stay
-        # writable, because a cutover waits for this permit.
-        added = [shard for shard in shards if shard not in self._covered]
-        if added and not cast("_core.Shards", self._service).extend(self._core, added):
-            return None
-        self._covered.update(added)
-        self._open_nested += 1
-        return GroupPermit(self._service, self._core, outer=self)
-
-    def _end_at(self, access: LogAccess) -> LogAccess | None:
+    def _end_at(self, access: LogAccess) -> LogAccess:
         self._end()
-        if self._open_nested:
+        if self._open_borrows or self._has_unknown_write:
             self._release()
-            raise self._uncertain("a nested write has failed or has not ended")
-        if self._outer is None:
-            return access.merge(self._nested)
-        if not self._outer.precommit():
-            raise self._uncertain("the lease was lost, or the enclosing write has ended")
-        self._outer._nested = self._outer._nested.merge(access)
-        self._outer._open_nested -= 1
-        return None
+            raise self._uncertain("a borrow has failed, was abandoned or has not ended")
+        return functools.reduce(LogAccess.merge, self._accesses, access)
+
+    def _end_borrow(self, borrow: object, access: LogAccess | None) -> None:
+        if access is None:
+            self._has_unknown_write = True
+        else:
+            self._accesses.append(access)
+        self._open_borrows.remove(borrow)
+        if self._has_ended:
+            self._release()
+
+
+class Borrow(NonCopyable):
+    """One write under a :class:`GroupPermit` that the caller owns. It has no verdict.
+
+    End it with :meth:`written`, :meth:`observed` or :meth:`storage_failed`. None of them waits. The
+    owner's ``finish_at`` also covers the borrower's offset. It raises ``UncertainError`` if a
+    borrow has failed, is still open, or has left its block without an offset.
+    """
+
+    def __init__(self, permit: GroupPermit) -> None:
+        self._permit = permit
+        self._has_ended = False
+        # A reference to this object would form a cycle, which delays the release of the permit.
+        self._id = object()
+        permit._open_borrows.add(self._id)
+
+    @property
+    def epoch(self) -> int:
+        """The epoch to store with the write."""
+        return self._permit.epoch
+
+    def precommit(self) -> bool:
+        """See :meth:`GroupPermit.precommit`."""
+        return not self._has_ended and self._permit.precommit()
+
+    def written(self, offset: int) -> None:
+        """Ends the borrow. ``offset`` is the end of its write in the local log."""
+        self._end(LogAccess(offset, has_written=True))
+
+    def observed(self, offset: int) -> None:
+        """Ends a borrow that has added nothing to the log. ``offset`` covers what it has read."""
+        self._end(LogAccess(offset, has_written=False))
+
+    def storage_failed(self) -> None:
+        """Ends a write that storage could not complete. Later borrows are rejected."""
+        self._permit._has_failed = True
+        self._permit._core.storage_failed()
+        self._end(None)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if not self._has_ended:
+            self._end(None)
+
+    def _end(self, access: LogAccess | None) -> None:
+        if self._has_ended:
+            raise MisuseError("cannot end the borrow: it has already ended")
+        self._has_ended = True
+        self._permit._end_borrow(self._id, access)
 
 
 class CopyPermit(BasePermit):

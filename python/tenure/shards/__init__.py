@@ -47,7 +47,7 @@ from tenure.replica import (
     ShardLocation,
 )
 from tenure.replica._host import HostRunner, encode_options
-from tenure.replica._permits import CopyPermit, GroupPermit, enclosing_scopes
+from tenure.replica._permits import CopyPermit, GroupPermit
 from tenure.shards._status import (
     Explanation,
     MigrationAbort,
@@ -353,12 +353,17 @@ class Shards(NonCopyable):
         owns a shard, ``frozen`` during a cutover, ``unknown_shard``, or the reason why the group's
         gate is closed. Call :meth:`redirect` to decide what to do with the request.
         """
-        shards = (shard, *others)
-        for scope in enclosing_scopes(self._core):
-            if nested := scope._nest(shards):
-                return nested
-        permit = self._core.enter(shard, list(others))
-        return GroupPermit(self._core, permit, covered=set(shards))
+        return GroupPermit(self._core, self._core.enter(shard, list(others)), (shard, *others))
+
+    def extend(self, permit: GroupPermit, *shards: int) -> None:
+        """Admits further shards of the same group under ``permit``, even during a switchover.
+
+        Raises ``DeniedError`` as :meth:`enter` does, and ``MisuseError`` if the permit has ended.
+        """
+        # An admitted shard stays writable while it is frozen: its cutover waits for this permit.
+        added = [shard for shard in shards if shard not in permit._shards]
+        self._core.extend(permit._core, added)
+        permit._shards.update(added)
 
     def enter_all(self, group: str) -> GroupPermit:
         """Admits a client's write to all shards of a group, such as ``FLUSHALL``.
@@ -366,7 +371,7 @@ class Shards(NonCopyable):
         Raises ``DeniedError``. Its ``reason`` is ``migrating`` while shards migrate from or to the
         group, ``away`` if this node has no replica of it, or the reason why its gate is closed.
         """
-        return GroupPermit(self._core, self._core.enter_all(group), covered=set())
+        return GroupPermit(self._core, self._core.enter_all(group))
 
     def enter_group(self, group: str) -> GroupPermit:
         """Admits an internal write to a group, such as the deletions of ``drop_shards``.

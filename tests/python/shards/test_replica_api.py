@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import threading
 
 import pytest
@@ -235,17 +236,27 @@ def test_write_is_acknowledged_only_after_its_confirmation(pair):
             permit.finish_at(1)
     confirmation.join()
 
-    # The outer permit waits for the offset of a nested write.
-    with pytest.raises(tenure.UncertainError), replica.write() as outer:
-        with replica.write() as nested:
-            nested.finish_at(2)
-        outer.finish_at(1, timeout=0.01)
+    # The owner waits for the offset of a borrower, whatever either has done.
+    for end, finish in itertools.product(("written", "observed"), ("finish_at", "finish_observed")):
+        with pytest.raises(tenure.UncertainError), replica.write() as permit:
+            getattr(permit.borrow(), end)(2)
+            getattr(permit, finish)(1, timeout=0.01)
 
-    # The nested write did not wait, so the outer one must not skip the wait.
-    with pytest.raises(tenure.UncertainError), replica.write() as outer:
-        with replica.write() as nested:
-            nested.finish_at(2)
-        outer.finish_observed(1, timeout=0.01)
+
+@pytest.mark.suite("integration")
+def test_request_never_shares_the_permit_of_another_on_its_thread(pair):
+    replica, confirm = pair
+    confirm(1)
+
+    def transaction():
+        with replica.write() as permit:
+            yield
+            permit.finish_at(1, timeout=LIMIT)
+
+    next(other := transaction())
+    with pytest.raises(tenure.UncertainError), replica.write() as permit:
+        permit.finish_at(2, timeout=0.01)
+    assert list(other) == []
 
 
 @pytest.mark.suite("integration")
@@ -258,18 +269,26 @@ def test_no_other_ending_looks_like_success(pair):
 
     # The command hides a failure of its storage layer.
     for has_reported in (False, True):
-        with pytest.raises(tenure.UncertainError, match="nested write"), replica.write() as outer:
-            with contextlib.suppress(OSError), replica.write() as nested:
+        with pytest.raises(tenure.UncertainError, match="a borrow"), replica.write() as permit:
+            with contextlib.suppress(OSError), permit.borrow() as borrow:
                 if has_reported:
-                    nested.storage_failed()
+                    borrow.storage_failed()
                 raise OSError
-            outer.finish_at(1, timeout=LIMIT)
+            permit.finish_at(1, timeout=LIMIT)
+    with pytest.raises(tenure.UncertainError, match="a borrow"), replica.write() as permit:
+        borrow = permit.borrow()
+        permit.finish_at(1, timeout=LIMIT)
+    assert not borrow.precommit()
+    borrow.written(1)
 
-    with replica.write() as outer:
-        with replica.write() as nested:
-            assert nested.nested
-            nested.finish_observed(1)
-        outer.finish_at(1, timeout=LIMIT)
+    with replica.write() as permit:
+        with permit.borrow() as borrow:
+            assert borrow.precommit()
+            assert borrow.epoch == permit.epoch
+            borrow.observed(1)
+        permit.finish_at(1, timeout=LIMIT)
+    with pytest.raises(tenure.MisuseError, match="cannot borrow"):
+        permit.borrow()
 
 
 @pytest.mark.parametrize(
@@ -332,8 +351,8 @@ async def test_asyncio_replica_host(member):
             async with primary.write() as permit:
                 await permit.finish_at(offset, timeout=limit)
 
-        # These tasks inherit the block's context, but must each wait for the replica. There are
-        # more of them than the package has worker threads.
+        # These tasks must each wait for the replica. There are more of them than the package has
+        # worker threads.
         with primary.write() as outer:
             writes = [asyncio.create_task(write(offset)) for offset in range(1, 201)]
             await asyncio.sleep(0)
@@ -349,7 +368,7 @@ async def test_asyncio_replica_host(member):
         with pytest.raises(tenure.UncertainError), primary.write() as retry:
             await retry.finish_observed(201, timeout=0)
         with pytest.raises(tenure.UncertainError), primary.write() as outer:
-            await write(201)
+            outer.borrow().written(201)
             await outer.finish_at(200, timeout=0)
         with pytest.raises(tenure.MisuseError, match="finish_at"):
             async with primary.write():

@@ -201,20 +201,21 @@ def test_write_to_all_shards_is_rejected_during_a_migration(db):
     source.shards.enter_all("g1").leave()
 
 
-def test_switchover_waits_for_nested_writes(db):
+def test_switchover_waits_for_borrowed_writes(db):
     name = primaries(db["s1"].node)["g1"]
     server, shards = db[name], db[name].shards
     version = shards.routing_version()
-    with concurrent.futures.ThreadPoolExecutor(2) as pool:
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
         with shards.enter(0) as outer:
             switchover = pool.submit(shards.resign, "g1", timeout=LIMIT)
             wait_until(lambda: not is_open(shards, "g1"), "the gate is draining")
             with pytest.raises(tenure.DeniedError, match="draining"):
-                pool.submit(shards.enter, 0).result(LIMIT)
-            with shards.enter(0, 1) as nested:
-                nested.finish_at(server.append("g1", Record(nested.epoch, {"half": 2})))
+                shards.enter(0)
+            shards.extend(outer, 0, 1)
+            with outer.borrow() as borrow:
+                borrow.written(server.append("g1", Record(borrow.epoch, {"half": 2})))
             with pytest.raises(tenure.DeniedError, match="another group"):
-                shards.enter(HALF + 1)
+                shards.extend(outer, HALF + 1)
             outer.finish_at(0, timeout=LIMIT)
         successor = switchover.result(LIMIT)
     assert db[successor].values() == {"half": 2}
