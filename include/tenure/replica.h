@@ -629,7 +629,8 @@ int32_t tenure_replica_close(struct tenure_replica replica,
 
 /**
  * Frees the handle. If the replica is still open, it is closed without a switchover, which the
- * group treats like a crash. Writes that are waiting for replicas become uncertain.
+ * group treats like a crash. Writes that are waiting for replicas become uncertain. With
+ * `delivery = fd`, this function runs each #tenure_write_fn that has not been dispatched yet.
  *
  * Waits without a timeout for running callbacks, and then calls the host's `free`. Because of this
  * wait, do not hold a lock that a callback needs. No callback runs after this function returns.

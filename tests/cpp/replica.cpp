@@ -273,6 +273,26 @@ static void event_loop_gets_every_verdict_on_its_thread(const std::string& ledge
   dropping.join();
 }
 
+static void no_verdict_arrives_after_the_destructor(const std::string& ledger,
+                                                    const std::string& delivery) {
+  Server p(delivery + "1", ledger, delivery.c_str(), delivery.c_str());
+  Server q(delivery + "2", ledger, delivery.c_str());
+  create_pair(delivery.c_str(), p, q);
+  std::atomic<int> verdicts{0};
+  // The library's thread notices the short timeouts, and may be inside these callbacks.
+  for (const tenure::milliseconds timeout : {tenure::milliseconds(1), kLimit}) {
+    for (int i = 0; i < 100; i++) {
+      p.gate.enter().finish_at_async(5, timeout, [&](Verdict) {
+        std::this_thread::sleep_for(1ms);
+        verdicts++;
+      });
+    }
+  }
+  tenure_replica_free(p.replica->get());
+  CHECK(verdicts == 200);
+  tenure_replica_free(q.replica->get());
+}
+
 static void callbacks_run_between_start_and_destruction() {
   auto node = tenure::Node::open().value();
   auto log = std::make_shared<Log>();
@@ -364,4 +384,7 @@ int main(int argc, char** argv) {
   group_survives_the_loss_of_its_primaries(address);
   sync_group_acknowledges_only_confirmed_writes(address);
   event_loop_gets_every_verdict_on_its_thread(address);
+  for (const char* delivery : {"thread", "fd"}) {
+    no_verdict_arrives_after_the_destructor(address, delivery);
+  }
 }

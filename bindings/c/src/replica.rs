@@ -490,7 +490,8 @@ pub unsafe extern "C" fn tenure_replica_close(
 }
 
 /// Frees the handle. If the replica is still open, it is closed without a switchover, which the
-/// group treats like a crash. Writes that are waiting for replicas become uncertain.
+/// group treats like a crash. Writes that are waiting for replicas become uncertain. With
+/// `delivery = fd`, this function runs each #tenure_write_fn that has not been dispatched yet.
 ///
 /// Waits without a timeout for running callbacks, and then calls the host's `free`. Because of this
 /// wait, do not hold a lock that a callback needs. No callback runs after this function returns.

@@ -21,6 +21,7 @@ mod snapshot;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod verdicts;
 mod writes;
 
 pub use self::admin::{BalanceMode, Groups, PlanScenario, PlannedChange, Servers, ShardPlan};

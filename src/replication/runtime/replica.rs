@@ -325,6 +325,7 @@ impl Replica {
     pub fn join(&self) {
         self.open.abandon();
         if !self.open.service.core.session.context.is_forked() {
+            self.open.service.core.writes.join_callbacks(Some(self.gate));
             self.open.host.wait_for_callbacks(Duration::MAX);
         }
     }

@@ -138,6 +138,7 @@ impl ReplicationService {
     pub(super) fn join(&self) {
         self.abandon();
         if !self.core.session.context.is_forked() {
+            self.core.writes.join_callbacks(None);
             self.core.pool.wait(Duration::MAX);
         }
     }

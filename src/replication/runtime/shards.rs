@@ -96,7 +96,8 @@ impl Shards {
     }
 
     /// Closes the shards without a switchover if they are still open, and waits without a timeout
-    /// until no host callback is running. Must not be called from a host callback.
+    /// until no host callback is running and every write has received its verdict. Must not be
+    /// called from such a callback.
     pub fn join(&self) {
         self.0.join();
     }

@@ -6,12 +6,13 @@
 //! *batch* is a unit of the data that a migration copies to its target group.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use super::core::ReplicationCore;
 use super::gates::GroupGates;
 use super::shards::{Shards, no_replica_error};
+use super::verdicts::{VerdictCallback, VerdictCallbacks};
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Result, Status, Token};
 use crate::gate::{
@@ -25,24 +26,29 @@ use crate::replication::{
     AckRule, AckTracker, ImportTicket, ReplicationDriver, WriteActivity, WriteKind, WritePath,
 };
 
-/// A write's callback with its verdict. Dropping this value runs the callback, so no code path can
-/// skip the callback.
+/// Who receives a write's verdict.
+enum Recipient {
+    Callback(VerdictCallback),
+    /// A thread that is blocked in a finish.
+    Waiter(VerdictReceiver),
+}
+
+/// A write's recipient with its verdict. Dropping this value delivers the verdict, so no code path
+/// can skip a callback.
 pub(super) struct WriteCompletion {
-    done: Option<VerdictReceiver>,
+    recipient: Option<Recipient>,
     verdict: Verdict,
-    /// Set if the verdict was reached outside a call of the host.
-    deliver_through: Option<Gate>,
+    /// False if the verdict was reached outside a call of the host.
+    is_in_host_call: bool,
 }
 
 impl Drop for WriteCompletion {
     fn drop(&mut self) {
-        let verdict = self.verdict;
-        match (self.done.take(), &self.deliver_through) {
-            (Some(VerdictReceiver::Callback(done)), Some(gate)) => {
-                gate.deliver(move || done(verdict));
-            }
-            (Some(done), _) => done.send(verdict),
-            (None, _) => {}
+        match self.recipient.take() {
+            Some(Recipient::Callback(done)) if self.is_in_host_call => done.run(self.verdict),
+            Some(Recipient::Callback(done)) => done.deliver(self.verdict),
+            Some(Recipient::Waiter(waiter)) => waiter.send(self.verdict),
+            None => {}
         }
     }
 }
@@ -63,12 +69,13 @@ struct GroupWrites {
     clock: Arc<dyn Clock>,
     wake: Arc<WakeSignal>,
     tracker: Mutex<AckTracker<WaitingWrite>>,
+    callbacks: Arc<VerdictCallbacks>,
 }
 
 impl GroupWrites {
     fn attach(gate: &Gate, clock: Arc<dyn Clock>, wake: Arc<WakeSignal>) -> Arc<GroupWrites> {
-        let writes =
-            Arc::new(GroupWrites { gate: gate.clone(), clock, wake, tracker: Mutex::default() });
+        let (tracker, callbacks) = (Mutex::default(), VerdictCallbacks::new(gate.clone()));
+        let writes = Arc::new(GroupWrites { gate: gate.clone(), clock, wake, tracker, callbacks });
         gate.cell().set_waiter(Arc::<GroupWrites>::downgrade(&writes));
         writes
     }
@@ -110,7 +117,7 @@ impl GroupWrites {
         let completed = lock(&self.tracker).update(rule, self.now());
         let mut completions = Vec::from_iter(completed.into_iter().map(complete));
         for completion in &mut completions {
-            completion.deliver_through = Some(self.gate.clone());
+            completion.is_in_host_call = false;
         }
         completions
     }
@@ -126,8 +133,12 @@ impl GroupWrites {
         let epoch = Token(permit.epoch());
         let now = self.now();
         let deadline = now.saturating_add(timeout);
+        let recipient = Some(match done {
+            VerdictReceiver::Callback(done) => Recipient::Callback(self.callbacks.add(done)),
+            waiter => Recipient::Waiter(waiter),
+        });
         let verdict = Verdict::Uncertain;
-        let write = (permit, WriteCompletion { done: Some(done), verdict, deliver_through: None });
+        let write = (permit, WriteCompletion { recipient, verdict, is_in_host_call: true });
         let mut tracker = lock(&self.tracker);
         let completed = tracker.wait((epoch, access), kind, deadline, write);
         if access.has_written() {
@@ -158,11 +169,14 @@ pub(super) struct PendingWrites {
     wake: Arc<WakeSignal>,
     /// `None` after [`PendingWrites::close`].
     groups: RwLock<Option<BTreeMap<String, Arc<GroupWrites>>>>,
+    /// A group's callbacks can outlast its entry in `groups`.
+    callbacks: Mutex<Vec<Weak<VerdictCallbacks>>>,
 }
 
 impl PendingWrites {
     pub(super) fn new(clock: Arc<dyn Clock>, wake: Arc<WakeSignal>) -> PendingWrites {
-        PendingWrites { clock, wake, groups: RwLock::new(Some(BTreeMap::new())) }
+        let groups = RwLock::new(Some(BTreeMap::new()));
+        PendingWrites { clock, wake, groups, callbacks: Mutex::default() }
     }
 
     fn of_group(&self, group: &str) -> Option<Arc<GroupWrites>> {
@@ -188,10 +202,11 @@ impl PendingWrites {
         });
         for (group, gate) in gates.by_group() {
             if !groups.contains_key(group) {
-                groups.insert(
-                    group.to_owned(),
-                    GroupWrites::attach(gate, self.clock.clone(), self.wake.clone()),
-                );
+                let writes = GroupWrites::attach(gate, self.clock.clone(), self.wake.clone());
+                let mut callbacks = lock(&self.callbacks);
+                callbacks.retain(|callbacks| callbacks.strong_count() > 0);
+                callbacks.push(Arc::downgrade(&writes.callbacks));
+                groups.insert(group.to_owned(), writes);
             }
         }
         for (group, writes) in groups {
@@ -205,6 +220,16 @@ impl PendingWrites {
     /// Completes the waiting writes of a group whose gate has been shut down.
     pub(super) fn close_group(&self, group: &str) -> Vec<WriteCompletion> {
         self.of_group(group).map(|writes| writes.set_rule(None)).unwrap_or_default()
+    }
+
+    /// Waits for the callbacks of the writes at `gate`, or at all gates. They have been shut down.
+    pub(super) fn join_callbacks(&self, gate: Option<GroupGate>) {
+        let all = lock(&self.callbacks).clone();
+        for callbacks in all.iter().filter_map(Weak::upgrade) {
+            if gate.is_none_or(|gate| gate == GroupGate(callbacks.gate.cell())) {
+                callbacks.join();
+            }
+        }
     }
 
     /// Completes all waiting writes as `Uncertain`. Later writes become `Uncertain` immediately.
