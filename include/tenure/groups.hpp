@@ -21,7 +21,54 @@ struct GroupOptions {
   bool force = false;                    ///< Accepts a `primary` that lacks the best copy.
 };
 
+/// See #tenure_location.
+struct Location {
+  std::string group, node, address;
+  uint64_t epoch;
+};
+
+/// See #tenure_replica_peer.
+struct ReplicaPeer {
+  std::string node, address;
+  bool in_sync, is_reachable;
+};
+
+/// See #tenure_group_change.
+struct GroupChange {
+  std::string group;
+  std::optional<Location> primary;    ///< Empty if the group has no primary.
+  std::vector<ReplicaPeer> replicas;  ///< Includes the primary.
+  bool is_dropped;
+};
+
 namespace detail {
+
+inline Location location_from_c(const tenure_location& l) {
+  return {copy(l.group), copy(l.node), copy(l.address), l.epoch};
+}
+
+inline ReplicaPeer peer_from_c(const tenure_replica_peer& r) {
+  return {copy(r.node), copy(r.address), r.in_sync, r.is_reachable};
+}
+
+inline GroupChange change_from_c(const tenure_group_change& c) {
+  GroupChange change{copy(c.group), std::nullopt, {}, c.is_dropped};
+  if (c.primary != nullptr) change.primary = location_from_c(*c.primary);
+  for (size_t i = 0; i < c.replica_count; i++) {
+    change.replicas.push_back(peer_from_c(*c.replicas[i]));
+  }
+  return change;
+}
+
+template <class F>
+void deliver_group_changes(void* user, const tenure_group_change* const* raw,
+                           size_t count) noexcept {
+  run_detached([&] {
+    std::vector<GroupChange> changes;
+    for (size_t i = 0; i < count; i++) changes.push_back(change_from_c(*raw[i]));
+    Listener<F>::invoke(user, changes);
+  });
+}
 
 // The result borrows from `strings`.
 inline std::vector<tenure_bytes> strings_to_c(const std::vector<std::string>& strings) {
@@ -45,13 +92,20 @@ Result<std::optional<uint64_t>> get_nonzero(F function, const Args&... args) {
 
 }  // namespace detail
 
-/// The operations of `tenure group`, from Node::groups(). All of them block. This object does not
-/// own the node.
+/// The operations of `tenure group`, from Node::groups(). All of them block, except watch(). This
+/// object does not own the node.
 ///
 /// A call that would discard a better copy of the data fails with Status::Unsafe, and its message
 /// shows what would be lost. Pass `force` to accept that loss.
 class Groups {
  public:
+  /// Calls `f(const std::vector<GroupChange>&)` with all groups whose names start with `prefix`,
+  /// and then with those that change. See tenure_groups_watch().
+  template <class F>
+  Result<Subscription> watch(std::string_view prefix, F f) const {
+    return Subscription::open(std::move(f), tenure_node_unwatch, tenure_groups_watch, node_, prefix,
+                              &detail::deliver_group_changes<F>);
+  }
   /// Creates a group from servers that are running. Does not wait for its first primary.
   Result<void> create(std::string_view name, const std::vector<std::string>& replicas,
                       const GroupOptions& options = {}) const {

@@ -109,6 +109,7 @@ class [[nodiscard]] Subscription {
  private:
   friend class Node;
   friend class Gossip;
+  friend class Groups;
   using Cancel = int32_t (*)(tenure_node, uint64_t, tenure_error*);
   Subscription(tenure_node node, uint64_t id, Cancel cancel, std::shared_ptr<void> listener)
       : node_(node), id_(id), cancel_(cancel), listener_(std::move(listener)) {}

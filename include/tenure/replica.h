@@ -320,51 +320,6 @@ typedef struct tenure_replica {
 } tenure_replica;
 
 /**
- * The primary of a group.
- */
-typedef struct tenure_location {
-  /**
-   * Group name.
-   */
-  tenure_bytes group;
-  /**
-   * Node ID of the primary.
-   */
-  tenure_bytes node;
-  /**
-   * Address at which clients reach the primary.
-   */
-  tenure_bytes address;
-  /**
-   * The primary's epoch.
-   */
-  uint64_t epoch;
-} tenure_location;
-
-/**
- * A replica of a group, and how to reach it.
- */
-typedef struct tenure_replica_peer {
-  /**
-   * Node ID.
-   */
-  tenure_bytes node;
-  /**
-   * Address at which clients reach the replica.
-   */
-  tenure_bytes address;
-  /**
-   * Whether the replica is in the in-sync set, and has caught up since its last restart,
-   * resynchronization or rollback. Such a replica may serve reads.
-   */
-  bool in_sync;
-  /**
-   * Whether the replica's node has a session and gossip does not report the node as unreachable.
-   */
-  bool is_reachable;
-} tenure_replica_peer;
-
-/**
  * A position in the host's log. Positions are ordered by epoch, then by offset.
  */
 typedef struct tenure_log_position {
@@ -445,7 +400,7 @@ int32_t tenure_replica_gate(struct tenure_replica replica,
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
 int32_t tenure_replica_primary(struct tenure_replica replica,
-                               struct tenure_location **out_primary,
+                               tenure_location **out_primary,
                                tenure_error *err);
 
 /**
@@ -474,7 +429,7 @@ int32_t tenure_replica_role_of(struct tenure_replica replica,
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
 int32_t tenure_replica_peers(struct tenure_replica replica,
-                             const struct tenure_replica_peer ***out_peers,
+                             const tenure_replica_peer ***out_peers,
                              size_t *out_count,
                              tenure_error *err);
 

@@ -56,18 +56,6 @@ struct Upstream {
   uint64_t replica_id;
 };
 
-/// See #tenure_location.
-struct Location {
-  std::string group, node, address;
-  uint64_t epoch;
-};
-
-/// See #tenure_replica_peer.
-struct ReplicaPeer {
-  std::string node, address;
-  bool in_sync, is_reachable;
-};
-
 /// A database that replicates its own log. #tenure_replica_host describes each callback, its thread
 /// rules and its statuses. Return `Error(Status::Again)` if the operation is not complete yet; the
 /// library then repeats the call. If a callback throws, the call counts as failed.
@@ -102,14 +90,6 @@ struct ReplicaOptions : tenure_replica_opts {
 namespace detail {
 
 inline tenure_log_position position_to_c(LogPosition p) noexcept { return {p.epoch, p.offset}; }
-
-inline Location location_from_c(const tenure_location& l) {
-  return {copy(l.group), copy(l.node), copy(l.address), l.epoch};
-}
-
-inline ReplicaPeer peer_from_c(const tenure_replica_peer& r) {
-  return {copy(r.node), copy(r.address), r.in_sync, r.is_reachable};
-}
 
 // The C callbacks of a host. `user` points to a std::shared_ptr<Host>.
 template <class Host>

@@ -7,11 +7,11 @@ The methods have the names of the subcommands of ``tenure group`` and ``tenure s
     node.servers.evacuate("a")
     node.servers.wait("a")
 
-They work on any member or client, and on any thread. Every method blocks. A client needs permission
-to read the replication table, and for changes also ``admin``. A method raises
-``InvalidArgumentError``
-for an unknown or invalid name, ``UnsafeError`` if the change would endanger a group, and
-``BusyError`` if it conflicts with a migration. A rejected call changes nothing.
+They work on any member or client, and on any thread. Every method but ``watch`` blocks. A client
+needs permission to read the replication table, and for changes also ``admin``. A method raises
+``InvalidArgumentError`` for an unknown or invalid name, ``UnsafeError`` if the change would
+endanger a group, and ``BusyError`` if it conflicts with a migration. A rejected call changes
+nothing.
 
 A call that would discard a better copy of the data raises ``UnsafeError``, which shows the
 positions of the copies. Pass ``force=True`` to discard that copy.
@@ -22,22 +22,27 @@ positions of the copies. Pass ``force=True`` to discard that copy.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
-from typing import Literal, TypedDict
+from collections.abc import Callable, Iterable
+from typing import Any, Literal, NamedTuple, TypedDict, overload
 
+from tenure import _core
 from tenure._arguments.help import ALTERABLE_GROUP_SETTINGS, GROUP_SETTINGS, with_options
 from tenure._arguments.options import AlterableGroupOptions, GroupOptions, GroupSettings
 from tenure._arguments.settings import group_settings, node_names
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Unpack
 from tenure._locks.grant import BaseNode
-from tenure.replica import CallbackError, GroupStatus, PositionStatus
+from tenure._locks.subscription import subscribe
+from tenure.replica import CallbackError, GroupStatus, PositionStatus, RouteReplica, ShardLocation
 from tenure.types import Duration
+from tenure.watch import BaseWatch
 
 __all__ = [
     "AlterableGroupOptions",
+    "GroupChange",
     "GroupOptions",
     "GroupSettings",
+    "GroupWatch",
     "Groups",
     "LedgerEvent",
     "ServerStatus",
@@ -110,6 +115,41 @@ class LedgerEvent(TypedDict):
     positions: dict[str, str]
 
 
+class GroupChange(NamedTuple):
+    """The state of a group after a change, from :meth:`Groups.watch`."""
+
+    group: str
+    primary: ShardLocation | None
+    """The primary, which has been promoted; ``None`` if there is none, as during an election."""
+    replicas: tuple[RouteReplica, ...]
+    """The replicas, including the primary."""
+    dropped: bool
+    """Whether the group has been dropped, or the client may no longer read it."""
+
+
+def group_changes(rows: list[Any]) -> list[GroupChange]:
+    """Converts the core's tuples."""
+    changes = []
+    for group, primary, replicas, dropped in rows:
+        location = None if primary is None else ShardLocation(*primary)
+        servers = tuple(RouteReplica(*replica) for replica in replicas)
+        changes.append(GroupChange(group, location, servers, dropped))
+    return changes
+
+
+class GroupWatch(BaseWatch[list[GroupChange]]):
+    """An iterator over the changes of groups; see :meth:`Groups.watch`.
+
+    Leaving a ``with`` block closes the watch. Iteration stops when the watch or its node is closed.
+    """
+
+    def __init__(self, node: object, core: _core.GroupWatch) -> None:
+        super().__init__(node, core, group_changes)
+
+
+GroupCallback = Callable[[list[GroupChange]], object]
+
+
 class Groups(NonCopyable):
     """The cluster's replica groups, from ``node.groups``."""
 
@@ -117,6 +157,35 @@ class Groups(NonCopyable):
         # Keeps the node from being garbage-collected.
         self._node = node
         self._core = node._open.groups()
+
+    @overload
+    def watch(self, prefix: str = "") -> GroupWatch: ...
+
+    @overload
+    def watch(self, prefix: str, on_change: GroupCallback) -> Callable[[], None]: ...
+
+    def watch(
+        self, prefix: str = "", on_change: GroupCallback | None = None
+    ) -> GroupWatch | Callable[[], None]:
+        """Watches the primaries and replicas of the groups whose names start with ``prefix``.
+
+        ``for changes in node.groups.watch("shard-"): ...`` yields lists of :class:`GroupChange`.
+        The first has all matching groups that the client may read, even if there are none. Until
+        then, nothing is known. Later lists have the groups that have changed, including new and
+        dropped ones. The watch may skip states, but returns to an older one only after a recovery
+        or a restore. It is a hint for routing: only a gate decides whether a server may write.
+
+        With ``on_change``, calls it with each list, as ``Node.on_event`` does, and returns a
+        function that unsubscribes.
+
+        The call does not block, even while the cluster is unavailable. If the client may read no
+        matching group, that is logged, and the iterator raises ``ForbiddenError`` once. The watch
+        resumes by itself in both cases.
+        """
+        core = self._node._open.watch_groups(prefix)
+        if on_change is None:
+            return GroupWatch(self._node, core)
+        return subscribe(self._node, core, group_changes, on_change)
 
     @with_options(GROUP_SETTINGS)
     def create(

@@ -39,6 +39,7 @@ from tenure._locks.election import LocksAndElections
 from tenure._locks.grant import BaseNode, LossTracker, keep_open, mark_closed
 from tenure._locks.once import tick_ms, to_datetime
 from tenure._locks.shutdown import CLOSE_TIMEOUT_S, stop_work
+from tenure._locks.subscription import subscribe
 from tenure._runtime.inbox import inbox
 from tenure._runtime.log import log
 from tenure._runtime.threads import current_owner, now
@@ -83,24 +84,6 @@ def _stop_runs(services: Iterable[object], timeout: float) -> OperationTimeout |
         if stop_runs := getattr(service, "_stop_runs", None):
             unfinished = stop_runs(max(deadline - now(), 0.0)) or unfinished
     return unfinished
-
-
-class PeerSubscription:
-    """Calls a callback for each peer state change, on the inbox thread."""
-
-    def __init__(self, core: _core.PeerWatch, call: Callable[[PeerChange], object]) -> None:
-        self._core = core
-        self._call = call
-        core.notify_inbox(inbox().attach(self))
-
-    def _on_ready(self) -> None:
-        """Delivers all pending changes."""
-        with contextlib.suppress(ClosedError):
-            while (fields := self._core.next(0)) is not None:
-                try:
-                    self._call(peer_change(fields))
-                except BaseException as error:
-                    log(logging.ERROR, "a peer callback failed", error=error)
 
 
 class Session(LocksAndElections):
@@ -235,7 +218,7 @@ class Node(LocksAndElections, BaseNode):
         self._init_grants()
         self._services = set()
         self._listeners: list[Callable[[Event], object]] = []
-        self._peer_subscriptions: list[PeerSubscription] = []
+        self._subscriptions = set()
         self._closed = False
         inbox().start()
         inbox().register(inbox_id, self)
@@ -307,15 +290,7 @@ class Node(LocksAndElections, BaseNode):
         core = self._open.watch_peers()
         if on_change is None:
             return PeerWatch(self, core)
-        subscription = PeerSubscription(core, on_change)
-        self._peer_subscriptions.append(subscription)
-
-        def stop() -> None:
-            core.close()
-            with contextlib.suppress(ValueError):
-                self._peer_subscriptions.remove(subscription)
-
-        return stop
+        return subscribe(self, core, peer_change, on_change)
 
     def session(self, name: str, *, ttl: Duration = DEFAULT_TTL) -> Session:
         """Opens an additional session, which the node renews automatically.
@@ -622,7 +597,7 @@ class Node(LocksAndElections, BaseNode):
             inbox().post(self._losses.close)
             inbox().flush(1.0)
         self._listeners.clear()
-        self._peer_subscriptions.clear()
+        self._subscriptions.clear()
         # The stack stops every host, even if another one times out.
         with contextlib.ExitStack() as stack:
             for service in services:

@@ -14,7 +14,7 @@ use super::gates::{CampaignedLease, GateQuery, GateQueryResult};
 use super::reads::{Query, QueryResult};
 use super::replication::{
     GroupId, PageCursor, ProgressPage, ReplicationQuery, ReplicationQueryResult, TablePage,
-    TableScope,
+    TableScope, TopologyPage, TopologyQuery,
 };
 
 /// A query with a known result type.
@@ -178,6 +178,13 @@ typed_query!(|query: RouteChanges| -> Option<TablePage> {
 typed_query!(|scope: TableScope| -> Option<TablePage> {
     ReplicationQuery::Scope(scope);
     ReplicationQueryResult::Rows(page) => Some(page),
+    ReplicationQueryResult::Compacted => None,
+});
+
+// `None` if the caller must read all matching groups.
+typed_query!(|query: TopologyQuery| -> Option<TopologyPage> {
+    ReplicationQuery::Topologies(query);
+    ReplicationQueryResult::Topologies(page) => Some(page),
     ReplicationQueryResult::Compacted => None,
 });
 

@@ -121,6 +121,8 @@ pub use readiness::NotReady;
 pub use report::{NodeMetrics, NodeReport, ProcessInfo};
 pub use session::{AcquireId, Election, Grant, Leader, Leadership, Session};
 pub use status::{AclMode, LockServiceStatus, NodeLifecycle, NodeStatus};
+#[cfg(feature = "cluster")]
+pub(crate) use watch::WatchSource;
 pub use watch::{Watch, WatchEvent, WatchListener, WatchedHolder};
 
 use std::any::Any;
@@ -653,8 +655,7 @@ impl Node {
         let context = &self.0.context;
         context.check()?;
         let pattern = if prefix { prefix_pattern(name)? } else { KeyPattern::Key(Key::new(name)?) };
-        context.delivery.start()?;
-        Ok(Watch::with_listener(context, context.engine.watch(pattern)?, listener))
+        Watch::with_listener(context, context.engine.watch(pattern)?, listener)
     }
 
     /// Returns the node's status. Works in any node state.

@@ -52,7 +52,7 @@ impl From<HolderChange> for WatchEvent {
 pub type WatchListener<E = WatchEvent> = Box<dyn Fn(&E) + Send + Sync>;
 
 /// The event source behind a [`Watch`].
-pub(super) trait WatchSource<E>: Send + Sync {
+pub(crate) trait WatchSource<E>: Send + Sync {
     /// See [`Watch::try_next`].
     fn try_next(&self) -> Result<Option<E>>;
     /// See [`Watch::next`].
@@ -81,8 +81,8 @@ impl WatchSource<WatchEvent> for engine::KeyWatch {
     }
 }
 
-/// A watch on one lock, a lock name prefix, or a node's peers. Thread-safe. The watch closes when
-/// it is dropped or its node closes.
+/// A watch on one lock, a lock name prefix, a node's peers, or replica groups. Thread-safe. The
+/// watch closes when it is dropped or its node closes.
 ///
 /// A lock watch first reports the current state (for a prefix, every held lock), and then reports
 /// the changes. Each lock's changes arrive in order. A slow reader may miss intermediate states but
@@ -153,7 +153,7 @@ impl<E: 'static> WatchSubscription<E> {
 }
 
 impl<E: 'static> Watch<E> {
-    pub(super) fn new(
+    pub(crate) fn new(
         context: &Arc<NodeContext>,
         inner: impl WatchSource<E> + 'static,
     ) -> Watch<E> {
@@ -162,11 +162,12 @@ impl<E: 'static> Watch<E> {
 
     /// Creates a watch that passes its events, starting with the current state, to `listener` on
     /// the thread selected by the `delivery` setting.
-    pub(super) fn with_listener(
+    pub(crate) fn with_listener(
         context: &Arc<NodeContext>,
         inner: impl WatchSource<E> + 'static,
         listener: WatchListener<E>,
-    ) -> Watch<E> {
+    ) -> Result<Watch<E>> {
+        context.delivery.start()?;
         let inner: Arc<dyn WatchSource<E>> = Arc::new(inner);
         let subscription = Arc::new(WatchSubscription {
             switch: ListenerSwitch::default(),
@@ -176,7 +177,7 @@ impl<E: 'static> Watch<E> {
         let (scheduler, weak_context, weak_watch) =
             (subscription.clone(), Arc::downgrade(context), Arc::downgrade(&inner));
         inner.on_ready(Arc::new(move || scheduler.schedule_batch(&weak_context, &weak_watch)));
-        Watch { context: context.clone(), inner, subscription: Some(subscription) }
+        Ok(Watch { context: context.clone(), inner, subscription: Some(subscription) })
     }
 
     /// Returns the next event, if any, without blocking.

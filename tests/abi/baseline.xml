@@ -88,6 +88,7 @@
     <elf-symbol name='abi_tenure_groups_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_switchover' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_wait' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_watch' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_log_set' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_log_warn' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_acl' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -301,6 +302,7 @@
     <elf-symbol name='abi_type_tenure_gate_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_grant' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_granter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_type_tenure_group_change' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_group_spec' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_heartbeat' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_heartbeat_reply' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -756,6 +758,23 @@
     <class-decl name='tenure_granter' size-in-bits='64' is-struct='yes' visibility='default' id='16dce39c'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='id' type-id='9c313c2d' visibility='default'/>
+      </data-member>
+    </class-decl>
+    <class-decl name='tenure_group_change' size-in-bits='384' is-struct='yes' visibility='default' id='47e1debf'>
+      <data-member access='public' layout-offset-in-bits='0'>
+        <var-decl name='group' type-id='f5c976c3' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='128'>
+        <var-decl name='primary' type-id='3365278f' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='192'>
+        <var-decl name='replicas' type-id='a60687f8' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='256'>
+        <var-decl name='replica_count' type-id='b59d7dce' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='320'>
+        <var-decl name='is_dropped' type-id='c894953d' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_group_spec' size-in-bits='576' is-struct='yes' visibility='default' id='ed9854ac'>
@@ -1260,7 +1279,7 @@
         <var-decl name='primary' type-id='b59d7dce' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='replicas' type-id='a60687f8' visibility='default'/>
+        <var-decl name='replicas' type-id='a60687f9' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='320'>
         <var-decl name='replica_count' type-id='b59d7dce' visibility='default'/>
@@ -1818,7 +1837,9 @@
     <typedef-decl name='tenure_gate_status' type-id='bebc714f' id='49e2c072'/>
     <typedef-decl name='tenure_grant' type-id='fc1cc0c7' id='ee715f1e'/>
     <typedef-decl name='tenure_granter' type-id='16dce39c' id='06f71629'/>
+    <typedef-decl name='tenure_group_change' type-id='47e1debf' id='81a9b51c'/>
     <typedef-decl name='tenure_group_spec' type-id='ed9854ac' id='13309bbf'/>
+    <typedef-decl name='tenure_groups_fn' type-id='76034d00' id='12cf2a15'/>
     <typedef-decl name='tenure_heartbeat' type-id='ff5c85b5' id='e4aed968'/>
     <typedef-decl name='tenure_heartbeat_reply' type-id='3c832e82' id='aec891b7'/>
     <typedef-decl name='tenure_holder' type-id='1803de71' id='028d9246'/>
@@ -1944,6 +1965,10 @@
     <pointer-type-def type-id='93d1b8ae' size-in-bits='64' id='372577cc'/>
     <pointer-type-def type-id='372577cc' size-in-bits='64' id='b5fbbf12'/>
     <pointer-type-def type-id='b5fbbf12' size-in-bits='64' id='b34e0528'/>
+    <qualified-type-def type-id='47e1debf' const='yes' id='58ca89cc'/>
+    <pointer-type-def type-id='58ca89cc' size-in-bits='64' id='acd71512'/>
+    <qualified-type-def type-id='acd71512' const='yes' id='a38ff39d'/>
+    <pointer-type-def type-id='a38ff39d' size-in-bits='64' id='329ca915'/>
     <qualified-type-def type-id='ed9854ac' const='yes' id='5fa014ef'/>
     <pointer-type-def type-id='5fa014ef' size-in-bits='64' id='4e00b21f'/>
     <qualified-type-def type-id='ff5c85b5' const='yes' id='0b978f98'/>
@@ -1956,6 +1981,8 @@
     <pointer-type-def type-id='1702ffec' size-in-bits='64' id='ffb8a4b2'/>
     <pointer-type-def type-id='ffb8a4b2' size-in-bits='64' id='27ab1b48'/>
     <pointer-type-def type-id='27ab1b48' size-in-bits='64' id='d45c1b46'/>
+    <qualified-type-def type-id='c37e7658' const='yes' id='b2e4efbf'/>
+    <pointer-type-def type-id='b2e4efbf' size-in-bits='64' id='3365278f'/>
     <qualified-type-def type-id='f61ed605' const='yes' id='39b1f59c'/>
     <pointer-type-def type-id='39b1f59c' size-in-bits='64' id='8925cd82'/>
     <pointer-type-def type-id='8925cd82' size-in-bits='64' id='8e82bf78'/>
@@ -1992,12 +2019,12 @@
     <qualified-type-def type-id='f15d8c85' const='yes' id='52411416'/>
     <pointer-type-def type-id='52411415' size-in-bits='64' id='bb72df2d'/>
     <pointer-type-def type-id='52411416' size-in-bits='64' id='bb72df2e'/>
-    <qualified-type-def type-id='bb72df2e' const='yes' id='75323302'/>
+    <qualified-type-def type-id='bb72df2d' const='yes' id='75323302'/>
+    <qualified-type-def type-id='bb72df2e' const='yes' id='75323303'/>
     <pointer-type-def type-id='75323302' size-in-bits='64' id='a60687f8'/>
-    <pointer-type-def type-id='bb72df2d' size-in-bits='64' id='1cd51805'/>
-    <pointer-type-def type-id='bb72df2e' size-in-bits='64' id='1cd51806'/>
+    <pointer-type-def type-id='75323303' size-in-bits='64' id='a60687f9'/>
+    <pointer-type-def type-id='bb72df2e' size-in-bits='64' id='1cd51805'/>
     <pointer-type-def type-id='1cd51805' size-in-bits='64' id='927511fd'/>
-    <pointer-type-def type-id='1cd51806' size-in-bits='64' id='927511fe'/>
     <qualified-type-def type-id='4d4b27b8' const='yes' id='16878611'/>
     <pointer-type-def type-id='16878611' size-in-bits='64' id='b2584ee1'/>
     <qualified-type-def type-id='b2584ee1' const='yes' id='eee986be'/>
@@ -2077,6 +2104,7 @@
     <pointer-type-def type-id='ee715f1e' size-in-bits='64' id='778629df'/>
     <pointer-type-def type-id='16dce39c' size-in-bits='64' id='54cd204a'/>
     <pointer-type-def type-id='06f71629' size-in-bits='64' id='54cd204b'/>
+    <pointer-type-def type-id='81a9b51c' size-in-bits='64' id='002f2157'/>
     <pointer-type-def type-id='13309bbf' size-in-bits='64' id='630f4f5a'/>
     <pointer-type-def type-id='e4aed968' size-in-bits='64' id='ff7be975'/>
     <pointer-type-def type-id='3c832e82' size-in-bits='64' id='c36dc4d0'/>
@@ -2088,10 +2116,8 @@
     <pointer-type-def type-id='99927a6a' size-in-bits='64' id='84dbad08'/>
     <pointer-type-def type-id='f32d7683' size-in-bits='64' id='84dbad09'/>
     <pointer-type-def type-id='84dbad08' size-in-bits='64' id='47d18c86'/>
-    <pointer-type-def type-id='c37e7658' size-in-bits='64' id='57774e0e'/>
-    <pointer-type-def type-id='1c6df1af' size-in-bits='64' id='57774e0f'/>
+    <pointer-type-def type-id='1c6df1af' size-in-bits='64' id='57774e0e'/>
     <pointer-type-def type-id='57774e0e' size-in-bits='64' id='d4d002ac'/>
-    <pointer-type-def type-id='57774e0f' size-in-bits='64' id='d4d002ad'/>
     <pointer-type-def type-id='dbb6038f' size-in-bits='64' id='0e9ce627'/>
     <pointer-type-def type-id='42637e8e' size-in-bits='64' id='0e9ce628'/>
     <pointer-type-def type-id='78d8046c' size-in-bits='64' id='40cc7945'/>
@@ -2289,6 +2315,7 @@
     <pointer-type-def type-id='c69515ff' size-in-bits='64' id='e3ea8383'/>
     <pointer-type-def type-id='ebb63525' size-in-bits='64' id='1486b191'/>
     <pointer-type-def type-id='f634668c' size-in-bits='64' id='b10a0b6e'/>
+    <pointer-type-def type-id='03d470c2' size-in-bits='64' id='f0caf25c'/>
     <pointer-type-def type-id='72568f52' size-in-bits='64' id='c2026384'/>
     <pointer-type-def type-id='e8b58474' size-in-bits='64' id='9c83baf6'/>
     <pointer-type-def type-id='72568f53' size-in-bits='64' id='c2026385'/>
@@ -2375,6 +2402,7 @@
     <pointer-type-def type-id='8b9ae9fd' size-in-bits='64' id='dc18ef91'/>
     <pointer-type-def type-id='c5c76c9c' size-in-bits='64' id='b7f9d8e6'/>
     <pointer-type-def type-id='92663839' size-in-bits='64' id='3a3de49d'/>
+    <pointer-type-def type-id='9e08c24e' size-in-bits='64' id='76034d00'/>
     <pointer-type-def type-id='a3f791fc' size-in-bits='64' id='be33b0ce'/>
     <pointer-type-def type-id='2922fb19' size-in-bits='64' id='1ed1e4cd'/>
     <pointer-type-def type-id='5dedb03d' size-in-bits='64' id='307a1e39'/>
@@ -2505,6 +2533,7 @@
     <var-decl name='abi_tenure_groups_status' type-id='ac274dfe' mangled-name='abi_tenure_groups_status' visibility='default' elf-symbol-id='abi_tenure_groups_status'/>
     <var-decl name='abi_tenure_groups_history' type-id='c2026384' mangled-name='abi_tenure_groups_history' visibility='default' elf-symbol-id='abi_tenure_groups_history'/>
     <var-decl name='abi_tenure_groups_list' type-id='07a327ad' mangled-name='abi_tenure_groups_list' visibility='default' elf-symbol-id='abi_tenure_groups_list'/>
+    <var-decl name='abi_tenure_groups_watch' type-id='f0caf25c' mangled-name='abi_tenure_groups_watch' visibility='default' elf-symbol-id='abi_tenure_groups_watch'/>
     <var-decl name='abi_tenure_servers_evacuate' type-id='0b0cce44' mangled-name='abi_tenure_servers_evacuate' visibility='default' elf-symbol-id='abi_tenure_servers_evacuate'/>
     <var-decl name='abi_tenure_servers_restore' type-id='0b0cce44' mangled-name='abi_tenure_servers_restore' visibility='default' elf-symbol-id='abi_tenure_servers_restore'/>
     <var-decl name='abi_tenure_servers_decommission' type-id='109a390b' mangled-name='abi_tenure_servers_decommission' visibility='default' elf-symbol-id='abi_tenure_servers_decommission'/>
@@ -2692,6 +2721,9 @@
     <var-decl name='abi_type_tenure_lease_grant' type-id='84dbad09' mangled-name='abi_type_tenure_lease_grant' visibility='default' elf-symbol-id='abi_type_tenure_lease_grant'/>
     <var-decl name='abi_type_tenure_issued_lease' type-id='5c1b782f' mangled-name='abi_type_tenure_issued_lease' visibility='default' elf-symbol-id='abi_type_tenure_issued_lease'/>
     <var-decl name='abi_type_tenure_group_spec' type-id='630f4f5a' mangled-name='abi_type_tenure_group_spec' visibility='default' elf-symbol-id='abi_type_tenure_group_spec'/>
+    <var-decl name='abi_type_tenure_location' type-id='57774e0e' mangled-name='abi_type_tenure_location' visibility='default' elf-symbol-id='abi_type_tenure_location'/>
+    <var-decl name='abi_type_tenure_replica_peer' type-id='7eed1ddc' mangled-name='abi_type_tenure_replica_peer' visibility='default' elf-symbol-id='abi_type_tenure_replica_peer'/>
+    <var-decl name='abi_type_tenure_group_change' type-id='002f2157' mangled-name='abi_type_tenure_group_change' visibility='default' elf-symbol-id='abi_type_tenure_group_change'/>
     <var-decl name='abi_type_tenure_session' type-id='66d89642' mangled-name='abi_type_tenure_session' visibility='default' elf-symbol-id='abi_type_tenure_session'/>
     <var-decl name='abi_type_tenure_grant' type-id='778629df' mangled-name='abi_type_tenure_grant' visibility='default' elf-symbol-id='abi_type_tenure_grant'/>
     <var-decl name='abi_type_tenure_lock_opts' type-id='ae8f911b' mangled-name='abi_type_tenure_lock_opts' visibility='default' elf-symbol-id='abi_type_tenure_lock_opts'/>
@@ -2716,8 +2748,6 @@
     <var-decl name='abi_type_tenure_replica_host' type-id='68e3f216' mangled-name='abi_type_tenure_replica_host' visibility='default' elf-symbol-id='abi_type_tenure_replica_host'/>
     <var-decl name='abi_type_tenure_replica_opts' type-id='8f151012' mangled-name='abi_type_tenure_replica_opts' visibility='default' elf-symbol-id='abi_type_tenure_replica_opts'/>
     <var-decl name='abi_type_tenure_replica' type-id='c5d1f99e' mangled-name='abi_type_tenure_replica' visibility='default' elf-symbol-id='abi_type_tenure_replica'/>
-    <var-decl name='abi_type_tenure_location' type-id='57774e0f' mangled-name='abi_type_tenure_location' visibility='default' elf-symbol-id='abi_type_tenure_location'/>
-    <var-decl name='abi_type_tenure_replica_peer' type-id='7eed1ddc' mangled-name='abi_type_tenure_replica_peer' visibility='default' elf-symbol-id='abi_type_tenure_replica_peer'/>
     <var-decl name='abi_type_tenure_log_position' type-id='b69aa1c3' mangled-name='abi_type_tenure_log_position' visibility='default' elf-symbol-id='abi_type_tenure_log_position'/>
     <var-decl name='abi_type_tenure_shard_range' type-id='b3a9cb47' mangled-name='abi_type_tenure_shard_range' visibility='default' elf-symbol-id='abi_type_tenure_shard_range'/>
     <var-decl name='abi_type_tenure_shard_copy' type-id='440225a7' mangled-name='abi_type_tenure_shard_copy' visibility='default' elf-symbol-id='abi_type_tenure_shard_copy'/>
@@ -3163,6 +3193,15 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='8f92235e'/>
       <parameter type-id='2e64bb2d'/>
+      <parameter type-id='eaa32e2f'/>
+      <parameter type-id='5d6479ae'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='03d470c2'>
+      <parameter type-id='62f8cf84'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='12cf2a15'/>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='5d6479ae'/>
       <parameter type-id='45eeb267'/>
@@ -3769,7 +3808,7 @@
     <function-type size-in-bits='64' id='9894fb2b'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='927511fe'/>
+      <parameter type-id='927511fd'/>
       <parameter type-id='78c01427'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
@@ -3881,7 +3920,7 @@
     <function-type size-in-bits='64' id='f22d49d7'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='8f92235e'/>
-      <parameter type-id='d4d002ad'/>
+      <parameter type-id='d4d002ac'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -4331,6 +4370,12 @@
     <function-type size-in-bits='64' id='92663839'>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='e22dd6ae'/>
+      <return type-id='48b5725f'/>
+    </function-type>
+    <function-type size-in-bits='64' id='9e08c24e'>
+      <parameter type-id='eaa32e2f'/>
+      <parameter type-id='329ca915'/>
+      <parameter type-id='b59d7dce'/>
       <return type-id='48b5725f'/>
     </function-type>
     <function-type size-in-bits='64' id='a3f791fc'>

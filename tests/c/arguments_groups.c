@@ -15,6 +15,10 @@ static struct {
   } while (0)
 #define INVALID(call) REJECTED(TENURE_ERR_INVALID_ARGUMENT, call)
 
+static void ignore(void* user, const tenure_group_change* const* changes, size_t count) {
+  (void)user, (void)changes, (void)count;
+}
+
 int main(void) {
   const tenure_bytes g = text("g"), a = text("a");
   const tenure_pair size = {text("size"), text("1")};
@@ -42,6 +46,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_pause(n, g, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_resume(n, g, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_confirm(n, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_watch(n, g, ignore, NULL, &o.id, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_add(n, g, a, NO_BYTES, 0, &o.id, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_remove(n, g, a, &o.id, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_wait(n, 1, 0, err));
@@ -64,6 +69,7 @@ int main(void) {
     INVALID(tenure_groups_alter(node, bad[i], &size, 1, err));
     INVALID(tenure_groups_drop(node, bad[i], 0, err));
     INVALID(tenure_groups_pause(node, bad[i], err));
+    if (bad[i].len != 0) INVALID(tenure_groups_watch(node, bad[i], ignore, NULL, &o.id, err));
     INVALID(tenure_groups_resume(node, bad[i], err));
     INVALID(tenure_groups_add(node, bad[i], a, NO_BYTES, 0, &o.id, err));
     INVALID(tenure_groups_add(node, g, bad[i], NO_BYTES, 0, &o.id, err));
@@ -85,6 +91,7 @@ int main(void) {
   }
   const tenure_pair twice[] = {size, size}, fixed = {text("mode"), text("sync")};
   INVALID(tenure_groups_create(node, NULL, err));
+  INVALID(tenure_groups_watch(node, g, NULL, NULL, &o.id, err));
   INVALID(tenure_groups_alter(node, g, twice, 2, err));
   INVALID(tenure_groups_alter(node, g, &fixed, 1, err));
   INVALID(tenure_groups_alter(node, g, NULL, 0, err));

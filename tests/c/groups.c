@@ -267,10 +267,28 @@ static void close_reports_writes_that_may_be_lost(void) {
   tenure_node_free(d.node);
 }
 
+/* Stores the first letter of the primary's name, '?' if there is none, or '-' after a drop. */
+static void on_change(void* user, const tenure_group_change* const* changes, size_t count) {
+  for (size_t i = 0; i < count; i++) {
+    const tenure_group_change* change = changes[i];
+    char state = change->is_dropped ? '-' : '?';
+    if (change->primary != NULL) state = *(const char*)change->primary->node.ptr;
+    CHECK(change->is_dropped == (change->replica_count == 0));
+    __atomic_store_n((char*)user, state, __ATOMIC_SEQ_CST);
+  }
+}
+
 static void failover(void) {
+  static char watched;
+  uint64_t watch;
+  OK(tenure_groups_watch(admin, db, on_change, &watched, &watch, err));
   discarding_data_needs_force();
   failover_needs_an_eligible_replica();
+  WAIT_UNTIL(__atomic_load_n(&watched, __ATOMIC_SEQ_CST) ==
+             (role_of(&b) == TENURE_REPLICA_ROLE_PRIMARY ? 'b' : 'a'));
   OK(tenure_groups_drop(admin, db, TENURE_GROUPS_FORCE, err));
+  WAIT_UNTIL(__atomic_load_n(&watched, __ATOMIC_SEQ_CST) == '-');
+  OK(tenure_node_unwatch(admin, watch, err));
   crash(&a), crash(&b), crash(&c);
   close_reports_writes_that_may_be_lost();
 }

@@ -32,6 +32,7 @@ int main(void) {
   POISONS(tenure_groups_status(node, g, &json, NULL, err));
   POISONS(tenure_groups_history(node, g, 5, &json, NULL, err));
   POISONS(tenure_groups_list(node, &json, NULL, err));
+  POISONS(tenure_groups_watch(node, g, NULL, NULL, NULL, err));
   POISONS(tenure_servers_evacuate(node, a, err));
   POISONS(tenure_servers_restore(node, a, err));
   POISONS(tenure_servers_decommission(node, &a, 1, err));

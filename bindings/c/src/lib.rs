@@ -28,6 +28,8 @@ mod foreign;
 mod gate;
 mod granter;
 #[cfg(feature = "cluster")]
+mod group_watch;
+#[cfg(feature = "cluster")]
 mod groups;
 mod guard;
 mod handover;

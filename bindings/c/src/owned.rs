@@ -31,7 +31,11 @@ impl Arena {
     }
 
     /// An array holds pointers to its structs, so that they can gain fields.
-    fn element<R, T: 'static>(&mut self, row: R, convert: impl Fn(&mut Arena, R) -> T) -> *const T {
+    pub(crate) fn element<R, T: 'static>(
+        &mut self,
+        row: R,
+        convert: impl Fn(&mut Arena, R) -> T,
+    ) -> *const T {
         let item = convert(self, row);
         self.array(vec![item])
     }

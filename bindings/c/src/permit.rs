@@ -99,9 +99,12 @@ const _: () = {
 
 /// Receives the #tenure_verdict of a write, exactly once and with no library lock held. The
 /// callback runs inside the call that finishes the write, inside the call that records a replica's
-/// confirmation, or on a library thread. With `delivery = fd`, it runs in tenure_node_dispatch() or
-/// tenure_node_close() instead of on a library thread. It must not block, call longjmp or exit its
-/// thread.
+/// confirmation, or on a library thread. With `delivery = fd`, it runs in tenure_node_dispatch(),
+/// tenure_node_close() or the function that frees the replica or the shards, instead of on a
+/// library thread. It must not block, call longjmp or exit its thread.
+///
+/// Verdicts arrive in no particular order, even if they look ordered while all replicas keep up. A
+/// server that pipelines requests must itself send its replies in order.
 pub type tenure_write_fn = Option<unsafe extern "C-unwind" fn(user: *mut c_void, verdict: i32)>;
 
 /// Returns a gate for a server that is configured without Tenure, so that it can keep the same

@@ -28,16 +28,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tenure::base::{Error, Result};
-use tenure::replication::{Replica, ReplicaOptions, ReplicaRole, RouteReplica, ShardLocation};
+use tenure::replication::{Replica, ReplicaOptions, ReplicaRole};
 
 use crate::args::{OutParameter, duration_or, given, optional_text, options, text};
 use crate::base::{tenure_bytes, tenure_pair};
 use crate::error::ErrorOut;
+use crate::group_watch::{location_to_c, replica_to_c, tenure_location, tenure_replica_peer};
 use crate::groups::NAME_MAX;
 use crate::guard::{guard_blocking, guard_on};
 use crate::host_slot::{check_may_close, guard_free_with, in_host_callback};
 use crate::node::{NodeObject, tenure_node};
-use crate::owned::{Arena, OwnedOut, TextOut, json};
+use crate::owned::{OwnedOut, TextOut, json};
 use crate::permit_args::GateArg;
 use crate::replica_host::{HostCallbacks, REPLICA_HOST_MIN_SIZE, tenure_replica_host};
 use crate::schedule::{map_from_c, string_from_c};
@@ -104,35 +105,6 @@ pub enum tenure_replica_role {
     Replica = 2,
     /// The host is the primary. Only a permit shows that it may write.
     Primary = 3,
-}
-
-/// A replica of a group, and how to reach it.
-#[repr(C)]
-#[derive(Clone, Copy)]
-pub struct tenure_replica_peer {
-    /// Node ID.
-    pub node: tenure_bytes,
-    /// Address at which clients reach the replica.
-    pub address: tenure_bytes,
-    /// Whether the replica is in the in-sync set, and has caught up since its last restart,
-    /// resynchronization or rollback. Such a replica may serve reads.
-    pub in_sync: bool,
-    /// Whether the replica's node has a session and gossip does not report the node as unreachable.
-    pub is_reachable: bool,
-}
-
-/// The primary of a group.
-#[repr(C)]
-#[derive(Clone, Copy)]
-pub struct tenure_location {
-    /// Group name.
-    pub group: tenure_bytes,
-    /// Node ID of the primary.
-    pub node: tenure_bytes,
-    /// Address at which clients reach the primary.
-    pub address: tenure_bytes,
-    /// The primary's epoch.
-    pub epoch: u64,
 }
 
 /// Opens this node's replica of a group. No callback runs before tenure_replica_start().
@@ -520,24 +492,6 @@ pub(crate) fn role_to_c(role: ReplicaRole) -> tenure_replica_role {
         ReplicaRole::Detached => tenure_replica_role::Detached,
         ReplicaRole::Replica => tenure_replica_role::Replica,
         ReplicaRole::Primary => tenure_replica_role::Primary,
-    }
-}
-
-pub(crate) fn replica_to_c(arena: &mut Arena, replica: RouteReplica) -> tenure_replica_peer {
-    tenure_replica_peer {
-        node: arena.bytes(replica.node),
-        address: arena.bytes(replica.address),
-        in_sync: replica.in_sync,
-        is_reachable: replica.is_reachable,
-    }
-}
-
-pub(crate) fn location_to_c(arena: &mut Arena, location: ShardLocation) -> tenure_location {
-    tenure_location {
-        group: arena.bytes(location.group),
-        node: arena.bytes(location.node),
-        address: arena.bytes(location.address),
-        epoch: location.epoch,
     }
 }
 

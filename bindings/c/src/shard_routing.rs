@@ -8,12 +8,11 @@ use tenure::replication::{Redirect, RouteGroup, RouteRange, Routing};
 use crate::args::{OutParameter, text};
 use crate::base::tenure_bytes;
 use crate::error::ErrorOut;
+use crate::group_watch::{location_to_c, replica_to_c, tenure_location, tenure_replica_peer};
 use crate::groups::NAME_MAX;
 use crate::guard::{guard_blocking, guard_clone, guard_on};
 use crate::owned::{Arena, OwnedOut};
-use crate::replica::{
-    location_to_c, replica_to_c, role_to_c, tenure_location, tenure_replica_peer,
-};
+use crate::replica::role_to_c;
 use crate::shards::{ShardsObject, tenure_shards};
 
 /// A group, in a #tenure_routing.

@@ -79,7 +79,7 @@ mod _core {
     #[pymodule_export]
     use super::statements::{Statements, tables};
     #[pymodule_export]
-    use super::watch::{PeerWatch, Watch};
+    use super::watch::{GroupWatch, PeerWatch, Watch};
     #[pymodule_export]
     use super::{
         inbox_close, inbox_mark, inbox_reset, inbox_take, log_push, log_take, run_command,

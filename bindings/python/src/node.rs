@@ -27,7 +27,7 @@ use crate::replica::Replica;
 use crate::session::{HolderFields, Session, holder_fields};
 use crate::shards::Shards;
 use crate::statements::Statements;
-use crate::watch::{PeerWatch, Watch};
+use crate::watch::{GroupWatch, PeerWatch, Watch};
 
 /// Timeout for closing a garbage-collected node.
 const DROP_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -339,6 +339,12 @@ impl Node {
     fn watch_peers(&self, py: Python<'_>) -> PyResult<PeerWatch> {
         let watch = self.call(py, |n| n.watch_peers())?;
         Ok(PeerWatch::new(watch, self.inner.get(py)?.clone()))
+    }
+
+    /// Watches the primaries and replicas of the groups whose names start with `prefix`.
+    fn watch_groups(&self, py: Python<'_>, prefix: &str) -> PyResult<GroupWatch> {
+        let watch = self.call(py, |node| node.groups().watch(prefix))?;
+        Ok(GroupWatch::new(watch, self.inner.get(py)?.clone()))
     }
 
     /// Installs, activates, removes or rotates a gossip key. Returns the key's ID.

@@ -1,4 +1,4 @@
-//! Lock watches and peer watches.
+//! Watches on locks, peers and groups.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,13 +6,15 @@ use std::time::{Duration, Instant};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use tenure::node::{self, PeerChange, WatchEvent};
+use tenure::replication::GroupChange;
 
 use crate::errors::gets_signals;
 use crate::fork_safe::NodeBound;
 use crate::inbox::{self, InboxItem};
 use crate::session::{MAX_WAIT_SLICE, SIGNAL_CHECK_INTERVAL};
+use crate::shards::{LocationFields, ReplicaFields, location_fields, replica_fields};
 
-/// The implementation shared by both kinds of watch.
+/// The implementation shared by all kinds of watch.
 struct BaseWatch<E: 'static>(NodeBound<node::Watch<E>>);
 
 impl<E: Send + 'static> BaseWatch<E> {
@@ -121,6 +123,44 @@ impl PeerWatch {
             (change.name, old, change.new.as_str(), change.incarnation)
         };
         Ok(self.0.next(py, timeout)?.map(fields))
+    }
+
+    /// See `BaseWatch::notify_inbox`.
+    fn notify_inbox(&self, py: Python<'_>, tag: u64) -> PyResult<()> {
+        self.0.notify_inbox(py, tag)
+    }
+
+    /// See `BaseWatch::close`.
+    fn close(&self, py: Python<'_>) {
+        self.0.close(py);
+    }
+}
+
+/// A watch on the primaries and replicas of groups.
+#[pyclass(frozen, module = "tenure._core")]
+pub struct GroupWatch(BaseWatch<Vec<GroupChange>>);
+
+impl GroupWatch {
+    pub fn new(inner: node::Watch<Vec<GroupChange>>, node: node::Node) -> GroupWatch {
+        GroupWatch(BaseWatch(NodeBound::new(inner, node)))
+    }
+}
+
+/// The fields of `GroupChange`.
+type GroupChangeFields = (String, Option<LocationFields>, Vec<ReplicaFields>, bool);
+
+#[pymethods]
+impl GroupWatch {
+    /// See `BaseWatch::next`.
+    fn next(
+        &self,
+        py: Python<'_>,
+        timeout: &Bound<'_, PyAny>,
+    ) -> PyResult<Option<Vec<GroupChangeFields>>> {
+        let fields = |GroupChange { group, primary, replicas, is_dropped }| {
+            (group, primary.map(location_fields), replica_fields(replicas), is_dropped)
+        };
+        Ok(self.0.next(py, timeout)?.map(|changes| changes.into_iter().map(fields).collect()))
     }
 
     /// See `BaseWatch::notify_inbox`.

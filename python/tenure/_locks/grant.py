@@ -56,6 +56,8 @@ class BaseNode(NonCopyable):
     """True if calls may block, so that asyncio code must make them on another thread."""
     _services: set[object]
     """Open gates, granters, shards and the like; see :func:`keep_open`."""
+    _subscriptions: set[object]
+    """The watches that call a callback. Nothing else refers to them."""
 
 
 _roots: dict[object, object] = {}

@@ -26,7 +26,7 @@ from tenure.aio._election import Candidate, Election, Leadership, LocksAndElecti
 from tenure.aio._gate import Gate
 from tenure.aio._grant import Grant, Grants, Lost, on_loop
 from tenure.aio._granter import Granter
-from tenure.aio._groups import Groups, Servers
+from tenure.aio._groups import Groups, GroupWatch, Servers
 from tenure.aio._locks import Lock
 from tenure.aio._orchestrator import Orchestrator, Task
 from tenure.aio._replica import GroupPermit, Host, Replica
@@ -72,6 +72,7 @@ __all__ = [
     "Granter",
     "Grants",
     "GroupPermit",
+    "GroupWatch",
     "Groups",
     "LeaderWatch",
     "Leadership",

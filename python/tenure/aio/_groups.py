@@ -2,17 +2,40 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import overload
 
+from tenure import _core
 from tenure._arguments.help import ALTERABLE_GROUP_SETTINGS, GROUP_SETTINGS, with_options
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Unpack
+from tenure.aio._grant import on_loop
 from tenure.aio._threads import to_thread
-from tenure.groups import AlterableGroupOptions, GroupOptions, LedgerEvent, ServerStatus
+from tenure.aio._watch import BaseWatch
+from tenure.groups import (
+    AlterableGroupOptions,
+    GroupCallback,
+    GroupChange,
+    GroupOptions,
+    LedgerEvent,
+    ServerStatus,
+    group_changes,
+)
 from tenure.groups import Groups as _SyncGroups
 from tenure.groups import Servers as _SyncServers
 from tenure.replica import GroupStatus
 from tenure.types import Duration
+
+
+class GroupWatch(BaseWatch[list[GroupChange]]):
+    """An async iterator over the changes of groups; see :meth:`tenure.groups.Groups.watch`.
+
+    Leaving an ``async with`` block closes the watch. Only one task at a time may wait on it.
+    """
+
+    def __init__(self, node: object, core: _core.GroupWatch) -> None:
+        super().__init__(node, core, group_changes)
 
 
 class Groups(NonCopyable):
@@ -23,6 +46,24 @@ class Groups(NonCopyable):
 
     def __init__(self, groups: _SyncGroups) -> None:
         self._sync = groups
+
+    @overload
+    def watch(self, prefix: str = "") -> GroupWatch: ...
+
+    @overload
+    def watch(self, prefix: str, on_change: GroupCallback) -> Callable[[], None]: ...
+
+    def watch(
+        self, prefix: str = "", on_change: GroupCallback | None = None
+    ) -> GroupWatch | Callable[[], None]:
+        """Watches groups: ``async for changes in node.groups.watch("shard-"): ...``.
+
+        ``on_change`` is called on the running loop. See :meth:`tenure.groups.Groups.watch`.
+        """
+        if on_change is None:
+            node = self._sync._node
+            return GroupWatch(node, node._open.watch_groups(prefix))
+        return self._sync.watch(prefix, on_loop(asyncio.get_running_loop(), on_change))
 
     @with_options(GROUP_SETTINGS)
     async def create(

@@ -150,7 +150,8 @@ class RouteReplica(NamedTuple):
     in_sync: bool
     """Whether the replica may serve reads: it is in sync, and has not restarted since it synced."""
     reachable: bool
-    """Whether the node has a session and gossip does not report it as unreachable."""
+    """Whether the node has a session or takes part in failsafe. Except in a watch, gossip must also
+    not report it as unreachable."""
 
 
 class PositionStatus(TypedDict):

@@ -15,7 +15,7 @@ use super::super::components::{ComponentQuery, ComponentResult};
 use super::super::gates::{GateQuery, GateQueryResult};
 use super::super::issued_leases::{IssuedLeasePage, IssuedLeaseQuery};
 use super::super::reads::{Query, QueryResult};
-use super::super::replication::REPLICATION_WATCH_KEY;
+use super::super::replication::{REPLICATION_WATCH_KEY, ReplicationQuery};
 use super::super::state::Ledger;
 use super::check::ALL;
 use super::groups::VisibleRows;
@@ -81,6 +81,11 @@ impl Ledger {
                 let (readable, limit) = (acl.readable(client, ALL), limit_to_usize(*limit));
                 let leases = lock(&components.gates).leases(&readable, after.as_ref(), limit);
                 QueryResult::Component(ComponentResult::Gates(GateQueryResult::Leases(leases)))
+            }
+            Query::Component(ComponentQuery::Replication(ReplicationQuery::Topologies(query))) => {
+                let readable = acl.readable_groups(client);
+                let result = lock(&components.replication).topologies(query, &readable);
+                QueryResult::Component(ComponentResult::Replication(result))
             }
             Query::Lock(_)
             | Query::Holder(_)

@@ -15,7 +15,7 @@ use crate::ledger::component::LedgerAccess;
 use crate::ledger::replication::{
     BALANCER_KEY, FinishedMigration, GROUP_LOCK_PREFIX, GroupId, GroupSet, LOAD_LOCK_PREFIX,
     NodeRow, REPLICATION_WATCH_KEY, ReplicationOp, ReplicationQuery, ReplicationQueryResult,
-    ReplicationTable, TableRow, group_of, scope_watch_key,
+    ReplicationTable, TableRow, group_of, groups_watched_by, scope_watch_key,
 };
 
 fn acl_name(group: &str) -> Vec<u8> {
@@ -167,6 +167,9 @@ impl AclTable {
         client: Option<&str>,
         query: &ReplicationQuery,
     ) -> Result<()> {
+        if let ReplicationQuery::Topologies(query) = query {
+            return self.require_some_group(client, &GroupSet::with_prefix(&query.prefix));
+        }
         if *query == ReplicationQuery::Revision
             || self.allows(client, Permission::Read, REPLICATION_WATCH_KEY)
             || !self.groups(client, Permission::Read).is_empty()
@@ -179,7 +182,27 @@ impl AclTable {
         self.require(client, Permission::Read, REPLICATION_WATCH_KEY)
     }
 
+    /// Returns the groups that a client may read.
+    pub(super) fn readable_groups(&self, client: Option<&str>) -> GroupSet {
+        if self.allows(client, Permission::Read, REPLICATION_WATCH_KEY) {
+            return GroupSet::all();
+        }
+        self.groups(client, Permission::Read)
+    }
+
+    /// A watch on any other groups would reveal when they change, and so which names exist.
+    fn require_some_group(&self, client: Option<&str>, watched: &GroupSet) -> Result<()> {
+        if self.readable_groups(client).overlaps(watched) {
+            return Ok(());
+        }
+        let patterns = Vec::from_iter(watched.0.iter().map(String::as_str)).join(", ");
+        Err(missing_permission(client, Permission::Read, &acl_name(&patterns)))
+    }
+
     pub(super) fn check_scope_watch(&self, client: Option<&str>, key: &Key) -> Result<()> {
+        if let Some(watched) = groups_watched_by(key.as_bytes()) {
+            return self.require_some_group(client, &watched);
+        }
         let is_own = client.is_none_or(|name| key.as_bytes() == scope_watch_key(name));
         if is_own && self.has_any_permission(client) {
             return Ok(());
@@ -211,7 +234,8 @@ impl VisibleRows<'_> {
             ReplicationQueryResult::Progress(page) => {
                 page.groups.retain(|row| self.has_id(row.group))
             }
-            ReplicationQueryResult::Compacted => {}
+            // Topologies are filtered by `query_readable`.
+            ReplicationQueryResult::Compacted | ReplicationQueryResult::Topologies(_) => {}
         }
     }
 

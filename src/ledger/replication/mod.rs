@@ -36,6 +36,7 @@ mod state;
 mod table;
 #[cfg(test)]
 mod tests;
+mod topology;
 
 pub(crate) use group::command::SpecDifference;
 pub use group::election::{REPORT_WAIT, UNSAFE_WAIT};
@@ -76,6 +77,10 @@ pub use scope::TableScope;
 pub use shard::range::{ShardOwner, ShardRange, format_ranges, parse_ranges};
 pub use state::{ReplicationImage, ReplicationState};
 pub use table::ReplicationTable;
+pub(super) use topology::groups_watched_by;
+pub use topology::{
+    GroupTopology, RouteReplica, TopologyPage, TopologyQuery, TopologyRange, topology_watch_keys,
+};
 
 use crate::base::Key;
 use crate::base::ids::NODE_ID_MAX;

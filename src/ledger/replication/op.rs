@@ -7,7 +7,7 @@ use super::super::issued_leases::RequiredLock;
 use super::{
     AbortReason, ExitLock, GroupConfig, GroupId, GroupProgress, LeaseLapse, LogPosition, NodeSpec,
     PageCursor, ProcessObservation, ReplicaChange, ReplicaId, ReplicaPosition, ReplicationMode,
-    SettingsConflict, ShardOwner, ShardRange, TableRow, TableScope,
+    SettingsConflict, ShardOwner, ShardRange, TableRow, TableScope, TopologyPage, TopologyQuery,
 };
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{LedgerTime, Token};
@@ -748,6 +748,9 @@ pub enum ReplicationQuery {
     /// The changed rows that a node's replica hosts need.
     #[n(4)]
     Scope(#[n(0)] TableScope),
+    /// The primaries and replicas that a group watch reports.
+    #[n(5)]
+    Topologies(#[n(0)] TopologyQuery),
 }
 
 /// The reported positions of some groups.
@@ -800,4 +803,7 @@ pub enum ReplicationQueryResult {
     /// Reported positions.
     #[n(2)]
     Progress(#[n(0)] ProgressPage),
+    /// Primaries and replicas.
+    #[n(3)]
+    Topologies(#[n(0)] TopologyPage),
 }

@@ -29,7 +29,11 @@ pub struct GroupSet(#[n(0)] pub(crate) BTreeSet<String>);
 impl GroupSet {
     /// Returns the set of all groups.
     pub fn all() -> GroupSet {
-        GroupSet(BTreeSet::from(["*".to_owned()]))
+        GroupSet::with_prefix("")
+    }
+
+    pub(crate) fn with_prefix(prefix: &str) -> GroupSet {
+        GroupSet(BTreeSet::from([format!("{prefix}*")]))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

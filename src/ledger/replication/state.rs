@@ -13,13 +13,14 @@ use super::super::issued_leases::RequiredLock;
 use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
+use super::topology::{ALL_GROUPS_TOPIC, topics_of};
 use super::{
     ClientKind, FinishedMigration, GroupId, GroupPhase, GroupProgress, GroupRow, GroupSet,
-    Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow, PageCursor,
+    GroupTopology, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow, PageCursor,
     ProcessIdentity, ProgressPage, PromiseUse, REPLICATION_WATCH_KEY, REPORTS_MAX, ReplicaId,
     ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationQuery,
     ReplicationQueryResult, ReplicationRejection, ReplicationTable, ShardRange, TablePage,
-    TableRow, TableSettings, group_lock_key, group_of, limits,
+    TableRow, TableSettings, TopologyQuery, TopologyRange, group_lock_key, group_of, limits,
 };
 use crate::base::sync::lock;
 use crate::base::tagged::{self, Decode, Encode};
@@ -29,7 +30,7 @@ use crate::base::{CollectTree, FeatureLevel, Key, LedgerTime, Result, SessionId,
 const CHANGE_LOG_MAX: usize = 4_096;
 /// Target size of a page, in bytes. The last row may take the page past this size, but the page
 /// still fits within a client's message size limit.
-const PAGE_BYTES: usize = 256 << 10;
+pub(super) const PAGE_BYTES: usize = 256 << 10;
 /// Maximum size of a response to `ReplicationQuery::Changes`, in bytes.
 const CHANGES_BYTES: usize = 512 << 10;
 
@@ -41,6 +42,8 @@ enum RowKey {
     Migration(u64),
     Finished(u64),
     Shards(ShardRange),
+    /// The [`GroupTopology`] of the group with this name, which other rows determine.
+    Topology(String),
 }
 
 /// The replication table, a log of its recent changes, and the replicas' positions.
@@ -78,8 +81,8 @@ pub(super) struct TableEffects {
     /// Group locks, each with a session whose process has exited.
     pub(super) released_locks: Vec<(Key, SessionId)>,
     pub(super) events: Vec<HistoryEvent>,
-    /// The nodes whose [`super::TableScope`] has changed.
-    changed_scopes: BTreeSet<String>,
+    /// The nodes whose [`super::TableScope`] has changed, and the topics of group watches.
+    changed_topics: BTreeSet<String>,
 }
 
 impl TableEffects {
@@ -89,7 +92,7 @@ impl TableEffects {
         cx.lock_effects.extend(self.revoked_locks.into_iter().map(LockEffect::Revoke));
         cx.lock_effects.extend(self.group_locks.into_iter().map(LockEffect::Recheck));
         cx.history_events.extend(self.events);
-        cx.changed_topics.extend(self.changed_scopes);
+        cx.changed_topics.extend(self.changed_topics);
     }
 }
 
@@ -106,6 +109,8 @@ pub(super) struct TableChange<'a> {
     changed: bool,
     /// The groups whose row or reports may have changed.
     touched: BTreeSet<GroupId>,
+    /// The topologies that may have changed, as they were before the operation.
+    old_topologies: BTreeMap<String, Option<GroupTopology>>,
     pub(super) effects: TableEffects,
 }
 
@@ -165,14 +170,31 @@ impl TableChange<'_> {
     fn notify_hosts(&mut self, id: GroupId) {
         let table = &self.replication.table;
         if let Some(group) = table.groups.get(&id) {
-            self.effects.changed_scopes.extend(table.replica_hosts(&group.name).cloned());
+            self.effects.changed_topics.extend(table.replica_hosts(&group.name).cloned());
+        }
+    }
+
+    /// Must precede every change that can affect a group's topology.
+    fn save_topology(&mut self, group: String) {
+        let table = &self.replication.table;
+        let topology = |name: &String| table.group(name).map(|group| table.topology(group));
+        self.old_topologies.entry(group).or_insert_with_key(topology);
+    }
+
+    /// Notifies the watches of the groups whose topology has changed.
+    fn notify_group_watches(&mut self) {
+        for (name, old) in std::mem::take(&mut self.old_topologies) {
+            if self.table().group(&name).map(|group| self.table().topology(group)) != old {
+                self.effects.changed_topics.extend(topics_of(&name));
+                self.log_change(RowKey::Topology(name));
+            }
         }
     }
 
     /// Ends a freeze.
     pub(super) fn unfreeze(&mut self) {
         self.settings().frozen = false;
-        self.effects.changed_scopes.extend(self.replication.table.nodes.keys().cloned());
+        self.effects.changed_topics.extend(self.replication.table.nodes.keys().cloned());
     }
 
     /// Grants a group's lock after the operation, if a session that waits for it has become
@@ -205,15 +227,16 @@ impl TableChange<'_> {
             .groups_of(&row.name)
             .filter(|group| old.is_none_or(|old| old.differs_for(&row, &group.name)));
         for id in Vec::from_iter(groups.map(|group| group.id)) {
+            self.save_topology(self.table().group_name(id).to_owned());
             self.notify_hosts(id);
         }
-        self.effects.changed_scopes.insert(row.name.clone());
+        self.effects.changed_topics.insert(row.name.clone());
         self.replication.table.put(TableRow::Node(NodeRow { changed_rev: self.rev, ..row }));
     }
 
     pub(super) fn remove_node(&mut self, name: String) {
         self.replication.table.put(TableRow::NodeDeleted(name.clone()));
-        self.effects.changed_scopes.insert(name.clone());
+        self.effects.changed_topics.insert(name.clone());
         self.log_change(RowKey::Node(name));
     }
 
@@ -241,6 +264,7 @@ impl TableChange<'_> {
         let id = row.id;
         self.log_change(RowKey::Group(id));
         self.touched.insert(id);
+        self.save_topology(row.name.clone());
         let old = self.table().groups.get(&id).cloned();
         self.replication
             .table
@@ -269,6 +293,7 @@ impl TableChange<'_> {
     pub(super) fn remove_group(&mut self, id: GroupId) {
         debug_assert!(self.table().owned(id) == 0, "a deleted group must own no shards");
         self.log_change(RowKey::Group(id));
+        self.save_topology(self.table().group_name(id).to_owned());
         self.notify_hosts(id);
         self.set_timer(id, None);
         self.replication.progress.remove(&id);
@@ -337,7 +362,8 @@ impl ReplicationState {
         let update = |change: &mut TableChange<'_>| {
             change.update_permissions(acl);
             change.changed = true;
-            change.effects.changed_scopes.extend(change.replication.table.nodes.keys().cloned());
+            change.effects.changed_topics.extend(change.replication.table.nodes.keys().cloned());
+            change.effects.changed_topics.insert(ALL_GROUPS_TOPIC.to_owned());
         };
         self.change(LedgerTime::from_millis(cx.now), Some(cx.ledger), update).1.apply(cx);
         // Clients may now see other rows, so they must read the table again.
@@ -439,9 +465,11 @@ impl ReplicationState {
             is_forced: false,
             changed: false,
             touched: BTreeSet::new(),
+            old_topologies: BTreeMap::new(),
             effects,
         };
         let result = action(&mut change);
+        change.notify_group_watches();
         let TableChange { changed, touched, effects, .. } = change;
         if changed {
             self.table.rev = rev;
@@ -455,14 +483,43 @@ impl ReplicationState {
         (result, effects)
     }
 
+    /// Returns what has changed after revision `since`; `None` if the log does not reach it.
+    fn keys_after(&self, since: u64) -> Option<impl Iterator<Item = &RowKey>> {
+        let later = self.changes.iter().rev().take_while(move |(rev, _)| *rev > since);
+        (self.compacted_rev..=self.table.rev).contains(&since).then(|| later.map(|(_, key)| key))
+    }
+
     /// Returns the current state of each row that changed after revision `since`.
     fn changes_after(&self, since: u64, clock: LedgerTime) -> ReplicationQueryResult {
-        if since < self.compacted_rev || since > self.table.rev {
-            return ReplicationQueryResult::Compacted;
-        }
-        let later = self.changes.iter().rev().take_while(|(rev, _)| *rev > since);
-        let keys: BTreeSet<&RowKey> = later.map(|(_, key)| key).collect_tree();
+        let Some(keys) = self.keys_after(since) else { return ReplicationQueryResult::Compacted };
+        let keys: BTreeSet<&RowKey> = keys.collect_tree();
         self.changed_rows(keys.into_iter().flat_map(|key| self.rows_of(key)), clock)
+    }
+
+    /// Answers a group watch that may read the groups in `readable`.
+    pub(in crate::ledger) fn topologies(
+        &self,
+        TopologyQuery { prefix, range }: &TopologyQuery,
+        readable: &GroupSet,
+    ) -> ReplicationQueryResult {
+        let is_readable = |name: &&str| readable.contains(name);
+        ReplicationQueryResult::Topologies(match range {
+            TopologyRange::Page(after) => {
+                let names = self.table.group_names(prefix, after.as_deref());
+                self.table.topologies(names.filter(is_readable))
+            }
+            TopologyRange::Changes(since) => {
+                let Some(keys) = self.keys_after(*since) else {
+                    return ReplicationQueryResult::Compacted;
+                };
+                let names = keys.filter_map(|key| match key {
+                    RowKey::Topology(name) if name.starts_with(prefix) => Some(name.as_str()),
+                    _ => None,
+                });
+                let names: BTreeSet<&str> = names.filter(is_readable).collect_tree();
+                self.table.topologies(names.into_iter())
+            }
+        })
     }
 
     fn changed_rows(
@@ -508,6 +565,7 @@ impl ReplicationState {
                     .filter_map(|(part, group)| Some(TableRow::Shards(part, group?)))
                     .collect();
             }
+            RowKey::Topology(_) => return Vec::new(),
         }]
     }
 
@@ -751,6 +809,7 @@ impl Component for ReplicationState {
             ReplicationQuery::Changes(since) => self.changes_after(*since, clock),
             ReplicationQuery::Revision => self.changes_after(self.table.rev, clock),
             ReplicationQuery::Scope(scope) => self.changed_rows(self.table.rows_in(scope), clock),
+            ReplicationQuery::Topologies(query) => self.topologies(query, &GroupSet::all()),
             ReplicationQuery::Progress(groups) => {
                 let groups = groups.iter().take(REPORTS_MAX).filter_map(|g| self.progress.get(g));
                 let rev = self.table.rev;

@@ -2,6 +2,7 @@
 //! the authoritative table. Each node keeps a copy and updates that copy by applying changed rows.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use super::permissions::NOT_PERMITTED;
 use super::{
@@ -61,6 +62,17 @@ impl ReplicationTable {
     /// Returns the group with this name.
     pub fn group(&self, name: &str) -> Option<&GroupRow> {
         self.groups.get(self.names.get(name)?)
+    }
+
+    /// Returns the group names with a prefix that sort after `after`, in order.
+    pub(super) fn group_names<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&str>,
+    ) -> impl Iterator<Item = &'a str> {
+        let start = after.filter(|after| *after >= prefix).map_or(Included(prefix), Excluded);
+        let names = self.names.range::<str, _>((start, Unbounded)).map(|(name, _)| name.as_str());
+        names.take_while(move |name| name.starts_with(prefix))
     }
 
     /// Returns the name of a group, or `-` if the group does not exist.

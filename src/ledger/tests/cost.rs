@@ -19,7 +19,8 @@ use crate::ledger::gossip::GossipQuery;
 use crate::ledger::gossip::{GossipKeyOp, GossipOp, GossipSecret};
 use crate::ledger::replication::{
     ExitLock, GroupId, GroupSpec, NodeSpec, PrimaryOp, ProcessObservation, ProcessState,
-    ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationQuery,
+    ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationQuery, TopologyQuery,
+    TopologyRange,
 };
 use crate::ledger::schedules::{AttemptOutcome, OrchOp, OrchQuery, WindowStatus};
 use crate::ledger::*;
@@ -365,6 +366,11 @@ fn queries() -> Vec<CostRow<Query>> {
             Component(C::Replication(ReplicationQuery::Scope(Default::default())));
         Component(C::Replication(ReplicationQuery::Progress(_))) =>
             Component(C::Replication(ReplicationQuery::Progress(vec![GroupId(1)])));
+        Component(C::Replication(ReplicationQuery::Topologies(_))) =>
+            Component(C::Replication(ReplicationQuery::Topologies(TopologyQuery {
+                prefix: String::new(),
+                range: TopologyRange::Page(None),
+            })));
         Component(C::Gossip(_)) => Component(C::Gossip(GossipQuery { after: 0 }));
 
         Component(C::Gates(GateQuery::Leases { .. })) =>

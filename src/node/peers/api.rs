@@ -292,7 +292,6 @@ impl Node {
         listener: WatchListener<PeerChange>,
     ) -> Result<Watch<PeerChange>> {
         let peers = self.gossip()?;
-        self.0.context.delivery.start()?;
-        Ok(Watch::with_listener(&self.0.context, peers.watch(), listener))
+        Watch::with_listener(&self.0.context, peers.watch(), listener)
     }
 }

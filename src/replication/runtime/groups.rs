@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::RouteReplica;
 use super::Shards;
 use super::admin::errors::rejection_error;
 use super::admin::{choose_successor, switchover_result, timeout_error};
 use super::core::{ReplicationCore, ReplicationState};
 use super::open_host::OpenHost;
-use super::routing::RouteReplica;
 use crate::base::sync::lock;
 use crate::base::{CollectTree, Error, NodeId, Result, Status};
 use crate::ledger::replication::{

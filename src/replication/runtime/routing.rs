@@ -7,7 +7,7 @@ use super::Shards;
 use super::core::ReplicationState;
 use crate::base::sync::lock;
 use crate::base::{CollectTree, Error, Result, Status};
-use crate::ledger::replication::{GroupId, GroupReplica, GroupRow, MigrationStep, ShardRange};
+use crate::ledger::replication::{GroupId, GroupRow, MigrationStep, RouteReplica, ShardRange};
 
 /// The primary that serves a group or a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,22 +32,6 @@ pub enum Redirect {
     Wait,
     /// Send the client to this primary.
     Moved(ShardLocation),
-}
-
-/// A replica, in a [`Routing`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RouteReplica {
-    /// Name of the node.
-    pub node: String,
-    /// Address at which the host's clients reach the node.
-    pub address: String,
-    /// True if the replica may serve reads: it is in sync, and has caught up since its last
-    /// restart, resynchronization or rollback.
-    pub in_sync: bool,
-    /// True if the node has a session or takes part in failsafe, and gossip does not report the
-    /// node as unreachable. The gossip report expires after two session TTLs (two lease TTLs for a
-    /// primary).
-    pub is_reachable: bool,
 }
 
 /// A group, in a [`Routing`].
@@ -123,20 +107,15 @@ impl ReplicationState {
 
     pub(super) fn route_group(&self, group: &GroupRow) -> RouteGroup {
         let primary = self.locate_group(&group.name).ok().map(|location| location.node);
-        let replica = |replica: &GroupReplica| RouteReplica {
-            node: replica.node.clone(),
-            address: self.driver.table().address(group, &replica.node).to_owned(),
-            in_sync: replica.is_settled(),
-            is_reachable: (replica.session.is_some()
-                || replica.is_promising && primary.is_some()
-                || primary.as_ref() == Some(&replica.node))
-                && !self.hints.masks(self.driver.table(), &replica.node),
-        };
+        let mut replicas = self.driver.table().topology(group).replicas;
+        for replica in &mut replicas {
+            replica.is_reachable &= !self.hints.masks(self.driver.table(), &replica.node);
+        }
         RouteGroup {
             name: group.name.clone(),
             epoch: group.epoch().map(|epoch| epoch.0),
             primary: group.replicas.iter().position(|r| Some(&r.node) == primary.as_ref()),
-            replicas: group.replicas.iter().map(replica).collect(),
+            replicas,
         }
     }
 }

@@ -25,7 +25,7 @@ const HEADERS: [(&str, &str, &str); 22] = [
     ("statements", "node", "statements"),
     ("orchestrator", "lock_service", "orchestrator schedule orchestrator_host task"),
     ("themis", "orchestrator", "themis"),
-    ("groups", "node", "groups servers"),
+    ("groups", "node", "groups group_watch servers"),
     ("replica", "groups permit", "replica replica_host replica_writes"),
     ("route", "permit", "route"),
     (

@@ -196,6 +196,13 @@ def test_bound_permit_lets_a_command_finish_during_a_drain(prefix, tmp_path):
     compile_and_run(prefix, tmp_path, "cpp", text, *flags)
 
 
+def test_event_loop_routes_by_its_watch_and_replies_in_order(prefix, tmp_path):
+    snippets = examples("group-watch") + examples("pipelined-replies")
+    with Cluster(tmp_path / "tenure", 1) as cluster:
+        harness = "tests/cpp/event_loop_guide.cpp"
+        run_in_harness(prefix, tmp_path, harness, snippets, arguments=[cluster.address])
+
+
 ORCHESTRATOR_GUIDE_MAIN = """
 #include "check.h"
 int main() {

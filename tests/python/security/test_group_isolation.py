@@ -174,3 +174,25 @@ def test_shard_servers_balance_with_the_documented_permissions(member):
         wait_until(lambda: all(group["primary"] for group in admin.groups.list()))
         shards.balance("on")
         wait_until(lambda: admin.groups.status("g2")["shards"], "the rebalancer moves shards")
+
+
+def test_watch_follows_the_acl(tenants, caplog):
+    (blog,) = tenants.create("blog-1", "blog-a")
+    tenants.create("pay", "pay-a")
+    everything, foreign = blog.groups.watch(), blog.groups.watch("pay")
+    assert [change.group for change in everything.next(timeout=LIMIT)] == ["blog-1"]
+    with pytest.raises(tenure.ForbiddenError, match=r"`read` permission on .tenure/group/pay\*"):
+        foreign.next(timeout=LIMIT)
+    wait_until(lambda: any("tenure/group/pay*" in message for message in caplog.messages))
+
+    def next_change_of_pay(watch):
+        while True:
+            for change in watch.next(timeout=LIMIT):
+                if change.group == "pay":
+                    return change
+
+    tenants.admin.admin.set_acl(f"{ACL}blog-a tenure/group/pay read")
+    assert not next_change_of_pay(everything).dropped
+    assert not next_change_of_pay(foreign).dropped
+    tenants.admin.admin.set_acl(ACL)
+    wait_until(lambda: next_change_of_pay(everything).dropped)

@@ -20,6 +20,7 @@ unsupported!(tenure_node_acl(Handle, Address, Address));
 unsupported!(tenure_node_set_acl(Handle, Bytes));
 unsupported!(tenure_node_client_usage(Handle, Address, Address));
 unsupported!(tenure_node_gate_leases(Handle, Address, Address));
+unsupported!(tenure_groups_watch(Handle, Bytes, Address, Address, Address));
 unsupported!(tenure_groups_create(Handle, Address));
 unsupported!(tenure_groups_alter(Handle, Bytes, Address, usize));
 unsupported!(tenure_groups_drop(Handle, Bytes, u32));

@@ -4,3 +4,4 @@ mod commands;
 mod election;
 mod fixture;
 mod permissions;
+mod topology;

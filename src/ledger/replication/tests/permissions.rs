@@ -207,11 +207,15 @@ fn server_reads_only_its_own_groups() {
     let since = c.table().rev;
     c.execute(add("g1", "n5")).unwrap();
     let scope = TableScope { node: "n5".into(), groups: [("g1".into(), None)].into(), since: 0 };
+    let topologies =
+        |range| ReplicationQuery::Topologies(TopologyQuery { prefix: String::new(), range });
     for query in [
         ReplicationQuery::Page(None),
         ReplicationQuery::Changes(since),
         ReplicationQuery::Scope(scope),
         ReplicationQuery::Progress(vec![GroupId(1)]),
+        topologies(TopologyRange::Page(None)),
+        topologies(TopologyRange::Changes(since)),
     ] {
         let query = Query::Component(ComponentQuery::Replication(query));
         let sees_g1 = |client| {

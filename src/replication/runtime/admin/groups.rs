@@ -11,18 +11,19 @@ use crate::ledger::replication::{
     CatchUp, GroupConfig, GroupPhase, GroupReplica, GroupSpec, ReplicaChange, ReplicaPosition,
     ReplicationCommand, ReplicationTable, TOKEN_JUMP_MAX,
 };
-use crate::node::Node;
 use crate::node::ledger_events::{LedgerEvent, read_events};
 use crate::node::table_feed::read_progress;
+use crate::node::{Node, Watch, WatchListener};
+use crate::replication::runtime::group_watch::{self, GroupChange};
 use crate::replication::runtime::survey::{self, SurveyedGroup};
 use crate::replication::{ExplainSubject, GroupStatus, TableView};
 
 /// Administers the cluster's replica groups. May be used from any thread.
 ///
-/// Every method blocks, and changes need the `admin` permission. Besides the common errors (see
-/// [`Node`]), a method fails with [`Status::InvalidArgument`] for an unknown or invalid name, with
-/// [`Status::Unsafe`] if the change would endanger the group, and with [`Status::Busy`] if it
-/// conflicts with a migration. A rejected call changes nothing.
+/// Every method but the watches blocks, and changes need the `admin` permission. Besides the common
+/// errors (see [`Node`]), a method fails with [`Status::InvalidArgument`] for an unknown or invalid
+/// name, with [`Status::Unsafe`] if the change would endanger the group, and with [`Status::Busy`]
+/// if it conflicts with a migration. A rejected call changes nothing.
 #[derive(Clone, Debug)]
 pub struct Groups {
     admin: Administrator,
@@ -58,6 +59,37 @@ impl Groups {
     pub fn survey(&self) -> Result<Vec<SurveyedGroup>> {
         self.admin.engine()?;
         survey::run(&self.admin.0)
+    }
+
+    /// Watches the primaries and replicas of the groups whose names start with `prefix`. Does not
+    /// block, even while the cluster is unavailable.
+    ///
+    /// Each event lists the groups that have changed, sorted by name. The first lists all matching
+    /// groups that the client may read, even if there are none. Until then, nothing is known. The
+    /// watch may skip states, but returns to an older one only after a recovery or a restore. It is
+    /// a hint for routing: only a gate decides whether a server may write.
+    ///
+    /// [`Watch::next`] fails once with [`Status::Forbidden`] or [`Status::Refused`] if the client
+    /// may read no such group. The watch stays open, and resumes when the client is permitted.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if no group name can have this prefix; [`Status::Misuse`] if the
+    /// node has no ledger; [`Status::Io`] if the watch's thread cannot be started.
+    pub fn watch(&self, prefix: &str) -> Result<Watch<Vec<GroupChange>>> {
+        group_watch::open(&self.admin.0.0.context, prefix, None)
+    }
+
+    /// Like [`Groups::watch`], but passes the events to `listener` on the thread selected by the
+    /// `delivery` setting. A missing permission is logged.
+    ///
+    /// # Errors
+    /// See [`Groups::watch`].
+    pub fn watch_with(
+        &self,
+        prefix: &str,
+        listener: WatchListener<Vec<GroupChange>>,
+    ) -> Result<Watch<Vec<GroupChange>>> {
+        group_watch::open(&self.admin.0.0.context, prefix, Some(listener))
     }
 
     /// Creates a group from servers that are running. Does not wait for its first primary.
