@@ -1,5 +1,7 @@
 //! The write gate and its permits.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -367,6 +369,8 @@ pub struct Permit {
     /// that changes in a forked child.
     generation: u64,
     inner: Mutex<Option<gate::Permit>>,
+    /// Whether `precommit` has told the host not to write. A late renewal must not undo that.
+    is_rejected: AtomicBool,
 }
 
 impl Drop for Permit {
@@ -378,7 +382,7 @@ impl Drop for Permit {
 impl Permit {
     fn new(permit: gate::Permit) -> Permit {
         let (epoch, generation) = (permit.epoch(), process::generation());
-        Permit { epoch, generation, inner: Mutex::new(Some(permit)) }
+        Permit { epoch, generation, inner: Mutex::new(Some(permit)), is_rejected: false.into() }
     }
 
     /// Locks the permit's mutex. In a forked child, the permit's verdict is `Uncertain`, and
@@ -394,6 +398,12 @@ impl Permit {
     fn take(&self) -> Option<gate::Permit> {
         self.lock().take()
     }
+
+    /// Ends the permit. Returns `None` if it has already ended.
+    fn take_verdict(&self) -> Option<Verdict> {
+        let verdict = self.take()?.finish().into();
+        Some(if self.is_rejected.load(Relaxed) { Verdict::Uncertain } else { verdict })
+    }
 }
 
 #[pymethods]
@@ -406,15 +416,19 @@ impl Permit {
     }
 
     /// Returns whether the write could be acknowledged if it completed now. Call this immediately
-    /// before the first irreversible step.
+    /// before the first irreversible step. An uncertain result is final.
     fn precommit(&self) -> Verdict {
-        self.lock().as_ref().map_or(Verdict::Uncertain, |p| p.precommit().into())
+        let permit = self.lock();
+        if permit.as_ref().is_none_or(|permit| permit.precommit() != gate::Verdict::Held) {
+            self.is_rejected.store(true, Relaxed);
+        }
+        if self.is_rejected.load(Relaxed) { Verdict::Uncertain } else { Verdict::Held }
     }
 
     /// Releases the permit and returns the verdict. Call this after the write takes effect and
     /// before acknowledging it. A second call raises `MisuseError`.
     fn finish(&self, py: Python<'_>) -> PyResult<Verdict> {
-        self.take().map(|permit| permit.finish().into()).ok_or_else(|| already_finished(py))
+        self.take_verdict().ok_or_else(|| already_finished(py))
     }
 
     /// Releases the permit without a verdict. Use this if nothing was written.
@@ -433,13 +447,12 @@ impl Permit {
         _error: &Bound<'_, PyAny>,
         _trace: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        let Some(permit) = self.take() else { return Ok(()) };
         if !kind.is_none() {
-            return Ok(());
+            self.leave();
         }
-        match permit.finish() {
-            gate::Verdict::Held => Ok(()),
-            gate::Verdict::Uncertain => {
+        match self.take_verdict() {
+            None | Some(Verdict::Held) => Ok(()),
+            Some(Verdict::Uncertain) => {
                 let message = "outcome unknown: the lease expired, was lost or changed during the \
                      write; the write may still take effect, but do not acknowledge it";
                 Err(raise(py, &Error::new(Status::Uncertain, message).with_token(self.epoch)))

@@ -56,7 +56,7 @@ class GroupPermit(NonCopyable):
         return self._sync.epoch
 
     def precommit(self) -> bool:
-        """Returns whether the lease is still valid. Call it before the first irreversible step."""
+        """See :meth:`tenure.replica.GroupPermit.precommit`."""
         return self._sync.precommit()
 
     def borrow(self) -> _permits.Borrow:

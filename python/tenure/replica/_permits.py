@@ -6,6 +6,7 @@ The *core* is the native extension, ``tenure._core``. A *block* is the ``with`` 
 from __future__ import annotations
 
 import functools
+import operator
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -14,7 +15,7 @@ from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Self
 from tenure._runtime.inbox import Completion, inbox
 from tenure._runtime.threads import Flag, greenlets, seconds
-from tenure.errors import Error, MisuseError, UncertainError
+from tenure.errors import Error, InvalidArgumentError, MisuseError, UncertainError
 from tenure.types import Duration
 
 FINISH_TIMEOUT_S = 10.0
@@ -28,6 +29,13 @@ class LogAccess(NamedTuple):
 
     def merge(self, other: LogAccess) -> LogAccess:
         return LogAccess(max(self.offset, other.offset), self.has_written or other.has_written)
+
+
+def check_offset(offset: int) -> int:
+    """Rejects what the core would, because a merge with a higher offset would hide it."""
+    if not 0 <= operator.index(offset) < 2**64:
+        raise InvalidArgumentError(f"invalid offset: expected 0 to 2**64 - 1, not {offset}")
+    return offset
 
 
 class BasePermit(NonCopyable):
@@ -83,7 +91,7 @@ class BasePermit(NonCopyable):
         """
         self._end()
         self._has_failed = True
-        self._core.storage_failed()
+        self._release()
 
     def __enter__(self) -> Self:
         return self
@@ -101,7 +109,10 @@ class BasePermit(NonCopyable):
 
     def _release(self) -> None:
         self._has_ended = True
-        self._core.release()
+        if self._has_failed:
+            self._core.storage_failed()
+        else:
+            self._core.release()
 
     def _uncertain(self, cause: str) -> UncertainError:
         message = f"cannot acknowledge the write: {cause}; it may still take effect"
@@ -186,10 +197,22 @@ class GroupPermit(BasePermit):
         self._open_borrows: set[object] = set()
         self._accesses: list[LogAccess] = []
         self._has_unknown_write = False
+        self._has_precommitted = False
+        self._is_rejected = False
 
     def precommit(self) -> bool:
-        """Returns whether the lease is still valid. Call it before the first irreversible step."""
-        return not self._has_ended and self._core.precommit()
+        """Returns whether the lease is still valid. Call it before the first irreversible step.
+
+        Later calls repeat the result, so that a request never stops halfway. After a rejection,
+        :meth:`finish_at` raises ``UncertainError``.
+        """
+        if self._has_ended or self._is_rejected:
+            return False
+        if not self._has_precommitted and not self._core.precommit():
+            self._is_rejected = True
+            return False
+        self._has_precommitted = True
+        return True
 
     def borrow(self) -> Borrow:
         """Lends the permit to a storage layer for one write: ``with permit.borrow() as borrow:``.
@@ -207,13 +230,16 @@ class GroupPermit(BasePermit):
         self._has_ended = True
         # A drain must wait for a borrower's write, even if the owner has given up.
         if not self._open_borrows:
-            self._core.release()
+            super()._release()
 
     def _end_at(self, access: LogAccess) -> LogAccess:
         self._end()
         if self._open_borrows or self._has_unknown_write:
             self._release()
             raise self._uncertain("a borrow has failed, was abandoned or has not ended")
+        if self._is_rejected:
+            self._release()
+            raise self._uncertain("precommit has rejected it")
         return functools.reduce(LogAccess.merge, self._accesses, access)
 
     def _end_borrow(self, borrow: object, access: LogAccess | None) -> None:
@@ -252,16 +278,16 @@ class Borrow(NonCopyable):
 
     def written(self, offset: int) -> None:
         """Ends the borrow. ``offset`` is the end of its write in the local log."""
-        self._end(LogAccess(offset, has_written=True))
+        self._end(LogAccess(check_offset(offset), has_written=True))
 
     def observed(self, offset: int) -> None:
         """Ends a borrow that has added nothing to the log. ``offset`` covers what it has read."""
-        self._end(LogAccess(offset, has_written=False))
+        self._end(LogAccess(check_offset(offset), has_written=False))
 
     def storage_failed(self) -> None:
         """Ends a write that storage could not complete. Later borrows are rejected."""
-        self._permit._has_failed = True
-        self._permit._core.storage_failed()
+        if not self._has_ended:
+            self._permit._has_failed = True
         self._end(None)
 
     def __enter__(self) -> Self:

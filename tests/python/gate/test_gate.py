@@ -48,6 +48,20 @@ def test_gate_is_closed_until_it_is_granted_a_lease(gate):
     assert renewed.accepted
 
 
+def test_renewal_does_not_undo_a_rejected_precommit(gate):
+    def start_write():
+        send_heartbeat(gate, ttl=0.2)
+        with contextlib.suppress(tenure.DeniedError):
+            return gate.enter()
+
+    permit = wait_until(start_write)
+    wait_until(lambda: not permit.precommit())
+    send_heartbeat(gate)
+    assert gate.check()
+    assert not permit.precommit()
+    assert not permit.finish()
+
+
 def test_write_that_outlasts_its_lease_is_uncertain(gate):
     def start_two_writes():
         send_heartbeat(gate, ttl=0.2)

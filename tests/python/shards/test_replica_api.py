@@ -291,6 +291,47 @@ def test_no_other_ending_looks_like_success(pair):
         permit.borrow()
 
 
+@pytest.mark.suite("integration")
+@pytest.mark.parametrize("ending", ["leave", "storage_failed", "failed_borrow"])
+def test_permit_is_in_flight_until_its_last_borrow_ends(pair, ending):
+    replica, confirm = pair
+    confirm(1)
+    permit = replica.write()
+    borrow = permit.borrow()
+    if ending == "failed_borrow":
+        permit.borrow().storage_failed()
+        permit.leave()
+    else:
+        getattr(permit, ending)()
+    with pytest.raises(tenure.OperationTimeout):
+        replica.resign(timeout=0.5)
+    borrow.written(1)
+
+
+@pytest.mark.suite("integration")
+def test_request_does_not_stop_halfway(pair):
+    replica, _ = pair
+    begun, waiting, probe = replica.write(), replica.write(), replica.write()
+    assert begun.precommit()
+    with contextlib.suppress(tenure.OperationTimeout):
+        replica.close(timeout=0)
+    wait_until(lambda: not probe._core.precommit())
+    assert begun.borrow().precommit()
+    assert not waiting.precommit()
+    with pytest.raises(tenure.UncertainError, match="precommit"):
+        waiting.finish_at(0)
+
+
+@pytest.mark.suite("integration")
+def test_borrow_rejects_an_invalid_offset(pair):
+    replica, confirm = pair
+    confirm(1)
+    with pytest.raises(tenure.UncertainError, match="a borrow"), replica.write() as permit:
+        with pytest.raises(tenure.InvalidArgumentError), permit.borrow() as borrow:
+            borrow.written(-1)
+        permit.finish_at(1, timeout=LIMIT)
+
+
 @pytest.mark.parametrize(
     "unsafe", [{"gate_mode": "log-only"}, {"gate_mode": "disabled"}, {"gate_start_open": True}]
 )
