@@ -179,8 +179,9 @@ class Groups(NonCopyable):
         function that unsubscribes.
 
         The call does not block, even while the cluster is unavailable. If the client may read no
-        matching group, that is logged, and the iterator raises ``ForbiddenError`` once. The watch
-        resumes by itself in both cases.
+        matching group, or the members reject it, that is logged, and the iterator raises
+        ``ForbiddenError`` or ``RefusedError`` once. The watch stays open and resumes by itself, so
+        keep it and iterate again.
         """
         core = self._node._open.watch_groups(prefix)
         if on_change is None:

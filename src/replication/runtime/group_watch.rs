@@ -5,6 +5,7 @@
 //! back to an older state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -144,6 +145,15 @@ impl GroupReader {
         Ok((is_first || !changes.is_empty()).then_some(GroupUpdate::Changes(changes)))
     }
 
+    /// Returns the known groups as dropped, if there are any. The next read starts afresh.
+    fn forget(&mut self) -> Option<GroupUpdate> {
+        self.rev = None;
+        let dropped = |name: String| (name.clone(), GroupChange::dropped(name));
+        let changes: BTreeMap<_, _> =
+            mem::take(&mut self.known).into_keys().map(dropped).collect_tree();
+        (!changes.is_empty()).then_some(GroupUpdate::Changes(changes))
+    }
+
     /// The result has the revision of its first page, so the next read repeats any later change.
     fn read_all(&self, ledger: &impl LedgerReader) -> Result<TopologyPage> {
         let read_after = |name| -> Result<TopologyPage> {
@@ -208,6 +218,11 @@ impl GroupFollower {
             Ok(None) => {}
             Err(error) => {
                 self.context.log_denial(&error);
+                if error.status() == Status::Forbidden
+                    && let Some(update) = self.reader.forget()
+                {
+                    self.feed.updates.update(|queue| queue.push(update));
+                }
                 let is_denial = matches!(error.status(), Status::Forbidden | Status::Refused);
                 let is_new = last_error.is_none_or(|last| last.status() != error.status());
                 if is_denial && is_new && !self.has_listener {

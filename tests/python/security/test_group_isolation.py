@@ -196,3 +196,6 @@ def test_watch_follows_the_acl(tenants, caplog):
     assert not next_change_of_pay(foreign).dropped
     tenants.admin.admin.set_acl(ACL)
     wait_until(lambda: next_change_of_pay(everything).dropped)
+    wait_until(lambda: next_change_of_pay(foreign).dropped)
+    with pytest.raises(tenure.ForbiddenError):
+        foreign.next(timeout=LIMIT)
