@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import shutil
+import socket
 import threading
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -240,6 +241,17 @@ def test_switchover_to_a_lagging_replica_loses_nothing(
     assert replica.replication()["full_syncs"] == 0, "a demoted primary's log is a prefix"
 
 
+def test_pooled_client_is_redirected_by_the_former_primary(deployment: Deployment) -> None:
+    primary, replica = deployment.create("async")
+    with socket.create_connection(("127.0.0.1", primary.port), LIMIT) as pooled:
+        replies = pooled.makefile("rb")
+        pooled.sendall(b"SET k 1\r\n")
+        assert replies.readline() == b"+OK\r\n"
+        deployment.operator.groups.switchover(GROUP, replica.name, timeout=LIMIT)
+        pooled.sendall(b"SET k 2\r\n")
+        assert replies.readline().endswith(f" 127.0.0.1:{replica.port}\r\n".encode())
+
+
 def test_sigterm_switches_over_after_the_replica_has_caught_up(deployment: Deployment) -> None:
     primary, replica = deployment.create("async")
     replica.command("DEBUG", "REPLICATION-DELAY", 500)
@@ -306,6 +318,16 @@ def test_killed_leader_and_paused_primary_lose_nothing(tmp_path: Path) -> None:
             trio.wait_in_sync()
         assert not lost(client.acknowledged, trio.keys_on(new, client.acknowledged))
         assert not split_brain(client.acknowledged)
+
+
+def test_slow_command_on_a_replica_does_not_delay_a_failover(deployment: Deployment) -> None:
+    primary, replica = deployment.create("async")
+    with socket.create_connection(("127.0.0.1", replica.port), LIMIT) as slow:
+        # The command outlasts the test.
+        slow.sendall(b"DEBUG SLEEP 600\r\n")
+        primary.kill()
+        wait_until(lambda: deployment.group()["primary"] == replica.name)
+    replica.kill()
 
 
 @pytest.mark.suite("slow")

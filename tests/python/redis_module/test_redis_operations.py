@@ -71,6 +71,20 @@ def test_client_that_asks_only_after_a_disconnect_follows(start_group, fault):
         client.wait_for_writes(group.address(group.wait_converged()))
 
 
+def test_switchover_disconnects_the_idle_and_the_blocked_clients(start_group):
+    group = start_group()
+    primary = group.write("SET", "k", "v")
+    with connect(group.address(primary)) as pooled, connect(group.address(primary)) as blocked:
+        pooled.send_command("PING")
+        assert pooled.read_response() == "PONG"
+        blocked.send_command("BLPOP", "jobs", 0)
+        wait_for(lambda: group.info(primary, "clients")["blocked_clients"] == "1", "the BLPOP")
+        group.switch_over(group.others(primary)[0])
+        for connection in (pooled, blocked):
+            with pytest.raises(redis.ConnectionError):
+                connection.read_response()
+
+
 @pytest.mark.parametrize(
     "commands",
     [["SET k v"], ["MULTI", "SET k v", "EXEC"], ["EVAL redis.call('SET','k','v') 0"]],
