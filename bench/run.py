@@ -44,6 +44,7 @@ CPP_PROGRAMS = {
     "capi": ["lock/capi.cpp", "lock/reference.cpp"],
     "catalog": ["catalog/catalog.cpp"],
     "group-host": ["groups/host.cpp"],
+    "group-watch": ["groups/watch.cpp"],
 }
 
 
@@ -131,6 +132,7 @@ SUITES = {
         "crashes": groups("availability.py", "crashes", rounds(5)),
         "exits": groups("availability.py", "exits", rounds(7)),
         "faults": groups("availability.py", "faults", rounds(5)),
+        "watch": Benchmark("group-watch", (rounds(21), DATA_DIR)),
     },
     "fleet": {
         "costs": groups("fleet.py", "costs", servers=("faults",)),
