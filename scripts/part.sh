@@ -154,9 +154,12 @@ case $1 in
     passed "only the build"
     ;;
   portable)
-    setup native
+    setup native portable
     scripts/portable.sh "$venv"
     passed "a type check for macOS, and tests of its fallback on Linux"
+    scripts/tools.sh musl
+    make python
+    suite portable -n 0
     ;;
   soak)
     make python

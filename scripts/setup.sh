@@ -74,6 +74,11 @@ for group in "$@"; do
       need_command etcd etcd-server
       need_command etcdctl etcd-client
       ;;
+    portable)
+      need_command ip iproute2
+      need_command qemu-aarch64 qemu-user
+      need_file /lib/ld-musl-x86_64.so.1 musl
+      ;;
     ninja) need_command ninja ninja-build ;;
     promtool) need_command promtool prometheus ;;
     valgrind) need_command valgrind valgrind ;;

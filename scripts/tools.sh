@@ -4,7 +4,8 @@
 #
 #   compilers   compilers/: Rust at the minimum supported version, and GCC for x86-64 and aarch64
 #               with the headers and libraries of glibc 2.17
-#   zig         zig/: Zig and cargo-zigbuild, which compile the dependencies' C code for macOS
+#   musl        adds Rust's standard library for musl to compilers/
+#   zig         zig/: Zig and cargo-zigbuild, which compile C and C++ for macOS and musl
 #   redis       redis/ and valkey/: current releases of both servers
 #   checkers    checkers/ and actionlint/: the programs that check wheels and workflows
 #   pythons     python-VERSION-CPU/: the oldest and the newest supported CPython
@@ -57,15 +58,35 @@ debian_root() {
   echo "${*:2}" >"$tools/$1/.content"
 }
 
+# conda-forge has no standard library for musl, so build it from the source.
+musl_library() (
+  triple=x86_64-unknown-linux-musl
+  library=$tools/compilers/lib/rustlib/$triple/lib
+  [ ! -d "$library" ] || exit 0
+  echo "setup: building Rust's standard library for musl"
+  work=$(mktemp -d)
+  trap 'rm -rf "$work"' EXIT
+  export PATH=$tools/compilers/bin:$PATH
+  cargo new -q --lib --vcs none "$work/empty"
+  cd "$work/empty"
+  RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Ctarget-feature=-crt-static \
+    cargo build -q -Zbuild-std --target $triple --target-dir "$work/out"
+  mkdir "$work/lib"
+  cp "$work/out/$triple/debug/deps"/*.rlib "$work/lib"
+  mkdir -p "$(dirname "$library")"
+  mv "$work/lib" "$library"
+)
+
 for group in "$@"; do
   case $group in
     compilers)
-      conda_environment compilers "rust=$rust" \
+      conda_environment compilers rust{,-src}="$rust" \
         rust-std-aarch64-{unknown-linux-gnu,apple-darwin}="$rust" \
         gxx_impl_linux-{64,aarch64}=14 sysroot_linux-{64,aarch64}=2.17
       # These compilers would record their own directory as the run path of everything they link.
       sed -i 's/%{!static:-rpath [^}]*}//' "$tools"/compilers/lib/gcc/*/*/specs
       ;;
+    musl) musl_library ;;
     redis)
       conda_environment redis redis-server=8.8
       conda_environment valkey valkey-server=9.1

@@ -5,6 +5,8 @@ cmake_minimum_required(VERSION 3.16)
 project(tenure LANGUAGES CXX)
 
 option(TENURE_STATIC "Make tenure::tenure the static library" OFF)
+option(TENURE_MINIMAL "Build the minimal library, which has no cluster" OFF)
+set(TENURE_TARGET "" CACHE STRING "Rust target; if empty, that of the C++ compiler")
 set(TENURE_PROFILE release CACHE STRING "Cargo profile of the library: release, dist or dev")
 set(TENURE_LIBRARY_DIR "" CACHE PATH "Directory with prebuilt libraries; if empty, build them")
 
@@ -29,25 +31,32 @@ else()
       "(https://rustup.rs), or pass -DCARGO=/path/to/cargo. To build without Rust, give "
       "FetchContent the URL of a release tarball: see ${CMAKE_CURRENT_SOURCE_DIR}/README.md.")
   endif()
+  include("${CMAKE_CURRENT_SOURCE_DIR}/target.cmake")
   set(_target "${CMAKE_CURRENT_BINARY_DIR}/cargo")
   if(TENURE_PROFILE STREQUAL "dev")
-    set(_lib "${_target}/debug")
+    set(_lib "${_target}/${_triple}/debug")
   else()
-    set(_lib "${_target}/${TENURE_PROFILE}")
+    set(_lib "${_target}/${_triple}/${TENURE_PROFILE}")
+  endif()
+  set(_features "")
+  if(TENURE_MINIMAL)
+    set(_features --no-default-features)
   endif()
   # Ninja needs a rule for every file that a program links, so the symlink is a byproduct too.
   add_custom_target(tenure_cargo
-    COMMAND "${CARGO}" build --quiet --locked -p tenure-c
-            --profile ${TENURE_PROFILE} --target-dir "${_target}"
+    COMMAND "${CMAKE_COMMAND}" -E env ${_cargo_environment}
+            "${CARGO}" rustc --quiet --locked -p tenure-c ${_features} --profile ${TENURE_PROFILE}
+            --target-dir "${_target}" --target ${_triple} -- ${_link_flags}
     COMMAND "${CMAKE_COMMAND}" -E create_symlink "${_lib}/libtenure.so" "${_links}/${_soname}"
     WORKING_DIRECTORY "${_root}"
     BYPRODUCTS "${_lib}/libtenure.so" "${_lib}/libtenure.a" "${_links}/${_soname}"
-    COMMENT "Building libtenure (cargo, ${TENURE_PROFILE})"
+    COMMENT "Building libtenure (cargo, ${TENURE_PROFILE}, ${_triple})"
     VERBATIM)
 endif()
 
 add_custom_command(OUTPUT "${_links}/libtenure.a"
-  COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/archive.sh" "${_lib}/libtenure.a" "${_links}/libtenure.a"
+  COMMAND "${CMAKE_COMMAND}" -E env ${_archive_environment}
+          "${CMAKE_CURRENT_SOURCE_DIR}/archive.sh" "${_lib}/libtenure.a" "${_links}/libtenure.a"
   DEPENDS tenure_cargo "${_lib}/libtenure.a"
   COMMENT "Hiding the private symbols of libtenure.a"
   VERBATIM)

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Builds the source package and the binaries for some CPUs, and puts them into dist/.
+# Builds the source packages and the binaries for some CPUs, and puts them into dist/.
 # Usage: dist.sh VENV PROFILE CPU..., where PROFILE is dist, or dev to test the packaging.
 #
 # A later run keeps the finished steps, unless the source or the profile has changed. Within a step,
@@ -51,6 +51,7 @@ fingerprint() {
 build_source() {
   cp LICENSE-THIRD-PARTY "$out"
   "$venv/bin/maturin" sdist -o "$out"
+  scripts/release/source.sh "$out/tenure-$version-source.tar.gz" LICENSE-THIRD-PARTY
 }
 
 # Runs cargo or maturin. All builds for a CPU share one compilation of the core.

@@ -19,10 +19,11 @@ EACH_TOOL = pytest.mark.parametrize("tool", GENERATORS)
 SOURCE = f"SOURCE_DIR;{ROOT};SOURCE_SUBDIR;bindings/cpp"
 CARGO_STUB = """#!/bin/sh -e
 PATH=/usr/bin:/bin
+[ "$1" != --version ] || {{ echo "host: $(uname -m)-unknown-linux-gnu"; exit; }}
 case " $* " in *" --locked "*) ;; *) echo "cargo was run without --locked"; exit 1 ;; esac
 while [ "$1" != --target-dir ]; do shift; done
-mkdir -p "$2/release"
-ln -sf "{libraries}"/libtenure.* "$2/release"
+mkdir -p "$2/$4/release"
+ln -sf "{libraries}"/libtenure.* "$2/$4/release"
 """
 
 

@@ -80,7 +80,7 @@ BINARY_ARTIFACTS = [
     for cpu in CPUS
     for name in (cpu.wheel, cpu.tarball, cpu.minimal_tarball, cpu.symbols, *cpu.debian_packages)
 ]
-ARTIFACTS = [*BINARY_ARTIFACTS, SDIST]
+ARTIFACTS = [*BINARY_ARTIFACTS, SDIST, f"tenure-{VERSION}-source.tar.gz"]
 
 
 def artifact(name: str) -> Path:

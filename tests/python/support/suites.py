@@ -27,6 +27,7 @@ SUITES = {
     "docs": "needs the documentation site and Chromium",
     "valgrind": "needs valgrind",
     "asan": "needs the instrumented build",
+    "portable": "builds the source archive for other platforms",
     "dist": "needs the dist build",
     "release": "tests the artifacts in dist/ as installed (make release-check)",
     "upgrade": "needs a build of an older revision",

@@ -1,0 +1,22 @@
+# Builds Tenure from the source archive ARCHIVE, and links some tests against both libraries.
+cmake_minimum_required(VERSION 3.18)
+project(consumer C CXX)
+set(CMAKE_CXX_STANDARD 17)
+include(FetchContent)
+FetchContent_Declare(tenure URL "${ARCHIVE}" SOURCE_SUBDIR bindings/cpp)
+FetchContent_MakeAvailable(tenure)
+
+find_package(Threads REQUIRED)
+function(add_programs name source)
+  foreach(kind shared static)
+    add_executable(${name}_${kind} "${source}")
+    target_link_libraries(${name}_${kind} PRIVATE tenure::${kind} Threads::Threads)
+  endforeach()
+endfunction()
+
+if(TENURE_MINIMAL)
+  add_programs(local ../main.cpp)
+  add_programs(minimal ../../c/minimal.c)
+else()
+  add_programs(cluster ../../cpp/replica.cpp)
+endif()
