@@ -36,11 +36,11 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
 from datetime import datetime, timedelta
-from typing import Any, TypeVar, Union, cast
+from typing import Any, TypeVar, Union, cast, overload
 
 from tenure import _core
 from tenure._arguments.help import SCHEDULE_FIELDS, with_options
-from tenure._arguments.schedule import EPOCH, ScheduleFields, to_unix_ms
+from tenure._arguments.schedule import EPOCH, ScheduleFields, to_json, to_unix_ms
 from tenure._arguments.schedule import fields as schedule_fields
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.paging import PAGE_SIZE, Listing
@@ -246,6 +246,40 @@ async def _await_handler(core: _core.Task, handler: Awaitable[object]) -> None:
         timer.cancel()
 
 
+def _check_callback(callback: Any, *parameters: str) -> None:
+    """Rejects a callback that would fail, or do nothing, only once a tick is due."""
+    name = getattr(callback, "__name__", repr(callback))
+    if not callable(callback):
+        raise TypeError(f"{name} is not a function")
+    if inspect.isgeneratorfunction(callback) or inspect.isasyncgenfunction(callback):
+        raise TypeError(f"{name} must not be a generator, because nothing would iterate over it")
+    try:
+        # A decorator may supply some arguments of the function that it wraps.
+        signature = inspect.signature(callback, follow_wrapped=False)
+    except ValueError:
+        # Some built-in functions have no signature.
+        return
+    try:
+        signature.bind(*parameters)
+    except TypeError as error:
+        raise TypeError(f"cannot call {name}({', '.join(parameters)}): {error}") from None
+
+
+def _decorate(kind: Any, register: Callable[[str, Any], None]) -> Any:
+    """Implements both ``@orch.task`` and ``@orch.task("kind")``."""
+    if not isinstance(kind, str):
+        if not hasattr(kind, "__name__"):
+            raise TypeError(f"expected a task kind or a named function, not {kind!r}")
+        return _decorate(kind.__name__, register)(kind)
+
+    def decorator(handler: HandlerT) -> HandlerT:
+        _check_callback(handler, "task")
+        register(kind, handler)
+        return handler
+
+    return decorator
+
+
 def _run_handler(orchestrator: Orchestrator, handler: TaskHandler, core: _core.Task) -> None:
     """Runs a handler and reports its result, even if the handler fails."""
     failure: str | None = None
@@ -343,27 +377,37 @@ class Orchestrator(NonCopyable):
         self._topology: _Callback | None = None
         self._runner: Runner | None = None
 
-    def task(self, kind: str) -> Callable[[HandlerT], HandlerT]:
+    @overload
+    def task(self, kind: str) -> Callable[[HandlerT], HandlerT]: ...
+
+    @overload
+    def task(self, kind: HandlerT) -> HandlerT: ...
+
+    def task(self, kind: Any) -> Any:
         """Registers the handler for a task kind: ``@orch.task("compaction")``.
 
+        With a bare ``@orch.task``, the kind is the function's name. A client becomes a worker with
+        its first handler.
+
         The handler is called with a :class:`Task` on a dedicated thread. A coroutine function runs
-        on that thread in a new event loop. The task fails if the handler raises an exception.
+        on that thread in a new event loop. The task fails if the handler raises an exception. **A
+        handler that returns has succeeded, even after a stop signal**, so raise if work remains.
 
         A coroutine that ignores a stop signal is cancelled shortly before the schedule's
         ``grace_ms`` or the timeout of :meth:`close` ends.
+
+        Raises ``TypeError`` if the handler cannot be called with one argument.
         """
+        return _decorate(kind, self._register)
 
-        def register(handler: HandlerT) -> HandlerT:
-            self._handlers[kind] = handler
-            if self._sim is None:
-                self._core.register(kind)
-                if self._node is not None:
-                    keep_open(self._node, self)
-            else:
-                self._sim.handle(kind)
-            return handler
-
-        return register
+    def _register(self, kind: str, handler: TaskHandler) -> None:
+        self._handlers[kind] = handler
+        if self._sim is None:
+            self._core.register(kind)
+            if self._node is not None:
+                keep_open(self._node, self)
+        else:
+            self._sim.handle(kind)
 
     def add_precondition(self, precondition: PreconditionT) -> PreconditionT:
         """Adds a precondition for runs on this node. May be used as a decorator.
@@ -373,6 +417,7 @@ class Orchestrator(NonCopyable):
         a postponement, the precondition is called again in 5 s, and ``run()`` and ``runs()`` report
         the ``reason``. Raising an exception or taking longer than 5 s also postpones the run.
         """
+        _check_callback(precondition, "schedule_id", "target")
         callback = _Callback(functools.partial(_check_precondition, precondition), "tenure-check")
         self._core.add_precondition(inbox().attach(callback))
         self._preconditions.append(callback)
@@ -390,11 +435,10 @@ class Orchestrator(NonCopyable):
         ``status()["targets"]`` and ``health()`` report the failure. There are no targets until the
         callback first succeeds.
         """
-        callback = (
-            None
-            if topology is None
-            else _Callback(functools.partial(_query_topology, topology), "tenure-topology")
-        )
+        callback = None
+        if topology is not None:
+            _check_callback(topology, "schedule_id")
+            callback = _Callback(functools.partial(_query_topology, topology), "tenure-topology")
         self._core.set_topology(None if callback is None else inbox().attach(callback))
         self._topology = callback
 
@@ -413,7 +457,7 @@ class Orchestrator(NonCopyable):
         every startup. No write undoes a :meth:`pause`.
 
         - ``tasks``: a task kind, or a list of kinds and dicts such as
-          ``{"kind": "b", "after": [{"task": "a"}]}``.
+          ``{"kind": "b", "after": ["a"], "retry": 3}``.
         - ``expected``: the revision to replace, or 0 if the schedule must not exist yet.
         - ``fields``: the options below; see ``docs/reference/orchestrator.md`` for details.
 
@@ -421,7 +465,9 @@ class Orchestrator(NonCopyable):
         that must be new exists, and ``ConflictError`` if
         ``expected`` is not the current revision.
         """
-        return self._core.put(json.dumps(schedule_fields(schedule_id, tasks, fields)), expected)
+        return self._core.put(
+            to_json("tasks", schedule_fields(schedule_id, tasks, fields)), expected
+        )
 
     def put_themis(self, entry: Mapping[str, Any], expected: int | None = None) -> int:
         """Stores a schedule given in ThemisDB's JSON format, and returns its revision.
@@ -474,7 +520,7 @@ class Orchestrator(NonCopyable):
         in the schedule's history. ``force`` ignores the schedule's time windows. Blackouts (periods
         in which no run may start), pauses, the overlap policy, budgets and locks still apply.
         """
-        text = None if params is None else json.dumps(params)
+        text = None if params is None else to_json("params", params)
         return self._core.run_now(
             schedule_id,
             target,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import datetime, timedelta, timezone
+from datetime import datetime, timedelta, timezone, tzinfo
 from typing import Any, Literal, TypedDict, Union
 
 from tenure._arguments.settings import milliseconds, unique_fields
@@ -36,7 +36,7 @@ class ScheduleFields(TypedDict, total=False):
     cron: str | None
     every: Duration | None
     anchor: datetime | str | None
-    zone: str | None
+    zone: str | tzinfo | None
     gap: Literal["auto", "shift", "skip"] | None
     fold: Literal["auto", "first", "last", "both"] | None
     windows: Iterable[Window] | None
@@ -122,6 +122,23 @@ def _windows(argument: str, value: Any) -> list[dict[str, Any]]:
     return [_window(argument, window) for window in value]
 
 
+def _zone(zone: tzinfo) -> str:
+    name = "UTC" if zone == timezone.utc else getattr(zone, "key", None)
+    if not isinstance(name, str):
+        raise InvalidArgumentError(
+            f'zone: {zone!r} has no name; pass "Europe/Berlin" or ZoneInfo("Europe/Berlin")'
+        )
+    return name
+
+
+def to_json(argument: str, value: object) -> str:
+    """Like ``json.dumps``, but its error names the argument."""
+    try:
+        return json.dumps(value, allow_nan=False)
+    except (TypeError, ValueError) as error:
+        raise InvalidArgumentError(f"{argument}: {error}") from None
+
+
 def _field(name: str, value: Any) -> tuple[str, Any]:
     """Converts a keyword argument to a field of the core's schedule."""
     if name in ("cron", "zone") and isinstance(value, str) and not value.strip():
@@ -137,21 +154,49 @@ def _field(name: str, value: Any) -> tuple[str, Any]:
         return name, _windows(name, value)
     if name == "anchor":
         return "anchor_ms", to_unix_ms(name, value)
-    if name == "params":
-        return name, json.dumps(value)
+    if name == "zone" and isinstance(value, tzinfo):
+        return name, _zone(value)
+    text = to_json(name, value)
+    return name, text if name == "params" else value
+
+
+def _retry(retry: object) -> dict[str, Any]:
+    if isinstance(retry, int) and not isinstance(retry, bool):
+        return {"max": retry}
+    if not isinstance(retry, Mapping):
+        raise InvalidArgumentError(
+            f'retry: {retry!r} is not a number of retries, or a dict like {{"max": 3, "base": 0.5}}'
+        )
+    return unique_fields(
+        (f"{name}_ms", milliseconds(name, value)) if name in ("base", "cap") else (name, value)
+        for name, value in retry.items()
+    )
+
+
+def _task_field(name: str, value: Any) -> tuple[str, Any]:
+    if name == "retry":
+        return name, _retry(value)
+    if name == "after":
+        entries = [value] if isinstance(value, (str, Mapping)) else value
+        return name, [{"task": entry} if isinstance(entry, str) else entry for entry in entries]
+    if name in ("max_runtime", "params"):
+        return _field(name, value)
     return name, value
 
 
 def _task(task: str | Mapping[str, Any]) -> dict[str, Any]:
-    spec: dict[str, Any] = {"kind": task} if isinstance(task, str) else dict(task)
-    if (params := spec.pop("params", None)) is not None:
-        spec["params"] = json.dumps(params)
-    return spec
+    if isinstance(task, str):
+        return {"kind": task}
+    if not isinstance(task, Mapping):
+        raise InvalidArgumentError(f'tasks: {task!r} is not a kind, or a dict with a "kind"')
+    return unique_fields(_task_field(*item) for item in task.items() if item[1] is not None)
 
 
 def fields(schedule_id: str, tasks: Any, options: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the JSON fields of a schedule. ``None`` selects a field's default."""
-    entries = [tasks] if isinstance(tasks, (str, Mapping)) else list(tasks)
+    entries = [tasks] if isinstance(tasks, (str, Mapping)) or callable(tasks) else list(tasks)
     specs = [_task(task) for task in entries]
+    if "retry" in options:
+        raise InvalidArgumentError('retry: belongs to a task, as in {"kind": "vacuum", "retry": 3}')
     others = (_field(name, value) for name, value in options.items() if value is not None)
     return unique_fields([("id", schedule_id), ("tasks", specs), *others])

@@ -13,7 +13,7 @@ import concurrent.futures
 import inspect
 from collections.abc import AsyncIterator, Callable, Mapping
 from datetime import datetime
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, overload
 
 from tenure._arguments.help import SCHEDULE_FIELDS, with_options
 from tenure._arguments.schedule import ScheduleFields
@@ -25,7 +25,7 @@ from tenure.aio._threads import to_thread
 from tenure.node import Node
 from tenure.orchestrator import Orchestrator as _SyncOrchestrator
 from tenure.orchestrator import Task as _SyncTask
-from tenure.orchestrator import _await_handler
+from tenure.orchestrator import _await_handler, _check_callback, _decorate
 from tenure.plug import LockService
 from tenure.status import OrchestratorStatus
 from tenure.types import Duration
@@ -109,32 +109,37 @@ class Orchestrator(NonCopyable):
             return await to_thread(call, *args, **kwargs)
         return call(*args, **kwargs)
 
-    def task(self, kind: str) -> Callable[[HandlerT], HandlerT]:
+    @overload
+    def task(self, kind: str) -> Callable[[HandlerT], HandlerT]: ...
+
+    @overload
+    def task(self, kind: HandlerT) -> HandlerT: ...
+
+    def task(self, kind: Any) -> Any:
         """Registers the handler for a task kind: ``@orch.task("compaction")``.
 
         A coroutine function receives a :class:`tenure.aio.Task`. See
         :meth:`tenure.orchestrator.Orchestrator.task`.
         """
+        return _decorate(kind, self._register)
 
-        def register(handler: HandlerT) -> HandlerT:
-            if inspect.iscoroutinefunction(handler):
+    def _register(self, kind: str, handler: Callable[..., Any]) -> None:
+        if not inspect.iscoroutinefunction(handler):
+            self._sync._register(kind, handler)
+            return
 
-                async def handle(task: Task) -> None:
-                    await _await_handler(task._core, handler(task))
+        async def handle(task: Task) -> None:
+            await _await_handler(task._core, handler(task))
 
-                call = on_loop(handle)
-                self._sync.task(kind)(lambda task: _run_handler(call, task))
-            else:
-                self._sync.task(kind)(handler)
-            return handler
-
-        return register
+        call = on_loop(handle)
+        self._sync._register(kind, lambda task: _run_handler(call, task))
 
     def add_precondition(self, precondition: HandlerT) -> HandlerT:
         """Adds a precondition for runs on this node. May be used as a decorator.
 
         See :meth:`tenure.orchestrator.Orchestrator.add_precondition`.
         """
+        _check_callback(precondition, "schedule_id", "target")
         self._sync.add_precondition(
             on_loop(precondition) if inspect.iscoroutinefunction(precondition) else precondition
         )
@@ -145,6 +150,8 @@ class Orchestrator(NonCopyable):
 
         See :meth:`tenure.orchestrator.Orchestrator.set_topology`.
         """
+        if topology is not None:
+            _check_callback(topology, "schedule_id")
         self._sync.set_topology(
             on_loop(topology) if topology and inspect.iscoroutinefunction(topology) else topology
         )

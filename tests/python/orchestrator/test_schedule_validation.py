@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -139,3 +140,55 @@ def test_python_and_sql_reject_the_same_definitions(node, fields, message):
 def test_schedule_that_can_start_a_run_is_accepted(node, fields):
     node.admin.execute(statement("CREATE", fields))
     assert len(node.admin.execute("SHOW SCHEDULES").dicts()) == 1
+
+
+def test_python_values_are_converted():
+    with tenure.orchestrator.Simulation(START) as sim:
+        orch = sim.orchestrator()
+        second = {"kind": "b", "after": ["a"], "retry": {"max": 2, "base": 0.5}, "max_runtime": 9}
+        tasks = [{"kind": "a", "retry": 3}, second]
+        orch.schedule("s", tasks, scope="singleton", zone=ZoneInfo("Europe/Berlin"))
+        definition = orch.get("s")["definition"]
+    a, b = definition["tasks"]
+    assert (definition["zone"], a["retry"]["max"]) == ("Europe/Berlin", 3)
+    assert (b["after"][0]["task"], b["retry"]["base_ms"], b["max_runtime_ms"]) == ("a", 500, 9000)
+
+
+@pytest.mark.parametrize(
+    ("tasks", "fields", "message"),
+    [
+        ("a", {"retry": 3}, "retry: belongs to a task"),
+        ({"kind": "a", "retry": "3"}, {}, "retry: '3' is not a number"),
+        ({"kind": "a", "retry": {"base": 1, "base_ms": 5}}, {}, "base_ms: duplicate"),
+        (print, {}, "tasks: .* is not a kind"),
+        ("a", {"zone": timezone(timedelta(hours=2))}, "zone: .* has no name"),
+        ("a", {"params": {1}}, "params: "),
+        ("a", {"attributes": {"created": START}}, "attributes: "),
+    ],
+)
+def test_unsuitable_python_value_is_named(tasks, fields, message):
+    with (
+        tenure.orchestrator.Simulation(START) as sim,
+        pytest.raises(tenure.InvalidArgumentError, match=message),
+    ):
+        sim.orchestrator().schedule("s", tasks, scope="singleton", **fields)
+
+
+async def test_callback_that_cannot_be_called_is_rejected_at_once():
+    def generator(task):
+        yield
+
+    async def no_arguments(): ...
+
+    with tenure.Node() as node:
+        async with tenure.aio.Node() as aio_node:
+            for orch in (node.orchestrator(), await aio_node.orchestrator()):
+                for register in (
+                    orch.task,
+                    orch.task("a"),
+                    orch.add_precondition,
+                    orch.set_topology,
+                ):
+                    for callback in (no_arguments, lambda a, b, c: None, generator, 3):
+                        with pytest.raises(TypeError):
+                            register(callback)
