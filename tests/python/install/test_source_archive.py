@@ -56,7 +56,8 @@ def test_library_fails_over_with_musl(archive, tmp_path):
     for language, driver in (("C", "cc"), ("CXX", "c++")):
         wrapper = tmp_path / f"musl-{language}"
         # Like GCC, and unlike Zig, the wrapper links musl dynamically by default.
-        options = "-target x86_64-linux-musl -dynamic"
+        # The runtime of Zig's sanitizer needs a later musl than Debian's.
+        options = "-target x86_64-linux-musl -dynamic -fno-sanitize=undefined"
         wrapper.write_text(f'#!/bin/sh\nexec cargo-zigbuild zig {driver} -- {options} "$@"\n')
         wrapper.chmod(0o755)
         compilers.append(f"-DCMAKE_{language}_COMPILER={wrapper}")
