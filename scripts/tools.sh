@@ -66,11 +66,11 @@ musl_library() (
   echo "setup: building Rust's standard library for musl"
   work=$(mktemp -d)
   trap 'rm -rf "$work"' EXIT
-  export PATH=$tools/compilers/bin:$PATH
-  cargo new -q --lib --vcs none "$work/empty"
+  cargo=(env "PATH=$tools/compilers/bin:$PATH" cargo)
+  "${cargo[@]}" new -q --lib --vcs none "$work/empty"
   cd "$work/empty"
   RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Ctarget-feature=-crt-static \
-    cargo build -q -Zbuild-std --target $triple --target-dir "$work/out"
+    "${cargo[@]}" build -q -Zbuild-std --target $triple --target-dir "$work/out"
   mkdir "$work/lib"
   cp "$work/out/$triple/debug/deps"/*.rlib "$work/lib"
   mkdir -p "$(dirname "$library")"
