@@ -39,7 +39,7 @@ pub struct GroupTopology {
     #[n(0)]
     pub name: String,
     /// The node and the epoch of [`GroupRow::primary`].
-    #[n(1)]
+    #[cbor(n(1), decode_with = "tagged::optional")]
     pub primary: Option<(String, Token)>,
     /// The replicas, including the primary.
     #[n(2)]
