@@ -67,7 +67,8 @@ fn replica_stays_ready_in_a_switchover_an_outage_and_an_election() {
 #[test]
 fn replica_that_delays_every_write_is_named() {
     run(SYNC, async |deployment| {
-        deployment.network.set_latency("c", SECOND * 3 / 10);
+        // A write waits for up to two round trips, which must stay within the lag limit of 1 s.
+        deployment.network.set_latency("c", SECOND * 23 / 100);
         sleep(5 * SECOND).await;
         let problems = deployment.problems().await;
         assert!(problems.contains("ms for c to confirm"), "{problems}");
