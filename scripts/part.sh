@@ -187,6 +187,8 @@ case $1 in
     sweep 10 scripts/simulate.py orchestrator jobs || status=1
     TENURE_KILLS=${KILLS:-50} "${pytest[@]}" -q -s --timeout 0 \
       tests/python/orchestrator/test_orchestrator_kills.py || status=1
+    TENURE_SECONDS=$((60 * ${MINUTES:-5})) "${pytest[@]}" -q -s --timeout 0 \
+      tests/python/orchestrator/test_orchestrator_faults.py || status=1
     exit $status
     ;;
   *)

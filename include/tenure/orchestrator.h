@@ -832,14 +832,15 @@ extern "C" {
 /**
  * Opens an orchestrator under the node's name. Orchestrators that share a ledger share its
  * schedules. Each tick starts once, on an orchestrator that has handlers for the schedule's tasks.
+ * A client runs jobs, and may assign them, once it has registered a handler.
  *
  * @param node Node handle.
  * @param opts Options, or NULL for the defaults.
  * @param out_orchestrator Receives the handle. Call tenure_orchestrator_close() and then
  *   tenure_orchestrator_free() on it.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the node uses an external lock service, or if the node already has
- *   an orchestrator. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_MISUSE if the node uses an external lock service, or if it is no client and
+ *   already has an orchestrator. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_open(tenure_node node,
@@ -1261,8 +1262,8 @@ int32_t tenure_orchestrator_set_topology(struct tenure_orchestrator orchestrator
  *   called if this call fails, nor in a forked child. May be NULL.
  * @param flags 0 or TENURE_TASK_DEFERRED.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE on a client, which runs no tasks. Otherwise #TENURE_OK or a common
- *   error.
+ * @return #TENURE_ERR_MISUSE on a client that has another orchestrator with handlers. Otherwise
+ *   #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
  */
 int32_t tenure_orchestrator_task(struct tenure_orchestrator orchestrator,

@@ -648,14 +648,6 @@ class Orchestrator(NonCopyable):
         """Task kinds for which this orchestrator has handlers."""
         return sorted(self._handlers)
 
-    @property
-    def history_digest(self) -> str:
-        """Digest of the sequence of all run starts and completions.
-
-        It is a hash, not a log. Compare it between simulations to check that they behaved alike.
-        """
-        return self._core.history_digest()
-
     def close(self, *, timeout: Duration = 5.0) -> None:
         """Stops accepting runs, signals the handlers to stop, and waits up to ``timeout``.
 

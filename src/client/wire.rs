@@ -179,7 +179,7 @@ impl SessionEvent {
                     *force_after_ms,
                 ),
             ),
-            Event::Changed(_) | Event::Recorded(_) | Event::Wake { .. } => {
+            Event::Changed(_) | Event::Recorded(_) => {
                 return None;
             }
         })

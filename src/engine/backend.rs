@@ -13,10 +13,8 @@ use crate::base::interrupt::receive;
 use crate::base::{Error, FeatureLevel, Key, Moment, Result, SessionId, Status, Token};
 use crate::engine::lock_service::plug::Capabilities;
 use crate::ledger::queries::unexpected;
-use crate::ledger::schedules::OrchestratorState;
 use crate::ledger::{
-    KeyPattern, LedgerCounts, LedgerReading, LockView, OldestHolder, Op, Outcome, Query,
-    QueryResult, Request,
+    KeyPattern, LedgerCounts, LockView, OldestHolder, Op, Outcome, Query, QueryResult, Request,
 };
 use crate::store::{RedbState, SyncTimes};
 
@@ -145,15 +143,6 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
     /// `None`, because they can read their own copy of the ledger without blocking.
     fn watch_async(&self, _pattern: KeyPattern) -> Result<Option<KeyWatch>> {
         Ok(None)
-    }
-
-    /// Calls `read` once with the schedules and the ledger clock from this node's copy of the
-    /// ledger. Fails with [`Status::Misuse`] if this node has no copy.
-    fn read_schedules(
-        &self,
-        _read: &mut dyn FnMut(&OrchestratorState, LedgerReading),
-    ) -> Result<()> {
-        Err(Error::new(Status::Misuse, "cannot run schedules: this node has no local ledger"))
     }
 
     /// Returns the data directory's metadata store, if any.
@@ -289,19 +278,6 @@ impl Engine {
                 ),
             )),
         }
-    }
-
-    /// Calls `read` with the schedules and the ledger clock, and returns its result.
-    ///
-    /// # Errors
-    /// Same as [`Backend::read_schedules`].
-    pub fn with_schedules<R>(
-        &self,
-        read: impl FnOnce(&OrchestratorState, LedgerReading) -> R,
-    ) -> Result<R> {
-        let (mut read, mut result) = (Some(read), None);
-        self.read_schedules(&mut |state, clock| result = read.take().map(|f| f(state, clock)))?;
-        result.ok_or_else(|| Status::Internal.into())
     }
 }
 

@@ -86,7 +86,6 @@ impl OutcomeDelivery {
                 }
                 Event::Lost { .. }
                 | Event::SessionEnded { .. }
-                | Event::Wake { .. }
                 | Event::Recorded(_)
                 | Event::RevokeRequested { .. }
                 | Event::Changed(_) => {

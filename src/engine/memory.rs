@@ -11,13 +11,12 @@ use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
 use crate::base::clock::NS_PER_MS;
-use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, KeyRef, Result, SessionId, Status, Token};
 use crate::ledger::{
     AllStripes, BusiestLocks, ClockPeriod, CommandSource, CommonState, HashedKey, KeyPattern,
     KeyRange, LIST_ALL_THRESHOLD, LedgerCounts, LedgerReading, LockView, NEVER, Op, OpContext,
     OpTime, Outcome, Params, Query, QueryResult, Request, RequestOrigin, Spec, Stripe, StripeSet,
-    WatchStart, first_locks, limit_to_usize, merge_busiest, page, schedules, stripe_of,
+    WatchStart, first_locks, limit_to_usize, merge_busiest, page, stripe_of,
 };
 
 use super::delivery::OutcomeDelivery;
@@ -498,20 +497,6 @@ impl Backend for MemoryEngine {
             Ok(WatchStart { floor, changes })
         })
     }
-
-    fn read_schedules(
-        &self,
-        read: &mut dyn FnMut(&schedules::OrchestratorState, LedgerReading),
-    ) -> Result<()> {
-        self.check_open()?;
-        let panic_guard = MemoryPanicGuard(self);
-        // A new `ClockPeriod` marks a gap in which the ledger clock stood still, such as an
-        // election. An in-memory ledger has no such gaps, so its period never changes.
-        let clock = LedgerReading { now_ms: self.now(), period: ClockPeriod::default() };
-        read(&lock(&self.common.components.schedules), clock);
-        std::mem::forget(panic_guard);
-        Ok(())
-    }
 }
 
 /// Stripes are read one at a time, so a multi-key result is not a consistent snapshot.
@@ -569,7 +554,9 @@ impl LedgerReader for MemoryEngine {
             }
             Query::Component(query) => {
                 let panic_guard = MemoryPanicGuard(self);
-                let result = self.common.query_component(&query, self.now());
+                // An in-memory ledger's clock never stalls, so its period never changes.
+                let clock = LedgerReading { now_ms: self.now(), period: ClockPeriod::default() };
+                let result = self.common.query_component(&query, clock);
                 std::mem::forget(panic_guard);
                 QueryResult::Component(result)
             }

@@ -24,8 +24,8 @@ use crate::consensus::{
     QueueBounds, Unconnected,
 };
 use crate::ledger::{
-    AclTable, Event, KeyPattern, Ledger, LedgerReading, LockView, OldestHolder, Op, Outcome,
-    Params, Query, QueryResult, Request, WatchStart, schedules,
+    AclTable, Event, KeyPattern, Ledger, LockView, OldestHolder, Op, Outcome, Params, Query,
+    QueryResult, Request, WatchStart,
 };
 use crate::net::{self, NetStatus, TransportSecurity};
 use crate::store::disk::Disk;
@@ -688,16 +688,6 @@ impl Backend for RaftEngine {
             self.consensus.expect_commits();
         }
         Ok(watch)
-    }
-
-    fn read_schedules(
-        &self,
-        read: &mut dyn FnMut(&schedules::OrchestratorState, LedgerReading),
-    ) -> Result<()> {
-        self.consensus.read_local(|ledger| {
-            ledger.with_orchestrator(|state| read(state, ledger.clock_reading()))
-        });
-        Ok(())
     }
 
     fn state_store(&self) -> Option<Arc<RedbState>> {

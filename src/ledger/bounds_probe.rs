@@ -24,7 +24,7 @@ use super::replication::{
 };
 use super::schedules::{
     AttemptOutcome, CHECKPOINT_MAX, Claim, NAME_MAX, OrchOp, PARAMS_MAX, RunScope, Schedule,
-    SkipReason, TASKS_MAX, Task, TaskDependency, TimeWindow, WINDOWS_MAX, WindowStatus,
+    SkipReason, TASKS_MAX, Task, TaskDependency, TimeWindow, WINDOWS_MAX, WindowStatus, WorkerSpec,
 };
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Key, SessionId, Token};
@@ -60,12 +60,8 @@ pub(crate) fn session_request(op: Op) -> Request {
 pub(crate) fn setup_requests() -> Vec<Request> {
     let spec = Spec { ttl_ms: 3_600_000, ..Spec::default() };
     let join = OrchOp::Join {
-        kinds: vec!["t".into()],
-        labels: BTreeMap::new(),
-        version: 0,
-        capacity: 0,
+        spec: WorkerSpec { kinds: vec!["t".into()], ..WorkerSpec::default() },
         now_ms: 1,
-        is_draining: false,
     };
     let window = WindowStatus::Open { until_ms: i64::MAX };
     let assign = OrchOp::Assign { run: RUN, revision: 1, worker: SESSION, now_ms: 1, window };
@@ -158,7 +154,10 @@ pub(super) fn skip(schedule: &str, target: &str) -> Op {
 }
 
 pub(super) fn join(kinds: Vec<String>, labels: BTreeMap<String, String>) -> Op {
-    Op::from(OrchOp::Join { kinds, labels, version: 0, capacity: 0, now_ms: 1, is_draining: false })
+    Op::from(OrchOp::Join {
+        spec: WorkerSpec { kinds, labels, ..WorkerSpec::default() },
+        now_ms: 1,
+    })
 }
 
 pub(super) fn replication(op: ReplicationOp) -> Op {
@@ -766,7 +765,13 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         name: "checkpoint",
         max: CHECKPOINT_MAX,
         op: |n| {
-            Op::from(OrchOp::Checkpoint { run: RUN, token: ATTEMPT, task: 0, data: vec![7; n] })
+            Op::from(OrchOp::Checkpoint {
+                run: RUN,
+                token: ATTEMPT,
+                task: 0,
+                data: vec![7; n],
+                number: 0,
+            })
         },
     },
     BoundedField {

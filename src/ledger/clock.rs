@@ -18,6 +18,7 @@
 //! bad stamp or a suspended leader advances the clock by at most `max_step_ms`.
 
 use crate::base::codec::{Decode, Encode};
+use crate::base::tagged;
 
 /// Rounding margin added to every TTL, in ms. Stamps are truncated to whole milliseconds, so the
 /// difference between two stamps can exceed the real interval by up to 1 ms. A grant issued at
@@ -52,10 +53,13 @@ pub struct LedgerReading {
 /// Identifies a period during which the ledger clock counted all elapsed time. An unknown amount of
 /// real time passes between two such periods. A new period starts when the term or the proposing
 /// process changes, or when a step is clamped. Identifiers are never reused.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, tagged::Encode, tagged::Decode)]
 pub struct ClockPeriod {
+    #[n(0)]
     term: u64,
+    #[n(1)]
     instance_id: u64,
+    #[n(2)]
     clamped: u64,
 }
 

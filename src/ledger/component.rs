@@ -11,6 +11,7 @@ use crate::base::tagged::Tagged;
 use crate::base::{FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
 
 use super::acl::{Acl, Caller, ClientUsage};
+use super::clock::ClockPeriod;
 use super::history::HistoryEvent;
 use super::issued_leases::RequiredLock;
 use super::params::Params;
@@ -272,6 +273,8 @@ pub trait LedgerAccess {
 pub struct QueryContext<'a> {
     /// The ledger time, in ms.
     pub(super) now: u64,
+    /// The period of the ledger clock to which `now` belongs.
+    pub(super) period: ClockPeriod,
     pub(super) ledger: &'a dyn LedgerAccess,
 }
 
@@ -291,7 +294,7 @@ pub struct ComponentContext<'a> {
     /// The first holder of each lock in [`Component::locks_read`]; `None` if the lock is free.
     pub(super) lock_holders: Vec<Option<LockHolder>>,
     pub(super) ledger: &'a dyn LedgerAccess,
-    /// Sessions to wake after the operation.
+    /// See [`ComponentContext::wake`].
     pub(super) to_wake: Vec<SessionId>,
     /// Changes to locks, which are applied after the operation.
     pub(super) lock_effects: Vec<LockEffect>,
@@ -306,8 +309,8 @@ impl ComponentContext<'_> {
         self.ledger.is_session_alive(session, self.now)
     }
 
-    /// Notifies a session's node of a state change that concerns the node. Session 0 addresses the
-    /// orchestrator's driver.
+    /// Notifies a session's orchestrator of a change of the schedules, which a catalog batch can
+    /// make too. Session 0 addresses the driver.
     pub(super) fn wake(&mut self, session: SessionId) {
         self.to_wake.push(session);
     }

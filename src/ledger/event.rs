@@ -66,13 +66,6 @@ pub enum Event {
         /// Why the session terminated.
         reason: TerminationReason,
     },
-    /// A component of the ledger, such as the replication table, changed in a way that concerns a
-    /// node. The node should reread that component. The event is only a wakeup: a node that misses
-    /// it sees the change on its next read.
-    Wake {
-        /// The node's session; 0 addresses the orchestrator's driver.
-        session: SessionId,
-    },
     /// The history has recorded an event that belongs in the node's log.
     Recorded(Box<HistoryEntry>),
 }

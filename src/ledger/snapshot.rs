@@ -506,7 +506,7 @@ impl Ledger {
 mod tests {
     use super::*;
     use crate::ledger::schedules::{
-        DEFINITION_BYTES_MAX, OrchOp, OrchOutcome, RunScope, Schedule, Task,
+        DEFINITION_BYTES_MAX, OrchOp, OrchOutcome, RunScope, Schedule, Task, WorkerSpec,
     };
     use crate::ledger::{ComponentOutcome, LogEntry, Op, Outcome, Request, Stamp};
 
@@ -617,12 +617,8 @@ mod tests {
     fn workers_of_terminated_sessions_are_removed_on_all_replicas() {
         let open = |secret, ttl_ms| Op::OpenSession { secret, name: format!("n{secret}"), ttl_ms };
         let join = || OrchOp::Join {
-            kinds: vec!["t".into()],
-            labels: Default::default(),
-            version: 0,
-            capacity: 0,
+            spec: WorkerSpec { kinds: vec!["t".into()], ..WorkerSpec::default() },
             now_ms: 1,
-            is_draining: false,
         };
         let id = |serial: u64| SessionId(serial << 24 | (serial - 1));
         for end in [

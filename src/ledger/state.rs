@@ -154,7 +154,7 @@ impl Ledger {
                 QueryResult::Grants(grants.iter().map(|grant| self.grant_status(grant)).collect())
             }
             Query::Component(query) => {
-                QueryResult::Component(self.common.query_component(query, self.clock_ms()))
+                QueryResult::Component(self.common.query_component(query, self.clock_reading()))
             }
             Query::Busiest { prefix, limit } => {
                 QueryResult::Busiest(self.busiest(prefix, limit_to_usize(*limit)))
@@ -424,7 +424,7 @@ impl Ledger {
     /// Executes an orchestrator query.
     #[cfg(test)]
     pub fn query_orchestrator(&self, query: &schedules::OrchQuery) -> schedules::OrchQueryResult {
-        lock(&self.common.components.schedules).execute_query(query, self.clock.now())
+        lock(&self.common.components.schedules).execute_query(query, self.clock_reading())
     }
 
     /// Returns the ledger statistics.

@@ -324,7 +324,6 @@ impl EventSink for NodeEventSink {
                     super::ledger_history::log(&entry);
                 }
             }
-            ledger::Event::Wake { session } => core.context.subsystems.schedules_changed(session),
             // A local request receives these outcomes through its own completion callback.
             ledger::Event::Granted { .. } | ledger::Event::WaitEnded { .. } => {}
             ledger::Event::RevokeRequested { session, key, token, by, reason, force_after_ms } => {

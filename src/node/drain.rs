@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::Node;
 use super::delivery::check_may_block;
 use super::wake::Deadline;
-use crate::base::{Error, Result, SessionId, Status, interrupt};
+use crate::base::{Error, Result, Status, interrupt};
 use crate::engine::ClusterEngine;
 
 /// Poll interval while waiting for a concurrent drain.
@@ -50,7 +50,7 @@ impl Node {
         check_may_block()?;
         let deadline = Deadline::after(timeout);
         context.draining.store(true, SeqCst);
-        context.subsystems.schedules_changed(SessionId(0));
+        context.subsystems.drain_changed();
         // Poll with `try_lock`. A blocking `lock` could deadlock, because a signal handler may call
         // `drain` on a thread that already holds the drain lock.
         let _guard = loop {
@@ -87,7 +87,7 @@ impl Node {
         self.0.context.draining.store(false, SeqCst);
         self.0.core.gates.cancel_drains();
         self.0.context.wake.raise();
-        self.0.context.subsystems.schedules_changed(SessionId(0));
+        self.0.context.subsystems.drain_changed();
         Ok(())
     }
 

@@ -130,11 +130,22 @@ impl<P: ElectedPlanner> PlannerElection<P> {
     /// Returns the planner if this node is elected. Otherwise tries to acquire the lock. If the
     /// result is `None`, call this again after [`LOCK_POLL_INTERVAL_NS`].
     pub(crate) fn elect(&mut self, now_ns: u64) -> Option<&mut P> {
+        self.elect_if(now_ns, |election| election.may_be_free(now_ns))
+    }
+
+    /// Like [`PlannerElection::elect`], for an owner that follows the lock itself. The lock is
+    /// requested only if `is_free` returns true.
+    pub(crate) fn elect_if(
+        &mut self,
+        now_ns: u64,
+        is_free: impl FnOnce(&Self) -> bool,
+    ) -> Option<&mut P> {
         if self.term.as_ref().is_some_and(|term| !self.session.is_held_locally(term.token)) {
-            self.term = None;
+            // The ledger may still list the grant, and nobody else could then be elected.
+            self.resign();
         }
         if self.term.is_none() {
-            let token = self.poll_lock(now_ns)?;
+            let token = self.poll_lock(now_ns, is_free)?;
             let planner = P::new(now_ns, token);
             self.term = Some(PlannerTerm { token, planner, pending_batch: None });
         }
@@ -142,9 +153,9 @@ impl<P: ElectedPlanner> PlannerElection<P> {
     }
 
     /// Returns the lock's token once a request has been granted.
-    fn poll_lock(&mut self, now_ns: u64) -> Option<Token> {
+    fn poll_lock(&mut self, now_ns: u64, is_free: impl FnOnce(&Self) -> bool) -> Option<Token> {
         if self.lock_request.is_none() {
-            self.lock_request = self.request_lock(now_ns);
+            self.lock_request = self.request_lock(now_ns, is_free);
         }
         let lock_request = self.lock_request.as_ref()?;
         // The callback holds the only other reference. Once the callback is dropped, no response
@@ -158,18 +169,27 @@ impl<P: ElectedPlanner> PlannerElection<P> {
     }
 
     /// Requests the lock if a request is due and the lock appears free.
-    fn request_lock(&mut self, now_ns: u64) -> Option<Arc<PlannerLockRequest>> {
+    fn request_lock(
+        &mut self,
+        now_ns: u64,
+        is_free: impl FnOnce(&Self) -> bool,
+    ) -> Option<Arc<PlannerLockRequest>> {
         if self.last_poll_ns.is_some_and(|at| now_ns < at + LOCK_POLL_INTERVAL_NS) {
             return None;
         }
         self.last_poll_ns = Some(now_ns);
-        let holder = self.session.holder_local(&self.key).ok().and_then(|local| local.holder);
-        let held = holder.is_some_and(|h| !h.remaining.is_zero());
-        if held && self.last_attempt_ns.is_some_and(|at| now_ns < at + FORCED_ATTEMPT_INTERVAL_NS) {
+        if !is_free(self) {
             return None;
         }
         self.last_attempt_ns = Some(now_ns);
         PlannerLockRequest::send(&self.session, &self.key, &self.wake)
+    }
+
+    /// Looks at the nearest copy of the ledger, which blocks on a client.
+    fn may_be_free(&self, now_ns: u64) -> bool {
+        let holder = self.session.holder_local(&self.key).ok().and_then(|local| local.holder);
+        holder.is_none_or(|holder| holder.remaining.is_zero())
+            || self.last_attempt_ns.is_none_or(|at| now_ns >= at + FORCED_ATTEMPT_INTERVAL_NS)
     }
 
     /// Releases the lock. If a lock request is still pending, its grant is released on arrival.

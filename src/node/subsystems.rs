@@ -1,5 +1,5 @@
-//! Subsystems, such as orchestrators, that run under one of a node's sessions. The node notifies
-//! the subsystems of ledger changes, and closes the subsystems before the sessions.
+//! Subsystems, such as orchestrators, that run under one of a node's sessions. The node drains
+//! the subsystems, and closes them before the sessions.
 
 use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::wake::Deadline;
 use crate::base::histogram::DurationSummary;
 use crate::base::sync::lock;
-use crate::base::{NodeId, Result, SessionId, Status};
+use crate::base::{NodeId, Result, Status};
 use crate::ledger::catalog::CatalogStep;
 
 /// Upper bound on the time to close the replicas. A stuck callback must not keep the node open.
@@ -19,10 +19,6 @@ const REPLICAS_RESERVE: Duration = Duration::from_secs(40);
 
 /// Receives the result of a host's check of a catalog change.
 pub(crate) type CheckReceiver = mpsc::Receiver<Result<()>>;
-
-/// Called when a schedule or one of its runs changes. The argument is the affected session, from
-/// [`crate::ledger::Event::Wake`]. Must not block. Returns false to unsubscribe.
-pub(super) type ScheduleChangeListener = Box<dyn Fn(SessionId) -> bool + Send>;
 
 /// A subsystem that runs until the subsystem or its node is closed.
 pub(crate) trait NodeSubsystem: Send + Sync {
@@ -49,6 +45,9 @@ pub(crate) trait NodeSubsystem: Send + Sync {
     fn not_ready(&self) -> Option<super::NotReady> {
         None
     }
+
+    /// Called when the node begins to drain, and when that is undone. Must not block.
+    fn drain_changed(&self) {}
 
     /// Waits until the subsystem has transferred its responsibilities to other nodes. The transfer
     /// happens while the node is draining. Returns a message for each responsibility that remains.
@@ -78,7 +77,6 @@ pub(crate) trait NodeSubsystem: Send + Sync {
 pub(crate) struct SubsystemRegistry {
     /// Open subsystems. Some may have been dropped.
     open: Mutex<Vec<Weak<dyn NodeSubsystem>>>,
-    listeners: Mutex<Vec<ScheduleChangeListener>>,
 }
 
 impl SubsystemRegistry {
@@ -176,13 +174,9 @@ impl SubsystemRegistry {
         open.iter().filter_map(Weak::upgrade).flat_map(|open| open.hung_checks()).collect()
     }
 
-    pub(crate) fn listen(&self, listener: ScheduleChangeListener) {
-        lock(&self.listeners).push(listener);
-    }
-
-    /// Notifies the listeners that the runs of `session` have changed. Session ID 0 is not a real
-    /// session: it means that the notification is for the node that assigns runs to workers.
-    pub(super) fn schedules_changed(&self, session: SessionId) {
-        lock(&self.listeners).retain(|listener| listener(session));
+    /// Calls [`NodeSubsystem::drain_changed`] on every subsystem.
+    pub(super) fn drain_changed(&self) {
+        let open = lock(&self.open).clone();
+        open.iter().filter_map(Weak::upgrade).for_each(|subsystem| subsystem.drain_changed());
     }
 }

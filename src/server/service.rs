@@ -41,10 +41,11 @@ use crate::client::{
     OPERATIONS_MAX,
 };
 use crate::consensus::{ConsensusHandle, error_for_peers, undecodable};
+use crate::ledger::schedules::OrchQuery;
 use crate::ledger::watch::KeyWatches;
 use crate::ledger::{
-    AclTable, Event, KeyPattern, Ledger, Outcome, Permission, Query, QueryResult, Rejection,
-    Request, SessionAuth,
+    AclTable, ComponentQuery, Event, KeyPattern, Ledger, Outcome, Permission, Query, QueryResult,
+    Rejection, Request, SessionAuth,
 };
 use crate::net::{
     self, AdminCommand, Connection, ConnectionHandler, ConnectionRejection, Party, ResponseFuture,
@@ -489,6 +490,9 @@ impl ClientService {
         let has_ended = |session| ledger.authenticate(session, None) == SessionAuth::Terminated;
         let is_about_own_sessions = match query {
             Query::Held { session, .. } => is_own(*session),
+            Query::Component(ComponentQuery::Schedules(OrchQuery::Worker(query))) => {
+                is_own(query.session)
+            }
             Query::Grants(grants) => {
                 grants.iter().all(|g| is_own(g.session) || has_ended(g.session))
             }

@@ -12,6 +12,7 @@ use crate::base::sync::lock;
 use crate::base::{Key, Result, SessionId};
 use crate::client::SessionEvent;
 use crate::ledger::replication::is_shard_host_lock;
+use crate::ledger::schedules::DRIVER_KEY;
 use crate::ledger::{ClaimOp, ComponentOp, Event, GateOp, IssuedLeaseOp, Op, Request};
 use crate::net::Connection;
 
@@ -124,7 +125,8 @@ pub(super) fn stored_secret(connection: &Connection, secret: u128) -> u128 {
 }
 
 /// Checks that a client's operation does not use a name that is reserved for the library. The
-/// internal locks of replica groups and shards are exempt, because their holders may be clients.
+/// internal locks of replica groups, shards and the orchestrator's driver are exempt, because their
+/// holders may be clients.
 ///
 /// # Errors
 /// [`crate::base::Status::InvalidArgument`], the same error that the library's API returns for a
@@ -140,7 +142,8 @@ pub(super) fn check_names(op: &Op) -> Result<()> {
         ) => std::slice::from_ref(key),
         _ => &[],
     };
-    let reserved = keys.iter().find(|key| key.is_reserved() && !is_shard_host_lock(key));
+    let is_exempt = |key: &Key| is_shard_host_lock(key) || key.as_bytes() == DRIVER_KEY;
+    let reserved = keys.iter().find(|key| key.is_reserved() && !is_exempt(key));
     reserved.map_or(Ok(()), |key| Err(Key::reserved(key.as_bytes())))
 }
 

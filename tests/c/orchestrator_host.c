@@ -95,9 +95,10 @@ static int report_contains(const char* report, uint64_t run, const char* expecte
   return strstr(json, expected) != NULL;
 }
 
-int main(void) {
+/* With an address, the node is a client of that cluster. */
+int main(int argc, char** argv) {
   uint64_t run = 0;
-  tenure_node node = open_node("node_id", "n1", NULL);
+  tenure_node node = open_node("node_id", "n1", argc > 1 ? "connect" : NULL, argv[1], NULL);
   orchestrator = open_orchestrator(node);
   OK(tenure_orchestrator_task(orchestrator, text("work"), work, NULL, NULL, 0, err));
   set(&full, 1);

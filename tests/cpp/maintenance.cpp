@@ -158,14 +158,15 @@ static void stopped_during_a_job(const tenure::Node& node) {
   }
 }
 
-int main() {
+// With an address, the node is a client of that cluster.
+int main(int argc, char** argv) {
   CHECK(tenure::set_log(
       tenure::LogLevel::Debug, [](tenure::LogLevel level, std::string_view, std::string_view text) {
         const std::lock_guard<std::mutex> lock(mutex);
         if (level == tenure::LogLevel::Debug && text.find("lock held by") != std::string_view::npos)
           lines.emplace_back(text);
       }));
-  auto node = tenure::Node::open();
+  auto node = argc > 1 ? tenure::connect(argv[1]) : tenure::Node::open();
   CHECK(node);
   DatabaseMaintenanceOrchestrator o(*node);
   CHECK(!o.isRunning() && !o.getStatus() && !o.triggerNow("a"));

@@ -218,11 +218,6 @@ impl Orchestrator {
         self.call(py, |o| o.next_fires(schedule, after_ms, count))
     }
 
-    /// Returns a hash of all run starts and outcomes so far, in hexadecimal.
-    fn history_digest(&self, py: Python<'_>) -> PyResult<String> {
-        self.call(py, Core::history_digest).map(|digest| format!("{digest:016x}"))
-    }
-
     /// Closes the orchestrator.
     fn close(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;

@@ -341,14 +341,6 @@ class Orchestrator(NonCopyable):
         """
         return self._sync.handlers
 
-    @property
-    def history_digest(self) -> str:
-        """A hash of all run starts and completions, in the order in which they happened.
-
-        See :attr:`tenure.orchestrator.Orchestrator.history_digest`.
-        """
-        return self._sync.history_digest
-
     async def close(self, *, timeout: Duration = 5.0) -> None:
         """Stops accepting runs, signals the handlers to stop, and waits up to ``timeout``.
 

@@ -15,7 +15,7 @@ use super::super::gossip::{GOSSIP_WATCH_KEY, GossipOp};
 use super::super::history::HISTORY_WATCH_KEY;
 use super::super::issued_leases::IssuedLeaseOp;
 use super::super::reads::Query;
-use super::super::schedules::{OrchOp, OrchQuery};
+use super::super::schedules::{DRIVER_KEY, OrchOp, OrchQuery, SCHEDULES_WATCH_KEY};
 use super::super::state::Ledger;
 use super::super::view::KeyPattern;
 use super::op::AclOp;
@@ -69,6 +69,9 @@ impl AclTable {
             if key.is_reserved() && is_shard_host_lock(key) && !self.allows_all() {
                 return self.check_server_lock(sender, key);
             }
+            if key.as_bytes() == DRIVER_KEY {
+                return self.require(client, Permission::Schedule, ALL);
+            }
             self.require(client, Permission::Lock, key.as_bytes())
         };
         if let Op::Component(ComponentOp::Acl(AclOp::Set(text))) = &request.op {
@@ -98,7 +101,7 @@ impl AclTable {
             Op::ForceRelease { key, .. } | Op::Revoke { key, .. } => {
                 self.require(client, Permission::Revoke, key.as_bytes())
             }
-            Op::Component(ComponentOp::Schedules(op)) => self.check_schedule_op(client, op),
+            Op::Component(ComponentOp::Schedules(op)) => self.check_orchestrator_op(sender, op),
             Op::Component(ComponentOp::Acl(_)) => self.require(client, Permission::Admin, ALL),
             Op::Component(ComponentOp::Replication(op)) => self.check_route_op(sender, op),
             Op::Component(ComponentOp::Claims(ClaimOp::Claim { job, .. })) => require_lock(job),
@@ -174,6 +177,35 @@ impl AclTable {
         Err(forbidden(client, "has no permissions in this cluster"))
     }
 
+    fn check_orchestrator_op(&self, sender: RequestSender<'_>, op: &OrchOp) -> Result<()> {
+        let client = sender.client;
+        match op {
+            // The ledger limits a worker to the schedules of its prefixes, and counts its clock
+            // only if that is all of them.
+            OrchOp::Join { .. } | OrchOp::Time { .. } => {
+                match self.prefixes(client, Permission::Schedule).next() {
+                    Some(_) => Ok(()),
+                    None => Err(forbidden(client, "lacks the `schedule` permission on any name")),
+                }
+            }
+            OrchOp::Leave => self.unless_own(sender, || self.require_any(client)),
+            // The ledger checks that the attempt is the client's own.
+            OrchOp::Renew { .. }
+            | OrchOp::FinishTask { .. }
+            | OrchOp::Checkpoint { .. }
+            | OrchOp::Finish { .. } => self.require_any(client),
+            OrchOp::Cancel { run, .. } => {
+                let may_cancel = sender.ledger.with_orchestrator(|state| {
+                    state.run(*run).is_some_and(|run| {
+                        self.allows(client, Permission::Schedule, run.schedule.as_bytes())
+                    })
+                });
+                if may_cancel { Ok(()) } else { self.check_schedule_op(client, op) }
+            }
+            _ => self.check_schedule_op(client, op),
+        }
+    }
+
     fn check_schedule_op(&self, client: Option<&str>, op: &OrchOp) -> Result<()> {
         let require = |name: &str| self.require(client, Permission::Schedule, name.as_bytes());
         schedule_names(op).into_iter().try_for_each(require)
@@ -216,7 +248,9 @@ impl AclTable {
                 .iter()
                 .try_for_each(|grant| self.require(client, Permission::Read, grant.key.as_bytes())),
             Query::Component(ComponentQuery::Schedules(
-                OrchQuery::Schedule(id) | OrchQuery::History { schedule: id, .. },
+                OrchQuery::Schedule(id)
+                | OrchQuery::Unschedulable(id)
+                | OrchQuery::History { schedule: id, .. },
             )) => self.require(client, Permission::Read, id.as_bytes()),
             Query::Component(ComponentQuery::Acl(_))
                 if self.allows(client, Permission::Admin, ALL) =>
@@ -260,8 +294,9 @@ impl AclTable {
             // These keys expose only a revision number, so any client that has some permission may
             // watch them.
             KeyPattern::Key(key)
-                if [HISTORY_WATCH_KEY, GOSSIP_WATCH_KEY, REPLICATION_WATCH_KEY]
+                if ([HISTORY_WATCH_KEY, GOSSIP_WATCH_KEY, REPLICATION_WATCH_KEY]
                     .contains(&key.as_bytes())
+                    || key.as_bytes().starts_with(SCHEDULES_WATCH_KEY))
                     && self.has_any_permission(client) =>
             {
                 Ok(())
@@ -326,7 +361,7 @@ fn schedule_names(op: &OrchOp) -> Vec<&str> {
         OrchOp::Pause { schedule, .. }
         | OrchOp::Unpause { schedule }
         | OrchOp::Reset { schedule } => vec![schedule.as_deref().unwrap_or("")],
-        // These operations can affect any schedule, so they require the permission on all names.
+        // These operations can affect any schedule. `check_orchestrator_op` has the exceptions.
         OrchOp::Join { .. }
         | OrchOp::Leave
         | OrchOp::Claim(_)

@@ -33,7 +33,9 @@ mod tests;
 pub use charges::Resource;
 pub(super) use charges::{Amounts, Item};
 pub(crate) use groups::missing_serve;
-pub use op::{AclOp, AclOutcome, AclQuery, AclQueryResult, Caller, ClientOp, ClientUsage};
+pub use op::{
+    AclOp, AclOutcome, AclQuery, AclQueryResult, Caller, ClientKind, ClientOp, ClientUsage,
+};
 pub(crate) use quotas::{Demand, check_quota_of, quota_of};
 pub use state::Acl;
 pub use table::{ACL_MAX, AclTable, Permission};

@@ -20,7 +20,22 @@ pub struct Caller {
     pub ddl_prefixes: Vec<String>,
 }
 
+/// How the ACL identifies a server or a worker that is a client of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum ClientKind {
+    /// By its name, which is that of its certificate.
+    #[n(0)]
+    Certified,
+    /// It has no certificate, and matches only the client pattern `*`.
+    #[n(1)]
+    Anonymous,
+}
+
 impl Caller {
+    pub(in crate::ledger) fn kind(&self) -> ClientKind {
+        if self.name.is_some() { ClientKind::Certified } else { ClientKind::Anonymous }
+    }
+
     /// Returns whether the client may change the catalog objects with this name.
     pub(in crate::ledger) fn may_change(&self, name: &str) -> bool {
         self.ddl_prefixes.iter().any(|prefix| name.starts_with(prefix))

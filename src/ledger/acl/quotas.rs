@@ -12,6 +12,7 @@ use super::super::command::{Op, Request};
 use super::super::components::ComponentOp;
 use super::super::params::Params;
 use super::super::replication::ReplicationOp;
+use super::super::schedules::OrchOp;
 use super::super::state::Ledger;
 use super::charges::Resource;
 use super::op::Caller;
@@ -105,8 +106,12 @@ impl AclTable {
     /// `None` if there are none.
     pub(crate) fn caller(&self, client: Option<&str>, op: &Op) -> Option<Caller> {
         let Op::Component(op) = op else { return None };
-        // A later ACL must be able to tell an anonymous server from a member.
-        let is_join = matches!(op, ComponentOp::Replication(ReplicationOp::Join { .. }));
+        // A later ACL must be able to tell an anonymous server or worker from a member.
+        let is_join = matches!(
+            op,
+            ComponentOp::Replication(ReplicationOp::Join { .. })
+                | ComponentOp::Schedules(OrchOp::Join { .. } | OrchOp::Time { .. })
+        );
         if client.is_none() && self.allows_all() && !is_join {
             return None;
         }

@@ -5,8 +5,9 @@ use crate::base::suggestions::did_you_mean;
 use crate::base::{CollectTree, Error, Result};
 
 use super::super::key_range::KeyRange;
-use super::super::replication::{ClientKind, GROUP_LOCK_PREFIX, GroupSet, ServerPermissions};
+use super::super::replication::{GROUP_LOCK_PREFIX, GroupSet, ServerPermissions};
 use super::super::snapshot::SnapshotDigest;
+use super::op::ClientKind;
 
 /// Maximum size of the ACL text, in bytes.
 pub const ACL_MAX: usize = 64 << 10;
@@ -309,6 +310,14 @@ impl AclTable {
             Some(ClientKind::Anonymous) => self.client_permissions(None),
             None => self.permissions_on(GroupSet::all(), GroupSet::all()),
         })
+    }
+
+    /// Returns the prefixes of the schedules that the worker `name` may run. `client` is `None` for
+    /// a member.
+    pub(crate) fn schedule_prefixes(&self, name: &str, client: Option<ClientKind>) -> Vec<String> {
+        let Some(kind) = client else { return vec![String::new()] };
+        let certified = (kind == ClientKind::Certified).then_some(name);
+        self.prefixes(certified, Permission::Schedule).map(str::to_owned).collect()
     }
 
     pub(super) fn client_permissions(&self, client: Option<&str>) -> ServerPermissions {

@@ -8,6 +8,7 @@ use crate::base::sync::lock;
 use crate::base::{Key, LedgerTime, SessionId, Token};
 
 use super::super::acl::{Acl, Caller, ClientUsage};
+use super::super::clock::LedgerReading;
 use super::super::component::{
     Component, ComponentContext, LedgerAccess, LockChange, LockHolder, QueryContext,
 };
@@ -18,7 +19,7 @@ use super::super::outcome::{Outcome, TerminationReason};
 use super::super::params::Params;
 use super::super::recovery::{Recovery, RecoveryFloors};
 use super::super::rejection::Rejection;
-use super::super::schedules::OrchestratorState;
+use super::super::schedules::{OrchestratorState, schedules_watch_key};
 use super::all_stripes::{AllStripes, StripeSet};
 use super::common::{CommonState, OpContext};
 use super::session::SessionLiveness;
@@ -123,7 +124,11 @@ impl OpContext<'_> {
         let mut to_wake = cx.to_wake;
         to_wake.sort_unstable();
         to_wake.dedup();
-        self.events.extend(to_wake.into_iter().map(|session| Event::Wake { session }));
+        for session in to_wake {
+            let key = schedules_watch_key((session != SessionId::default()).then_some(session));
+            let version = lock(&common.components.schedules).version();
+            self.events.extend(common.component_change(key.as_bytes(), version));
+        }
         result
     }
 
@@ -195,12 +200,16 @@ impl OpContext<'_> {
         has_changed
     }
 
-    /// Notifies the replication table that the current operation has changed the ACL.
-    fn apply_acl_to_groups(&mut self) {
-        let replication = &self.common.components.replication;
+    /// Notifies the groups and the schedules that the current operation has changed the ACL.
+    fn apply_acl(&mut self) {
+        let (replication, schedules) =
+            (&self.common.components.replication, &self.common.components.schedules);
         let acl = lock(&self.common.components.acl).server_table();
         self.with_component(replication, SessionId(0), None, LockReads::NONE, |replication, cx| {
             replication.apply_acl(&acl, cx);
+        });
+        self.with_component(schedules, SessionId(0), None, LockReads::NONE, |schedules, cx| {
+            schedules.apply_acl(&acl, cx);
         });
     }
 
@@ -275,7 +284,7 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
             .run(op, &mut SessionRunner { stripes: self, session, caller })
             .map_or_else(Outcome::Rejected, Outcome::Component);
         if old_acl.is_some_and(|old| old != server_acl()) {
-            self.cx.apply_acl_to_groups();
+            self.cx.apply_acl();
         }
         outcome
     }
@@ -332,8 +341,13 @@ impl<S: StripeSet> ComponentRunner for SessionRunner<'_, '_, '_, S> {
 }
 
 impl CommonState {
-    /// Executes a component query at ledger time `now`.
-    pub(crate) fn query_component(&self, query: &ComponentQuery, now: u64) -> ComponentResult {
-        self.components.query(query, &QueryContext { now, ledger: self })
+    /// Executes a component query at a reading of the ledger clock.
+    pub(crate) fn query_component(
+        &self,
+        query: &ComponentQuery,
+        clock: LedgerReading,
+    ) -> ComponentResult {
+        let LedgerReading { now_ms: now, period } = clock;
+        self.components.query(query, &QueryContext { now, period, ledger: self })
     }
 }

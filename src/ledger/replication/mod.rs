@@ -38,6 +38,7 @@ mod table;
 mod tests;
 mod topology;
 
+pub use super::acl::ClientKind;
 pub(crate) use group::command::SpecDifference;
 pub use group::election::{REPORT_WAIT, UNSAFE_WAIT};
 pub use group::events::{EventSummary, GroupCounts, LeaseLapse};
@@ -71,7 +72,7 @@ pub use op::{
     ReplicationOp, ReplicationOutcome, ReplicationQuery, ReplicationQueryResult,
     ReplicationRejection, TablePage,
 };
-pub use permissions::{ClientKind, GroupSet, ServerPermissions};
+pub use permissions::{GroupSet, ServerPermissions};
 pub use row::{PageCursor, TableRow, TableSettings};
 pub use scope::TableScope;
 pub use shard::range::{ShardOwner, ShardRange, format_ranges, parse_ranges};

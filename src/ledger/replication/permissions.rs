@@ -63,17 +63,6 @@ impl GroupSet {
     }
 }
 
-/// How the ACL identifies a server that is a client of the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum ClientKind {
-    /// By its name, which is that of its certificate.
-    #[n(0)]
-    Certified,
-    /// It has no certificate, and matches only the client pattern `*`.
-    #[n(1)]
-    Anonymous,
-}
-
 /// A server's permissions on groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ServerPermissions {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 
-use super::super::acl::{AclTable, Permission};
+use super::super::acl::{AclTable, Caller, Permission};
 use super::super::component::{
     Component, ComponentContext, Eligibility, LedgerAccess, LockChange, LockEffect, QueryContext,
 };
@@ -15,8 +15,8 @@ use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::topology::{ALL_GROUPS_TOPIC, topics_of};
 use super::{
-    ClientKind, FinishedMigration, GroupId, GroupPhase, GroupProgress, GroupRow, GroupSet,
-    GroupTopology, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow, PageCursor,
+    FinishedMigration, GroupId, GroupPhase, GroupProgress, GroupRow, GroupSet, GroupTopology,
+    Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow, PageCursor,
     ProcessIdentity, ProgressPage, PromiseUse, REPLICATION_WATCH_KEY, REPORTS_MAX, ReplicaId,
     ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationQuery,
     ReplicationQueryResult, ReplicationRejection, ReplicationTable, ShardRange, TablePage,
@@ -758,9 +758,7 @@ impl Component for ReplicationState {
             self.change(LedgerTime::from_millis(now), Some(cx.ledger), |change| {
                 Ok(match op {
                     ReplicationOp::Join { spec, exited } => {
-                        let kind = client.map(|name| {
-                            name.map_or(ClientKind::Anonymous, |_| ClientKind::Certified)
-                        });
+                        let kind = cx.caller.map(Caller::kind);
                         change.join(requester?, (kind, &acl()), spec, *exited, &is_alive)
                     }
                     ReplicationOp::Observe(observations) => {

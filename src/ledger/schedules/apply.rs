@@ -5,24 +5,19 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::base::text::truncated;
-use crate::base::{CollectTree, Key, SessionId, Token};
+use crate::base::{Key, SessionId, Token};
 
 use super::super::acl::Item;
-use super::super::bounds::KINDS_MAX;
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::ComponentContext;
 use super::super::history::{HistoryEvent, HistoryKind};
 use super::op::{AttemptOutcome, MESSAGE_MAX, OrchInvalidReason, OrchOp, OrchOutcome};
-use super::schedule::{DEFINITION_BYTES_MAX, OverlapPolicy, Schedule, check_labels, is_name};
+use super::schedule::{DEFINITION_BYTES_MAX, OverlapPolicy, Schedule, is_name};
 use super::state::{
     BUDGET_NAMES_MAX, HistoryRecord, OrchestratorState, Pause, Run, RunBudget, RunState,
-    SCHEDULES_MAX, ScheduleEntry, TOMBSTONES_MAX, Worker, encoded_size,
+    SCHEDULES_MAX, ScheduleEntry, TOMBSTONES_MAX, encoded_size,
 };
 use super::tasks::{TaskRecord, unsuccessful_tasks};
-
-/// Soft limit on the number of worker names in `first_seen`. Above the limit, the names of departed
-/// workers are removed.
-const NAMES_MAX: usize = 4096;
 
 /// Truncates a message, note or reason to [`MESSAGE_MAX`] bytes.
 pub fn truncate_message(text: &str) -> String {
@@ -43,12 +38,10 @@ impl OrchestratorState {
                 self.define(schedule, *expected, *now_ms, cx)
             }
             OrchOp::Remove { schedule, expected } => self.remove(schedule, *expected, cx),
-            OrchOp::Join { kinds, labels, version, capacity, now_ms, is_draining } => {
-                self.join(kinds, labels, (*version, *capacity), *is_draining, *now_ms, cx)
-            }
+            OrchOp::Join { spec, now_ms } => self.join(spec, *now_ms, cx),
             OrchOp::Leave => {
                 if let Some((session, _)) = cx.requester {
-                    self.remove_sessions(&|other| other == session);
+                    self.remove_sessions(&[session], cx);
                 }
                 OrchOutcome::Done
             }
@@ -62,14 +55,17 @@ impl OrchestratorState {
                 self.renew(*run, *token, *progress, *has_started, cx)
             }
             OrchOp::FinishTask { run, token, task, ok } => {
-                self.with_task(*run, *token, *task, |task_record| task_record.ended = Some(*ok))
+                self.with_task(*run, *token, *task, cx, |record| record.ended = Some(*ok))
             }
-            OrchOp::Checkpoint { run, token, task, data } => {
+            OrchOp::Checkpoint { run, token, task, data, number } => {
                 if data.len() > super::op::CHECKPOINT_MAX {
                     OrchOutcome::Invalid(OrchInvalidReason::Checkpoint)
                 } else {
-                    self.with_task(*run, *token, *task, |task_record| {
-                        task_record.checkpoint.clone_from(data)
+                    self.with_task(*run, *token, *task, cx, |record| {
+                        if record.checkpoint_number < Some(*number) {
+                            record.checkpoint_number = Some(*number);
+                            record.checkpoint.clone_from(data);
+                        }
                     })
                 }
             }
@@ -133,7 +129,7 @@ impl OrchestratorState {
         // schedule's `created_ms` then becomes `now_ms`, and only later ticks are due. A later tick
         // can have started already only if cluster time has stepped back. `early` records such a
         // tick, which keeps it from starting again.
-        let now_ms = self.effective_time(now_ms).max(self.nominal_ms);
+        let now_ms = self.creation_time(now_ms);
         // Revisions come from one global counter, so a recreated schedule never reuses a revision.
         self.last_revision += 1;
         let (revision, definition) = (self.last_revision, Arc::new(schedule.clone()));
@@ -155,11 +151,14 @@ impl OrchestratorState {
                 // caller's quota allow. Those runs may be waiting only because of an error in the
                 // old definition.
                 for run in &entry.active {
-                    let run = self.runs.get_mut(run);
-                    let Some(run) = run.filter(|r| r.state == RunState::Due && r.attempt == 0)
-                    else {
+                    let Some(run) = self.runs.get_mut(run) else { continue };
+                    if run.state != RunState::Due {
+                        // Its worker applies the new throttles.
+                        cx.wake(run.worker);
+                    }
+                    if run.attempt > 0 {
                         continue;
-                    };
+                    }
                     let run_bytes = run.definition_bytes() - encoded_size(&run.definition) + after;
                     let definition_bytes =
                         self.definition_bytes - run.definition_bytes() + run_bytes;
@@ -279,80 +278,27 @@ impl OrchestratorState {
             self.budgets.remove(name);
         }
         self.note_freed();
+        self.version += 1;
         OrchOutcome::Done
     }
 
     /// Notes a change that may let a queued job start.
-    fn note_freed(&mut self) {
+    pub(super) fn note_freed(&mut self) {
         self.freed_ms = Some(self.current_time());
-        self.touch_common();
-    }
-
-    // ---- workers -------------------------------------------------------------------------------
-
-    fn join(
-        &mut self,
-        kinds: &[String],
-        labels: &BTreeMap<String, String>,
-        (version, capacity): (u32, u32),
-        is_draining: bool,
-        now_ms: i64,
-        cx: &mut ComponentContext<'_>,
-    ) -> OrchOutcome {
-        let Some((session, name)) = cx.requester.clone() else {
-            return OrchOutcome::Invalid(OrchInvalidReason::Worker);
-        };
-        if kinds.iter().any(|k| !is_name(k)) || check_labels(labels).is_err() {
-            return OrchOutcome::Invalid(OrchInvalidReason::Name);
-        }
-        if kinds.len() > KINDS_MAX {
-            return OrchOutcome::Limit { max: KINDS_MAX as u64 };
-        }
-        let now_ms = self.correct_skew(now_ms);
-        let (mut kinds, since_ms) =
-            (kinds.to_vec(), *self.first_seen.entry(name.clone()).or_insert(now_ms));
-        kinds.sort_unstable();
-        kinds.dedup();
-        let registered = self.workers.get(&session.0);
-        let is_new = registered.is_none();
-        let worker = Worker {
-            session,
-            name: name.clone(),
-            kinds,
-            labels: labels.clone(),
-            version,
-            capacity,
-            running: registered.map_or(0, |worker| worker.running),
-            since_ms,
-            is_draining,
-            last_assigned: registered.and_then(|worker| worker.last_assigned),
-        };
-        self.workers.insert(session.0, worker);
-        // Also prune workers whose sessions have expired.
-        self.workers.retain(|id, _| cx.is_alive(SessionId(*id)));
-        if self.first_seen.len() > NAMES_MAX {
-            let alive: BTreeSet<&str> =
-                self.workers.values().map(|w| w.name.as_str()).collect_tree();
-            self.first_seen.retain(|name, _| alive.contains(name.as_str()));
-        }
-        if is_new {
-            let excluding = self.schedules.iter().filter(|(_, entry)| {
-                entry.targets.contains_key(&name) && self.excludes_node(entry, &name)
-            });
-            for id in Vec::from_iter(excluding.map(|(id, _)| id.clone())) {
-                self.forget_node(&id, &name, cx);
-            }
-        }
-        self.note_freed();
-        OrchOutcome::Done
     }
 
     // ---- runs ----------------------------------------------------------------------------------
 
-    /// Fencing check: returns the run if `token` belongs to its current attempt.
-    fn current_attempt(&mut self, run: u64, token: Token) -> Result<&mut Run, OrchOutcome> {
+    /// Fencing check: returns the run if `token` belongs to its current attempt, and that attempt
+    /// to the caller. Tokens are no secret.
+    fn current_attempt(
+        &mut self,
+        run: u64,
+        token: Token,
+        cx: &ComponentContext<'_>,
+    ) -> Result<&mut Run, OrchOutcome> {
         let stale = |r: &Run| r.token != token || r.token.0 == 0;
-        match self.runs.get_mut(&run) {
+        match self.runs.get_mut(&run).filter(|r| cx.caller.is_none_or(|c| r.belongs_to(c))) {
             Some(r) if !stale(r) => Ok(r),
             other => {
                 let current = other.map_or(Token(0), |r| r.token);
@@ -371,7 +317,7 @@ impl OrchestratorState {
         cx: &mut ComponentContext<'_>,
     ) -> OrchOutcome {
         let now = cx.now;
-        let r = match self.current_attempt(run, token) {
+        let r = match self.current_attempt(run, token, cx) {
             Ok(r) => r,
             Err(outcome) => return outcome,
         };
@@ -394,9 +340,10 @@ impl OrchestratorState {
         run: u64,
         token: Token,
         task: u16,
+        cx: &ComponentContext<'_>,
         change: impl FnOnce(&mut TaskRecord),
     ) -> OrchOutcome {
-        match self.current_attempt(run, token) {
+        match self.current_attempt(run, token, cx) {
             Err(outcome) => outcome,
             Ok(r) => match r.tasks.get_mut(usize::from(task)) {
                 None => OrchOutcome::Invalid(OrchInvalidReason::Task),
@@ -417,7 +364,7 @@ impl OrchestratorState {
         now_ms: i64,
         cx: &mut ComponentContext<'_>,
     ) -> OrchOutcome {
-        let end = match self.current_attempt(run, token) {
+        let end = match self.current_attempt(run, token, cx) {
             Err(outcome) => return outcome,
             // Cancellation takes precedence over an outcome that would requeue the run.
             Ok(r)
@@ -472,7 +419,7 @@ impl OrchestratorState {
         if r.token.0 == 0 {
             return;
         }
-        r.token = Token(0);
+        self.assignments.remove(&(r.worker, std::mem::take(&mut r.token)));
         let (worker, until, definition) = (r.worker, r.until, r.definition.clone());
         self.leases.remove(&(until, run));
         if let Some(worker) = self.workers.get_mut(&worker.0) {
@@ -642,6 +589,7 @@ impl OrchestratorState {
             declined_since: None,
             skipped_ticks: 0,
             is_cancelled_by_operator: false,
+            client: None,
         };
         self.definition_bytes += run.definition_bytes();
         self.runs.insert(id, run);
@@ -672,12 +620,9 @@ impl OrchestratorState {
 
     /// Expires up to `limit` overdue run leases.
     pub(super) fn expire_leases(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
-        let before = self.version;
         self.cluster_time_ms = self.time.at(cx.now);
         let now_ms = self.current_time();
-        if self.has_dead_session(&|session| cx.is_alive(session)) {
-            self.remove_sessions(&|session| !cx.is_alive(session));
-        }
+        self.remove_dead_sessions(cx);
         for _ in 0..limit {
             let Some(&(at, run)) = self.leases.first() else { break };
             if at > cx.now {
@@ -686,30 +631,6 @@ impl OrchestratorState {
             self.leases.pop_first();
             self.lose_attempt(run, "worker lost", now_ms, cx);
         }
-        if self.version != before {
-            cx.wake(SessionId(0));
-        }
-    }
-
-    /// Removes the workers and clock reports of the given sessions. Cluster time is not recomputed
-    /// until the next clock report, so a quick node restart does not shift it.
-    pub(super) fn remove_sessions(&mut self, is_dead: &dyn Fn(SessionId) -> bool) {
-        let before = self.workers.len() + self.time.reports.len();
-        self.workers.retain(|id, _| !is_dead(SessionId(*id)));
-        self.time.reports.retain(|_, report| !is_dead(report.session));
-        if self.workers.len() + self.time.reports.len() != before {
-            self.touch_common();
-        }
-    }
-
-    /// Returns whether any worker or clock report belongs to a session that is no longer alive.
-    pub(super) fn has_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
-        let mut known = self
-            .workers
-            .keys()
-            .map(|id| SessionId(*id))
-            .chain(self.time.reports.values().map(|report| report.session));
-        known.any(|session| !is_alive(session))
     }
 
     /// Returns the number of a target's active runs, and the ID of one such run.

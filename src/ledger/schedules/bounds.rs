@@ -8,6 +8,7 @@ use super::super::bounds::{
 use super::op::{CHECKPOINT_MAX, OrchOp};
 use super::schedule::{NAME_MAX, PARAMS_MAX, Schedule, TASKS_MAX};
 use super::targets::TARGET_NODES_MAX;
+use super::workers::WorkerSpec;
 
 fn names<'a>(field: &str, texts: impl IntoIterator<Item = &'a String>) -> Result<()> {
     texts.into_iter().try_for_each(|text| check_bytes(field, text, NAME_MAX))
@@ -56,7 +57,7 @@ pub(super) fn check(op: &OrchOp) -> Result<()> {
     match op {
         OrchOp::Define { schedule, .. } => schedule.validate(),
         OrchOp::Remove { schedule, .. } => names("schedule", [schedule]),
-        OrchOp::Join { kinds, labels, .. } => {
+        OrchOp::Join { spec: WorkerSpec { kinds, labels, .. }, .. } => {
             check_count("kinds", kinds.len(), KINDS_MAX)?;
             names("kinds", kinds)?;
             check_count("labels", labels.len(), LABELS_MAX)?;

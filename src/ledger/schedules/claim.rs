@@ -36,6 +36,9 @@ impl OrchestratorState {
         if claim.target.len() > NAME_MAX {
             return OrchOutcome::Invalid(OrchInvalidReason::Name);
         }
+        if self.is_before_join(entry, &claim.target, claim.tick_ms) {
+            return OrchOutcome::NoEligibleNode;
+        }
         let watermark = entry.watermark(&claim.target);
         // If cluster time has stepped back, the watermark may have been rewound below a tick that
         // has already started. Such a tick is called *early*.
@@ -200,13 +203,11 @@ impl OrchestratorState {
         &mut self,
         definition: &Schedule,
         worker: SessionId,
-        cx: &ComponentContext<'_>,
+        cx: &mut ComponentContext<'_>,
     ) -> Option<OrchOutcome> {
         if !cx.is_alive(worker) {
             // Remove the dead worker so that the driver chooses another one.
-            if self.workers.remove(&worker.0).is_some() {
-                self.touch_common();
-            }
+            self.remove_sessions(&[worker], cx);
             return Some(OrchOutcome::NoEligibleNode);
         }
         let is_exhausted = |(name, amount): (&String, &u32)| {
@@ -290,15 +291,16 @@ impl OrchestratorState {
         r.attempt += 1;
         (r.token, r.worker, r.state) = (token, worker, RunState::Running);
         r.node.clone_from(&w.name);
-        r.is_accepted = false;
+        (r.client, r.is_accepted) = (w.client, false);
+        self.assignments.insert((worker, token), run);
         if r.declined_since.is_none() {
             r.reason.clear();
         }
-        // Retry the tasks that failed in an earlier attempt.
-        r.tasks
-            .iter_mut()
-            .filter(|task_record| task_record.ended == Some(false))
-            .for_each(|task_record| task_record.ended = None);
+        for task in &mut r.tasks {
+            // Retry the tasks that failed in an earlier attempt.
+            task.ended = task.ended.filter(|has_succeeded| *has_succeeded);
+            task.checkpoint_number = None;
+        }
         r.until = cx.now + u64::from(lease_ms.min(ACCEPT_TIMEOUT_MS)) + ROUNDING_MARGIN_MS;
         if r.started_ms == 0 {
             r.started_ms = now_ms;
@@ -385,6 +387,9 @@ impl OrchestratorState {
         }
         if target.len() > NAME_MAX {
             return OrchOutcome::Invalid(OrchInvalidReason::Name);
+        }
+        if self.is_before_join(entry, target, *upto_ms) {
+            return OrchOutcome::NoEligibleNode;
         }
         let watermark = entry.watermark(target);
         let early = self.early.get(schedule).and_then(|targets| targets.get(target));

@@ -1,15 +1,16 @@
 //! Implements the ledger's [`Component`] interface for the orchestrator (the job scheduler).
 
-use crate::base::{Result, SessionId};
+use crate::base::{Key, Result, SessionId};
 
-use super::super::component::{Component, ComponentContext, QueryContext};
+use super::super::clock::LedgerReading;
+use super::super::component::{Component, ComponentContext, LockChange, QueryContext};
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
-use super::bounds;
 use super::op::{OrchOp, OrchOutcome};
 use super::query::{OrchQuery, OrchQueryResult};
 use super::snapshot::OrchImage;
 use super::state::OrchestratorState;
+use super::{DRIVER_KEY, SCHEDULES_WATCH_KEY, bounds};
 
 impl Component for OrchestratorState {
     type Op = OrchOp;
@@ -35,8 +36,8 @@ impl Component for OrchestratorState {
         op: &OrchOp,
         cx: &mut ComponentContext<'_>,
     ) -> std::result::Result<OrchOutcome, Rejection> {
-        // Reject operations from an expired session. The driver submits its operations without a
-        // session, as session 0, so those operations are exempt.
+        // Reject operations from an expired session. Proposals and the operations of an attempt
+        // have no session, so they are exempt.
         if cx.session.0 != 0 && cx.requester.is_none() {
             return Err(Rejection::NoSession);
         }
@@ -50,7 +51,7 @@ impl Component for OrchestratorState {
     }
 
     fn query(&self, query: &OrchQuery, cx: &QueryContext<'_>) -> OrchQueryResult {
-        self.execute_query(query, cx.now)
+        self.execute_query(query, LedgerReading { now_ms: cx.now, period: cx.period })
     }
 
     fn recover(&mut self, recovery: Recovery, cx: &mut ComponentContext<'_>) {
@@ -70,7 +71,7 @@ impl Component for OrchestratorState {
     }
 
     fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
-        self.has_dead_session(is_alive)
+        self.sessions().any(|session| !is_alive(session))
     }
 
     fn expire(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
@@ -78,7 +79,21 @@ impl Component for OrchestratorState {
     }
 
     fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
-        self.remove_sessions(&|other| other == session);
-        cx.wake(SessionId(0));
+        self.cluster_time_ms = self.time.at(cx.now);
+        self.remove_sessions(&[session], cx);
+    }
+
+    fn tracks(&self, lock: &Key) -> bool {
+        lock.as_bytes() == DRIVER_KEY
+    }
+
+    fn lock_changed(&mut self, _: &Key, change: LockChange, cx: &mut ComponentContext<'_>) {
+        if let LockChange::Holder(token) = change {
+            self.set_driver(token.is_some(), cx);
+        }
+    }
+
+    fn watch_revision(&self) -> Option<(&'static [u8], u64)> {
+        Some((SCHEDULES_WATCH_KEY, self.version))
     }
 }

@@ -13,6 +13,7 @@ use crate::base::tagged::{Decode, Encode};
 use super::schedule::{RunScope, Schedule};
 use super::state::{OrchestratorState, Run, RunState, ScheduleEntry, Worker};
 use super::time::MAX_SKEW_MS;
+use super::workers::DriverLock;
 
 /// A job is *overdue* once it has been due for this long, in ms.
 const OVERDUE_MS: i64 = 60_000;
@@ -130,6 +131,13 @@ impl Inspection<'_> {
     fn standstill(&self) -> Option<String> {
         if self.state.workers.is_empty() {
             return Some("no worker is registered".to_owned());
+        }
+        if let DriverLock::Free { since } = self.state.driver
+            && self.clock >= since + DISPATCH_MS as u64
+        {
+            let reason = "no node is driving; a worker needs the option `drive`, and a client also \
+                          the `schedule` permission on all names";
+            return Some(reason.to_owned());
         }
         if let Some(upto_ms) = self.state.future_watermark(self.entry, self.clock) {
             return Some(format!(
@@ -281,7 +289,7 @@ impl Inspection<'_> {
     fn idle_driver(&self) -> Option<String> {
         let freed_ms = self.state.freed_ms.max(self.state.paused_until(self.entry));
         let is_recent = freed_ms.is_some_and(|at| self.now_ms.saturating_sub(at) < DISPATCH_MS);
-        (!is_recent).then(|| "no node is driving, or the cluster rejects its claims".to_owned())
+        (!is_recent).then(|| "the driver is stalled, or the cluster rejects its claims".to_owned())
     }
 }
 

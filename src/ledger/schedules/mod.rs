@@ -48,6 +48,7 @@ mod batch;
 mod bounds;
 #[cfg(feature = "cluster")]
 pub mod calendar;
+mod changes;
 mod claim;
 mod component;
 mod health;
@@ -61,9 +62,14 @@ mod state;
 mod targets;
 mod tasks;
 mod time;
+mod worker_view;
+mod workers;
+
+use crate::base::{Key, SessionId};
 
 pub use apply::truncate_message;
 pub(in crate::ledger) use batch::{ScheduleRejection, ScheduleValidator};
+pub use changes::{ChangeCursor, Registrations, RunSummary, ScheduleChanges, ScheduleSummary};
 pub use health::{ProblemKind, ScheduleProblem};
 pub use op::{
     AttemptOutcome, CHECKPOINT_MAX, Claim, MESSAGE_MAX, OrchInvalidReason, OrchOp, OrchOutcome,
@@ -84,4 +90,19 @@ pub use state::{
 pub use targets::{TARGET_NODES_MAX, TARGET_RECORDS_MAX, TargetRecord};
 pub use tasks::{TaskRecord, TaskState};
 pub(crate) use time::count_early;
-pub use time::{ClusterTime, MAX_SKEW_MS};
+pub use time::{ClockOffsets, ClusterTime, MAX_SKEW_MS};
+pub use worker_view::{AssignedAttempt, WorkerQuery, WorkerView};
+pub use workers::{DriverLock, WorkerSpec};
+
+/// The lock whose holder is the driver.
+pub const DRIVER_KEY: &[u8] = b"tenure/orchestrator/driver";
+/// The watch key that fires for every change that the driver must see.
+pub const SCHEDULES_WATCH_KEY: &[u8] = b"tenure/schedules";
+
+/// Returns the watch key that fires when the [`WorkerView`] of `session` changes, other than by the
+/// passing of time. Without a session, returns [`SCHEDULES_WATCH_KEY`].
+#[expect(clippy::expect_used, reason = "the key has at most 37 bytes")]
+pub fn schedules_watch_key(session: Option<SessionId>) -> Key {
+    let topic = session.map(|session| format!("/{}", session.0)).unwrap_or_default();
+    Key::new(&[SCHEDULES_WATCH_KEY, topic.as_bytes()].concat()).expect("a valid key")
+}

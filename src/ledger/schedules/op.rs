@@ -2,13 +2,12 @@
 //!
 //! A *singleton* schedule has the whole cluster as its only target.
 
-use std::collections::BTreeMap;
-
 use crate::base::error::Error;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{SessionId, Status, Token};
 
 use super::schedule::{DEFINITION_BYTES_MAX, Schedule};
+use super::workers::WorkerSpec;
 
 /// Maximum size of a checkpoint, in bytes.
 pub const CHECKPOINT_MAX: usize = 64 << 10;
@@ -189,25 +188,12 @@ pub enum OrchOp {
     /// Registers the calling session as a worker.
     #[n(2)]
     Join {
-        /// Task kinds that the worker has handlers for.
+        /// The worker.
         #[n(0)]
-        kinds: Vec<String>,
-        /// Worker labels.
-        #[n(1)]
-        labels: BTreeMap<String, String>,
-        /// Worker version. The worker is eligible only for schedules whose `min_version` is not
-        /// higher.
-        #[n(2)]
-        version: u32,
-        /// Maximum number of concurrent runs; 0 for no limit.
-        #[n(3)]
-        capacity: u32,
+        spec: WorkerSpec,
         /// The proposer's wall clock.
-        #[n(4)]
+        #[n(1)]
         now_ms: i64,
-        /// See [`super::Worker::is_draining`].
-        #[n(5)]
-        is_draining: bool,
     },
     /// Deregisters the calling session as a worker and drops its clock report.
     #[n(3)]
@@ -341,6 +327,10 @@ pub enum OrchOp {
         /// Checkpoint data, at most [`CHECKPOINT_MAX`] bytes.
         #[cbor(n(3), with = "tagged::bytes")]
         data: Vec<u8>,
+        /// Increases with each checkpoint of the attempt. A client may send a request twice, and
+        /// the late copy must not replace a newer checkpoint.
+        #[n(4)]
+        number: u64,
     },
     /// Records the outcome of an attempt.
     #[n(11)]
@@ -451,7 +441,7 @@ impl OrchOp {
     }
 
     /// Returns whether the operation is idempotent: a retry leaves the same state and returns a
-    /// valid outcome.
+    /// valid outcome. `Join` and `Leave` are not, because a late copy of one would undo the other.
     pub(crate) fn is_idempotent(&self) -> bool {
         match self {
             OrchOp::Define { expected, .. } => return expected.is_none(),
@@ -460,13 +450,12 @@ impl OrchOp {
         }
         matches!(
             self,
-            OrchOp::Join { .. }
-                | OrchOp::Leave
-                | OrchOp::Pause { .. }
+            OrchOp::Pause { .. }
                 | OrchOp::Unpause { .. }
                 | OrchOp::Renew { .. }
                 | OrchOp::FinishTask { .. }
                 | OrchOp::Checkpoint { .. }
+                | OrchOp::Finish { .. }
                 | OrchOp::Budget { .. }
                 | OrchOp::Time { .. }
                 | OrchOp::Reset { .. }

@@ -8,19 +8,37 @@ use serde::{Serialize, Serializer};
 
 use crate::base::suggestions::did_you_mean;
 use crate::base::tagged::{self, Decode, Encode};
-use crate::base::{CollectTree, SessionId, Token};
+use crate::base::{CollectTree, Token};
 
+use super::super::clock::LedgerReading;
+use super::changes::{ChangeCursor, ScheduleChanges};
 use super::health::ScheduleProblem;
 use super::schedule::Schedule;
 use super::state::{
     HistoryRecord, OrchCounts, OrchestratorState, Pause, Run, RunBudget, RunState, ScheduleEntry,
-    TOMBSTONES_MAX, Worker,
+    Worker,
 };
 use super::tasks::{TaskState, states};
-use super::time::ClusterTime;
+use super::worker_view::{WorkerQuery, WorkerView};
 
 /// Maximum number of problems, and of times of success, in an [`OrchestratorStatus`].
 const STATUS_ITEMS_MAX: usize = 1_000;
+/// Size at which a page ends, in bytes.
+const PAGE_BYTES: usize = 128 << 10;
+/// Number of runs that [`OrchQuery::LongestRuns`] considers in each schedule.
+const RECENT_RUNS: usize = 10;
+
+/// Takes items until they fill a page.
+pub(super) fn take_page<T: Encode<()>>(mut items: impl Iterator<Item = T>) -> Vec<T> {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    while bytes < PAGE_BYTES
+        && let Some(item) = items.next()
+    {
+        bytes += tagged::length(&item);
+        page.push(item);
+    }
+    page
+}
 
 /// A query of the orchestrator state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -61,6 +79,25 @@ pub enum OrchQuery {
     /// The [`OrchestratorStatus`].
     #[n(5)]
     Status,
+    /// The driver's next page of changes.
+    #[n(6)]
+    Changes(#[n(0)] ChangeCursor),
+    /// What concerns one worker.
+    #[n(7)]
+    Worker(#[n(0)] WorkerQuery),
+    /// Why no worker can execute the schedule with this ID.
+    #[n(8)]
+    Unschedulable(#[n(0)] String),
+    /// A page of the schedules that have an attribute and have run, ordered by ID.
+    #[n(9)]
+    LongestRuns {
+        /// The name of the attribute.
+        #[n(0)]
+        attribute: String,
+        /// Exclusive lower bound on the ID.
+        #[n(1)]
+        after: String,
+    },
 }
 
 /// Result of an [`OrchQuery`].
@@ -99,6 +136,21 @@ pub enum OrchQueryResult {
     /// Result of [`OrchQuery::Status`].
     #[n(7)]
     Status(#[n(0)] Box<OrchestratorStatus>),
+    /// Result of [`OrchQuery::Changes`].
+    #[serde(skip)]
+    #[n(8)]
+    Changes(#[n(0)] Box<ScheduleChanges>),
+    /// Result of [`OrchQuery::Worker`].
+    #[serde(skip)]
+    #[n(9)]
+    Worker(#[n(0)] Box<WorkerView>),
+    /// Result of [`OrchQuery::Unschedulable`]; `NotFound` if there is no such reason.
+    #[n(10)]
+    Unschedulable(#[n(0)] String),
+    /// Result of [`OrchQuery::LongestRuns`]: each schedule, with the duration of the longest of its
+    /// recent runs in ms. Empty after the last page.
+    #[n(11)]
+    LongestRuns(#[n(0)] Vec<(Schedule, i64)>),
 }
 
 /// A schedule and its current state.
@@ -246,17 +298,17 @@ pub struct OrchestratorStatus {
 }
 
 impl OrchestratorState {
-    /// Executes a query. `now` is the ledger clock, in ms.
-    pub fn execute_query(&self, query: &OrchQuery, now: u64) -> OrchQueryResult {
+    /// Executes a query at a reading of the ledger clock.
+    pub fn execute_query(&self, query: &OrchQuery, clock: LedgerReading) -> OrchQueryResult {
+        let now = clock.now_ms;
         let result = match query {
             OrchQuery::Schedule(id) => {
                 let info = self.schedules.get(id).map(|entry| self.schedule_info(entry, now));
                 info.map(Box::new).map(OrchQueryResult::Schedule)
             }
             OrchQuery::Schedules { after, limit } => {
-                let range = (std::ops::Bound::Excluded(after.as_str()), std::ops::Bound::Unbounded);
-                let page = self.schedules.range::<str, _>(range).take(*limit as usize);
-                let page = page.map(|(_, entry)| self.schedule_info(entry, now));
+                let page = self.schedules_after(after).take(*limit as usize);
+                let page = page.map(|entry| self.schedule_info(entry, now));
                 Some(OrchQueryResult::Schedules(page.collect()))
             }
             OrchQuery::History { schedule, limit } => self.schedules.get(schedule).map(|entry| {
@@ -278,8 +330,35 @@ impl OrchestratorState {
                 Some(OrchQueryResult::Runs(runs.map(|run| self.run_info(run, now)).collect()))
             }
             OrchQuery::Status => Some(OrchQueryResult::Status(Box::new(self.status(now)))),
+            OrchQuery::Changes(cursor) => {
+                Some(OrchQueryResult::Changes(Box::new(self.changes_after(*cursor, now))))
+            }
+            OrchQuery::Worker(query) => {
+                Some(OrchQueryResult::Worker(Box::new(self.worker_view(*query, clock))))
+            }
+            OrchQuery::Unschedulable(id) => self.schedules.get(id).and_then(|entry| {
+                self.unschedulable_reason(&entry.definition).map(OrchQueryResult::Unschedulable)
+            }),
+            OrchQuery::LongestRuns { attribute, after } => {
+                Some(OrchQueryResult::LongestRuns(self.longest_runs(attribute, after)))
+            }
         };
         result.unwrap_or(OrchQueryResult::NotFound)
+    }
+
+    fn schedules_after(&self, id: &str) -> impl Iterator<Item = &ScheduleEntry> {
+        let range = (std::ops::Bound::Excluded(id), std::ops::Bound::Unbounded);
+        self.schedules.range::<str, _>(range).map(|(_, entry)| entry)
+    }
+
+    fn longest_runs(&self, attribute: &str, after: &str) -> Vec<(Schedule, i64)> {
+        take_page(self.schedules_after(after).filter_map(|entry| {
+            entry.definition.attributes.get(attribute)?;
+            let started = entry.history.iter().rev().filter(|record| record.started_ms != 0);
+            let durations = started.map(|record| record.ended_ms - record.started_ms);
+            let longest_ms = durations.take(RECENT_RUNS).max()?;
+            Some((Schedule::clone(&entry.definition), longest_ms))
+        }))
     }
 
     fn schedule_info(&self, entry: &ScheduleEntry, now: u64) -> ScheduleInfo {
@@ -329,7 +408,7 @@ impl OrchestratorState {
 
     /// Explains, in human-readable form, why no worker can execute a schedule. Returns `None` if an
     /// eligible worker exists or no worker is registered.
-    pub fn unschedulable_reason(&self, schedule: &Schedule) -> Option<String> {
+    pub(super) fn unschedulable_reason(&self, schedule: &Schedule) -> Option<String> {
         if self.workers.is_empty() || self.workers.values().any(|w| w.is_eligible(schedule)) {
             return None;
         }
@@ -343,7 +422,9 @@ impl OrchestratorState {
                     did_you_mean(&task.kind, known)
                 )
             }
-            None => "no worker has all the required handlers, labels and version".to_owned(),
+            None => {
+                "no worker has all the required handlers, labels, version and permission".to_owned()
+            }
         })
     }
 
@@ -375,33 +456,12 @@ impl OrchestratorState {
         }
     }
 
-    // ---- accessors for the node's own threads ---------------------------------------------------
+    // ---- accessors ------------------------------------------------------------------------------
 
     /// Returns the state version. Nodes cache parts of this state, and the version increases with
     /// every change that those caches must see.
     pub fn version(&self) -> u64 {
         self.version
-    }
-
-    /// Returns the latest wall time at which the driver dispatched work, in Unix ms.
-    pub fn nominal_ms(&self) -> i64 {
-        self.nominal_ms
-    }
-
-    /// Returns the nodes' clock reports and the cluster time.
-    pub fn time(&self) -> &ClusterTime {
-        &self.time
-    }
-
-    /// Returns a schedule's early ticks, by target. An early tick has already started, but is above
-    /// the watermark again because cluster time stepped back.
-    pub fn early(&self, schedule: &str) -> BTreeMap<String, BTreeSet<i64>> {
-        self.early.get(schedule).cloned().unwrap_or_default()
-    }
-
-    /// Returns an order-sensitive digest of all run starts and outcomes.
-    pub fn history_digest(&self) -> u64 {
-        self.history_digest
     }
 
     /// Returns the total number of runs ever created.
@@ -414,24 +474,6 @@ impl OrchestratorState {
         self.counts
     }
 
-    /// Returns the global pause, if any.
-    pub fn paused(&self) -> Option<&Pause> {
-        self.paused.as_ref()
-    }
-
-    /// Returns the schedules changed after `version`, ordered by last change.
-    pub fn changed_since(&self, version: u64) -> impl Iterator<Item = &ScheduleEntry> {
-        self.changes.range(version + 1..).filter_map(|(_, id)| self.schedules.get(id))
-    }
-
-    /// Returns the IDs of the schedules removed after `version`, or `None` if some of them may have
-    /// been forgotten.
-    pub fn removed_since(&self, version: u64) -> Option<Vec<String>> {
-        let removed: Vec<String> =
-            self.removed.range(version + 1..).map(|(_, id)| id.clone()).collect();
-        (removed.len() < TOMBSTONES_MAX).then_some(removed)
-    }
-
     /// Returns the schedule with this ID.
     pub fn schedule(&self, id: &str) -> Option<&ScheduleEntry> {
         self.schedules.get(id)
@@ -440,11 +482,6 @@ impl OrchestratorState {
     /// Returns the active run with this ID.
     pub fn run(&self, id: u64) -> Option<&Run> {
         self.runs.get(&id)
-    }
-
-    /// Returns the runs currently assigned to a worker.
-    pub fn runs_of(&self, worker: SessionId) -> impl Iterator<Item = &Run> {
-        self.runs.values().filter(move |r| r.worker == worker && r.token.0 != 0)
     }
 
     /// Returns the registered workers.

@@ -7,6 +7,7 @@ use super::super::component::ComponentContext;
 use super::super::recovery::Recovery;
 use super::state::{OrchestratorState, RunState};
 use super::time::ClusterTime;
+use super::workers::DriverLock;
 
 impl OrchestratorState {
     pub(super) fn force_recovery(&mut self, recovery: Recovery, cx: &mut ComponentContext<'_>) {
@@ -20,6 +21,7 @@ impl OrchestratorState {
             self.skip_ticks_upto(floor_ms);
             self.abandon_waiting_runs(floor_ms, cx);
         }
+        self.driver = DriverLock::Free { since: cx.now };
         self.touch_common();
     }
 

@@ -10,6 +10,7 @@ use super::state::{
     OrchCounts, OrchestratorState, Pause, Run, RunBudget, ScheduleEntry, Worker, encoded_size,
 };
 use super::time::ClusterTime;
+use super::workers::DriverLock;
 
 /// Maximum number of schedules or runs per snapshot part.
 const PART_ITEMS: usize = 64;
@@ -29,13 +30,16 @@ pub enum OrchImage {
         nominal_ms: i64,
         /// Cumulative counters.
         #[n(2)]
-        counts: OrchCounts,
+        counts: Box<OrchCounts>,
         /// The global pause, if any.
         #[cbor(n(3), decode_with = "tagged::optional")]
         paused: Option<Pause>,
-        /// When a worker or a budget last became available, in Unix ms.
+        /// When a worker, a budget or a driver last became available, in Unix ms.
         #[n(4)]
         freed_ms: Option<i64>,
+        /// The state of the driver's lock.
+        #[n(5)]
+        driver: DriverLock,
     },
     /// Schedules, ordered by ID.
     #[n(1)]
@@ -98,9 +102,10 @@ impl OrchestratorState {
                 self.common_version,
             ],
             nominal_ms: self.nominal_ms,
-            counts: self.counts,
+            counts: Box::new(self.counts),
             paused: self.paused.clone(),
             freed_ms: self.freed_ms,
+            driver: self.driver,
         })?;
         let items = workers.chain(names).chain(budgets).chain(removed);
         split(items, usize::MAX, |part| out(OrchImage::Items(part)))?;
@@ -131,11 +136,10 @@ impl OrchestratorState {
         }
     }
 
-    /// Loads one snapshot part and rebuilds the derived fields `changes`, `leases` and
-    /// `definition_bytes`.
+    /// Loads one snapshot part and rebuilds the derived fields.
     pub(super) fn read_part(&mut self, part: OrchImage) {
         match part {
-            OrchImage::Common { numbers, nominal_ms, counts, paused, freed_ms } => {
+            OrchImage::Common { numbers, nominal_ms, counts, paused, freed_ms, driver } => {
                 [
                     self.version,
                     self.last_revision,
@@ -143,8 +147,8 @@ impl OrchestratorState {
                     self.history_digest,
                     self.common_version,
                 ] = numbers;
-                (self.nominal_ms, self.counts, self.paused) = (nominal_ms, counts, paused);
-                self.freed_ms = freed_ms;
+                (self.nominal_ms, self.counts, self.paused) = (nominal_ms, *counts, paused);
+                (self.freed_ms, self.driver) = (freed_ms, driver);
             }
             OrchImage::Items(items) => items.into_iter().for_each(|item| self.load_item(item)),
             OrchImage::Schedules(entries) => {
@@ -164,6 +168,7 @@ impl OrchestratorState {
                 for run in runs {
                     if run.token.0 != 0 {
                         self.leases.insert((run.until, run.id));
+                        self.assignments.insert((run.worker, run.token), run.id);
                     }
                     self.definition_bytes += run.definition_bytes();
                     self.runs.insert(run.id, run);

@@ -9,11 +9,13 @@ use std::sync::Arc;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{SessionId, Token};
 
+use super::super::acl::{Caller, ClientKind};
 use super::op::{AttemptOutcome, SkipReason};
 use super::schedule::{DEFINITION_BYTES_MAX, Schedule};
 use super::targets::TargetRecord;
 use super::tasks::{TaskRecord, TaskState};
 use super::time::{ClusterTime, EarlyTicks};
+use super::workers::DriverLock;
 
 /// Maximum number of history records per schedule.
 pub const HISTORY_MAX: usize = 100;
@@ -189,6 +191,9 @@ pub struct Run {
     /// True if an operator has cancelled the run, so that its end is no problem.
     #[n(26)]
     pub is_cancelled_by_operator: bool,
+    /// [`Worker::client`] of the current or last attempt.
+    #[cbor(n(27), decode_with = "tagged::optional")]
+    pub client: Option<ClientKind>,
 }
 
 /// An entry in a schedule's history: a finished run, or a range of skipped ticks.
@@ -284,19 +289,33 @@ pub struct Worker {
     #[serde(skip)]
     #[n(9)]
     pub last_assigned: Option<u64>,
+    /// True if no later process will have the worker's name. It is then a target of `each_node`
+    /// schedules only while it is registered.
+    #[serde(skip)]
+    #[n(10)]
+    pub has_generated_name: bool,
+    /// How the ACL identifies the worker; `None` for a member.
+    #[serde(skip)]
+    #[cbor(n(11), decode_with = "tagged::optional")]
+    pub client: Option<ClientKind>,
+    /// The prefixes of the schedules that the ACL lets it run.
+    #[serde(skip)]
+    #[n(12)]
+    pub prefixes: Vec<String>,
 }
 
 impl Worker {
-    /// Returns whether the worker is eligible for a schedule: it has the required handlers, labels
-    /// and version.
+    /// Returns whether the worker is eligible for a schedule: it has the required handlers, labels,
+    /// version and permission.
     pub fn is_eligible(&self, schedule: &Schedule) -> bool {
         !self.is_excluded(schedule)
             && schedule.tasks.iter().all(|task| self.kinds.binary_search(&task.kind).is_ok())
     }
 
-    /// Returns whether the worker lacks the labels or the version that a schedule requires.
+    /// Returns whether the worker lacks the labels, the version or the permission for a schedule.
     pub(super) fn is_excluded(&self, schedule: &Schedule) -> bool {
-        self.version < schedule.min_version
+        !self.prefixes.iter().any(|prefix| schedule.id.starts_with(prefix))
+            || self.version < schedule.min_version
             || schedule.tasks.iter().any(|task| self.version < task.min_version)
             || schedule.requires.iter().any(|(label, value)| self.labels.get(label) != Some(value))
     }
@@ -504,8 +523,9 @@ pub struct OrchestratorState {
     pub(super) version: u64,
     /// Latest wall time at which the driver dispatched work, in Unix ms.
     pub(super) nominal_ms: i64,
-    /// When a worker or a budget last became available, in Unix ms.
+    /// When a worker, a budget or a driver last became available, in Unix ms.
     pub(super) freed_ms: Option<i64>,
+    pub(super) driver: DriverLock,
     pub(super) time: ClusterTime,
     /// Cluster time of the operation being applied, in Unix ms. Derived from `time`.
     pub(super) cluster_time_ms: Option<i64>,
@@ -526,10 +546,12 @@ pub struct OrchestratorState {
     /// IDs of removed schedules, by the state version of the removal. Nodes use these tombstones to
     /// remove the schedules from their caches.
     pub(super) removed: BTreeMap<u64, String>,
-    /// Version at which the workers, budgets, cluster time or global pause last changed.
+    /// Version at which the workers' registrations, cluster time or global pause last changed.
     pub(super) common_version: u64,
     /// Expiry index: (lease expiry, run ID). Derived from `runs`.
     pub(super) leases: BTreeSet<(u64, u64)>,
+    /// The run of each attempt, by worker and token. Derived from `runs`.
+    pub(super) assignments: BTreeMap<(SessionId, Token), u64>,
     /// Bytes counted against [`DEFINITION_BYTES_MAX`]. Derived from `schedules` and `runs`.
     pub(super) definition_bytes: u64,
     /// Schedule IDs by the version of their last change. Derived from `schedules`.
@@ -537,6 +559,12 @@ pub struct OrchestratorState {
 }
 
 impl Run {
+    /// Returns whether `caller` is the client that the current attempt was assigned to.
+    pub(super) fn belongs_to(&self, caller: &Caller) -> bool {
+        self.client == Some(caller.kind())
+            && caller.name.as_ref().is_none_or(|name| *name == self.node)
+    }
+
     /// Returns whether workers have declined a tick until it is too late to start it.
     pub(super) fn is_past_deadline(&self, now_ms: i64) -> bool {
         let late_ms =

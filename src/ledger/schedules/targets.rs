@@ -37,6 +37,10 @@ pub struct TargetRecord {
 }
 
 impl ScheduleEntry {
+    fn is_per_node(&self) -> bool {
+        matches!(self.definition.scope, Some(RunScope::EachNode { .. }))
+    }
+
     /// Returns the record of a target. At the limit, a new one displaces the least recently run.
     pub(super) fn target_mut(&mut self, target: &str) -> &mut TargetRecord {
         if self.targets.len() >= TARGET_RECORDS_MAX && !self.targets.contains_key(target) {
@@ -83,18 +87,46 @@ impl OrchestratorState {
         target.earlier_lock_skip_ms = target.last_lock_skip_ms.replace(now_ms);
     }
 
-    /// Returns whether `node` is a worker that a per-node schedule's labels or version exclude.
+    /// Returns whether a per-node schedule does not apply to `node`: the ledger does not know that
+    /// name, or the worker lacks the labels, the version or the permission.
     pub(super) fn excludes_node(&self, entry: &ScheduleEntry, node: &str) -> bool {
         // A restarted node may be registered twice. Its newer session is the live one.
         let worker = || self.workers.values().rfind(|worker| worker.name == node);
-        matches!(entry.definition.scope, Some(RunScope::EachNode { .. }))
-            && worker().is_some_and(|worker| worker.is_excluded(&entry.definition))
+        entry.is_per_node()
+            && (!self.first_seen.contains_key(node)
+                || worker().is_some_and(|worker| worker.is_excluded(&entry.definition)))
+    }
+
+    /// Returns whether a tick of a per-node schedule is not one of `node`'s. The watermark cannot
+    /// tell, because that of a generated name is forgotten.
+    pub(super) fn is_before_join(&self, entry: &ScheduleEntry, node: &str, tick_ms: i64) -> bool {
+        entry.is_per_node() && self.first_seen.get(node).is_none_or(|since| tick_ms <= *since)
+    }
+
+    /// Forgets each of `nodes` in the schedules that exclude it.
+    pub(super) fn forget_excluded(&mut self, nodes: &[String], cx: &mut ComponentContext<'_>) {
+        if nodes.is_empty() {
+            return;
+        }
+        let mut excluded = Vec::new();
+        for (id, entry) in self.schedules.iter().filter(|(_, entry)| entry.is_per_node()) {
+            let nodes = nodes.iter().filter(|node| self.excludes_node(entry, node));
+            excluded.extend(nodes.map(|node| (id.clone(), node)));
+        }
+        for (id, node) in excluded {
+            self.forget_node(&id, node, cx);
+        }
     }
 
     /// Forgets a node that a per-node schedule excludes, with the ticks that wait for it.
     pub(super) fn forget_node(&mut self, id: &str, node: &str, cx: &mut ComponentContext<'_>) {
         let Some(entry) = self.schedules.get_mut(id) else { return };
         entry.targets.remove(node);
+        if !self.first_seen.contains_key(node) {
+            entry.watermarks.remove(node);
+            self.early.get_mut(id).and_then(|targets| targets.remove(node));
+            self.early.retain(|_, targets| !targets.is_empty());
+        }
         entry.buffer.retain(|(target, _)| target != node);
         let runs = entry.active.iter().filter_map(|run| self.runs.get(run));
         let waiting = runs.filter(|run| run.target == node && run.state == RunState::Due);

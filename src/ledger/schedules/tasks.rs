@@ -17,6 +17,10 @@ pub struct TaskRecord {
     #[serde(skip)]
     #[cbor(n(1), with = "tagged::bytes")]
     pub checkpoint: Vec<u8>,
+    /// The number of that checkpoint, if the current attempt has saved it.
+    #[serde(skip)]
+    #[n(2)]
+    pub checkpoint_number: Option<u64>,
 }
 
 /// State of a task.

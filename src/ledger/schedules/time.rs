@@ -8,7 +8,8 @@
 //! stores each report as an offset from the ledger clock (the replicated monotonic clock that
 //! expires leases). Cluster time is the ledger clock plus the median offset, so one wrong clock out
 //! of three has no effect. With an even number of reports, there are two middle offsets, and the
-//! ledger picks whichever is closer to the offset already in use.
+//! ledger picks whichever is closer to the offset already in use. A client counts only if it may
+//! run every schedule. The others report too, and so learn how far their clocks are off.
 //!
 //! Many operations carry a reading of their proposer's wall clock. The ledger uses that reading if
 //! it is within [`MAX_SKEW_MS`] of cluster time, and uses cluster time otherwise.
@@ -26,37 +27,56 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::tagged::{Decode, Encode};
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{CollectTree, SessionId};
 
+use super::super::acl::{AclTable, ClientKind};
 use super::super::component::ComponentContext;
 use super::op::{OrchInvalidReason, OrchOutcome};
 use super::state::{HISTORY_MAX, OrchestratorState, ScheduleEntry};
 
 /// Maximum accepted skew between a proposer's clock and cluster time, in ms.
 pub const MAX_SKEW_MS: i64 = 5_000;
-/// Adjustments of cluster time up to this size, in ms, do not increment the state version. Clock
-/// jitter therefore does not make nodes refresh their cached copies of the state.
+/// Adjustments of cluster time up to this size, in ms, are no change for the driver. Clock jitter
+/// therefore does not make it plan again.
 const MINOR_ADJUSTMENT_MS: i64 = 1_000;
 /// Upper bound for reported times, in Unix ms: the year 9000.
 const LATEST_MS: i64 = 221_845_392_000_000;
 
-/// One node's wall clock report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+/// One session's wall clock report.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClockReport {
+    /// The session's name.
     #[n(0)]
-    pub(super) session: SessionId,
+    name: String,
     /// The node's wall clock minus the ledger clock, in ms.
     #[n(1)]
     offset_ms: i64,
+    /// How the ACL identifies the node; `None` for a member.
+    #[cbor(n(2), decode_with = "tagged::optional")]
+    client: Option<ClientKind>,
+    /// Whether the node may affect cluster time, and drive.
+    #[n(3)]
+    is_trusted: bool,
+}
+
+/// How far a reported wall clock is ahead of other clocks, in ms. It is negative if that is behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ClockOffsets {
+    /// Its offset from the ledger clock.
+    #[n(0)]
+    pub ledger_ms: i64,
+    /// Its offset from cluster time; `None` while there is no cluster time.
+    #[n(1)]
+    pub cluster_ms: Option<i64>,
 }
 
 /// The nodes' clock reports and the cluster time derived from them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ClusterTime {
-    /// Latest report of each node, by node name.
+    /// Latest report of each session.
     #[n(0)]
-    pub(super) reports: BTreeMap<String, ClockReport>,
+    pub(super) reports: BTreeMap<u64, ClockReport>,
     /// Cluster time minus the ledger clock, in ms; `None` before the first report.
     #[n(1)]
     offset_ms: Option<i64>,
@@ -72,34 +92,59 @@ pub(crate) fn count_early(ticks: Option<&BTreeSet<i64>>, from_ms: i64, upto_ms: 
     later.take_while(|tick_ms| **tick_ms <= upto_ms).count() as u64
 }
 
+fn covers_all(prefixes: &[String]) -> bool {
+    prefixes.iter().any(String::is_empty)
+}
+
 impl ClusterTime {
     /// Converts a ledger clock reading to cluster time, in Unix ms; `None` before the first report.
     pub(super) fn at(&self, clock: u64) -> Option<i64> {
         self.offset_ms.map(|offset| offset.saturating_add(clock as i64))
     }
 
-    /// Returns how far a session's wall clock is ahead of cluster time, and how far it is ahead of
-    /// the ledger clock, in ms. A negative value means that it is behind. Returns `None` if the
-    /// session has not reported.
-    pub fn offsets_of(&self, name: &str, session: SessionId) -> Option<(i64, i64)> {
-        let report = self.reports.get(name).filter(|report| report.session == session)?;
-        Some((report.offset_ms - self.offset_ms?, report.offset_ms))
+    /// Returns the offsets of a session's wall clock, or `None` if the session has not reported.
+    pub(super) fn offsets_of(&self, session: SessionId) -> Option<ClockOffsets> {
+        let ledger_ms = self.reports.get(&session.0)?.offset_ms;
+        Some(ClockOffsets { ledger_ms, cluster_ms: self.offset_ms.map(|ms| ledger_ms - ms) })
+    }
+
+    pub(super) fn is_trusted(&self, session: SessionId) -> bool {
+        self.reports.get(&session.0).is_some_and(|report| report.is_trusted)
+    }
+
+    /// Returns whether any node would report an outage, which the ledger clock does not count.
+    fn is_maintained(&self) -> bool {
+        self.reports.values().any(|report| report.is_trusted)
     }
 
     /// Returns the offset of each node's wall clock from cluster time, in ms.
     pub(super) fn all_offsets(&self) -> BTreeMap<String, i64> {
-        let offset = self.offset_ms.unwrap_or(0);
-        self.reports
-            .iter()
-            .map(|(name, report)| (name.clone(), report.offset_ms - offset))
-            .collect_tree()
+        let Some(offset) = self.offset_ms else { return BTreeMap::new() };
+        let reports = self.reports.values();
+        reports.map(|report| (report.name.clone(), report.offset_ms - offset)).collect_tree()
+    }
+
+    /// Returns the sessions that gain or lose trust under a new ACL.
+    pub(super) fn apply_acl(&mut self, acl: &AclTable) -> Vec<SessionId> {
+        let mut changed = Vec::new();
+        for (session, report) in &mut self.reports {
+            let is_trusted = covers_all(&acl.schedule_prefixes(&report.name, report.client));
+            if report.is_trusted != is_trusted {
+                report.is_trusted = is_trusted;
+                changed.push(SessionId(*session));
+            }
+        }
+        changed
     }
 
     /// Returns the median offset. If there are two middle values, picks the value that is closer to
     /// the current offset. With their average, one wrong clock in a two-node cluster would shift
     /// cluster time.
     fn median(&self) -> Option<i64> {
-        let mut all: Vec<i64> = self.reports.values().map(|report| report.offset_ms).collect();
+        // A restarted node may have two sessions. Only its newer one counts.
+        let trusted = self.reports.values().filter(|report| report.is_trusted);
+        let by_name: BTreeMap<_, _> = trusted.map(|r| (&r.name, r.offset_ms)).collect_tree();
+        let mut all = Vec::from_iter(by_name.into_values());
         all.sort_unstable();
         let (low, high) = (*all.get(all.len().checked_sub(1)? / 2)?, *all.get(all.len() / 2)?);
         let before = self.offset_ms.unwrap_or(low);
@@ -117,19 +162,28 @@ impl OrchestratorState {
         let Some((session, name)) = cx.requester.clone() else {
             return OrchOutcome::Invalid(OrchInvalidReason::Worker);
         };
-        let before = self.time.offset_ms;
+        let (before, was_maintained) = (self.time.offset_ms, self.time.is_maintained());
         // The reports of expired sessions may not have been removed yet. Remove them now, so that
         // they do not affect the median.
-        self.remove_sessions(&|session| !cx.is_alive(session));
+        self.remove_dead_sessions(cx);
         let offset_ms = now_ms.clamp(0, LATEST_MS).saturating_sub(cx.now as i64);
-        let first = self.time.reports.insert(name, ClockReport { session, offset_ms }).is_none();
+        let (client, prefixes) = cx.schedule_permissions(&name);
+        let is_trusted = covers_all(&prefixes);
+        let report = ClockReport { name, offset_ms, client, is_trusted };
+        self.time.reports.insert(session.0, report);
+        // The node reads its report back.
+        self.version += 1;
+        cx.wake(session);
+        if !is_trusted {
+            return OrchOutcome::Done;
+        }
         self.time.offset_ms = self.time.median();
         self.cluster_time_ms = self.time.at(cx.now);
         let moved = match (before, self.time.offset_ms) {
             (Some(a), Some(b)) => a.abs_diff(b) > MINOR_ADJUSTMENT_MS as u64,
             _ => true,
         };
-        if moved || first {
+        if moved {
             self.touch_common();
         }
         if let Some(current_ms) = self.cluster_time_ms {
@@ -137,7 +191,10 @@ impl OrchestratorState {
             // The last dispatch time (`nominal_ms`) and the workers' join times were not in the
             // future when they were recorded. If any of those times is in the future now, cluster
             // time has stepped back.
-            if self.nominal_ms > latest || self.first_seen.values().any(|since| *since > latest) {
+            if self.nominal_ms > latest
+                || self.first_seen.values().any(|since| *since > latest)
+                || !was_maintained && self.schedules.values().any(|entry| entry.created_ms > latest)
+            {
                 self.rewind_all(current_ms);
             }
         }
@@ -164,6 +221,14 @@ impl OrchestratorState {
         } else {
             self.correct_skew(now_ms)
         }
+    }
+
+    /// Returns the time after which a new schedule has ticks, in Unix ms. Cluster time that nobody
+    /// maintains may be far behind, so the proposer's reading then counts too. If that was ahead,
+    /// the next clock report rewinds the schedule.
+    pub(super) fn creation_time(&mut self, now_ms: i64) -> i64 {
+        let earliest_ms = self.effective_time(now_ms).max(self.nominal_ms);
+        if self.time.is_maintained() { earliest_ms } else { earliest_ms.max(now_ms) }
     }
 
     /// Returns the wall time for an operation that carries no timestamp, in Unix ms.

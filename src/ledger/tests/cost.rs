@@ -22,7 +22,9 @@ use crate::ledger::replication::{
     ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationQuery, TopologyQuery,
     TopologyRange,
 };
-use crate::ledger::schedules::{AttemptOutcome, OrchOp, OrchQuery, WindowStatus};
+use crate::ledger::schedules::{
+    AttemptOutcome, ChangeCursor, OrchOp, OrchQuery, WindowStatus, WorkerQuery,
+};
 use crate::ledger::*;
 use crate::ledger::{CommandSource, HistoryOp, HistoryQuery, HistoryRange};
 
@@ -233,7 +235,8 @@ fn operations() -> Vec<CostRow<Op>> {
         Component(C::Schedules(OrchOp::Renew { .. })) =>
             Op::from(OrchOp::Renew { run: 1, token: Token(2), progress: 1, has_started: true });
         Component(C::Schedules(OrchOp::Checkpoint { .. })) =>
-            Op::from(OrchOp::Checkpoint { run: 1, token: Token(2), task: 0, data: vec![1] });
+            Op::from(OrchOp::Checkpoint { run: 1, token: Token(2), task: 0, data: vec![1],
+                number: 0 });
         Component(C::Schedules(OrchOp::FinishTask { .. })) =>
             Op::from(OrchOp::FinishTask { run: 1, token: Token(2), task: 0, ok: true });
         Component(C::Schedules(OrchOp::Finish { .. })) => Op::from(OrchOp::Finish {
@@ -355,6 +358,16 @@ fn queries() -> Vec<CostRow<Query>> {
         Component(C::Schedules(OrchQuery::Runs { .. })) =>
             Component(C::Schedules(OrchQuery::Runs { limit: 10 }));
         Component(C::Schedules(OrchQuery::Status)) => Component(C::Schedules(OrchQuery::Status));
+        Component(C::Schedules(OrchQuery::Changes(_))) =>
+            Component(C::Schedules(OrchQuery::Changes(ChangeCursor::default())));
+        Component(C::Schedules(OrchQuery::Worker(_))) => Component(C::Schedules(
+            OrchQuery::Worker(WorkerQuery { session: SESSION, after: Token(0) }),
+        ));
+        Component(C::Schedules(OrchQuery::Unschedulable(_))) =>
+            Component(C::Schedules(OrchQuery::Unschedulable("s".into())));
+        Component(C::Schedules(OrchQuery::LongestRuns { .. })) => Component(C::Schedules(
+            OrchQuery::LongestRuns { attribute: "a".into(), after: String::new() },
+        ));
 
         Component(C::Replication(ReplicationQuery::Page(_))) =>
             Component(C::Replication(ReplicationQuery::Page(None)));

@@ -141,6 +141,10 @@ pub(crate) struct SessionState {
     renewals_failing: AtomicBool,
     /// Set while an orchestrator uses this session.
     pub(crate) has_orchestrator: AtomicBool,
+    /// The ledger session, and the token of its latest attempt of a run that an orchestrator has
+    /// adopted. A later orchestrator must not start those attempts again.
+    #[cfg(feature = "cluster")]
+    pub(crate) adopted: Mutex<(SessionId, Token)>,
     /// Set while a catalog host uses this session.
     pub(crate) has_catalog: AtomicBool,
     /// Set while the session cannot be opened.
@@ -227,6 +231,8 @@ impl SessionState {
             identity: Mutex::new(SessionIdentity { takeover, ..SessionIdentity::default() }),
             renewals_failing: AtomicBool::new(false),
             has_orchestrator: AtomicBool::new(false),
+            #[cfg(feature = "cluster")]
+            adopted: Mutex::default(),
             has_catalog: AtomicBool::new(false),
             open_failure: Mutex::default(),
             losses: Mutex::default(),

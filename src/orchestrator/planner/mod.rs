@@ -27,7 +27,7 @@ use std::sync::Arc;
 use crate::base::SessionId;
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
-    OrchOp, OrchOutcome, OrchestratorState, Pause, RunBudget, Schedule, ScheduleEntry, SkipReason,
+    ChangeCursor, OrchOp, OrchOutcome, Pause, RunBudget, Schedule, ScheduleChanges, SkipReason,
     Worker,
 };
 
@@ -45,46 +45,6 @@ const MAX_PROPOSALS_PER_ROUND: usize = 64;
 /// Maximum number of schedules evaluated per planning round.
 const MAX_SCHEDULES_PER_ROUND: usize = 4_096;
 
-/// Changes to the orchestrator state since a given version.
-#[derive(Debug, Default)]
-pub struct LedgerChanges {
-    version: u64,
-    nominal_ms: i64,
-    paused: Option<Pause>,
-    workers: Vec<Worker>,
-    budgets: BTreeMap<String, RunBudget>,
-    /// `None` if the ledger no longer knows the removals. `schedules` then has all schedules.
-    removed: Option<Vec<String>>,
-    schedules: Vec<CachedSchedule>,
-}
-
-impl LedgerChanges {
-    /// Reads the changes after version `since`. `clock` is the ledger clock and `local_ms` is the
-    /// caller's monotonic clock, both in ms.
-    pub fn read(state: &OrchestratorState, clock: u64, since: u64, local_ms: u64) -> LedgerChanges {
-        if state.version() == since {
-            return LedgerChanges {
-                version: since,
-                nominal_ms: state.nominal_ms(),
-                ..LedgerChanges::default()
-            };
-        }
-        let removed = state.removed_since(since);
-        let changed = state.changed_since(if removed.is_some() { since } else { 0 });
-        LedgerChanges {
-            version: state.version(),
-            nominal_ms: state.nominal_ms(),
-            paused: state.paused().cloned(),
-            workers: state.workers().cloned().collect(),
-            budgets: state.budgets().clone(),
-            removed,
-            schedules: changed
-                .map(|entry: &ScheduleEntry| CachedSchedule::read(state, entry, clock, local_ms))
-                .collect(),
-        }
-    }
-}
-
 /// Result of a planning round.
 #[derive(Debug, Default)]
 pub struct Plan {
@@ -100,7 +60,7 @@ type PendingAssignment = (String, Arc<Schedule>, SessionId);
 /// Caches the ledger's schedules and computes proposals from them.
 #[derive(Debug, Default)]
 pub struct Planner {
-    version: u64,
+    cursor: ChangeCursor,
     nominal_ms: i64,
     paused: Option<Pause>,
     workers: Vec<Worker>,
@@ -126,9 +86,9 @@ impl Planner {
         Planner::default()
     }
 
-    /// Returns the state version that the cache reflects.
-    pub fn version(&self) -> u64 {
-        self.version
+    /// Returns how much the cache knows.
+    pub fn cursor(&self) -> ChangeCursor {
+        self.cursor
     }
 
     /// Returns the number of blocked starts per resource: `worker`, `start` or `budget NAME`.
@@ -142,22 +102,34 @@ impl Planner {
         wall_ms.max(self.nominal_ms)
     }
 
-    /// Applies ledger changes to the cache.
-    pub fn apply(&mut self, changes: LedgerChanges) {
+    /// Applies the changes after [`Planner::cursor`] to the cache. `local_ms` is the caller's
+    /// monotonic clock, in ms.
+    pub fn apply(&mut self, changes: ScheduleChanges, local_ms: u64) {
         self.nominal_ms = changes.nominal_ms;
-        if changes.version == self.version {
+        if std::mem::replace(&mut self.cursor, changes.cursor) == changes.cursor {
             return;
         }
-        self.version = changes.version;
-        let paused = std::mem::replace(&mut self.paused, changes.paused);
-        let registration = |worker: &Worker| (worker.session, worker.kinds.len());
-        let has_same_workers =
-            self.workers.iter().map(registration).eq(changes.workers.iter().map(registration));
-        (self.workers, self.budgets) = (changes.workers, changes.budgets);
+        if let Some(registrations) = changes.registrations {
+            // The workers determine the targets of a schedule, and its limit on parallelism.
+            let has_same_pause = registrations.paused == self.paused;
+            (self.paused, self.workers) = (registrations.paused, registrations.workers);
+            let affected = self
+                .schedules
+                .iter()
+                .filter(|(_, s)| !has_same_pause || s.definition.has_targets());
+            for id in Vec::from_iter(affected.map(|(id, _)| id.clone())) {
+                self.set_timer(&id, i64::MIN);
+            }
+        }
+        for (worker, running) in self.workers.iter_mut().zip(changes.loads) {
+            worker.running = running;
+        }
+        self.budgets = changes.budgets;
         for id in changes.removed.unwrap_or_else(|| self.schedules.keys().cloned().collect()) {
             self.remove_schedule(&id);
         }
-        for mut cached in changes.schedules {
+        for summary in changes.schedules {
+            let mut cached = CachedSchedule::new(summary, changes.clock_ms, local_ms);
             let id = cached.definition.id.clone();
             let old = self.schedules.remove(&id);
             self.unindex_runs(old.as_ref());
@@ -181,17 +153,6 @@ impl Planner {
         for id in std::mem::take(&mut self.stale_rejections) {
             if let Some(cached) = self.schedules.get_mut(&id) {
                 cached.backoff_until_ms = i64::MIN;
-                self.set_timer(&id, i64::MIN);
-            }
-        }
-        // The workers determine the targets of a schedule, and its limit on parallelism.
-        let has_same_pause = paused == self.paused;
-        if !has_same_pause || !has_same_workers {
-            let affected = self
-                .schedules
-                .iter()
-                .filter(|(_, s)| !has_same_pause || s.definition.has_targets());
-            for id in Vec::from_iter(affected.map(|(id, _)| id.clone())) {
                 self.set_timer(&id, i64::MIN);
             }
         }
@@ -233,7 +194,7 @@ impl Planner {
     }
 
     /// Runs a planning round. `wall_ms` is the caller's wall clock, in Unix ms. `local_ms` must
-    /// come from the same clock as in [`LedgerChanges::read`].
+    /// come from the same clock as in [`Planner::apply`].
     pub fn plan(&mut self, wall_ms: i64, local_ms: u64, target_lookup: TargetLookup<'_>) -> Plan {
         let now_ms = self.now_ms(wall_ms);
         let mut capacity = AvailableCapacity::new(

@@ -80,6 +80,9 @@ mod tests {
             since_ms: 0,
             is_draining: false,
             last_assigned: None,
+            has_generated_name: false,
+            client: None,
+            prefixes: vec![String::new()],
         };
         let all: Vec<Worker> = (1..=5).map(worker).collect();
         let schedule = |n: u32| Schedule {

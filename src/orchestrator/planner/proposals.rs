@@ -9,9 +9,8 @@ use std::sync::Arc;
 use crate::base::{CollectTree, SessionId};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
-    Claim, NAME_MAX, OrchOp, OrchestratorState, OverlapPolicy, Pause, Run, RunScope, RunState,
-    Schedule, ScheduleEntry, SkipReason, TARGET_NODES_MAX, TargetRecord, WindowStatus, Worker,
-    count_early,
+    Claim, NAME_MAX, OrchOp, OverlapPolicy, Pause, RunScope, RunSummary, Schedule, ScheduleSummary,
+    SkipReason, TARGET_NODES_MAX, TargetRecord, WindowStatus, Worker, count_early,
 };
 
 use super::misfire::due_ticks;
@@ -32,9 +31,7 @@ pub type TargetLookup<'a> = &'a dyn Fn(&Schedule) -> Option<Vec<(String, Vec<Str
 pub(crate) struct CachedRun {
     pub run: u64,
     target: String,
-    /// True if the run is assigned to a worker.
-    running: bool,
-    /// Earliest start time of a waiting run on the local clock, in ms; `None` for other runs.
+    /// Earliest start time of a waiting run on the local clock, in ms; `None` if it is assigned.
     due_at: Option<u64>,
     manual: bool,
     force: bool,
@@ -42,23 +39,6 @@ pub(crate) struct CachedRun {
     tried_nodes: Vec<String>,
     /// The definition against which the ledger validates the run.
     pub definition: Arc<Schedule>,
-}
-
-impl CachedRun {
-    fn read(run: &Run, clock: u64, local_ms: u64) -> CachedRun {
-        CachedRun {
-            run: run.id,
-            target: run.target.clone(),
-            running: run.token.0 != 0,
-            due_at: (run.state == RunState::Due)
-                .then(|| local_ms + run.until.saturating_sub(clock)),
-            manual: run.manual,
-            force: run.force,
-            since: local_ms.saturating_sub(clock.saturating_sub(run.since)),
-            tried_nodes: run.tried_nodes.clone(),
-            definition: run.definition.clone(),
-        }
-    }
 }
 
 /// The parts of a schedule that planning needs.
@@ -85,23 +65,33 @@ pub(crate) struct CachedSchedule {
 }
 
 impl CachedSchedule {
-    pub fn read(
-        state: &OrchestratorState,
-        entry: &ScheduleEntry,
-        clock: u64,
-        local_ms: u64,
-    ) -> CachedSchedule {
-        let runs = entry.active.iter().filter_map(|id| state.run(*id));
-        let mut runs = Vec::from_iter(runs.map(|run| CachedRun::read(run, clock, local_ms)));
+    /// `clock_ms` is the ledger clock in the summary, and `local_ms` the local clock at its
+    /// arrival.
+    pub fn new(summary: ScheduleSummary, clock_ms: u64, local_ms: u64) -> CachedSchedule {
+        let cache = |run: RunSummary| {
+            let earlier =
+                run.definition.and_then(|at| summary.earlier_definitions.get(at as usize));
+            CachedRun {
+                run: run.id,
+                target: run.target,
+                due_at: run.due_at.map(|at| local_ms + at.saturating_sub(clock_ms)),
+                manual: run.manual,
+                force: run.force,
+                since: local_ms.saturating_sub(clock_ms.saturating_sub(run.since)),
+                tried_nodes: run.tried_nodes,
+                definition: earlier.unwrap_or(&summary.definition).clone(),
+            }
+        };
+        let mut runs = Vec::from_iter(summary.runs.into_iter().map(cache));
         runs.sort_by(|a, b| a.target.cmp(&b.target));
         CachedSchedule {
-            definition: entry.definition.clone(),
-            revision: entry.revision,
-            created_ms: entry.created_ms,
-            paused: entry.paused.clone(),
-            watermarks: entry.watermarks.clone(),
-            early: state.early(&entry.definition.id),
-            targets: entry.targets.clone(),
+            definition: summary.definition,
+            revision: summary.revision,
+            created_ms: summary.created_ms,
+            paused: summary.paused,
+            watermarks: summary.watermarks,
+            early: summary.early,
+            targets: summary.targets,
             runs,
             calendar: None,
             backoff_until_ms: i64::MIN,
@@ -130,7 +120,7 @@ impl CachedSchedule {
             let eligible = workers.iter().filter(|w| w.is_eligible(&self.definition)).count();
             limit = limit.min((eligible.saturating_mul(percent) / 100).max(1));
         }
-        limit.saturating_sub(self.runs.iter().filter(|r| r.running).count())
+        limit.saturating_sub(self.runs.iter().filter(|r| r.due_at.is_none()).count())
     }
 }
 
@@ -297,7 +287,7 @@ fn propose_assignments(
     proposals: &mut ScheduleProposals,
 ) {
     let mut busy: BTreeMap<&str, usize> = BTreeMap::new();
-    for run in cached.runs.iter().filter(|r| r.running) {
+    for run in cached.runs.iter().filter(|r| r.due_at.is_none()) {
         *busy.entry(&run.target).or_default() += 1;
     }
     for run in &cached.runs {

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use crate::base::json::{self, JsonObject};
 use crate::base::{CollectTree, Error, Result};
 use crate::ledger::schedules::{
-    HistoryRecord, RunInfo, RunScope, RunState, Schedule, ScheduleEntry, ScheduleInfo, Task,
-    TaskDependency, TimeWindow,
+    HistoryRecord, RunInfo, RunScope, RunState, Schedule, ScheduleInfo, Task, TaskDependency,
+    TimeWindow,
 };
 
 const MINUTES: u16 = 60;
@@ -90,21 +90,18 @@ pub fn ttl_of(schedule: &Schedule) -> i64 {
 
 /// Required margin between the longest recent run and the lock TTL, in ms.
 const REQUIRED_MARGIN_MS: i64 = 30_000;
-/// Number of recent runs to compare with the lock TTL.
-const RECENT_RUNS: usize = 10;
+/// The attribute that marks a schedule in ThemisDB's format.
+pub const WINDOW_ATTRIBUTE: &str = "themis.window";
 
 /// Returns a warning if the run lock TTL is too short for the longest recent run.
-pub fn short_ttl_warning(entry: &ScheduleEntry) -> Option<String> {
-    window_of(&entry.definition)?;
-    let runs = entry.history.iter().rev().filter(|record| record.started_ms != 0).take(RECENT_RUNS);
-    let longest_ms = runs.map(|record| record.ended_ms - record.started_ms).max()?;
-    let (ttl_ms, min_ttl_ms) =
-        (ttl_of(&entry.definition), longest_ms.saturating_add(REQUIRED_MARGIN_MS));
+pub fn short_ttl_warning(schedule: &Schedule, longest_ms: i64) -> Option<String> {
+    window_of(schedule)?;
+    let (ttl_ms, min_ttl_ms) = (ttl_of(schedule), longest_ms.saturating_add(REQUIRED_MARGIN_MS));
     (ttl_ms < min_ttl_ms).then(|| {
         format!(
             "schedule {}: lock_ttl_ms is {ttl_ms}, but a recent run took {longest_ms} ms, so a \
              peer may start an overlapping run; set lock_ttl_ms to at least {min_ttl_ms}",
-            entry.definition.id
+            schedule.id
         )
     })
 }
@@ -116,7 +113,7 @@ pub fn has_ttl(schedule: &Schedule) -> bool {
 }
 
 fn window_of(schedule: &Schedule) -> Option<(u16, u16)> {
-    let (start, end) = schedule.attributes.get(&format!("{PREFIX}window"))?.split_once('-')?;
+    let (start, end) = schedule.attributes.get(WINDOW_ATTRIBUTE)?.split_once('-')?;
     Some((start.parse().ok()?, end.parse().ok()?))
 }
 

@@ -1,15 +1,16 @@
 //! The orchestrator's public API for handlers, schedules, runs and budgets.
 
 use crate::base::sync::lock;
-use crate::engine::LedgerReader;
+use crate::engine::{LedgerReader, LocalLedger};
+use crate::ledger::queries::unexpected;
 use std::sync::Arc;
 
 use super::{Handler, Orchestrator, OrchestratorCore};
 use crate::base::{Error, Result, Status};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
-    self, OrchInvalidReason, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, OrchestratorState,
-    Schedule, ScheduleInfo, is_name,
+    self, OrchInvalidReason, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, Schedule,
+    ScheduleInfo, is_name,
 };
 use crate::orchestrator::planner::{parse, themis};
 
@@ -79,26 +80,21 @@ impl Orchestrator {
     }
 
     /// Registers the handler for a task kind, replacing any previous handler. Running tasks are
-    /// unaffected.
+    /// unaffected. A client becomes a worker, and may become the driver, with its first handler.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if `kind` is not a valid name; [`Status::Misuse`] on a client,
-    /// which cannot run tasks.
+    /// [`Status::InvalidArgument`] if `kind` is not a valid name. On a client, [`Status::Misuse`]
+    /// if another orchestrator of the session has handlers, and [`Status::Io`] if a thread cannot
+    /// be spawned.
     pub fn register(&self, kind: &str, handler: Handler) -> Result<()> {
         let core = self.core()?;
-        if !core.is_worker {
-            return Err(Error::new(
-                Status::Misuse,
-                "cannot register a handler on a client: only cluster members run tasks",
-            ));
-        }
         if !is_name(kind) {
             return Err(Error::invalid(
                 "kind",
                 format_args!("{kind:?} must be 1 to 128 printable ASCII characters without spaces"),
             ));
         }
-
+        self.start_working()?;
         lock(&core.handlers).insert(kind.to_owned(), handler);
         core.wake.raise();
         Ok(())
@@ -132,16 +128,13 @@ impl Orchestrator {
     /// Logs a warning if no registered worker can execute the schedule, for example because a task
     /// kind is misspelled.
     fn warn_if_no_eligible_worker(&self, schedule: &Schedule) {
-        let (local_kinds, definition) = (self.handlers(), schedule.clone());
+        let local_kinds = self.handlers();
         if schedule.tasks.iter().all(|task| local_kinds.contains(&task.kind)) {
             return;
         }
-        if let Ok(Some(reason)) = self
-            .0
-            .core
-            .engine()
-            .with_schedules(move |state, _| state.unschedulable_reason(&definition))
-        {
+        let query = OrchQuery::Unschedulable(schedule.id.clone());
+        let result = LocalLedger(self.0.core.engine()).query_orchestrator(query);
+        if let Ok(OrchQueryResult::Unschedulable(reason)) = result {
             tracing::warn!(
                 schedule = schedule.id,
                 "{reason}; ticks will wait for an eligible worker"
@@ -151,7 +144,7 @@ impl Orchestrator {
 
     fn write(&self, schedule: &Schedule, expected: Option<u64>) -> Result<u64> {
         let core = self.core()?;
-        core.report_time();
+        core.refresh_report();
         let op = OrchOp::Define {
             schedule: Box::new(schedule.clone()),
             expected,
@@ -373,20 +366,18 @@ impl Orchestrator {
 
     /// Returns a warning for each schedule whose run lock (the optional lock around a run) may
     /// expire mid-run. Checks only schedules that were written in the format of the ThemisDB
-    /// database. The list is always empty on a client, which has no copy of the ledger.
-    pub(super) fn short_ttl_warnings(&self) -> Vec<String> {
-        let collect = |state: &OrchestratorState, _| {
-            state.changed_since(0).filter_map(themis::short_ttl_warning).collect()
-        };
-        self.0.core.engine().with_schedules(collect).unwrap_or_default()
-    }
-
-    /// Returns the history digest: a hash of all run starts and outcomes so far, which also depends
-    /// on their order.
-    ///
-    /// # Errors
-    /// The common errors.
-    pub fn history_digest(&self) -> Result<u64> {
-        self.core()?.engine().with_schedules(|state, _| state.history_digest())
+    /// database.
+    pub(super) fn short_ttl_warnings(&self) -> Result<Vec<String>> {
+        let (mut warnings, mut after) = (Vec::new(), String::new());
+        loop {
+            let attribute = themis::WINDOW_ATTRIBUTE.to_owned();
+            let page = match self.query(OrchQuery::LongestRuns { attribute, after })? {
+                OrchQueryResult::LongestRuns(page) => page,
+                other => return Err(unexpected(&other)),
+            };
+            let Some((last, _)) = page.last() else { return Ok(warnings) };
+            after = last.id.clone();
+            warnings.extend(page.iter().filter_map(|(s, ms)| themis::short_ttl_warning(s, *ms)));
+        }
     }
 }

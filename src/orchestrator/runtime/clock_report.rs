@@ -13,8 +13,8 @@ use super::OrchestratorCore;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Result, SessionId};
-use crate::ledger::ClockPeriod;
-use crate::ledger::schedules::{MAX_SKEW_MS, OrchOp, OrchOutcome};
+use crate::ledger::schedules::{MAX_SKEW_MS, OrchOp, OrchOutcome, WorkerView};
+use crate::ledger::{ClockPeriod, LedgerReading};
 
 /// Wall clock drift that triggers a new report, in ms.
 const MAX_DRIFT_MS: u64 = 1_000;
@@ -30,7 +30,7 @@ const SKEWED_REPORT_INTERVAL_MS: u64 = 10_000;
 #[derive(Default)]
 pub(super) struct WallClockReport {
     /// Session of the last confirmed report. A report is *confirmed* once this node has read it
-    /// back from its local copy of the ledger.
+    /// back from the ledger.
     confirmed_session: SessionId,
     /// Wall clock minus BOOTTIME at that report, in ms. A change reveals a clock step or drift.
     base_ms: i64,
@@ -46,12 +46,16 @@ pub(super) struct WallClockReport {
     /// afterwards have larger offsets. Compared with those reports, this node's older report would
     /// make its clock appear behind. `ahead_ms` is therefore updated only while this period lasts.
     period: Option<ClockPeriod>,
-    /// An acknowledged report that has not been read back from the local copy of the ledger yet.
+    /// An acknowledged report that has not been read back yet.
     acked: Option<AckedReport>,
+    /// True from an acknowledgement until the next read begins.
+    needs_read: bool,
+    /// When the last acknowledgement arrived, in BOOTTIME ms.
+    acked_ms: u64,
     /// When the last report was sent, in BOOTTIME ms.
     sent_ms: u64,
-    /// Last observed value of the ledger clock, in ms.
-    ledger_clock_ms: u64,
+    /// The last observed reading of the ledger clock.
+    ledger_clock: LedgerReading,
     /// Sequence number of the last report.
     last_seq: u64,
     /// True while the last report is in flight.
@@ -65,8 +69,8 @@ struct AckedReport {
     wall_ms: i64,
     /// When the report was sent, in BOOTTIME ms.
     local_ms: i64,
-    /// The clock period before the report was sent. If the period is still the same afterwards, the
-    /// report was applied within that period.
+    /// A clock period from before the report was sent. If the period is still the same afterwards,
+    /// the report was applied within that period.
     period: ClockPeriod,
 }
 
@@ -100,19 +104,24 @@ impl OrchestratorCore {
         i64::try_from(self.now().boottime_ns / NS_PER_MS).unwrap_or(i64::MAX)
     }
 
-    /// Reports this node's wall clock to the ledger if a report is due.
-    pub(super) fn report_time_if_due(self: &Arc<Self>) {
-        let session = self.session.id();
-        if session.0 == 0 || self.is_closed() {
+    /// Returns whether a report has been acknowledged since the last call.
+    pub(super) fn take_report_ack(&self) -> bool {
+        std::mem::take(&mut lock(&self.clock_report).needs_read)
+    }
+
+    /// Reports this node's wall clock to the ledger if `view` shows that a report is due. The read
+    /// of `view` began at `read_ms` (BOOTTIME).
+    pub(super) fn report_time_if_due(
+        self: &Arc<Self>,
+        session: SessionId,
+        view: &WorkerView,
+        read_ms: u64,
+    ) {
+        if self.is_closed() {
             return;
         }
-        let name = self.session.name().to_owned();
-        let Ok((clock, stored)) = self
-            .engine()
-            .with_schedules(move |state, clock| (clock, state.time().offsets_of(&name, session)))
-        else {
-            return;
-        };
+        let (clock, stored) =
+            (LedgerReading { now_ms: view.clock_ms, period: view.period }, view.offsets);
         let (wall_ms, local_ms) = (self.wall_ms(), self.uptime_ms());
         let base_ms = wall_ms.saturating_sub(local_ms);
         let due = {
@@ -121,31 +130,35 @@ impl OrchestratorCore {
             if let Some(acked) = reporting.acked.take().filter(|acked| acked.period == clock.period)
             {
                 let latency_ms = waited_ms as i64 + 1;
-                // The local copy of the ledger may still hold a report from an earlier
-                // `ClockPeriod`, whose offset is too small because the ledger clock has stalled
-                // since. Accept the stored offset only if the acknowledged report could have
-                // produced it.
+                // The view may still hold a report from an earlier `ClockPeriod`, whose offset is
+                // too small because the ledger clock has stalled since. Accept the stored offset
+                // only if the acknowledged report could have produced it.
                 let latest_ms = (clock.now_ms as i64).saturating_add(latency_ms);
-                if stored
-                    .is_some_and(|(_, offset)| acked.wall_ms.saturating_sub(offset) <= latest_ms)
-                {
+                if stored.is_some_and(|stored| {
+                    acked.wall_ms.saturating_sub(stored.ledger_ms) <= latest_ms
+                }) {
                     (reporting.confirmed_session, reporting.base_ms) =
                         (session, acked.wall_ms - acked.local_ms);
                     (reporting.latency_ms, reporting.period) = (2 * latency_ms, Some(acked.period));
-                } else if waited_ms <= MAX_DRIFT_MS {
+                } else if read_ms <= reporting.acked_ms + MAX_DRIFT_MS {
                     reporting.acked = Some(acked);
                 }
             }
-            let has_advanced =
-                clock.now_ms > std::mem::replace(&mut reporting.ledger_clock_ms, clock.now_ms);
-            let is_current =
-                reporting.confirmed_session == session && reporting.period == Some(clock.period);
+            let has_advanced = clock.now_ms > reporting.ledger_clock.now_ms;
+            reporting.ledger_clock = clock;
+            let is_current = reporting.confirmed_session == session
+                && reporting.period == Some(clock.period)
+                && stored.is_some();
             let mut due = !is_current && reporting.acked.is_none();
-            if let Some((ahead_ms, offset_ms)) = stored.filter(|_| is_current) {
+            if let Some(stored) = stored.filter(|_| is_current) {
+                let ahead_ms = stored.cluster_ms.unwrap_or(0);
                 let is_skewed = ahead_ms.abs() > MAX_SKEW_MS;
                 reporting.ahead_ms = if is_skewed { ahead_ms + reporting.latency_ms } else { 0 };
-                let behind_ms =
-                    wall_ms.saturating_sub(clock.now_ms as i64).saturating_sub(offset_ms);
+                // A slow read must not look like a stall.
+                let read_wall_ms = base_ms.saturating_add(read_ms as i64);
+                let behind_ms = read_wall_ms
+                    .saturating_sub(clock.now_ms as i64)
+                    .saturating_sub(stored.ledger_ms);
                 due |= base_ms.abs_diff(reporting.base_ms) > MAX_DRIFT_MS;
                 due |= has_advanced && behind_ms > MAX_LEDGER_LAG_MS && waited_ms > MAX_DRIFT_MS;
                 due |= reporting.ahead_ms != 0 && waited_ms > SKEWED_REPORT_INTERVAL_MS;
@@ -157,24 +170,33 @@ impl OrchestratorCore {
         }
     }
 
-    /// Sends a clock report without waiting for the response.
-    ///
-    /// This is also called before writing a schedule, because cluster time stalls while the ledger
+    /// Reports the clock before a schedule is written, because cluster time stalls while the ledger
     /// is shut down. Without a fresh report, the schedule would get a creation time in the past.
     /// All fire times between that time and now would then be due immediately.
-    pub(super) fn report_time(self: &Arc<Self>) {
+    pub(super) fn refresh_report(self: &Arc<Self>) {
+        let reporting = lock(&self.clock_report);
+        let age_ms = (self.uptime_ms() as u64).saturating_sub(reporting.sent_ms);
+        let is_fresh = reporting.last_seq > 0 && age_ms < MAX_DRIFT_MS;
+        drop(reporting);
+        // Each report supersedes the last, so a stream of them would never be confirmed.
+        if !is_fresh {
+            self.report_time();
+        }
+    }
+
+    /// Sends a clock report without waiting for the response.
+    fn report_time(self: &Arc<Self>) {
         let session = self.session.id();
-        if !self.is_worker || session.0 == 0 {
+        if !self.is_worker() || session.0 == 0 {
             return;
         }
-        let Ok(period) = self.engine().with_schedules(|_, clock| clock.period) else { return };
         let (wall_ms, local_ms) = (self.wall_ms(), self.uptime_ms());
-        let seq = {
+        let (seq, period) = {
             let mut reporting = lock(&self.clock_report);
             (reporting.period, reporting.acked) = (None, None);
             (reporting.in_flight, reporting.sent_ms) = (true, local_ms as u64);
             reporting.last_seq += 1;
-            reporting.last_seq
+            (reporting.last_seq, reporting.ledger_clock.period)
         };
         let report = AckedReport { seq, wall_ms, local_ms, period };
         self.submit_with_callback(
@@ -192,9 +214,9 @@ impl OrchestratorCore {
         reporting.in_flight = false;
         match response {
             Ok(OrchOutcome::Done) => {
-                // The next call of `report_time_if_due` reads the report back from the local copy
-                // of the ledger, and thereby learns this clock's offset from cluster time.
-                reporting.acked = Some(report);
+                // The next read shows this clock's offset from cluster time.
+                (reporting.acked, reporting.needs_read) = (Some(report), true);
+                reporting.acked_ms = self.uptime_ms() as u64;
                 drop(reporting);
                 self.wake.raise();
             }
@@ -204,6 +226,7 @@ impl OrchestratorCore {
                 "the ledger rejected this node's clock report"
             ),
             Err(error) => {
+                self.session.context.log_denial(&error);
                 tracing::debug!(
                     node = self.session.name(),
                     %error,

@@ -101,6 +101,10 @@ pub(super) struct RunAttempt {
     /// Send time of the first acknowledged renewal. Unset until the ledger confirms the attempt.
     started: OnceLock<Moment>,
     pub(super) progress: AtomicU16,
+    /// See [`crate::ledger::schedules::AssignedAttempt::throttles`].
+    pub(super) throttles: Mutex<Option<Arc<Schedule>>>,
+    /// Number of checkpoints that the handlers have begun to save.
+    checkpoints: AtomicU64,
     /// Set when the first handler starts.
     pub(super) has_started: AtomicBool,
     stop: AtomicU8,
@@ -138,6 +142,8 @@ impl RunAttempt {
             params,
             started: OnceLock::new(),
             progress: AtomicU16::new(0),
+            throttles: Mutex::default(),
+            checkpoints: AtomicU64::new(0),
             has_started: AtomicBool::new(false),
             stop: AtomicU8::new(0),
             is_finished: AtomicBool::new(false),
@@ -439,7 +445,8 @@ impl TaskContext {
         }
         let (run, token, task) = (self.run(), self.token(), self.0.task as u16);
         let core = self.core()?;
-        match core.execute(OrchOp::Checkpoint { run, token, task, data: data.to_vec() })? {
+        let number = self.0.attempt.checkpoints.fetch_add(1, SeqCst);
+        match core.execute(OrchOp::Checkpoint { run, token, task, data: data.to_vec(), number })? {
             OrchOutcome::Done => {
                 core.cache_checkpoint(run, token, self.0.task, data);
                 *self.0.checkpoint.lock().unwrap_or_else(PoisonError::into_inner) = data.to_vec();
@@ -520,7 +527,7 @@ impl TaskContext {
     /// schedule's latest definition.
     pub fn throttle(&self) -> Throttle {
         let Ok(core) = self.core() else { return Throttle::default() };
-        let latest = core.definition_of(self.schedule());
+        let latest = crate::base::sync::lock(&self.0.attempt.throttles).clone();
         let schedule = latest.unwrap_or_else(|| self.0.attempt.schedule.clone());
         if schedule.throttle_windows.is_empty() {
             return schedule.throttle;

@@ -12,14 +12,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::OrchestratorCore;
+use super::reads::{QueryProgress, WatchedQuery};
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Result, Token};
-use crate::ledger::schedules::{OrchOp, OrchOutcome, Schedule};
-use crate::ledger::{ComponentOutcome, Outcome};
+use crate::ledger::schedules::{
+    DRIVER_KEY, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, Schedule, schedules_watch_key,
+};
+use crate::ledger::{ComponentOutcome, Outcome, queries};
 use crate::node::convert::unexpected;
 use crate::node::planner_election::{ElectedPlanner, LOCK_POLL_INTERVAL_NS, Proposal};
-use crate::orchestrator::planner::{LedgerChanges, Planner};
+use crate::orchestrator::planner::Planner;
 
 /// If cluster time (the median of the nodes' wall clocks) steps back by more than this many ms, the
 /// driver resets the planner. After a smaller step, the driver waits for the time to catch up.
@@ -27,6 +30,8 @@ const MAX_BACKWARD_STEP_MS: i64 = 1_000;
 
 pub(super) struct ScheduleDriver {
     planner: Planner,
+    /// Reads the changes for `planner`, and is replaced with it. `None` before the first read.
+    changes: Option<WatchedQuery>,
     /// Latest time for which the driver has planned, in Unix ms.
     planned_ms: i64,
     /// Start of the current round, in BOOTTIME ns.
@@ -47,7 +52,7 @@ impl ScheduleDriver {
         if wall_ms < self.planned_ms.saturating_sub(MAX_BACKWARD_STEP_MS) {
             // Time stepped back. The old planner's timers are now in the future, so that planner
             // would stay idle until cluster time reached the timers again.
-            self.planner = Planner::new();
+            (self.planner, self.changes) = (Planner::new(), None);
         }
         self.planned_ms = wall_ms;
         for id in lock(&core.targets).take_completed() {
@@ -68,20 +73,34 @@ impl Proposal for OrchOp {
 }
 
 impl ElectedPlanner for ScheduleDriver {
-    const KEY: &'static [u8] = b"tenure/orchestrator/driver";
+    const KEY: &'static [u8] = DRIVER_KEY;
     type Op = OrchOp;
     type Owner = OrchestratorCore;
 
     fn new(now_ns: u64, _: Token) -> ScheduleDriver {
-        ScheduleDriver { planner: Planner::new(), planned_ms: 0, now_ns }
+        ScheduleDriver { planner: Planner::new(), changes: None, planned_ms: 0, now_ns }
     }
 
     fn plan(&mut self, core: &OrchestratorCore) -> Result<(Vec<OrchOp>, Option<u64>)> {
-        let (since, local_ms) = (self.planner.version(), core.local_ms());
-        let changes = core.engine().with_schedules(move |state, clock| {
-            LedgerChanges::read(state, clock.now_ms, since, local_ms)
-        })?;
-        self.planner.apply(changes);
+        let changes =
+            self.changes.get_or_insert_with(|| WatchedQuery::new(core, schedules_watch_key(None)));
+        loop {
+            match changes.poll(core, || OrchQuery::Changes(self.planner.cursor())) {
+                QueryProgress::Current => break,
+                QueryProgress::Pending => return Ok((Vec::new(), None)),
+                QueryProgress::Failed(retry_ns) => return Ok((Vec::new(), Some(retry_ns))),
+                QueryProgress::Ready(OrchQueryResult::Changes(page)) => {
+                    self.planner.apply(*page, core.local_ms());
+                }
+                QueryProgress::Ready(other) => return Err(queries::unexpected(&other)),
+            }
+            // Plan even if the ledger has changed again, or a busy ledger would prevent all plans.
+            if !self.planner.cursor().has_more() {
+                break;
+            }
+            changes.invalidate();
+        }
+        let local_ms = core.local_ms();
         let wall_ms = core.cluster_time_ms();
         self.planned_ms = self.planned_ms.max(wall_ms);
         let targets = |schedule: &Schedule| lock(&core.targets).get(schedule, self.now_ns);
@@ -99,6 +118,8 @@ impl ElectedPlanner for ScheduleDriver {
         latency_ms: u64,
     ) -> Vec<OrchOp> {
         let wall_ms = core.cluster_time_ms();
+        // The responses may overtake the watch.
+        self.changes.iter_mut().for_each(WatchedQuery::invalidate);
         let (mut follow_ups, mut failed, mut last_error) = (Vec::new(), 0u64, None);
         for (op, response) in ops.iter().zip(responses) {
             match response {
@@ -145,14 +166,21 @@ impl OrchestratorCore {
     }
 
     fn drive_round(&self) -> u64 {
+        let view = lock(&self.view).as_ref().map(|view| (view.may_drive, view.has_driver));
         let mut election = lock(&self.election);
         // Check under the election mutex. `close` sets the `closed` flag before it takes the mutex
         // to resign, so this node cannot be re-elected afterwards.
         if self.is_closed() || !self.options.drive {
             return u64::MAX;
         }
+        let Some((true, has_driver)) = view else {
+            election.resign();
+            return u64::MAX;
+        };
         let now_ns = self.now().boottime_ns;
-        let Some(driver) = election.elect(now_ns) else { return LOCK_POLL_INTERVAL_NS };
+        let Some(driver) = election.elect_if(now_ns, |_| !has_driver) else {
+            return if has_driver { u64::MAX } else { LOCK_POLL_INTERVAL_NS };
+        };
         // Do not plan until this node knows its offset from cluster time.
         if !self.has_reported_clock() {
             return LOCK_POLL_INTERVAL_NS;

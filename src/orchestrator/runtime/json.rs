@@ -128,7 +128,7 @@ impl Orchestrator {
         status["zone_data"] = json!(crate::ledger::schedules::calendar::zone_data());
         status["targets"] = json!(lock(&core.targets).status());
         status["unsafe_options"] = json!(core.unsafe_options());
-        status["warnings"] = json!(self.short_ttl_warnings());
+        status["warnings"] = json!(self.short_ttl_warnings()?);
         status["closed"] = json!(core.closed.load(SeqCst));
         Ok(status)
     }
@@ -154,7 +154,7 @@ impl Orchestrator {
         for (id, topology) in lock(&core.targets).status() {
             reasons.extend(topology.failure.map(|reason| format!("targets of {id}: {reason}")));
         }
-        reasons.extend(self.short_ttl_warnings());
+        reasons.extend(self.short_ttl_warnings()?);
         for (node, ahead_ms) in status.clocks.into_iter().filter(|(_, ms)| ms.abs() > MAX_SKEW_MS) {
             let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
             reasons.push(format!(

@@ -6,7 +6,8 @@
 //!
 //! An orchestrator has two threads. The main thread dispatches work and manages this node's
 //! attempts. The renewal thread only renews run leases. Neither blocks on the ledger: responses
-//! arrive on other threads, which wake the main thread.
+//! arrive on other threads, which wake the main thread. Members and clients run the same code, but
+//! a client starts its threads only with its first handler.
 
 mod api;
 mod clock_report;
@@ -17,13 +18,15 @@ mod host;
 mod json;
 mod metrics;
 mod phase;
+mod reads;
 mod run_lock;
 mod runner;
 mod shutdown;
 mod simulation;
 mod themis_api;
+mod view;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
@@ -47,13 +50,14 @@ use self::phase::HostResult;
 use self::run_lock::RunLockService;
 use self::runner::AttemptState;
 use self::themis_api::ChangeRateLimiter;
+use self::view::SessionView;
 use crate::base::clock::NS_PER_MS;
 use crate::base::histogram::DurationSummary;
 use crate::base::sync::lock;
 use crate::base::thread::JoinHandle;
-use crate::base::{CollectTree, Config, Error, Result, SessionId, Status, Token, process};
+use crate::base::{Config, Error, Result, SessionId, Status, Token, process};
 use crate::engine::Engine;
-use crate::ledger::schedules::{OrchOp, OrchOutcome, check_labels};
+use crate::ledger::schedules::{OrchOp, OrchOutcome, WorkerSpec, check_labels};
 use crate::node::Node;
 use crate::node::context::NodeContext;
 use crate::node::planner_election::{PlannerElection, Proposal, propose};
@@ -152,8 +156,6 @@ pub(crate) struct OrchestratorCore {
     /// The host's node. In `lock_only` mode, `session` belongs to a private one.
     host: Arc<NodeContext>,
     options: OrchestratorOptions,
-    /// Whether this node can dispatch and execute runs. False on clients.
-    is_worker: bool,
     manual: bool,
     clock_advancer: OnceLock<Arc<ClockAdvancer>>,
     handlers: Mutex<BTreeMap<String, Handler>>,
@@ -169,22 +171,17 @@ pub(crate) struct OrchestratorCore {
     /// The schedule of each handler that has not returned, by (run, token, task). A handler can
     /// outlast its attempt.
     running_handlers: Mutex<BTreeMap<(u64, Token, usize), String>>,
-    /// Attempts of this session that must not start here. Some have already finished on this node.
-    /// The others were assigned before this orchestrator was opened, so a previous orchestrator on
-    /// the same session may have started them. The leases of those earlier attempts are left to
-    /// expire.
-    excluded_attempts: Mutex<BTreeSet<(u64, u64)>>,
-    /// Whether this orchestrator has set the session's `has_orchestrator` flag and must clear it.
-    claims_session: AtomicBool,
+    /// Whether this orchestrator executes runs and may drive. It has then set the session's
+    /// `has_orchestrator` flag, and must clear it.
+    is_worker: AtomicBool,
     task_results: Mutex<Vec<TaskCompletion>>,
     /// Lock service for the optional lock around each run.
     locks: Mutex<Option<Arc<RunLockService>>>,
     /// Results of precondition checks and lock calls, queued for the main thread.
     host_results: Mutex<Vec<((u64, u64), HostResult)>>,
     change_limiter: Mutex<ChangeRateLimiter>,
-    /// This node's session ID, and the version of the ledger's schedule state, when this node last
-    /// read its assigned runs.
-    seen: Mutex<(SessionId, u64)>,
+    /// `None` while the session is not open. Lock order: before `runs` and `clock_report`.
+    view: Mutex<Option<SessionView>>,
     metrics: Mutex<OrchestratorMetrics>,
     wake: Arc<WakeSignal>,
     renewals: Arc<WakeSignal>,
@@ -217,7 +214,7 @@ impl OrchestratorCore {
     /// Clears the session's `has_orchestrator` flag, so that another orchestrator can be opened on
     /// the session.
     fn release_session(&self) {
-        if self.claims_session.swap(false, SeqCst) {
+        if self.is_worker.swap(false, SeqCst) {
             self.session.state.has_orchestrator.store(false, SeqCst);
         }
     }
@@ -231,7 +228,7 @@ impl Drop for OrchestratorCore {
 
 impl Drop for OpenOrchestrator {
     fn drop(&mut self) {
-        if !self.core.closed.swap(true, SeqCst) {
+        if !self.core.closed.swap(true, SeqCst) && self.core.is_worker() {
             self.core.deregister();
         }
         self.core.stop_all(Duration::ZERO);
@@ -243,6 +240,10 @@ impl Drop for OpenOrchestrator {
 impl NodeSubsystem for OpenOrchestrator {
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()> {
         Orchestrator(self).close(timeout)
+    }
+
+    fn drain_changed(&self) {
+        self.core.wake.raise();
     }
 
     fn drain(&self, deadline: &Deadline) -> Vec<String> {
@@ -272,24 +273,18 @@ impl Session {
     ///
     /// # Errors
     /// - [`Status::InvalidArgument`] for invalid options, or for `lock_only` with `manual`.
-    /// - [`Status::Misuse`] if the node is backed by a lock service, or if this session already has
-    ///   an open orchestrator. Neither restriction applies with `lock_only`.
+    /// - [`Status::Misuse`] if the node is backed by a lock service, or if it is no client and
+    ///   this session already has an open orchestrator. Neither applies with `lock_only`.
     /// - [`Status::Io`] if a thread cannot be spawned.
     /// - The common errors.
     pub fn orchestrator(&self, options: OrchestratorOptions, manual: bool) -> Result<Orchestrator> {
         self.context.check()?;
         check_labels(&options.labels)?;
         options.check()?;
-        let orchestrator = if options.lock_only {
-            self.open_lock_only(options, manual)
-        } else {
-            self.open_orchestrator(options, manual, &self.context, None)
-        }?;
-        if orchestrator.0.core.is_worker && !manual {
-            let subsystem: Weak<OpenOrchestrator> = Arc::downgrade(&orchestrator.0);
-            self.context.subsystems.add(subsystem);
+        if options.lock_only {
+            return self.open_lock_only(options, manual);
         }
-        Ok(orchestrator)
+        self.open_orchestrator(options, manual, &self.context, None)
     }
 
     /// Opens a `lock_only` orchestrator. It stores its schedules in a private in-memory ledger.
@@ -322,29 +317,11 @@ impl Session {
         private_node: Option<Node>,
     ) -> Result<Orchestrator> {
         self.context.engine.check_can_store("schedules")?;
-        // Clients can read and write schedules, but only members can see which runs are due.
-        let is_worker = !self.context.engine.is_client();
-        // Two orchestrators on one session would both start the runs assigned to that session.
-        if is_worker && self.state.has_orchestrator.swap(true, SeqCst) {
-            return Err(Error::new(
-                Status::Misuse,
-                format!("cannot open an orchestrator: {} already has one", self.name()),
-            ));
-        }
-        let session = self.id();
-        let inherited = self
-            .context
-            .engine
-            .with_schedules(move |state, _| {
-                state.runs_of(session).map(|r| (r.id, r.token.0)).collect_tree()
-            })
-            .unwrap_or_default();
         let wake = Arc::<WakeSignal>::default();
         let core = Arc::new(OrchestratorCore {
             session: self.clone(),
             host: host.clone(),
             options,
-            is_worker,
             manual,
             clock_advancer: OnceLock::new(),
             handlers: Mutex::default(),
@@ -356,52 +333,61 @@ impl Session {
             election: Mutex::new(PlannerElection::new(self.clone(), wake.clone(), manual)),
             runs: Mutex::default(),
             running_handlers: Mutex::default(),
-            excluded_attempts: Mutex::new(inherited),
-            claims_session: AtomicBool::new(is_worker),
+            is_worker: AtomicBool::new(false),
             task_results: Mutex::default(),
             locks: Mutex::default(),
             host_results: Mutex::default(),
             change_limiter: Mutex::default(),
-            seen: Mutex::new((SessionId(0), u64::MAX)),
+            view: Mutex::default(),
             metrics: Mutex::default(),
             wake,
             renewals: Arc::default(),
             closed: AtomicBool::new(false),
         });
-        // A client neither dispatches nor executes runs, so it needs no threads.
-        let needs_threads = !manual && !core.is_client();
-        let weak = Arc::downgrade(&core);
-        self.context.subsystems.listen(Box::new(move |session| wake_if_relevant(&weak, session)));
-        let mut threads = Vec::new();
-        if needs_threads {
-            let (weak, wake) = (Arc::downgrade(&core), core.wake.clone());
-            threads.push(process::spawn("tenure-orch", move || {
-                run_loop(&weak, &wake, |core| Duration::from_nanos(core.step()).min(MAX_SLEEP))
-            })?);
-            let (weak, wake) = (Arc::downgrade(&core), core.renewals.clone());
-            threads.push(process::spawn("tenure-lease", move || {
-                run_loop(&weak, &wake, |core| {
-                    Duration::from_nanos(core.renew_step()).min(MAX_SLEEP)
-                });
-            })?);
+        let threads = Mutex::default();
+        let orchestrator = Orchestrator(Arc::new(OpenOrchestrator { core, private_node, threads }));
+        // A client may want only to manage schedules.
+        if !self.context.engine.is_client() {
+            orchestrator.start_working()?;
         }
-        Ok(Orchestrator(Arc::new(OpenOrchestrator {
-            core,
-            private_node,
-            threads: Mutex::new(threads),
-        })))
+        Ok(orchestrator)
     }
 }
 
-/// Wakes the orchestrator if a ledger change concerns its session. A `session` of 0 marks a change
-/// that concerns the driver, and wakes every orchestrator. Returns false once the orchestrator has
-/// been dropped.
-fn wake_if_relevant(core: &Weak<OrchestratorCore>, session: SessionId) -> bool {
-    let Some(core) = core.upgrade() else { return false };
-    if session.0 == 0 || session == core.session.id() {
-        core.wake.raise();
+impl Orchestrator {
+    /// Lets the orchestrator execute runs and drive, unless it already does.
+    fn start_working(&self) -> Result<()> {
+        // `close` sets its flag before it takes this mutex, so it finds the threads.
+        let (core, mut threads) = (&self.0.core, lock(&self.0.threads));
+        core.check()?;
+        if core.is_worker() {
+            return Ok(());
+        }
+        // Two orchestrators on one session would both start the runs assigned to that session.
+        if core.session.state.has_orchestrator.swap(true, SeqCst) {
+            let message = format!(
+                "cannot run jobs: {} already has an orchestrator that does; use that one",
+                core.session.name()
+            );
+            return Err(Error::new(Status::Misuse, message));
+        }
+        core.is_worker.store(true, SeqCst);
+        if core.manual {
+            return Ok(());
+        }
+        let mut spawn = |name, wake: &Arc<WakeSignal>, step: fn(&Arc<OrchestratorCore>) -> u64| {
+            let (weak, wake) = (Arc::downgrade(core), wake.clone());
+            threads.push(process::spawn(name, move || run_loop(&weak, &wake, step))?);
+            Ok(())
+        };
+        // Without the main thread, nothing registers or starts a run.
+        spawn("tenure-lease", &core.renewals, OrchestratorCore::renew_step)
+            .and_then(|()| spawn("tenure-orch", &core.wake, OrchestratorCore::step))
+            .inspect_err(|_: &Error| core.release_session())?;
+        let subsystem: Weak<OpenOrchestrator> = Arc::downgrade(&self.0);
+        core.host.subsystems.add(subsystem);
+        Ok(())
     }
-    true
 }
 
 /// Loop of both orchestrator threads. Holds a strong reference only during a step, so that a
@@ -409,7 +395,7 @@ fn wake_if_relevant(core: &Weak<OrchestratorCore>, session: SessionId) -> bool {
 fn run_loop(
     core: &Weak<OrchestratorCore>,
     wake: &WakeSignal,
-    step: impl Fn(&Arc<OrchestratorCore>) -> Duration,
+    step: fn(&Arc<OrchestratorCore>) -> u64,
 ) {
     loop {
         let next = {
@@ -417,7 +403,7 @@ fn run_loop(
             if core.session.context.check().is_err() {
                 return;
             }
-            step(&core)
+            Duration::from_nanos(step(&core)).min(MAX_SLEEP)
         };
         if !wake.wait(next) {
             return;
@@ -430,8 +416,16 @@ impl OrchestratorCore {
         &self.session.context.engine
     }
 
-    fn is_client(&self) -> bool {
-        self.engine().is_client()
+    fn is_worker(&self) -> bool {
+        self.is_worker.load(SeqCst)
+    }
+
+    /// Returns whether the worker's name is the one that a client without a `node_id` makes up.
+    fn has_generated_name(&self) -> bool {
+        let node = &self.session.context;
+        node.engine.is_client()
+            && node.config.get("node_id").is_ok_and(str::is_empty)
+            && self.session.name() == node.id.as_str()
     }
 
     /// Returns the raw wall clock, in Unix ms. Scheduling uses [`Self::cluster_time_ms`].
@@ -488,10 +482,10 @@ impl OrchestratorCore {
 
     /// Runs one iteration of the main thread. Returns the time until the next iteration, in ns.
     fn step(self: &Arc<Self>) -> u64 {
-        if !self.is_worker {
+        if !self.is_worker() {
             return u64::MAX;
         }
-        self.report_time_if_due();
+        self.follow_ledger();
         self.register_worker();
         let work = self.run_step();
         let drive = self.drive_step();
@@ -513,7 +507,9 @@ impl OrchestratorCore {
             kinds: kinds.len(),
             is_draining: self.host.is_leaving_service(),
         };
-        if current.session.0 == 0 || kinds.is_empty() || self.is_closed() {
+        // Until the clock report, cluster time may still lack an outage. The worker would then get
+        // the ticks of `each_node` schedules from before it joined.
+        if !self.has_reported_clock() || kinds.is_empty() || self.is_closed() {
             return;
         }
         {
@@ -524,14 +520,15 @@ impl OrchestratorCore {
             // The request may be applied even if it fails.
             *registration = WorkerRegistration { confirmed: None, is_in_flight: true };
         }
-        let op = OrchOp::Join {
+        let spec = WorkerSpec {
             kinds,
             labels: self.options.labels.clone(),
             version: self.options.version,
             capacity: self.options.capacity,
-            now_ms: self.wall_ms(),
             is_draining: current.is_draining,
+            has_generated_name: self.has_generated_name(),
         };
+        let op = OrchOp::Join { spec, now_ms: self.wall_ms() };
         self.submit_with_callback(current.session, op, move |core, response| {
             core.on_register_response(current, response)
         });
@@ -558,7 +555,12 @@ impl OrchestratorCore {
                 "the ledger rejected the worker registration"
             ),
             Err(error) => {
-                tracing::warn!(node = self.session.name(), %error, "cannot register as a worker");
+                let node = self.session.name();
+                if error.status() == Status::Forbidden {
+                    self.session.context.log_denial(&error);
+                } else {
+                    tracing::warn!(node, %error, "cannot register as a worker");
+                }
                 if self.is_closed() && !self.session.state.has_orchestrator.load(SeqCst) {
                     // The registration may have committed despite the error.
                     self.deregister();
@@ -569,7 +571,7 @@ impl OrchestratorCore {
 
     /// Resigns as driver and deregisters as a worker, without waiting.
     fn deregister(&self) {
-        if !self.is_worker || self.session.context.check().is_err() {
+        if self.session.context.check().is_err() {
             return;
         }
         lock(&self.election).resign();
@@ -577,14 +579,6 @@ impl OrchestratorCore {
         if session.0 != 0 {
             self.session.state.deregister(session, OrchOp::Leave.into(), Box::new(drop));
         }
-    }
-
-    fn definition_of(&self, id: &str) -> Option<Arc<Schedule>> {
-        let id = id.to_owned();
-        self.engine()
-            .with_schedules(move |state, _| state.schedule(&id).map(|e| e.definition.clone()))
-            .ok()
-            .flatten()
     }
 }
 

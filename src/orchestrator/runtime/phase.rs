@@ -126,10 +126,9 @@ pub(super) enum RunAction {
         /// Whether this is a retransmission.
         is_retry: bool,
     },
-    /// Remove an attempt that never ran host code. If the ledger still assigns the attempt to this
-    /// node, the node restarts the attempt from `Confirming`.
+    /// Remove an attempt that the ledger has revoked before it was accepted.
     Discard,
-    /// Remove the attempt and never start it again.
+    /// Remove the attempt. If no handler has started, hand the run back.
     Retire,
 }
 

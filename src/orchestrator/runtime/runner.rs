@@ -4,7 +4,7 @@
 //! # Run leases
 //!
 //! A worker must stop relying on its lease before the ledger can reassign the run. The worker does
-//! not know when the ledger granted the lease, and its copy of the ledger may be stale. The worker
+//! not know when the ledger granted the lease, and what it has read may be stale. The worker
 //! therefore sends a renewal, which gives the lease a known start time, and waits for the
 //! acknowledgement before running any host code. The worker then renews every TTL / 3.
 //!
@@ -15,7 +15,7 @@
 //! writes, because its token is stale.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -31,7 +31,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Clock, CollectTree, Error, Moment, SessionId, Token};
 use crate::ledger::schedules::{
-    self, AttemptOutcome, OrchOp, OrchOutcome, RunState, Schedule, TaskRecord, WindowClosePolicy,
+    self, AssignedAttempt, AttemptOutcome, OrchOp, OrchOutcome, Run, TaskRecord, WindowClosePolicy,
 };
 use crate::ledger::{ComponentOutcome, Outcome};
 use crate::orchestrator::planner::dag::{
@@ -158,26 +158,10 @@ impl AttemptState {
     }
 }
 
-/// A run assigned to this node, as read from the ledger.
-pub(super) struct AssignedRun {
-    run: u64,
-    token: Token,
-    attempt: u32,
-    schedule: Arc<Schedule>,
-    target: String,
-    tick_ms: i64,
-    params: Option<String>,
-    tasks: Vec<TaskRecord>,
-    closes_ms: i64,
-    cancelling: bool,
-}
-
-type AttemptTable = BTreeMap<(u64, u64), AttemptState>;
-
 impl OrchestratorCore {
     /// Advances all attempts. Returns the time until the next call is due, in ns.
     pub(super) fn run_step(self: &Arc<Self>) -> u64 {
-        self.reconcile_runs();
+        let read_ns = self.follow_ledger();
         self.process_task_results();
         // Results for attempts that no longer exist are dropped. Dropping a result releases any run
         // lock that it contains.
@@ -185,7 +169,7 @@ impl OrchestratorCore {
             std::mem::take(&mut *lock(&self.host_results)).into_iter().collect_tree();
         let now = self.now();
         let keys: Vec<(u64, u64)> = lock(&self.runs).keys().copied().collect();
-        let mut next = u64::MAX;
+        let mut next = read_ns;
         for key in keys {
             next = next.min(self.advance_attempt(key, host_results.remove(&key), now));
         }
@@ -208,61 +192,26 @@ impl OrchestratorCore {
 
     /// Reconciles local attempts with the ledger: adopts new assignments, and stops attempts that
     /// were cancelled or lost.
-    fn reconcile_runs(self: &Arc<Self>) {
-        let session = self.session.id();
-        let seen = *lock(&self.seen);
-        let assigned = self.engine().with_schedules(move |state, _| {
-            let version = (session, state.version());
-            if version == seen {
-                return None;
-            }
-            let assigned = state.runs_of(session).map(|r| AssignedRun {
-                run: r.id,
-                token: r.token,
-                attempt: r.attempt,
-                schedule: r.definition.clone(),
-                target: r.target.clone(),
-                tick_ms: r.tick_ms,
-                params: r.params.clone(),
-                tasks: r.tasks.clone(),
-                closes_ms: r.closes_ms,
-                cancelling: r.state == RunState::Cancelling,
-            });
-            Some((version, assigned.collect::<Vec<_>>()))
-        });
-        let Ok(Some((version, assigned))) = assigned else { return };
-        *lock(&self.seen) = version;
-        let (mut runs, mut excluded) = (lock(&self.runs), lock(&self.excluded_attempts));
-        let keys: BTreeSet<_> = assigned.iter().map(|run| (run.run, run.token.0)).collect_tree();
-        excluded.retain(|key| keys.contains(key));
-        for (key, running) in runs.iter() {
-            if !running.phase.is_finished() && !keys.contains(key) {
-                running.attempt.signal_stop(Stop::Lost);
-            }
+    pub(super) fn reconcile_runs(&self, assigned: &[AssignedAttempt], new_runs: Vec<Run>) {
+        let mut runs = lock(&self.runs);
+        for run in new_runs {
+            runs.insert((run.id, run.token.0), Self::adopt(run));
         }
-        for run in assigned {
-            if excluded.contains(&(run.run, run.token.0)) {
-                continue;
-            }
-            match runs.get(&(run.run, run.token.0)) {
-                Some(running) if run.cancelling => running.attempt.signal_stop(Stop::Cancelled),
-                Some(_) => {}
-                None => {
-                    let running = self.adopt(run);
-                    runs.insert((running.attempt.run, running.attempt.token.0), running);
+        for AttemptState { attempt, phase, .. } in runs.values() {
+            match assigned.binary_search_by_key(&attempt.token, |listed| listed.token) {
+                Ok(at) => {
+                    if assigned[at].is_cancelling {
+                        attempt.signal_stop(Stop::Cancelled);
+                    }
+                    *lock(&attempt.throttles) = assigned[at].throttles.clone().map(Arc::from);
                 }
+                Err(_) if phase.is_finished() => {}
+                Err(_) => attempt.signal_stop(Stop::Lost),
             }
         }
     }
 
-    /// Removes a finished attempt and remembers its key. The ledger or this node's copy of it may
-    /// still list the attempt as assigned, and `reconcile_runs` would otherwise start it again.
-    fn retire(&self, runs: &mut AttemptTable, key: (u64, u64)) {
-        runs.remove(&key);
-        lock(&self.excluded_attempts).insert(key);
-    }
-
-    fn adopt(&self, assigned: AssignedRun) -> AttemptState {
+    fn adopt(assigned: Run) -> AttemptState {
         let stage = |record: &TaskRecord| {
             if record.ended == Some(true) { TaskStage::Finished(true) } else { TaskStage::Waiting }
         };
@@ -273,15 +222,12 @@ impl OrchestratorCore {
             .map(|record| TaskProgress { checkpoint: record.checkpoint, ..TaskProgress::default() })
             .collect();
         let attempt = RunAttempt::new(
-            (assigned.run, assigned.token, assigned.attempt),
-            assigned.schedule,
+            (assigned.id, assigned.token, assigned.attempt),
+            assigned.definition,
             assigned.target,
             assigned.tick_ms,
             assigned.params,
         );
-        if assigned.cancelling {
-            attempt.signal_stop(Stop::Cancelled);
-        }
         AttemptState {
             attempt: Arc::new(attempt),
             phase: RunPhase::Confirming,
@@ -384,7 +330,7 @@ impl OrchestratorCore {
                 }
                 RunAction::Discard => drop(lock(&self.runs).remove(&key)),
                 RunAction::Retire => {
-                    self.retire(&mut lock(&self.runs), key);
+                    lock(&self.runs).remove(&key);
                     // The run need not count as lost. Even after a lost lease, the ledger may still
                     // accept this, because its clock stalls without a leader.
                     if !attempt.has_started.load(SeqCst) {
@@ -583,7 +529,7 @@ impl OrchestratorCore {
             match response {
                 // Either the outcome was recorded, or the token is stale and a retry would fail
                 // too.
-                Ok(_) => core.retire(&mut lock(&core.runs), (attempt.run, attempt.token.0)),
+                Ok(_) => drop(lock(&core.runs).remove(&(attempt.run, attempt.token.0))),
                 Err(error) => core.retry_later(&attempt, "record the run's outcome", &error),
             }
             core.wake.raise();

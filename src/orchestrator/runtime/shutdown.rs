@@ -68,7 +68,7 @@ impl OrchestratorCore {
     /// Deregisters as a worker, and waits for the response.
     fn leave(&self, deadline: &Deadline) {
         let session = self.session.id();
-        if !self.is_worker || session.0 == 0 || self.session.context.check().is_err() {
+        if !self.is_worker() || session.0 == 0 || self.session.context.check().is_err() {
             return;
         }
         if self.manual {
@@ -118,7 +118,8 @@ impl Orchestrator {
         });
         core.wake.stop();
         core.renewals.stop();
-        for thread in std::mem::take(&mut *lock(&self.0.threads)) {
+        let threads = std::mem::take(&mut *lock(&self.0.threads));
+        for thread in threads {
             if !thread.is_current() {
                 // A panic in that thread has already been logged.
                 let _ = thread.join();

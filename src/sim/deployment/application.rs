@@ -65,7 +65,8 @@ pub fn start(deployment: &Arc<Deployment>, process: &Arc<Process>, node: &Node) 
     if process.name == APPLICATION {
         deployment.repeat(process, |_, process| use_catalog(process));
     }
-    if deployment.members.contains(&process.name) {
+    // The servers are clients if the members are dedicated.
+    if deployment.replicas.contains(&process.name) {
         run_jobs(deployment, process, node);
     }
 }
@@ -110,9 +111,9 @@ fn use_catalog(process: &Process) {
 fn run_jobs(deployment: &Arc<Deployment>, process: &Process, node: &Node) {
     let orchestrator = node.orchestrator(OrchestratorOptions::default()).unwrap();
     let orchestrator = process.orchestrator.get_or_init(|| orchestrator);
-    let ran_at = deployment.job_ran_at.clone();
-    let handler = Handler::Blocking(Arc::new(move |_| {
-        *lock(&ran_at) = Some(Instant::now());
+    let starts = deployment.job_starts.clone();
+    let handler = Handler::Blocking(Arc::new(move |task| {
+        lock(&starts).push((task.tick_ms(), Instant::now()));
         Ok(())
     }));
     orchestrator.register(JOB, handler).unwrap();
@@ -123,7 +124,7 @@ fn run_jobs(deployment: &Arc<Deployment>, process: &Process, node: &Node) {
         tasks: vec![Task { kind: JOB.to_owned(), ..Task::default() }],
         ..Schedule::default()
     };
-    while lock(&deployment.job_ran_at).is_none() && orchestrator.put(&schedule, None).is_err() {
+    while deployment.job_ran_at().is_none() && orchestrator.put(&schedule, None).is_err() {
         sleep(RETRY_DELAY);
     }
 }

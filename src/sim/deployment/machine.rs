@@ -155,6 +155,7 @@ impl Machine {
         {
             config.set(name, value).unwrap();
         }
+        config.set("node_id", self.name).unwrap();
         config.set("exit_dir", &format!("/kernel/{}", deployment.kernel_of(self.name))).unwrap();
         if has_failsafe {
             config.set("failsafe_listen", &format!("{}:7100", self.name)).unwrap();

@@ -83,7 +83,8 @@ struct Deployment {
     trace: Trace,
     writes: Mutex<AcknowledgedWrites>,
     registers: Mutex<RegisterHistory>,
-    job_ran_at: Arc<Mutex<Option<Instant>>>,
+    /// The tick and the time of each call of the job's handler.
+    job_starts: Arc<Mutex<Vec<(i64, Instant)>>>,
     /// When the last fault began.
     injected_at: Mutex<Instant>,
     /// When the operator last asked for a status that listed no problem.
@@ -158,7 +159,7 @@ impl Deployment {
             trace: Trace::new(),
             writes: Mutex::default(),
             registers: Mutex::default(),
-            job_ran_at: Arc::default(),
+            job_starts: Arc::default(),
             injected_at: Mutex::new(Instant::now()),
             no_problem_at: Mutex::default(),
             quiet_until: Mutex::new(Instant::now()),
@@ -336,6 +337,14 @@ impl Deployment {
                 }
             }
         }
+    }
+
+    /// Returns when the job's handler was last called. It has no retries, so no tick may repeat.
+    fn job_ran_at(&self) -> Option<Instant> {
+        let starts = lock(&self.job_starts);
+        let ticks = BTreeSet::from_iter(starts.iter().map(|(tick_ms, _)| tick_ms));
+        assert_eq!(ticks.len(), starts.len(), "a tick has started twice: {starts:?}");
+        starts.last().map(|(_, at)| *at)
     }
 
     fn names(&self) -> Vec<&'static str> {

@@ -180,7 +180,7 @@ impl Deployment {
             }
             Service::NoProblem => (*lock(&self.no_problem_at))? > since,
             Service::CatalogLease => lock(&process(APPLICATION)?.progress).leased_at? > since,
-            Service::Job => (*lock(&self.job_ran_at))? > since,
+            Service::Job => self.job_ran_at()? > since,
             Service::Grant(name) => lock(&process(name)?.progress).granted_at? > since,
             Service::Watch(name) => lock(&process(name)?.progress).notified_at? > since,
             Service::NoOrphan(name) => !self.has_orphan(name)?,

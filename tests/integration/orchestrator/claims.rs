@@ -1,12 +1,11 @@
 //! The ledger validates every claim when it applies the entry. The planner only avoids needless
 //! rejections, and is not trusted.
 
-use std::collections::BTreeMap;
-
 use serde_json::{Value, json};
 use tenure::base::{SessionId, Token};
 use tenure::ledger::schedules::{
     AttemptOutcome, Claim, OrchInvalidReason, OrchOp, OrchOutcome, Schedule, WindowStatus,
+    WorkerSpec,
 };
 use tenure::ledger::{
     ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Stamp,
@@ -45,12 +44,13 @@ impl World {
                 panic!("no session")
             };
             let join = OrchOp::Join {
-                kinds: vec![kind.to_owned()],
-                labels: BTreeMap::new(),
-                version,
-                capacity: 1,
+                spec: WorkerSpec {
+                    kinds: vec![kind.to_owned()],
+                    version,
+                    capacity: 1,
+                    ..WorkerSpec::default()
+                },
                 now_ms: START,
-                is_draining: false,
             };
             assert_eq!(
                 world.request(id, Op::from(join)),
@@ -260,7 +260,7 @@ fn max_parallel_limits_concurrent_targets() {
             target: target.to_owned(),
             ..world.claim("s", revision, 0, 1)
         };
-        let (one, two) = (claim_for(&world, "one"), claim_for(&world, "two"));
+        let (one, two) = (claim_for(&world, "n0"), claim_for(&world, "n1"));
         let claimed = world.propose(one);
         let OrchOutcome::Claimed { run, .. } = claimed else { panic!("{claimed:?}") };
         assert_eq!(world.propose(two.clone()), OrchOutcome::Busy { run, due: true }, "{scope}");
@@ -398,4 +398,19 @@ fn cancelling_run_is_not_restarted() {
     let finish = OrchOp::Finish { run, token, end, message: String::new(), now_ms: START };
     assert_eq!(world.orch(finish), OrchOutcome::Done);
     assert_eq!(world.orch(cancel), OrchOutcome::NotFound, "the run has finished");
+}
+
+#[test]
+fn late_copy_of_a_checkpoint_does_not_replace_a_newer_one() {
+    let mut world = World::new();
+    let revision = world.put("s", json!({}));
+    let claimed = world.propose(world.claim("s", revision, 0, 1));
+    let OrchOutcome::Claimed { run, token, .. } = claimed else { panic!("{claimed:?}") };
+    for number in [0, 1, 0] {
+        let checkpoint =
+            OrchOp::Checkpoint { run, token, task: 0, data: vec![number as u8], number };
+        assert_eq!(world.orch(checkpoint), OrchOutcome::Done);
+    }
+    let tasks = world.ledger.with_orchestrator(|state| state.run(run).unwrap().tasks.clone());
+    assert_eq!(tasks[0].checkpoint, [1]);
 }

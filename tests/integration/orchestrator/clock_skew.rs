@@ -1,13 +1,13 @@
 //! Schedules tolerate wall clock skew: one skewed clock has no effect, and a corrected clock leaves
 //! no lasting damage.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tenure::base::{Clock, SessionId};
 use tenure::ledger::schedules::{
-    Claim, OrchOp, OrchOutcome, OrchQuery, Schedule, SkipReason, WindowStatus,
+    Claim, OrchOp, OrchOutcome, OrchQuery, Schedule, SkipReason, WindowStatus, WorkerSpec,
 };
 use tenure::ledger::{
     ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore, Stamp,
@@ -180,12 +180,8 @@ impl BareLedger {
         let Outcome::Session { id, .. } = bare.request(open) else { panic!("no session") };
         bare.worker = id;
         let join = OrchOp::Join {
-            kinds: vec!["work".to_owned()],
-            labels: BTreeMap::new(),
-            version: 0,
-            capacity: 0,
+            spec: WorkerSpec { kinds: vec!["work".to_owned()], ..WorkerSpec::default() },
             now_ms: START as i64,
-            is_draining: false,
         };
         assert_eq!(bare.orch(join), OrchOutcome::Done);
         let schedule = json!({
@@ -240,14 +236,16 @@ impl BareLedger {
 
     fn watermarks(&self) -> Value {
         let query = OrchQuery::Schedule("s".to_owned());
-        self.ledger.with_orchestrator(
-            |state| json!(state.execute_query(&query, self.now))
-        )["watermarks"].clone()
+        self.ledger.with_orchestrator(|state| {
+            json!(state.execute_query(&query, self.ledger.clock_reading()))
+        })["watermarks"]
+            .clone()
     }
 
     fn status(&self) -> Value {
-        self.ledger
-            .with_orchestrator(|state| json!(state.execute_query(&OrchQuery::Status, self.now)))
+        self.ledger.with_orchestrator(|state| {
+            json!(state.execute_query(&OrchQuery::Status, self.ledger.clock_reading()))
+        })
     }
 }
 
@@ -341,12 +339,8 @@ fn closed_worker_is_removed_before_any_clock_report() {
     let Outcome::Session { id, .. } = bare.request(open) else { panic!("no session") };
     bare.worker = id;
     let join = OrchOp::Join {
-        kinds: vec!["work".to_owned()],
-        labels: BTreeMap::new(),
-        version: 0,
-        capacity: 0,
+        spec: WorkerSpec { kinds: vec!["work".to_owned()], ..WorkerSpec::default() },
         now_ms: START as i64,
-        is_draining: false,
     };
     assert_eq!(bare.orch(join), OrchOutcome::Done);
     assert_eq!(bare.request(Op::CloseSession), Outcome::Closed);
@@ -377,14 +371,7 @@ fn future_join_time_is_rewound_with_cluster_time() {
     let Outcome::Session { id, .. } = bare.request(open) else { panic!("no session") };
     bare.worker = id;
     let (kinds, now_ms) = (vec!["work".to_owned()], start + HOUR_MS);
-    bare.orch(OrchOp::Join {
-        kinds,
-        labels: BTreeMap::new(),
-        version: 0,
-        capacity: 0,
-        now_ms,
-        is_draining: false,
-    });
+    bare.orch(OrchOp::Join { spec: WorkerSpec { kinds, ..WorkerSpec::default() }, now_ms });
     bare.worker = first;
     bare.orch(OrchOp::Time { now_ms: start + 5_000 });
     let since: Vec<i64> =

@@ -1,6 +1,7 @@
 //! Checks the orchestrator's guarantees (G1 to G4 in `docs/reference/orchestrator.md`) under
 //! crashes, pauses, partitions, wall clock jumps of up to an hour, leader changes, and concurrent
-//! proposers with stale state.
+//! proposers with stale state. On two seeds out of three, the nodes are clients: their reads take
+//! time, the ledger checks who they are, and one of them has a new name after each crash.
 //!
 //! `crate::sweep` describes how to select the seeds.
 
@@ -10,13 +11,14 @@ use tenure::base::rng::SeededRng;
 use tenure::base::{Rng, SessionId, Token};
 use tenure::ledger::schedules::calendar::Calendar;
 use tenure::ledger::schedules::{
-    AttemptOutcome, MisfirePolicy, OrchOp, OrchOutcome, OverlapPolicy, RunScope, RunState,
-    Schedule, Task,
+    AttemptOutcome, MisfirePolicy, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, OverlapPolicy,
+    Run, RunScope, RunState, Schedule, ScheduleChanges, Task, WorkerQuery, WorkerSpec, WorkerView,
 };
 use tenure::ledger::{
-    ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore, Stamp,
+    Caller, ClientOp, ComponentOp, ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params,
+    Request, Restore, Stamp,
 };
-use tenure::orchestrator::planner::{LedgerChanges, Planner};
+use tenure::orchestrator::planner::Planner;
 
 /// 2026-01-01T00:00:00Z.
 const START_MS: i64 = 1_767_225_600_000;
@@ -43,8 +45,13 @@ struct Node {
     /// Offset and time of the last wall clock report.
     last_clock_report: (i64, u64),
     planner: Planner,
+    /// Responses that are on their way to a client.
+    changes: Option<ScheduleChanges>,
+    view: Option<Box<WorkerView>>,
+    name: String,
     jobs: Vec<Job>,
-    started: BTreeSet<u64>,
+    /// The token of the latest attempt that the node has started.
+    adopted: Token,
 }
 
 /// Externally visible effects and fault counts.
@@ -78,6 +85,17 @@ struct World {
     nodes: Vec<Node>,
     schedule: Schedule,
     seen: Observations,
+}
+
+fn read_changes(ledger: &Ledger, planner: &Planner) -> ScheduleChanges {
+    ledger.with_orchestrator(|state| state.changes_after(planner.cursor(), ledger.clock_ms()))
+}
+
+fn schedules_outcome(outcome: Outcome) -> OrchOutcome {
+    match outcome {
+        Outcome::Component(ComponentOutcome::Schedules(outcome)) => outcome,
+        other => panic!("{other:?}"),
+    }
 }
 
 impl World {
@@ -124,7 +142,7 @@ impl World {
             schedule,
             seen: Observations::default(),
         };
-        for _ in 0..3 {
+        for node in 0..3 {
             let node = Node {
                 session: SessionId(0),
                 renew_at: 0,
@@ -135,7 +153,10 @@ impl World {
                 last_clock_report: (0, 0),
                 planner: Planner::new(),
                 jobs: Vec::new(),
-                started: BTreeSet::new(),
+                changes: None,
+                view: None,
+                name: format!("n{node}"),
+                adopted: Token(0),
             };
             world.nodes.push(node);
         }
@@ -163,10 +184,26 @@ impl World {
     }
 
     fn orch(&mut self, op: OrchOp) -> OrchOutcome {
-        match self.request(SessionId(0), Op::from(op)) {
-            Outcome::Component(ComponentOutcome::Schedules(outcome)) => outcome,
-            other => panic!("{other:?}"),
+        schedules_outcome(self.request(SessionId(0), Op::from(op)))
+    }
+
+    fn has_clients(&self) -> bool {
+        !self.seed.is_multiple_of(3)
+    }
+
+    fn has_generated_name(&self, node: usize) -> bool {
+        self.has_clients() && node == 0
+    }
+
+    /// Applies a node's operation as a member would propose it.
+    fn orch_of(&mut self, node: usize, session: SessionId, op: OrchOp) -> Outcome {
+        if !self.has_clients() {
+            return self.request(session, op.into());
         }
+        let name = (!self.has_generated_name(node)).then(|| self.nodes[node].name.clone());
+        let caller = Caller { name, quota_percent: 100, ddl_prefixes: Vec::new() };
+        let op = ClientOp { caller, op: ComponentOp::Schedules(op) };
+        self.request(session, Op::Client(Box::new(op)))
     }
 
     fn wall(&self, node: usize) -> i64 {
@@ -182,6 +219,9 @@ impl World {
                 self.nodes[node].jobs.clear();
                 self.nodes[node].session = SessionId(0);
                 self.seen.crashes += 1;
+                if self.has_generated_name(node) {
+                    self.nodes[node].name = format!("generated{}", self.seen.crashes);
+                }
             }
             1 | 2 => self.nodes.iter_mut().for_each(|n| n.up = true),
             // Pause. The handlers do not notice that their leases expire.
@@ -218,23 +258,25 @@ impl World {
     fn maintain_session(&mut self, node: usize) {
         if self.nodes[node].session.0 == 0 {
             let nonce = self.rng.next_u128();
-            let open = Op::OpenSession { secret: nonce, name: format!("n{node}"), ttl_ms: 10_000 };
+            let name = self.nodes[node].name.clone();
+            let open = Op::OpenSession { secret: nonce, name, ttl_ms: 10_000 };
             let Outcome::Session { id, .. } = self.request(SessionId(0), open) else {
                 panic!("no session")
             };
             let now_ms = self.wall(node);
             let join = OrchOp::Join {
-                kinds: vec!["work".to_owned()],
-                labels: BTreeMap::new(),
-                version: 0,
-                capacity: 0,
+                spec: WorkerSpec {
+                    kinds: vec!["work".to_owned()],
+                    has_generated_name: self.has_generated_name(node),
+                    ..WorkerSpec::default()
+                },
                 now_ms,
-                is_draining: false,
             };
-            self.request(id, Op::from(join));
+            self.orch_of(node, id, join);
             let n = &mut self.nodes[node];
             (n.session, n.renew_at, n.last_clock_report, n.planner) =
                 (id, self.now + 3_000, (i64::MIN, 0), Planner::new());
+            (n.changes, n.view) = (None, None);
         }
         if self.nodes[node].renew_at <= self.now {
             let session = self.nodes[node].session;
@@ -257,18 +299,22 @@ impl World {
         }
         let (session, now_ms) = (n.session, self.wall(node));
         self.nodes[node].last_clock_report = (n.offset_ms, self.now);
-        self.request(session, Op::from(OrchOp::Time { now_ms }));
+        self.orch_of(node, session, OrchOp::Time { now_ms });
     }
 
     fn dispatch(&mut self, node: usize) {
-        let (since, local) = (self.nodes[node].planner.version(), self.now);
+        let (local, has_clients, n) = (self.now, self.has_clients(), &mut self.nodes[node]);
         // Skip some updates, so that the planner works on stale state.
         if self.rng.below(3) != 0 {
-            let clock = self.ledger.clock_ms();
-            let changes = self
-                .ledger
-                .with_orchestrator(|state| LedgerChanges::read(state, clock, since, local));
-            self.nodes[node].planner.apply(changes);
+            if let Some(changes) = n.changes.take() {
+                n.planner.apply(changes, local);
+            }
+            let changes = read_changes(&self.ledger, &n.planner);
+            if has_clients {
+                n.changes = Some(changes);
+            } else {
+                n.planner.apply(changes, local);
+            }
         }
         let wall = self.wall(node);
         let plan = self.nodes[node].planner.plan(wall, local, &|_| None);
@@ -304,19 +350,37 @@ impl World {
         }
     }
 
-    fn work(&mut self, node: usize) {
-        let session = self.nodes[node].session;
-        let assigned = self.ledger.with_orchestrator(|state| {
-            let one = |r: &tenure::ledger::schedules::Run| {
-                (r.id, r.token, r.attempt, r.lost, r.target.clone(), r.tick_ms, r.state)
-            };
-            state.runs_of(session).map(one).collect::<Vec<_>>()
-        });
-        for (run, token, attempt, lost, target, tick, state) in assigned {
-            if !self.nodes[node].started.insert(token.0) {
-                if state == RunState::Cancelling && self.rng.below(3) == 0 {
-                    self.finish(node, token, AttemptOutcome::Cancelled);
-                }
+    /// Returns the view that arrives now. A client's is from its previous step.
+    fn read_view(&mut self, node: usize) -> Option<Box<WorkerView>> {
+        let (has_clients, n) = (self.has_clients(), &mut self.nodes[node]);
+        if let Some(view) = n.view.take() {
+            return Some(view);
+        }
+        let query = OrchQuery::Worker(WorkerQuery { session: n.session, after: n.adopted });
+        let clock = self.ledger.clock_reading();
+        match self.ledger.with_orchestrator(|state| state.execute_query(&query, clock)) {
+            OrchQueryResult::Worker(view) if has_clients => n.view.replace(view),
+            OrchQueryResult::Worker(view) => Some(view),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn start_jobs(&mut self, node: usize, view: WorkerView) {
+        for attempt in view.attempts {
+            if attempt.is_cancelling && self.rng.below(3) == 0 {
+                self.finish(node, attempt.token, AttemptOutcome::Cancelled);
+            }
+        }
+        for Run { id: run, token, attempt, lost, target, tick_ms: tick, .. } in view.new_runs {
+            self.nodes[node].adopted = token;
+            let accept = OrchOp::Renew { run, token, progress: 0, has_started: false };
+            let other = (node + 1) % 3;
+            if self.has_clients() {
+                let outcome = schedules_outcome(self.orch_of(other, SessionId(0), accept.clone()));
+                assert!(matches!(outcome, OrchOutcome::StaleToken { .. }), "{outcome:?}");
+            }
+            let outcome = schedules_outcome(self.orch_of(node, SessionId(0), accept));
+            if !matches!(outcome, OrchOutcome::Renewed { .. }) {
                 continue;
             }
             let starts = self.seen.starts.entry((run, attempt)).or_default();
@@ -351,6 +415,12 @@ impl World {
             };
             self.nodes[node].jobs.push(job);
         }
+    }
+
+    fn work(&mut self, node: usize) {
+        if let Some(view) = self.read_view(node) {
+            self.start_jobs(node, *view);
+        }
         let mut at = 0;
         while at < self.nodes[node].jobs.len() {
             let job = &mut self.nodes[node].jobs[at];
@@ -360,8 +430,8 @@ impl World {
                 let current = self
                     .ledger
                     .with_orchestrator(|state| state.run(run).map_or(Token(0), |r| r.token));
-                let outcome =
-                    self.orch(OrchOp::Renew { run, token, progress: 1, has_started: true });
+                let renew = OrchOp::Renew { run, token, progress: 1, has_started: true };
+                let outcome = schedules_outcome(self.orch_of(node, SessionId(0), renew));
                 let stale = matches!(outcome, OrchOutcome::StaleToken { .. });
                 assert!(
                     stale || current == token,
@@ -409,7 +479,8 @@ impl World {
         let job = self.nodes[node].jobs.remove(at);
         self.seen.finished.insert(token);
         let now_ms = self.wall(node);
-        self.orch(OrchOp::Finish { run: job.run, token, end, message: String::new(), now_ms });
+        let finish = OrchOp::Finish { run: job.run, token, end, message: String::new(), now_ms };
+        self.orch_of(node, SessionId(0), finish);
     }
 
     fn check_invariants(&self) {
@@ -504,7 +575,9 @@ impl World {
                     "seed {seed}: {counts:?}"
                 );
             } else {
-                assert!(entry.watermarks.len() == 3, "seed {seed}: {:?}", entry.watermarks);
+                let names = BTreeSet::from_iter(self.nodes.iter().map(|node| &node.name));
+                assert!(entry.watermarks.keys().eq(names.clone()), "seed {seed}: {entry:?}");
+                assert!(entry.targets.keys().all(|name| names.contains(name)), "seed {seed}");
             }
         });
     }
@@ -582,9 +655,7 @@ fn planner_that_has_missed_many_removals_plans_only_the_schedules_that_exist() {
         let mut world = World::new(1);
         let mut planner = Planner::new();
         let mut has_work = |world: &World| {
-            let read = |state: &_| LedgerChanges::read(state, 0, planner.version(), 0);
-            let changes = world.ledger.with_orchestrator(read);
-            planner.apply(changes);
+            planner.apply(read_changes(&world.ledger, &planner), 0);
             planner.plan(START_MS, 0, &|_| None).next_ms.is_some()
         };
         assert!(has_work(&world));
@@ -600,4 +671,38 @@ fn planner_that_has_missed_many_removals_plans_only_the_schedules_that_exist() {
         }
         assert_eq!(has_work(&world), !is_removed);
     }
+}
+
+#[test]
+fn pages_give_the_planner_every_schedule_although_the_ledger_changes_between_them() {
+    let mut world = World::new(1);
+    let define = |world: &mut World, number: u32| {
+        let (id, params) = (number.to_string(), "x".repeat(8_000));
+        let schedule = Box::new(Schedule { id, params, ..world.schedule.clone() });
+        world.orch(OrchOp::Define { schedule, expected: None, now_ms: START_MS });
+    };
+    let remove = |world: &mut World, id: &str| {
+        world.orch(OrchOp::Remove { schedule: id.to_owned(), expected: None });
+    };
+    (0..100).for_each(|number| define(&mut world, number));
+    // The ledger forgets removals from before the last page, which must not restart the pages.
+    for _ in 0..1_100 {
+        define(&mut world, 100);
+        remove(&mut world, "100");
+    }
+    let (mut planner, mut known, mut pages) = (Planner::new(), BTreeSet::new(), 0);
+    while pages == 0 || planner.cursor().has_more() {
+        let page = read_changes(&world.ledger, &planner);
+        known.retain(|id| page.removed.as_ref().is_some_and(|removed| !removed.contains(id)));
+        known.extend(page.schedules.iter().map(|schedule| schedule.definition.id.clone()));
+        planner.apply(page, 0);
+        pages += 1;
+        assert!(pages < 20);
+        if pages == 1 {
+            ["s", "0", "99"].iter().for_each(|id| remove(&mut world, id));
+            define(&mut world, 0);
+        }
+    }
+    assert!(pages > 5);
+    assert_eq!(known, BTreeSet::from_iter((0..99).map(|number| number.to_string())));
 }

@@ -390,6 +390,7 @@ fn throttles_follow_the_time_of_day_and_edits() {
     assert!(sim.next_task(START + 121 * MINUTE).is_none());
     assert_eq!(now(&task), (250, 1 << 20));
     put(&sim, "s", json!({"throttle": {"intensity": 500, "bytes_per_s": 7}}));
+    assert!(sim.next_task(sim.now_ms() + 1).is_none());
     assert_eq!(now(&task), (500, 7));
     task.finish(Ok(()));
 }

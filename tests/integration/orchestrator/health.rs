@@ -38,16 +38,18 @@ fn failure_names_its_node_until_that_succeeds_or_is_forgotten() {
 #[test]
 fn job_that_cannot_start_is_reported_after_a_minute_with_its_cause() {
     let causes = [
-        (json!({}), true, "disk 12% free"),
-        (json!({}), false, "no node is driving"),
-        (json!({"budgets": {"undefined": 1}}), true, "the budget undefined, whose limit is 0"),
-        (json!({"scope": "each_target"}), true, "the topology has listed no target"),
+        (json!({}), Condition::Unfit, "disk 12% free"),
+        (json!({}), Condition::Frozen, "the driver is stalled"),
+        (
+            json!({"budgets": {"undefined": 1}}),
+            Condition::Unfit,
+            "the budget undefined, whose limit is 0",
+        ),
+        (json!({"scope": "each_target"}), Condition::Unfit, "the topology has listed no target"),
     ];
-    for (fields, drive, cause) in causes {
-        let mut fleet = Fleet::new(&[]);
-        fleet.options.drive = drive;
-        fleet.start("a");
-        fleet.set("a", Condition::Unfit);
+    for (fields, condition, cause) in causes {
+        let fleet = Fleet::new(&["a"]);
+        fleet.set("a", condition);
         fleet.define("job", 2 * MINUTE, fields);
         fleet.run_until(175 * SECOND);
         fleet.assert_reasons(&[]);
@@ -304,4 +306,20 @@ fn job_behind_long_runs_is_a_problem_unless_the_queue_moves() {
     }
     fleet.run(70 * SECOND);
     fleet.assert_reasons(&["long runs occupy the whole capacity"]);
+}
+
+#[test]
+fn workers_without_a_driver_are_reported() {
+    let mut fleet = Fleet::new(&[]);
+    fleet.options.drive = false;
+    fleet.start("a");
+    fleet.define("s", 3_600_000, json!({}));
+    fleet.run(5_000);
+    fleet.assert_reasons(&[]);
+    fleet.run(6_000);
+    fleet.assert_reasons(&["no node is driving"]);
+    fleet.options.drive = true;
+    fleet.start("b");
+    fleet.run(2_000);
+    fleet.assert_reasons(&[]);
 }

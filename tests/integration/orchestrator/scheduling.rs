@@ -76,7 +76,7 @@ fn minutely_schedule_matches_the_golden_journal() {
         task.finish(Ok(()));
     }
     assert_eq!(count, days * 1440);
-    assert_eq!(format!("{:016x}", sim.orchestrator().history_digest().unwrap()), golden);
+    assert_eq!(sim.orchestrator().status().unwrap()["history_digest"], golden);
 }
 
 #[test]

@@ -341,6 +341,15 @@ def test_orchestrator_in_cpp(prefix, tmp_path, name, flags):
     )
 
 
+def test_client_runs_jobs_in_c(c_program, member):
+    run([c_program("orchestrator_host"), member[1]])
+
+
+def test_client_runs_jobs_through_the_themisdb_interface(prefix, tmp_path, member):
+    source, program = "tests/cpp/maintenance.cpp", tmp_path / "maintenance"
+    run([compile_program(prefix, [source], program, "-std=c++17", compiler="c++"), member[1]])
+
+
 GROUP_SCENARIOS = pytest.mark.parametrize(
     "scenario", ["administration", pytest.param("failover", marks=SLOW)]
 )

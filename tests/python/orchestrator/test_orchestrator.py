@@ -31,7 +31,7 @@ def test_month_of_minutely_runs_matches_the_golden_journal():
         sim.run(days=30)
         assert count == 30 * 1440
         golden = ROOT / "tests/golden/journal.txt"
-        assert orch.history_digest == golden.read_text().strip()
+        assert orch.status()["history_digest"] == golden.read_text().strip()
 
 
 def test_windows_failures_and_history_in_virtual_time():

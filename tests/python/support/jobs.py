@@ -1,6 +1,7 @@
-"""Orchestrator job that runs in the member processes of ``cluster.py``.
+"""Jobs for the tests of the orchestrator.
 
-It writes to a database that checks fencing tokens, and records the results.
+``Jobs`` runs in the member processes of ``cluster.py``. It writes to a database that checks fencing
+tokens, and records the results.
 """
 
 from __future__ import annotations
@@ -88,3 +89,19 @@ def error_name(call: Callable[[], object]) -> str:
     except tenure.Error as error:
         return type(error).__name__
     return ""
+
+
+def work(node: tenure.Node, started: Any, **options: Any) -> tenure.orchestrator.Orchestrator:
+    """Makes a client a worker whose handler reports its task, and waits ``params`` seconds."""
+    orch = node.orchestrator(**options)
+
+    @orch.task
+    def wait(task: tenure.orchestrator.Task) -> None:
+        started.put((node.node_id, task))
+        task.wait_cancelled(task.params or 0)
+
+    return orch
+
+
+def workers(orch: tenure.orchestrator.Orchestrator) -> set[str]:
+    return {worker["node"] for worker in orch.status()["workers"]}

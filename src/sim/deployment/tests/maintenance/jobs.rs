@@ -6,13 +6,16 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::super::super::machine::Process;
-use super::super::super::{Deployment, SECOND, run};
+use super::super::super::{Deployment, OPERATOR, SECOND, run};
 use super::super::SYNC;
 use super::workload::{Workload, long_handler};
 use crate::base::sync::lock;
 use crate::base::{Status, thread};
-use crate::ledger::schedules::{OrchCounts, OrchestratorState, RunScope, Schedule, Task};
+use crate::ledger::schedules::{
+    MisfirePolicy, OrchCounts, OrchestratorState, RunScope, Schedule, Task,
+};
 use crate::orchestrator::{Handler, RunNow};
+use crate::store::crash_disk::CrashDisk;
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// The seed of a deployment whose servers are its members.
@@ -54,17 +57,17 @@ fn drained_node_gets_no_run_until_the_drain_is_undone() {
         for _ in 0..12 {
             workload.schedule(RunScope::Singleton, 5 * SECOND, 3 * SECOND, 8 * SECOND).await;
         }
-        workload.drain("t2").await;
+        workload.drain("b").await;
         sleep(5 * SECOND).await;
-        assert_eq!(workload.handlers_on("t2"), 0);
-        assert_eq!(workload.handlers_on("t1") + workload.handlers_on("t3"), 12);
-        workload.undrain("t2").await;
+        assert_eq!(workload.handlers_on("b"), 0);
+        assert_eq!(workload.handlers_on("a") + workload.handlers_on("c"), 12);
+        workload.undrain("b").await;
         sleep(7 * SECOND).await;
-        let running = workload.handlers_on("t2");
-        let remaining = workload.try_drain("t2", SECOND).await;
+        let running = workload.handlers_on("b");
+        let remaining = workload.try_drain("b", SECOND).await;
         assert!(running > 0 && remaining.len() == running, "{running}: {remaining:?}");
         assert!(remaining.iter().all(|line| line.starts_with("job long")), "{remaining:?}");
-        workload.drain("t2").await;
+        workload.drain("b").await;
         workload.assert_nothing_lost().await;
     });
 }
@@ -91,7 +94,7 @@ fn close_waits_beyond_the_grace_period_while_another_node_drives() {
             process.orchestrator.get().unwrap().status().unwrap()["is_driver"] == true
         };
         let mut driver = None;
-        for name in deployment.members {
+        for name in deployment.replicas {
             driver = driver.or(deployment.call(name, is_driver).await.then_some(name));
         }
         let driver = driver.unwrap();
@@ -99,8 +102,8 @@ fn close_waits_beyond_the_grace_period_while_another_node_drives() {
         let run = deployment.start_deaf_job(driver, grace + 5 * SECOND, grace).await;
         let close = |process: &Process| process.orchestrator.get().unwrap().close(120 * SECOND);
         deployment.call(driver, close).await.unwrap();
-        assert!(lock(&deployment.job_ran_at).unwrap().elapsed() < 6 * SECOND);
-        let other = deployment.members.into_iter().find(|name| *name != driver).unwrap();
+        assert!(deployment.job_ran_at().unwrap().elapsed() < 6 * SECOND);
+        let other = deployment.replicas.into_iter().find(|name| *name != driver).unwrap();
         let read = move |process: &Process| {
             process.orchestrator.get().unwrap().query_json("run", "", run).unwrap()
         };
@@ -132,7 +135,7 @@ fn burst_on_a_slow_cluster_is_paced_and_repeats_no_request() {
     const TABLES: usize = 400;
     run(SYNC, async |deployment| {
         let starts = Arc::new(Mutex::new(0));
-        for name in deployment.members {
+        for name in deployment.replicas {
             let starts = starts.clone();
             let prepare = move |process: &Process| {
                 let orchestrator = process.orchestrator.get().unwrap();
@@ -141,7 +144,8 @@ fn burst_on_a_slow_cluster_is_paced_and_repeats_no_request() {
                     Ok(())
                 }));
                 orchestrator.register("compact", handler)?;
-                let table = |n| (format!("table{n}"), vec![format!("t{}", 1 + n % 3)]);
+                let table =
+                    |n: usize| (format!("table{n}"), vec![["a", "b", "c"][n % 3].to_owned()]);
                 orchestrator
                     .set_topology(Some(Arc::new(move |_| Ok((0..TABLES).map(table).collect()))))
             };
@@ -154,7 +158,7 @@ fn burst_on_a_slow_cluster_is_paced_and_repeats_no_request() {
             ..singleton("compact", "compact", SECOND)
         };
         let put = move |process: &Process| process.orchestrator.get().unwrap().put(&schedule, None);
-        deployment.call("t1", put).await.unwrap();
+        deployment.call("a", put).await.unwrap();
         sleep(2 * SECOND).await;
         deployment.processes().for_each(|process| process.set_sync_time(SECOND / 3));
         let (before, deadline) = (deployment.job_counts(), Instant::now() + 30 * SECOND);
@@ -168,5 +172,56 @@ fn burst_on_a_slow_cluster_is_paced_and_repeats_no_request() {
         let after = deployment.job_counts();
         assert!(after.renewals - before.renewals <= claimed - before.claimed + 1, "{after:?}");
         assert_eq!(after.stale_tokens, before.stale_tokens);
+    });
+}
+
+#[test]
+fn client_runs_no_tick_from_an_outage_before_it_started() {
+    run(SYNC, async |deployment| {
+        let each_node =
+            RunScope::EachNode { max_parallel: 0, max_parallel_percent: 0, halt_after_failures: 0 };
+        let put = |id: &str, scope| {
+            let schedule = Schedule {
+                scope: Some(scope),
+                every_ms: 1_000,
+                misfire: MisfirePolicy::RunAll(100),
+                ..singleton(id, "late", SECOND)
+            };
+            deployment.call(OPERATOR, move |process: &Process| {
+                let orchestrator = process.node.get().unwrap().orchestrator(Default::default());
+                orchestrator.unwrap().put(&schedule, None).unwrap()
+            })
+        };
+        put("old", each_node).await;
+        for name in deployment.replicas {
+            let close = |process: &Process| process.orchestrator.get().unwrap().close(SECOND);
+            deployment.call(name, close).await.unwrap();
+        }
+        for name in deployment.members {
+            deployment.machine(name).kill(deployment, CrashDisk::kill_process);
+        }
+        sleep(60 * SECOND).await;
+        deployment.members.iter().for_each(|name| deployment.machine(name).boot(deployment));
+        sleep(10 * SECOND).await;
+
+        let (start_ms, ticks) = (deployment.wall_ms(), Arc::new(Mutex::new(Vec::new())));
+        put("new", RunScope::Singleton).await;
+        let started = ticks.clone();
+        let handler = Handler::Blocking(Arc::new(move |task| {
+            lock(&started).push((task.schedule().to_owned(), task.tick_ms()));
+            Ok(())
+        }));
+        let work = move |process: &Process| {
+            let orchestrator = process.node.get().unwrap().orchestrator(Default::default())?;
+            process.orchestrator.get_or_init(|| orchestrator).register("late", handler)
+        };
+        deployment.call(OPERATOR, work).await.unwrap();
+        sleep(5 * SECOND).await;
+        let ticks = lock(&ticks);
+        assert!(
+            ["old", "new"].iter().all(|id| ticks.iter().any(|tick| tick.0 == *id)),
+            "{ticks:?}"
+        );
+        assert!(ticks.iter().all(|(_, tick_ms)| *tick_ms >= start_ms), "{start_ms}: {ticks:?}");
     });
 }

@@ -86,19 +86,16 @@ impl Workload {
     pub async fn start_on(&self, name: &'static str) {
         let deployment = &self.deployment;
         let is_server = deployment.replicas.contains(&name);
-        let is_member = deployment.members.contains(&name);
         let process = deployment.machine(name).process().unwrap();
         while process.node.get().is_none()
             || is_server && process.server.get().is_none()
-            || is_member && process.orchestrator.get().is_none()
+            || is_server && process.orchestrator.get().is_none()
         {
             sleep(WRITE_INTERVAL).await;
         }
         self.spawn(&process, Workload::hold_lock);
-        if is_member {
-            self.spawn(&process, Workload::register_handler);
-        }
         if is_server {
+            self.spawn(&process, Workload::register_handler);
             self.spawn(&process, Workload::start_writers);
         }
     }
@@ -253,7 +250,7 @@ impl Workload {
         let observed = lock(&self.observed);
         for schedule in &observed.schedules {
             let is_singleton = schedule.scope == Some(RunScope::Singleton);
-            let targets = if is_singleton { vec![""] } else { self.deployment.members.to_vec() };
+            let targets = if is_singleton { vec![""] } else { self.deployment.replicas.to_vec() };
             for target in targets {
                 let started = observed.ticks.get(&(schedule.id.clone(), target.to_owned()));
                 for tick in (schedule.anchor_ms..now_ms).step_by(schedule.every_ms as usize) {

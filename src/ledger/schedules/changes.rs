@@ -1,0 +1,206 @@
+//! What the driver reads: the changes since its last read, a page at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+
+use crate::base::tagged::{self, Decode, Encode};
+
+use super::query::take_page;
+use super::schedule::Schedule;
+use super::state::{
+    OrchestratorState, Pause, Run, RunBudget, RunState, ScheduleEntry, TOMBSTONES_MAX, Worker,
+};
+use super::targets::TargetRecord;
+
+/// How much a copy of the schedules knows. The default is an empty copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ChangeCursor {
+    /// The state version up to which the copy has the removals and the [`Registrations`].
+    #[n(0)]
+    version: u64,
+    /// The state version up to which it has the changed schedules. Lower between two pages.
+    #[n(1)]
+    schedules: u64,
+}
+
+impl ChangeCursor {
+    /// Returns whether a further page follows.
+    pub fn has_more(self) -> bool {
+        self.schedules < self.version
+    }
+}
+
+/// One page of the changes after a [`ChangeCursor`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ScheduleChanges {
+    /// The cursor of a copy that has applied this page.
+    #[n(0)]
+    pub cursor: ChangeCursor,
+    /// The ledger clock, in ms.
+    #[n(1)]
+    pub clock_ms: u64,
+    /// Latest wall time at which a driver dispatched work, in Unix ms.
+    #[n(2)]
+    pub nominal_ms: i64,
+    /// `None` if they are unchanged.
+    #[cbor(n(3), decode_with = "tagged::optional")]
+    pub registrations: Option<Registrations>,
+    /// The number of runs of each worker, in the order of [`Registrations::workers`].
+    #[n(4)]
+    pub loads: Vec<u32>,
+    /// All budgets.
+    #[n(5)]
+    pub budgets: BTreeMap<String, RunBudget>,
+    /// The IDs of the removed schedules. `None` if the ledger no longer knows them: the copy must
+    /// then discard all schedules, and gets them anew.
+    #[cbor(n(6), decode_with = "tagged::optional")]
+    pub removed: Option<Vec<String>>,
+    /// The schedules that have changed.
+    #[n(7)]
+    pub schedules: Vec<ScheduleSummary>,
+}
+
+/// The state that concerns every schedule, and seldom changes.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Registrations {
+    /// The global pause, if any.
+    #[cbor(n(0), decode_with = "tagged::optional")]
+    pub paused: Option<Pause>,
+    /// All workers.
+    #[n(1)]
+    pub workers: Vec<Worker>,
+}
+
+/// The parts of a schedule that planning needs. Undocumented fields are those of [`ScheduleEntry`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[allow(missing_docs)]
+pub struct ScheduleSummary {
+    #[cbor(n(0), with = "tagged::adapted")]
+    pub definition: Arc<Schedule>,
+    #[n(1)]
+    pub revision: u64,
+    #[n(2)]
+    pub created_ms: i64,
+    #[cbor(n(3), decode_with = "tagged::optional")]
+    pub paused: Option<Pause>,
+    #[n(4)]
+    pub watermarks: BTreeMap<String, i64>,
+    /// The ticks that have started, but are above the watermark again because cluster time stepped
+    /// back, by target.
+    #[n(5)]
+    pub early: BTreeMap<String, BTreeSet<i64>>,
+    #[n(6)]
+    pub targets: BTreeMap<String, TargetRecord>,
+    /// The active runs, ordered by ID.
+    #[n(7)]
+    pub runs: Vec<RunSummary>,
+    /// The earlier definitions that those runs still execute.
+    #[cbor(n(8), with = "tagged::adapted")]
+    pub earlier_definitions: Vec<Arc<Schedule>>,
+}
+
+/// The parts of a run that planning needs. Undocumented fields are those of [`Run`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[allow(missing_docs)]
+pub struct RunSummary {
+    #[n(0)]
+    pub id: u64,
+    #[n(1)]
+    pub target: String,
+    /// When a waiting run may start, in ms on the ledger clock; `None` if the run is assigned.
+    #[n(2)]
+    pub due_at: Option<u64>,
+    #[n(3)]
+    pub manual: bool,
+    #[n(4)]
+    pub force: bool,
+    #[n(5)]
+    pub since: u64,
+    #[n(6)]
+    pub tried_nodes: Vec<String>,
+    /// An index into [`ScheduleSummary::earlier_definitions`]; `None` for the present definition.
+    #[n(7)]
+    pub definition: Option<u32>,
+}
+
+impl ScheduleSummary {
+    fn add_run(&mut self, run: &Run) {
+        let definition = (run.definition != self.definition).then(|| {
+            let earlier = &mut self.earlier_definitions;
+            let index = earlier.iter().position(|definition| *definition == run.definition);
+            index.unwrap_or_else(|| {
+                earlier.push(run.definition.clone());
+                earlier.len() - 1
+            }) as u32
+        });
+        self.runs.push(RunSummary {
+            id: run.id,
+            target: run.target.clone(),
+            due_at: (run.state == RunState::Due).then_some(run.until),
+            manual: run.manual,
+            force: run.force,
+            since: run.since,
+            tried_nodes: run.tried_nodes.clone(),
+            definition,
+        });
+    }
+}
+
+impl OrchestratorState {
+    /// Returns the first page of the changes after `cursor`. `clock_ms` is the ledger clock.
+    pub fn changes_after(&self, cursor: ChangeCursor, clock_ms: u64) -> ScheduleChanges {
+        let removed = self.removed_after(cursor.version);
+        let cursor = if removed.is_some() { cursor } else { ChangeCursor::default() };
+        let schedules = take_page(self.changed_since(cursor.schedules).map(|e| self.summary(e)));
+        let unread = self.changed_since(cursor.schedules).nth(schedules.len());
+        ScheduleChanges {
+            cursor: ChangeCursor {
+                version: self.version,
+                schedules: unread.map_or(self.version, |entry| entry.changed - 1),
+            },
+            clock_ms,
+            nominal_ms: self.nominal_ms,
+            registrations: (removed.is_none() || self.common_version > cursor.version).then(|| {
+                let workers = self.workers.values().cloned().collect();
+                Registrations { paused: self.paused.clone(), workers }
+            }),
+            loads: self.workers.values().map(|worker| worker.running).collect(),
+            budgets: self.budgets.clone(),
+            removed,
+            schedules,
+        }
+    }
+
+    /// Returns the schedules changed after `version`, ordered by last change.
+    pub fn changed_since(&self, version: u64) -> impl Iterator<Item = &ScheduleEntry> {
+        let later = self.changes.range((Excluded(version), Unbounded));
+        later.filter_map(|(_, id)| self.schedules.get(id))
+    }
+
+    /// Returns the IDs of the schedules removed after `version`. Returns `None` if some may have
+    /// been forgotten, or if that version was lost in a restore.
+    fn removed_after(&self, version: u64) -> Option<Vec<String>> {
+        let later = self.removed.range((Excluded(version), Unbounded));
+        let removed = Vec::from_iter(later.map(|(_, id)| id.clone()));
+        (removed.len() < TOMBSTONES_MAX && version <= self.version).then_some(removed)
+    }
+
+    fn summary(&self, entry: &ScheduleEntry) -> ScheduleSummary {
+        let mut summary = ScheduleSummary {
+            definition: entry.definition.clone(),
+            revision: entry.revision,
+            created_ms: entry.created_ms,
+            paused: entry.paused.clone(),
+            watermarks: entry.watermarks.clone(),
+            early: self.early.get(&entry.definition.id).cloned().unwrap_or_default(),
+            targets: entry.targets.clone(),
+            runs: Vec::new(),
+            earlier_definitions: Vec::new(),
+        };
+        for run in entry.active.iter().filter_map(|id| self.runs.get(id)) {
+            summary.add_run(run);
+        }
+        summary
+    }
+}
