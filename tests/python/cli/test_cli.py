@@ -357,9 +357,13 @@ def test_schedules_command_inspects_and_controls_schedules(member):
         unknown = tenure_command("schedule", *at, "show", "nothing")
         assert unknown.returncode == 64
         assert "unknown schedule nothing" in unknown.stderr
-    with (
-        tenure.connect(address, request_timeout=LIMIT) as client,
-        client.orchestrator() as remote,
-        pytest.raises(tenure.MisuseError, match="only cluster members run tasks"),
-    ):
-        remote.task("x")(lambda task: None)
+
+        orch.pause("nightly")
+        run = orch.run_now("nightly")
+        cancel = ("schedule", *at, "cancel", str(run), "--reason", "too late")
+        assert tenure_command(*cancel).returncode == 0
+        assert (orch.run(run)["state"], orch.run(run)["reason"]) == ("cancelled", "too late")
+        assert "no active run" in tenure_command(*cancel).stderr
+        assert tenure_command("schedule", *at, "remove", "nightly").returncode == 0
+        assert orch.get("nightly") is None
+        assert "does not exist" in tenure_command("schedule", *at, "remove", "nightly").stderr

@@ -61,6 +61,21 @@ pub enum ScheduleAction {
     },
     /// Start a run now
     Run(Run),
+    /// Cancel an active run: its handlers are signalled to stop
+    Cancel {
+        /// Run ID, as `tenure schedule show` lists it
+        run: u64,
+        /// Reason for the cancellation, kept in the history
+        #[arg(long, value_name = "TEXT", default_value = "cancelled by an operator")]
+        reason: String,
+    },
+    /// Remove a schedule and its history, and cancel its runs
+    ///
+    /// A server that still defines the schedule creates it again when it starts.
+    Remove {
+        /// Schedule ID
+        schedule: Name,
+    },
     /// List recently finished runs, oldest first
     History {
         /// Schedule ID
@@ -132,6 +147,15 @@ fn execute(action: &ScheduleAction, orchestrator: &Orchestrator, out: &Output) -
             out.value(&value, format_args!("{schedule}: resumed{caveat}"))?;
         }
         ScheduleAction::Run(args) => return start_run(args, orchestrator, out),
+        ScheduleAction::Cancel { run, reason } => {
+            orchestrator.cancel(*run, reason)?;
+            let text = format_args!("run {run}: cancellation requested");
+            out.value(&json!({ "cancelled": run }), text)?;
+        }
+        ScheduleAction::Remove { schedule } => {
+            orchestrator.remove(schedule.to_str()?, None)?;
+            out.value(&json!({ "removed": schedule }), format_args!("{schedule}: removed"))?;
+        }
         ScheduleAction::History { schedule, count } => {
             history(schedule, *count, orchestrator, out)?;
         }
