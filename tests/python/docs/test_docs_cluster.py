@@ -5,21 +5,18 @@ from __future__ import annotations
 import os
 import re
 import signal
-import socket
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-import tenure
-from cluster import TIMING, free_address
+from cluster import free_address
 from docpages import examples
 from docshell import run_shell
 from native import compile_program
 from paths import ROOT
 from tutorial import follow_tutorial
-from waiting import LIMIT, scaled, scaled_ms, wait_until
+from waiting import LIMIT, scaled_ms, wait_until
 
 pytestmark = pytest.mark.suite("variants")
 
@@ -105,37 +102,23 @@ def test_security_guide_shared_secret_setup_works(tmp_path: Path) -> None:
     assert re.search(r"^a +\S+:\d+ +leader", output, re.MULTILINE), output
 
 
-def is_listening(address: str) -> bool:
-    host, port = address.split(":")
-    with socket.socket() as probe:
-        return probe.connect_ex((host, int(port))) == 0
-
-
-def test_orchestrator_guide_servers_wait_for_bootstrap(tmp_path: Path) -> None:
-    (text,) = examples("orchestrator-server")
-    addresses = {name: free_address() for name in "abc"}
-    for name, documented in re.findall(r'"(\w)": "([\d.:]+)"', text):
-        text = text.replace(documented, addresses[name])
-    timing = "".join(
-        f", {name}={value}" for name, value in {**TIMING, "request_timeout": scaled(30)}.items()
-    )
-    text = text.replace('f"data-', f'f"{tmp_path}/').replace("peers=PEERS", f"peers=PEERS{timing}")
-    servers = [subprocess.Popen([sys.executable, "-c", text, "a"])]
-    try:
-        wait_until(lambda: is_listening(addresses["a"]), "a is listening")
-        with tenure.connect(addresses.values()) as client:
-            servers += [subprocess.Popen([sys.executable, "-c", text, name]) for name in "bc"]
-            client.wait_ready(timeout=LIMIT)
-            schedules = client.orchestrator(drive=False)
-            wait_until(lambda: schedules.get("compact") and schedules.history("compact"), "a run")
-        # A server needs a quorum to close its session, so the last one cannot stop cleanly.
-        for server in servers[:2]:
-            server.send_signal(signal.SIGTERM)
-            assert server.wait(LIMIT) == 0
-    finally:
-        for server in servers:
-            server.kill()
-            server.wait()
+@pytest.mark.suite("slow")
+def test_orchestrator_guide_moves_the_job_of_a_killed_client(tmp_path: Path) -> None:
+    (tmp_path / "server.py").write_text(examples("orchestrator-server")[0])
+    steps = """
+        touch log
+        python server.py a >> log & a=$!
+        python server.py b >> log & b=$!
+        until grep -q "compacts" log && sleep 6; do sleep 0.2; done
+        first=$(tail -n 1 log | cut -c 1)
+        if [ $first = a ]; then killed=$a other=$b; else killed=$b other=$a; fi
+        kill -9 $killed
+        while [ "$(tail -n 1 log | cut -c 1)" = $first ]; do sleep 0.2; done
+        kill $other; wait $other
+        tenure schedule remove compact
+        kill $(jobs -p) || true
+    """
+    assert "compact: removed" in run([*examples("orchestrator-members"), steps], tmp_path)
 
 
 @pytest.mark.suite("slow")
