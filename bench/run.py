@@ -120,6 +120,7 @@ SUITES = {
     "orchestrator": {
         "scheduling": Benchmark("orchestrator/scheduling.py", needs=("extension",)),
         "burst": Benchmark("orchestrator/burst.py", needs=("extension",)),
+        "clients": Benchmark("orchestrator/clients.py", needs=("extension",)),
     },
     "shards": {
         "routed": Benchmark("routed", (rounds(301),)),

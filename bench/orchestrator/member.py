@@ -1,4 +1,4 @@
-"""A member process for the scheduler benchmark.
+"""A member or client process for the scheduler benchmark.
 
 The argument is its settings, as JSON. It executes one JSON call per input line and prints the
 result.
@@ -11,6 +11,7 @@ import resource
 import sys
 import threading
 import time
+from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -24,6 +25,8 @@ class Calls:
         self.node = node
         self.spans: list[tuple[float, float]] = []
         self.starts: list[tuple[str, float]] = []
+        self.ticks: deque[tuple[str, float, float]] = deque()
+        self.clients: list[tenure.Node] = []
         self.lock = threading.Lock()
 
     def timed(self, _task: tenure.orchestrator.Task) -> None:
@@ -50,6 +53,23 @@ class Calls:
         self.orch.task("nothing")(lambda _task: None)
         self.orch.task("timed")(self.timed)
         self.orch.task("late")(self.late)
+
+    def open_idle(self) -> None:
+        self.orch = self.node.orchestrator()
+        self.orch.task("unused")(lambda _task: None)
+
+    def start_workers(self, address: str, count: int) -> None:
+        def record(task: tenure.orchestrator.Task) -> None:
+            tick = task.tick.timestamp()
+            self.ticks.append((task.schedule, tick, time.time() - tick))
+
+        for _ in range(count):
+            self.clients.append(client := tenure.connect(address))
+            client.wait_ready(timeout=60)
+            client.orchestrator().task("late")(record)
+
+    def take_ticks(self) -> list[tuple[str, float, float]]:
+        return [self.ticks.popleft() for _ in range(len(self.ticks))]
 
     def put(self, schedules: list[dict[str, Any]]) -> None:
         with ThreadPoolExecutor(16) as pool:

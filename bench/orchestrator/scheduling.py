@@ -183,7 +183,7 @@ def year() -> None:
 
         orch.schedule("minutely", "work", cron="* * * * *", scope="singleton")
         sim.run(days=DAYS)
-        digest = orch.history_digest
+        digest = orch.status()["history_digest"]
         report("orchestrator.virtual_year", "s", time.monotonic() - start, "target", 60, n=count)
     golden = Path(__file__).parents[2] / "tests/golden/journal-year.txt"
     if DAYS == 365 and digest != golden.read_text().strip():
