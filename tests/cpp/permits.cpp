@@ -223,7 +223,9 @@ static void waiting_request_admits_no_other(Gate& gate) {
 static void drain_waits_for_a_script(Gate& gate) {
   Permit script = command(gate);
   CHECK(gate.drain(1ms).error().status() == Status::Timeout && !gate.enter());
-  CHECK(script.borrow().precommit());
+  Borrow borrow = script.borrow();
+  CHECK(borrow.precommit());
+  borrow.written(1);
   CHECK(is_held(script) && gate.drain(kLimit));
 }
 
