@@ -446,8 +446,8 @@ int32_t tenure_groups_list(tenure_node node, char **out_text, size_t *out_len, t
  *   tenure_node_close() returns.
  * @param out_watch Receives the ID for tenure_node_unwatch(). May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT if no group name can have this prefix; #TENURE_ERR_MISUSE
- *   if the node uses an external lock service. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_INVALID_ARGUMENT if no group name can have this prefix. Otherwise
+ *   #TENURE_OK or a common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
 int32_t tenure_groups_watch(tenure_node node,

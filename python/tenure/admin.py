@@ -41,7 +41,7 @@ class Admin(NonCopyable):
     def gate_leases(self) -> list[GateLease]:
         """Returns the leases that gates on any node hold or campaign for, sorted by name.
 
-        Raises ``MisuseError`` if the node uses a lock service.
+        Raises ``UnsupportedError`` if the node uses a lock service.
         """
         rows = json.loads(self._node._open.gate_leases())
         return [

@@ -449,7 +449,7 @@ class Node(LocksAndElections, BaseNode):
         has its own host, address, priority and health, and is started and closed on its own.
 
         Raises ``ExistsError`` if the node already has a replica of ``group``.
-        Raises ``MisuseError`` if the node has a shard host, or if
+        Raises ``MisuseError`` if the node has a shard host, and ``UnsupportedError`` if
         it uses a lock service. Raises ``InvalidArgumentError`` if ``labels``, ``callback_timeout``
         or ``unreachable`` differs from that of the node's other replicas.
         """
@@ -466,8 +466,8 @@ class Node(LocksAndElections, BaseNode):
         With a ``host``, the node stores replicas once ``start()`` is called or the service's
         ``with`` block is entered. Without a host, the node can only administer and locate shards.
 
-        Raises ``MisuseError`` if the node already has a replica host or a shard host, or if it uses
-        a lock service.
+        Raises ``MisuseError`` if the node already has a replica host or a shard host, and
+        ``UnsupportedError`` if it uses a lock service.
         """
         return tenure.shards.open_shards(self, host, **options)
 

@@ -70,9 +70,9 @@ impl Node {
     /// # Errors
     /// [`Status::DataForeign`] if the position belongs to another catalog or is ahead of this
     /// catalog; [`Status::Unsupported`] if the catalog contains kinds that the host does not
-    /// support; [`Status::InvalidArgument`] for invalid kinds; [`Status::Misuse`] if the node
-    /// already has a catalog host or runs on a lock service; [`Status::Io`] if no thread can be
-    /// spawned; [`Status::WouldDeadlock`] inside a callback.
+    /// support, or on a lock service; [`Status::InvalidArgument`] for invalid kinds;
+    /// [`Status::Misuse`] if the node already has a catalog host; [`Status::Io`] if no thread can
+    /// be spawned; [`Status::WouldDeadlock`] inside a callback.
     pub fn catalog_open(
         &self,
         options: &CatalogOptions,
@@ -84,7 +84,7 @@ impl Node {
     /// Starts a catalog change. The process need not be a catalog host.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if the node runs on a lock service; the common errors listed at `Node`.
+    /// [`Status::Unsupported`] on a lock service; the common errors listed at `Node`.
     pub fn catalog_change(&self) -> Result<CatalogChange> {
         check_engine(&self.0.context)?;
         Ok(CatalogChange::new(&self.session(), None))

@@ -266,15 +266,15 @@ impl Engine {
     /// Checks that the backend can store data other than locks.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if the backend is a lock service. The message includes `what`.
+    /// [`Status::Unsupported`] if the backend is a lock service. The message includes `what`.
     pub fn check_can_store(&self, what: &str) -> Result<()> {
         match self.lock_service() {
             None => Ok(()),
             Some(_) => Err(Error::new(
-                Status::Misuse,
+                Status::Unsupported,
                 format!(
-                    "cannot use {what}: this node uses an \
-                     external lock service, which stores only locks"
+                    "cannot use {what}: this node uses an external lock service, which stores only \
+                     locks"
                 ),
             )),
         }

@@ -48,6 +48,7 @@ impl Node {
         check_may_block()?;
         let context = &self.0.context;
         context.check()?;
+        context.engine.check_can_store("a cluster's administration")?;
         let cluster = context.engine.as_cluster();
         cluster.ok_or_else(|| {
             Error::new(Status::Misuse, "this node is neither a member nor a client of a cluster")

@@ -56,7 +56,7 @@ impl Node {
     /// omitted. A client sees only the leases that it has permission to read.
     ///
     /// # Errors
-    /// The common errors; [`crate::Status::Misuse`] on a lock service.
+    /// The common errors; [`crate::Status::Unsupported`] on a lock service.
     pub fn gate_leases(&self) -> Result<Vec<GateLease>> {
         self.0.context.check()?;
         check_may_block()?;

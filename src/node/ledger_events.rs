@@ -188,7 +188,7 @@ impl Node {
     /// names it has permission to read.
     ///
     /// # Errors
-    /// The common errors; [`crate::base::Status::Misuse`] on a lock service.
+    /// The common errors; [`crate::base::Status::Unsupported`] on a lock service.
     pub fn ledger_events(&self, range: HistoryRange) -> Result<LedgerEvents> {
         self.0.context.check()?;
         read_events(&self.0.context.engine, range)

@@ -256,8 +256,7 @@ pub unsafe extern "C" fn tenure_node_client_usage(
 /// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
 /// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE if the node uses an external lock service. Otherwise #TENURE_OK or a
-///   common error.
+/// @return #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_gate_leases(

@@ -121,9 +121,9 @@ pub enum tenure_replica_role {
 ///   tenure_replica_free() on it.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_EXISTS if the node already has a replica of this group; #TENURE_ERR_MISUSE
-///   if it uses an external lock service or has a shard host; #TENURE_ERR_INVALID_ARGUMENT if
-///   `labels`, `callback_timeout_ms` or `unreachable_ms` differs from that of the node's other
-///   replicas. Otherwise #TENURE_OK or a common error.
+///   if it has a shard host; #TENURE_ERR_INVALID_ARGUMENT if `labels`, `callback_timeout_ms` or
+///   `unreachable_ms` differs from that of the node's other replicas. Otherwise #TENURE_OK or a
+///   common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_replica_open(

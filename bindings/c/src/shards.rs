@@ -125,8 +125,8 @@ pub struct tenure_shards_opts {
 /// @param out_shards Receives the handle. Call tenure_shards_close() and then tenure_shards_free()
 ///   on it.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE if the node uses an external lock service, or already has host
-///   callbacks. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_MISUSE if the node already has host callbacks. Otherwise #TENURE_OK or a
+///   common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_open(

@@ -423,7 +423,7 @@ impl LedgerReader for LockServiceEngine {
             Query::Locks { .. } | Query::Busiest { .. } => Err(unsupported("locks")),
             Query::Held { .. } | Query::Grants(_) => Err(unsupported("inherited")),
             Query::Component(_) => Err(Error::new(
-                Status::Misuse,
+                Status::Unsupported,
                 "cannot query the ledger: this node uses an external lock service, which stores \
                  only locks",
             )),

@@ -273,7 +273,7 @@ impl Session {
     ///
     /// # Errors
     /// - [`Status::InvalidArgument`] for invalid options, or for `lock_only` with `manual`.
-    /// - [`Status::Misuse`] if the node is backed by a lock service, or if it is no client and
+    /// - [`Status::Unsupported`] on a lock service; [`Status::Misuse`] if the node is no client and
     ///   this session already has an open orchestrator. Neither applies with `lock_only`.
     /// - [`Status::Io`] if a thread cannot be spawned.
     /// - The common errors.

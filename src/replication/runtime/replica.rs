@@ -122,9 +122,9 @@ impl Node {
     ///
     /// # Errors
     /// [`Status::Exists`] if the node has a replica of `group`; [`Status::Misuse`] if it has a
-    /// shard host, or runs on a lock service; [`Status::InvalidArgument`] for invalid options, or
-    /// if `labels`, `callback_timeout` or `unreachable` differ from those of its other replicas;
-    /// [`Status::Limit`].
+    /// shard host; [`Status::Unsupported`] on a lock service; [`Status::InvalidArgument`] for
+    /// invalid options, or if `labels`, `callback_timeout` or `unreachable` differ from those of
+    /// its other replicas; [`Status::Limit`].
     pub fn replica(
         &self,
         group: &str,
