@@ -69,9 +69,9 @@ impl Client {
     /// Opens a client, without waiting for a connection.
     ///
     /// # Errors
-    /// A usage error if `connect` is not set; any error from [`Node::open`].
+    /// A usage error if neither `connect` nor `etcd` is set; any error from [`Node::open`].
     pub fn open(settings: &Settings) -> Result<Client> {
-        if settings.get("connect").is_none() {
+        if settings.get("connect").or(settings.get("etcd")).is_none() {
             return Err(Error::usage(
                 "cannot connect: no cluster address is configured; pass --connect HOST:PORT,... \
                  or set TENURE_CONNECT",

@@ -9,6 +9,7 @@ import pytest
 import tenure
 from cluster import free_address
 from etcdserver import etcd
+from shell import tenure_command
 from waiting import wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -31,3 +32,40 @@ def test_gate_passes_to_the_next_node_although_an_endpoint_is_down(tmp_path: Pat
                 assert not second.check()
             wait_until(second.check, "the second gate opens")
             assert second.require() > epoch
+
+
+def test_everything_that_etcd_lacks_is_unsupported(tmp_path: Path) -> None:
+    with etcd(tmp_path) as address, tenure.Node(etcd=address, node_id="a") as node:
+        for feature in [
+            lambda: node.acquire("k", mode="shared"),
+            lambda: node.acquire("k", mode="semaphore", limit=2),
+            lambda: node.acquire("k", metadata=b"m"),
+            lambda: node.watch("k"),
+            lambda: node.force_release("k"),
+            node.locks,
+            node.groups.list,
+            node.groups.watch,
+            node.servers.list,
+            node.shards,
+            lambda: node.catalog(kinds=["table"], apply=print),
+            lambda: node.election("e", value="v").campaign(),
+            node.election("e").observe,
+            node.orchestrator,
+            lambda: node.once("job", 1),
+            node.admin.members,
+            node.admin.acl,
+            node.admin.gate_leases,
+        ]:
+            with pytest.raises(tenure.errors.UnsupportedError):
+                feature()
+
+
+def test_lock_command_uses_etcd(tmp_path: Path) -> None:
+    with etcd(tmp_path) as address, tenure.Node(etcd=address, node_id="a") as node:
+        command = ["lock", "--set", f"etcd={address}", "-n", "k", "printenv", "TENURE_LOCK_TOKEN"]
+        with node.lock("k") as grant:
+            busy = tenure_command(*command)
+            assert (busy.returncode, busy.stdout) == (1, "")
+            assert "held by a" in busy.stderr
+        assert int(tenure_command(*command).stdout) > grant.token
+        assert node.holder("k") is None

@@ -69,7 +69,10 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     let program = job::command(&args.program)?;
     // The metadata must name the process that the user started, so it is built before
     // `job::supervise` forks.
-    let options = lock_options(args, &program);
+    let is_on_etcd = context.client_settings().map_err(Error::never_busy)?.get("etcd").is_some();
+    // etcd stores no metadata.
+    let default_metadata = if is_on_etcd { Vec::new() } else { describe(&program) };
+    let options = lock_options(args, default_metadata);
     job::supervise(StopPolicy { on_loss: args.on_loss, grace: args.grace }, |supervisor| {
         let client = context.connect().map_err(Error::never_busy)?;
         let grant = acquire(&client.session(), &options, args).map_err(Error::never_busy)?;
@@ -77,12 +80,13 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     })
 }
 
-fn lock_options(args: &Args, program: &Command) -> LockOptions {
-    let describe = || {
-        let program = program.get_program().display();
-        format!("{} pid {}: {program}", host_name(), process::id()).into_bytes()
-    };
-    let mut metadata = args.metadata.clone().map_or_else(describe, OsString::into_vec);
+fn describe(program: &Command) -> Vec<u8> {
+    let program = program.get_program().display();
+    format!("{} pid {}: {program}", host_name(), process::id()).into_bytes()
+}
+
+fn lock_options(args: &Args, default_metadata: Vec<u8>) -> LockOptions {
+    let mut metadata = args.metadata.clone().map_or(default_metadata, OsString::into_vec);
     metadata.truncate(METADATA_MAX);
     let mode = if args.shared { LockMode::Shared } else { LockMode::Exclusive };
     LockOptions { mode, ttl: args.ttl, metadata, ..LockOptions::default() }
