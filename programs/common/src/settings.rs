@@ -38,7 +38,8 @@ const MEMBER_DETAILS: [&str; 11] = [
 ];
 
 /// Settings that `tenure node` applies itself. The library does not know them.
-const NODE_COMMAND: [&str; 5] = [
+const NODE_COMMAND: [&str; 6] = [
+    "sentinel_alternate_password_file",
     "sentinel_listen",
     "sentinel_password_file",
     "sentinel_peers",

@@ -16,8 +16,17 @@ fn read(path: &Path, protection: Protection) -> Result<Vec<u8>, String> {
     permissions::read(path, protection).map_err(|error| error.message().to_owned())
 }
 
+/// The passwords that a client may present.
+pub type Passwords = Arc<[Vec<u8>]>;
+
+/// Reads the password, and the alternate one unless its file is missing or empty.
+pub fn read_passwords(path: &Path, alternate: Option<&Path>) -> Result<Passwords, String> {
+    let alternate = alternate.filter(|path| path.metadata().is_ok_and(|file| file.len() > 0));
+    [path].into_iter().chain(alternate).map(read_password).collect()
+}
+
 /// Reads a password. Unlike the cluster's secrets it may be short, because clients already have it.
-pub fn read_password(path: &Path) -> Result<Arc<[u8]>, String> {
+fn read_password(path: &Path) -> Result<Vec<u8>, String> {
     let bytes = read(path, Protection::Secret)?;
     let mut lines = bytes.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty());
     match (lines.next(), lines.next()) {

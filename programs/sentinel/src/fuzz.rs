@@ -30,7 +30,7 @@ pub fn run(mut input: &[u8]) {
     let sentinels = [server.address.clone()];
     let group = Group { primary: Some(server.clone()), replicas: vec![server], ..Group::default() };
     let view = View { topology: Some([("g".to_owned(), group)].into()), outage: None };
-    let mut sessions = [Session::new(1, None), Session::new(2, Some(b"secret"[..].into()))];
+    let mut sessions = [Session::new(1, None), Session::new(2, Some([b"secret".to_vec()].into()))];
     loop {
         let (request, length) = match resp::decode(input) {
             Ok(Some(decoded)) => decoded,

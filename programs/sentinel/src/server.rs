@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::address::Address;
 use crate::clients::{Class, ClientEntry, Clients};
-use crate::credentials::{ListenerCertificate, read_certificate, read_password};
+use crate::credentials::{ListenerCertificate, Passwords, read_certificate, read_passwords};
 use crate::discovery::Discovery;
 use crate::resp::{self, Protocol, Reply};
 use crate::session::Session;
@@ -47,8 +47,13 @@ pub enum Access {
     Unspecified,
     /// Anyone.
     Public,
-    /// Clients that present the password in this file.
-    Password(PathBuf),
+    /// Clients that present a password.
+    Password {
+        /// The file with the password.
+        file: PathBuf,
+        /// A file that has a second password during a rotation, and is otherwise missing or empty.
+        alternate: Option<PathBuf>,
+    },
 }
 
 /// The options of a [`Server`].
@@ -78,7 +83,7 @@ struct Shared {
     view: watch::Receiver<Arc<View>>,
     events: broadcast::Sender<Arc<[Event]>>,
     sentinels: Vec<Address>,
-    password: Option<watch::Receiver<Arc<[u8]>>>,
+    passwords: Option<watch::Receiver<Passwords>>,
     tls: Option<watch::Receiver<ListenerCertificate>>,
 }
 
@@ -92,10 +97,10 @@ impl Server {
         let resolved = (&*listen.host, listen.port).to_socket_addrs();
         let address = resolved.ok().and_then(|mut addresses| addresses.next());
         let address = address.ok_or_else(|| format!("sentinel_listen: cannot resolve {listen}"))?;
-        let password = match &access {
-            Access::Password(path) => {
-                let path = path.clone();
-                Some(reloading(move || read_password(&path))?)
+        let passwords = match &access {
+            Access::Password { file, alternate } => {
+                let (file, alternate) = (file.clone(), alternate.clone());
+                Some(reloading(move || read_passwords(&file, alternate.as_deref()))?)
             }
             Access::Unspecified | Access::Public => None,
         };
@@ -109,7 +114,7 @@ impl Server {
         let outage = Some("the cluster has not responded yet".to_owned());
         let (view, receiver) = watch::channel(Arc::new(View { topology: None, outage }));
         let events = broadcast::Sender::new(MAX_PENDING_CHANGES);
-        let shared = Shared { view: receiver, events, sentinels, password, tls };
+        let shared = Shared { view: receiver, events, sentinels, passwords, tls };
         Ok(Server { address, access, clients: Clients::within_descriptor_limit(), view, shared })
     }
 
@@ -146,7 +151,7 @@ impl Server {
                  a file, or to `off` to show the groups' addresses to anyone"
             ));
         }
-        if is_remote && self.shared.password.is_some() && self.shared.tls.is_none() {
+        if is_remote && self.shared.passwords.is_some() && self.shared.tls.is_none() {
             tracing::warn!(
                 "Sentinel clients send their password unencrypted; set sentinel_tls_cert"
             );
@@ -230,7 +235,7 @@ impl Shared {
     async fn connection(&self, socket: TcpStream, id: i64, entry: ClientEntry) -> io::Result<()> {
         socket.set_nodelay(true)?;
         SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
-        let session = Session::new(id, self.password.as_ref().map(|p| Arc::clone(&p.borrow())));
+        let session = Session::new(id, self.passwords.as_ref().map(|p| Arc::clone(&p.borrow())));
         let deadline = Instant::now() + LOGIN_TIMEOUT;
         match self.tls.as_ref().map(|tls| tls.borrow().acceptor.clone()) {
             Some(tls) => {

@@ -2,10 +2,9 @@
 //!
 //! Clients recognize errors by their first words, so those are the same as in Redis.
 
-use std::sync::Arc;
-
 use subtle::ConstantTimeEq;
 
+use crate::credentials::Passwords;
 use crate::discovery::{Discovery, REDIS_VERSION};
 use crate::resp::{
     Protocol, Reply, arity_error, array, error, integer, keyword, map, quoted, status, string,
@@ -21,7 +20,7 @@ const SUBSCRIBER_COMMANDS: [&str; 7] =
 #[derive(Default)]
 pub struct Session {
     id: i64,
-    password: Option<Arc<[u8]>>,
+    passwords: Option<Passwords>,
     name: Option<Vec<u8>>,
     pub protocol: Protocol,
     pub subscriptions: Subscriptions,
@@ -30,8 +29,8 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn new(id: i64, password: Option<Arc<[u8]>>) -> Session {
-        Session { id, is_authenticated: password.is_none(), password, ..Session::default() }
+    pub fn new(id: i64, passwords: Option<Passwords>) -> Session {
+        Session { id, is_authenticated: passwords.is_none(), passwords, ..Session::default() }
     }
 
     /// Executes a request, and returns its replies.
@@ -76,7 +75,7 @@ impl Session {
             }
             ("PING", []) => status("PONG"),
             ("PING" | "ECHO", [text]) => string(text),
-            ("AUTH", [_]) if self.password.is_none() => error(
+            ("AUTH", [_]) if self.passwords.is_none() => error(
                 "ERR AUTH <password> called without any password configured for the default user; \
                  set sentinel_password_file",
             ),
@@ -87,7 +86,7 @@ impl Session {
             ("HELLO", _) => self.hello(arguments)?,
             ("CLIENT", [subcommand, rest @ ..]) => self.client(subcommand, rest)?,
             ("RESET", []) => {
-                *self = Session::new(self.id, self.password.clone());
+                *self = Session::new(self.id, self.passwords.clone());
                 status("RESET")
             }
             ("QUIT", _) => {
@@ -109,7 +108,8 @@ impl Session {
     }
 
     fn authenticate(&mut self, password: &[u8]) -> Result<(), String> {
-        if self.password.as_ref().is_some_and(|expected| expected.ct_ne(password).into()) {
+        let differs = |expected: &Vec<u8>| expected.as_slice().ct_ne(password).into();
+        if self.passwords.as_ref().is_some_and(|passwords| passwords.iter().all(differs)) {
             return Err("WRONGPASS invalid username-password pair or user is disabled.".to_owned());
         }
         self.is_authenticated = true;

@@ -159,6 +159,25 @@ def test_password(serve, password_file):
     assert server.program.wait().code == 0
 
 
+def test_alternate_password_is_accepted_while_its_file_has_one(serve, password_file):
+    alternate = password_file.with_name("alternate")
+    server = serve(sentinel_password_file=password_file, sentinel_alternate_password_file=alternate)
+    server.wait_usable(password="secret").close()
+
+    def accepts(password):
+        return server.exchange(b"AUTH %s\nQUIT\n" % password).startswith(b"+OK")
+
+    alternate.touch(0o600)
+    for remove in (lambda: alternate.write_text("")), alternate.unlink:
+        alternate.write_text("next")
+        wait_until(lambda: accepts(b"next"))
+        assert accepts(b"secret")
+        remove()
+        wait_until(lambda: not accepts(b"next"))
+        assert accepts(b"secret")
+        assert not accepts(b"''")
+
+
 def test_tls(serve, tmp_path):
     authority = CertificateAuthority(tmp_path)
     files = authority.issue("sentinel")
@@ -223,6 +242,7 @@ def test_invalid_settings_are_rejected_at_startup(tmp_path):
         ({"secret_file": secret}, "the cluster requires authentication"),
         ({"sentinel_password_file": empty}, "one line"),
         ({"sentinel_password_file": public}, "chmod 600"),
+        ({"sentinel_alternate_password_file": secret}, "requires a password file"),
         ({"sentinel_peers": "db-1"}, "HOST:PORT"),
         ({"sentinel_tls_cert": public}, "sentinel_tls_key"),
         ({"sentinel_listen": "a:0"}, "sentinel_listen: expected"),

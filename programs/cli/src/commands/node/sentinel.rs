@@ -11,6 +11,10 @@ use crate::settings::Settings;
 pub fn options(settings: &Settings) -> Result<Option<ServerOptions>> {
     let get = |name| settings.get(name).filter(|value| !value.is_empty());
     let (password, peers) = (get("sentinel_password_file"), get("sentinel_peers"));
+    let alternate = get("sentinel_alternate_password_file").map(PathBuf::from);
+    if alternate.is_some() && matches!(password, None | Some("off")) {
+        return Err(Error::usage("sentinel_alternate_password_file requires a password file"));
+    }
     let certificate = match (get("sentinel_tls_cert"), get("sentinel_tls_key")) {
         (Some(chain), Some(key)) => Some((PathBuf::from(chain), PathBuf::from(key))),
         (None, None) => None,
@@ -28,7 +32,7 @@ pub fn options(settings: &Settings) -> Result<Option<ServerOptions>> {
         access: match password {
             None => Access::Unspecified,
             Some("off") => Access::Public,
-            Some(path) => Access::Password(path.into()),
+            Some(path) => Access::Password { file: path.into(), alternate },
         },
         certificate,
         sentinels: peers.map(|peer| address("sentinel_peers", peer)).collect::<Result<_>>()?,
