@@ -58,7 +58,7 @@ case $1 in
     suite etcd
     ;;
   postgres)
-    setup native postgresql-dev etcd curl
+    setup native postgresql-dev pgbouncer etcd curl
     scripts/tools.sh postgres patroni
     make lib
     scripts/postgres-extension.sh debug 16 17 18

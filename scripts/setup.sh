@@ -121,6 +121,7 @@ for group in "$@"; do
       need_command psql postgresql-client
       need_file '/usr/lib/postgresql/*/lib/plpython3.so' postgresql-plpython3
       ;;
+    pgbouncer) need_file /usr/sbin/pgbouncer pgbouncer ;;
     postgresql-dev)
       need_file '/usr/lib/postgresql/*/bin/postgres' postgresql
       need_file '/usr/include/postgresql/*/server/postgres.h' postgresql-server-dev

@@ -17,6 +17,8 @@
 
 #include <access/xact.h>
 #include <access/xlog.h>
+#include <executor/executor.h>
+#include <libpq/auth.h>
 #include <libpq/libpq-be.h>
 #include <miscadmin.h>
 #include <postmaster/bgworker.h>
@@ -40,7 +42,7 @@
 #endif
 
 #define POLL_INTERVAL_MS 50
-#define BOOTSTRAP_TIMEOUT_MS 30000
+#define LEASE_WAIT_MS 30000
 #define LOG_INTERVAL_MS 10000
 
 PG_MODULE_MAGIC;
@@ -58,6 +60,8 @@ static int configured_mode = MODE_BLOCK_WRITE;
 
 static shmem_request_hook_type next_shmem_request;
 static shmem_startup_hook_type next_shmem_startup;
+static ClientAuthentication_hook_type next_authentication;
+static ExecutorStart_hook_type next_executor_start;
 static ProcessUtility_hook_type next_process_utility;
 static emit_log_hook_type next_emit_log;
 
@@ -65,6 +69,10 @@ static emit_log_hook_type next_emit_log;
 // aborts its transaction, and after a crash the postmaster initializes shared memory again.
 static tenure_permit permit;
 static bool has_permit, is_sync_wait_cancelled;
+// Whether the transaction has run a writing statement. It has no XID if no local row has changed.
+static bool has_written;
+
+static struct config_generic* default_read_only;
 
 // The system identifier separates clusters of the same name, such as the attempts of a bootstrap.
 const char* lease_key(void) {
@@ -84,16 +92,47 @@ void wait_for_next_poll(void) {
   CHECK_FOR_INTERRUPTS();
 }
 
+static bool is_reloading(void) {
+  uint64 start = pg_atomic_read_u64(&shared->reload_time);
+  return start != 0 && !has_elapsed(start, LEASE_WAIT_MS);
+}
+
 // Patroni creates roles as soon as a new cluster accepts connections, and discards the cluster if
 // that fails. All backends share one deadline, so the wait happens at most once.
-static void wait_for_bootstrap(void) {
-  while (!shared->is_bootstrapped && !shared->is_misconfigured &&
-         shared->mode == MODE_BLOCK_WRITE) {
-    uint64 unset = 0;
-    pg_atomic_compare_exchange_u64(&shared->first_commit_time, &unset, GetCurrentTimestamp());
-    if (has_elapsed(pg_atomic_read_u64(&shared->first_commit_time), BOOTSTRAP_TIMEOUT_MS)) return;
+static bool is_bootstrapping(void) {
+  if (shared->is_bootstrapped) return false;
+  uint64 unset = 0;
+  pg_atomic_compare_exchange_u64(&shared->first_commit_time, &unset, GetCurrentTimestamp());
+  return !has_elapsed(pg_atomic_read_u64(&shared->first_commit_time), LEASE_WAIT_MS);
+}
+
+// Returns at once unless the gate is closed only for a moment.
+static void wait_for_lease(void) {
+  while (shared->mode == MODE_BLOCK_WRITE && !shared->is_misconfigured &&
+         (is_reloading() || is_bootstrapping()))
     wait_for_next_poll();
+}
+
+static void reject(const char* action, int reason) {
+  ereport(ERROR, errcode(ERRCODE_READ_ONLY_SQL_TRANSACTION),
+          errmsg("cannot %s: this server does not hold the lease \"%s\"", action, lease_key()),
+          errdetail("The gate is closed: %s.", tenure_reason_name(reason)),
+          errhint("Connect to the current primary, or retry later. tenure_status() and the "
+                  "server log show the cause."));
+}
+
+static bool is_fenced(void) {
+  return shared->mode == MODE_BLOCK_WRITE && !RecoveryInProgress() && !is_gate_open();
+}
+
+// A statement can have effects that a rollback does not undo, such as those on a foreign table.
+static void begin_write(void) {
+  if (RecoveryInProgress()) return;
+  if (is_fenced()) {
+    wait_for_lease();
+    if (is_fenced()) reject("write", tenure_shared_gate_check(shared_gate, NULL));
   }
+  has_written = true;
 }
 
 static void log_unprotected_commit(const char* cause) {
@@ -105,17 +144,15 @@ static void log_unprotected_commit(const char* cause) {
 
 static void begin_commit(void) {
   if (has_permit || shared->mode == MODE_DISABLED) return;
-  wait_for_bootstrap();
   int reason = tenure_shared_gate_enter(shared_gate, MyProcNumber, &permit);
+  if (reason != TENURE_REASON_NONE) {
+    wait_for_lease();
+    reason = tenure_shared_gate_enter(shared_gate, MyProcNumber, &permit);
+  }
   has_permit = reason == TENURE_REASON_NONE;
   is_sync_wait_cancelled = false;
   if (has_permit) return;
-  if (shared->mode == MODE_BLOCK_WRITE)
-    ereport(ERROR, errcode(ERRCODE_READ_ONLY_SQL_TRANSACTION),
-            errmsg("cannot commit: this server does not hold the lease \"%s\"", lease_key()),
-            errdetail("The gate is closed: %s.", tenure_reason_name(reason)),
-            errhint("Connect to the current primary, or retry later. tenure_status() and the "
-                    "server log show the cause."));
+  if (shared->mode == MODE_BLOCK_WRITE) reject("commit", reason);
   log_unprotected_commit("this server does not hold the lease");
 }
 
@@ -144,7 +181,7 @@ static bool needs_permit(void) {
   if (MyBackendType == B_AUTOVAC_WORKER || proc_exit_inprogress) return false;
   // A logical replication worker applies COMMIT PREPARED without an XID or the utility hook. The
   // error comes too late to undo it, but keeps the worker from confirming it to the publisher.
-  return TransactionIdIsValid(GetTopTransactionIdIfAny()) || IsLogicalWorker();
+  return has_written || TransactionIdIsValid(GetTopTransactionIdIfAny()) || IsLogicalWorker();
 }
 
 // Parallel workers raise other events, and need no permit because their leader commits for them.
@@ -152,22 +189,49 @@ static void on_transaction_event(XactEvent event, void* argument) {
   if (event == XACT_EVENT_PRE_PREPARE || (event == XACT_EVENT_PRE_COMMIT && needs_permit())) {
     begin_commit();
   } else if (event == XACT_EVENT_COMMIT || event == XACT_EVENT_PREPARE) {
+    has_written = false;
     end_commit();
-  } else if (event == XACT_EVENT_ABORT && has_permit) {
-    has_permit = false;
-    tenure_permit_leave(&permit);
+  } else if (event == XACT_EVENT_ABORT) {
+    if (has_permit) tenure_permit_leave(&permit);
+    has_written = has_permit = false;
   }
 }
 
-// COMMIT PREPARED and ROLLBACK PREPARED take effect before any transaction event. The commit of the
-// transaction that runs the statement finishes their permit.
+// A pooler must still learn of a session's own changes to the setting; see on_authentication().
+static void resume_reporting(void) { default_read_only->flags |= GUC_REPORT; }
+
+static void executor_start(QueryDesc* query, int flags) {
+  resume_reporting();
+  bool is_write = query->operation != CMD_SELECT || query->plannedstmt->hasModifyingCTE;
+  if (is_write && !(flags & EXEC_FLAG_EXPLAIN_ONLY)) begin_write();
+  next_executor_start(query, flags);
+}
+
+static void begin_transaction_statement(TransactionStmtKind kind) {
+  if (kind == TRANS_STMT_COMMIT_PREPARED || kind == TRANS_STMT_ROLLBACK_PREPARED) {
+    // These take effect before any transaction event. The commit of the transaction that runs the
+    // statement finishes their permit.
+    begin_commit();
+  } else if (kind == TRANS_STMT_COMMIT) {
+    // The callback that was registered last runs first, and that of postgres_fdw commits on the
+    // foreign server. The original registration stays, for callbacks that write.
+    static char second_registration;
+    UnregisterXactCallback(on_transaction_event, &second_registration);
+    RegisterXactCallback(on_transaction_event, &second_registration);
+  }
+}
+
 static void process_utility(PlannedStmt* plan, const char* query, bool is_read_only_tree,
                             ProcessUtilityContext context, ParamListInfo params,
                             QueryEnvironment* environment, DestReceiver* destination,
                             QueryCompletion* completion) {
-  if (IsA(plan->utilityStmt, TransactionStmt)) {
-    TransactionStmtKind kind = castNode(TransactionStmt, plan->utilityStmt)->kind;
-    if (kind == TRANS_STMT_COMMIT_PREPARED || kind == TRANS_STMT_ROLLBACK_PREPARED) begin_commit();
+  resume_reporting();
+  Node* statement = plan->utilityStmt;
+  if (IsA(statement, TransactionStmt)) {
+    begin_transaction_statement(castNode(TransactionStmt, statement)->kind);
+  } else if (IsA(statement, TruncateStmt) ||
+             (IsA(statement, CopyStmt) && castNode(CopyStmt, statement)->is_from)) {
+    begin_write();
   }
   next_process_utility(plan, query, is_read_only_tree, context, params, environment, destination,
                        completion);
@@ -185,17 +249,28 @@ static void emit_log(ErrorData* data) {
 
 // Clients look for a writable server by reading one of two settings. Only their displayed values
 // change, so sessions have nothing to reset when the gate reopens.
-static bool is_fenced(void) {
-  return shared->mode == MODE_BLOCK_WRITE && !RecoveryInProgress() && !is_gate_open();
+//
+// A server reports default_transaction_read_only when a session starts, and a pooler keeps that
+// value for its later clients. So only a deposed server displays it as on. Any other fenced server
+// does not report it, which makes clients ask for transaction_read_only.
+static bool appears_read_only(void) { return is_fenced() && !is_reloading(); }
+
+static void on_authentication(Port* port, int status) {
+  if (next_authentication) next_authentication(port, status);
+  // PostgreSQL asserts that a setting keeps the flag while a report of it is pending.
+  if (appears_read_only() && !shared->is_deposed && !(default_read_only->status & GUC_NEEDS_REPORT))
+    default_read_only->flags &= ~GUC_REPORT;
 }
 
 static const char* show_default_read_only(void) {
-  return DefaultXactReadOnly || is_fenced() ? "on" : "off";
+  return DefaultXactReadOnly || (appears_read_only() && shared->is_deposed) ? "on" : "off";
 }
 
-static const char* show_read_only(void) { return XactReadOnly || is_fenced() ? "on" : "off"; }
+static const char* show_read_only(void) {
+  return XactReadOnly || appears_read_only() ? "on" : "off";
+}
 
-static void set_show_hook(const char* name, GucShowHook hook) {
+static struct config_generic* find_setting(const char* name) {
 #if PG_VERSION_NUM >= 160000
   int count;
   struct config_generic** settings = get_guc_variables(&count);
@@ -204,7 +279,8 @@ static void set_show_hook(const char* name, GucShowHook hook) {
   struct config_generic** settings = get_guc_variables();
 #endif
   for (int i = 0; i < count; i++)
-    if (strcmp(settings[i]->name, name) == 0) ((struct config_bool*)settings[i])->show_hook = hook;
+    if (strcmp(settings[i]->name, name) == 0) return settings[i];
+  elog(FATAL, "cannot find the setting %s", name);
 }
 
 // Every process that can run a transaction has one of the first MaxBackends PGPROC entries.
@@ -222,6 +298,7 @@ static void init_shared_state(void) {
   *shared = (SharedState){.mode = configured_mode,
                           .report_lock = &GetNamedLWLockTranche("pg_tenure")->lock};
   pg_atomic_init_u64(&shared->first_commit_time, 0);
+  pg_atomic_init_u64(&shared->reload_time, 0);
   pg_atomic_init_u64(&shared->last_log_time, 0);
   pg_atomic_init_u64(&shared->last_request, 0);
   pg_atomic_init_u64(&shared->last_response, 0);
@@ -235,8 +312,9 @@ static void init_shared_memory(void) {
   shared_gate = ShmemInitStruct("pg_tenure", tenure_shared_gate_size(MaxBackends), &exists);
   if (!exists && tenure_shared_gate_init(shared_gate, MaxBackends, &error) != TENURE_OK)
     ereport(FATAL, errmsg("cannot initialize the shared gate: %s", error.message));
-  set_show_hook("default_transaction_read_only", show_default_read_only);
-  set_show_hook("transaction_read_only", show_read_only);
+  default_read_only = find_setting("default_transaction_read_only");
+  ((struct config_bool*)default_read_only)->show_hook = show_default_read_only;
+  ((struct config_bool*)find_setting("transaction_read_only"))->show_hook = show_read_only;
 }
 
 static void assign_mode(int mode, void* extra) {
@@ -281,6 +359,10 @@ void _PG_init(void) {
   shmem_request_hook = request_shared_memory;
   next_shmem_startup = shmem_startup_hook;
   shmem_startup_hook = init_shared_memory;
+  next_authentication = ClientAuthentication_hook;
+  ClientAuthentication_hook = on_authentication;
+  next_executor_start = ExecutorStart_hook ? ExecutorStart_hook : standard_ExecutorStart;
+  ExecutorStart_hook = executor_start;
   next_process_utility = ProcessUtility_hook ? ProcessUtility_hook : standard_ProcessUtility;
   ProcessUtility_hook = process_utility;
   next_emit_log = emit_log_hook;

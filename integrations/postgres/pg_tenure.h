@@ -59,7 +59,11 @@ typedef struct SharedState {
   /// Whether any server is known to have held the lease. Until then, the cluster may be new.
   volatile bool is_bootstrapped;
   volatile bool is_misconfigured;
+  /// Whether this server has lost the lease to a successor, which only an override can undo.
+  volatile bool is_deposed;
   pg_atomic_uint64 first_commit_time;
+  /// When the worker released the lease to apply new settings; 0 once it has the lease again.
+  pg_atomic_uint64 reload_time;
   pg_atomic_uint64 last_log_time;
   pg_atomic_uint64 last_request, last_response;
   LWLock* report_lock;

@@ -35,12 +35,17 @@
 
 #define CHECK_INTERVAL_MS 500
 #define SHUTDOWN_STEP_TIMEOUT_MS 10000
+#define MIN_SESSION_TTL_MS 10000
 
 static tenure_node node;
 static tenure_gate gate;
 static tenure_error error;
 // NULL until the node and the gate are open.
 static char* node_id;
+// The text of the file with which the node was opened.
+static char* settings;
+// Why the last reload has kept `settings`, or empty.
+static char reload_error[512];
 static bool is_campaigning;
 // The record of the last grant that this process accepted. Its epoch is 0 before the first.
 static HandoverRecord accepted;
@@ -74,20 +79,25 @@ static char* read_config_file(void) {
   return text.data;
 }
 
-static bool has_setting(const char* name, const char* expected) {
+static const char* get_setting(tenure_node of, const char* name) {
   char* value;
-  require(tenure_node_setting(node, bytes(name), &value, NULL, &error), "read a setting");
-  bool is_equal = strcmp(value, expected) == 0;
+  require(tenure_node_setting(of, bytes(name), &value, NULL, &error), "read a setting");
+  char* copy = pstrdup(value);
   tenure_free(value);
-  return is_equal;
+  return copy;
 }
 
-static const char* check_settings(void) {
+static bool has_setting(tenure_node of, const char* name, const char* expected) {
+  return strcmp(get_setting(of, name), expected) == 0;
+}
+
+static const char* check_settings(tenure_node of) {
   // By default a node has a random ID, and would not recognize its own record after a restart. It
   // also grants leases to itself, which would fence nothing.
-  if (has_setting("node_id", "") || (has_setting("connect", "") && has_setting("etcd", "")))
+  if (has_setting(of, "node_id", "") ||
+      (has_setting(of, "connect", "") && has_setting(of, "etcd", "")))
     return "set node_id, and either connect or etcd";
-  if (!has_setting("gate.mode", "block-write") || !has_setting("gate.start_open", "false"))
+  if (!has_setting(of, "gate.mode", "block-write") || !has_setting(of, "gate.start_open", "false"))
     return "remove gate.mode and gate.start_open, and use tenure.mode instead";
   return NULL;
 }
@@ -104,35 +114,103 @@ static Report unavailable(const char* action) {
                      "SELECT pg_reload_conf();");
 }
 
-static void close_node(void) {
-  attempt(tenure_node_close(node, SHUTDOWN_STEP_TIMEOUT_MS, &error), "close the Tenure node");
-  tenure_node_free(node);
+static int32_t open_node(const char* text, tenure_node* opened) {
+  tenure_node_opts options = TENURE_NODE_OPTS_INIT;
+  // No lease outlasts its session.
+  options.config =
+      bytes(psprintf("%s\nsession_ttl_ms = %d", text, Max(lease_ttl_ms, MIN_SESSION_TTL_MS)));
+  return tenure_node_open(&options, opened, &error);
+}
+
+static void close_node(tenure_node opened) {
+  attempt(tenure_node_close(opened, SHUTDOWN_STEP_TIMEOUT_MS, &error), "close the Tenure node");
+  tenure_node_free(opened);
 }
 
 static bool open_gate(Report* failure) {
-  const char* config = read_config_file();
-  if (!config) {
+  const char* text = read_config_file();
+  if (!text) {
     *failure = misconfigured(psprintf("%m"));
     return false;
   }
-  tenure_node_opts options = TENURE_NODE_OPTS_INIT;
-  options.config = bytes(config);
-  int32_t status = tenure_node_open(&options, &node, &error);
+  int32_t status = open_node(text, &node);
   if (status != TENURE_OK) {
     *failure = status == TENURE_ERR_UNAVAILABLE ? unavailable("open the Tenure node")
                                                 : misconfigured(error.message);
     return false;
   }
-  const char* cause = check_settings();
+  const char* cause = check_settings(node);
   if (cause) {
     *failure = misconfigured(cause);
-    close_node();
+    close_node(node);
     return false;
   }
   require(tenure_gate_open(node, bytes("postgres"), NULL, &gate, &error), "open the gate");
   require(tenure_gate_share(gate, shared_gate, &error), "share the gate");
   require(tenure_node_id(node, &node_id, NULL, &error), "read the node ID");
+  settings = MemoryContextStrdup(TopMemoryContext, text);
   return true;
+}
+
+static void close_gate(void) {
+  tenure_gate_free(gate);
+  close_node(node);
+  tenure_free(node_id);
+  pfree(settings);
+  node_id = settings = NULL;
+  is_campaigning = false;
+}
+
+// Returns why `candidate` must not replace the node, or NULL if it may.
+static const char* check_replacement(tenure_node candidate) {
+  const char* cause = check_settings(candidate);
+  if (cause) return cause;
+  // The server would not recognize its record, or would no longer compete with its standbys.
+  if (!has_setting(candidate, "node_id", node_id) ||
+      !has_setting(candidate, "etcd_prefix", get_setting(node, "etcd_prefix")) ||
+      has_setting(candidate, "etcd", "") != has_setting(node, "etcd", ""))
+    return "only a restart can change node_id, etcd_prefix or the kind of lease service";
+  tenure_gate probe;
+  require(tenure_gate_open(candidate, bytes("postgres"), NULL, &probe, &error), "open a gate");
+  char* record;
+  if (tenure_gate_record(probe, bytes(lease_key()), &record, NULL, &error) == TENURE_OK)
+    tenure_free(record);
+  else
+    cause = pstrdup(error.message);
+  tenure_gate_free(probe);
+  return cause;
+}
+
+// Tries new settings on a second node, so that a mistake does not cost the lease. Returns why they
+// do not work, or NULL.
+static const char* try_settings(const char* text) {
+  tenure_node candidate;
+  if (open_node(text, &candidate) != TENURE_OK) return pstrdup(error.message);
+  const char* cause = check_replacement(candidate);
+  close_node(candidate);
+  return cause;
+}
+
+// A node cannot change its settings, so this closes it, and advance() opens another. Backends wait
+// until that one has the lease.
+static void reload_settings(void) {
+  *reload_error = '\0';
+  if (!node_id) return;
+  const char* text = read_config_file();
+  if (text && strcmp(text, settings) == 0) return;
+  const char* cause = text ? try_settings(text) : psprintf("%m");
+  if (cause) {
+    snprintf(reload_error, sizeof reload_error, "cannot reload \"%s\": %s", config_file, cause);
+    ereport(WARNING, errmsg("%s", reload_error), errdetail("The previous settings still apply."));
+    return;
+  }
+  if (is_gate_open()) {
+    pg_atomic_write_u64(&shared->reload_time, GetCurrentTimestamp());
+    attempt(tenure_gate_resign(gate, (tenure_bytes){NULL, 0}, SHUTDOWN_STEP_TIMEOUT_MS, &error),
+            "release the lease");
+  }
+  close_gate();
+  ereport(LOG, errmsg("reloaded \"%s\"", config_file));
 }
 
 // The override names one record, and every acceptance stores a record with a new epoch. A forgotten
@@ -267,7 +345,7 @@ static void poll_lease(void) {
   static LeaseState state;
   uint64 request = pg_atomic_read_u64(&shared->last_request);
   bool is_requested = request != pg_atomic_read_u64(&shared->last_response);
-  bool is_settled = RecoveryInProgress() ? state == STATE_STANDBY : node_id && is_gate_open();
+  bool is_settled = node_id && (RecoveryInProgress() ? state == STATE_STANDBY : is_gate_open());
   bool is_promoted = state == STATE_STANDBY && !is_settled;
   bool is_due = is_promoted || (!is_settled && has_elapsed(last_check, CHECK_INTERVAL_MS));
   uint64 pending = pending_epoch();
@@ -277,7 +355,12 @@ static void poll_lease(void) {
   last_check = GetCurrentTimestamp();
   state = report.state;
   shared->is_misconfigured = state == STATE_MISCONFIGURED;
+  shared->is_deposed = state == STATE_STALE && accepted.epoch != 0;
+  if (state == STATE_HOLDING || state == STATE_STALE) pg_atomic_write_u64(&shared->reload_time, 0);
   log_obstacle(&report);
+  if (*reload_error && !is_obstacle(state))
+    report = report_make(state, report.record, reload_error,
+                         "Correct the file that tenure.config_file names, and reload.");
   report_publish(&report, request);
 }
 
@@ -320,6 +403,7 @@ void pg_tenure_worker_main(Datum argument) {
     if (ConfigReloadPending) {
       ConfigReloadPending = false;
       ProcessConfigFile(PGC_SIGHUP);
+      reload_settings();
     }
     poll_lease();
     MemoryContextReset(CurrentMemoryContext);
@@ -327,7 +411,7 @@ void pg_tenure_worker_main(Datum argument) {
   }
 
   if (is_campaigning && accepted.epoch != 0) hand_over();
-  if (node_id) close_node();
+  if (node_id) close_gate();
   // With status 0 the postmaster would not restart a worker that was terminated on its own.
   proc_exit(1);
 }

@@ -227,6 +227,40 @@ def test_primary_recovers_from_a_rebuilt_etcd_without_a_restart(deployment):
     assert "accepted the lease" not in copy.log
 
 
+def test_cluster_moves_to_another_etcd_without_a_failed_write(deployment, tmp_path):
+    primary, standby = servers = deployment.pair()
+    (old,) = deployment.etcd
+    # The new etcd issues lower epochs.
+    old.advance_revision()
+    primary.follow_readme("lengthen")
+    for server in servers:
+        server.wait_pending_restart()
+    primary.shell("patronictl restart main --force")
+    assert primary.retry("SHOW tenure.lease_ttl") == ["20s"]
+    primary.wait_writable()
+
+    with EtcdServer(tmp_path, name="new") as new:
+        new.start()
+        with Workload(primary) as load:
+            primary.shell("patronictl pause --wait")
+            for server in servers:
+                server.stop()
+            for server in servers:
+                server.replace_etcd(old, new)
+                server.start()
+                wait_until(lambda server=server: server.get("/primary") or server.get("/replica"))
+                server.follow_readme("reload")
+                server.wait_logged("reloaded")
+            primary.shell("patronictl resume --wait")
+            old.kill()
+            load.wait(primary, acknowledged=True)
+        assert not load.failures()
+        standby.wait_following(primary)
+        primary.shell("patronictl switchover --candidate pg2 --force")
+        standby.wait_writable()
+        assert not load.lost(standby)
+
+
 def test_lagging_standby_is_not_promoted_and_the_primary_returns(deployment):
     primary, standby = deployment.pair()
     stop_ahead_of_the_standby(primary)

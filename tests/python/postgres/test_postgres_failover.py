@@ -265,3 +265,6 @@ def test_clients_find_the_server_that_holds_the_lease(start_pair):
     new.promote()
     new.wait_writable()
     assert wait_until(writable_port) == new.port
+    old.wait_state("stale")
+    with old.connect() as session:
+        assert session.info.parameter_status("default_transaction_read_only") == "on"

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import os
 import shutil
 import signal
+import subprocess
 import sys
+import time
 
 import psycopg
 import pytest
+from pgviews import AS_OWNER
 
 import native
-from cluster import host
+from cluster import free_address, host
 from paths import ROOT
 from pgservers import Workload, paused, retry
 from waiting import wait_until
@@ -20,7 +25,11 @@ pytestmark = pytest.mark.suite("postgres")
 on_all_versions = pytest.mark.parametrize(
     "installation", ["system", "16", "17", "18"], indirect=True
 )
+on_both_services = pytest.mark.parametrize("lease_service", ["tenure", "etcd"], indirect=True)
 
+PGBOUNCER = "/usr/sbin/pgbouncer"
+# For the tests in which no write may fail, even on a slow machine.
+VERY_LONG_LEASE = {"tenure.lease_ttl": "120s"}
 FORCE_PARALLEL = (
     "SELECT set_config(name, 'on', false) FROM pg_settings "
     "WHERE name IN ('force_parallel_mode', 'debug_parallel_query')"
@@ -38,6 +47,9 @@ REJECTED = [
     "CREATE INDEX CONCURRENTLY ON t (id)",
     "CREATE DATABASE d",
     "TRUNCATE other",
+    "DELETE FROM t WHERE false",
+    "WITH gone AS (DELETE FROM t WHERE false RETURNING id) SELECT * FROM gone",
+    "COPY t FROM '/dev/null'",
     "SELECT * FROM t FOR UPDATE",
     "SELECT pg_logical_emit_message(true, 'prefix', 'text')",
     f"{FORCE_PARALLEL}; CREATE TABLE u AS SELECT * FROM t",
@@ -46,12 +58,44 @@ PASSING = [
     "SELECT count(*) FROM t",
     f"{FORCE_PARALLEL}; SELECT count(*) FROM t",
     "SELECT nextval('numbers')",
+    "EXPLAIN DELETE FROM t",
     "NOTIFY channel",
     "VACUUM other",
     "CHECKPOINT",
     "ALTER SYSTEM SET work_mem = '8MB'",
     "SELECT pg_logical_emit_message(false, 'prefix', 'text')",
 ]
+
+
+def begin(server, query):
+    """Returns a session whose open transaction has run ``query``."""
+    with contextlib.ExitStack() as cleanup:
+        session = cleanup.enter_context(server.connect())
+        session.execute(f"BEGIN; {query}")
+        cleanup.pop_all()
+    return session
+
+
+@contextlib.contextmanager
+def pooler(server):
+    """Runs PgBouncer in front of a server, and yields a function that connects to it."""
+    if not os.path.exists(PGBOUNCER):
+        pytest.skip("no PgBouncer (scripts/setup.sh VENV pgbouncer)")
+    address, port = free_address().split(":")
+    config = server.data / "pgbouncer.ini"
+    config.write_text(
+        f"[databases]\npostgres = host={server.host} port={server.port} user=postgres\n"
+        f"[pgbouncer]\nlisten_addr = {address}\nlisten_port = {port}\nunix_socket_dir =\n"
+        "auth_type = any\npool_mode = transaction\n"
+    )
+    config.chmod(0o644)
+    with subprocess.Popen([PGBOUNCER, config], cwd=server.data, **AS_OWNER) as process:
+        try:
+            yield functools.partial(
+                psycopg.connect, host=address, port=port, user="postgres", autocommit=True
+            )
+        finally:
+            process.kill()
 
 
 @pytest.fixture
@@ -77,6 +121,117 @@ def test_fenced_server_rejects_exactly_the_documented_statements(server):
     assert server.execute(prepared) == ["old"]
     retry(lambda: server.execute(prepared) and server.execute("COMMIT PREPARED 'old'"), "a commit")
     assert server.rows() & {1, 2} == {2}
+
+
+@on_all_versions
+def test_rejected_transaction_changes_no_foreign_table(server, start_postgres):
+    remote = start_postgres("remote", stock=True)
+    server.retry(f"""
+        CREATE EXTENSION IF NOT EXISTS postgres_fdw;
+        CREATE SERVER IF NOT EXISTS r FOREIGN DATA WRAPPER postgres_fdw
+          OPTIONS (host '{remote.host}', port '{remote.port}');
+        CREATE USER MAPPING IF NOT EXISTS FOR postgres SERVER r OPTIONS (user 'postgres');
+        CREATE FOREIGN TABLE IF NOT EXISTS far (id bigint) SERVER r OPTIONS (table_name 't')
+    """)
+    remote.execute("INSERT INTO t VALUES (1)")
+    with retry(lambda: begin(server, "DELETE FROM far"), "a transaction") as open_transaction:
+        with paused([server.worker()]):
+            server.wait_fenced()
+            with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
+                open_transaction.execute("COMMIT")
+            for query in "DELETE FROM far", "TRUNCATE far", "COPY far FROM PROGRAM 'echo 2'":
+                assert server.rejects(f"BEGIN; {query}; INSERT INTO t VALUES (1); COMMIT")
+        assert remote.rows() == {1}
+    server.retry("BEGIN; DELETE FROM far; COMMIT")
+    assert remote.rows() == set()
+
+
+def test_fenced_server_does_not_acknowledge_an_insert_that_finds_its_row(server):
+    server.retry("CREATE UNIQUE INDEX IF NOT EXISTS once ON t (id) WHERE id > 0")
+    insert = "INSERT INTO t VALUES (1) ON CONFLICT DO NOTHING"
+    server.retry(insert)
+    open_transaction = retry(lambda: begin(server, insert), "a transaction")
+    with open_transaction, paused([server.worker()]):
+        server.wait_fenced()
+        assert server.rejects(insert)
+        with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
+            open_transaction.execute("COMMIT")
+
+
+@on_all_versions
+def test_pooler_that_first_meets_a_fenced_server_becomes_writable(server):
+    with pooler(server) as connect:
+        with paused([server.worker()]):
+            server.wait_fenced()
+            retry(connect, "the pooler responds").close()
+            with pytest.raises(psycopg.OperationalError, match="read-only"):
+                connect(target_session_attrs="read-write")
+            session = server.connect()
+
+        def write():
+            with connect(target_session_attrs="read-write") as pooled:
+                pooled.execute("INSERT INTO t VALUES (1)")
+
+        retry(write, "a commit through the pooler")
+    # A pooler resets the settings of which it has been told.
+    with session:
+        session.execute("SET default_transaction_read_only = on")
+        assert session.info.parameter_status("default_transaction_read_only") == "on"
+
+
+@on_both_services
+def test_reload_changes_the_address_of_the_lease_service(start_postgres, lease_service):
+    primary = start_postgres("a", **VERY_LONG_LEASE)
+    primary.wait_writable()
+    standby = start_postgres("b", primary, **VERY_LONG_LEASE)
+    with Workload(primary) as load:
+        load.wait(primary, acknowledged=True)
+        for server in primary, standby:
+            server.wait_state("holding" if server is primary else "standby")
+            address = lease_service.config(lease_service.address)
+            server.reload_settings(f"node_id = {server.name}\n{address}\n")
+            server.wait_logged("reloaded")
+            server.links["lease"].close()
+        load.wait(primary, acknowledged=True)
+    assert not load.failures()
+    primary.stop()
+    standby.execute("SELECT tenure_pre_promote()")
+    standby.promote()
+    standby.wait_writable()
+    assert not load.lost(standby)
+
+
+@on_both_services
+def test_reload_of_a_wrong_file_keeps_the_settings(start_postgres, lease_service):
+    server = start_postgres("a", **VERY_LONG_LEASE)
+    server.wait_writable()
+    correct = server.config_file.read_text()
+    mistakes = [
+        (f"{correct}nonsense\n", "line 3"),
+        (f"{correct}node_id = b\n", "only a restart"),
+        (f"{correct}{lease_service.config(free_address())}\n", "refused"),
+        (f"{correct}etcd_prefix = other/\n", "only a restart"),
+    ]
+    with Workload(server) as load:
+        for text, reason in mistakes:
+            server.reload_settings(text)
+            assert "reload" in server.wait_state("holding", reason)["remedy"]
+            load.wait(server, acknowledged=True)
+        server.reload_settings(correct)
+        wait_until(lambda: server.status()["remedy"] is None)
+    assert not load.failures()
+
+
+@on_both_services
+def test_long_lease_outlasts_a_stall_of_the_lease_service(start_postgres):
+    server = start_postgres("a", **VERY_LONG_LEASE)
+    server.wait_writable()
+    with Workload(server) as load:
+        with server.disconnected("lease"):
+            # Longer than the default TTL of a lease, and of a session.
+            time.sleep(11)
+        load.wait(server, acknowledged=True)
+    assert not load.failures()
 
 
 def test_session_from_a_fenced_period_can_write_after_the_gate_reopens(server):

@@ -143,6 +143,8 @@ class Member(DetachedServer):
 
     def _bootstrap_section(self, *, stock: bool) -> dict[str, object]:
         parameters = {"wal_level": "logical", "max_prepared_transactions": 4}
+        # A bootstrap and a clean shutdown need the lease, even on a slow machine.
+        parameters["tenure.lease_ttl"] = "10s"
         postgresql = {"use_pg_rewind": True, "parameters": parameters}
         section = {
             "initdb": ["no-sync", "no-locale", {"wal-segsize": "1"}, {"encoding": "UTF8"}],
@@ -174,8 +176,6 @@ class Member(DetachedServer):
                 "fsync": "off",
                 "tenure.config_file": str(self.config_file),
                 "tenure.manager_command": manager_command.replace("127.0.0.1:8008", self.api),
-                # A bootstrap and a clean shutdown need the lease, even on a slow machine.
-                "tenure.lease_ttl": "10s",
             },
         }
 
@@ -192,6 +192,12 @@ class Member(DetachedServer):
     def crash(self) -> None:
         self.stop(signal.SIGKILL)
         super().crash()
+
+    def replace_etcd(self, old: EtcdServer, new: EtcdServer) -> None:
+        """Corrects the files of Patroni and of the extension."""
+        addresses = [member.url.removeprefix("http://") for member in (old, new)]
+        for file in self._yaml, self.config_file:
+            file.write_text(file.read_text().replace(*addresses))
 
     def _localized(self, command: str) -> str:
         return command.replace("/etc/patroni.yml", str(self._yaml))

@@ -173,6 +173,11 @@ class Server(Database):
         if self.process:
             self.process.send_signal(signal.SIGHUP)
 
+    def reload_settings(self, text: str) -> None:
+        """Replaces the file with Tenure's settings."""
+        self.config_file.write_text(text)
+        self.configure({})
+
     # Processes
 
     def start(self) -> None:
@@ -265,6 +270,7 @@ class Workload:
     def __init__(self, *servers: Database) -> None:
         self.attempts: list[Write] = []
         """Each INSERT that was acknowledged or rejected. Lost connections are not recorded."""
+        self._disconnections: list[psycopg.OperationalError] = []
         self._rows = itertools.count(1)
         self._stopped = threading.Event()
         self._clients = [threading.Thread(target=self._run, args=[s], daemon=True) for s in servers]
@@ -281,13 +287,26 @@ class Workload:
 
     def _run(self, server: Database) -> None:
         while not self._stopped.wait(0.05):
-            with contextlib.suppress(psycopg.OperationalError), server.connect() as connection:
-                while not self._stopped.wait(0.01):
-                    write = Write(server.name, 0, next(self._rows), time.monotonic())
-                    with contextlib.suppress(psycopg.errors.ReadOnlySqlTransaction):
-                        connection.execute(f"INSERT INTO t VALUES ({write.key})")
-                        write.acknowledged = time.monotonic()
-                    self.attempts.append(write)
+            try:
+                with server.connect() as connection:
+                    self._write(server, connection)
+            except psycopg.OperationalError as error:
+                self._disconnections.append(error)
+
+    def _write(self, server: Database, connection: psycopg.Connection) -> None:
+        while not self._stopped.wait(0.01):
+            write = Write(server.name, 0, next(self._rows), time.monotonic())
+            with contextlib.suppress(psycopg.errors.ReadOnlySqlTransaction):
+                connection.execute(f"INSERT INTO t VALUES ({write.key})")
+                write.acknowledged = time.monotonic()
+            self.attempts.append(write)
+
+    def failures(self) -> list[object]:
+        """Returns the rejected writes and the lost connections."""
+        return [
+            *(write for write in self.attempts if not write.acknowledged),
+            *self._disconnections,
+        ]
 
     def wait(self, server: Database, *, acknowledged: bool) -> None:
         """Waits until ``server`` has acknowledged, or rejected, 20 more commits."""
