@@ -124,7 +124,7 @@ for group in "$@"; do
     kubernetes)
       conda_environment kubernetes kubernetes=1.34 kubernetes-helm=4.2 coredns=1.8 etcd
       # The development build needs the glibc of this machine.
-      debian_root base-image --include=curl,redis-server \
+      debian_root base-image --include=curl,jq,redis-server \
         "$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)"
       ;;
     *)

@@ -8,9 +8,7 @@ retry() { until "$@"; do sleep 2; done; }
 read_replicas() {
   local groups
   groups=$(tenure group list --json) || return
-  replicas=$(grep -F "\"name\":\"$GROUP\"" <<<"$groups" |
-    grep -o '"node":"[^"]*' | cut -d'"' -f4) ||
-    true
+  replicas=$(jq -r 'select(.name == env.GROUP) | .replicas[].node' <<<"$groups")
 }
 
 # Removes the servers beyond $SERVERS. A primary among them switches over first.

@@ -13,10 +13,13 @@ fail() {
 
 # Returns false if the object does not exist. Usage: get GROUP RESOURCE
 get() {
-  api GET "$1" "$2?pretty=true"
+  api GET "$1" "$2"
   [[ $status =~ 200|404 ]] || fail "cannot read $2: $body"
   [ "$status" = 200 ]
 }
+
+# Returns true if the object that `get` has read meets a condition of jq.
+has() { jq -e "$1" <<<"$body" >/dev/null; }
 
 is_supplied() { [[ " $EXISTING_SECRETS " = *" $1 "* ]]; }
 
@@ -25,11 +28,12 @@ load() {
   local key value
   mkdir -p "$1"
   get api/v1 "secrets/$1" || return 0
-  sed -n '/^  "data": {$/,/^  }/s/^    "\(.*\)": "\(.*\)".*/\1 \2/p' <<<"$body" |
+  jq -r '.data // {} | to_entries[] | "\(.key) \(.value)"' <<<"$body" |
     while read -r key value; do base64 -d <<<"$value" >"$1/$key"; done
 }
 
-# Helm does not own the Secret, so it survives an uninstall.
+# Helm does not own the Secret, so it survives an uninstall. It lacks the chart's usual labels, by
+# which Argo CD would prune it.
 save() {
   local file data=
   ! is_supplied "$1" || return 0
@@ -38,7 +42,7 @@ save() {
   api PATCH api/v1 "secrets/$1?fieldManager=tenure&force=true" --data-binary @- \
     -H 'Content-Type: application/apply-patch+yaml' <<END
 {"apiVersion": "v1", "kind": "Secret", "data": {${data%,}},
- "metadata": {"name": "$1", "labels": {"app.kubernetes.io/instance": "$RELEASE"}}}
+ "metadata": {"name": "$1", "labels": {"tenure/release": "$RELEASE"}}}
 END
   [[ $status = 2* ]] || fail "cannot save the Secret $1: $body"
 }
@@ -87,37 +91,41 @@ issue_certificates() {
 
 # Returns true if the StatefulSet has more pods than that. Usage: shrinks COMPONENT PODS
 shrinks() {
-  get apis/apps/v1 "statefulsets/$RELEASE-$1" &&
-    [[ $body =~ \"replicas\":\ ([0-9]+) ]] && [ "${BASH_REMATCH[1]}" -gt "$2" ]
+  get apis/apps/v1 "statefulsets/$RELEASE-$1" && has ".spec.replicas > $2"
 }
 
-has_servers=false
+# Without Helm, the StatefulSet is created at the same time as this Job.
+is_serving=false
 if get apis/apps/v1 "statefulsets/$RELEASE-redis"; then
-  has_servers=true
+  if has '.status.readyReplicas > 0'; then is_serving=true; fi
   [ "$SERVERS" != 0 ] ||
     fail "cannot upgrade without redis.image: pass it, or delete the StatefulSet $RELEASE-redis"
-  [[ $body = *"\"tenure/group\": \"$GROUP\""* ]] ||
+  has '.metadata.annotations["tenure/group"] == env.GROUP' ||
     fail "cannot change redis.group to $GROUP: the servers have the data of another group"
 fi
 
 load "$CA_SECRET"
-while read -r -a words; do issue_certificates "${words[@]}"; done <<<"$CERTIFICATES"
-
 load "$PASSWORD_SECRET"
 for key in redis-password replication-password metrics-token; do
   if lacks "$PASSWORD_SECRET" $key; then
-    ! $has_servers || fail "cannot replace $key while it is in use: restore $PASSWORD_SECRET"
+    ! $is_serving || fail "cannot replace $key while it is in use: restore $PASSWORD_SECRET"
     head -c 20 /dev/urandom | base32 -w0 >"$PASSWORD_SECRET/$key"
   fi
 done
+while read -r -a words; do issue_certificates "${words[@]}"; done <<<"$CERTIFICATES"
 save "$PASSWORD_SECRET"
 
 export TENURE_CONNECT=$RELEASE-cluster:7001 TENURE_NODE_ID=admin TENURE_TLS_CA=$ADMIN_SECRET/ca.pem
 export TENURE_TLS_CERT=$ADMIN_SECRET/admin.pem TENURE_TLS_KEY=$ADMIN_SECRET/admin.key
 if shrinks member "$MEMBERS"; then
   listed=$(tenure member list --json) || fail "cannot lower members.replicas: a member is down"
-  if [[ $listed =~ \"($RELEASE-member-[$MEMBERS-9])\" ]]; then
-    fail "cannot lower members.replicas: first run \`tenure member remove ${BASH_REMATCH[1]}\`"
-  fi
+  for member in $(jq -r .name <<<"$listed"); do
+    [ "${member##*-}" -lt "$MEMBERS" ] ||
+      fail "cannot lower members.replicas: first run \`tenure member remove $member\`"
+  done
+fi
+if $is_serving && read_replicas && [ -z "$replicas" ]; then
+  fail "cannot upgrade: the members do not know the group $GROUP, so a restart of a server would" \
+    "stop writes; see \"If the members have lost their volumes\" in the guide"
 fi
 if shrinks redis "$SERVERS"; then shrink_group; fi

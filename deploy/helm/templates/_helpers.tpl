@@ -32,7 +32,19 @@ command:
     {{- end }}
 {{- end }}
 
-{{/* With "tenure.container", this meets the `restricted` Pod Security level. */}}
+{{/* Takes (list $ COMPONENT ANNOTATIONS). */}}
+{{- define "tenure.podMetadata" -}}
+labels: {{- include "tenure.labels" (slice . 0 2) | nindent 2 }}
+annotations: {{ merge dict ((first .).Values.podAnnotations | default dict) (last .) | toJson }}
+{{- end }}
+
+{{/* A Job cannot be changed, so its name depends on its contents. */}}
+{{- define "tenure.jobName" -}}
+{{- $inputs := list (first .).Release.Revision (first .).Chart.Version (first .).Values -}}
+{{ (first .).Release.Name }}-{{ last . }}-{{ toJson $inputs | sha256sum | trunc 8 }}
+{{- end }}
+
+{{/* With "tenure.container", the defaults meet the `restricted` Pod Security level. */}}
 {{- define "tenure.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
@@ -42,12 +54,12 @@ imagePullSecrets:
   - name: {{ . }}
   {{- end }}
 {{- end }}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
-  seccompProfile: { type: RuntimeDefault }
+securityContext: {{ toJson .Values.podSecurityContext }}
+nodeSelector: {{ toJson .Values.nodeSelector }}
+tolerations: {{ toJson .Values.tolerations }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ . }}
+{{- end }}
 {{- end }}
 
 {{/* Takes the image. */}}
@@ -57,6 +69,12 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: { drop: [ALL] }
+{{- end }}
+
+{{/* For the containers that run only scripts. A ResourceQuota rejects a pod without requests. */}}
+{{- define "tenure.smallResources" -}}
+resources:
+  requests: { cpu: 20m, memory: 32Mi }
 {{- end }}
 
 {{- define "tenure.environment" -}}
@@ -83,10 +101,16 @@ securityContext:
     defaultMode: 288
     sources:
       - secret: { name: {{ include "tenure.secret" (slice . 0 2) }} }
+      {{- $secret := include "tenure.secret" (list (first .) "passwords") }}
       {{- range slice . 2 }}
+      - secret: { name: {{ $secret }}, items: [{ key: {{ . }}, path: {{ . }} }] }
+      {{- if hasSuffix "-password" . }}
+      # This key exists only during a rotation.
       - secret:
-          name: {{ include "tenure.secret" (list (first $) "passwords") }}
-          items: [{ key: {{ . }}, path: {{ . }} }]
+          name: {{ $secret }}
+          optional: true
+          items: [{ key: {{ . }}-alternate, path: {{ . }}-alternate }]
+      {{- end }}
       {{- end }}
 {{- end }}
 
@@ -108,15 +132,19 @@ storageClassName: {{ . }}
 {{- end }}
 {{- end }}
 
+{{/* Unlike a required anti-affinity, this allows a cluster of one node. */}}
 {{- define "tenure.spread" -}}
-affinity:
-  podAntiAffinity:
-    preferredDuringSchedulingIgnoredDuringExecution:
-      - weight: 100
-        podAffinityTerm:
-          topologyKey: kubernetes.io/hostname
-          labelSelector:
-            matchLabels: {{- include "tenure.labels" . | nindent 14 }}
+{{- $spread := (first .).Values.spread }}
+{{- $keys := list "kubernetes.io/hostname" }}
+{{- if eq $spread "zones" }}{{ $keys = append $keys "topology.kubernetes.io/zone" }}{{ end -}}
+topologySpreadConstraints:
+  {{- range $keys }}
+  - topologyKey: {{ . }}
+    maxSkew: 1
+    whenUnsatisfiable: {{ eq $spread "preferred" | ternary "ScheduleAnyway" "DoNotSchedule" }}
+    labelSelector:
+      matchLabels: {{- include "tenure.labels" $ | nindent 8 }}
+  {{- end }}
 {{- end }}
 
 {{- define "tenure.disruptionBudget" -}}

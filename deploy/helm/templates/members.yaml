@@ -12,11 +12,8 @@ spec:
   selector:
     matchLabels: {{- include "tenure.labels" $member | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "tenure.labels" $member | nindent 8 }}
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "7080"
+    {{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "7080" }}
+    metadata: {{- include "tenure.podMetadata" (append $member $annotations) | nindent 6 }}
     spec:
       {{- include "tenure.pod" $ | nindent 6 }}
       {{- include "tenure.spread" $member | nindent 6 }}
@@ -44,6 +41,8 @@ spec:
             - { name: TENURE_OPS_READ_TOKEN_FILE, value: /etc/tenure/metrics-token }
             - { name: TENURE_SENTINEL_LISTEN, value: "0.0.0.0:26379" }
             - { name: TENURE_SENTINEL_PASSWORD_FILE, value: /etc/tenure/redis-password }
+            - name: TENURE_SENTINEL_ALTERNATE_PASSWORD_FILE
+              value: /etc/tenure/redis-password-alternate
           ports:
             - { name: cluster, containerPort: 7001 }
             - { name: ops, containerPort: 7080 }

@@ -3,7 +3,7 @@
 {{- end }}
 
 {{- define "tenure.hook" -}}
-{{ include "tenure.metadata" (list $ "prepare") }}
+labels: {{- include "tenure.labels" (list $ "prepare") | nindent 2 }}
 annotations:
   helm.sh/hook: pre-install,pre-upgrade,pre-rollback
   helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -27,11 +27,15 @@ annotations:
 
 apiVersion: v1
 kind: ServiceAccount
-metadata: {{- include "tenure.hook" $ | nindent 2 }}
+metadata:
+  name: {{ .Release.Name }}-prepare
+  {{- include "tenure.hook" $ | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {{- include "tenure.hook" $ | nindent 2 }}
+metadata:
+  name: {{ .Release.Name }}-prepare
+  {{- include "tenure.hook" $ | nindent 2 }}
 rules:
   - apiGroups: [""]
     resources: [secrets]
@@ -47,13 +51,16 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {{- include "tenure.hook" $ | nindent 2 }}
+metadata:
+  name: {{ .Release.Name }}-prepare
+  {{- include "tenure.hook" $ | nindent 2 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ .Release.Name }}-prepare }
 subjects: [{ kind: ServiceAccount, name: {{ .Release.Name }}-prepare }]
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
+  name: {{ include "tenure.jobName" (list $ "prepare") }}
   {{- include "tenure.hook" $ | nindent 2 }}
     helm.sh/hook-weight: "1"
     helm.sh/hook-output-log-policy: hook-failed
@@ -61,9 +68,9 @@ spec:
   backoffLimit: 1
   # Below Helm's default timeout, so that the log is shown.
   activeDeadlineSeconds: 240
+  ttlSecondsAfterFinished: 3600
   template:
-    metadata:
-      labels: {{- include "tenure.labels" (list $ "prepare") | nindent 8 }}
+    metadata: {{- include "tenure.podMetadata" (list $ "prepare" dict) | nindent 6 }}
     spec:
       {{- include "tenure.pod" $ | nindent 6 }}
       serviceAccountName: {{ .Release.Name }}-prepare
@@ -97,6 +104,7 @@ spec:
                 {{- range $name, $clients := .Values.certificates.clients }}
                 {{ get $secrets (print "client-" $name) }} {{ join " " $clients }}
                 {{- end }}
+          {{- include "tenure.smallResources" $ | nindent 10 }}
           volumeMounts:
             - { name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount }
             - { name: scratch, mountPath: /tmp }

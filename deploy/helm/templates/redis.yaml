@@ -1,6 +1,5 @@
 {{- if .Values.redis.image }}
-{{- $redis := list $ "redis" }}
-{{- $passwords := include "tenure.secret" (list $ "passwords") -}}
+{{- $redis := list $ "redis" -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -16,12 +15,9 @@ spec:
   selector:
     matchLabels: {{- include "tenure.labels" $redis | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "tenure.labels" $redis | nindent 8 }}
-      annotations:
-        kubectl.kubernetes.io/default-container: redis
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "7080"
+    {{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "7080" }}
+    {{- $_ := set $annotations "kubectl.kubernetes.io/default-container" "redis" }}
+    metadata: {{- include "tenure.podMetadata" (append $redis $annotations) | nindent 6 }}
     spec:
       {{- include "tenure.pod" $ | nindent 6 }}
       {{- include "tenure.spread" $redis | nindent 6 }}
@@ -35,10 +31,6 @@ spec:
           env:
             {{- include "tenure.environment" $ | nindent 12 }}
             - { name: CONFIG, value: {{ .Values.redis.config | quote }} }
-            - name: REDISCLI_AUTH
-              valueFrom: { secretKeyRef: { name: {{ $passwords }}, key: redis-password } }
-            - name: REPLICATION_PASSWORD
-              valueFrom: { secretKeyRef: { name: {{ $passwords }}, key: replication-password } }
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: ops, containerPort: 7080 }
@@ -57,12 +49,12 @@ spec:
           {{- include "tenure.container" .Values.image | nindent 10 }}
           {{- include "tenure.script" (list $ "api" "label") | nindent 10 }}
           env: {{- include "tenure.environment" $ | nindent 12 }}
-          resources:
-            requests: { cpu: 20m, memory: 16Mi }
+          {{- include "tenure.smallResources" $ | nindent 10 }}
           volumeMounts:
             - { name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount }
       volumes:
-        {{- include "tenure.credentialsVolume" (list $ "redis" "metrics-token") | nindent 8 }}
+        {{- $passwords := list "metrics-token" "redis-password" "replication-password" }}
+        {{- include "tenure.credentialsVolume" (concat $redis $passwords) | nindent 8 }}
         {{- include "tenure.accountVolume" $ | nindent 8 }}
   volumeClaimTemplates:
     - metadata: { name: data }
@@ -88,7 +80,7 @@ spec:
   selector:
     {{- include "tenure.labels" $redis | nindent 4 }}
     tenure/role: primary
-  ports: [{ name: redis, port: 6379 }]
+  ports: [{ name: redis, port: 6379 }, { name: ops, port: 7080 }]
 ---
 apiVersion: v1
 kind: Service
@@ -123,15 +115,12 @@ subjects: [{ kind: ServiceAccount, name: {{ .Release.Name }}-redis }]
 apiVersion: batch/v1
 kind: Job
 metadata:
-  # A Job cannot be changed.
-  {{- $inputs := list .Release.Revision .Chart.Version .Values }}
-  name: {{ .Release.Name }}-configure-{{ toJson $inputs | sha256sum | trunc 8 }}
+  name: {{ include "tenure.jobName" (list $ "configure") }}
   labels: {{- include "tenure.labels" (list $ "configure") | nindent 4 }}
 spec:
   activeDeadlineSeconds: 86400
   template:
-    metadata:
-      labels: {{- include "tenure.labels" (list $ "configure") | nindent 8 }}
+    metadata: {{- include "tenure.podMetadata" (list $ "configure" dict) | nindent 6 }}
     spec:
       {{- include "tenure.pod" $ | nindent 6 }}
       restartPolicy: OnFailure
@@ -146,6 +135,7 @@ spec:
             - { name: SERVERS, value: {{ .Values.redis.replicas | quote }} }
             - { name: LEASE_TTL, value: {{ .Values.redis.leaseTtlSeconds | quote }} }
             - { name: FAILURE_TIMEOUT, value: {{ .Values.redis.failureTimeoutSeconds | quote }} }
+          {{- include "tenure.smallResources" $ | nindent 10 }}
           volumeMounts: [{ name: credentials, mountPath: /etc/tenure }]
       volumes: {{- include "tenure.credentialsVolume" (list $ "admin") | nindent 8 }}
 {{- end }}

@@ -1,71 +1,45 @@
 #!/bin/bash
-# Runs a command inside a new Kubernetes cluster of one node, which ends with the command.
+# Runs a command inside a new Kubernetes cluster of three nodes, which ends with the command.
 # Usage: cluster.sh COMMAND... (as root)
 #
-# The cluster has its own network, mount, PID, UTS, IPC and cgroup namespaces, and the sysctls that
-# they do not cover are read-only. It uses no cgroup controller, so resource limits have no effect.
-# Its logs stay in target/kubernetes.
+# The command runs beside the control plane, which is not a node. The cluster has its own network,
+# mount, PID, UTS, IPC and cgroup namespaces, and the sysctls that they do not cover are read-only.
+# It uses no cgroup controller, so resource limits have no effect. Its logs stay in
+# target/kubernetes. node.sh controls the nodes.
 set -euo pipefail
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 state=$target/kubernetes
-address=10.88.0.1
 pki=/etc/kubernetes/pki
-export PATH=$target/tools/kubernetes/bin:$PATH:/usr/sbin:/sbin
+here=$(realpath "$(dirname "$0")")
+export PATH=$target/tools/kubernetes/bin:$here:$PATH:/usr/sbin:/sbin
+# shellcheck source=tests/python/kubernetes/cluster/machine.sh
+. "$here/cluster/machine.sh"
 
-isolate_files() {
+overlay_system() {
   local directory
-  # unshare has already cut these mounts off from the host.
-  mount --make-rshared /
-  mount -t tmpfs none /run
-  umount -l /sys
-  mount -t sysfs -o ro none /sys
-  mount -t cgroup2 none /sys/fs/cgroup
   for directory in /etc /opt /usr/libexec; do
     local layer=$state/data/overlay$directory
     mkdir -p "$layer"/{upper,work}
     mount -t overlay none $directory \
       -o "lowerdir=$directory,upperdir=$layer/upper,workdir=$layer/work"
   done
-  mkdir -p data/lib log
-  mount --bind data/lib /var/lib
-  mount --bind log /var/log
-}
-
-isolate_sysctls() {
-  local setting file
-  mount --make-private /proc
-  mount --bind /proc/sys /proc/sys
-  mount --bind /proc/sys/net /proc/sys/net
-  mount -o remount,bind,ro /proc/sys
-  # The kubelet refuses to start unless it reads these values.
-  for setting in vm/{overcommit_memory=1,panic_on_oom=0} kernel/{panic=10,panic_on_oops=1} \
-    kernel/keys/root_{maxkeys=1000000,maxbytes=25000000}; do
-    file=$(mktemp -p /run)
-    echo "${setting#*=}" >"$file"
-    mount --bind "$file" "/proc/sys/${setting%=*}"
-  done
+  rm -rf /etc/cni /etc/kubernetes /etc/resolv.conf
+  echo "nameserver $control_address" >/etc/resolv.conf
 }
 
 create_network() {
-  hostname node
-  ip link set lo up
-  ip link add cni0 type bridge
-  # Otherwise the bridge would take the address of a pod, and change it when that pod ends.
-  ip link set cni0 address 02:00:00:00:00:01 up
-  ip address add $address/16 dev cni0
-  ip route add default dev cni0
-  sysctl -qw net.ipv4.ip_forward=1 net.bridge.bridge-nf-call-iptables=1
-  rm -f /etc/resolv.conf
-  echo "nameserver $address" >/etc/resolv.conf
-  rm -rf /etc/cni /etc/kubernetes
-  install -D "$config/pods.conflist" /etc/cni/net.d/pods.conflist
+  ip link add lan0 type bridge
+  # Otherwise the bridge would take the address of a node, and change it when that node ends.
+  ip link set lan0 address 02:00:00:00:00:fe up
+  ip address add $control_address/24 dev lan0
+  ip route add default dev lan0
+  sysctl -qw net.bridge.bridge-nf-call-iptables=0
+  add_routes lan0 1 2 3
 }
-
-start() { "$@" >"log/$1.log" 2>&1 & }
 
 wait_for() {
   for _ in $(seq 300); do
-    if "$@" >log/wait.log 2>&1; then return; fi
+    if "$@" >/var/log/wait.log 2>&1; then return; fi
     sleep 1
   done
   echo "cluster.sh: timed out waiting for '$*'; see $state/log" >&2
@@ -73,13 +47,13 @@ wait_for() {
 }
 
 start_kubernetes() {
-  local options=(--apiserver-advertise-address "$address")
+  local options=(--apiserver-advertise-address "$control_address")
   options+=(--kubernetes-version "$(kubeadm version -o short)")
-  kubeadm init phase certs all "${options[@]}" >log/kubeadm.log
-  kubeadm init phase kubeconfig super-admin "${options[@]}" >>log/kubeadm.log
-  start containerd -c "$config/containerd.toml"
+  kubeadm init phase certs all "${options[@]}" >/var/log/kubeadm.log
+  kubeadm init phase kubeconfig super-admin "${options[@]}" >>/var/log/kubeadm.log
   start etcd --data-dir /run/etcd
-  start kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address $address \
+  start kube-apiserver --etcd-servers http://127.0.0.1:2379 \
+    --advertise-address $control_address \
     --service-cluster-ip-range 10.96.0.0/16 --authorization-mode RBAC --client-ca-file $pki/ca.crt \
     --tls-cert-file $pki/apiserver.crt --tls-private-key-file $pki/apiserver.key \
     --service-account-key-file $pki/sa.pub --service-account-signing-key-file $pki/sa.key \
@@ -91,19 +65,20 @@ start_kubernetes() {
   options=(--kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0)
   start kube-controller-manager "${options[@]}" --root-ca-file $pki/ca.crt
   start kube-scheduler "${options[@]}"
-  start kubelet --kubeconfig "$KUBECONFIG" --config "$config/kubelet.yaml" --node-ip $address
-  start kube-proxy --kubeconfig "$KUBECONFIG" --oom-score-adj 0 --conntrack-max-per-core 0 \
-    --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0
   start coredns -conf "$config/Corefile"
-  wait_for kubectl wait --for=condition=Ready node/node
+  for node in node{1,2,3}; do node.sh on "$node"; done
+  wait_for kubectl wait --for=condition=Ready node/node{1,2,3}
+  # This lets the command reach Services. The proxy needs the name of some node.
+  start_proxy --hostname-override node1
 }
 
-# Unlike host paths, local volumes honor fsGroup. None is used twice.
+# Unlike host paths, local volumes honor fsGroup. Like network disks, these are visible on every
+# node. None is used twice.
 create_volumes() {
   local number
   for number in $(seq 200); do
-    mkdir -p "/var/lib/volumes/$number"
-    sed "s/NUMBER/$number/" "$config/volume.yaml"
+    mkdir -p "data/volumes/$number"
+    sed "s/NUMBER/$number/; s|DIRECTORY|$state/data/volumes|" "$config/volume.yaml"
   done | kubectl create -f - >/dev/null
 }
 
@@ -126,7 +101,6 @@ if [ "$1" != --inside ]; then
 fi
 
 [ $$ = 1 ]
-config=$(realpath "$(dirname "$0")/cluster")
 unset "${!http@}" "${!HTTP@}" "${!HELM@}"
 export KUBECONFIG=/etc/kubernetes/super-admin.conf KUBECACHEDIR=/run/kubectl KUBERC=off
 export HELM_CACHE_HOME=/run/helm HELM_CONFIG_HOME=/run/helm HELM_DATA_HOME=/run/helm
@@ -134,8 +108,8 @@ export TEST_CLUSTER=$state
 echo "kubernetes: starting a cluster"
 (
   cd "$state"
-  isolate_files
-  isolate_sysctls
+  isolate control
+  overlay_system
   create_network
   start_kubernetes
   create_volumes

@@ -5,6 +5,8 @@ from __future__ import annotations
 import base64
 import contextlib
 import json
+import os
+import shutil
 import subprocess
 import threading
 import time
@@ -23,6 +25,7 @@ from waiting import LIMIT
 
 PATIENCE_S = 8 * LIMIT
 GROUP = "cache"
+RESTRICTED = "pod-security.kubernetes.io/enforce=restricted"
 
 
 class CommandError(AssertionError):
@@ -45,15 +48,22 @@ def eventually(condition):
 class Release:
     """Runs commands with the guide's functions, in which ``shop`` stands for this release."""
 
-    def __init__(self, name: str, directory: Path) -> None:
-        self.name, self.directory = name, directory
+    def __init__(self, name: str, directory: Path, namespace: str = "default") -> None:
+        self.name, self.directory, self.namespace = name, directory, namespace
         (directory / "deploy").symlink_to(ROOT / "deploy")
+        kubeconfig = shutil.copy(os.environ["KUBECONFIG"], directory)
+        self._environment = {**os.environ, "KUBECONFIG": kubeconfig}
+        self.run(f"kubectl config set-context --current --namespace {namespace}")
+        if namespace != "default":
+            self.run(f"kubectl create namespace {namespace}")
+        self.run(f"kubectl label namespace {namespace} {RESTRICTED} --overwrite")
 
     def run(self, script: str) -> str:
         text = "".join([*examples("kubernetes-commands"), script]).replace("shop", self.name)
         result = subprocess.run(
             ["bash", "-euo", "pipefail", "-c", text],
             cwd=self.directory,
+            env=self._environment,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -73,7 +83,7 @@ class Release:
     def secrets(self) -> dict[str, bytes]:
         return {
             key: base64.b64decode(value)
-            for secret in self.get("secret -l app.kubernetes.io/instance=shop")["items"]
+            for secret in self.get("secret -l tenure/release=shop")["items"]
             for key, value in secret["data"].items()
         }
 
@@ -85,10 +95,12 @@ class Release:
         found = self.get(target)
         return found["spec"].get("clusterIP") or found["status"].get("podIP")
 
-    def connect(self, target: str = "service/shop-primary", timeout: float = LIMIT) -> redis.Redis:
+    def connect(
+        self, target: str = "service/shop-primary", timeout: float = LIMIT, password: str = ""
+    ) -> redis.Redis:
         return redis.Redis(
             self.address(target),
-            password=self.password(),
+            password=password or self.password(),
             socket_timeout=timeout,
             socket_connect_timeout=timeout,
             retry=Retry(NoBackoff(), 0),
@@ -112,12 +124,27 @@ class Release:
 
         return eventually(primary)
 
+    def sentinel(self, password: str) -> redis.Sentinel:
+        options = {"password": password, "socket_timeout": 5, "decode_responses": True}
+        address = (f"{self.name}-sentinel.{self.namespace}.svc.cluster.local", 26379)
+        return redis.Sentinel([address], sentinel_kwargs=options, **options)
+
+    def nodes(self, component: str) -> dict[str, str | None]:
+        """Returns the node of each pod of a component."""
+        selector = f"app.kubernetes.io/instance=shop,app.kubernetes.io/component={component}"
+        pods = self.get(f"pods -l {selector}")["items"]
+        return {pod["metadata"]["name"]: pod["spec"].get("nodeName") for pod in pods}
+
+    def is_admin_ready(self) -> bool:
+        return bool(self.get("deploy/shop-admin")["status"].get("readyReplicas"))
+
     def process_of(self, pod: str) -> str:
-        """Returns the ID of a pod's Redis process on the node."""
-        statuses = self.get(f"pod {pod}")["status"]["containerStatuses"]
-        (container,) = (status["containerID"] for status in statuses if status["name"] == "redis")
-        container = container.removeprefix("containerd://")
-        return self.run(f"ctr -n k8s.io task list | grep {container}").split()[1]
+        """Returns the ID of a pod's Redis process."""
+        for process in self.run("pgrep 'redis-server|valkey-server'").split():
+            with contextlib.suppress(CommandError):
+                if self.run(f"nsenter --uts -t {process} hostname") == pod:
+                    return process
+        raise AssertionError(f"{pod} has no server")
 
     def next_token(self) -> int:
         return int(eventually(lambda: self.run("tenure lock probe -- printenv TENURE_LOCK_TOKEN")))
@@ -167,7 +194,7 @@ class Writer:
         self._thread.start()
 
     def reconnect(self) -> None:
-        """Looks up the Service again."""
+        """Looks up the Service and the password again."""
         self._client = self._release.connect(timeout=0.5)
 
     def _write(self) -> None:

@@ -5,6 +5,7 @@ The tests share one release, and each leaves it whole. The gaps in writes are on
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import subprocess
@@ -29,15 +30,16 @@ pytestmark = [
 ]
 
 INSTALL = "helm install shop deploy/helm --wait --set image=registry.example.com/tenure:0.1.0"
+NODES = ["node1", "node2", "node3"]
 MEMBERS = "shop-member-{0,1,2}"
 SERVERS = "shop-redis-{0,1,2}"
+REWRITE_FILES = f"for pod in {SERVERS}; do redis -h $pod.shop-redis BGREWRITEAOF; done"
 
 
 @pytest.fixture(scope="module")
 def shop(tmp_path_factory):
     subprocess.run([Path(__file__).with_name("images.sh")], check=True)
     release = Release("shop", tmp_path_factory.mktemp("shop"))
-    release.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
     release.run(*examples("kubernetes-install"))
     with release.connect() as client:
         assert client.set("installed", "yes")
@@ -58,9 +60,7 @@ def read(release, key, target="service/shop-primary"):
 
 def test_new_user_writes_deletes_the_primary_and_reads(shop):
     shop.run(*examples("kubernetes-connect"))
-    options = {"password": shop.password(), "socket_timeout": 5, "decode_responses": True}
-    address = ("shop-sentinel.default.svc.cluster.local", 26379)
-    sentinel = redis.Sentinel([address], sentinel_kwargs=options, **options)
+    sentinel = shop.sentinel(shop.password())
     with sentinel.sentinels[0], sentinel.master_for(GROUP) as client:
         assert client.set("discovered", "yes")
         with shop.writing():
@@ -82,7 +82,7 @@ def test_servers_have_the_least_access(shop):
         ("kubectl get serviceaccount shop-prepare", "not found"),
         ("kubectl exec shop-redis-0 -- ls /var/run/secrets", "No such file"),
         ("kubectl exec shop-member-0 -- touch /file", "Read-only"),
-        ("kubectl exec shop-redis-0 -- env -u REDISCLI_AUTH redis-cli -e PING", "NOAUTH"),
+        ("kubectl exec shop-redis-0 -- redis-cli -e PING", "NOAUTH"),
     ]:
         with pytest.raises(CommandError, match=message):
             shop.run(denied)
@@ -98,6 +98,7 @@ def test_servers_have_the_least_access(shop):
         ("members.replicas=2", "/members/replicas': minimum"),
         ("members.storage=2GB", "'2GB' does not match"),
         ("certificates.clients.app={admin}", "uses the name admin"),
+        ("spread=hosts", "/spread"),
         ("existingSecrets.member=absent", "cannot use the Secret absent"),
     ],
 )
@@ -105,7 +106,8 @@ def test_wrong_value_installs_nothing(shop, tmp_path, value, reason):
     wrong = Release("wrong", tmp_path)
     with pytest.raises(CommandError, match=reason):
         wrong.run(f"{INSTALL} --set {value}")
-    assert not wrong.get("statefulset,service,secret -l app.kubernetes.io/instance=shop")["items"]
+    assert not wrong.get("statefulset,service -l app.kubernetes.io/instance=shop")["items"]
+    assert not wrong.secrets()
     wrong.run("helm uninstall shop --ignore-not-found")
     wrong.run("kubectl delete job -l app.kubernetes.io/instance=shop")
 
@@ -135,18 +137,88 @@ def test_planned_change_loses_no_write(shop, change):
         assert read(shop, "installed", f"pod/{pod}") == "yes"
 
 
-def test_drain_evicts_one_pod_of_each_kind(shop):
-    shop.run("kubectl drain node --dry-run=client")
+def test_drain_keeps_the_pods_apart_so_a_node_can_be_lost(shop):
+    drain = "kubectl drain --pod-selector 'app.kubernetes.io/component in (member, redis)'"
     with shop.writing(), shop.holding_lock():
+        drained = shop.nodes("redis")[shop.settle()]
+        other = "node1" if drained != "node1" else "node2"
         try:
-            shop.run("kubectl drain node --pod-selector tenure/role=primary")
-            selector = "'app.kubernetes.io/component in (member, redis)'"
-            with pytest.raises(CommandError, match="disruption budget"):
-                shop.run(f"kubectl drain node --pod-selector {selector} --timeout 5s")
+            shop.run(f"{drain} {drained}")
             pending = "pods --field-selector status.phase=Pending"
             eventually(lambda: len(shop.get(pending)["items"]) == 2)
+            with pytest.raises(CommandError, match="disruption budget"):
+                shop.run(f"{drain} {other} --timeout 10s")
         finally:
-            shop.run("kubectl uncordon node")
+            shop.run(f"kubectl uncordon {drained} {other}")
+    for component in "member", "redis":
+        assert sorted(shop.nodes(component).values()) == NODES
+
+    with shop.writing(may_lose=True) as writer:
+        lost = shop.nodes("redis")[shop.settle()]
+        shop.run(f"node.sh off {lost}")
+        try:
+            writer.wait_for_writes()
+        finally:
+            shop.run(f"node.sh on {lost}")
+    assert read(shop, "installed") == "yes"
+
+
+@pytest.mark.parametrize("key", ["redis-password", "replication-password"])
+def test_password_rotation_locks_nobody_out_although_pods_restart(shop, key):
+    def accepted(password):
+        """Returns the share of the pods that let a new connection in."""
+        is_client = key == "redis-password"
+        pods = [*shop.nodes("redis"), *(shop.nodes("member") if is_client else [])]
+        found = []
+        for pod in pods:
+            port, user = 26379 if "member" in pod else 6379, "default" if is_client else "replica"
+            address = shop.address(f"pod/{pod}")
+            with (
+                contextlib.suppress(redis.AuthenticationError),
+                redis.Redis(address, port, username=user, password=password, protocol=2) as client,
+            ):
+                found += [client.ping()]
+        return len(found) / len(pods)
+
+    old = shop.password(key)
+    (add,), (remove,) = (examples(f"kubernetes-{step}-password") for step in ("add", "remove"))
+    with shop.writing() as writer:
+        shop.run(add.replace("key=redis-password", f"key={key}"))
+        new = shop.password(key)
+        assert new != old
+        eventually(lambda: accepted(new) == 1)
+        assert accepted(old) == 1
+        shop.run(f"kubectl delete pod shop-member-0 {shop.settle()}")
+        shop.settle()
+        assert (accepted(old), accepted(new)) == (1, 1)
+        writer.reconnect()
+        shop.run(f"key={key}; {remove}")
+        eventually(lambda: accepted(old) == 0)
+        assert accepted(new) == 1
+        # The replicas have to authenticate again, and the old primary has never restarted.
+        eventually(lambda: shop.run("tenure group switchover cache"))
+    assert not [error for error in writer.errors if isinstance(error, redis.AuthenticationError)]
+    sentinel = shop.sentinel(shop.password())
+    with sentinel.sentinels[0], sentinel.master_for(GROUP) as client:
+        assert client.get("installed") == "yes"
+
+
+def test_blocked_api_makes_the_admin_pod_unready(shop):
+    def filter_api(action):
+        rule = f"-t mangle {action} FORWARD -p tcp --dport 6443 -j DROP"
+        shop.run("; ".join(f"node.sh run {node} iptables {rule}" for node in NODES))
+
+    with shop.writing():
+        eventually(shop.is_admin_ready)
+        filter_api("-I")
+        try:
+            shop.run("tenure group switchover cache")
+            eventually(lambda: not shop.is_admin_ready())
+            described = shop.run("kubectl describe pod -l app.kubernetes.io/component=admin")
+            assert "does not lead to the primary" in described
+        finally:
+            filter_api("-D")
+    eventually(shop.is_admin_ready)
 
 
 @pytest.mark.parametrize(
@@ -192,14 +264,14 @@ def test_update_of_members_and_slowly_loading_servers_keeps_writes_and_locks(sho
     config = "key-load-delay 1000\nloading-process-events-interval-bytes 1024"
     secrets = shop.secrets()
     with shop.writing(), shop.holding_lock():
-        shop.run(f"for pod in {SERVERS}; do kubectl exec $pod -- redis-cli BGREWRITEAOF; done")
+        shop.run(REWRITE_FILES)
         shop.upgrade(f"--set redis.config='{config}' --set members.resources.requests.cpu=90m")
         # DNS may still have the addresses of the old members.
         shop.run("tenure member list")
     assert shop.secrets() == secrets
     with shop.connect() as client:
         assert client.delete(*keys) == len(keys)
-    shop.run(f"for pod in {SERVERS}; do kubectl exec $pod -- redis-cli BGREWRITEAOF; done")
+    shop.run(REWRITE_FILES)
 
 
 def test_group_grows_and_shrinks_with_the_primary_on_the_last_pod(shop):
@@ -265,11 +337,99 @@ def test_backups_of_the_members_and_of_redis_are_restored(shop):
     assert shop.run("tenure acl show") == acl
     assert shop.next_token() > token
 
-    shop.run(*examples("kubernetes-restore-redis"))
+    shop.run("mv redis.rdb whole.rdb; head -c -20 whole.rdb >redis.rdb")
+    (restore,) = examples("kubernetes-restore-redis")
+    with pytest.raises(CommandError, match="RDB ERROR"):
+        shop.run(restore)
+    with shop.connect() as client:
+        assert client.exists(writer.key)
+
+    shop.run("mv whole.rdb redis.rdb")
+    shop.run(restore)
     shop.settle()
     for pod in ("shop-redis-0", "shop-redis-2"):
         with shop.connect(f"pod/{pod}") as client:
             assert (client.get("installed"), client.exists(writer.key)) == ("yes", 0)
+
+
+def test_backup_is_restored_in_a_new_namespace_and_keeps_the_size_of_the_volumes(shop, tmp_path):
+    shop.run(*examples("kubernetes-backup"))
+    copy = Release("shop", tmp_path, "elsewhere")
+    copy.run(f"cp {shop.directory}/{{redis.rdb,secrets.json}} .")
+    copy.run(*examples("kubernetes-restore-secrets"))
+    # The test's volumes cannot grow, so this claim is larger from the start.
+    copy.run("""
+        kubectl get configmap -n default shop-restore -o jsonpath='{.data.redis}' |
+          sed '/^---/Q; s/2Gi/10Gi/' | kubectl create -f -
+    """)
+    copy.run(*examples("kubernetes-install"))
+    copy.run(*examples("kubernetes-restore-redis"))
+    assert (copy.password(), read(copy, "installed")) == (shop.password(), "yes")
+    claims = copy.get("pvc -l app.kubernetes.io/component=redis")["items"]
+    assert [claim["spec"]["resources"]["requests"]["storage"] for claim in claims] == ["10Gi"] * 3
+    copy.run("kubectl delete namespace elsewhere")
+
+
+def test_members_that_lost_all_volumes_show_it_and_need_no_snapshot(shop):
+    with shop.writing():
+        shop.run("kubectl delete pvc/data-shop-member-{0,1,2} pod/shop-member-{0,1,2}")
+        eventually(lambda: len(shop.run("tenure member list --json").splitlines()) == 3)
+        eventually(lambda: not shop.is_admin_ready())
+        with pytest.raises(CommandError, match="the members do not know the group"):
+            shop.upgrade("")
+        shop.run(*examples("kubernetes-recreate-group"))
+    assert len(shop.status()["replicas"]) == 3
+    assert read(shop, "installed", "pod/shop-redis-2") == "yes"
+
+
+def test_applied_manifests_install_keep_the_credentials_and_add_a_server(shop, tmp_path):
+    applied = Release("shop", tmp_path, "applied")
+    (apply,) = examples("kubernetes-apply")
+    applied.run(apply)
+    with applied.writing():
+        before = applied.secrets()
+        assert not applied.get("secret -l app.kubernetes.io/instance")["items"]
+        applied.run(apply)
+        applied.run(apply.replace("deploy/helm", "deploy/helm --set redis.replicas=4"))
+        eventually(lambda: len(applied.status()["replicas"]) == 4)
+    assert before.items() <= applied.secrets().items()
+    applied.run("kubectl delete namespace applied")
+
+
+def test_conventional_values_apply_to_every_pod_under_a_quota(shop, tmp_path):
+    pool = Release("shop", tmp_path, "pool")
+    values = {
+        "enabled": "true",
+        "spread": "zones",
+        "nodeSelector.pool": "db",
+        "tolerations[0].operator": "Exists",
+        "priorityClassName": "db",
+        "podAnnotations.team": "db",
+        "podSecurityContext.runAsUser": "1234",
+        "redis.image": "registry.example.com/tenure-redis:0.1.0",
+    }
+    options = " ".join(f"--set '{name}={value}'" for name, value in values.items())
+    pool.run("""
+        kubectl create quota team --hard=requests.cpu=8,requests.memory=16Gi
+        kubectl create priorityclass db
+        for node in node{1,2}; do kubectl label node $node pool=db topology.kubernetes.io/zone=$node
+        done
+        kubectl taint node --all db:NoSchedule
+    """)
+    try:
+        pool.run(f"{INSTALL} {options}")
+        pool.run("manifest check | kubectl create -f -")
+        pool.run("kubectl wait --for=condition=Ready pod/shop-check --timeout=5m")
+    finally:
+        pool.run("kubectl taint node --all db-")
+    for pod in pool.get("pods")["items"]:
+        spec = pod["spec"]
+        assert spec["nodeName"] != "node3"
+        assert (spec["priorityClassName"], pod["metadata"]["annotations"]["team"]) == ("db", "db")
+        assert spec["securityContext"]["runAsUser"] == 1234
+    with pool.connect() as client:
+        assert eventually(lambda: client.set("written", "yes"))
+    pool.run("kubectl delete namespace pool")
 
 
 def test_second_release_with_valkey_shares_no_credential(shop, tmp_path):
@@ -301,3 +461,15 @@ def test_members_alone_run_with_existing_secrets(shop, tmp_path):
     assert own.next_token() > 0
     assert own.secrets() == {}
     own.run("helm uninstall shop")
+
+
+def test_defaults_install_on_one_node(shop, tmp_path):
+    """This test comes last, because it removes two nodes."""
+    shop.run("""
+        helm uninstall shop
+        for node in node{2,3}; do node.sh off $node; kubectl delete node $node; done
+    """)
+    single = Release("shop", tmp_path, "single")
+    single.run(*examples("kubernetes-install"))
+    single.run(*examples("kubernetes-connect"))
+    assert read(single, "greeting") == "hello"

@@ -2,7 +2,7 @@ apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
 authentication: { x509: { clientCAFile: /etc/kubernetes/pki/ca.crt } }
 authorization: { mode: AlwaysAllow }
-clusterDNS: [10.88.0.1]
+clusterDNS: [10.87.0.254]
 clusterDomain: cluster.local
 resolvConf: ""
 # The rest keeps the kubelet from managing the host.

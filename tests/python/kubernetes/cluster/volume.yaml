@@ -3,9 +3,9 @@ apiVersion: v1
 kind: PersistentVolume
 metadata: { name: volume-NUMBER }
 spec:
-  capacity: { storage: 2Gi }
+  capacity: { storage: 10Gi }
   accessModes: [ReadWriteOnce]
-  local: { path: /var/lib/volumes/NUMBER }
+  local: { path: DIRECTORY/NUMBER }
   nodeAffinity:
     required:
       nodeSelectorTerms:
