@@ -37,6 +37,12 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is poisoned and rejects all calls"
           runbook_url: *runbook_url
+      - alert: TenureMemberDiverged
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="member_diverged"})
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node }} disagrees with other members"
+          runbook_url: *runbook_url
       - alert: TenureMemberUnreachable
         expr: max by (job, id, node, subject) (tenure_alert_active{id="member_unreachable"})
         for: 30s
@@ -290,6 +296,13 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "Members are running different versions"
+          runbook_url: *runbook_url
+      - alert: TenureUpgradeUnfinished
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="upgrade_unfinished"})
+        for: 1d
+        labels: {severity: info}
+        annotations:
+          summary: "The upgrade is not finished"
           runbook_url: *runbook_url
       - alert: TenureUnsafeOption
         expr: max by (job, id, node, subject) (tenure_alert_active{id="unsafe_option"})

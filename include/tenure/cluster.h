@@ -114,6 +114,19 @@ int32_t tenure_node_members(tenure_node node,
 int32_t tenure_node_transfer_leader(tenure_node node, tenure_bytes to, tenure_error *err);
 
 /**
+ * Finishes a rolling upgrade: raises the ledger's feature level to that of the members, so that
+ * the rules of their release apply. No member can be downgraded afterwards. Also works on a durable
+ * node. Does nothing if the ledger has that level.
+ *
+ * @param node Node handle.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_UNSUPPORTED if a member runs an older release than another;
+ *   #TENURE_ERR_UNAVAILABLE if a member is offline. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_node_finish_upgrade(tenure_node node, tenure_error *err);
+
+/**
  * Removes a member permanently. Its data directory is rejected from then on, but a node with an
  * empty directory may reuse its name. Safe to retry.
  *

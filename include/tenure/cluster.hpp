@@ -36,6 +36,8 @@ class Admin {
   Result<void> transfer_leader(std::string_view to = {}) const {
     return detail::call(tenure_node_transfer_leader, node_, to);
   }
+  /// Finishes a rolling upgrade. No member can be downgraded afterwards.
+  Result<void> finish_upgrade() const { return detail::call(tenure_node_finish_upgrade, node_); }
   /// Removes a member permanently. With `force`, the member is removed even if the cluster may then
   /// lose its quorum.
   Result<void> remove_member(std::string_view name, bool force = false) const {

@@ -38,6 +38,15 @@ class Admin(NonCopyable):
         """
         self._node._open.transfer_leader(to)
 
+    def finish_upgrade(self) -> None:
+        """Finishes a rolling upgrade, so that the rules of the members' release apply.
+
+        No member can be downgraded afterwards. Also works on a durable node. Raises
+        ``UnsupportedError`` if a member runs an older release than another, and
+        ``UnavailableError`` if a member is offline.
+        """
+        self._node._open.finish_upgrade()
+
     def gate_leases(self) -> list[GateLease]:
         """Returns the leases that gates on any node hold or campaign for, sorted by name.
 

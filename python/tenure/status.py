@@ -141,6 +141,8 @@ class ClusterStatus(TypedDict):
 class _OptionalNodeStatus(TypedDict, total=False):
     ledger_level: list[int | str]
     """Feature level and release required to read the ledger. Only on members and durable nodes."""
+    decision_digests: dict[str, str]
+    """Digests of the ledger's decisions, by log index. Only on members that have peers."""
     acl: str
     """ACL mode: ``all`` or ``by name``. Only on members."""
     lock_service: LockServiceStatus

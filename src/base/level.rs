@@ -2,15 +2,18 @@
 //!
 //! A release can read everything that earlier releases stored or sent, but not the operations,
 //! snapshot sections or messages that later releases add. A *feature level* is a number that
-//! increases with each release that makes such an addition. Processes exchange their levels when
-//! they connect. An operation is appended to the cluster's log only if every member can read it.
+//! increases with each release that makes such an addition, or that changes a rule of the ledger.
+//! Processes exchange their levels when they connect. The ledger has a level too, which rises only
+//! if every member supports the new one. Kafka's `metadata.version` works in the same way.
 
 use super::codec::{Decode, Encode};
 use super::error::Error;
+#[cfg(test)]
+use super::simulated_machine::SimulatedRelease;
 use super::status::Status;
 
 /// The release that introduced each level, starting with level 1. A release that extends a format
-/// appends an entry here, which raises [`FeatureLevel::CURRENT`].
+/// or changes a rule appends an entry here, which raises [`FeatureLevel::CURRENT`].
 const RELEASES: &[&str] = &[
     "0.1.0",
     // A test-only level, so that unit tests can treat the first release as an older one.
@@ -27,6 +30,19 @@ impl FeatureLevel {
     pub const FIRST: FeatureLevel = FeatureLevel(1);
     /// Level of this build.
     pub const CURRENT: FeatureLevel = FeatureLevel(RELEASES.len() as u16);
+    /// Level of this build without the test-only level.
+    #[cfg(test)]
+    pub(crate) const RELEASED: FeatureLevel = FeatureLevel(FeatureLevel::CURRENT.0 - 1);
+
+    /// Returns the level of this process. It differs from [`FeatureLevel::CURRENT`] only on a
+    /// simulated machine.
+    pub fn supported() -> FeatureLevel {
+        #[cfg(test)]
+        if SimulatedRelease::current() == SimulatedRelease::Old {
+            return FeatureLevel::RELEASED;
+        }
+        FeatureLevel::CURRENT
+    }
 
     /// Returns the first release that supports this level.
     pub fn release(self) -> &'static str {

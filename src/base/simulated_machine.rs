@@ -10,14 +10,48 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use super::sync::lock;
-use super::{Rng, SeededRng, task};
+use super::{FeatureLevel, Rng, SeededRng, task};
 
 tokio::task_local! {
     /// Machine of the current task.
     static CURRENT_MACHINE: SimulatedMachine;
 }
 
+/// The release that a machine runs. The last two change a rule of the elections.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum SimulatedRelease {
+    /// Supports the test-only feature level, and has the real rules.
+    #[default]
+    Unchanged,
+    /// Lacks the test-only level.
+    Old,
+    /// Applies the new rule from the test-only level on.
+    Gated,
+    /// Applies the new rule at every level, which is a bug.
+    Ungated,
+}
+
+impl SimulatedRelease {
+    /// The new rule: every election skips this many tokens.
+    pub const SKIPPED_TOKENS: u64 = 1 << 30;
+
+    /// Returns the release of the current task's machine.
+    pub fn current() -> SimulatedRelease {
+        SimulatedMachine::current().map(|machine| machine.state().release).unwrap_or_default()
+    }
+
+    /// Returns whether the new rule applies to a ledger at this level.
+    pub fn has_new_rule(self, level: FeatureLevel) -> bool {
+        match self {
+            SimulatedRelease::Unchanged | SimulatedRelease::Old => false,
+            SimulatedRelease::Gated => level >= FeatureLevel::CURRENT,
+            SimulatedRelease::Ungated => true,
+        }
+    }
+}
+
 struct SimulatedMachineState {
+    release: SimulatedRelease,
     rng: SeededRng,
     paused: bool,
     dead: bool,
@@ -39,6 +73,7 @@ impl PartialEq for SimulatedMachine {
 impl SimulatedMachine {
     pub fn new(seed: u64) -> SimulatedMachine {
         let state = SimulatedMachineState {
+            release: SimulatedRelease::default(),
             rng: SeededRng::new(seed),
             paused: false,
             dead: false,
@@ -55,6 +90,10 @@ impl SimulatedMachine {
 
     pub fn observer<T: Any + Clone>(&self) -> Option<T> {
         self.state().observer.as_ref()?.downcast_ref().cloned()
+    }
+
+    pub fn set_release(&self, release: SimulatedRelease) {
+        self.state().release = release;
     }
 
     pub fn next_seed(&self) -> u64 {

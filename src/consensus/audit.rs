@@ -30,6 +30,7 @@ pub(super) async fn admin(
         AdminCommand::RemoveMember { name, force: false } => format!("member remove {name}"),
         AdminCommand::RemoveMember { name, force: true } => format!("member remove {name} --force"),
         AdminCommand::CreateJoinToken { node, .. } => format!("member join-token {node}"),
+        AdminCommand::FinishUpgrade => "member finish-upgrade".to_owned(),
     };
     run(&core, source, text, members::admin(core.clone(), command)).await
 }

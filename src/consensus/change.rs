@@ -1,13 +1,15 @@
 //! Raft commands and the replicated state that they modify: the ledger and the *roster*. The roster
 //! records each known node with its data directory; see [`super::members::roster`].
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 
 use super::log::encoding::RaftPosition;
 use super::members::roster::{Roster, RosterChange};
 use super::types::RaftCommand;
 use crate::base::codec::{self, EnvelopeKind};
-use crate::base::{Error, Result, Status};
+use crate::base::{Error, FeatureLevel, Result, Status};
 use crate::ledger::{self, Event, Ledger, Outcome, Params};
 
 /// Maximum encoded sizes of a ledger entry and of a roster change, in bytes. Every member skips
@@ -18,6 +20,19 @@ const ROSTER_CHANGE_CAP: usize = 64 << 10;
 const OPERATIONS_TAG: u8 = 0;
 /// Tag byte of a command that contains a [`RosterChange`].
 const ROSTER_CHANGE_TAG: u8 = 1;
+
+/// Number of checkpoints that a member keeps, so that one that lags has some in common with it.
+const CHECKPOINTS_KEPT: usize = 3;
+
+/// The digest of a member's decisions up to a log index. All members take a checkpoint at the
+/// same entries: those that record the progress of replication.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DecisionCheckpoint {
+    /// The log index.
+    pub index: u64,
+    /// The digest.
+    pub digest: ledger::DecisionDigest,
+}
 
 /// A validated command that every member can decode. This node proposes only such commands.
 #[derive(Debug)]
@@ -73,11 +88,18 @@ pub(crate) struct ReplicatedState {
     pub ledger: Ledger,
     pub roster: Roster,
     pub applied: Option<RaftPosition>,
+    /// The latest checkpoints, oldest first. A snapshot does not keep them.
+    pub checkpoints: VecDeque<DecisionCheckpoint>,
 }
 
 impl ReplicatedState {
     pub fn new(params: Params) -> ReplicatedState {
-        ReplicatedState { ledger: Ledger::new(params), roster: Roster::default(), applied: None }
+        ReplicatedState {
+            ledger: Ledger::at_level(params, FeatureLevel::FIRST),
+            roster: Roster::default(),
+            applied: None,
+            checkpoints: VecDeque::new(),
+        }
     }
 
     /// Applies the command at log position `at`, and appends its results to `outcomes` and
@@ -110,7 +132,8 @@ impl ReplicatedState {
             }
             Some((&ROSTER_CHANGE_TAG, body)) => {
                 codec::decode_logged(EnvelopeKind::Meta, body, ROSTER_CHANGE_CAP)?
-                    .map(|change| self.apply_roster_change(change))
+                    .map(|change| self.apply_roster_change(at.index, change))
+                    .transpose()?
             }
             _ => {
                 return Err(Error::new(
@@ -126,14 +149,15 @@ impl ReplicatedState {
         Ok(decoded.is_some())
     }
 
-    fn apply_roster_change(&mut self, change: RosterChange) {
+    fn apply_roster_change(&mut self, index: u64, change: RosterChange) -> Result<()> {
         // The bootstrap command initializes a new cluster. Its parameters override the local
         // configuration, so that all members start from the same state.
         if let RosterChange::Bootstrap { params, .. } = &change
             && self.roster.incarnation() == 0
             && self.ledger.applied() == ledger::LogId::default()
         {
-            let before = std::mem::replace(&mut self.ledger, Ledger::new(*params));
+            let ledger = Ledger::at_level(*params, FeatureLevel::FIRST);
+            let before = std::mem::replace(&mut self.ledger, ledger);
             self.ledger.inherit_watches(&before);
             self.ledger.advance_tokens_past(before.last_token());
         }
@@ -142,7 +166,38 @@ impl ReplicatedState {
         {
             self.ledger.skip_lost_tokens(*last_token);
         }
+        match change {
+            RosterChange::Bootstrap { level, .. } if self.roster.incarnation() == 0 => {
+                self.raise_level(level)?;
+            }
+            RosterChange::RaiseLevel(level) => self.raise_level(level)?,
+            RosterChange::Progress { .. } => {
+                if self.checkpoints.len() == CHECKPOINTS_KEPT {
+                    self.checkpoints.pop_front();
+                }
+                let digest = self.ledger.decision_digest();
+                self.checkpoints.push_back(DecisionCheckpoint { index, digest });
+            }
+            _ => {}
+        }
         self.roster.apply(change, self.ledger.clock_ms());
+        Ok(())
+    }
+
+    fn raise_level(&mut self, level: FeatureLevel) -> Result<()> {
+        if level > FeatureLevel::supported() {
+            return Err(Error::new(
+                Status::DataVersion,
+                format!(
+                    "cannot apply the log: it requires feature level {}, but this release supports \
+                     level {}; upgrade this node",
+                    level.0,
+                    FeatureLevel::supported().0
+                ),
+            ));
+        }
+        self.ledger.raise_level(level);
+        Ok(())
     }
 }
 
@@ -151,18 +206,19 @@ impl ReplicatedState {
 #[allow(clippy::unwrap_used)]
 pub(crate) fn sample_commands() -> Vec<Vec<u8>> {
     use super::members::roster::NodeInstance;
-    let (name, hash) = ("a".to_owned(), [7; 32]);
+    let (name, hash, level) = ("a".to_owned(), [7; 32], FeatureLevel::RELEASED);
     let instance =
         NodeInstance { disk_id: 9, open_count: 1, instance_id: 5, log_end: 3, committed_end: 2 };
     let changes = [
         RosterChange::PredecessorToken { last_token: 300 },
-        RosterChange::Bootstrap { incarnation: 8, params: Params::default(), tokens: true },
+        RosterChange::Bootstrap { incarnation: 8, params: Params::default(), tokens: true, level },
         RosterChange::Started { name: name.clone(), instance },
         RosterChange::Progress { ends: vec![(name.clone(), 9, 7)] },
         RosterChange::TokenCreated { hash, node: name.clone(), ttl_ms: 60_000 },
         RosterChange::TokenPresented { hash, node: name.clone(), disk_id: 9 },
         RosterChange::Retired { name, disk_id: 9 },
         RosterChange::RequireTokens,
+        RosterChange::RaiseLevel(level),
     ];
     let command = |change| RaftProposal::roster_change(change).unwrap().command().bytes.to_vec();
     changes.iter().map(command).collect()

@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::audit;
+use super::change::DecisionCheckpoint;
 use super::core::{MemberCore, RaftRole};
 use super::errors::{fatal, no_quorum, unavailable};
 use super::log::disk_space::DiskSpace;
@@ -533,6 +534,11 @@ impl Consensus {
         self.core.shared.skipped_entries.load(std::sync::atomic::Ordering::Relaxed)
     }
 
+    /// Returns this member's latest checkpoints, oldest first.
+    pub fn checkpoints(&self) -> Vec<DecisionCheckpoint> {
+        self.core.shared.live().state.checkpoints.iter().copied().collect()
+    }
+
     /// Returns whether free disk space is too low for new sessions and locks.
     pub fn is_disk_full(&self) -> bool {
         self.core.shared.disk_space.is_full()
@@ -599,6 +605,12 @@ impl ConsensusHandle {
     /// The error that stopped the member.
     pub fn check_running(&self) -> Result<()> {
         self.core()?.check_running()
+    }
+
+    /// Returns the member's latest checkpoint.
+    #[cfg(test)]
+    pub(crate) fn last_checkpoint(&self) -> Option<DecisionCheckpoint> {
+        self.core().ok()?.shared.live().state.checkpoints.back().copied()
     }
 
     /// Stops the member as if it had failed.

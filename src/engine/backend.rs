@@ -3,6 +3,7 @@
 //!
 //! A *completion* is the callback that receives an operation's result.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::base::{Error, FeatureLevel, Key, Moment, Result, SessionId, Status, T
 use crate::engine::lock_service::plug::Capabilities;
 use crate::ledger::queries::unexpected;
 use crate::ledger::{
-    KeyPattern, LedgerCounts, LockView, OldestHolder, Op, Outcome, Query, QueryResult, Request,
+    DecisionDigest, KeyPattern, LedgerCounts, LockView, OldestHolder, Op, Outcome, Query,
+    QueryResult, Request,
 };
 use crate::store::{RedbState, SyncTimes};
 
@@ -58,6 +60,8 @@ pub struct StorageStatus {
     /// Minimum feature level that a release needs to read the ledger. A feature level identifies
     /// the set of operations that a release can decode.
     pub ledger_level: FeatureLevel,
+    /// The digests of the ledger's decisions at a few recent log indexes.
+    pub decision_digests: BTreeMap<u64, DecisionDigest>,
 }
 
 /// Executes operations on a ledger.
@@ -153,6 +157,15 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
     /// Returns the status of the log, if this process has one.
     fn storage(&self) -> Option<StorageStatus> {
         None
+    }
+
+    /// Raises the ledger's feature level to that of the members. A ledger that is not stored always
+    /// has the level of its process.
+    ///
+    /// # Errors
+    /// [`Status::Unsupported`] or [`Status::Unavailable`] if a member is older or offline.
+    fn finish_upgrade(&self) -> Result<()> {
+        Ok(())
     }
 
     /// Returns the capabilities of the host's lock service, if that is the backend.

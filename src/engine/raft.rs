@@ -17,7 +17,7 @@ use std::time::Duration;
 use crate::base::interrupt::{self, receive};
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
-use crate::base::{Clock, Error, Key, NodeId, Result, Rng, Status, SystemRng};
+use crate::base::{Clock, CollectTree, Error, Key, NodeId, Result, Rng, Status, SystemRng};
 use crate::consensus::{
     self, Consensus, ConsensusObserver, ConsensusOptions, ConsensusParts, DiskSpace,
     ElectionTiming, LocalIdentity, NodeAddresses, PeerNetwork, PeerServer, PeerTransport,
@@ -695,13 +695,19 @@ impl Backend for RaftEngine {
     }
 
     fn storage(&self) -> Option<StorageStatus> {
+        let checkpoints = self.consensus.checkpoints().into_iter();
         Some(StorageStatus {
             sync_times: self.sync_times.clone(),
             is_full: self.consensus.is_disk_full(),
             is_marked: lock(&self.dir).as_ref().is_none_or(DataDir::is_marked),
             skipped_entries: self.consensus.skipped_entries(),
             ledger_level: self.consensus.read_local(Ledger::level),
+            decision_digests: checkpoints.map(|at| (at.index, at.digest)).collect_tree(),
         })
+    }
+
+    fn finish_upgrade(&self) -> Result<()> {
+        self.consensus.admin(net::AdminCommand::FinishUpgrade)
     }
 
     fn as_cluster(&self) -> Option<ClusterEngine<'_>> {

@@ -726,6 +726,10 @@ impl Backend for ClientEngine {
         });
     }
 
+    fn finish_upgrade(&self) -> Result<()> {
+        self.admin(AdminCommand::FinishUpgrade)
+    }
+
     fn as_cluster(&self) -> Option<ClusterEngine<'_>> {
         Some(ClusterEngine::Client(self))
     }

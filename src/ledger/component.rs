@@ -12,6 +12,7 @@ use crate::base::{FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
 
 use super::acl::{Acl, Caller, ClientUsage};
 use super::clock::ClockPeriod;
+use super::decisions::Decision;
 use super::history::HistoryEvent;
 use super::issued_leases::RequiredLock;
 use super::params::Params;
@@ -236,6 +237,12 @@ pub struct LockHolder {
 pub trait LedgerAccess {
     /// Returns the ledger parameters.
     fn params(&self) -> &Params;
+
+    /// Returns the ledger's feature level. A rule that a release changes must depend on it.
+    fn level(&self) -> FeatureLevel;
+
+    /// Adds a decision that the outcomes and the events of the current entry do not show.
+    fn decide(&self, decision: Decision);
 
     /// Returns whether a session is live at `now`.
     fn is_session_alive(&self, session: SessionId, now: u64) -> bool;

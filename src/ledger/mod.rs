@@ -16,6 +16,7 @@ mod clock;
 mod command;
 mod component;
 mod components;
+mod decisions;
 mod event;
 mod gates;
 pub mod gossip;
@@ -64,6 +65,7 @@ pub use command::{
     LockMode, LogEntry, Op, REVOKE_REASON_MAX, RenewalMode, Request, Spec, WaitLimit,
 };
 pub use components::{ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult};
+pub use decisions::{Decision, DecisionDigest};
 pub use event::Event;
 pub use gates::{
     CampaignedLease, GateOp, GateOutcome, GateQuery, GateQueryResult, HANDOVER_RECORD_MAX,
@@ -89,6 +91,8 @@ pub(crate) use pattern_map::PatternMap;
 pub use reads::{PAGE_MAX, Query, QueryResult};
 pub use rejection::{InvalidField, LimitKind, Rejection};
 pub use snapshot::Restore;
+#[cfg(test)]
+pub(crate) use state::RECORDED_ENTRIES;
 pub use state::{Ledger, LogId};
 pub use summary::LedgerSummary;
 pub use view::{

@@ -14,6 +14,7 @@ use crate::base::{Error, FeatureLevel, Key, Result, SessionId, Status};
 
 use super::clock::ReplicatedClock;
 use super::components::ComponentImage;
+use super::decisions::DecisionDigest;
 use super::locks::all_stripes::stripe_of;
 use super::locks::common::{KeyGroup, NEVER, OpContext, OpTime};
 use super::locks::session::{SessionDetails, Sessions, TerminatedSession};
@@ -37,6 +38,7 @@ struct SnapshotHeader {
     applied: LogId,
     clock: ReplicatedClock,
     generation: u64,
+    decision_digest: DecisionDigest,
     last_token: u64,
     serial: u64,
     sessions: u64,
@@ -176,6 +178,7 @@ impl Ledger {
             applied: self.applied,
             clock: self.clock,
             generation: self.generation,
+            decision_digest: self.decision_digest,
             last_token: counts.last_token,
             serial: self.common.sessions.index().serial,
             sessions: counts.sessions,
@@ -185,8 +188,8 @@ impl Ledger {
     }
 
     fn write_parts(&self, out: &mut dyn FnMut(SnapshotPart) -> Result<()>) -> Result<()> {
-        if self.level > FeatureLevel::FIRST {
-            out(SnapshotPart::Level(self.level))?;
+        if self.level() > FeatureLevel::FIRST {
+            out(SnapshotPart::Level(self.level()))?;
         }
         if self.common.floors != RecoveryFloors::default() {
             out(SnapshotPart::Floors(self.common.floors))?;
@@ -391,7 +394,7 @@ impl Restore {
                     ),
                 ));
             }
-            SnapshotPart::Level(level) => ledger.level = level,
+            SnapshotPart::Level(level) => ledger.common.level = level,
             SnapshotPart::Floors(floors) => ledger.common.floors = floors,
             SnapshotPart::TerminatedSessions(sessions) => self.terminated.extend(sessions),
             SnapshotPart::End { digest } => {
@@ -438,6 +441,9 @@ impl Ledger {
         ledger.applied = header.applied;
         ledger.clock = header.clock;
         ledger.generation = header.generation;
+        ledger.decision_digest = header.decision_digest;
+        // A higher level has a part of its own.
+        ledger.common.level = FeatureLevel::FIRST;
         ledger.common.set_last_token(header.last_token);
         ledger
     }
@@ -542,7 +548,7 @@ mod tests {
             ledger.snapshot(&mut |part| restore.push(part))?;
             restore.finish()
         };
-        let mut ledger = Ledger::new(Params::default());
+        let mut ledger = Ledger::at_level(Params::default(), FeatureLevel::FIRST);
         assert_eq!(restored(&ledger).unwrap().level(), FeatureLevel::FIRST);
         let metadata = crate::ledger::LATEST_LEVEL_MARKER.to_vec();
         let key = Key::new(b"k").unwrap();
@@ -554,7 +560,7 @@ mod tests {
         };
         ledger.apply(LogId { term: 1, index: 1 }, &entry, &mut Vec::new(), &mut Vec::new());
         assert_eq!(restored(&ledger).unwrap().level(), FeatureLevel::CURRENT);
-        ledger.level = FeatureLevel(FeatureLevel::CURRENT.0 + 1);
+        ledger.common.level = FeatureLevel(FeatureLevel::CURRENT.0 + 1);
         let rejected = restored(&ledger).unwrap_err();
         assert_eq!(rejected.status(), Status::DataVersion, "{rejected}");
     }

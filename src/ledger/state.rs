@@ -12,6 +12,7 @@ use super::acl::{AclTable, ClientUsage};
 use super::bounds::limit_to_usize;
 use super::clock::{LedgerReading, ReplicatedClock, Stamp};
 use super::command::{LogEntry, Op, Request};
+use super::decisions::{Decision, DecisionDigest};
 use super::event::Event;
 use super::issued_leases::IssuedLeaseInfo;
 use super::key_range::KeyRange;
@@ -46,9 +47,16 @@ pub struct Ledger {
     pub(super) clock: ReplicatedClock,
     pub(super) applied: LogId,
     pub(super) generation: u64,
-    /// The highest feature level of any applied operation.
-    pub(super) level: FeatureLevel,
+    pub(super) decision_digest: DecisionDigest,
+    /// The decisions of the last entry, sorted.
+    last_decisions: Vec<Decision>,
 }
+
+/// While this is set, it collects the entries that any ledger applies, by index.
+#[cfg(test)]
+pub(crate) static RECORDED_ENTRIES: std::sync::Mutex<
+    Option<std::collections::BTreeMap<u64, (LogId, LogEntry)>>,
+> = std::sync::Mutex::new(None);
 
 impl std::fmt::Debug for Ledger {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -60,9 +68,16 @@ impl std::fmt::Debug for Ledger {
 }
 
 impl Ledger {
-    /// Creates an empty ledger.
+    /// Creates an empty ledger at the feature level of this build.
     pub fn new(params: Params) -> Ledger {
         Ledger::with_stripes(params, 1)
+    }
+
+    /// Creates an empty ledger at a given feature level.
+    pub fn at_level(params: Params, level: FeatureLevel) -> Ledger {
+        let mut ledger = Ledger::new(params);
+        ledger.common.level = level;
+        ledger
     }
 
     /// Creates an empty ledger whose lock table has `stripes` stripes, rounded up to a power of
@@ -75,7 +90,8 @@ impl Ledger {
             clock: ReplicatedClock::default(),
             applied: LogId::default(),
             generation: 0,
-            level: FeatureLevel::FIRST,
+            decision_digest: DecisionDigest::default(),
+            last_decisions: Vec::new(),
         }
     }
 
@@ -92,8 +108,15 @@ impl Ledger {
     ) {
         debug_assert!(at.index > self.applied.index, "entries must be applied once, in order");
         self.applied = at;
-        self.level =
-            entry.ops.iter().map(|r| r.op.feature_level()).fold(self.level, FeatureLevel::max);
+        #[cfg(test)]
+        if let Some(entries) = &mut *lock(&RECORDED_ENTRIES) {
+            entries.insert(at.index, (at, entry.clone()));
+        }
+        entry.ops.iter().for_each(|request| self.raise_level(request.op.feature_level()));
+        // A forced recovery decides outside any entry, and a snapshot does not keep that list.
+        lock(&self.common.decisions).clear();
+        self.last_decisions.clear();
+        let first_token = self.common.last_token();
         let (before, params) = (self.clock.now(), self.common.params);
         self.clock.advance(&entry.stamp, at.term, params.max_step_ms);
         let now = self.clock.now();
@@ -111,7 +134,7 @@ impl Ledger {
             all_stripes.expire();
         }
         outcomes.reserve(entry.ops.len());
-        for request in &entry.ops {
+        for (position, request) in entry.ops.iter().enumerate() {
             let tokens = all_stripes.cx.common.last_token();
             let outcome = all_stripes.execute(request);
             if let Outcome::Granted { token, remaining_ms, .. } = outcome {
@@ -124,6 +147,7 @@ impl Ledger {
                     "a lease must not exceed the maximum TTL"
                 );
             }
+            self.last_decisions.extend(Decision::of_outcome(position, request.session, outcome));
             outcomes.push(outcome);
             debug_assert!(
                 all_stripes.cx.common.last_token() >= tokens,
@@ -134,7 +158,33 @@ impl Ledger {
             !all_stripes.cx.escalated,
             "an operation requested access to all stripes, which it already had"
         );
+        self.last_decisions.extend(all_stripes.cx.events.iter().filter_map(Decision::of_event));
         events.append(&mut all_stripes.cx.events);
+        self.record_decisions(first_token);
+    }
+
+    fn record_decisions(&mut self, first_token: u64) {
+        let decisions = &mut self.last_decisions;
+        decisions.append(&mut lock(&self.common.decisions));
+        if self.common.last_token() != first_token {
+            decisions.push(Decision::LastToken(self.common.last_token()));
+        }
+        // Hosts do not depend on the order within an entry.
+        decisions.sort_unstable();
+        if !decisions.is_empty() {
+            self.decision_digest.add(self.applied.index, decisions);
+        }
+    }
+
+    /// Returns the decisions of the last entry, sorted.
+    #[cfg(test)]
+    pub(crate) fn last_decisions(&self) -> &[Decision] {
+        &self.last_decisions
+    }
+
+    /// Returns the digest of all decisions so far.
+    pub fn decision_digest(&self) -> DecisionDigest {
+        self.decision_digest
     }
 
     /// Executes a query. Remaining times are relative to the last applied entry.
@@ -280,9 +330,15 @@ impl Ledger {
         }
     }
 
-    /// Returns the minimum feature level required to read this ledger.
+    /// Returns the ledger's feature level. Its rules apply, and older releases cannot read the
+    /// ledger.
     pub fn level(&self) -> FeatureLevel {
-        self.level
+        self.common.level
+    }
+
+    /// Raises the feature level, unless it is already that high.
+    pub(crate) fn raise_level(&mut self, level: FeatureLevel) {
+        self.common.level = self.common.level.max(level);
     }
 
     /// Ensures that all future tokens exceed `last`.

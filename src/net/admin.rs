@@ -25,6 +25,8 @@ pub enum AdminCommand {
         /// Token TTL, in milliseconds.
         ttl_ms: u64,
     },
+    /// Raises the ledger's feature level to that of the members.
+    FinishUpgrade,
 }
 
 impl AdminCommand {

@@ -79,6 +79,19 @@ impl Node {
         self.cluster_engine()?.admin(AdminCommand::TransferLeader(to.map(str::to_owned)))
     }
 
+    /// Finishes a rolling upgrade: raises the ledger's feature level to that of the members, so
+    /// that the rules of their release apply. No member can be downgraded afterwards. Also works on
+    /// a durable node. Does nothing if the ledger has that level.
+    ///
+    /// # Errors
+    /// [`Status::Unsupported`] if a member runs an older release than another;
+    /// [`Status::Unavailable`] if a member is offline; [`Status::WouldDeadlock`] inside a callback.
+    pub fn finish_upgrade(&self) -> Result<()> {
+        check_may_block()?;
+        self.0.context.check()?;
+        self.0.context.engine.finish_upgrade()
+    }
+
     /// Permanently removes a member. The member is notified, and its data directory can no longer
     /// be used. A node with an empty directory may reuse the name. To replace a machine, remove its
     /// member and let the new machine join.

@@ -53,6 +53,7 @@ pub(crate) struct ReportedStatus {
     pub version: Option<String>,
     pub level: Option<u16>,
     pub ledger_level: Option<(u16, String)>,
+    pub decision_digests: BTreeMap<u64, String>,
     pub node_id: String,
     #[serde(deserialize_with = "or_default")]
     pub engine: EngineKind,
@@ -196,6 +197,7 @@ impl From<NodeStatus> for ReportedStatus {
             version: Some(status.version.to_owned()),
             level: Some(status.level),
             ledger_level: status.ledger_level.map(|(level, release)| (level, release.to_owned())),
+            decision_digests: status.decision_digests,
             node_id: status.node_id,
             engine: status.engine,
             poisoned: status.poisoned,

@@ -1,5 +1,6 @@
 //! Status of a node.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -9,7 +10,7 @@ use super::context::NodeContext;
 use super::core::NodeCore;
 use crate::base::code::code_enum;
 use crate::base::platform::HAS_RAW_CLONE;
-use crate::base::{FeatureLevel, Status, json};
+use crate::base::{CollectTree, FeatureLevel, Status, json};
 use crate::engine::EngineKind;
 use crate::engine::lock_service::plug::Capabilities;
 use crate::gate::{GateMode, GateStatus, is_wiped_by_kernel};
@@ -45,11 +46,14 @@ pub struct NodeStatus {
     pub version: &'static str,
     /// Feature level of this release. Increases with each release that adds operations or messages.
     pub level: u16,
-    /// Minimum feature level required to read the ledger, and the first release with that level.
-    /// Increases when an operation from a newer release is used. Present only on members and
-    /// durable nodes.
+    /// The ledger's feature level, and the first release with that level. Increases when an upgrade
+    /// is finished. Present only on members and durable nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ledger_level: Option<(u16, &'static str)>,
+    /// Digests of the ledger's decisions in hexadecimal, by log index. All members must have the
+    /// same digest for an index. Present only on members that have peers.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub decision_digests: BTreeMap<u64, String>,
     /// The node ID.
     pub node_id: String,
     /// Where the ledger is.
@@ -142,11 +146,15 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
         Err(e) if e.status() == Status::Closed => NodeLifecycle::Closed,
         Err(_) => NodeLifecycle::Poisoned,
     };
+    let digests = storage.iter().flat_map(|storage| &storage.decision_digests);
     #[cfg_attr(not(feature = "cluster"), expect(unused_mut))]
     let mut status = NodeStatus {
         version: env!("CARGO_PKG_VERSION"),
-        level: FeatureLevel::CURRENT.0,
+        level: FeatureLevel::supported().0,
         ledger_level: storage.as_ref().map(|s| (s.ledger_level.0, s.ledger_level.release())),
+        decision_digests: digests
+            .map(|(at, digest)| (*at, format!("{:016x}", digest.0)))
+            .collect_tree(),
         node_id: context.id.to_string(),
         engine: context.engine.kind(),
         state,

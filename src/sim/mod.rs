@@ -48,6 +48,7 @@ mod linear;
 mod liveness;
 mod net;
 mod raft;
+mod recordings;
 mod replication;
 mod restarts;
 mod runs;

@@ -196,6 +196,16 @@ fn simulate(seed: u64) -> (CrashPoints, (u64, u64, u64)) {
     (c.crashes, (c.now_us, c.ledger.applied().index, c.checks.ack_count))
 }
 
+/// Runs one seed of the simulator `shards`.
+pub(super) fn run_shards(seed: u64) {
+    simulate(seed);
+}
+
+/// Runs one seed of the simulator `groups`.
+pub(super) fn run_groups(seed: u64) {
+    liveness::simulate(seed);
+}
+
 #[test]
 #[ignore = "slow"]
 fn migrations_complete_or_roll_back_at_every_crash_point() {

@@ -104,9 +104,10 @@ const fn rule(
 }
 
 /// All alert rules, most severe first.
-pub const RULES: [AlertRule; 40] = [
+pub const RULES: [AlertRule; 42] = [
     rule("no_quorum", AlertLevel::Critical, no_quorum),
     rule("node_poisoned", AlertLevel::Critical, node_poisoned),
+    rule("member_diverged", AlertLevel::Critical, member_diverged),
     rule("member_unreachable", AlertLevel::Critical, member_unreachable),
     rule("member_lagging", AlertLevel::Critical, member_lagging),
     rule("group_no_primary", AlertLevel::Critical, group_alerts::no_primary),
@@ -144,6 +145,7 @@ pub const RULES: [AlertRule; 40] = [
     rule("group_failsafe_used", AlertLevel::Info, history_alerts::failsafe_used),
     rule("ops_listen_failed", AlertLevel::Info, ops_listen_failed),
     rule("version_skew", AlertLevel::Info, version_skew),
+    rule("upgrade_unfinished", AlertLevel::Info, upgrade_unfinished),
     rule("unsafe_option", AlertLevel::Info, unsafe_option),
 ];
 
@@ -383,6 +385,35 @@ fn writes_unguarded(status: &StatusView) -> Vec<Finding> {
     passing.map(finding).collect()
 }
 
+fn member_diverged(status: &StatusView) -> Vec<Finding> {
+    let digests_at = |index: u64| {
+        status.members.iter().filter_map(move |m| Some((m, m.decision_digests.get(&index)?)))
+    };
+    // A difference persists, so any later index shows it too. The more members have the index, the
+    // better the majority tells which of them is wrong.
+    let indexes = status.members.iter().flat_map(|member| member.decision_digests.keys().copied());
+    let Some((compared, index)) = indexes.map(|index| (digests_at(index).count(), index)).max()
+    else {
+        return Vec::new();
+    };
+    let agreeing = |digest: &String| digests_at(index).filter(|(_, d)| *d == digest).count();
+    let has_majority = digests_at(index).any(|(_, digest)| 2 * agreeing(digest) > compared);
+    let advice = if has_majority {
+        "It may name other primaries or lock holders than the rest. Stop it, keep its data \
+         directory for a bug report, and replace it."
+    } else {
+        "No majority agrees, so it is not known which member is right. Start those that are down."
+    };
+    let finding = |(member, _): (&MemberRow, _)| Finding {
+        node: Some(member.name.clone()),
+        subject: None,
+        title: format!("{} disagrees with other members", escaped(&member.name)),
+        text: format!("Its decisions up to log index {index} differ. {advice}"),
+        fix: command(status, "exec 'SHOW MEMBERS'"),
+    };
+    digests_at(index).filter(|(_, digest)| 2 * agreeing(digest) <= compared).map(finding).collect()
+}
+
 fn entries_skipped(status: &StatusView) -> Vec<Finding> {
     let skipping = status.members.iter().filter(|member| member.skipped_entries > 0);
     let finding = |member: &MemberRow| Finding {
@@ -592,8 +623,8 @@ fn version_skew(status: &StatusView) -> Vec<Finding> {
     let next = if levels.len() < 2 {
         "Finish the upgrade or roll it back: both versions use the same data format."
     } else {
-        "Finish the upgrade: until then, operations that require the newer version are rejected. \
-         You can roll back until such an operation is used."
+        "Finish the upgrade or roll it back. Until then the rules of the older version apply, and \
+         operations that require the newer version are rejected."
     };
     vec![Finding {
         node: None,
@@ -601,6 +632,26 @@ fn version_skew(status: &StatusView) -> Vec<Finding> {
         title: "Members are running different versions".to_owned(),
         text: format!("{}. {next}", versions.join("; ")),
         fix: command(status, "exec 'SHOW MEMBERS'"),
+    }]
+}
+
+fn upgrade_unfinished(status: &StatusView) -> Vec<Finding> {
+    // `None` is the minimum, so a member that does not respond suppresses the alert.
+    let supported = status.members.iter().map(|member| member.level).min().flatten();
+    let in_use = status.members.iter().filter_map(|member| member.ledger_level).max();
+    let (Some(supported), Some(in_use)) = (supported, in_use) else { return Vec::new() };
+    if supported <= in_use {
+        return Vec::new();
+    }
+    vec![Finding {
+        node: None,
+        subject: None,
+        title: "The upgrade is not finished".to_owned(),
+        text: format!(
+            "All members support feature level {supported}, but the rules of level {in_use} still \
+             apply. You can roll back until you finish the upgrade."
+        ),
+        fix: command(status, "member finish-upgrade"),
     }]
 }
 
@@ -840,6 +891,12 @@ mod tests {
         (|s| group(s).unsafe_options.push("unclean_election"), &["unsafe_option"]),
         (|s| s.gates[0].passed_recent = 1, &["writes_unguarded"]),
         (|s| s.members[0].skipped_entries = 1, &["entries_skipped"]),
+        (|s| set_digests(s, [&[(5, "x")], &[(5, "x"), (9, "y")], &[(2, "z")]]), &[]),
+        (|s| set_digests(s, [&[(5, "x")], &[(5, "x")], &[(5, "y")]]), &["member_diverged"]),
+        (
+            |s| s.members.iter_mut().for_each(|m| (m.level, m.ledger_level) = (Some(2), Some(1))),
+            &["upgrade_unfinished"],
+        ),
         (|s| s.members[1].disk_full = true, &["disk_full"]),
         (|s| drop(s.members.pop()), &["no_fault_tolerance"]),
         (|s| s.gates[0].renewal_late = true, &["renewal_late"]),
@@ -917,7 +974,8 @@ mod tests {
                 assert_complete(alert.fix.as_ref().unwrap());
                 let names_object = alert.node.is_some() || alert.subject.is_some();
                 let is_global =
-                    ["no_quorum", "no_fault_tolerance", "version_skew"].contains(&alert.id);
+                    ["no_quorum", "no_fault_tolerance", "version_skew", "upgrade_unfinished"]
+                        .contains(&alert.id);
                 assert_ne!(names_object, is_global, "{alert:?}");
             }
         }
@@ -926,6 +984,25 @@ mod tests {
         let rule_ids: BTreeSet<&str> = RULES.iter().map(|rule| rule.id).collect();
         assert_eq!(covered, rule_ids, "every rule has a test case");
         assert_eq!(rule_ids.len(), RULES.len());
+    }
+
+    fn set_digests(status: &mut StatusView, digests: [&[(u64, &str)]; 3]) {
+        for (member, digests) in status.members.iter_mut().zip(digests) {
+            member.decision_digests =
+                digests.iter().map(|(at, d)| (*at, (*d).to_owned())).collect();
+        }
+    }
+
+    #[test]
+    fn divergence_names_the_minority_or_else_everyone() {
+        let named = |digests| {
+            let mut status = healthy();
+            set_digests(&mut status, digests);
+            Vec::from_iter(active_alerts(&status).into_iter().filter_map(|alert| alert.node))
+        };
+        // c has not reached the latest checkpoint yet.
+        assert_eq!(named([&[(5, "x"), (9, "x")], &[(5, "y"), (9, "y")], &[(5, "y")]]), ["a"]);
+        assert_eq!(named([&[(5, "x")], &[(5, "y")], &[]]), ["a", "b"]);
     }
 
     #[test]

@@ -408,6 +408,8 @@ fn members(
         row.reload_error = net.and_then(|net| net.reload_error.clone());
         row.version = status.version.clone();
         row.level = status.level;
+        row.ledger_level = status.ledger_level.as_ref().map(|(level, _)| *level);
+        row.decision_digests = status.decision_digests.clone();
         let gates = status.gates.iter().filter(|gate| group_of_gate(&gate.name).is_none());
         row.gates = gates.filter(|gate| gate.phase == Some(GatePhase::Open)).count();
         row.poisoned = status.poisoned.clone();

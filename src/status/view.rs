@@ -41,7 +41,7 @@ pub struct StatusView {
     /// Wall-clock time of this process, in Unix milliseconds.
     pub now_ms: u64,
     /// The oldest release that can read the ledger. The cluster cannot be downgraded below that
-    /// release. This value advances when an operation from a newer release is used.
+    /// release. This value advances when an upgrade is finished.
     pub oldest_release: Option<String>,
     /// Whether all members were queried.
     pub whole_cluster: bool,
@@ -221,6 +221,12 @@ pub struct MemberRow {
     /// Feature level of that version: a number that increases with each release that adds
     /// operations or messages.
     pub level: Option<u16>,
+    /// Feature level of the member's ledger.
+    #[serde(skip)]
+    pub ledger_level: Option<u16>,
+    /// See [`crate::node::NodeStatus::decision_digests`].
+    #[serde(skip)]
+    pub decision_digests: BTreeMap<u64, String>,
     /// Number of open gates.
     pub gates: usize,
     /// Why the member is poisoned and rejects all calls.

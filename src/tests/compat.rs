@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use bytes::BytesMut;
 
 use crate::base::codec::{self, EnvelopeKind};
-use crate::base::{Error, Status};
+use crate::base::{Error, FeatureLevel, Status};
 use crate::client;
 use crate::consensus;
 use crate::fuzz::promise_samples;
@@ -83,7 +83,8 @@ fn is_entry(bytes: &[u8]) -> bool {
 }
 
 fn snapshots() -> Vec<Vec<u8>> {
-    let (mut ledger, mut snapshot) = (Ledger::new(Params::default()), Vec::new());
+    let mut ledger = Ledger::at_level(Params::default(), FeatureLevel::RELEASED);
+    let mut snapshot = Vec::new();
     for (index, request) in (1..).zip(requests()) {
         let at = LogId { term: 1, index };
         ledger.apply(at, &entry(request), &mut Vec::new(), &mut Vec::new());

@@ -96,6 +96,7 @@
     <elf-symbol name='abi_tenure_node_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_dispatch' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_event_fd' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_node_finish_upgrade' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_gate_leases' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_gossip_key' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -2450,6 +2451,7 @@
     <var-decl name='abi_tenure_catalog_lease_free' type-id='ff1637ae' mangled-name='abi_tenure_catalog_lease_free' visibility='default' elf-symbol-id='abi_tenure_catalog_lease_free'/>
     <var-decl name='abi_tenure_node_members' type-id='ecaad458' mangled-name='abi_tenure_node_members' visibility='default' elf-symbol-id='abi_tenure_node_members'/>
     <var-decl name='abi_tenure_node_transfer_leader' type-id='0b0cce44' mangled-name='abi_tenure_node_transfer_leader' visibility='default' elf-symbol-id='abi_tenure_node_transfer_leader'/>
+    <var-decl name='abi_tenure_node_finish_upgrade' type-id='1c6fd4e1' mangled-name='abi_tenure_node_finish_upgrade' visibility='default' elf-symbol-id='abi_tenure_node_finish_upgrade'/>
     <var-decl name='abi_tenure_node_remove_member' type-id='9c83baf6' mangled-name='abi_tenure_node_remove_member' visibility='default' elf-symbol-id='abi_tenure_node_remove_member'/>
     <var-decl name='abi_tenure_node_join_token_create' type-id='c2026385' mangled-name='abi_tenure_node_join_token_create' visibility='default' elf-symbol-id='abi_tenure_node_join_token_create'/>
     <var-decl name='abi_tenure_node_acl' type-id='07a327ad' mangled-name='abi_tenure_node_acl' visibility='default' elf-symbol-id='abi_tenure_node_acl'/>

@@ -151,6 +151,11 @@ impl Node {
         self.call(py, |n| n.transfer_leader(to.as_deref()))
     }
 
+    /// Raises the ledger's feature level to that of the members.
+    fn finish_upgrade(&self, py: Python<'_>) -> PyResult<()> {
+        self.call(py, |n| n.finish_upgrade())
+    }
+
     /// Permanently removes a member from the cluster.
     fn remove_member(&self, py: Python<'_>, name: String, force: bool) -> PyResult<()> {
         self.call(py, |n| n.remove_member(&name, force))

@@ -393,6 +393,13 @@ class Admin(NonCopyable):
         """
         await self._node._run(self._node._sync.admin.transfer_leader, to)
 
+    async def finish_upgrade(self) -> None:
+        """Finishes a rolling upgrade, so that the rules of the members' release apply.
+
+        See :meth:`tenure.admin.Admin.finish_upgrade`.
+        """
+        await self._node._run(self._node._sync.admin.finish_upgrade)
+
     async def gate_leases(self) -> list[GateLease]:
         """Returns the leases that gates on any node hold or campaign for, sorted by name.
 

@@ -5,6 +5,7 @@
 //! sequence of byte chunks, called *parts*, and is assembled into a separate state. That state
 //! replaces the member's state only after the snapshot is complete and its digest is verified.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -132,8 +133,8 @@ impl SnapshotAssembler {
                 "cannot load the snapshot: its data is newer than the log index in its header",
             ));
         }
-        let state =
-            ReplicatedState { ledger, roster: header.roster.clone(), applied: Some(header.last) };
+        let (roster, applied) = (header.roster.clone(), Some(header.last));
+        let state = ReplicatedState { ledger, roster, applied, checkpoints: VecDeque::new() };
         Ok((header, state))
     }
 }

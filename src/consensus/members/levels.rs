@@ -1,15 +1,15 @@
 //! Restricts the use of new features in mixed-version clusters; see [`FeatureLevel`].
 //!
-//! The ledger's level is the highest level of any operation that it has applied.
+//! A ledger starts at the level of its members. An operator's command raises the level, and so does
+//! the first operation of a higher level. Either is proposed only once every member supports that
+//! level. From then on, nodes below it are rejected when they connect.
 //!
-//! An operation introduced by a new release is proposed only once every member can decode it.
-//! Applying the operation raises the ledger's feature level. From then on, nodes below that level
-//! are rejected when they connect.
-//!
-//! A disconnected member could restart with any release, so the first operation of a new level is
-//! rejected while any member is disconnected. Later operations of that level are accepted even
-//! while members are offline.
+//! A disconnected member could restart with any release, so the level does not rise while any
+//! member is disconnected.
 
+use std::collections::BTreeMap;
+
+use super::roster::RosterChange;
 use crate::base::{Error, FeatureLevel, Result, Status};
 use crate::consensus::core::MemberCore;
 use crate::consensus::errors::unavailable;
@@ -49,21 +49,54 @@ pub(crate) fn reject_unsupported(
     }
     let in_use = core.shared.live().state.ledger.level();
     let (readers, levels) = (readers(), core.transport.levels());
-    let others = || readers.iter().map(|m| m.name.as_str()).filter(|name| *name != core.me.name);
     batch.reject(|request| {
         let needed = request.op.feature_level();
-        if needed <= in_use {
-            return None;
-        }
-        let older = others().find(|name| levels.get(*name).is_some_and(|level| *level < needed));
-        let offline = || {
-            let name = others().find(|name| !levels.contains_key(*name))?;
-            Some(unavailable(format!(
-                "the operation requires release {} on all members, but {name} is offline; \
-                 start {name}, or remove it from the cluster",
-                needed.release()
-            )))
-        };
-        older.map(|name| needed.unsupported_error(name)).or_else(offline)
+        if needed <= in_use { None } else { obstacle(core, &readers, &levels, needed) }
     });
+}
+
+/// Returns why the ledger must not rise to `needed`, given the `levels` of the connected nodes.
+fn obstacle(
+    core: &MemberCore,
+    members: &[MemberIdentity],
+    levels: &BTreeMap<String, FeatureLevel>,
+    needed: FeatureLevel,
+) -> Option<Error> {
+    let others = || members.iter().map(|m| m.name.as_str()).filter(|name| *name != core.me.name);
+    if FeatureLevel::supported() < needed {
+        return Some(needed.unsupported_error(&core.me.name));
+    }
+    if let Some(name) = others().find(|name| levels.get(*name).is_some_and(|level| *level < needed))
+    {
+        return Some(needed.unsupported_error(name));
+    }
+    let name = others().find(|name| !levels.contains_key(*name))?;
+    Some(unavailable(format!(
+        "the operation requires release {} on all members, but {name} is offline; start {name}, \
+         or remove it from the cluster",
+        needed.release()
+    )))
+}
+
+/// Returns the level of a new cluster: the lowest of the nodes that are connected.
+pub(super) fn initial(core: &MemberCore) -> FeatureLevel {
+    core.transport.levels().into_values().fold(FeatureLevel::supported(), FeatureLevel::min)
+}
+
+/// On the leader: raises the ledger to the highest level of any member.
+///
+/// # Errors
+/// [`Status::Unsupported`] if a member has a lower level, and [`Status::Unavailable`] if one is
+/// disconnected.
+pub(super) async fn finish_upgrade(core: &MemberCore) -> Result<()> {
+    let (members, levels) = (core.members(), core.transport.levels());
+    let member_levels = members.iter().filter_map(|member| levels.get(&member.name).copied());
+    let newest = member_levels.fold(FeatureLevel::supported(), FeatureLevel::max);
+    if newest <= core.shared.live().state.ledger.level() {
+        return Ok(());
+    }
+    if let Some(error) = obstacle(core, &members, &levels, newest) {
+        return Err(error);
+    }
+    core.write_roster_change(&RosterChange::RaiseLevel(newest)).await
 }

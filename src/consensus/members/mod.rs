@@ -86,6 +86,7 @@ pub(super) fn propose_bootstrap(core: &Arc<MemberCore>) {
         incarnation,
         params: core.options.params,
         tokens: core.options.tokens_required,
+        level: levels::initial(core),
     };
     let core = core.clone();
     drop(spawn(async move {
@@ -108,7 +109,8 @@ pub(super) fn propose_bootstrap(core: &Arc<MemberCore>) {
 }
 
 /// On the leader: periodically records each member's replication progress in the roster, so that
-/// any later leader can detect a member that restarts with a shorter log.
+/// any later leader can detect a member that restarts with a shorter log. Each such entry is also a
+/// [`super::change::DecisionCheckpoint`].
 pub(super) async fn record_progress(core: Arc<MemberCore>) {
     let mut stopped = core.stopped();
     while stopped.borrow_and_update().is_none() {
@@ -474,6 +476,7 @@ pub(super) async fn execute_admin(core: &Arc<MemberCore>, command: AdminCommand)
             }
             Ok(())
         }
+        AdminCommand::FinishUpgrade => levels::finish_upgrade(core).await,
         AdminCommand::CreateJoinToken { hash, node, ttl_ms } => {
             core.write_roster_change(&RosterChange::TokenCreated { hash, node, ttl_ms }).await?;
             if core.shared.live().state.roster.has_token(&hash) {

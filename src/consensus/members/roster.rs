@@ -24,7 +24,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::codec::{Decode, Encode};
-use crate::base::{self, CollectTree, Error, NodeId, Status};
+use crate::base::{self, CollectTree, Error, FeatureLevel, NodeId, Status};
 use crate::ledger::Params;
 
 /// A node instance: one start of a node, as described in each of its messages.
@@ -121,8 +121,9 @@ pub(crate) enum RosterChange {
     Retired { name: String, disk_id: u128 },
     /// The bootstrap command, which initializes a new cluster. `incarnation`, the *cluster
     /// incarnation*, is a random ID that distinguishes clusters of the same name. `params` are the
-    /// ledger parameters for all members. With `tokens`, new nodes need a join token.
-    Bootstrap { incarnation: u128, params: Params, tokens: bool },
+    /// ledger parameters for all members. With `tokens`, new nodes need a join token. The ledger
+    /// starts at `level`.
+    Bootstrap { incarnation: u128, params: Params, tokens: bool, level: FeatureLevel },
     /// Creates a single-use join token for `node`. It expires after `ttl_ms` on the ledger clock.
     TokenCreated { hash: [u8; 32], node: String, ttl_ms: u64 },
     /// A node has presented a join token.
@@ -135,6 +136,8 @@ pub(crate) enum RosterChange {
     PredecessorToken { last_token: u64 },
     /// A standalone node has become a cluster that requires join tokens.
     RequireTokens,
+    /// Raises the ledger's feature level.
+    RaiseLevel(FeatureLevel),
 }
 
 impl RosterChange {
@@ -144,6 +147,7 @@ impl RosterChange {
         match self {
             RosterChange::Bootstrap { .. }
             | RosterChange::PredecessorToken { .. }
+            | RosterChange::RaiseLevel(_)
             | RosterChange::RequireTokens => Ok(()),
             RosterChange::Progress { ends } => ends.iter().try_for_each(|(node, ..)| name(node)),
             RosterChange::Started { name: node, .. }
@@ -206,7 +210,9 @@ impl Roster {
                 self.incarnation = incarnation;
                 self.tokens_required = tokens;
             }
-            RosterChange::Bootstrap { .. } | RosterChange::PredecessorToken { .. } => {}
+            RosterChange::Bootstrap { .. }
+            | RosterChange::PredecessorToken { .. }
+            | RosterChange::RaiseLevel(_) => {}
             RosterChange::RequireTokens => self.tokens_required = true,
             RosterChange::TokenCreated { hash, node, ttl_ms } => {
                 self.tokens.retain(|_, t| t.expires_ms > clock_ms);
@@ -529,7 +535,12 @@ mod tests {
     fn recovery_retires_other_disks_and_the_old_incarnation() {
         let mut roster = Roster::default();
         roster.apply(
-            RosterChange::Bootstrap { incarnation: 7, params: Params::default(), tokens: false },
+            RosterChange::Bootstrap {
+                incarnation: 7,
+                params: Params::default(),
+                tokens: false,
+                level: FeatureLevel::FIRST,
+            },
             0,
         );
         let instance_on = |disk_id| NodeInstance {

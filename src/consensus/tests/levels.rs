@@ -1,6 +1,4 @@
 //! Mixed-version clusters: an older member never receives an operation that it cannot decode.
-//!
-//! The ledger's level is the highest level of any operation that the ledger has applied.
 
 use std::time::Duration;
 
@@ -41,11 +39,12 @@ fn assert_names(error: &Error, status: Status, member: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn new_operation_requires_all_members_to_be_upgraded() {
-    let mut rig = ClusterRig::start(3, 61).await;
-    let session = rig.open_session(0, 3_600_000).await;
-    rig.kill(2).await;
+    let mut rig = ClusterRig::new(3, 61);
     rig.net.set_level("c", FeatureLevel::FIRST);
-    rig.boot(2).await.unwrap();
+    for i in 0..3 {
+        rig.boot(i).await.unwrap();
+    }
+    let session = rig.open_session(0, 3_600_000).await;
     rig.converge().await;
     for leader in [0, 1] {
         let command = AdminCommand::TransferLeader(Some(rig.machines[leader].name.clone()));

@@ -141,7 +141,7 @@ impl PeerNetwork {
         clients: Arc<dyn net::ConnectionHandler>,
     ) -> Result<(PeerNetwork, String)> {
         let hello = Hello {
-            protocol: net::PROTOCOL,
+            protocol: FeatureLevel::supported().0,
             protocol_min: net::PROTOCOL_MIN,
             cluster: identity.cluster,
             incarnation: identity.incarnation,

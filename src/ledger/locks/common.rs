@@ -11,11 +11,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use hashbrown::DefaultHashBuilder;
 
 use crate::base::sync::lock;
-use crate::base::{Key, KeyRef, SessionId, Token};
+use crate::base::{FeatureLevel, Key, KeyRef, SessionId, Token};
 
 use super::super::command::{LockMode, Spec};
 use super::super::component::{Eligibility, LockEffect};
 use super::super::components::Components;
+use super::super::decisions::Decision;
 use super::super::event::Event;
 use super::super::outcome::Outcome;
 use super::super::params::Params;
@@ -65,6 +66,11 @@ pub(crate) struct CommonState {
     next_deadline: CachePadded<AtomicU64>,
     pub(crate) components: Components,
     pub(crate) floors: RecoveryFloors,
+    /// The feature level, whose rules apply.
+    pub(crate) level: FeatureLevel,
+    /// What the components have decided during the current entry. Always empty if `concurrent` is
+    /// set, because such a ledger has no log.
+    pub(crate) decisions: Mutex<Vec<Decision>>,
     /// Unix time minus ledger time, in ms, modulo 2^64. Every log entry sets it anew.
     wall_offset_ms: AtomicU64,
 }
@@ -86,6 +92,8 @@ impl CommonState {
             next_deadline: CachePadded(AtomicU64::new(NEVER)),
             components: Components::default(),
             floors: RecoveryFloors::default(),
+            level: FeatureLevel::CURRENT,
+            decisions: Mutex::default(),
             wall_offset_ms: AtomicU64::new(0),
         }
     }

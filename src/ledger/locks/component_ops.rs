@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use super::super::command::{Op, Request};
 use crate::base::sync::lock;
-use crate::base::{Key, LedgerTime, SessionId, Token};
+use crate::base::{FeatureLevel, Key, LedgerTime, SessionId, Token};
 
 use super::super::acl::{Acl, Caller, ClientUsage};
 use super::super::clock::LedgerReading;
@@ -13,6 +13,7 @@ use super::super::component::{
     Component, ComponentContext, LedgerAccess, LockChange, LockHolder, QueryContext,
 };
 use super::super::components::{ComponentOp, ComponentQuery, ComponentResult, ComponentRunner};
+use super::super::decisions::Decision;
 use super::super::event::Event;
 use super::super::history::{AuditedOp, HistoryEvent, HistoryKind, has_succeeded};
 use super::super::outcome::{Outcome, TerminationReason};
@@ -27,6 +28,16 @@ use super::session::SessionLiveness;
 impl LedgerAccess for CommonState {
     fn params(&self) -> &Params {
         &self.params
+    }
+
+    fn level(&self) -> FeatureLevel {
+        self.level
+    }
+
+    fn decide(&self, decision: Decision) {
+        if !self.concurrent {
+            lock(&self.decisions).push(decision);
+        }
     }
 
     fn is_session_alive(&self, session: SessionId, now: u64) -> bool {

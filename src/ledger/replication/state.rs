@@ -22,9 +22,12 @@ use super::{
     ReplicationQueryResult, ReplicationRejection, ReplicationTable, ShardRange, TablePage,
     TableRow, TableSettings, TopologyQuery, TopologyRange, group_lock_key, group_of, limits,
 };
+#[cfg(test)]
+use crate::base::simulated_machine::SimulatedRelease;
 use crate::base::sync::lock;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{CollectTree, FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
+use crate::ledger::Decision;
 
 /// Maximum number of entries in the change log.
 const CHANGE_LOG_MAX: usize = 4_096;
@@ -96,6 +99,19 @@ impl TableEffects {
     }
 }
 
+fn roles(group: &GroupRow) -> Decision {
+    let in_sync = group.replicas.iter().filter(|replica| replica.in_sync);
+    Decision::Group {
+        name: group.name.clone(),
+        elected: match &group.phase {
+            GroupPhase::Elected(choice) => Some(choice.node.clone()),
+            GroupPhase::Electing | GroupPhase::Serving => None,
+        },
+        primary: group.primary().map(|primary| (primary.node.clone(), primary.epoch)),
+        in_sync: in_sync.map(|replica| replica.node.clone()).collect(),
+    }
+}
+
 /// Context of one operation on the table. Tracks the rows that the operation changes.
 pub(super) struct TableChange<'a> {
     pub(super) replication: &'a mut ReplicationState,
@@ -117,6 +133,18 @@ pub(super) struct TableChange<'a> {
 impl TableChange<'_> {
     pub(super) fn table(&self) -> &ReplicationTable {
         &self.replication.table
+    }
+
+    /// Returns the feature level whose rules apply.
+    #[cfg_attr(not(test), expect(dead_code, reason = "no rule has changed since release 0.1"))]
+    pub(super) fn level(&self) -> FeatureLevel {
+        self.ledger.map_or(FeatureLevel::CURRENT, LedgerAccess::level)
+    }
+
+    fn decide(&self, decision: Decision) {
+        if let Some(ledger) = self.ledger {
+            ledger.decide(decision);
+        }
     }
 
     pub(super) fn last_token(&self) -> Token {
@@ -253,6 +281,10 @@ impl TableChange<'_> {
         );
         if matches!(row.phase, GroupPhase::Elected(_)) {
             self.recheck_lock(&row);
+            #[cfg(test)]
+            if SimulatedRelease::current().has_new_rule(self.level()) {
+                self.skip_tokens(Token(self.last_token().0 + SimulatedRelease::SKIPPED_TOKENS));
+            }
         }
         self.progress(row.id).replicas.retain(|node, _| row.replica(node).is_some());
         self.put_group_unversioned(GroupRow { rev: self.rev, ..row });
@@ -269,6 +301,9 @@ impl TableChange<'_> {
         self.replication
             .table
             .put(TableRow::Group(GroupRow { changed_rev: self.rev, ..row.clone() }));
+        if old.as_ref().map(roles) != Some(roles(&row)) {
+            self.decide(roles(&row));
+        }
         if let Some(old) = old {
             self.record_row_change(&old, &row);
         }
@@ -339,6 +374,8 @@ impl TableChange<'_> {
         debug_assert!(range.last < self.table().settings.shards, "the shards must exist");
         self.log_change(RowKey::Shards(range));
         self.replication.table.set_owner(range, group);
+        let name = self.table().group_name(group).to_owned();
+        self.decide(Decision::Owner(range.first, range.last, name));
     }
 
     /// Returns the result of a successful operation.

@@ -6,6 +6,7 @@
 //! To claim a tick is to advance the watermark to that tick and start its run.
 
 use crate::base::{SessionId, Token};
+use crate::ledger::Decision;
 
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::ComponentContext;
@@ -287,6 +288,7 @@ impl OrchestratorState {
             return OrchOutcome::NotFound;
         };
         let token = cx.ledger.next_token();
+        cx.ledger.decide(Decision::Attempt(run, worker, token));
         let lease_ms = r.definition.lease_ms;
         r.attempt += 1;
         (r.token, r.worker, r.state) = (token, worker, RunState::Running);

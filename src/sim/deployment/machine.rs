@@ -10,7 +10,7 @@ use super::super::clock::{ClockMode, HostClock};
 use super::super::host::{SEGMENT_SIZE, open_stores};
 use super::database::{Log, Server};
 use super::{Deployment, application};
-use crate::base::simulated_machine::SimulatedMachine;
+use crate::base::simulated_machine::{SimulatedMachine, SimulatedRelease};
 use crate::base::sync::lock;
 use crate::base::{Config, NodeId, Result, Rng, SeededRng, process, simulated_thread};
 use crate::client::ClusterLinkOptions;
@@ -32,6 +32,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A machine, with what survives the processes on it.
 pub struct Machine {
     pub name: &'static str,
+    /// The release of the next process.
+    pub release: Mutex<SimulatedRelease>,
     pub clock: HostClock,
     pub disk: Mutex<CrashDisk>,
     disk_id: u128,
@@ -85,6 +87,7 @@ impl Machine {
         clock.set_rate(999_950 + rng.below(100));
         Machine {
             name,
+            release: Mutex::default(),
             clock,
             disk: Mutex::new(CrashDisk::new(rng.next_u64())),
             disk_id: rng.next_u128(),
@@ -139,6 +142,7 @@ impl Machine {
             progress: Mutex::default(),
         });
         process.tasks.set_observer(self.name);
+        process.tasks.set_release(*lock(&self.release));
         *lock(&self.process) = Some(process.clone());
         process
     }

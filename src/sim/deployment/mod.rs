@@ -23,7 +23,7 @@ mod registers;
 mod status;
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -37,10 +37,11 @@ use self::registers::RegisterHistory;
 use super::counts::Counts;
 use super::trace::Trace;
 use super::{RunResult, seeding};
+use crate::base::simulated_machine::SimulatedRelease;
 use crate::base::sync::lock;
 use crate::base::{Result, Rng, SeededRng, SessionId, simulated_thread, thread};
 use crate::ledger::replication::{GroupConfig, GroupRow, GroupSpec, ReplicationMode};
-use crate::ledger::{AclOp, Ledger, Request};
+use crate::ledger::{AclOp, DecisionDigest, Ledger, Request};
 use crate::net::simulated_network::{LinkConditions, SimulatedNetwork};
 use crate::node::Node;
 use crate::store::crash_disk::CrashDisk;
@@ -85,6 +86,8 @@ struct Deployment {
     registers: Mutex<RegisterHistory>,
     /// The tick and the time of each call of the job's handler.
     job_starts: Arc<Mutex<Vec<(i64, Instant)>>>,
+    /// The digest that the first member to reach each checkpoint had.
+    checkpoints: Mutex<BTreeMap<u64, DecisionDigest>>,
     /// When the last fault began.
     injected_at: Mutex<Instant>,
     /// When the operator last asked for a status that listed no problem.
@@ -101,6 +104,30 @@ struct Deployment {
 
 /// Runs `scenario` against a deployment that is serving. The seed selects one of the [`VARIANTS`].
 fn run(seed: u64, scenario: impl AsyncFnOnce(&Arc<Deployment>) + Send) -> RunResult {
+    run_release(seed, SimulatedRelease::Unchanged, scenario)
+}
+
+/// Runs a short scenario in which the ledger makes most kinds of decisions.
+pub(super) fn run_every_feature(seed: u64) {
+    run(seed, async |deployment| {
+        for tick_ms in [1_000, 1_000, 3_000, 2_000].map(|ms| super::EARLIEST_START_MS - 9_000 + ms)
+        {
+            deployment.operate(move |node| node.once(b"report", tick_ms).map(drop));
+            sleep(SECOND / 10).await;
+        }
+        for name in [APPLICATION, deployment.primaries()[0]] {
+            deployment.inject(faults::PAUSE, name);
+        }
+        sleep(14 * SECOND).await;
+    });
+}
+
+/// Like [`run`], but all machines start with `release`.
+fn run_release(
+    seed: u64,
+    release: SimulatedRelease,
+    scenario: impl AsyncFnOnce(&Arc<Deployment>) + Send,
+) -> RunResult {
     diagnostics::watch_panics();
     seeding::run_on_seeded_thread(seed, move || {
         simulated_thread::enable();
@@ -108,6 +135,7 @@ fn run(seed: u64, scenario: impl AsyncFnOnce(&Arc<Deployment>) + Send) -> RunRes
         runtime.enable_time().start_paused(true).build().unwrap().block_on(async {
             let deployment = Arc::new(Deployment::new(seed));
             let Deployment { trace, counts, machines, .. } = &*deployment;
+            machines.iter().for_each(|machine| *lock(&machine.release) = release);
             let log = diagnostics::TraceLog(trace.clone());
             let _log = trace.has_file().then(|| tracing::subscriber::set_default(log));
             let checked = async {
@@ -160,6 +188,7 @@ impl Deployment {
             writes: Mutex::default(),
             registers: Mutex::default(),
             job_starts: Arc::default(),
+            checkpoints: Mutex::default(),
             injected_at: Mutex::new(Instant::now()),
             no_problem_at: Mutex::default(),
             quiet_until: Mutex::new(Instant::now()),
@@ -327,6 +356,7 @@ impl Deployment {
             assert!(!diagnostics::has_panicked(), "a process has panicked");
             let primaries = self.primaries();
             assert!(primaries.len() <= 1, "the gates of {primaries:?} are open");
+            self.compare_decisions();
             let mut held = BTreeSet::new();
             for process in self.processes() {
                 for (key, token) in &lock(&process.progress).locks {
@@ -335,6 +365,17 @@ impl Deployment {
                         assert!(held.insert(*key), "{key} has two holders");
                     }
                 }
+            }
+        }
+    }
+
+    fn compare_decisions(&self) {
+        for process in self.processes() {
+            if *lock(&self.machine(process.name).release) != SimulatedRelease::Ungated
+                && let Some(own) = process.consensus.get().and_then(|m| m.last_checkpoint())
+            {
+                let first = *lock(&self.checkpoints).entry(own.index).or_insert(own.digest);
+                assert_eq!(own.digest, first, "{} has diverged at {}", process.name, own.index);
             }
         }
     }

@@ -154,7 +154,7 @@ impl Cluster {
 }
 
 /// Runs one simulation, and returns how it ended.
-fn simulate(seed: u64) -> &'static str {
+pub(super) fn simulate(seed: u64) -> &'static str {
     let size = [2, 3, 3, 3, 4, 5][(seed / 4 % 6) as usize];
     let mode = if seed.is_multiple_of(2) { Sync } else { Async };
     let mut c = Cluster::new(seed, size, ReplicationOptions::default());

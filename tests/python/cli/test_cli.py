@@ -140,6 +140,15 @@ def test_status_and_leadership_transfer(cluster, at):
     )
 
 
+def test_upgrade_is_finished_in_a_new_cluster_and_on_a_durable_node(cluster, at, tmp_path):
+    finished = tenure_command("member", "finish-upgrade", *at)
+    assert (finished.returncode, finished.stdout) == (0, "the upgrade is finished\n")
+    with tenure.Node(data_dir=tmp_path / "node") as durable:
+        durable.admin.finish_upgrade()
+        for status in cluster[0].status(), durable.status():
+            assert status["ledger_level"][0] == status["level"]
+
+
 def test_locks_are_listed_and_force_released(cluster, at):
     token = cluster[0].try_acquire("jobs/one", ttl=600)
     waiter = cluster[1].start("acquire", "jobs/one")

@@ -13,6 +13,7 @@ from cluster import (
     Cluster,
     Member,
     acquired,
+    assert_same_decisions,
     wait_for_members,
     wait_for_rejection,
 )
@@ -100,6 +101,7 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
             wait_for_members(cluster[0], "n0", "n2")
             assert acquired(cluster[2], "other") > tokens[-1]
             writer.wait_for_progress()
+            assert_same_decisions(cluster[0], cluster[2])
         finally:
             writer.close()
 

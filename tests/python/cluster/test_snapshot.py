@@ -17,7 +17,15 @@ from pathlib import Path
 import pytest
 
 import tenure
-from cluster import TIMING, Cluster, free_address, host, wait_for_members, wait_for_rejection
+from cluster import (
+    TIMING,
+    Cluster,
+    assert_same_decisions,
+    free_address,
+    host,
+    wait_for_members,
+    wait_for_rejection,
+)
 from dictdb import HALF, PATIENT, Database, Writers, both_have_primaries, wait_registered
 from docpages import examples
 from fencedwriter import Writer
@@ -187,6 +195,11 @@ def test_old_members_are_shut_down_even_if_they_joined_after_the_snapshot(tmp_pa
         for i in (2, 1):
             assert "restored without it" in wait_for_rejection(cluster.restart(i, wait=False))
         wait_for_members(cluster[0], "n0")
+
+        cluster.kill(1)
+        cluster.wipe("n1")
+        cluster.restart(1, peers=None, seeds=[cluster.addresses[0]])
+        assert_same_decisions(cluster[0], cluster[1])
 
 
 class Shell:

@@ -59,6 +59,7 @@ CALLS = [
     "node.once('job', time.time())",
     "node.admin.gate_leases()",
     "node.admin.transfer_leader()",
+    "node.admin.finish_upgrade()",
     "node.admin.remove_member('x')",
     "node.admin.join_token_create('x')",
     "node.admin.acl()",

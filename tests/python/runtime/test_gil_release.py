@@ -105,6 +105,7 @@ OTHER_BLOCKING_METHODS = {
     "wait_ready",
     "close",
     "transfer_leader",
+    "finish_upgrade",
     "remove_member",
     "ops",
 }

@@ -18,6 +18,7 @@ import shutil
 import signal
 import sys
 import threading
+import uuid
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from pathlib import Path
@@ -390,6 +391,24 @@ def wait_for_members(member: Member, *names: str) -> None:
         lambda: sorted(m["name"] for m in member.admin.members()) == sorted(names),
         f"{member.name} lists the members {names}",
     )
+
+
+def assert_same_decisions(*members: Member) -> None:
+    """Fills the log until the members have a new checkpoint in common, and compares them."""
+
+    def digests(member: Member) -> dict[str, str]:
+        return member.status().get("decision_digests", {})
+
+    old = {index for member in members for index in digests(member)}
+
+    def at_new_checkpoint() -> list[str] | None:
+        for _ in range(10):
+            acquired(members[0], uuid.uuid4().hex)
+        reported = [digests(member) for member in members]
+        common = set.intersection(*map(set, reported)) - old
+        return [of_member[max(common)] for of_member in reported] if common else None
+
+    assert len(set(wait_until(at_new_checkpoint, "the members reach a checkpoint"))) == 1
 
 
 def wait_for_rejection(member: Member) -> str:

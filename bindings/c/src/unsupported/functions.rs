@@ -14,6 +14,7 @@ unsupported!(tenure_catalog_lease_finish(Handle));
 free_nothing!(tenure_catalog_lease_free);
 unsupported!(tenure_node_members(Handle, Address, Address));
 unsupported!(tenure_node_transfer_leader(Handle, Bytes));
+unsupported!(tenure_node_finish_upgrade(Handle));
 unsupported!(tenure_node_remove_member(Handle, Bytes, u32));
 unsupported!(tenure_node_join_token_create(Handle, Bytes, u64, Address, Address));
 unsupported!(tenure_node_acl(Handle, Address, Address));

@@ -51,6 +51,10 @@ pub enum Action {
         /// The new leader
         name: Name,
     },
+    /// Apply the rules of the release that all members now run
+    ///
+    /// No member can be downgraded afterwards.
+    FinishUpgrade,
 }
 
 pub fn run(action: Action, context: &Context) -> Result<Exit> {
@@ -78,6 +82,10 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
             let activity = format!("transferring leadership to {name}");
             with_progress(&client, out, activity, move |node| node.transfer_leader(Some(&id)))?;
             out.value(&json!({ "leader": name }), format_args!("{name} is the leader"))?;
+        }
+        Action::FinishUpgrade => {
+            with_progress(&client, out, "finishing the upgrade", Node::finish_upgrade)?;
+            out.value(&json!({ "finished": true }), "the upgrade is finished")?;
         }
     }
     Ok(Exit::SUCCESS)

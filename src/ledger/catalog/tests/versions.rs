@@ -21,6 +21,12 @@ use crate::ledger::{ClientUsage, Params};
 struct StubLedger(Params, [Option<SessionId>; 2], Mutex<OrchestratorState>, Mutex<Acl>);
 
 impl LedgerAccess for StubLedger {
+    fn level(&self) -> crate::base::FeatureLevel {
+        crate::base::FeatureLevel::CURRENT
+    }
+
+    fn decide(&self, _decision: crate::ledger::Decision) {}
+
     fn params(&self) -> &Params {
         &self.0
     }

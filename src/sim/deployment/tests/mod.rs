@@ -9,6 +9,7 @@ mod in_sync;
 mod maintenance;
 mod outages;
 mod status;
+mod upgrades;
 mod verdicts;
 
 use std::sync::Arc;
