@@ -69,7 +69,7 @@ start_kubernetes() {
   for node in node{1,2,3}; do node.sh on "$node"; done
   wait_for kubectl wait --for=condition=Ready node/node{1,2,3}
   # This lets the command reach Services. The proxy needs the name of some node.
-  start_proxy --hostname-override node1
+  start_proxy node1
 }
 
 # Unlike host paths, local volumes honor fsGroup. Like network disks, these are visible on every

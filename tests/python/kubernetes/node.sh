@@ -45,7 +45,7 @@ case $1 in
     until [ -S /run/containerd/containerd.sock ]; do sleep 0.2; done
     start kubelet --kubeconfig "$KUBECONFIG" --config "$config/kubelet.yaml" \
       --node-ip "10.87.0.$number"
-    start_proxy
+    start_proxy "$node"
     wait
     ;;
 esac

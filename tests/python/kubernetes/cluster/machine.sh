@@ -48,7 +48,9 @@ add_routes() {
 
 start() { "$@" >>"/var/log/$1.log" 2>&1 & }
 
+# Usage: start_proxy NODE
 start_proxy() {
   start kube-proxy --kubeconfig "$KUBECONFIG" --oom-score-adj 0 --conntrack-max-per-core 0 \
-    --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0 "$@"
+    --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0 \
+    --hostname-override "$1"
 }
