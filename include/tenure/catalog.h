@@ -366,8 +366,7 @@ extern "C" {
  * @return #TENURE_ERR_DATA_FOREIGN if `opts->position` belongs to another catalog or is ahead of
  *   this catalog; #TENURE_ERR_UNSUPPORTED if the catalog has object kinds that the host does not
  *   support; #TENURE_ERR_MISUSE if the node already has a catalog. Otherwise #TENURE_OK or a
- * common
- *   error.
+ *   common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_catalog_open(tenure_node node,

@@ -40,8 +40,19 @@ pub enum Decision {
     Issued(u64),
     /// A tick of a job was claimed with this token.
     Claimed(Token),
-    /// An attempt of the run with this ID was assigned to a worker.
-    Attempt(u64, SessionId, Token),
+    /// An attempt of a run was assigned to a worker.
+    Attempt {
+        /// The run's ID.
+        run: u64,
+        /// The run's schedule, target and tick.
+        of: (String, String, i64),
+        /// The worker.
+        worker: SessionId,
+        /// The attempt's token.
+        token: Token,
+    },
+    /// The run with this ID has finished, in the [`super::schedules::RunState`] with this number.
+    Finished(u64, u8),
     /// The catalog has reached this version.
     Committed(u64),
     /// The roles in a group have changed.

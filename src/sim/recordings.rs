@@ -27,9 +27,9 @@ const SOURCES: [Source; 3] = [
     ("deployment", deployment::run_every_feature, &[0]),
 ];
 /// The decisions that the histories must have between them.
-const KINDS: [&str; 10] = [
-    "Refused", "Opened", "Ended", "Granted", "Lost", "Dequeued", "Claimed", "Attempt", "Group",
-    "Owner",
+const KINDS: [&str; 12] = [
+    "Refused", "Opened", "Ended", "Granted", "Lost", "Dequeued", "Claimed", "Issued", "Attempt",
+    "Finished", "Group", "Owner",
 ];
 
 fn releases() -> PathBuf {
@@ -93,11 +93,15 @@ fn record() {
     let level = FeatureLevel::RELEASED;
     for (name, simulate, seeds) in SOURCES {
         for &seed in seeds {
+            let log = folder.join(format!("{name}-{seed}-level-{}.log", level.0));
+            // Recording again would make a changed rule the recorded one.
+            if log.exists() {
+                continue;
+            }
             *lock(&RECORDED_ENTRIES) = Some(BTreeMap::new());
             simulate(seed);
             let entries = lock(&RECORDED_ENTRIES).take().unwrap();
             let history = (level, entries.into_values().collect());
-            let log = folder.join(format!("{name}-{seed}-level-{}.log", level.0));
             fs::write(log.with_extension("txt"), replay(&history)).unwrap();
             fs::write(log, codec::encode(EnvelopeKind::Entry, &history).unwrap()).unwrap();
         }

@@ -389,13 +389,14 @@ fn member_diverged(status: &StatusView) -> Vec<Finding> {
     let digests_at = |index: u64| {
         status.members.iter().filter_map(move |m| Some((m, m.decision_digests.get(&index)?)))
     };
-    // A difference persists, so any later index shows it too. The more members have the index, the
-    // better the majority tells which of them is wrong.
-    let indexes = status.members.iter().flat_map(|member| member.decision_digests.keys().copied());
-    let Some((compared, index)) = indexes.map(|index| (digests_at(index).count(), index)).max()
-    else {
-        return Vec::new();
+    let differ_at = |index: &u64| {
+        let first = digests_at(*index).next().map(|(_, digest)| digest);
+        digests_at(*index).any(|(_, digest)| Some(digest) != first)
     };
+    // The more members have the index, the better the majority tells which of them is wrong.
+    let indexes = status.members.iter().flat_map(|member| member.decision_digests.keys().copied());
+    let differences = indexes.filter(differ_at).map(|index| (digests_at(index).count(), index));
+    let Some((compared, index)) = differences.max() else { return Vec::new() };
     let agreeing = |digest: &String| digests_at(index).filter(|(_, d)| *d == digest).count();
     let has_majority = digests_at(index).any(|(_, digest)| 2 * agreeing(digest) > compared);
     let advice = if has_majority {
@@ -409,7 +410,7 @@ fn member_diverged(status: &StatusView) -> Vec<Finding> {
         subject: None,
         title: format!("{} disagrees with other members", escaped(&member.name)),
         text: format!("Its decisions up to log index {index} differ. {advice}"),
-        fix: command(status, "exec 'SHOW MEMBERS'"),
+        fix: command(status, "member list"),
     };
     digests_at(index).filter(|(_, digest)| 2 * agreeing(digest) <= compared).map(finding).collect()
 }
@@ -1002,7 +1003,7 @@ mod tests {
         };
         // c has not reached the latest checkpoint yet.
         assert_eq!(named([&[(5, "x"), (9, "x")], &[(5, "y"), (9, "y")], &[(5, "y")]]), ["a"]);
-        assert_eq!(named([&[(5, "x")], &[(5, "y")], &[]]), ["a", "b"]);
+        assert_eq!(named([&[(5, "x"), (9, "p")], &[(5, "x"), (9, "q")], &[(5, "x")]]), ["a", "b"]);
     }
 
     #[test]

@@ -185,8 +185,7 @@ pub struct tenure_catalog_object {
 /// @return #TENURE_ERR_DATA_FOREIGN if `opts->position` belongs to another catalog or is ahead of
 ///   this catalog; #TENURE_ERR_UNSUPPORTED if the catalog has object kinds that the host does not
 ///   support; #TENURE_ERR_MISUSE if the node already has a catalog. Otherwise #TENURE_OK or a
-/// common
-///   error.
+///   common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_catalog_open(

@@ -64,7 +64,10 @@ fn obstacle(
 ) -> Option<Error> {
     let others = || members.iter().map(|m| m.name.as_str()).filter(|name| *name != core.me.name);
     if FeatureLevel::supported() < needed {
-        return Some(needed.unsupported_error(&core.me.name));
+        // This release does not know the name of the newer one.
+        let name = &core.me.name;
+        let message = format!("{name} runs an older release than another member; upgrade {name}");
+        return Some(Error::new(Status::Unsupported, message));
     }
     if let Some(name) = others().find(|name| levels.get(*name).is_some_and(|level| *level < needed))
     {
@@ -78,9 +81,13 @@ fn obstacle(
     )))
 }
 
-/// Returns the level of a new cluster: the lowest of the nodes that are connected.
+/// Returns the level of a new cluster: the lowest of its members. A disconnected member may run any
+/// release.
 pub(super) fn initial(core: &MemberCore) -> FeatureLevel {
-    core.transport.levels().into_values().fold(FeatureLevel::supported(), FeatureLevel::min)
+    let (members, levels) = (core.members(), core.transport.levels());
+    let others = members.iter().filter(|member| member.name != core.me.name);
+    let others = others.map(|member| levels.get(&member.name).unwrap_or(&FeatureLevel::FIRST));
+    others.copied().fold(FeatureLevel::supported(), FeatureLevel::min)
 }
 
 /// On the leader: raises the ledger to the highest level of any member.
@@ -92,11 +99,11 @@ pub(super) async fn finish_upgrade(core: &MemberCore) -> Result<()> {
     let (members, levels) = (core.members(), core.transport.levels());
     let member_levels = members.iter().filter_map(|member| levels.get(&member.name).copied());
     let newest = member_levels.fold(FeatureLevel::supported(), FeatureLevel::max);
-    if newest <= core.shared.live().state.ledger.level() {
-        return Ok(());
-    }
     if let Some(error) = obstacle(core, &members, &levels, newest) {
         return Err(error);
+    }
+    if newest <= core.shared.live().state.ledger.level() {
+        return Ok(());
     }
     core.write_roster_change(&RosterChange::RaiseLevel(newest)).await
 }

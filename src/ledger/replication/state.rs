@@ -135,7 +135,8 @@ impl TableChange<'_> {
         &self.replication.table
     }
 
-    /// Returns the feature level whose rules apply.
+    /// Returns the feature level whose rules apply. A dry run has no ledger, and so predicts with
+    /// the newest rules.
     #[cfg_attr(not(test), expect(dead_code, reason = "no rule has changed since release 0.1"))]
     pub(super) fn level(&self) -> FeatureLevel {
         self.ledger.map_or(FeatureLevel::CURRENT, LedgerAccess::level)

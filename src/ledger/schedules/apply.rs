@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::base::text::truncated;
 use crate::base::{Key, SessionId, Token};
+use crate::ledger::Decision;
 
 use super::super::acl::Item;
 use super::super::clock::ROUNDING_MARGIN_MS;
@@ -493,6 +494,7 @@ impl OrchestratorState {
         let Some(token) = self.runs.get(&run).map(|r| r.token) else { return };
         self.detach(run);
         let Some(r) = self.runs.remove(&run) else { return };
+        cx.ledger.decide(Decision::Finished(run, state as u8));
         self.definition_bytes -= r.definition_bytes();
         cx.release_charge(&Item::Run(run));
         cx.wake(r.worker);

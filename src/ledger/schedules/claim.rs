@@ -288,7 +288,8 @@ impl OrchestratorState {
             return OrchOutcome::NotFound;
         };
         let token = cx.ledger.next_token();
-        cx.ledger.decide(Decision::Attempt(run, worker, token));
+        let of = (r.schedule.clone(), r.target.clone(), r.tick_ms);
+        cx.ledger.decide(Decision::Attempt { run, of, worker, token });
         let lease_ms = r.definition.lease_ms;
         r.attempt += 1;
         (r.token, r.worker, r.state) = (token, worker, RunState::Running);

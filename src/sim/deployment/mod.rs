@@ -15,6 +15,7 @@
 mod application;
 mod database;
 mod diagnostics;
+mod every_feature;
 mod faults;
 mod loss;
 mod machine;
@@ -31,6 +32,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::time::{Instant, sleep};
 
+pub(super) use self::every_feature::run_every_feature;
 use self::loss::AcknowledgedWrites;
 use self::machine::{Machine, Process};
 use self::registers::RegisterHistory;
@@ -105,21 +107,6 @@ struct Deployment {
 /// Runs `scenario` against a deployment that is serving. The seed selects one of the [`VARIANTS`].
 fn run(seed: u64, scenario: impl AsyncFnOnce(&Arc<Deployment>) + Send) -> RunResult {
     run_release(seed, SimulatedRelease::Unchanged, scenario)
-}
-
-/// Runs a short scenario in which the ledger makes most kinds of decisions.
-pub(super) fn run_every_feature(seed: u64) {
-    run(seed, async |deployment| {
-        for tick_ms in [1_000, 1_000, 3_000, 2_000].map(|ms| super::EARLIEST_START_MS - 9_000 + ms)
-        {
-            deployment.operate(move |node| node.once(b"report", tick_ms).map(drop));
-            sleep(SECOND / 10).await;
-        }
-        for name in [APPLICATION, deployment.primaries()[0]] {
-            deployment.inject(faults::PAUSE, name);
-        }
-        sleep(14 * SECOND).await;
-    });
 }
 
 /// Like [`run`], but all machines start with `release`.
