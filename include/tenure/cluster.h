@@ -115,8 +115,8 @@ int32_t tenure_node_transfer_leader(tenure_node node, tenure_bytes to, tenure_er
 
 /**
  * Finishes a rolling upgrade: raises the ledger's feature level to that of the members, so that
- * the rules of their release apply. No member can be downgraded afterwards. Also works on a durable
- * node. Does nothing if the ledger has that level.
+ * the rules of their release apply. No member can be downgraded afterwards. Also works on a
+ * durable node. Does nothing if the ledger has that level.
  *
  * @param node Node handle.
  * @param err Receives error details. May be NULL.

@@ -86,7 +86,10 @@ async fn new_operation_requires_all_members_to_be_upgraded() {
 #[tokio::test(start_paused = true)]
 async fn unsupported_operation_is_not_forwarded_to_an_older_leader() {
     let mut rig = ClusterRig::new(3, 62);
-    rig.net.set_level("a", FeatureLevel::FIRST);
+    // The rig cannot hide a member's level from itself, and a may be the one that bootstraps.
+    for name in ["a", "c"] {
+        rig.net.set_level(name, FeatureLevel::FIRST);
+    }
     for i in 0..3 {
         rig.boot(i).await.unwrap();
     }
@@ -96,6 +99,7 @@ async fn unsupported_operation_is_not_forwarded_to_an_older_leader() {
         sleep(Duration::from_millis(20)).await;
     }
     let session = rig.open_session(1, 3_600_000).await;
+    rig.net.set_level("c", FeatureLevel::CURRENT);
     let rejected = use_latest(&rig, 1, session).await.unwrap_err();
     assert_names(&rejected, Status::Unsupported, "upgrade a first");
 }
