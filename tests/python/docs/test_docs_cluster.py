@@ -105,10 +105,10 @@ def test_security_guide_shared_secret_setup_works(tmp_path: Path) -> None:
 @pytest.mark.suite("slow")
 def test_orchestrator_guide_moves_the_job_of_a_killed_client(tmp_path: Path) -> None:
     (tmp_path / "server.py").write_text(examples("orchestrator-server")[0])
-    steps = """
+    steps = f"""
         touch log
-        python server.py a >> log & a=$!
-        python server.py b >> log & b=$!
+        {sys.executable} server.py a >> log & a=$!
+        {sys.executable} server.py b >> log & b=$!
         until grep -q "compacts" log && sleep 6; do sleep 0.2; done
         first=$(tail -n 1 log | cut -c 1)
         if [ $first = a ]; then killed=$a other=$b; else killed=$b other=$a; fi
