@@ -181,7 +181,7 @@ def test_password_rotation_locks_nobody_out_although_pods_restart(shop, key):
         return len(found) / len(pods)
 
     old = shop.password(key)
-    (add,), (remove,) = (examples(f"kubernetes-{step}-password") for step in ("add", "remove"))
+    (add,), (remove,) = examples("kubernetes-add-password"), examples("kubernetes-remove-password")
     with shop.writing() as writer:
         shop.run(add.replace("key=redis-password", f"key={key}"))
         new = shop.password(key)

@@ -32,7 +32,7 @@ def numbers(*values: int) -> bytes:
 def snapshot_header(claimed: int) -> bytes:
     """Returns a ledger snapshot header that claims this many sessions, keys and records."""
     params = numbers(2_000, 4_096, 128, 1 << 24, 1 << 16, 1_024, 1_024, 256, 100, 86_400_000)
-    applied, clock, counters = numbers(1, 1), numbers(0, 0, 0, 0, 0), numbers(0, 0, 0)
+    applied, clock, counters = numbers(1, 1), numbers(0, 0, 0, 0, 0), numbers(0, 0, 0, 0)
     return wire.seal(2, params + applied + clock + counters + numbers(claimed, claimed, claimed))
 
 
