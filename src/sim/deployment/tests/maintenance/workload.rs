@@ -112,8 +112,9 @@ impl Workload {
     fn hold_lock(&self, process: &Arc<Process>) {
         let (name, session) = (process.name, process.node.get().unwrap().session());
         let key = format!("held/{name}");
-        let token = session.acquire_token(key.as_bytes(), &LockOptions::default(), None).unwrap();
-        while session.is_held_locally(token) {
+        // The previous process has left the lock to expire, so this one may be closed first.
+        let token = session.acquire_token(key.as_bytes(), &LockOptions::default(), None);
+        while token.as_ref().is_ok_and(|token| session.is_held_locally(*token)) {
             thread::sleep(SECOND / 4);
         }
         assert!(lock(&self.deployment.closing).contains(name), "{name} has lost its lock");
