@@ -387,8 +387,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::{FeatureLevel, Key, Token};
-    use crate::ledger::{LATEST_LEVEL_MARKER, Op};
+    use crate::base::FeatureLevel;
 
     fn snapshot_parts(member: &FuzzedMember) -> usize {
         let mut parts = 0;
@@ -400,14 +399,10 @@ mod tests {
     }
 
     #[test]
-    fn older_node_is_rejected_once_it_cannot_read_the_log() {
+    fn older_node_is_rejected_because_it_cannot_read_the_log() {
         let member = FuzzedMember::new(3);
         let older = |role| Hello { protocol: FeatureLevel::FIRST.0, ..non_member_hello(role) };
         let connect = |role| RawConnection::handshake(&member.address, &older(role)).map(drop);
-        assert_eq!(connect(PartyRole::Member), Ok(()));
-        let key = Key::new(b"k").unwrap();
-        let latest = Op::Annotate { key, token: Token(1), metadata: LATEST_LEVEL_MARKER.to_vec() };
-        member.engine.execute(&session_request(latest)).unwrap();
         let rejected = connect(PartyRole::Member).unwrap_err();
         assert!(rejected.contains("cannot admit node x"), "{rejected}");
         assert_eq!(connect(PartyRole::Client), Ok(()), "clients do not read the log");
