@@ -5,9 +5,9 @@ imagePullSecrets: []
 # The storage class of all volumes. If it is empty, they use the default. It cannot be changed.
 storageClass: ""
 # Where members may run, and likewise servers:
-#   nodes      They are spread evenly over the nodes that `nodeSelector` selects. A pod whose node is
-#              drained waits for it or for a new node. Tainted nodes count too, such as those of the
-#              control plane, so you need an untainted node for each pod unless no node is tainted.
+#   nodes      They are spread evenly over the nodes that `nodeSelector` selects. A pod whose node
+#              is drained waits for it or for a new node. Tainted nodes count too, such as those of
+#              the control plane. If there is one, each pod needs an untainted node of its own.
 #   zones      The same, and also evenly over zones.
 #   preferred  They share a node if no other is available, and stay there. Losing that node can stop
 #              writes.
