@@ -273,11 +273,6 @@ impl World {
                 now_ms,
             };
             self.orch_of(node, id, join);
-            // A generated name that registers again is a new target. That repeats a tick only if
-            // cluster time steps back, which takes clock reports.
-            if self.has_generated_name(node) && !self.seed.is_multiple_of(2) {
-                self.seen.runs.retain(|(target, _), _| *target != self.nodes[node].name);
-            }
             let n = &mut self.nodes[node];
             (n.session, n.renew_at, n.last_clock_report, n.planner) =
                 (id, self.now + 3_000, (i64::MIN, 0), Planner::new());
