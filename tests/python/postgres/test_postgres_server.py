@@ -173,7 +173,7 @@ def test_pooler_that_first_meets_a_fenced_server_becomes_writable(server):
                 pooled.execute("INSERT INTO t VALUES (1)")
 
         retry(write, "a commit through the pooler")
-    # A pooler resets the settings of which it has been told.
+    # A pooler resets the settings that the server has reported.
     with session:
         session.execute("SET default_transaction_read_only = on")
         assert session.info.parameter_status("default_transaction_read_only") == "on"
