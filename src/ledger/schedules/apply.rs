@@ -502,8 +502,8 @@ impl OrchestratorState {
             || self.schedules.get(&r.schedule).is_some_and(|e| self.excludes_node(e, &r.target));
         let is_cut_off = state == RunState::Cancelled && !is_excused;
         // The handler knows only that it was cancelled, not why.
-        let message =
-            if is_cut_off && r.state == RunState::Cancelling { &r.reason } else { message };
+        let was_asked_to_stop = state == RunState::Cancelled && r.state == RunState::Cancelling;
+        let message = if was_asked_to_stop { &r.reason } else { message };
         if (state.is_failure() || is_cut_off)
             && let Ok(name) = Key::new(r.schedule.as_bytes())
         {

@@ -139,6 +139,7 @@ def test_cancellation_reaches_a_running_handler():
         orch.cancel(run, "by hand")
         wait_until(lambda: orch.run(run)["state"] == "cancelled")
         assert reasons == ["cancelled"]
+        assert orch.run(run)["reason"] == "by hand"
 
 
 def test_run_that_ignores_cancellation_is_fenced_and_reported(caplog):
