@@ -63,6 +63,9 @@ pub(crate) struct NodeContext {
     pub(crate) has_replication_hosts: AtomicBool,
     /// Set when the machine is restored or cloned, until the hosts have registered as new ones.
     pub(crate) has_restored_hosts: AtomicBool,
+    /// Set once any orchestrator has asked to register as a worker.
+    #[cfg(feature = "cluster")]
+    pub(crate) has_joined_as_worker: AtomicBool,
     /// `None` until a shutdown waits for the cluster.
     pub(super) cluster_contact: Arc<Mutex<Option<super::closing::ClusterContact>>>,
     /// The last version issued in a `RoutingChanged` event.
@@ -132,6 +135,8 @@ impl NodeContext {
             denials: DenialLog::default(),
             has_replication_hosts: AtomicBool::new(false),
             has_restored_hosts: AtomicBool::new(false),
+            #[cfg(feature = "cluster")]
+            has_joined_as_worker: AtomicBool::new(false),
             cluster_contact: Arc::default(),
             routing_version: Default::default(),
             draining: AtomicBool::new(false),

@@ -12,9 +12,7 @@ use super::invariants::for_each_ledger;
 use super::tasks::{MANUAL, WINDOWED, schedules};
 use super::world::World;
 use crate::base::Token;
-use crate::ledger::schedules::{
-    HISTORY_MAX, OrchestratorState, OverlapPolicy, RunScope, ScheduleEntry,
-};
+use crate::ledger::schedules::{OrchestratorState, OverlapPolicy, RunScope, ScheduleEntry};
 use crate::orchestrator::TaskContext;
 
 /// Maximum delay from the close of a schedule's time window until the ledger starts a run. A claim
@@ -251,7 +249,7 @@ impl ScheduleChecker {
             .filter(|s| s.every_ms != 0)
             .filter_map(|s| state.schedule(&s.id))
         {
-            if entry.history.len() >= HISTORY_MAX {
+            if entry.is_history_truncated {
                 world.counts.record("history too long to account for");
                 continue;
             }

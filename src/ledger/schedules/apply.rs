@@ -126,10 +126,6 @@ impl OrchestratorState {
             return OrchOutcome::Limit { max: DEFINITION_BYTES_MAX };
         }
         self.definition_bytes = self.definition_bytes - before + after;
-        // The code below may clear the watermarks, but no tick can start twice as a result. The
-        // schedule's `created_ms` then becomes `now_ms`, and only later ticks are due. A later tick
-        // can have started already only if cluster time has stepped back. `early` records such a
-        // tick, which keeps it from starting again.
         let now_ms = self.creation_time(now_ms);
         // Revisions come from one global counter, so a recreated schedule never reuses a revision.
         self.last_revision += 1;
@@ -142,7 +138,9 @@ impl OrchestratorState {
                     || (schedule.enabled && !entry.definition.enabled)
                 {
                     entry.created_ms = now_ms;
-                    entry.watermarks.clear();
+                    // A later watermark stands for ticks that were started before cluster time
+                    // stepped back.
+                    entry.watermarks.retain(|_, watermark| *watermark > now_ms);
                 }
                 let kind_of_scope = |s: &Schedule| s.scope.as_ref().map(std::mem::discriminant);
                 if kind_of_scope(&entry.definition) != kind_of_scope(schedule) {
@@ -189,6 +187,8 @@ impl OrchestratorState {
                     changed: 0,
                     targets: BTreeMap::new(),
                     resumed_ms: None,
+                    forgotten_ms: None,
+                    is_history_truncated: false,
                 };
                 self.schedules.insert(schedule.id.clone(), entry);
             }

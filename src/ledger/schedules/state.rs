@@ -487,6 +487,14 @@ pub struct ScheduleEntry {
     /// When a pause was last lifted, in Unix ms.
     #[n(12)]
     pub resumed_ms: Option<i64>,
+    /// The latest tick that was processed for any forgotten generated name, in Unix ms. It becomes
+    /// the watermark of such a name that returns.
+    #[n(13)]
+    pub forgotten_ms: Option<i64>,
+    /// True if `history` has evicted a record. Its length cannot tell, because a rewind shortens
+    /// it.
+    #[n(14)]
+    pub is_history_truncated: bool,
 }
 
 impl ScheduleEntry {
@@ -674,6 +682,7 @@ impl OrchestratorState {
         if let Some(entry) = self.schedules.get_mut(schedule) {
             if entry.history.len() == HISTORY_MAX {
                 entry.history.pop_front();
+                entry.is_history_truncated = true;
             }
             entry.history.push_back(record);
         }

@@ -123,9 +123,11 @@ impl OrchestratorState {
         let Some(entry) = self.schedules.get_mut(id) else { return };
         entry.targets.remove(node);
         if !self.first_seen.contains_key(node) {
-            entry.watermarks.remove(node);
-            self.early.get_mut(id).and_then(|targets| targets.remove(node));
+            let watermark = entry.watermarks.remove(node);
+            let early = self.early.get_mut(id).and_then(|targets| targets.remove(node));
             self.early.retain(|_, targets| !targets.is_empty());
+            let last_early = early.and_then(|ticks| ticks.last().copied());
+            entry.forgotten_ms = entry.forgotten_ms.max(watermark).max(last_early);
         }
         entry.buffer.retain(|(target, _)| target != node);
         let runs = entry.active.iter().filter_map(|run| self.runs.get(run));

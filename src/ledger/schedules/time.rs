@@ -33,7 +33,7 @@ use crate::base::{CollectTree, SessionId};
 use super::super::acl::{AclTable, ClientKind};
 use super::super::component::ComponentContext;
 use super::op::{OrchInvalidReason, OrchOutcome};
-use super::state::{HISTORY_MAX, OrchestratorState, ScheduleEntry};
+use super::state::{OrchestratorState, ScheduleEntry};
 
 /// Maximum accepted skew between a proposer's clock and cluster time, in ms.
 pub const MAX_SKEW_MS: i64 = 5_000;
@@ -310,6 +310,25 @@ impl OrchestratorState {
         self.touch_common();
     }
 
+    /// Gives a generated name that was forgotten watermarks above all ticks that it has started.
+    /// Its join time would not do, because cluster time may have stepped back since, or may yet.
+    pub(super) fn restore_watermarks(&mut self, node: &str) {
+        let restored = self.schedules.iter().filter_map(|(id, entry)| {
+            // The name has kept a watermark if it left while the schedule had another scope.
+            let watermark = entry.forgotten_ms.max(entry.watermarks.get(node).copied())?;
+            Some((id.clone(), watermark))
+        });
+        for (id, watermark) in Vec::from_iter(restored) {
+            self.advance_watermark(&id, node, watermark);
+            self.touch(&id);
+            if let Some(current_ms) = self.cluster_time_ms
+                && watermark > current_ms.saturating_add(MAX_SKEW_MS)
+            {
+                self.rewind_schedule(&id, current_ms, &BTreeSet::from([node.to_owned()]));
+            }
+        }
+    }
+
     /// Rewinds the watermarks of one schedule. `new_workers` are the workers whose join time was in
     /// the future.
     ///
@@ -382,9 +401,11 @@ impl OrchestratorState {
             self.early.get(id).and_then(|targets| targets.get(target)).into_iter().flatten(),
         );
         let watermark = processed.range(..first).next_back().copied();
-        // A history at its size limit may have evicted the records of started ticks. If the rewind
-        // then removed the watermark, those ticks would run a second time.
-        if watermark.is_none() && entry.history.len() >= HISTORY_MAX {
+        // The history may have evicted the records of started ticks. Those would run a second time
+        // without a watermark, or below the one that stands for a generated name's early ticks.
+        let is_generated = self.workers.values().any(|w| w.name == target && w.has_generated_name);
+        let is_too_low = watermark.is_none() || is_generated && watermark < entry.forgotten_ms;
+        if is_too_low && entry.is_history_truncated {
             return None;
         }
         let started = processed
@@ -445,6 +466,7 @@ impl OrchestratorState {
             self.reset_targets(&id);
             if let Some(entry) = self.schedules.get_mut(&id) {
                 entry.created_ms = entry.created_ms.min(current_ms);
+                entry.forgotten_ms = entry.forgotten_ms.map(|ms| ms.min(current_ms));
                 entry
                     .watermarks
                     .values_mut()

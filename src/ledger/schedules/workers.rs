@@ -38,6 +38,9 @@ pub struct WorkerSpec {
     /// See [`Worker::has_generated_name`].
     #[n(5)]
     pub has_generated_name: bool,
+    /// True if the process may have been registered before.
+    #[n(6)]
+    pub has_joined_before: bool,
 }
 
 /// The state of the lock [`super::DRIVER_KEY`].
@@ -98,11 +101,9 @@ impl OrchestratorState {
         let owns_name = !self.first_seen.contains_key(&name)
             || self.workers.values().any(|w| w.name == name && w.has_generated_name);
         let has_generated_name = spec.has_generated_name && owns_name;
-        let mut since_ms = self.correct_skew(now_ms);
-        if has_generated_name {
-            // The name may have been forgotten, with the watermarks of ticks that it has started.
-            since_ms = since_ms.max(self.nominal_ms);
-        }
+        let is_returning =
+            has_generated_name && spec.has_joined_before && !self.first_seen.contains_key(&name);
+        let since_ms = self.correct_skew(now_ms);
         let (client, prefixes) = cx.schedule_permissions(&name);
         let worker = Worker {
             session,
@@ -120,6 +121,9 @@ impl OrchestratorState {
             prefixes,
         };
         self.workers.insert(session.0, worker);
+        if is_returning {
+            self.restore_watermarks(&name);
+        }
         if self.first_seen.len() > NAMES_MAX {
             let alive: BTreeSet<&str> =
                 self.workers.values().map(|w| w.name.as_str()).collect_tree();

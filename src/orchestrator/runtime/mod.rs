@@ -527,6 +527,7 @@ impl OrchestratorCore {
             capacity: self.options.capacity,
             is_draining: current.is_draining,
             has_generated_name: self.has_generated_name(),
+            has_joined_before: self.session.context.has_joined_as_worker.swap(true, SeqCst),
         };
         let op = OrchOp::Join { spec, now_ms: self.wall_ms() };
         self.submit_with_callback(current.session, op, move |core, response| {

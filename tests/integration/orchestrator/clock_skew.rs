@@ -7,7 +7,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tenure::base::{Clock, SessionId};
 use tenure::ledger::schedules::{
-    Claim, OrchOp, OrchOutcome, OrchQuery, Schedule, SkipReason, WindowStatus, WorkerSpec,
+    AttemptOutcome, Claim, OrchOp, OrchOutcome, OrchQuery, Schedule, SkipReason, WindowStatus,
+    WorkerSpec,
 };
 use tenure::ledger::{
     ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore, Stamp,
@@ -166,6 +167,7 @@ struct BareLedger {
     index: u64,
     now: u64,
     worker: SessionId,
+    target: &'static str,
 }
 
 impl BareLedger {
@@ -175,6 +177,7 @@ impl BareLedger {
             index: 0,
             now: 0,
             worker: SessionId(0),
+            target: "",
         };
         let open = Op::OpenSession { secret: 1, name: "a".to_owned(), ttl_ms: 3_600_000 };
         let Outcome::Session { id, .. } = bare.request(open) else { panic!("no session") };
@@ -221,17 +224,63 @@ impl BareLedger {
 
     fn claim(&mut self, from_ms: i64, tick_ms: i64, now_ms: i64) -> OrchOutcome {
         let (target, worker, view) =
-            (String::new(), self.worker, WindowStatus::Open { until_ms: i64::MAX });
+            (self.target.to_owned(), self.worker, WindowStatus::Open { until_ms: i64::MAX });
         self.orch(OrchOp::Claim(Box::new(Claim {
             schedule: "s".to_owned(),
             target,
-            revision: 1,
+            revision: self.revision(),
             from_ms,
             tick_ms,
             now_ms,
             window: view,
             worker,
         })))
+    }
+
+    /// Makes the schedule one of `each_node`.
+    fn per_node() -> BareLedger {
+        let mut bare = BareLedger::new();
+        bare.define_per_node(true);
+        bare
+    }
+
+    fn define_per_node(&mut self, enabled: bool) {
+        let schedule = json!({
+            "id": "s", "scope": {"each_node": {"max_parallel": 0}}, "every_ms": 1_000,
+            "enabled": enabled, "tasks": [{"kind": "work"}]
+        });
+        let schedule = Box::new(serde_json::from_value(schedule).unwrap());
+        self.orch(OrchOp::Define { schedule, expected: None, now_ms: START as i64 });
+    }
+
+    /// Registers a worker with a new session. Later requests and claims are that worker's.
+    fn join(&mut self, name: &'static str, spec: WorkerSpec, now_ms: i64) {
+        let secret = u128::from(self.index);
+        let open = Op::OpenSession { secret, name: name.to_owned(), ttl_ms: 3_600_000 };
+        let Outcome::Session { id, .. } = self.request(open) else { panic!("no session") };
+        (self.worker, self.target) = (id, name);
+        let spec = WorkerSpec { kinds: vec!["work".to_owned()], ..spec };
+        assert_eq!(self.orch(OrchOp::Join { spec, now_ms }), OrchOutcome::Done);
+    }
+
+    fn watermark(&self) -> i64 {
+        self.watermarks()[self.target].as_i64().unwrap_or(START as i64)
+    }
+
+    /// Runs a tick at its time, if the ledger lets it start.
+    fn try_run(&mut self, tick_ms: i64) -> bool {
+        let OrchOutcome::Claimed { run, token, .. } =
+            self.claim(self.watermark(), tick_ms, tick_ms)
+        else {
+            return false;
+        };
+        let (end, message) = (AttemptOutcome::Succeeded, String::new());
+        self.orch(OrchOp::Finish { run, token, end, message, now_ms: tick_ms });
+        true
+    }
+
+    fn revision(&self) -> u64 {
+        self.ledger.with_orchestrator(|state| state.schedule("s").unwrap().revision)
     }
 
     fn watermarks(&self) -> Value {
@@ -309,7 +358,7 @@ fn operator_can_reset_a_future_watermark() {
         else {
             panic!("not claimed")
         };
-        let end = tenure::ledger::schedules::AttemptOutcome::Succeeded;
+        let end = AttemptOutcome::Succeeded;
         bare.orch(OrchOp::Finish { run, token, end, message: String::new(), now_ms: tick_ms });
         watermark = tick_ms;
     }
@@ -377,4 +426,83 @@ fn future_join_time_is_rewound_with_cluster_time() {
     let since: Vec<i64> =
         bare.ledger.with_orchestrator(|state| state.workers().map(|w| w.since_ms).collect());
     assert_eq!(since, [start, start + 5_000]);
+}
+
+fn generated(has_joined_before: bool) -> WorkerSpec {
+    WorkerSpec { has_generated_name: true, has_joined_before, ..WorkerSpec::default() }
+}
+
+/// Lets the client `g` run ticks an hour early and lose its session. Then corrects the time.
+fn forget_after_early_ticks(count: i64) -> BareLedger {
+    let (mut bare, start) = (BareLedger::per_node(), START as i64);
+    let member = bare.worker;
+    bare.join("g", generated(false), start);
+    for n in 0..count {
+        assert!(bare.try_run(start + HOUR_MS + n * 1_000));
+    }
+    assert_eq!(bare.request(Op::CloseSession), Outcome::Closed);
+    bare.worker = member;
+    bare.orch(OrchOp::Time { now_ms: start + 5_000 });
+    assert_eq!(bare.watermarks(), json!({}));
+    bare
+}
+
+// G1: the ledger has forgotten the watermark of a generated name.
+#[test]
+fn returning_client_repeats_no_tick_that_it_started_early() {
+    let start = START as i64;
+    for (count, is_in_history) in [(3, true), (150, false)] {
+        let mut bare = forget_after_early_ticks(count);
+        let member = bare.worker;
+        bare.join("g", generated(true), start + 5_000);
+        assert_eq!(bare.try_run(start + 6_000), is_in_history);
+        assert_eq!(bare.status()["future_watermarks"] == json!({}), is_in_history);
+        bare.define_per_node(false);
+        bare.define_per_node(true);
+        let client = std::mem::replace(&mut bare.worker, member);
+        bare.orch(OrchOp::Time { now_ms: start + HOUR_MS });
+        bare.worker = client;
+        assert!(!bare.try_run(start + HOUR_MS), "{count}");
+    }
+}
+
+#[test]
+fn early_ticks_of_a_forgotten_client_delay_no_new_client_and_nobody_after_a_reset() {
+    let (mut bare, start) = (forget_after_early_ticks(150), START as i64);
+    bare.join("new", generated(false), start + 5_000);
+    assert!(bare.try_run(start + 6_000));
+    bare.orch(OrchOp::Reset { schedule: None });
+    bare.join("g", generated(true), start + 5_000);
+    assert!(bare.try_run(start + 7_000));
+}
+
+// G1: the rewind of one target shortens a history that has evicted the records of another.
+#[test]
+fn shortened_history_does_not_count_as_complete() {
+    let (mut bare, start) = (BareLedger::per_node(), START as i64);
+    bare.join("c", WorkerSpec::default(), start);
+    assert!(bare.try_run(start + 1_000));
+    bare.join("b", WorkerSpec::default(), start);
+    for n in 1..=100 {
+        assert!(bare.try_run(start + n * 1_000));
+    }
+    let (now_ms, revision) = (start + HOUR_MS, bare.revision());
+    for (target, from_ms) in [("b", start + 100_000), ("c", start + 1_000)] {
+        let skip = OrchOp::Skip {
+            schedule: "s".to_owned(),
+            target: target.to_owned(),
+            revision,
+            from_ms,
+            upto_ms: now_ms,
+            count: 3_000,
+            reason: SkipReason::Misfire,
+            now_ms,
+            early_count: None,
+        };
+        assert_eq!(bare.orch(skip), OrchOutcome::Done);
+    }
+    bare.orch(OrchOp::Time { now_ms: start + 100_000 });
+    assert!(bare.try_run(start + 101_000));
+    bare.join("c", WorkerSpec::default(), start + 100_000);
+    assert!(!bare.try_run(start + 1_000));
 }

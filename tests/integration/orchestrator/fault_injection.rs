@@ -49,6 +49,7 @@ struct Node {
     changes: Option<ScheduleChanges>,
     view: Option<Box<WorkerView>>,
     name: String,
+    has_joined: bool,
     jobs: Vec<Job>,
     /// The token of the latest attempt that the node has started.
     adopted: Token,
@@ -156,6 +157,7 @@ impl World {
                 changes: None,
                 view: None,
                 name: format!("n{node}"),
+                has_joined: false,
                 adopted: Token(0),
             };
             world.nodes.push(node);
@@ -218,6 +220,7 @@ impl World {
                 self.nodes[node].up = false;
                 self.nodes[node].jobs.clear();
                 self.nodes[node].session = SessionId(0);
+                self.nodes[node].has_joined = false;
                 self.seen.crashes += 1;
                 if self.has_generated_name(node) {
                     self.nodes[node].name = format!("generated{}", self.seen.crashes);
@@ -268,6 +271,7 @@ impl World {
                 spec: WorkerSpec {
                     kinds: vec!["work".to_owned()],
                     has_generated_name: self.has_generated_name(node),
+                    has_joined_before: std::mem::replace(&mut self.nodes[node].has_joined, true),
                     ..WorkerSpec::default()
                 },
                 now_ms,

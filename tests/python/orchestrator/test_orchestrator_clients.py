@@ -95,3 +95,20 @@ def test_generated_name_is_a_target_only_while_its_client_runs(member):
     wait_until(lambda: not workers(admin))
     assert list(admin.get("s")["watermarks"]) == ["named"]
     assert {run["target"] for run in admin.runs()} <= {"named"}
+
+
+def test_generated_name_that_returns_gets_its_watermark_back(member):
+    admin, started = member[0].orchestrator(), queue.Queue()
+    scope = {"each_node": {"max_parallel": 0}}
+    admin.schedule("s", "wait", every=0.2, scope=scope)
+    with tenure.connect(member[1], **PATIENT) as old, tenure.connect(member[1], **PATIENT) as new:
+        orch = work(old, started)
+        started.get(timeout=LIMIT)
+        admin.schedule("s", "wait", every=0.2, scope=scope, enabled=False)
+        watermark = admin.get("s")["watermarks"][old.node_id]
+        orch.close()
+        wait_until(lambda: not workers(admin))
+        for client in (old, new):
+            work(client, started)
+        wait_until(lambda: len(workers(admin)) == 2)
+        assert admin.get("s")["watermarks"] == {old.node_id: watermark}
