@@ -68,8 +68,8 @@ use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
 use crate::replication::{MigrationEvent, ReplicationOptions};
 use crate::sweep::sweep;
 
-/// Minimum number of crash points that the seeds of `make test-all PARTS=sim` must cover in total.
-const MIN_CRASH_POINTS: u64 = 10_000;
+/// Minimum mean number of crash points per seed. A total would depend on the length of the sweep.
+const MIN_CRASH_POINTS: u64 = 4;
 
 /// The kinds of promotion that the default seeds must cover together.
 const PROMOTIONS: [&str; 4] =
@@ -229,7 +229,8 @@ fn migrations_complete_or_roll_back_at_every_crash_point() {
             .filter(|step| !totals.contains_key(*step))
             .collect();
         assert!(missing.is_empty(), "no seed covered these cases: {missing:?}");
-        assert!(run_count < 1_000 || points >= MIN_CRASH_POINTS, "only {points} crash points");
+        let is_enough = run_count < 1_000 || points >= MIN_CRASH_POINTS * run_count;
+        assert!(is_enough, "only {points} crash points in {run_count} seeds");
     }
 }
 
