@@ -63,7 +63,7 @@ def test_migration_from_sentinel_loses_nothing(start_group, how):
 
     is_append_only = how.endswith("AOF")
     options = (*(APPEND_ONLY if is_append_only else SNAPSHOTS), "--enable-module-command", "yes")
-    group = start_group(*options, manager=Manager.SENTINEL, down_after_ms=30_000)
+    group = start_group(*options, manager=Manager.SENTINEL, timeout_ms=30_000)
     outcome = measure(group, migrate)
     assert (outcome.lost, outcome.two_primaries_s) == (0, 0), outcome
     group.kill(group.write("SET", "k", "v"))

@@ -36,6 +36,7 @@ BATCH = 20
 # Long enough for a careless switchover to complete, and below the lag limit.
 LAG_S = 2.0
 SLOW_COMMAND_S = 7
+DEBUG_COMMANDS = ("--enable-debug-command", "yes")
 
 
 @dataclass(frozen=True)
@@ -249,18 +250,21 @@ def never_promote(load: Workload, primary: str, _: float) -> None:
 
 @dataclass(frozen=True)
 class Scenario:
-    """A fault, and the configuration of the `RedisGroup` that it is injected into."""
+    """A fault, and the configuration of the `RedisGroup` that it is injected into.
+
+    ``timeout_ms`` is both Sentinel's ``down-after-milliseconds`` and Tenure's ``failure_timeout``.
+    """
 
     fault: Fault
     options: Sequence[str] = ()
     failsafe: bool = True
     proves_exits: bool = True
-    down_after_ms: int = FAILURE_TIMEOUT_MS
+    timeout_ms: int = FAILURE_TIMEOUT_MS
 
     def run(self, manager: Manager, seconds: float) -> Outcome:
         with tempfile.TemporaryDirectory(prefix="tenure-redis-") as directory:
-            settings = {"failsafe": self.failsafe, "down_after_ms": self.down_after_ms}
-            settings["proves_exits"] = self.proves_exits
+            settings = {"failsafe": self.failsafe, "proves_exits": self.proves_exits}
+            settings["timeout_ms"] = self.timeout_ms
             with RedisGroup(Path(directory), manager, *self.options, **settings) as group:
                 return measure(group, self.fault, seconds)
 
@@ -288,9 +292,9 @@ SCENARIOS = FAILOVERS | {
     "primary restarts while a replica is down, AOF": Scenario(
         restart_while_replica_down, APPEND_ONLY
     ),
-    # With less than its default timeout, Sentinel would fail over.
-    f"command of {SLOW_COMMAND_S} s": Scenario(
-        slow_command, ("--enable-debug-command", "yes"), down_after_ms=30_000
+    f"command of {SLOW_COMMAND_S} s": Scenario(slow_command, DEBUG_COMMANDS),
+    f"command of {SLOW_COMMAND_S} s, timeouts of 30 s": Scenario(
+        slow_command, DEBUG_COMMANDS, timeout_ms=30_000
     ),
 }
 

@@ -119,8 +119,9 @@ class RedisGroup:
     """The servers a, b and c, and their managers: Sentinels or members of a Tenure cluster.
 
     ``options`` are additional options of every server. Promises bypass the proxies, so only a group
-    without ``failsafe`` can be partitioned completely. ``down_after_ms`` is Sentinel's
-    ``down-after-milliseconds``. Without ``proves_exits``, a kill is like the loss of a machine.
+    without ``failsafe`` can be partitioned completely. ``timeout_ms`` sets Sentinel's
+    ``down-after-milliseconds`` and the group's ``failure_timeout``. Without ``proves_exits``, a
+    kill is like the loss of a machine.
     """
 
     def __init__(
@@ -132,9 +133,9 @@ class RedisGroup:
         layout: Layout = Layout.BESIDE_EACH_SERVER,
         failsafe: bool = True,
         proves_exits: bool = True,
-        down_after_ms: int = FAILURE_TIMEOUT_MS,
+        timeout_ms: int | None = None,
     ) -> None:
-        self.program, self._layout, self._down_after_ms = program, layout, down_after_ms
+        self.program, self._layout, self._timeout_ms = program, layout, timeout_ms
         self.directory, self.manager, self.options = directory, manager, options
         self._has_failsafe, self._proves_exits = failsafe, proves_exits
         self.unreachable: set[str] = set()
@@ -155,7 +156,8 @@ class RedisGroup:
                 self.start(name)
             if self.manager is Manager.TENURE:
                 self.start_tenure()
-                create_group(self.operator, NAMES)
+                timeout = self._timeout_ms and self._timeout_ms / 1_000
+                create_group(self.operator, NAMES, failure_timeout=timeout)
             else:
                 self.start_sentinels()
             self.wait_converged()
@@ -262,6 +264,7 @@ class RedisGroup:
     def start_sentinels(self) -> None:
         # A Sentinel queries the primary for its replicas only every 10 s.
         primary = self.network.public[self.wait_converged()].replace(":", " ")
+        down_after_ms = self._timeout_ms or FAILURE_TIMEOUT_MS
         for name in MANAGERS:
             host, port = self.address(name).split(":")
             (self.directory / f"{name}.conf").write_text(
@@ -269,7 +272,7 @@ class RedisGroup:
                 f"sentinel announce-ip {host}\n"
                 f"sentinel announce-port {self.network.public[name].split(':')[1]}\n"
                 f"sentinel monitor {GROUP} {primary} 2\n"
-                f"sentinel down-after-milliseconds {GROUP} {self._down_after_ms}\n"
+                f"sentinel down-after-milliseconds {GROUP} {down_after_ms}\n"
                 f"sentinel failover-timeout {GROUP} 5000\n"
             )
         self.start_managers()
