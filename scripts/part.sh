@@ -183,13 +183,8 @@ case $1 in
     ;;
   orchestrator)
     make python
-    status=0
-    sweep 10 scripts/simulate.py orchestrator jobs || status=1
-    TENURE_KILLS=${KILLS:-50} "${pytest[@]}" -q -s --timeout 0 \
-      tests/python/orchestrator/test_orchestrator_kills.py || status=1
-    TENURE_SECONDS=$((60 * ${MINUTES:-5})) "${pytest[@]}" -q -s --timeout 0 \
-      tests/python/orchestrator/test_orchestrator_faults.py || status=1
-    exit $status
+    TENURE_KILLS=${KILLS:-50} TENURE_SECONDS=$((60 * ${MINUTES:-5})) "${pytest[@]}" -q -s \
+      --timeout 0 tests/python/orchestrator/test_orchestrator_{kills,faults}.py
     ;;
   *)
     echo "cannot run the part '$1': it does not exist; \`make help\` lists the parts" >&2

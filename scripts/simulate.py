@@ -36,7 +36,12 @@ class Simulator:
     share: int = 1
 
 
+# Most defects were found by the first two, which get half of the time. The longest start first.
 SIMULATORS = {
+    "groups": Simulator(
+        "sim::replication::liveness::group_serves_although_servers_never_return", 15
+    ),
+    "orchestrator": Simulator("orchestrator::fault_injection::guarantees_hold_under_faults", 8),
     "deployment": Simulator("sim::deployment::tests::random_faults_leave_the_core_live", 6),
     "lingering": Simulator(
         "sim::deployment::tests::random_lingering_faults_lose_no_more_than_claimed", 3
@@ -51,10 +56,8 @@ SIMULATORS = {
     ),
     "clock-drift": Simulator("sim::runs::unbounded_clock_drift"),
     "restarts": Simulator("sim::runs::single_member_restarts_faster_than_leases_expire"),
-    "groups": Simulator("sim::replication::liveness::group_serves_although_servers_never_return"),
     "catalog": Simulator("sim::catalog::hosts_use_at_most_two_adjacent_versions"),
-    "orchestrator": Simulator("orchestrator::fault_injection::guarantees_hold_under_faults"),
-    "jobs": Simulator("orchestrator::progress::due_job_starts_or_is_reported"),
+    "jobs": Simulator("orchestrator::progress::due_job_starts_or_is_reported", 2),
 }
 
 
