@@ -1,4 +1,4 @@
-# Runs every part of `make test-all` as a job of its own. Each job draws a new seed.
+# Runs every part of `make test-all`, with new seeds. Parts that share a build share a job.
 name: nightly
 
 on:
@@ -11,47 +11,27 @@ permissions:
   contents: read
 
 jobs:
-  part:
-    name: ${{ matrix.part }}
+  parts:
+    name: ${{ matrix.build }}
     strategy:
       fail-fast: false
       matrix:
-        part:
-          - test
-          - lint
-          - variants
-          - slow
-          - slow-rust
-          - faults
-          - etcd
-          - sql
-          - browser
-          - valgrind
-          - asan
-          - tsan
-          - upgrade
-          - sim
-          - maintenance
-          - mutants
-          - models
-          - fuzz
-          - bench
-          - redis
-          - postgres
-          - kubernetes
-          - portable
-          - docs
-          - dist
-          - soak
-          - elections
-          - hostile
-          - orchestrator
+        # Each line of `runs` has the variables of one `make test-all`.
         include:
-          - { part: sim, variables: MINUTES=480 }
-          - { part: faults, variables: MINUTES=20 }
-          - { part: elections, variables: MINUTES=60 }
-          - { part: mutants, variables: MUTANTS=all }
-          - { part: fuzz, variables: FUZZ_SECONDS=60 }
+          - build: dev
+            runs: |
+              PARTS="test lint variants slow etcd sql browser valgrind upgrade models bench docs"
+              PARTS="redis postgres kubernetes maintenance soak hostile orchestrator"
+              PARTS=faults MINUTES=20
+              PARTS=elections MINUTES=60
+          - build: sim
+            runs: |
+              PARTS=slow-rust
+              PARTS=sim MINUTES=480
+          # These have builds of their own, and most of them also need the development build.
+          - build: others
+            runs: |
+              PARTS="asan tsan portable dist fuzz mutants" FUZZ_SECONDS=60 MUTANTS=all
     runs-on: ubuntu-latest
     container:
       image: rust:1.95-bookworm
@@ -69,4 +49,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: make test-all PARTS=${{ matrix.part }} ${{ matrix.variables }}
+      - name: make test-all
+        shell: bash
+        env:
+          RUNS: ${{ matrix.runs }}
+        run: printf %s "$RUNS" | xargs -L 1 make test-all

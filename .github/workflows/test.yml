@@ -13,7 +13,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test, lint, test-all PARTS=variants SEED=1]
+        # The lints have their own build.
+        target: [lint, 'test-all PARTS="test variants" SEED=1']
     runs-on: ubuntu-latest
     # `make test` installs its Debian packages when it runs as root.
     container:

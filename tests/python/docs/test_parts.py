@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import runpy
+import shlex
 
 import yaml
 
@@ -27,4 +29,13 @@ def test_every_part_is_listed_and_runs_nightly() -> None:
     makefile = (ROOT / "Makefile").read_text().replace("\\\n", "")
     assert set(" ".join(re.findall(r"PARTS [?:]= (.*)", makefile)).split()) == parts
     workflow = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())
-    assert set(workflow["jobs"]["part"]["strategy"]["matrix"]["part"]) == parts
+    jobs = workflow["jobs"]["parts"]["strategy"]["matrix"]["include"]
+    variables = [variable.split("=") for job in jobs for variable in shlex.split(job["runs"])]
+    nightly = " ".join(value for name, value in variables if name == "PARTS").split()
+    assert sorted(nightly) == sorted(parts)
+
+
+def test_groups_and_orchestrator_get_half_of_the_simulation_time() -> None:
+    simulators = runpy.run_path(str(ROOT / "scripts/simulate.py"))["SIMULATORS"]
+    shares = {name: simulator.share for name, simulator in simulators.items()}
+    assert 2 * (shares["groups"] + shares["orchestrator"]) >= sum(shares.values())
