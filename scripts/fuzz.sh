@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs libFuzzer on every decoder and on the C API. Usage: fuzz.sh SECONDS [TARGET ...]
+# Runs libFuzzer on the decoders and on the C API. Usage: fuzz.sh SECONDS [TARGET ...]
 # Works on the stable toolchain, because LLVM's own pass adds the instrumentation. A failing input
 # is saved in tests/fuzz/corpus/TARGET, where it becomes a regression test.
 set -euo pipefail

@@ -137,9 +137,10 @@ case $1 in
     ;;
   models)
     setup
-    "$python" tests/models/failsafe.py
-    "$python" tests/models/failover.py
-    passed "every state"
+    for model in failsafe failover; do
+      "$python" "tests/models/$model.py"
+      echo "RESULT passed $model: every state"
+    done
     ;;
   fuzz)
     setup native

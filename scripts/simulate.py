@@ -143,13 +143,15 @@ def main() -> int:
         options = ["--include-ignored", "--nocapture", "--exact", test]
         print(f"{name}: running for {seconds:.0f} s", flush=True)
         result = sweep([binaries[test], *options], arguments.seed, seconds, LOGS / name)
+        failures = [f"{seeds.start}..{seeds.stop}" for seeds in result.failures]
         print(
-            f"RESULT {'failed' if result.failures else 'passed'} {name}: {len(result.seeds):,} "
-            f"seeds from {arguments.seed}, in {result.cpu_seconds / 60:.1f} CPU-minutes",
+            f"RESULT {'failed' if failures else 'passed'} {name}: {len(result.seeds):,} "
+            f"seeds from {arguments.seed}, in {result.cpu_seconds / 60:.1f} CPU-minutes"
+            + (f"; failed: {' '.join(failures)}" if failures else ""),
             flush=True,
         )
         command = " ".join([*CARGO_TEST, "--", *options])
-        return [f"TENURE_SEEDS={seeds.start}..{seeds.stop} {command}" for seeds in result.failures]
+        return [f"TENURE_SEEDS={seeds} {command}" for seeds in failures]
 
     with ThreadPoolExecutor(os.cpu_count()) as pool:
         replays = [replay for replays in pool.map(run, names) for replay in replays]

@@ -1,4 +1,4 @@
-//! Fuzz targets for every decoder of external input. `make test-all PARTS=fuzz` runs them under a
+//! Fuzz targets for the decoders of external input. `make test-all PARTS=fuzz` runs them under a
 //! fuzzer, and the unit tests run each one briefly with a seeded generator.
 //!
 //! A target must handle every input, by either accepting or rejecting it. A panic, an infinite loop

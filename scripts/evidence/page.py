@@ -10,14 +10,13 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
-from results import WHOLE_PART, Result, add, load
+from results import ROOT, WHOLE_PART, Result, add, load, product_digest, ranges, supersedes
 
 if sys.version_info >= (3, 11):
     import tomllib
 else:
     import tomli as tomllib
 
-ROOT = Path(__file__).resolve().parents[2]
 GUARANTEES = ROOT / "tests/evidence/guarantees.toml"
 RESULTS = ROOT / "tests/evidence/results.csv"
 PAGE = ROOT / "docs/internals/evidence.md"
@@ -30,8 +29,14 @@ INTRODUCTION = """\
 
 This page shows what checks each guarantee, and the latest result of each check. The names in
 parentheses are [parts](testing.md#tiers) of `make test-all`. Parts run separately, so each result
-has its own revision. [Testing](testing.md#recording-the-evidence) explains how to regenerate the
-page.
+has its own revision. A revision is marked *older* if the product has changed since.
+[Testing](testing.md#recording-the-evidence) explains how to regenerate the page.
+"""
+FAILURES_INTRODUCTION = """\
+## Failures
+
+A failure is listed until the same seeds pass. It also counts in the other tables, whatever other
+seeds have shown, unless it names the commit that fixed it and its check has run again.
 """
 PARTS_INTRODUCTION = """\
 ## All parts
@@ -53,7 +58,16 @@ def code(names: Iterable[str]) -> str:
 
 def revisions(results: Iterable[Result]) -> str:
     """Lists the revisions on which the results were obtained."""
-    return code(result.revision for result in results)
+    found = sorted({(result.revision, result.product) for result in results if result.revision})
+    return ", ".join(
+        f"`{revision}`" if product == product_digest() else f"`{revision}` (older)"
+        for revision, product in found
+    )
+
+
+def latest(results: list[Result]) -> list[Result]:
+    """Leaves out the failures after which their check has run again."""
+    return list({(result.part, result.check): result for result in results}.values())
 
 
 def extent(results: list[Result], unit: str | None) -> str:
@@ -85,8 +99,9 @@ def row_results(row: dict[str, Any], results: list[Result]) -> tuple[list[Result
         pattern: [r for r in in_parts if r.check != WHOLE_PART and fnmatchcase(r.check, pattern)]
         for pattern in row["checks"]
     }
-    found = list({result for matched in matches.values() for result in matched})
-    finished = {r.part for r in in_parts if r.check == WHOLE_PART and not r.is_aborted}
+    found = list(dict.fromkeys(result for matched in matches.values() for result in matched))
+    finished = {r.part for r in in_parts if r.check == WHOLE_PART}
+    finished -= {result.part for result in in_parts if result.is_aborted}
     # A part stops at its first failing step, and then has no results of the later steps.
     finished &= {result.part for result in found}
     missing_parts = [part for part in row["parts"] if part not in finished]
@@ -98,12 +113,13 @@ def feature_section(feature: dict[str, Any], results: list[Result]) -> str:
     rows = []
     for row in feature["row"]:
         found, missing = row_results(row, results)
+        omissions = f". Not covered: {row['omits']}" if "omits" in row else ""
         rows.append(
             [
                 row.get("guarantee", ""),
-                f"{row['by']} ({code(row['parts'])})",
+                f"{row['by']} ({code(row['parts'])}){omissions}",
                 row.get("faults", ""),
-                extent(found, row.get("unit")),
+                extent(latest(found), row.get("unit")),
                 revisions(found),
                 outcome(found, missing),
             ]
@@ -115,16 +131,16 @@ def feature_section(feature: dict[str, Any], results: list[Result]) -> str:
 def part_row(part: str, results: list[Result]) -> list[str]:
     """Describes the last run of a whole part, and the checks that have run since."""
     own = [result for result in results if result.part == part]
-    whole = next((result for result in own if result.check == WHOLE_PART), None)
-    checks = [result for result in own if result is not whole]
+    whole = next((result for result in latest(own) if result.check == WHOLE_PART), None)
+    checks = [result for result in own if result.check != WHOLE_PART]
     if failing := code(result.check for result in checks if result.failed):
         words = [f"**failing:** {failing}"]
     elif whole is None:
         words = [f"**only {len(checks)} of its checks have run**" if checks else "**not run**"]
-    elif whole.is_aborted:
+    elif any(result.is_aborted for result in own):
         words = ["**failed outside its checks**"]
     elif whole.failed:
-        words = [f"{whole.failed} of its {len(checks)} checks failed, and passed in a later run"]
+        words = [f"{whole.failed} of its checks failed, and were fixed or passed in a later run"]
     elif not any(result.passed for result in checks):
         words = ["**checked nothing**"]
     else:
@@ -135,12 +151,29 @@ def part_row(part: str, results: list[Result]) -> list[str]:
     return [f"`{part}`", variables, revisions(own), "; ".join(words)]
 
 
+def failure_row(result: Result) -> list[str]:
+    """Describes a failure, and its fix."""
+    seeds = [f"{s[0]}" if len(s) == 1 else f"{s[0]} to {s[-1]}" for s in ranges(result.seeds)]
+    check = "" if result.is_aborted else f"`{result.check}`"
+    fix = code(result.fixed_by.split()) or "**not fixed**"
+    return [f"`{result.part}`", check, result.extent, ", ".join(seeds), revisions([result]), fix]
+
+
 def render(guarantees: dict[str, Any], results: list[Result]) -> str:
     """Returns the page."""
+    failures = [failure_row(result) for result in results if result.is_failure]
+    header = ["part", "check", "extent", "seeds", "revision", "fixed by"]
+    failure_table = table(header, failures) if failures else "There are none.\n"
+    results = [
+        result
+        for index, result in enumerate(results)
+        if not (result.fixed_by and any(supersedes(new, result) for new in results[index + 1 :]))
+    ]
     features = [feature_section(feature, results) for feature in guarantees["feature"]]
     parts = [part_row(part, results) for part in guarantees["parts"]]
     summary = table(["part", "variables", "revision", "result"], parts)
-    return "\n".join([INTRODUCTION, *features, PARTS_INTRODUCTION, summary])
+    sections = [*features, FAILURES_INTRODUCTION, failure_table, PARTS_INTRODUCTION, summary]
+    return "\n".join([INTRODUCTION, *sections])
 
 
 def main() -> None:
@@ -153,7 +186,7 @@ def main() -> None:
             sys.exit(f"{PAGE.relative_to(ROOT)} is out of date; run `make evidence`")
         return
     for path in sorted(LOGS.glob("*.csv")):
-        print(f"evidence: adding the results of {path.stem}")
+        print(f"evidence: adding the results of {path.stem.partition('-')[2]}")
         add(RESULTS, load(path))
         path.unlink()
     PAGE.write_text(render(guarantees, load(RESULTS)), encoding="utf-8")

@@ -1,7 +1,8 @@
 """Records the results of one part of ``make test-all``, for the evidence page.
 
 A part consists of *checks*. A check is a Python test file or a Rust test module in one of the JUnit
-reports, or whatever a script names in a line ``RESULT passed|failed NAME: EXTENT`` of the log.
+reports, or whatever a script names in a line ``RESULT passed|failed NAME: EXTENT`` of the log. The
+extent of a sweep starts with ``N seeds from SEED``, and may end with ``; failed: FROM..TO ...``.
 """
 
 from __future__ import annotations
@@ -9,13 +10,24 @@ from __future__ import annotations
 import argparse
 import csv
 import dataclasses
+import functools
+import hashlib
 import os
 import re
+import subprocess
+import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 from xml.etree import ElementTree
 
+ROOT = Path(__file__).resolve().parents[2]
+PRODUCT = (
+    ".cargo Cargo.lock Cargo.toml bindings build.rs deploy include integrations programs "
+    "pyproject.toml python src :!*.md :!*/fuzz.rs :!*/tests.rs :!*/tests/* :!src/sim "
+    ":!src/sweep.rs :!src/waiting.rs"
+)
+"""Git's patterns for the files that users get, as opposed to tests, tools and documentation."""
 WHOLE_PART = "*"
 """Name of the result of a part in which nothing was left out. It counts the checks that failed."""
 SELECTORS = ("TESTS", "SIMULATORS", "TARGETS")
@@ -26,7 +38,7 @@ SETTINGS = "SEED MINUTES MUTANTS FUZZ_SECONDS SESSIONS CONNECTIONS KILLS OLD PRO
 
 @dataclasses.dataclass(frozen=True)
 class Result:
-    """The latest run of a check."""
+    """The latest run of a check, or an earlier one that has failed."""
 
     part: str
     check: str
@@ -36,6 +48,12 @@ class Result:
     skipped: int = 0
     extent: str = ""
     """The seeds, minutes or settings of the run. Empty if the counts of tests say it all."""
+    seeds: str = ""
+    """Ranges ``FROM..TO`` of the seeds that have failed, or else of those that have run."""
+    product: str = ""
+    """The `product_digest` of the revision."""
+    fixed_by: str = ""
+    """The commits that have fixed a failure. They are entered by hand."""
 
     @property
     def selection(self) -> tuple[str, str]:
@@ -44,8 +62,41 @@ class Result:
 
     @property
     def is_aborted(self) -> bool:
-        """Whether this is a whole part that has failed outside its checks, as in a build."""
+        """Whether this is a part that has failed outside its checks, as in a build."""
         return self.check == WHOLE_PART and not self.passed and not self.failed
+
+    @property
+    def is_failure(self) -> bool:
+        """Whether this has failed by itself. A whole part only counts its checks that have."""
+        return self.is_aborted or (self.failed > 0 and self.check != WHOLE_PART)
+
+    def without_seeds_of(self, later: Result) -> Result | None:
+        """Returns what remains of this failure after a later run, which has passed."""
+        passed = ranges(later.seeds)
+        remaining = [
+            f"{seeds.start}..{seeds.stop}"
+            for seeds in ranges(self.seeds)
+            if not any(seeds[0] in run and seeds[-1] in run for run in passed)
+        ]
+        if self.seeds and not remaining:
+            return None
+        return dataclasses.replace(self, seeds=" ".join(remaining))
+
+
+def ranges(seeds: str) -> list[range]:
+    """Parses `Result.seeds`."""
+    return [range(*map(int, text.split(".."))) for text in seeds.split()]
+
+
+@functools.cache
+def product_digest() -> str:
+    """Identifies the product in the source tree. Unlike a revision, it survives other changes."""
+    listing = ["git", "ls-files", "-z", "--", *PRODUCT.split()]
+    digest = hashlib.sha256()
+    for name in subprocess.check_output(listing, cwd=ROOT, text=True).split("\0"):
+        if (ROOT / name).is_file():
+            digest.update(f"{name}\0".encode() + (ROOT / name).read_bytes() + b"\0")
+    return digest.hexdigest()[:8]
 
 
 def load(path: Path) -> list[Result]:
@@ -54,19 +105,35 @@ def load(path: Path) -> list[Result]:
         return []
     with path.open(newline="") as file:
         _, *rows = csv.reader(file)
-    return [Result(*row[:3], *map(int, row[3:6]), row[6]) for row in rows]
+    return [Result(*row[:3], *map(int, row[3:6]), *row[6:]) for row in rows]
+
+
+def supersedes(new: Result, old: Result) -> bool:
+    """Returns whether a later result shows that the check of an earlier one has run again."""
+    is_whole_part = (new.part, new.check) == (old.part, WHOLE_PART)
+    return not new.is_aborted and (is_whole_part or new.selection == old.selection)
+
+
+def after(old: Result, results: list[Result]) -> Result | None:
+    """Returns what remains of an old result after a later run."""
+    if not old.is_failure:
+        return None if any(supersedes(new, old) for new in results) else old
+    reruns = [new for new in results if new.selection == old.selection]
+    if reruns and all(r.passed and not r.failed and r.skipped <= old.skipped for r in reruns):
+        return old.without_seeds_of(reruns[0])
+    return old
 
 
 def add(path: Path, results: list[Result]) -> None:
-    """Adds results to a file. A run of a whole part replaces all earlier results of that part."""
-    whole_parts = {result.part for result in results if result.check == WHOLE_PART}
-    rerun = {result.selection for result in results}
-    kept = [old for old in load(path) if old.part not in whole_parts and old.selection not in rerun]
-    latest = {(result.part, result.check): result for result in kept + results}
+    """Adds the results of a run. They replace earlier passes, and failures of the same seeds."""
+    kept = filter(None, (after(old, results) for old in load(path)))
+    added = sorted(results, key=lambda result: result.check)
     with path.open("w", newline="") as file:
         writer = csv.writer(file, lineterminator="\n")
         writer.writerow(field.name for field in dataclasses.fields(Result))
-        writer.writerows(dataclasses.astuple(latest[key]) for key in sorted(latest))
+        # The sort is stable, so the runs of a part stay in the order of their times.
+        ordered = sorted([*kept, *added], key=lambda result: result.part)
+        writer.writerows(map(dataclasses.astuple, ordered))
 
 
 def check_of(test: ElementTree.Element) -> str:
@@ -97,9 +164,12 @@ def read_reports(folder: Path, part: str, revision: str) -> Iterator[Result]:
 
 def read_log(log: str, part: str, revision: str) -> Iterator[Result]:
     """Returns the results that scripts have printed."""
-    for outcome, check, extent in re.findall(r"^RESULT (passed|failed) (.+?): (.+)", log, re.M):
+    for outcome, check, text in re.findall(r"^RESULT (passed|failed) (.+?): (.+)", log, re.M):
         passed = int(outcome == "passed")
-        yield Result(part, check, revision, passed, 1 - passed, extent=extent)
+        extent, _, seeds = text.partition("; failed: ")
+        if not seeds and (sweep := re.match(r"([\d,]+) seeds from (\d+)", extent)):
+            seeds = f"{sweep[2]}..{int(sweep[2]) + int(sweep[1].replace(',', ''))}"
+        yield Result(part, check, revision, passed, 1 - passed, extent=extent, seeds=seeds)
 
 
 def is_whole_run(part: str) -> bool:
@@ -110,7 +180,7 @@ def is_whole_run(part: str) -> bool:
 
 
 def main() -> None:
-    """Adds the results of a run to LOGS/PART.csv."""
+    """Writes the results of a run to LOGS/TIME-PART.csv."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("logs", type=Path, help="directory with PART.log and the reports in PART/")
     parser.add_argument("part")
@@ -120,15 +190,25 @@ def main() -> None:
     logs, part, revision = arguments.logs, arguments.part, arguments.revision
     log = (logs / f"{part}.log").read_text(errors="replace")
     results = [*read_reports(logs / part, part, revision), *read_log(log, part, revision)]
-    if is_whole_run(part):
-        failed = sum(result.failed > 0 for result in results)
+    failed = sum(result.failed > 0 for result in results)
+    is_aborted = arguments.outcome == "FAILED" and not failed
+    if is_whole_run(part) or is_aborted:
         passed = int(arguments.outcome == "passed" and not failed)
         # pytest's own lines have a count in brackets, and its reports have the same tests.
         skipped = len(set(re.findall(r"^SKIPPED [^\[].*", log, re.M)))
         names = filter(os.environ.get, SETTINGS.split())
         settings = " ".join(f"{name}={os.environ[name]}" for name in names)
         results.append(Result(part, WHOLE_PART, revision, passed, failed, skipped, settings))
-    add(logs / f"{part}.csv", results)
+    # A failure is recorded even if the source has changed during the run.
+    difference = ["git", "diff", "--name-only", revision, "--", *PRODUCT.split()]
+    product = "" if subprocess.check_output(difference, cwd=ROOT) else product_digest()
+    seed = int(os.environ["SEED"])
+    results = [
+        dataclasses.replace(result, seeds=result.seeds or f"{seed}..{seed + 1}", product=product)
+        for result in results
+    ]
+    # Each run has its own file, because `add` must see the runs one by one.
+    add(logs / f"{time.time_ns()}-{part}.csv", results)
 
 
 if __name__ == "__main__":

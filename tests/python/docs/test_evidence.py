@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -62,10 +63,14 @@ class Project:
         run(["git", *identity, "commit", "-qm", "test"], cwd=self.root)
         return run(["git", "rev-parse", "--short=8", "HEAD"], cwd=self.root).stdout.strip()
 
-    def page_after(self, part: str, command: str, **variables: str) -> str:
-        """Runs a part, and returns the regenerated page."""
+    def run_part(self, part: str, command: str, **variables: str) -> None:
         environment = {"PATH": os.environ["PATH"], "SEED": "7", "COMMAND": command, **variables}
         subprocess.run(["scripts/test-all.sh", part], cwd=self.root, env=environment, check=False)
+
+    def page_after(self, part: str, command: str, **variables: str) -> str:
+        """Runs a part, and returns the regenerated page."""
+        self.run_part(part, command, **variables)
+        environment = {"PATH": os.environ["PATH"]}
         run([sys.executable, "scripts/evidence/page.py"], cwd=self.root, env=environment)
         return (self.root / "docs/internals/evidence.md").read_text()
 
@@ -98,7 +103,71 @@ def test_failure_stays_until_its_file_has_passed(project):
     fixed = project.commit()
     page = project.page_after("slow", PYTEST, TESTS="tests/python/locks")
     assert f"| 2 tests | `{fixed}` | passed |" in page
-    assert "1 of its 2 checks failed, and passed in a later run" in page
+    assert "1 of its checks failed, and were fixed or passed in a later run" in page
+
+
+SWEEP = "echo 'RESULT failed members: 2,000 seeds from 7, in 1 min; failed: 9..10 50..51'; false"
+
+
+def simulation_row(page: str) -> str:
+    (row,) = (line for line in page.splitlines() if "| simulation " in line)
+    return row
+
+
+@pytest.mark.parametrize("variables", [{}, {"SIMULATORS": "members"}], ids=["whole", "selection"])
+def test_failure_stays_until_the_same_seeds_have_passed(project, variables):
+    first = project.commit()
+    project.page_after("sim", SWEEP)
+    for seeds, remaining in [("5,000 seeds from 51", "9, 50"), ("43 seeds from 7", "50")]:
+        project.commit()
+        page = project.page_after("sim", f"echo RESULT passed members: {seeds}", **variables)
+        assert simulation_row(page).endswith("| **1 failed** |")
+        assert f"| {remaining} | `{first}` | **not fixed** |" in page
+    project.commit()
+    page = project.page_after("sim", "echo RESULT passed members: 1 seeds from 50", **variables)
+    assert simulation_row(page).endswith("| passed |")
+    assert "not fixed" not in page
+
+
+@pytest.mark.parametrize("command", ["false", "echo RESULT failed members: a test; false"])
+def test_pass_with_another_seed_hides_no_failure_even_before_it_is_on_the_page(project, command):
+    project.commit()
+    project.run_part("sim", command)
+    page = project.page_after("sim", "echo RESULT passed members: a test", SEED="8")
+    assert "**not fixed**" in page
+    assert "| passed |" not in page
+
+
+def test_failure_that_names_its_fix_stays_listed(project):
+    first = project.commit()
+    project.page_after("sim", SWEEP)
+    results = project.root / "tests/evidence/results.csv"
+    results.write_text(re.sub(r"(50\.\.51,\w+,)", r"\1abcdef12", results.read_text()))
+    project.commit()
+    assert simulation_row(project.page_after("slow", "true")).endswith("| **1 failed** |")
+    project.commit()
+    page = project.page_after("sim", "echo RESULT passed members: 9 seeds from 99", SEED="99")
+    assert simulation_row(page).endswith("| passed |")
+    assert f"| 9, 50 | `{first}` | `abcdef12` |" in page
+
+
+def test_selection_that_fails_outside_its_checks_is_a_failure(project):
+    project.commit()
+    project.page_after("sim", "echo RESULT passed members: 9 seeds")
+    project.commit()
+    page = project.page_after("sim", "false", SIMULATORS="members")
+    assert "**failed outside its checks**" in page
+
+
+def test_result_is_older_only_once_the_product_has_changed(project):
+    project.write("src/lib.rs", "")
+    revision = project.commit()
+    project.page_after("sim", "echo RESULT passed members: 9 seeds")
+    for file in ("docs/index.md", "src/sim/mod.rs", "src/gate/tests/mod.rs", "src/lib.rs"):
+        project.write(file, "changed")
+        project.commit()
+        row = simulation_row(project.page_after("slow", "true"))
+        assert (f"`{revision}` (older)" in row) == (file == "src/lib.rs")
 
 
 def test_rerun_of_a_mutant_replaces_its_results_in_all_groups(project):

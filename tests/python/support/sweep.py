@@ -41,9 +41,12 @@ def sweep(run: Callable[[int, Path], None], description: str) -> int:
             shutil.rmtree(directory)
         if time.monotonic() >= start + 60 * options.minutes:
             break
+    failures = " ".join(f"{seed}..{seed + 1}" for seed in failed)
     print(
-        f"RESULT {'failed' if failed else 'passed'} {Path(sys.argv[0]).name}: seeds {options.seed} "
-        f"to {seed}, in {(time.monotonic() - start) / 60:.0f} minutes"
+        f"RESULT {'failed' if failed else 'passed'} {Path(sys.argv[0]).name}: "
+        f"{seed + 1 - options.seed} seeds from {options.seed}, "
+        f"in {(time.monotonic() - start) / 60:.0f} minutes"
+        + (f"; failed: {failures}" if failed else "")
     )
     for seed in failed:
         print(f"REPLAY {os.path.relpath(sys.executable)} {sys.argv[0]} --seed {seed}")
