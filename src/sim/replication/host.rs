@@ -76,6 +76,17 @@ pub struct HostGroup {
     is_link_closed: bool,
 }
 
+impl HostGroup {
+    /// Lets a primary follow the membership of its own epoch, but not that of a later one.
+    pub fn update_members(&mut self, row: &GroupRow) {
+        if let HostRole::Primary(epoch) = self.role
+            && (row.epoch() <= Some(epoch) || self.members.is_empty())
+        {
+            self.members = row.members();
+        }
+    }
+}
+
 /// How a callback misbehaves.
 #[derive(Clone, Copy, Debug)]
 pub enum CallbackFault {
@@ -509,9 +520,7 @@ impl Cluster {
         let row = process.driver.table().group(group);
         let (Some(row), Some(host)) = (row, process.hosts.get_mut(group)) else { return };
         let HostRole::Primary(epoch) = host.role else { return };
-        if row.epoch() <= Some(epoch) || host.members.is_empty() {
-            host.members = row.members();
-        }
+        host.update_members(row);
         let offsets = host.members.iter().map(|node| match *node == process.name {
             true => u64::MAX,
             false => process

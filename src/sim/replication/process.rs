@@ -590,9 +590,15 @@ impl Cluster {
     pub fn table_changed(&mut self, pid: Pid) {
         let Some(process) = self.process_mut(pid) else { return };
         let (driver, table) = (&process.driver, process.driver.table());
+        for (group, host) in &mut process.hosts {
+            if let Some(row) = table.group(group) {
+                host.update_members(row);
+            }
+        }
         let fences = table.migrations.values().filter(|row| {
-            row.step == MigrationStep::Fence
-                && driver.primary_epoch(table.group_name(row.group())).is_some()
+            // A deposed primary may see the fence before it has stepped down.
+            let epoch = driver.primary_epoch(table.group_name(row.group()));
+            row.step == MigrationStep::Fence && epoch.is_some() && epoch == row.primary_epoch
         });
         let fences: Vec<_> = fences.map(|row| (row.id, row.attempt)).collect();
         let registered = table.nodes.get(&process.name).and_then(|row| row.spec.process.exit_lock);

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::cluster::{Cluster, group_spec};
-use super::host::{CallbackFault, Disk, HostRole, OWN_DATA, Record};
+use super::host::{CallbackFault, Disk, HostRole, OWN_DATA, Record, StorageFault};
 use super::process::LEASE_TTL_US;
 use super::scenario::{SECOND, UNBOUNDED, one_group, spec};
 use crate::base::time::micros;
@@ -509,6 +509,22 @@ fn election_during_a_membership_change_needs_the_old_members_too() {
     );
     c.kill(0);
     c.assert_blocked();
+    c.assert_recovers_without_loss();
+}
+
+#[test]
+fn late_write_of_a_deposed_primary_needs_a_majority_of_its_last_members() {
+    let mut c = one_group(1, Async);
+    c.write_to(0, 1);
+    c.machines[0].storage_fault = Some(StorageFault::Hung);
+    c.write_to(0, 1);
+    // The new replica's last confirmation arrives before the new membership does.
+    c.machines[0].table_lag_until_us = c.now_us + SECOND;
+    let change = ReplicaChange::Add("n2".into());
+    c.execute(ReplicationCommand::ChangeReplica { group: "g1".into(), change }).unwrap();
+    c.run_until("the new replica", 5 * SECOND, |c| c.group().in_sync() == 2);
+    assert_eq!(c.await_promotion(), 1);
+    c.write_to(1, 1);
     c.assert_recovers_without_loss();
 }
 
