@@ -274,6 +274,32 @@ fn failover_loses_no_acknowledged_write() {
 }
 
 #[test]
+fn fence_applies_only_once_the_current_primary_has_seen_it() {
+    let mut c = Cluster::new(1, 4, ReplicationOptions::default());
+    c.enable_failsafe();
+    c.create_group(1, &[1, 2, 3], Async);
+    c.create_group(2, &[4], Async);
+    c.define("g1=0-3 g2=4-7");
+    c.await_convergence();
+    let old = c.primary_of("g1").unwrap();
+    let healed_us = c.now_us + 8_000_000;
+    c.machines[old].ledger_partition_until_us = healed_us;
+    c.machines[old].link_partition_until_us = healed_us;
+    // This change completes the old primary's watch. Its next watch returns the fence.
+    c.execute(ReplicationCommand::Pause("g2".into())).unwrap();
+    let new = c.await_promotion();
+    c.run_for(healed_us - 1_000_000 - c.now_us);
+    let id = c.execute(migrate("g2", 0, 0)).unwrap();
+    c.run_until("the fence", 1_000_000, |c| step_of(c, id) == Some(MigrationStep::Fence));
+    c.machines[new].paused_until_us = healed_us + 100_000;
+    c.run_for(healed_us + 50_000 - c.now_us);
+    let acks = c.checks.ack_count;
+    c.write_to(new, 1);
+    c.run_until("the acknowledgement", 1_000_000, |c| c.checks.ack_count > acks);
+    c.assert_recovers_without_loss();
+}
+
+#[test]
 fn cutover_and_unfence_are_mutually_exclusive() {
     let mut seen = BTreeSet::new();
     for seed in 0..12 {
