@@ -167,7 +167,7 @@ def read_log(log: str, part: str, revision: str) -> Iterator[Result]:
     for outcome, check, text in re.findall(r"^RESULT (passed|failed) (.+?): (.+)", log, re.M):
         passed = int(outcome == "passed")
         extent, _, seeds = text.partition("; failed: ")
-        if not seeds and (sweep := re.match(r"([\d,]+) seeds from (\d+)", extent)):
+        if not seeds and (sweep := re.match(r"([\d,]+) seeds? from (\d+)", extent)):
             seeds = f"{sweep[2]}..{int(sweep[2]) + int(sweep[1].replace(',', ''))}"
         yield Result(part, check, revision, passed, 1 - passed, extent=extent, seeds=seeds)
 

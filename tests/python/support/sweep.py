@@ -41,10 +41,11 @@ def sweep(run: Callable[[int, Path], None], description: str) -> int:
             shutil.rmtree(directory)
         if time.monotonic() >= start + 60 * options.minutes:
             break
+    count = seed + 1 - options.seed
     failures = " ".join(f"{seed}..{seed + 1}" for seed in failed)
     print(
         f"RESULT {'failed' if failed else 'passed'} {Path(sys.argv[0]).name}: "
-        f"{seed + 1 - options.seed} seeds from {options.seed}, "
+        f"{count} {'seed' if count == 1 else 'seeds'} from {options.seed}, "
         f"in {(time.monotonic() - start) / 60:.0f} minutes"
         + (f"; failed: {failures}" if failed else "")
     )
