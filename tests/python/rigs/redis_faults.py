@@ -232,7 +232,9 @@ def restart_while_replica_down(load: Workload, primary: str, _: float) -> None:
 
 
 def slow_command(load: Workload, primary: str, _: float) -> None:
-    load.group.call(primary, "DEBUG", "SLEEP", SLOW_COMMAND_S)
+    # A primary that was deposed meanwhile closes the connection.
+    with contextlib.suppress(redis.ConnectionError):
+        load.group.call(primary, "DEBUG", "SLEEP", SLOW_COMMAND_S)
 
 
 def never_promote(load: Workload, primary: str, _: float) -> None:
