@@ -85,9 +85,6 @@ pub struct Checks {
     /// Nodes that are allowed to keep the data of their former groups. Either a clone received the
     /// node's deletion commands, or an operator removed the node from the table while it was down.
     forgotten_nodes: BTreeSet<String>,
-    /// The group, round and name of each replica whose machine changed after the round's election
-    /// was decided. The election could not know the data of the new machine.
-    late_replicas: BTreeSet<(GroupId, u64, String)>,
     /// True if a process with failsafe keeps running once a clone has taken over its name.
     pub keeps_originals: bool,
 }
@@ -315,9 +312,6 @@ impl Cluster {
                 let (old, new) = (self.data(old, &group.name), self.data(new, &group.name));
                 self.checks.record_destruction(old, new);
                 self.checks.damaged_groups.insert(group.name.clone());
-                if matches!(group.phase, GroupPhase::Elected(_)) {
-                    self.checks.late_replicas.insert((group.id, group.round, name.clone()));
-                }
             }
         }
         for old in before.groups.values() {
@@ -363,8 +357,7 @@ impl Cluster {
         }
         let data_of = |node: &str| self.data(self.machine_of(node), &group.name);
         let counts = |replica: &&GroupReplica| {
-            (replica.in_sync || old.settings.mode == ReplicationMode::Async)
-                && !self.checks.late_replicas.contains(&(old.id, old.round, replica.node.clone()))
+            replica.in_sync || old.settings.mode == ReplicationMode::Async
         };
         let copies: Vec<_> = old.replicas.iter().filter(counts).map(|r| data_of(&r.node)).collect();
         let data = self.checks.initial_data[&group.epoch().unwrap()];
