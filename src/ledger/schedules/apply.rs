@@ -133,14 +133,12 @@ impl OrchestratorState {
         match self.schedules.get_mut(&schedule.id) {
             Some(entry) => {
                 // If the tick times have changed or the schedule is re-enabled, restart the
-                // schedule from now, so that it does not catch up on earlier ticks.
+                // schedule from now, so that it does not catch up on earlier ticks. The watermarks
+                // stay, because cluster time may step back below ticks that have started.
                 if calendar(&entry.definition) != calendar(schedule)
                     || (schedule.enabled && !entry.definition.enabled)
                 {
                     entry.created_ms = now_ms;
-                    // A later watermark stands for ticks that were started before cluster time
-                    // stepped back.
-                    entry.watermarks.retain(|_, watermark| *watermark > now_ms);
                 }
                 let kind_of_scope = |s: &Schedule| s.scope.as_ref().map(std::mem::discriminant);
                 if kind_of_scope(&entry.definition) != kind_of_scope(schedule) {

@@ -245,12 +245,16 @@ impl BareLedger {
     }
 
     fn define_per_node(&mut self, enabled: bool) {
+        self.define_per_node_at(enabled, START as i64);
+    }
+
+    fn define_per_node_at(&mut self, enabled: bool, now_ms: i64) {
         let schedule = json!({
             "id": "s", "scope": {"each_node": {"max_parallel": 0}}, "every_ms": 1_000,
             "enabled": enabled, "tasks": [{"kind": "work"}]
         });
         let schedule = Box::new(serde_json::from_value(schedule).unwrap());
-        self.orch(OrchOp::Define { schedule, expected: None, now_ms: START as i64 });
+        self.orch(OrchOp::Define { schedule, expected: None, now_ms });
     }
 
     /// Registers a worker with a new session. Later requests and claims are that worker's.
@@ -264,7 +268,9 @@ impl BareLedger {
     }
 
     fn watermark(&self) -> i64 {
-        self.watermarks()[self.target].as_i64().unwrap_or(START as i64)
+        let created_ms =
+            self.ledger.with_orchestrator(|state| state.schedule("s").unwrap().created_ms);
+        self.watermarks()[self.target].as_i64().unwrap_or(created_ms)
     }
 
     /// Runs a tick at its time, if the ledger lets it start.
@@ -505,4 +511,25 @@ fn shortened_history_does_not_count_as_complete() {
     assert!(bare.try_run(start + 101_000));
     bare.join("c", WorkerSpec::default(), start + 100_000);
     assert!(!bare.try_run(start + 1_000));
+}
+
+// G1: the schedule restarts under the wrong time, after the ticks that it started early.
+#[test]
+fn schedule_that_was_enabled_again_repeats_no_tick_that_it_started_early() {
+    let start = START as i64;
+    for (count, is_in_history) in [(3, true), (150, false)] {
+        let mut bare = BareLedger::per_node();
+        bare.target = "a";
+        for n in 0..count {
+            assert!(bare.try_run(start + HOUR_MS + n * 1_000));
+        }
+        bare.define_per_node_at(false, start + 2 * HOUR_MS);
+        bare.define_per_node_at(true, start + 2 * HOUR_MS);
+        assert!(!bare.try_run(start + 2 * HOUR_MS - 1_000), "it catches up on no earlier tick");
+        bare.orch(OrchOp::Time { now_ms: start + 5_000 });
+        assert_eq!(bare.try_run(start + 6_000), is_in_history);
+        bare.orch(OrchOp::Time { now_ms: start + 2 * HOUR_MS });
+        assert!(!bare.try_run(start + HOUR_MS), "{count}");
+        assert!(bare.try_run(start + HOUR_MS + count * 1_000), "{count}");
+    }
 }
