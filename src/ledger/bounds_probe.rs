@@ -372,7 +372,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "group",
         max: GROUP_NAME_MAX,
-        op: |n| replication(ReplicationOp::Dropped(text(n))),
+        op: |n| replication(ReplicationOp::Dropped { group: text(n), rev: 1 }),
     },
     BoundedField {
         name: "primary",

@@ -595,7 +595,8 @@ impl ReplicationDriver {
         if self.is_registered()
             && let Some(node) = table.nodes.get(&self.name)
         {
-            let names = table.groups_of(&self.name).map(|group| &group.name).chain(&node.drops);
+            let names =
+                table.groups_of(&self.name).map(|group| &group.name).chain(node.drops.keys());
             for name in names {
                 if !self.groups.contains_key(name) && self.registration.host(Some(name)).is_some() {
                     self.groups.insert(name.clone(), ReplicaMachine::new(name));

@@ -760,7 +760,7 @@ impl TableView<'_> {
             labels: spec.labels.clone(),
             groups: self.table.groups_of(&node.name).map(|group| group.name.clone()).collect(),
             primary_of: primary_of.map(|(group, _)| group.clone()).collect(),
-            dropping: node.drops.clone(),
+            dropping: node.drops.keys().cloned().collect(),
             has_data: spec.hosts.iter().any(|host| host.has_data),
             position: host.position.and_then(ReplicaPosition::log),
             priority: host.priority,

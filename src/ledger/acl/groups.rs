@@ -75,7 +75,7 @@ impl AclTable {
                 }
                 Ok(())
             }
-            ReplicationOp::Leave(_) | ReplicationOp::Dropped(_) => {
+            ReplicationOp::Leave(_) | ReplicationOp::Dropped { .. } => {
                 self.unless_own(sender, || self.require_server(client, []))
             }
             ReplicationOp::Report { reports, .. } => sender.ledger.with_table(|table| {
@@ -269,7 +269,7 @@ impl VisibleRows<'_> {
                     let is_visible = |group: Option<&str>| group.is_none_or(|g| self.has_group(g));
                     node.spec.hosts.retain(|host| is_visible(host.group.as_deref()));
                     node.spec.errors.retain(|error| is_visible(error.group.as_deref()));
-                    node.drops.retain(|group| self.has_group(group));
+                    node.drops.retain(|group, _| self.has_group(group));
                 }
                 self.has_node(node)
             }

@@ -89,7 +89,7 @@ fn component_event(op: &ComponentOp) -> Option<HistoryEvent> {
             ReplicationOp::Join { .. }
             | ReplicationOp::Leave(_)
             | ReplicationOp::Observe(_)
-            | ReplicationOp::Dropped(_)
+            | ReplicationOp::Dropped { .. }
             | ReplicationOp::Report { .. }
             | ReplicationOp::OpenElection { .. }
             | ReplicationOp::Primary { .. },

@@ -21,7 +21,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(u32::MAX as u64);
 pub(super) fn check_op(op: &ReplicationOp) -> Result<()> {
     match op {
         ReplicationOp::Join { spec, .. } => spec.check(),
-        ReplicationOp::Dropped(group) => check_bytes("group", group, GROUP_NAME_MAX),
+        ReplicationOp::Dropped { group, .. } => check_bytes("group", group, GROUP_NAME_MAX),
         ReplicationOp::Report { reports, .. } => {
             check_count("reports", reports.len(), REPORTS_MAX)?;
             reports.iter().try_for_each(|report| {

@@ -111,7 +111,15 @@ pub enum ReplicationOp {
     /// Records that the calling node has deleted its data for the named group, which the node has
     /// left.
     #[n(2)]
-    Dropped(#[n(0)] String),
+    Dropped {
+        /// Name of the group.
+        #[n(0)]
+        group: String,
+        /// The group's entry in [`super::NodeRow::drops`]. A delayed operation must not cancel a
+        /// later deletion.
+        #[n(1)]
+        rev: u64,
+    },
     /// Records the calling node's log positions.
     #[n(3)]
     Report {

@@ -420,7 +420,7 @@ impl ReplicationState {
             // pending deletions may thus be wrong, so discard them.
             node.spec.process = ProcessIdentity::default();
             node.watcher = None;
-            node.drops = Vec::new();
+            node.drops.clear();
             node.changed_rev = rev;
             for host in &mut node.spec.hosts {
                 host.id = ReplicaId::default();
@@ -803,7 +803,9 @@ impl Component for ReplicationState {
                         change.observe(requester.ok().map(|(session, _)| session), observations)
                     }
                     ReplicationOp::Leave(process) => change.leave(requester?.1, *process),
-                    ReplicationOp::Dropped(group) => change.record_drop(requester?.1, group),
+                    ReplicationOp::Dropped { group, rev } => {
+                        change.record_drop(requester?.1, group, *rev)
+                    }
                     ReplicationOp::Report { process, seq, seen_rev, reports } => {
                         change.report(requester?, *process, *seq, *seen_rev, reports)
                     }

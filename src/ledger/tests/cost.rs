@@ -266,8 +266,8 @@ fn operations() -> Vec<CostRow<Op>> {
             probe::replication(ReplicationOp::OpenElection {
                 group: GroupId(1), round: 1, is_ledger_slow: false,
             });
-        Component(C::Replication(ReplicationOp::Dropped(_))) =>
-            probe::replication(ReplicationOp::Dropped(text()));
+        Component(C::Replication(ReplicationOp::Dropped { .. })) =>
+            probe::replication(ReplicationOp::Dropped { group: text(), rev: 1 });
         Component(C::Replication(ReplicationOp::Observe(_))) =>
             probe::replication(ReplicationOp::Observe(vec![ProcessObservation {
                 node: text(), lock: ExitLock::default(), state: ProcessState::Exited,

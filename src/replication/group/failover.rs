@@ -811,20 +811,23 @@ impl ReplicaMachine {
         if self.has_stopped || !context.can_call(&self.pacer) {
             return;
         }
-        let node = context.table.nodes.get(context.name);
-        let must_drop = is_removed
-            && context.session.is_some()
-            && node.is_some_and(|node| node.is_dropping(&self.name));
-        let group = self.name.clone();
-        let is_idle = !context.calls.running().any(|call| call.name_and_group().1 == Some(&group));
         if !matches!(self.host, HostRole::Initial | HostRole::Detached) {
             if context.is_due(self.next_follow) {
                 self.change_role(HostRole::Detached, context);
             }
-        } else if !must_drop {
+            return;
+        }
+        let group = self.name.clone();
+        let is_idle = !context.calls.running().any(|call| call.name_and_group().1 == Some(&group));
+        let may_drop = is_removed && context.session.is_some();
+        let node = context.table.nodes.get(context.name).filter(|_| may_drop);
+        let Some(&rev) = node.and_then(|node| node.drops.get(&group)) else {
             self.is_done = is_removed && is_idle;
-        } else if self.is_dropped {
-            context.submit(&mut self.pacer, ReplicaCall::Dropped, ReplicationOp::Dropped(group));
+            return;
+        };
+        if self.is_dropped {
+            let op = ReplicationOp::Dropped { group, rev };
+            context.submit(&mut self.pacer, ReplicaCall::Dropped, op);
         } else if is_idle {
             self.sampler = PositionSampler::default();
             let call = HostCall::DropGroup { group };

@@ -146,11 +146,11 @@ impl TableChange<'_> {
         Ok(self.done())
     }
 
-    /// Records that a node has deleted its data for a group that the node has left.
-    pub(crate) fn record_drop(&mut self, name: &str, group: &str) -> ChangeResult {
+    /// Records that a node has deleted its data for a group that it left at the revision `rev`.
+    pub(crate) fn record_drop(&mut self, name: &str, group: &str, rev: u64) -> ChangeResult {
         let mut node = self.table().nodes.get(name).cloned().ok_or(ReplicationRejection::NoNode)?;
-        if node.is_dropping(group) {
-            node.drops.retain(|other| other != group);
+        if node.drops.get(group) == Some(&rev) {
+            node.drops.remove(group);
             self.put_node(node);
         }
         Ok(self.done())
@@ -164,7 +164,7 @@ impl TableChange<'_> {
         // Before the group's first promotion, any data on the node predates the group, so keep it.
         let has_group_data = group.last_promotion.is_some() && node.spec.stores_shards();
         if has_group_data && node.drops.len() < crate::ledger::replication::DROPS_MAX {
-            node.drops.push(group.name.clone());
+            node.drops.insert(group.name.clone(), self.rev);
         }
         let is_empty = self.table().groups_of(name).next().is_none();
         if let Some(index) = node.spec.host_index(&group.name) {

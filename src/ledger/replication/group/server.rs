@@ -238,10 +238,10 @@ pub struct NodeRow {
     /// Administrative state.
     #[n(3)]
     pub state: NodeState,
-    /// Former groups whose data the node has yet to delete. The node cannot rejoin a group before
-    /// it has deleted that group's data.
+    /// Former groups whose data the node has yet to delete, each with the table revision at which
+    /// the node left. The node cannot rejoin a group before it has deleted that group's data.
     #[n(4)]
-    pub drops: Vec<String>,
+    pub drops: BTreeMap<String, u64>,
     /// Table revision at which the row last changed, ignoring changes to its callback errors.
     #[n(5)]
     pub rev: u64,
@@ -289,6 +289,6 @@ impl NodeRow {
 
     /// Returns whether the node has yet to delete the data of its former replica of `group`.
     pub fn is_dropping(&self, group: &str) -> bool {
-        self.drops.iter().any(|name| name == group)
+        self.drops.contains_key(group)
     }
 }

@@ -39,6 +39,11 @@ fn change_replica(node: &str, replaces: &str) -> ReplicationCommand {
     ReplicationCommand::ChangeReplica { group: "g1".into(), change }
 }
 
+/// Returns the operation with which a node reports that it has deleted a group's data.
+fn dropped(c: &TableFixture, node: &str, group: &str) -> ReplicationOp {
+    ReplicationOp::Dropped { group: group.into(), rev: c.table().nodes[node].drops[group] }
+}
+
 #[test]
 fn admission_is_rejected_if_the_group_has_changed() {
     let mut c = two_groups();
@@ -110,13 +115,28 @@ fn removed_replica_occupies_its_node_until_the_data_is_dropped() {
     let id = c.execute(change_replica("", "n2")).unwrap();
     c.propose(1, PrimaryOp::RemoveReplica(id)).unwrap();
     c.restart("n2");
-    assert_eq!(c.table().nodes["n2"].drops, ["g1"], "a pending drop survives a restart");
+    assert!(c.table().nodes["n2"].is_dropping("g1"), "a pending drop survives a restart");
     assert_eq!(c.execute(change_replica("n2", "")), Err(ReplicationRejection::StillDropping));
     assert_eq!(
         c.create(3, &["n2"], GroupSpec::default()),
         Err(ReplicationRejection::StillDropping)
     );
-    c.submit("n2", ReplicationOp::Dropped("g1".into())).unwrap();
+    c.submit("n2", dropped(&c, "n2", "g1")).unwrap();
+    c.execute(change_replica("n2", "")).unwrap();
+}
+
+#[test]
+fn delayed_report_of_a_deletion_does_not_cancel_the_next_one() {
+    let mut c = two_groups();
+    let id = c.execute(change_replica("", "n2")).unwrap();
+    c.propose(1, PrimaryOp::RemoveReplica(id)).unwrap();
+    let first = dropped(&c, "n2", "g1");
+    c.submit("n2", first.clone()).unwrap();
+    let id = c.execute(change_replica("n2", "")).unwrap();
+    c.execute(ReplicationCommand::Abort(id)).unwrap();
+    c.submit("n2", first).unwrap();
+    assert_eq!(c.execute(change_replica("n2", "")), Err(ReplicationRejection::StillDropping));
+    c.submit("n2", dropped(&c, "n2", "g1")).unwrap();
     c.execute(change_replica("n2", "")).unwrap();
 }
 
@@ -338,7 +358,7 @@ fn aborted_replica_change_is_rolled_back() {
     assert_eq!(c.table().groups[&GroupId(1)].replicas, before.replicas);
     // Once the new replica is in sync, an abort completes only when the primary removes that
     // replica.
-    c.submit("n5", ReplicationOp::Dropped("g1".into())).unwrap();
+    c.submit("n5", dropped(&c, "n5", "g1")).unwrap();
     let id = c.execute(replace()).unwrap();
     c.admit(1, "n5").unwrap();
     assert_eq!(
@@ -427,8 +447,8 @@ fn incremental_copy_matches_the_table() {
             5 => _ = c.execute(ReplicationCommand::Switchover { group, node }),
             6 => {
                 c.restart(&node);
-                for group in c.table().nodes[&node].drops.clone() {
-                    c.submit(&node, ReplicationOp::Dropped(group)).unwrap();
+                for (group, rev) in c.table().nodes[&node].drops.clone() {
+                    c.submit(&node, ReplicationOp::Dropped { group, rev }).unwrap();
                 }
             }
             _ if c.primary(number).is_empty() => c.fail_over(number),
