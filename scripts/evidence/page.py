@@ -151,17 +151,19 @@ def part_row(part: str, results: list[Result]) -> list[str]:
     return [f"`{part}`", variables, revisions(own), "; ".join(words)]
 
 
-def failure_row(result: Result) -> list[str]:
-    """Describes a failure, and its fix."""
+def failure_row(result: Result, causes: dict[str, str]) -> list[str]:
+    """Describes a failure, and its fix or else its cause."""
     seeds = [f"{s[0]}" if len(s) == 1 else f"{s[0]} to {s[-1]}" for s in ranges(result.seeds)]
     check = "" if result.is_aborted else f"`{result.check}`"
-    fix = code(result.fixed_by.split()) or "**not fixed**"
+    cause = f": {causes[result.seeds]}" if result.seeds in causes else ""
+    fix = code(result.fixed_by.split()) or f"**not fixed**{cause}"
     return [f"`{result.part}`", check, result.extent, ", ".join(seeds), revisions([result]), fix]
 
 
 def render(guarantees: dict[str, Any], results: list[Result]) -> str:
     """Returns the page."""
-    failures = [failure_row(result) for result in results if result.is_failure]
+    causes = guarantees.get("causes", {})
+    failures = [failure_row(result, causes) for result in results if result.is_failure]
     header = ["part", "check", "extent", "seeds", "revision", "fixed by"]
     failure_table = table(header, failures) if failures else "There are none.\n"
     results = [
