@@ -168,15 +168,8 @@ fn random_groups(seed: u64) -> Cluster {
 /// the determinism check.
 fn simulate(seed: u64) -> (CrashPoints, (u64, u64, u64)) {
     let mut c = random_groups(seed);
-    // Faults beyond the progress guarantee can block every group from the start. Such a round has
-    // too few writes to test anything, so another one follows.
-    for _ in 0..2 {
-        c.start_writers(30_000);
-        c.run_with_faults(15_000_000);
-        if c.checks.ack_count > 20 {
-            break;
-        }
-    }
+    c.start_writers(30_000);
+    c.run_with_faults(15_000_000);
     let done =
         c.table.history.iter().filter(|finished| finished.end == MigrationOutcome::Done).count();
     println!(
