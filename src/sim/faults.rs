@@ -72,6 +72,15 @@ impl FaultInjector {
         self.rng.below(self.hosts.len() as u64) as usize
     }
 
+    fn random_process(&mut self) -> (usize, Arc<NodeProcess>) {
+        loop {
+            let i = self.random_host();
+            if let Some(process) = self.hosts[i].process.clone() {
+                return (i, process);
+            }
+        }
+    }
+
     /// Starts a process and its workload on a machine that is not running a process.
     pub async fn boot(&mut self, i: usize) {
         let (world, host) = (self.world.clone(), &mut self.hosts[i]);
@@ -356,12 +365,7 @@ impl FaultInjector {
     /// Releases a lock on a machine that is cut off until the release has returned. The host does
     /// not repeat the release, so only the node's own retry can free the lock.
     pub async fn release_during_partition(&mut self, name: &str) {
-        let (i, process) = loop {
-            let i = self.random_host();
-            if let Some(process) = self.hosts[i].process.clone() {
-                break (i, process);
-            }
-        };
+        let (i, process) = self.random_process();
         let (session, key) = (process.node.session(), name.as_bytes());
         let (sender, response) = oneshot::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
@@ -371,6 +375,22 @@ impl FaultInjector {
         let (sender, response) = oneshot::channel();
         session.submit_release(key, token, Box::new(move |r| drop(sender.send(r)))).unwrap();
         _ = response.await.unwrap();
+        self.net.heal();
+    }
+
+    /// Attempts an acquisition on a machine that can send, but receives nothing until the attempt
+    /// has failed. The host has no grant to release, so only the node's own cancellation can free
+    /// the lock.
+    pub async fn acquire_without_response(&mut self, name: &str) {
+        let (i, process) = self.random_process();
+        for other in &self.names {
+            self.net.update_link(other, &self.names[i], |link| link.is_cut = true);
+        }
+        let (session, key) = (process.node.session(), name.as_bytes());
+        let (sender, response) = oneshot::channel();
+        let done = Box::new(move |result| drop(sender.send(result)));
+        session.submit_attempt(key, &LockOptions::default(), Some(Duration::ZERO), done).unwrap();
+        response.await.unwrap().unwrap_err();
         self.net.heal();
     }
 

@@ -177,6 +177,9 @@ async fn run_phases(world: &Arc<World>, injector: &mut FaultInjector) {
     // After 10 s, the audit of orphans would free the lock even if the release were not retried.
     let is_free = durable_client.await_free("released", RECOVERY_TIMEOUT).await;
     assert!(is_free, "a lock that was released during a partition is still held");
+    injector.acquire_without_response("abandoned").await;
+    let is_free = durable_client.await_free("abandoned", RECOVERY_TIMEOUT).await;
+    assert!(is_free, "a lock whose acquisition has failed is still held");
     *world.stopped.lock().unwrap() = true;
     for client in clients {
         client.await.unwrap();
