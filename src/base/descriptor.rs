@@ -3,7 +3,8 @@
 //! Some hosts close every descriptor above 2 when they daemonise or spawn a program. The next file
 //! that the host opens reuses one of those descriptor numbers, so the library would write into the
 //! host's file. Each use therefore checks the device and inode first. The check costs one fstat(2),
-//! which takes under a microsecond.
+//! which takes under a microsecond. It cannot protect a file that takes the number between the
+//! check and the use.
 
 #![allow(unsafe_code)]
 

@@ -45,8 +45,9 @@
 //!
 //! File descriptors. While a node is open, close only descriptors that you opened yourself. In
 //! particular, do not call closefrom(3). If the host closes the files of a durable node, the node
-//! detects that. The node is then poisoned, and does not write to other files that reuse the
-//! descriptor numbers. There is no such protection for network connections.
+//! detects that and is poisoned. It checks a descriptor before each use, so a file that reuses
+//! the number is at risk only from an operation that is already under way. There is no such
+//! protection for network connections.
 //!
 //! Process state. The library's threads are named `tenure-*` and block asynchronous signals. The
 //! library installs no signal handlers, never writes to descriptors 0 to 2, keeps its own
