@@ -118,7 +118,7 @@ struct EventSubscription {
     listener: EventListener,
 }
 
-/// Where callbacks run: on a library thread, or on a host thread that polls the eventfd.
+/// Where callbacks run: on a library thread, or on a host thread that polls a descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DeliveryMode {
     Thread,

@@ -1,12 +1,14 @@
 /* The library inside a host process: its threads, its descriptors, fork(), and an exit without a
  * close.
- * Usage: process threads | fds DIRECTORY | closed DIRECTORY | fork [ignored | rejected] | exit */
+ * Usage: process threads | fds DIRECTORY | closed DIRECTORY | replaced | fork [ignored | rejected]
+ *        | exit */
 #include <dirent.h>
 #include <fcntl.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <pthread.h>
 #include <signal.h>
+#include <sys/eventfd.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
@@ -191,6 +193,22 @@ static int closed(const char* directory) {
   return 0;
 }
 
+/* An eventfd of the host takes the number of the event descriptor. All eventfds share one inode, so
+ * the library could not tell it from an eventfd of its own. */
+static int replaced(void) {
+  tenure_node node = open_node("delivery", "fd", NULL);
+  int fd, done = 0;
+  eventfd_t count;
+  OK(tenure_node_event_fd(node, &fd, err));
+  CHECK(dup2(eventfd(2, EFD_NONBLOCK), fd) == fd);
+  OK(tenure_session_acquire_async(session_of(node), text("k"), NULL, 0, on_done, &done, NULL, err));
+  WAIT_UNTIL(tenure_node_dispatch(node, 1, NULL, NULL) == TENURE_OK && done);
+  OK(tenure_node_close(node, TENURE_FOREVER, err));
+  tenure_node_free(node);
+  CHECK(eventfd_read(fd, &count) == 0 && count == 2);
+  return 0;
+}
+
 /* Simulates a kernel that does not wipe memory on fork(). madvise() then either fails (Linux before
  * 4.14) or wrongly reports success (some emulated kernels). */
 static void do_not_wipe(int error_code) {
@@ -342,6 +360,7 @@ int main(int argc, char** argv) {
   if (strcmp(argv[1], "threads") == 0) return threads();
   if (strcmp(argv[1], "fds") == 0 && argc == 3) return fds(argv[2]);
   if (strcmp(argv[1], "closed") == 0 && argc == 3) return closed(argv[2]);
+  if (strcmp(argv[1], "replaced") == 0) return replaced();
   if (strcmp(argv[1], "fork") == 0) return forks(argc == 3 ? argv[2] : NULL);
   if (strcmp(argv[1], "exit") == 0) return exits();
   return 2;

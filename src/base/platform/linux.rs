@@ -6,11 +6,11 @@ use std::fs::{self, File};
 use std::io;
 use std::mem::MaybeUninit;
 use std::ops::Range;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::{ClockFn, EventEnds};
+use super::ClockFn;
 
 /// The clock that measures leases. It includes time spent suspended.
 pub(crate) const BOOTTIME: libc::clockid_t = libc::CLOCK_BOOTTIME;
@@ -145,17 +145,6 @@ pub(crate) fn process_memory() -> super::ProcessMemory {
 pub(crate) unsafe fn duplicate_onto(source: RawFd, target: RawFd) {
     // SAFETY: guaranteed by the caller.
     unsafe { libc::dup3(source, target, libc::O_CLOEXEC) };
-}
-
-/// Creates an eventfd(2).
-pub(crate) fn event_ends() -> io::Result<EventEnds> {
-    // SAFETY: the call takes no pointers.
-    let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
-    if fd < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: `fd` is a new, open descriptor with no other owner.
-    Ok(EventEnds { reader: unsafe { OwnedFd::from_raw_fd(fd) }, writer: None })
 }
 
 /// Returns whether a file system is mounted at the canonical `path`.

@@ -26,13 +26,6 @@ pub(crate) const HAS_RAW_CLONE: bool = cfg!(linux_api);
 pub(crate) type ClockFn =
     unsafe extern "C" fn(libc::clockid_t, *mut libc::timespec) -> std::ffi::c_int;
 
-/// The two ends of a non-blocking event descriptor. Writing eight bytes makes `reader` readable.
-pub(crate) struct EventEnds {
-    pub(crate) reader: std::os::fd::OwnedFd,
-    /// `None` if `reader` is also the end to write to.
-    pub(crate) writer: Option<std::os::fd::OwnedFd>,
-}
-
 /// The memory that this process uses, in bytes. An unknown size is `None`.
 #[cfg(feature = "cluster")]
 pub(crate) struct ProcessMemory {

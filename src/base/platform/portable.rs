@@ -6,11 +6,10 @@ use std::fs::File;
 use std::io::{self, ErrorKind::Unsupported};
 use std::ops::Range;
 use std::os::fd::RawFd;
-use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-use super::{ClockFn, EventEnds};
+use super::ClockFn;
 
 /// On macOS, unlike on Linux, `CLOCK_MONOTONIC` includes time spent suspended.
 #[cfg(target_os = "macos")]
@@ -80,14 +79,6 @@ pub(crate) unsafe fn duplicate_onto(source: RawFd, target: RawFd) {
         libc::dup2(source, target);
         libc::fcntl(target, libc::F_SETFD, libc::FD_CLOEXEC);
     }
-}
-
-/// Creates a socket pair.
-pub(crate) fn event_ends() -> io::Result<EventEnds> {
-    let (reader, writer) = UnixStream::pair()?;
-    reader.set_nonblocking(true)?;
-    writer.set_nonblocking(true)?;
-    Ok(EventEnds { reader: reader.into(), writer: Some(writer.into()) })
 }
 
 pub(crate) fn is_mount_point(_: &Path) -> bool {

@@ -106,6 +106,11 @@ def test_host_closes_library_descriptors(c_program, tmp_path):
     run([c_program("process"), "closed", tmp_path])
 
 
+def test_host_replaces_the_event_descriptor(c_program):
+    """The library does not read, write or close an eventfd that reuses the descriptor's number."""
+    run([c_program("process"), "replaced"])
+
+
 def test_small_thread_stacks(c_program, tmp_path):
     """Every kind of call and node works on a thread with 64 KiB of stack."""
     run([c_program("stacks"), tmp_path, free_address()])
