@@ -23,7 +23,8 @@ def files(folder: Path) -> list[Path]:
 
 
 def notices(folder: Path) -> str:
-    (path,) = folder.rglob(NOTICES)
+    # The crates in the source archive may have notices of their own.
+    (path,) = set(folder.rglob(NOTICES)) - set(folder.glob(f"vendor/*/{NOTICES}"))
     return path.read_text()
 
 
