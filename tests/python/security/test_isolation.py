@@ -170,12 +170,14 @@ def test_alert_fires_without_the_token_but_does_not_name_its_subject(tmp_path: P
 
             orchestrator.schedule("pay/nightly", "backup", scope="singleton")
             orchestrator.run_now("pay/nightly")
-            wait_until(lambda: 'subject="pay/nightly"' in get(ops, "/metrics")[1], "the run fails")
-        node.admin.set_acl(ACL)
-        assert "pay/nightly" in get(ops, "/metrics", TOKEN)[1]
-        public = get(ops, "/metrics")[1]
-        assert 'tenure_alert_active{id="schedule_failed"' in public
-        assert "pay/" not in public
+            named = 'tenure_alert_active{id="schedule_failed",node="",subject="pay/nightly"} 1'
+            wait_until(lambda: named in get(ops, "/metrics")[1], "the run fails")
+            # The worker stays open, because without it `schedule_missed` replaces this alert.
+            node.admin.set_acl(ACL)
+            assert named in get(ops, "/metrics", TOKEN)[1]
+            public = get(ops, "/metrics")[1]
+            assert 'tenure_alert_active{id="schedule_failed",node="",subject=""} 1' in public
+            assert "pay/" not in public
 
 
 def test_ddl_needs_permission_on_parents_and_children(admin: tenure.Node, web: tenure.Node) -> None:
