@@ -185,10 +185,22 @@ std::optional<int> Indexes::fill(const std::string& name, int slot, std::string&
     return std::nullopt;
   }
   const Storage::Use in_use = server_.storage().use();
+  // A slot may be empty because of a deletion that a failover would undo, so it needs a verdict.
+  // This permit outlasts all reads, so that the empty slots share one wait for the replicas.
+  Admission permit = server_.sharding().enter(slot);
+  if (!permit) {
+    error = "this server is not the primary for slot " + std::to_string(slot);
+    return std::nullopt;
+  }
+  PermittedWrites reads(server_.storage(), WriteClass::kClient, std::move(permit));
   size_t hashes = 0;
   for (; slot < kSlots && hashes < kMaxHashesPerFill && server_.sharding().is_primary_for(slot);
        ++slot) {
     if (!fill_slot(*index, slot, hashes, error)) return std::nullopt;
+  }
+  if (const WriteOutcome outcome = reads.finish(); !outcome.ok()) {
+    error = "cannot confirm the backfill: " + outcome.detail;
+    return std::nullopt;
   }
   if (lease->finish()) return slot;
   error = "the catalog lease expired";
@@ -224,6 +236,7 @@ bool Indexes::fill_slot(const Index& index, int slot, size_t& hashes, std::strin
     error = "read failed: " + status.ToString();
     return false;
   }
+  if (keys.empty()) return true;
   hashes += keys.size();
   PermittedWrites writes(server_.storage(), WriteClass::kClient, std::move(permit));
   const WriteOutcome outcome = writes.commit(&batch);

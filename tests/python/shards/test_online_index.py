@@ -190,3 +190,22 @@ def test_index_built_under_load_has_each_row_once(database: ElasticCluster, seed
     found = rows(database, "city")
     assert len(found) > ROWS / 4
     assert entries(database, "by_city") == found
+
+
+def test_backfill_of_empty_slots_waits_until_the_deletion_is_safe(database: ElasticCluster) -> None:
+    key = next(f"{{{n}}}" for n in itertools.count() if tenure.shards.key_slot(f"{n}") < 8192)
+    database.wait_in_sync("g1")
+    primary = database.wait_primary("g1")
+    (replica,) = database.replicas("g1", other_than=primary.name)
+    primary.command("HSET", key, "town", "held")
+    database.operator.admin.execute("CREATE index by_town ON hashes AS 'public town'")
+    wait_until(lambda: is_readable(primary, "by_town"), "the definition")
+
+    replica.freeze()
+    before = primary.sequence()
+    with send_nowait(primary, "DEL", key):
+        wait_until(lambda: primary.sequence() > before, "the deletion")
+        assert primary.command("INDEX.FILL", "by_town", 0) == 8192
+        # The replica has the row without an entry, so it must no longer be electable.
+        assert replica.name not in database.in_sync("g1")
+    replica.thaw()
