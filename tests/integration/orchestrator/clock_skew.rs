@@ -111,6 +111,22 @@ fn ticks_started_early_are_not_repeated() {
     started(&workers);
 }
 
+// Ticks that started early split the backlog into ranges.
+#[test]
+fn misfire_limit_covers_the_whole_backlog_after_clock_corrections() {
+    let workers = Workers::new(vec![OrchestratorOptions::default()]);
+    let fields = json!({"every_ms": MINUTE, "misfire": {"run_all": 3}, "overlap": {"allow": 3}});
+    put(&workers, fields);
+    workers.run(SECOND);
+    let start_ns = workers.clock.realtime_ns();
+    let visit = |minutes: u64| {
+        workers.clock.set_realtime(start_ns + minutes * MINUTE * 1_000_000);
+        workers.run(15 * SECOND).len()
+    };
+    assert_eq!([10, 20, 30, 0].map(visit), [3, 3, 3, 0]);
+    assert_eq!(visit(40), 3);
+}
+
 // G1: a departed node no longer affects cluster time or health.
 #[test]
 fn clock_of_a_departed_node_is_ignored() {
@@ -285,6 +301,28 @@ impl BareLedger {
         true
     }
 
+    /// Plans to skip the ticks from the current watermark to `upto_ms`, of which none is early.
+    fn plan_skip(&self, upto_ms: i64) -> OrchOp {
+        let from_ms = self.watermark();
+        OrchOp::Skip {
+            schedule: "s".to_owned(),
+            target: self.target.to_owned(),
+            revision: self.revision(),
+            from_ms,
+            upto_ms,
+            count: ((upto_ms - from_ms) / 1_000) as u64,
+            reason: SkipReason::Misfire,
+            now_ms: upto_ms,
+            early_count: Some(0),
+        }
+    }
+
+    /// Moves cluster time to `now_ms`, and skips all ticks up to it.
+    fn jump_to(&mut self, now_ms: i64) {
+        self.orch(OrchOp::Time { now_ms });
+        assert_eq!(self.orch(self.plan_skip(now_ms)), OrchOutcome::Done);
+    }
+
     fn revision(&self) -> u64 {
         self.ledger.with_orchestrator(|state| state.schedule("s").unwrap().revision)
     }
@@ -384,6 +422,53 @@ fn operator_can_reset_a_future_watermark() {
         bare.orch(OrchOp::Reset { schedule: Some("none".to_owned()) }),
         OrchOutcome::NotFound
     );
+}
+
+#[test]
+fn skip_from_an_outdated_creation_time_hides_no_tick() {
+    let (mut bare, start) = (BareLedger::new(), START as i64);
+    let outdated = bare.plan_skip(start + 5_000);
+    bare.orch(OrchOp::Time { now_ms: start - 60_000 });
+    bare.orch(OrchOp::Time { now_ms: start + 5_000 });
+    bare.orch(outdated);
+    assert!(bare.try_run(start - 59_000));
+}
+
+// The rewind restores the watermark from which the outdated skip was planned.
+#[test]
+fn outdated_skip_does_not_count_a_started_tick_as_missed() {
+    let (mut bare, start) = (BareLedger::new(), START as i64);
+    assert!(bare.try_run(start + 1_000));
+    let outdated = bare.plan_skip(start + HOUR_MS + 2_000);
+    bare.jump_to(start + HOUR_MS);
+    assert!(bare.try_run(start + HOUR_MS + 1_000));
+    bare.orch(OrchOp::Time { now_ms: start + 2_000 });
+    assert_eq!(bare.watermark(), start + 1_000);
+    bare.orch(OrchOp::Time { now_ms: start + HOUR_MS + 2_000 });
+    bare.orch(outdated);
+    assert_eq!(bare.status()["counts"]["missed"], 0);
+}
+
+#[test]
+fn displaced_early_tick_becomes_due_again() {
+    let (mut bare, start) = (BareLedger::new(), START as i64);
+    let schedule = json!({
+        "id": "s", "scope": "singleton", "every_ms": 1_000, "overlap": "cancel_other",
+        "lease_ms": HOUR_MS, "tasks": [{"kind": "work"}]
+    });
+    let schedule = Box::new(serde_json::from_value(schedule).unwrap());
+    bare.orch(OrchOp::Define { schedule, expected: None, now_ms: start });
+    let claim = |bare: &mut BareLedger, tick_ms| bare.claim(bare.watermark(), tick_ms, tick_ms);
+    let OrchOutcome::Claimed { run, .. } = claim(&mut bare, start + 1_000) else {
+        panic!("not claimed")
+    };
+    let (early_ms, buffered) = (start + HOUR_MS + 1_000, OrchOutcome::Busy { run, due: false });
+    bare.jump_to(start + HOUR_MS);
+    assert_eq!(claim(&mut bare, early_ms), buffered);
+    bare.orch(OrchOp::Time { now_ms: start + 2_000 });
+    assert_eq!(claim(&mut bare, start + 2_000), buffered);
+    bare.jump_to(start + HOUR_MS);
+    assert_eq!(claim(&mut bare, early_ms), buffered);
 }
 
 #[test]

@@ -609,34 +609,6 @@ fn guarantees_hold_under_faults() {
     assert!(!totals.contains(&0) || count == 1, "{names}: {totals:?}");
 }
 
-// In this run, repeated clock corrections split the backlog of missed ticks into many ranges.
-#[test]
-fn schedule_catches_up_after_repeated_clock_corrections() {
-    World::new(767).run();
-}
-
-// In this run, a correction moves the schedule's creation time back while a skip is in flight.
-#[test]
-fn skip_from_an_outdated_creation_time_hides_no_tick() {
-    World::new(115).run();
-}
-
-// In these runs, a buffered tick becomes early, and the next tick displaces it.
-#[test]
-fn displaced_early_tick_becomes_due_again() {
-    for seed in [1_030_732_663, 1_030_737_695] {
-        World::new(seed).run();
-    }
-}
-
-// In these runs, a plan from before a rewind would skip a tick that has run.
-#[test]
-fn outdated_skip_does_not_count_a_started_tick_as_missed() {
-    for seed in [365_073_683, 365_091_165] {
-        World::new(seed).run();
-    }
-}
-
 #[test]
 fn simulation_is_deterministic() {
     let hash = |seed| {
