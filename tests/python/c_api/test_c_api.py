@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from cluster import free_address
-from native import CXX_NO_EXCEPTIONS, WARNINGS, compile_program, run
+from native import CXX_NO_EXCEPTIONS, WARNINGS, compile_program, run, run_build
 from paths import ROOT
 from waiting import LIMIT
 
@@ -145,7 +145,7 @@ def test_fuzz_corpus_of_call_sequences(c_program):
 
 def test_load_and_unload(prefix, tmp_path):
     out = tmp_path / "dlopen"
-    run(
+    run_build(
         [
             "cc",
             *C,
@@ -173,7 +173,7 @@ def test_c_headers_compile_without_warnings(prefix, tmp_path, standard, compiler
     out = tmp_path / "include"
     # The two translation units share a function, whose name is mangled in C++.
     flags = ["-x", language, f"-std={standard}", *WARNINGS, "-I", prefix / "include"]
-    run(
+    run_build(
         [
             executable,
             *flags,
@@ -261,7 +261,7 @@ def test_misuse_does_not_compile(tmp_path, name, standard, text):
 def test_ignored_verdict_draws_a_warning_in_c(tmp_path, call):
     source = f"#include <tenure.h>\nvoid f(tenure_permit *p) {{ tenure_permit_{call}; }}"
     (tmp_path / "ignored.c").write_text(source)
-    result = run(["cc", "-c", "-I", ROOT / "include", "ignored.c"], cwd=tmp_path)
+    result = run_build(["cc", "-c", "-I", ROOT / "include", "ignored.c"], cwd=tmp_path)
     assert "unused-result" in result.stderr
 
 
@@ -418,13 +418,13 @@ HEADERS = sorted(path.name for path in (ROOT / "include/tenure").glob("*.h*"))
 )
 def test_header_is_self_contained(prefix, name):
     language = ["c++", "-std=c++17"] if name.endswith(".hpp") else ["c", "-std=c99"]
-    run(["cc", *WARNINGS, "-fsyntax-only", "-x", *language, prefix / "include/tenure" / name])
+    run_build(["cc", *WARNINGS, "-fsyntax-only", "-x", *language, prefix / "include/tenure" / name])
 
 
 @pytest.mark.parametrize("name", ["lock.hpp", "gate.hpp", "permit.hpp"])
 def test_lock_and_gate_headers_avoid_slow_includes(prefix, name):
     """These includes would take the compile time of each header above one second."""
-    dependencies = run(["c++", "-std=c++17", "-M", prefix / "include/tenure" / name]).stdout
+    dependencies = run_build(["c++", "-std=c++17", "-M", prefix / "include/tenure" / name]).stdout
     included = {Path(word).name for word in dependencies.split()}
     assert not included & {"functional", "future", "map", "memory", "mutex", "variant", "node.hpp"}
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from native import compile_program, install, run
+from native import compile_program, install, run, run_build
 from paths import ROOT
 from waiting import LIMIT
 
@@ -104,7 +104,7 @@ def test_static_library_exposes_only_its_api(tmp_path):
     run(["rustc", "--crate-type", "staticlib", "other.rs"], cwd=tmp_path)
     # The other library has its own sqrt, so it comes after libm.
     libraries = [archive, "-lm", "libother.a", "-pthread", "-ldl"]
-    run(["cc", "-Iinclude", f"-I{ROOT}/tests/c", "host.c", *libraries], 10 * LIMIT, cwd=tmp_path)
+    run_build(["cc", "-Iinclude", f"-I{ROOT}/tests/c", "host.c", *libraries], cwd=tmp_path)
     assert run([tmp_path / "a.out"]).stdout == "linked\n"
 
 

@@ -6,7 +6,7 @@ import runpy
 
 import pytest
 
-from native import CXX_NO_EXCEPTIONS, WARNINGS, compile_program, dev_prefix, run
+from native import CXX_NO_EXCEPTIONS, WARNINGS, compile_program, dev_prefix, run, run_build
 from paths import ROOT
 from tenure import host_conformance
 from waiting import LIMIT
@@ -27,8 +27,8 @@ def test_gated_db(tmp_path):
 def store(tmp_path_factory):
     build = tmp_path_factory.mktemp("replicated_store")
     options = [f"-DCMAKE_PREFIX_PATH={dev_prefix()}", f"-DCMAKE_CXX_FLAGS={' '.join(WARNINGS)}"]
-    run(["cmake", "-S", EXAMPLE, "-B", build, *options])
-    run(["cmake", "--build", build], seconds=4 * LIMIT)
+    run_build(["cmake", "-S", EXAMPLE, "-B", build, *options])
+    run_build(["cmake", "--build", build])
     return Store(build / "replicated_store")
 
 

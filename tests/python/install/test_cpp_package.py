@@ -9,14 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from native import built, install, run
+from native import built, install, run, run_build
 from paths import ABI_VERSION, DEV_BUILD, DIST_BUILD, ROOT
 
 pytestmark = pytest.mark.suite("integration")
 
 # Linking the static development library takes several seconds per program.
 SLOW = pytest.mark.suite("slow")
-BUILD_TIMEOUT_S = 900
 VERSION = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE).group(1)
 CONSUMER = ROOT / "tests/consumer"
 
@@ -31,8 +30,8 @@ def moved(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def configure_and_build(source: Path, build: Path, *settings: str) -> None:
-    run(["cmake", "-S", source, "-B", build, *settings])
-    run(["cmake", "--build", build], seconds=BUILD_TIMEOUT_S)
+    run_build(["cmake", "-S", source, "-B", build, *settings])
+    run_build(["cmake", "--build", build])
 
 
 def assert_prints_version(program: Path) -> None:
@@ -40,7 +39,6 @@ def assert_prints_version(program: Path) -> None:
 
 
 @SLOW
-@pytest.mark.timeout(BUILD_TIMEOUT_S)
 @pytest.mark.parametrize("static", ["OFF", "ON"])
 def test_find_package(moved, tmp_path, static):
     configure_and_build(
@@ -62,18 +60,18 @@ def test_find_package_rejects_incompatible_versions(prefix, tmp_path):
         source.mkdir()
         (source / "CMakeLists.txt").write_text(text.replace("tenure 0.1", f"tenure {requested}"))
         with pytest.raises(AssertionError, match="version"):
-            run(["cmake", "-S", source, "-B", source / "build", f"-DCMAKE_PREFIX_PATH={prefix}"])
+            run_build(
+                ["cmake", "-S", source, "-B", source / "build", f"-DCMAKE_PREFIX_PATH={prefix}"]
+            )
 
 
 @SLOW
-@pytest.mark.timeout(BUILD_TIMEOUT_S)
 def test_add_subdirectory(tmp_path):
     configure_and_build(CONSUMER / "subdirectory", tmp_path, f"-DTENURE_LIBRARY_DIR={DEV_BUILD}")
     for kind in ("shared", "static", "tenure"):
         assert_prints_version(tmp_path / f"with_{kind}")
 
 
-@pytest.mark.timeout(BUILD_TIMEOUT_S)
 @pytest.mark.parametrize("static", [False, pytest.param(True, marks=SLOW)])
 def test_pkg_config(tmp_path, static):
     prefix = install(tmp_path / "prefix", static=static)
@@ -85,7 +83,7 @@ def test_pkg_config(tmp_path, static):
         flags = [str(prefix / "lib/libtenure.a") if f == "-ltenure" else f for f in flags]
     out = tmp_path / "consumer"
     flags.append(f"-Wl,-rpath,{prefix}/lib")
-    run(["c++", "-std=c++17", CONSUMER / "main.cpp", "-o", out, *flags], seconds=BUILD_TIMEOUT_S)
+    run_build(["c++", "-std=c++17", CONSUMER / "main.cpp", "-o", out, *flags])
     assert_prints_version(out)
 
 

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 import tenure
-from fetchcontent import BUILD_TIMEOUT_S, GENERATORS, Consumer
-from native import run
+from fetchcontent import GENERATORS, Consumer
+from native import run_build
 from paths import DEV_BUILD, ROOT
 
-pytestmark = [pytest.mark.suite("slow"), pytest.mark.timeout(BUILD_TIMEOUT_S)]
+pytestmark = pytest.mark.suite("slow")
 
 EACH_TOOL = pytest.mark.parametrize("tool", GENERATORS)
 SOURCE = f"SOURCE_DIR;{ROOT};SOURCE_SUBDIR;bindings/cpp"
@@ -43,9 +43,9 @@ def tarball(tmp_path_factory: pytest.TempPathFactory) -> Path:
     tree, archive = folder / "tenure", folder / "tenure.tar"
     release = {"SOURCE_URL": "https://example.com", "SYMBOLS": "symbols", "VERSION": "0"}
     environment = os.environ | release | {"PROGRAMS": ""}
-    run([ROOT / "bindings/cpp/install.sh", tree, DEV_BUILD], BUILD_TIMEOUT_S, env=environment)
-    run([ROOT / "scripts/release/tarball.sh", tree], BUILD_TIMEOUT_S, env=environment)
-    run(["tar", "-cf", archive, "-C", folder, tree.name], BUILD_TIMEOUT_S)
+    run_build([ROOT / "bindings/cpp/install.sh", tree, DEV_BUILD], env=environment)
+    run_build([ROOT / "scripts/release/tarball.sh", tree], env=environment)
+    run_build(["tar", "-cf", archive, "-C", folder, tree.name])
     shutil.rmtree(tree)
     return archive
 

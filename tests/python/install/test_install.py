@@ -8,9 +8,8 @@ from pathlib import Path
 import pytest
 
 import tenure
-from native import run
+from native import run, run_build
 from paths import DEV_BUILD, ROOT
-from waiting import LIMIT
 
 pytestmark = pytest.mark.suite("variants")
 
@@ -46,7 +45,7 @@ def installed(artifacts: Path, loader: Path, tmp_path_factory: pytest.TempPathFa
     )
     environment = {**os.environ, "LIBDIR": LIBDIR, "PATH": f"{loader}:{os.environ['PATH']}"}
     environment |= {"PROGRAMS": "tenure tenure-sql", "STATIC": "0"}
-    result = run([ROOT / "bindings/cpp/install.sh", prefix, artifacts], env=environment)
+    result = run_build([ROOT / "bindings/cpp/install.sh", prefix, artifacts], env=environment)
     assert result.stdout == ""
     return prefix
 
@@ -85,7 +84,7 @@ def test_installer_runs_ldconfig(installed: Path, loader: Path) -> None:
 
 @pytest.mark.suite("slow")
 def test_no_debugging_information_is_installed(artifacts: Path, tmp_path: Path) -> None:
-    run([ROOT / "bindings/cpp/install.sh", tmp_path, artifacts], seconds=10 * LIMIT)
+    run_build([ROOT / "bindings/cpp/install.sh", tmp_path, artifacts])
     for name in ("libtenure.so", "libtenure.a"):
         sections = run(["readelf", "-SW", tmp_path / "lib" / name]).stdout
         assert sections.count(" .text") >= 1
@@ -98,7 +97,7 @@ def test_no_debugging_information_is_installed(artifacts: Path, tmp_path: Path) 
 
 def test_cmake_finds_a_multiarch_library(installed: Path, tmp_path: Path) -> None:
     source = ROOT / "tests/consumer/find_package"
-    run(
+    run_build(
         [
             "cmake",
             "-S",
@@ -109,7 +108,7 @@ def test_cmake_finds_a_multiarch_library(installed: Path, tmp_path: Path) -> Non
             "-DCMAKE_LIBRARY_ARCHITECTURE=x86_64-linux-gnu",
         ]
     )
-    run(["cmake", "--build", tmp_path, "--target", "with_tenure"])
+    run_build(["cmake", "--build", tmp_path, "--target", "with_tenure"])
     assert run([tmp_path / "with_tenure"]).stdout.strip() == tenure.__version__
 
 
@@ -131,7 +130,7 @@ def test_libdir_outside_the_prefix_is_rejected(
     artifacts: Path, tmp_path: Path, libdir: str
 ) -> None:
     with pytest.raises(AssertionError, match="LIBDIR must be a directory inside PREFIX"):
-        run(
+        run_build(
             [ROOT / "bindings/cpp/install.sh", tmp_path, artifacts],
             env={**os.environ, "LIBDIR": libdir},
         )

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from native import run
+from native import run, run_build
 from paths import ROOT, TARGET
 
 BUILD_TIMEOUT_S = 3600
@@ -33,7 +33,7 @@ def build(archive: Path, folder: Path, *settings: str) -> Path:
     source, output = ROOT / "tests/consumer/source", folder / "build"
     configure = ["-S", source, "-B", output, f"-DARCHIVE={archive}", "-DTENURE_PROFILE=dev"]
     for arguments in ([*configure, *settings], ["--build", output]):
-        run([*WITHOUT_NETWORK, "cmake", *arguments], BUILD_TIMEOUT_S, env=environment)
+        run_build([*WITHOUT_NETWORK, "cmake", *arguments], env=environment)
     return output
 
 

@@ -72,7 +72,9 @@ def install_postgres(version: str, prefix: Path, root: Path) -> Installation:
     extension = native.built(build / "pg_tenure.so", "test-all PARTS=postgres")
     make = ["make", "-f", ROOT / "integrations/postgres/Makefile", "--assume-old", extension.name]
     make += ["install", f"PG_CONFIG={original}/pg_config", f"DESTDIR={root}"]
-    native.run(make, cwd=build, env={**os.environ, "PKG_CONFIG_PATH": f"{prefix}/lib/pkgconfig"})
+    native.run_build(
+        make, cwd=build, env={**os.environ, "PKG_CONFIG_PATH": f"{prefix}/lib/pkgconfig"}
+    )
     for library in prefix.glob("lib/libtenure.so.*"):
         copy = Path(shutil.copy(library, root, follow_symlinks=False))
         if not copy.is_symlink():

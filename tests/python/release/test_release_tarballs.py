@@ -19,7 +19,7 @@ from cluster import free_address, host
 from docpages import examples, parse
 from fetchcontent import GENERATORS, Consumer
 from instructions import check_hot_paths
-from native import WARNINGS, run
+from native import WARNINGS, run, run_build
 from paths import ROOT
 from waiting import LIMIT
 
@@ -45,7 +45,7 @@ class Installation:
             flags[flags.index("-ltenure")] = "-l:libtenure.a"
         program = folder / f"{source.name}.out"
         options = ["-O2", PIC, "-pthread", *WARNINGS, "-o", program]
-        run([self.cpu.compiler(source), source, *options, *flags], SLOW)
+        run_build([self.cpu.compiler(source), source, *options, *flags])
         return program
 
     def command(self, *command: str | Path) -> list[str | Path]:
@@ -86,8 +86,8 @@ def test_cmake_finds_the_package(installed, tmp_path):
         f"-DCMAKE_CXX_FLAGS={PIC}",
         "-DCMAKE_SYSTEM_NAME=Linux",
     ]
-    run(["cmake", "-S", source, "-B", tmp_path, *settings], SLOW)
-    run(["cmake", "--build", tmp_path], SLOW)
+    run_build(["cmake", "-S", source, "-B", tmp_path, *settings])
+    run_build(["cmake", "--build", tmp_path])
     for kind in ("shared", "static"):
         assert installed.run(tmp_path / f"with_{kind}").strip() == VERSION
 
@@ -124,6 +124,15 @@ def test_member_grants_a_lock_and_the_sql_server_shows_it(installed, start, tmp_
         with psycopg.connect(f"host=127.0.0.1 port={port} user=test dbname=tenure") as connection:
             tokens = connection.execute("SELECT token FROM tenure.locks").fetchall()
         assert tokens == [(grant.token,)]
+
+
+@pytest.mark.parametrize(
+    ("name", "limit"), [(X86_64.tarball, 16_000_000), (X86_64.minimal_tarball, 4_200_000)]
+)
+def test_shared_library_is_small(unpacked, name, limit):
+    size = (unpacked(name) / "lib/libtenure.so").stat().st_size
+    print(f"{size:,} bytes")
+    assert size <= limit
 
 
 def test_instruction_counts(unpacked, tmp_path):

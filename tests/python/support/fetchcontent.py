@@ -7,11 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from native import run
+from native import run, run_build
 from paths import ROOT
 
 GENERATORS = {"make": "Unix Makefiles", "ninja": "Ninja"}
-BUILD_TIMEOUT_S = 900
 # What bindings/cpp/archive.sh runs.
 ARCHIVE_TOOLS = ("ar", "mktemp", "mv", "objcopy", "readelf", "rm", "sed")
 
@@ -54,4 +53,4 @@ class Consumer:
         assert ("libtenure.so" not in run(["readelf", "-d", self.program]).stdout) == static
 
     def _cmake(self, *arguments: str | Path) -> None:
-        run(["cmake", *arguments], BUILD_TIMEOUT_S, env=self.environment)
+        run_build(["cmake", *arguments], env=self.environment)

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import hashlib
 import os
+import re
 import shutil
+import signal
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,6 +20,8 @@ from waiting import LIMIT
 
 WARNINGS = ["-Wall", "-Wextra", "-Wpedantic", "-Werror"]
 CXX_NO_EXCEPTIONS = ["-fno-exceptions", "-fno-rtti"]
+BUILD_TOOLS = re.compile(r"(.*-)?(cc|c\+\+|gcc|g\+\+|clang.*|cmake|make|install\.sh)")
+BUILD_LIMIT = 60 * LIMIT
 
 program_cache: Path | None = None
 """The directory of compiled programs, which the workers of one pytest run share."""
@@ -25,6 +31,29 @@ def run(
     command: list[str | Path], seconds: float = 2 * LIMIT, **kwargs: object
 ) -> subprocess.CompletedProcess[str]:
     """Runs a command that must succeed within ``seconds``. A failure shows its output."""
+    assert not BUILD_TOOLS.fullmatch(Path(command[0]).name), "use run_build for a build tool"
+    return _run(command, seconds, **kwargs)
+
+
+def run_build(command: list[str | Path], **kwargs: object) -> subprocess.CompletedProcess[str]:
+    """Like ``run``, for a build. Its time grows with the load, so the test's limit excludes it."""
+    with _test_timer_stopped():
+        return _run(command, BUILD_LIMIT, **kwargs)
+
+
+@contextlib.contextmanager
+def _test_timer_stopped() -> Iterator[None]:
+    """Stops the timer with which pytest-timeout limits the running test."""
+    remaining, _ = signal.setitimer(signal.ITIMER_REAL, 0)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, remaining)
+
+
+def _run(
+    command: list[str | Path], seconds: float, **kwargs: object
+) -> subprocess.CompletedProcess[str]:
     result = subprocess.run(
         [str(c) for c in command],
         capture_output=True,
@@ -63,9 +92,8 @@ def history_checker() -> Path:
 
 def install(prefix: Path, build: Path = DEV_BUILD, *, static: bool = False) -> Path:
     """Installs a private copy of the library under ``prefix``, without stripping it."""
-    run(
+    run_build(
         [ROOT / "bindings/cpp/install.sh", prefix, build],
-        seconds=10 * LIMIT,
         env={**os.environ, "STRIP": "", "PROGRAMS": "", "STATIC": str(int(static))},
     )
     return prefix
@@ -84,12 +112,12 @@ def compile_program(
     # A test can change the sources that it generates, and those that they include.
     is_generated = any(str(out.parent) in str(word) for word in command)
     if program_cache is None or is_generated:
-        run([*command, "-o", out], seconds=4 * LIMIT)
+        run_build([*command, "-o", out])
         return out
     program = program_cache / hashlib.sha256(str(command).encode()).hexdigest()
-    with program.with_suffix(".lock").open("w") as lock:
+    with program.with_suffix(".lock").open("w") as lock, _test_timer_stopped():
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not program.exists():
-            run([*command, "-o", program], seconds=4 * LIMIT)
+            run_build([*command, "-o", program])
     shutil.copy(program, out)
     return out
