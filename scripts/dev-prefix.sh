@@ -1,6 +1,6 @@
 #!/bin/bash
 # Installs the C library of a build under target/prefix/BUILD, for tests, examples and benchmarks.
-# Usage: dev-prefix.sh BUILD, where BUILD is a subdirectory of the target directory: debug or dist.
+# Usage: dev-prefix.sh BUILD, where BUILD is a subdirectory of the target directory, such as debug.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")

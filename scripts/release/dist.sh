@@ -2,8 +2,8 @@
 # Builds the source packages and the binaries for some CPUs, and puts them into dist/.
 # Usage: dist.sh VENV PROFILE CPU..., where PROFILE is dist, or dev to test the packaging.
 #
-# A later run keeps the finished steps, unless the source or the profile has changed. Within a step,
-# cargo keeps the finished crates.
+# A later run keeps the finished steps, unless the source or the profile has changed. Cargo keeps the
+# finished crates.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 venv=$1
@@ -16,6 +16,8 @@ finished=$work/finished
 out=$work/out
 scratch=$work/scratch
 umask 022
+# The cargo profile of each of the two builds.
+declare -A profiles=([full]=${profile/#dist/dist-shared} [minimal]=${profile/#dist/dist-minimal})
 
 manifest_value() { sed -n "s/^$1 = \"\(.*\)\"/\1/p" Cargo.toml; }
 version=$(manifest_value version)
@@ -54,18 +56,27 @@ build_source() {
   scripts/release/source.sh "$out/tenure-$version-source.tar.gz" LICENSE-THIRD-PARTY
 }
 
-# Runs cargo or maturin. All builds for a CPU share one compilation of the core.
-# Usage: compile CPU COMMAND...
+# Runs cargo or maturin for the build `full` or `minimal`. Usage: compile BUILD COMMAND...
 compile() {
+  local wrapper=''
+  [ "${profiles[$1]}" != dist-shared ] || wrapper=$PWD/scripts/release/rustc.sh
   # The C dependencies track this variable, so every commit would recompile them and the core.
-  env -u SOURCE_DATE_EPOCH scripts/progress.sh "${@:2}" --locked --profile "$profile" \
-    --target "$1-unknown-linux-gnu" --target-dir "$work/programs"
+  env -u SOURCE_DATE_EPOCH RUSTC_WRAPPER="$wrapper" scripts/progress.sh "${@:2}" --locked \
+    --profile "${profiles[$1]}" --target-dir "$work/$1"
+}
+
+# Builds for all CPUs at once, because a single thread compiles and links the core.
+# Usage: compile_for_all BUILD CARGO-OPTION...
+compile_for_all() {
+  local targets=("${cpus[@]/%/-unknown-linux-gnu}")
+  echo "dist: [$((SECONDS / 60)) min] compiling the $1 build"
+  compile "$1" cargo build "${@:2}" "${targets[@]/#/--target=}"
 }
 
 # Usage: build_wheel CPU
 build_wheel() {
-  compile "$1" "$venv/bin/maturin" build --compatibility manylinux2014 --auditwheel check --strip \
-    -o "$out"
+  compile full "$venv/bin/maturin" build --target "$1-unknown-linux-gnu" \
+    --compatibility manylinux2014 --auditwheel check --strip -o "$out"
 }
 
 # Saves the symbols of a binary under the name by which debuggers look for them.
@@ -77,26 +88,25 @@ save_symbols() {
   "$1-conda-linux-gnu-objcopy" --only-keep-debug "$2" "$out/.build-id/${id:0:2}/${id:2}.debug"
 }
 
-# Installs the library and the programs that cargo has built under DESTDIR/usr.
-# Usage: install_binaries CPU DESTDIR LIBDIR [PROGRAM ...]
+# Installs the library and the programs of a build under DESTDIR/usr.
+# Usage: install_binaries CPU DESTDIR LIBDIR BUILD [PROGRAM ...]
 install_binaries() {
   local emulator='' binary
   [ "$1" = x86_64 ] || emulator="qemu-$1 -L $compilers/$1-conda-linux-gnu/sysroot \
     -E LD_LIBRARY_PATH=$(dirname "$("$1-conda-linux-gnu-gcc" -print-libgcc-file-name)")"
   local binutils=$1-conda-linux-gnu
-  local binaries=$work/programs/$1-unknown-linux-gnu/${profile/#dev/debug}
-  for binary in libtenure.so "${@:4}"; do save_symbols "$1" "$binaries/$binary"; done
+  local binaries=$work/$4/$1-unknown-linux-gnu/${profiles[$4]/#dev/debug}
+  for binary in libtenure.so "${@:5}"; do save_symbols "$1" "$binaries/$binary"; done
   DESTDIR=$2 LIBDIR=$3 EMULATOR=$emulator \
     STRIP=$binutils-strip LD=$binutils-ld OBJCOPY=$binutils-objcopy AR=$binutils-ar \
-    PROGRAMS=${*:4} bindings/cpp/install.sh /usr "$binaries"
+    PROGRAMS=${*:5} bindings/cpp/install.sh /usr "$binaries"
 }
 
-# Builds the libraries and the programs, and installs them and the examples under DESTDIR/usr.
+# Installs the libraries, the programs and the examples under DESTDIR/usr.
 # Usage: stage CPU DESTDIR LIBDIR
 stage() {
   local examples=$2/usr/share/doc/tenure/examples
-  compile "$1" cargo build -p tenure-c -p tenure-cli -p tenure-sql
-  install_binaries "$@" tenure-sql tenure
+  install_binaries "$@" full tenure-sql tenure
   install -D -m 644 -t "$examples" deploy/{alerts.yml,grafana.json,tenure@.service}
   cp -R deploy/redis "$examples"
   sed -i -e "s|&runbook_url \"|&$source_url/|" -e '/^# Before you install/,/^#$/d' \
@@ -147,9 +157,7 @@ build_tarball() {
 
 # Usage: build_minimal CPU
 build_minimal() {
-  local profile=${profile/#dist/dist-minimal}
-  compile "$1" cargo build -p tenure-c --no-default-features
-  install_binaries "$1" "$scratch" lib
+  install_binaries "$1" "$scratch" lib minimal
   pack_installation "$1" minimal
 }
 
@@ -187,6 +195,8 @@ if ! fingerprint | cmp -s - "$finished/fingerprint"; then
 fi
 "$venv/bin/python" scripts/release/notices.py >LICENSE-THIRD-PARTY
 step build_source
+compile_for_all full -p tenure-c -p tenure-cli -p tenure-sql
+compile_for_all minimal -p tenure-c --no-default-features
 for cpu in "${cpus[@]}"; do
   step build_tarball "$cpu"
   step build_debian "$cpu"

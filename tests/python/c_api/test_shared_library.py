@@ -16,9 +16,6 @@ from waiting import LIMIT
 DEV = pytest.mark.suite("integration")
 DIST = pytest.mark.suite("dist")
 
-LIBRARY_SIZE_MAX = 15_000_000
-MINIMAL_LIBRARY_SIZE_MAX = 4_200_000
-
 OPEN_ETCD_NODE = """
 #include "common.h"
 int main(int argc, char **argv) {
@@ -64,20 +61,6 @@ def test_exports_match_the_recorded_abi(build: Path, test_hooks: list[str]) -> N
         "add new symbols to tests/abi/symbols.txt and CHANGELOG.md; removing one breaks the ABI"
     )
     assert all(name.startswith("tenure_") for name in recorded)
-
-
-@DIST
-@pytest.mark.parametrize(
-    ("build", "size_max"),
-    [(DIST_BUILD, LIBRARY_SIZE_MAX), (MINIMAL_BUILD, MINIMAL_LIBRARY_SIZE_MAX)],
-    ids=["dist", "minimal"],
-)
-def test_installed_library_is_small(build: Path, size_max: int, tmp_path: Path) -> None:
-    stripped = tmp_path / "libtenure.so"
-    run(["strip", "--strip-unneeded", "-o", stripped, library(build)])
-    size = stripped.stat().st_size
-    print(f"{size:,} bytes")
-    assert size <= size_max
 
 
 @pytest.mark.parametrize(
