@@ -99,7 +99,7 @@ docs: ## build the documentation site into build/docs, and check its links
 	@$(SETUP) docs
 	@$(PY) scripts/docs/build.py build/docs $(VENV)/iframe-worker.js
 
-evidence: ## add the latest results of `make test-all` to docs/internals/evidence.md
+evidence: ## add the results of `make release` and `make test-all` to the evidence page
 	@$(SETUP)
 	@$(PY) scripts/evidence/page.py
 
@@ -111,7 +111,7 @@ screenshots: python ## regenerate the status page screenshots in docs/
 	@$(SETUP) browser
 	@$(WITH_RIGS) tests/python/support/screenshots.py docs/images/status-page
 
-.PHONY: install wheel dist release-check
+.PHONY: install wheel dist release-check release
 install: ## install the C library and the command; PREFIX, LIBDIR, PROFILE, SQL=1, MINIMAL=1
 ifeq ($(MINIMAL),1)
 	@scripts/dist-library.sh minimal
@@ -143,3 +143,7 @@ release-check: ## `dist`, then test each artifact as installed (as root)
 	@PYTHONPATH=$(HELPERS) $(PY) -m pytest -v -p no:tenure --suite release $(REPORT) \
 	  $(or $(TESTS),tests/python/release)
 	@echo "make release-check: passed"
+
+release: ## build and check a release of this revision, or resume (as root, with micromamba)
+	@$(SETUP)
+	@scripts/release/run.sh $(PY)

@@ -41,6 +41,8 @@ for target in "${targets[@]}"; do
   rmdir --ignore-fail-on-non-empty "tests/fuzz/corpus/$target"
   executions=$(sed -n 's/^stat::number_of_executed_units: *//p' "$log")
   memory=$(sed -n 's/^stat::peak_rss_mb: *//p' "$log")
+  # So few inputs reach little beyond the corpus.
+  if [ $result = passed ] && [ "$executions" -lt 1000 ]; then result=inconclusive; fi
   echo "RESULT $result fuzz $target: $executions executions in $seconds s, $memory MB peak RSS"
 done
 exit $status

@@ -127,7 +127,7 @@ case $1 in
   sim)
     setup
     read -r -a names <<<"${SIMULATORS:-}"
-    sweep 20 scripts/simulate.py "${names[@]}"
+    "$python" scripts/simulate.py "${names[@]}" --seed "$SEED" ${MINUTES:+--minutes "$MINUTES"}
     ;;
   mutants)
     make python

@@ -1,11 +1,11 @@
-# Runs every part of `make test-all`, with new seeds. Parts that share a build share a job.
+# The nightly search: every part of `make test-all`, with new seeds. No release waits for it. Parts
+# that share a build share a job.
 name: nightly
 
 on:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
-  workflow_call:
 
 permissions:
   contents: read
@@ -54,3 +54,9 @@ jobs:
         env:
           RUNS: ${{ matrix.runs }}
         run: printf %s "$RUNS" | xargs -L 1 make test-all
+      # `make evidence` reads these files.
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: results-${{ matrix.build }}
+          path: target/test-all/*.csv

@@ -10,26 +10,28 @@ permissions:
   contents: read
 
 jobs:
-  test:
-    uses: ./.github/workflows/nightly.yml
-
   build:
     runs-on: ubuntu-latest
-    # `make release-check` needs Debian and root.
+    # `make release` needs Debian and root.
     container:
       image: rust:1.95-bookworm
-      options: --init
-    timeout-minutes: 240
+      # The fault tests create network namespaces and mount loop devices.
+      options: --init --privileged
+    timeout-minutes: 300
     steps:
       - uses: actions/checkout@v4
       # The checkout belongs to the runner's user, and the build reads the time of the commit.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Check that the tag matches the version
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - run: rustup component add clippy rustfmt
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-deny,cargo-nextest
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: make release-check
+      - run: make release
       - uses: actions/upload-artifact@v4
         with:
           name: dist
@@ -52,7 +54,7 @@ jobs:
           overwrite: true
 
   draft:
-    needs: [test, images]
+    needs: images
     runs-on: ubuntu-latest
     permissions:
       contents: write

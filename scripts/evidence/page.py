@@ -1,4 +1,4 @@
-"""Moves the results of ``make test-all`` into tests/evidence, and writes the evidence page."""
+"""Moves the results of test runs into tests/evidence, and writes the evidence page."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
-from results import ROOT, WHOLE_PART, Result, add, load, product_digest, ranges, supersedes
+from results import NIGHTLY, RELEASE, ROOT, WHOLE_PART, Result, load, merge, ranges, save
 
 if sys.version_info >= (3, 11):
     import tomllib
@@ -27,21 +27,23 @@ INTRODUCTION = """\
 
 # Evidence
 
-This page shows what checks each guarantee, and the latest result of each check. The names in
-parentheses are [parts](testing.md#tiers) of `make test-all`. Parts run separately, so each result
-has its own revision. A revision is marked *older* if the product has changed since.
-[Testing](testing.md#recording-the-evidence) explains how to regenerate the page.
+This page is written at each release. It gives the results of the release run and of the nightly
+search, the failures that are open, and what checks each guarantee. The names in code font are
+[parts](testing.md#tiers) of `make test-all`, and their checks.
+[Testing](testing.md#recording-the-evidence) explains how the page is made.
 """
 FAILURES_INTRODUCTION = """\
-## Failures
+## Open failures
 
-A failure is listed until the same seeds pass. It also counts in the other tables, whatever other
-seeds have shown, unless it names the commit that fixed it and its check has run again.
+A failure is open until the same seeds pass, or until it names the commit that fixed it. It counts
+against every guarantee that its check supports, whatever other seeds have shown. A failure of
+safety blocks a release, and so does one that has not been explained. The others are known limits.
 """
-PARTS_INTRODUCTION = """\
-## All parts
+NIGHTLY_INTRODUCTION = """\
+## The nightly search
 
-A release requires every part. `make test-all PARTS=NAME` with the listed variables repeats a run.
+These runs look for new defects with fresh seeds, so each has its own revision.
+`make test-all PARTS=NAME` with the listed variables repeats a run.
 """
 
 
@@ -58,23 +60,23 @@ def code(names: Iterable[str]) -> str:
 
 def revisions(results: Iterable[Result]) -> str:
     """Lists the revisions on which the results were obtained."""
-    found = sorted({(result.revision, result.product) for result in results if result.revision})
-    return ", ".join(
-        f"`{revision}`" if product == product_digest() else f"`{revision}` (older)"
-        for revision, product in found
-    )
+    return code(result.revision for result in results if result.revision)
 
 
-def latest(results: list[Result]) -> list[Result]:
-    """Leaves out the failures after which their check has run again."""
+def latest(results: Iterable[Result]) -> list[Result]:
+    """Returns the last result of each check."""
     return list({(result.part, result.check): result for result in results}.values())
 
 
 def extent(results: list[Result], unit: str | None) -> str:
     """Says how much has run. With a unit, the checks are counted instead of described."""
     if unit is None and all(result.extent for result in results):
-        return "; ".join(sorted(result.extent for result in results))
-    count = sum(result.passed + result.failed for result in results)
+        runs = (latest(r for r in results if r.run == run) for run in (RELEASE, NIGHTLY))
+        sweeps = [result for run in runs for result in run]
+        if len(latest(sweeps)) == 1:
+            return "; ".join(result.extent for result in sweeps)
+        return "; ".join(f"`{r.check}`: {r.extent.partition(' from ')[0]}" for r in sweeps)
+    count = sum(result.passed + result.failed for result in latest(results))
     return f"{count:,} {unit or 'tests'}" if count else ""
 
 
@@ -85,9 +87,11 @@ def outcome(results: list[Result], missing: list[str]) -> str:
         words.append(f"**{failed} failed**")
     if missing:
         words.append(f"**incomplete:** {code(missing)}" if results else "**not run**")
+    if inconclusive := code(result.check for result in results if result.is_inconclusive):
+        words.append(f"**inconclusive:** {inconclusive}")
     if not words and any(result.passed for result in results):
         words.append("passed")
-    if skipped := sum(result.skipped for result in results):
+    if skipped := sum(result.skipped for result in latest(results)):
         words.append(f"{skipped} skipped")
     return "; ".join(words)
 
@@ -119,7 +123,7 @@ def feature_section(feature: dict[str, Any], results: list[Result]) -> str:
                 row.get("guarantee", ""),
                 f"{row['by']} ({code(row['parts'])}){omissions}",
                 row.get("faults", ""),
-                extent(latest(found), row.get("unit")),
+                extent(found, row.get("unit")),
                 revisions(found),
                 outcome(found, missing),
             ]
@@ -135,63 +139,110 @@ def part_row(part: str, results: list[Result]) -> list[str]:
     checks = [result for result in own if result.check != WHOLE_PART]
     if failing := code(result.check for result in checks if result.failed):
         words = [f"**failing:** {failing}"]
-    elif whole is None:
-        words = [f"**only {len(checks)} of its checks have run**" if checks else "**not run**"]
     elif any(result.is_aborted for result in own):
         words = ["**failed outside its checks**"]
+    elif whole is None:
+        words = [f"**only {len(checks)} of its checks have run**" if checks else "**not run**"]
     elif whole.failed:
         words = [f"{whole.failed} of its checks failed, and were fixed or passed in a later run"]
     elif not any(result.passed for result in checks):
         words = ["**checked nothing**"]
     else:
         words = ["passed"]
+    if inconclusive := code(result.check for result in checks if result.is_inconclusive):
+        words.append(f"**inconclusive:** {inconclusive}")
     if skipped := sum(result.skipped for result in own):
         words.append(f"{skipped} skipped")
     variables = f"`{whole.extent}`" if whole else ""
     return [f"`{part}`", variables, revisions(own), "; ".join(words)]
 
 
-def failure_row(result: Result, causes: dict[str, str]) -> list[str]:
-    """Describes a failure, and its fix or else its cause."""
+def parts_table(parts: list[str], results: list[Result]) -> str:
+    """Returns the result of each part."""
+    header = ["part", "variables", "revision", "result"]
+    return table(header, (part_row(part, results) for part in parts))
+
+
+def release_section(steps: list[str], results: list[Result]) -> str:
+    """Describes the last run of ``make release``."""
+    own = [result for result in results if result.run == RELEASE]
+    if not own:
+        return "## The release run\n\n`make release` has not run.\n"
+    passed = [result for result in own if result.check == WHOLE_PART and result.passed]
+    if {result.part for result in passed} == set(steps):
+        summary = f"`make release` passed on {revisions(passed)}."
+    else:
+        summary = "`make release` **has not finished**."
+    return f"## The release run\n\n{summary}\n\n{parts_table(steps, own)}"
+
+
+def open_failures(results: list[Result]) -> dict[str, Result]:
+    """Returns the last result of each open failure, by its name in `known_limits`."""
+    failures = (result for result in results if result.is_failure and not result.fixed_by)
+    return {f"{result.part} {result.check} {result.seeds}": result for result in failures}
+
+
+def failure_row(result: Result, known_limit: str | None) -> list[str]:
+    """Describes an open failure."""
     seeds = [f"{s[0]}" if len(s) == 1 else f"{s[0]} to {s[-1]}" for s in ranges(result.seeds)]
     check = "" if result.is_aborted else f"`{result.check}`"
-    cause = f": {causes[result.seeds]}" if result.seeds in causes else ""
-    fix = code(result.fixed_by.split()) or f"**not fixed**{cause}"
-    return [f"`{result.part}`", check, result.extent, ", ".join(seeds), revisions([result]), fix]
+    kind = f"known limit: {known_limit}" if known_limit else "**blocks a release**"
+    return [f"`{result.part}`", check, ", ".join(seeds), revisions([result]), kind]
 
 
 def render(guarantees: dict[str, Any], results: list[Result]) -> str:
     """Returns the page."""
-    causes = guarantees.get("causes", {})
-    failures = [failure_row(result, causes) for result in results if result.is_failure]
-    header = ["part", "check", "extent", "seeds", "revision", "fixed by"]
-    failure_table = table(header, failures) if failures else "There are none.\n"
-    results = [
-        result
-        for index, result in enumerate(results)
-        if not (result.fixed_by and any(supersedes(new, result) for new in results[index + 1 :]))
+    results = [result for result in results if not result.fixed_by]
+    limits = guarantees["known_limits"]
+    failures = [failure_row(r, limits.get(name)) for name, r in open_failures(results).items()]
+    header = ["part", "check", "seeds", "revision", "not fixed"]
+    sections = [
+        INTRODUCTION,
+        release_section(guarantees["release"], results),
+        FAILURES_INTRODUCTION,
+        table(header, failures) if failures else "There are none.\n",
+        NIGHTLY_INTRODUCTION,
+        parts_table(guarantees["nightly"], [result for result in results if result.run == NIGHTLY]),
+        *(feature_section(feature, results) for feature in guarantees["feature"]),
     ]
-    features = [feature_section(feature, results) for feature in guarantees["feature"]]
-    parts = [part_row(part, results) for part in guarantees["parts"]]
-    summary = table(["part", "variables", "revision", "result"], parts)
-    sections = [*features, FAILURES_INTRODUCTION, failure_table, PARTS_INTRODUCTION, summary]
-    return "\n".join([INTRODUCTION, *sections])
+    return "\n".join(sections)
+
+
+def check_failures(guarantees: dict[str, Any], results: list[Result]) -> None:
+    """Exits if the nightly search has a failure that blocks a release."""
+    # The release run repeats its own seeds, so its failures need not stop it from starting.
+    failures = open_failures([result for result in results if result.run == NIGHTLY])
+    if blocking := [name for name in failures if name not in guarantees["known_limits"]]:
+        sys.exit(
+            "release: cannot release with these open failures. Fix each one or, unless it breaks "
+            f"safety, describe it under known_limits in {GUARANTEES.relative_to(ROOT)}:\n"
+            + "\n".join(f'  "{name}"' for name in blocking)
+        )
 
 
 def main() -> None:
-    """Updates the results and the page, or only compares the page with the results."""
+    """Updates the results and the page, or only checks them."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--check", action="store_true", help="fail if the page is out of date")
+    parser.add_argument("--check-failures", action="store_true", help="fail if a release must wait")
+    arguments = parser.parse_args()
     guarantees = tomllib.loads(GUARANTEES.read_text(encoding="utf-8"))
-    if parser.parse_args().check:
-        if PAGE.read_text(encoding="utf-8") != render(guarantees, load(RESULTS)):
+    results = load(RESULTS)
+    if arguments.check:
+        if PAGE.read_text(encoding="utf-8") != render(guarantees, results):
             sys.exit(f"{PAGE.relative_to(ROOT)} is out of date; run `make evidence`")
         return
-    for path in sorted(LOGS.glob("*.csv")):
-        print(f"evidence: adding the results of {path.stem.partition('-')[2]}")
-        add(RESULTS, load(path))
+    new_runs = sorted(LOGS.glob("*.csv"))
+    for path in new_runs:
+        results = merge(results, load(path))
+    if arguments.check_failures:
+        check_failures(guarantees, results)
+        return
+    save(RESULTS, results)
+    PAGE.write_text(render(guarantees, results), encoding="utf-8")
+    for path in new_runs:
+        print(f"evidence: added the results of {path.stem.partition('-')[2]}")
         path.unlink()
-    PAGE.write_text(render(guarantees, load(RESULTS)), encoding="utf-8")
 
 
 if __name__ == "__main__":

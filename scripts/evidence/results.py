@@ -1,8 +1,9 @@
 """Records the results of one part of ``make test-all``, for the evidence page.
 
 A part consists of *checks*. A check is a Python test file or a Rust test module in one of the JUnit
-reports, or whatever a script names in a line ``RESULT passed|failed NAME: EXTENT`` of the log. The
-extent of a sweep starts with ``N seeds from SEED``, and may end with ``; failed: FROM..TO ...``.
+reports, or whatever a script names in a line ``RESULT passed|failed|inconclusive NAME: EXTENT`` of
+the log. The extent of a sweep starts with ``N seeds from SEED``, and may end with
+``; failed: FROM..TO ...``.
 """
 
 from __future__ import annotations
@@ -10,11 +11,8 @@ from __future__ import annotations
 import argparse
 import csv
 import dataclasses
-import functools
-import hashlib
 import os
 import re
-import subprocess
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator
@@ -22,18 +20,13 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 ROOT = Path(__file__).resolve().parents[2]
-PRODUCT = (
-    ".cargo Cargo.lock Cargo.toml bindings build.rs deploy include integrations programs "
-    "pyproject.toml python src :!*.md :!*/fuzz.rs :!*/tests.rs :!*/tests/* :!src/sim "
-    ":!src/sweep.rs :!src/waiting.rs"
-)
-"""Git's patterns for the files that users get, as opposed to tests, tools and documentation."""
 WHOLE_PART = "*"
 """Name of the result of a part in which nothing was left out. It counts the checks that failed."""
 SELECTORS = ("TESTS", "SIMULATORS", "TARGETS")
 """Variables that make a part leave out some of its checks."""
 SETTINGS = "SEED MINUTES MUTANTS FUZZ_SECONDS SESSIONS CONNECTIONS KILLS OLD PROFILE"
 """Variables that are needed to repeat a run."""
+RELEASE, NIGHTLY = "release", "nightly"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -50,8 +43,8 @@ class Result:
     """The seeds, minutes or settings of the run. Empty if the counts of tests say it all."""
     seeds: str = ""
     """Ranges ``FROM..TO`` of the seeds that have failed, or else of those that have run."""
-    product: str = ""
-    """The `product_digest` of the revision."""
+    run: str = NIGHTLY
+    """`RELEASE` for a step of ``make release``. Any other run is part of the nightly search."""
     fixed_by: str = ""
     """The commits that have fixed a failure. They are entered by hand."""
 
@@ -69,6 +62,11 @@ class Result:
     def is_failure(self) -> bool:
         """Whether this has failed by itself. A whole part only counts its checks that have."""
         return self.is_aborted or (self.failed > 0 and self.check != WHOLE_PART)
+
+    @property
+    def is_inconclusive(self) -> bool:
+        """Whether a script has run too little to pass."""
+        return self.check != WHOLE_PART and bool(self.extent) and not self.passed + self.failed
 
     def without_seeds_of(self, later: Result) -> Result | None:
         """Returns what remains of this failure after a later run, which has passed."""
@@ -88,17 +86,6 @@ def ranges(seeds: str) -> list[range]:
     return [range(*map(int, text.split(".."))) for text in seeds.split()]
 
 
-@functools.cache
-def product_digest() -> str:
-    """Identifies the product in the source tree. Unlike a revision, it survives other changes."""
-    listing = ["git", "ls-files", "-z", "--", *PRODUCT.split()]
-    digest = hashlib.sha256()
-    for name in subprocess.check_output(listing, cwd=ROOT, text=True).split("\0"):
-        if (ROOT / name).is_file():
-            digest.update(f"{name}\0".encode() + (ROOT / name).read_bytes() + b"\0")
-    return digest.hexdigest()[:8]
-
-
 def load(path: Path) -> list[Result]:
     """Reads a file of results. A missing file has none."""
     if not path.exists():
@@ -109,7 +96,11 @@ def load(path: Path) -> list[Result]:
 
 
 def supersedes(new: Result, old: Result) -> bool:
-    """Returns whether a later result shows that the check of an earlier one has run again."""
+    """Returns whether a later result replaces an earlier one that has not failed."""
+    if new.run != old.run:
+        return False
+    if new.run == RELEASE and new.revision != old.revision:
+        return True
     is_whole_part = (new.part, new.check) == (old.part, WHOLE_PART)
     return not new.is_aborted and (is_whole_part or new.selection == old.selection)
 
@@ -118,22 +109,28 @@ def after(old: Result, results: list[Result]) -> Result | None:
     """Returns what remains of an old result after a later run."""
     if not old.is_failure:
         return None if any(supersedes(new, old) for new in results) else old
+    if old.fixed_by:
+        return old
     reruns = [new for new in results if new.selection == old.selection]
     if reruns and all(r.passed and not r.failed and r.skipped <= old.skipped for r in reruns):
         return old.without_seeds_of(reruns[0])
     return old
 
 
-def add(path: Path, results: list[Result]) -> None:
+def merge(earlier: list[Result], results: list[Result]) -> list[Result]:
     """Adds the results of a run. They replace earlier passes, and failures of the same seeds."""
-    kept = filter(None, (after(old, results) for old in load(path)))
+    kept = filter(None, (after(old, results) for old in earlier))
     added = sorted(results, key=lambda result: result.check)
+    # The sort is stable, so the runs of a part stay in the order of their times.
+    return sorted([*kept, *added], key=lambda result: result.part)
+
+
+def save(path: Path, results: list[Result]) -> None:
+    """Writes a file of results."""
     with path.open("w", newline="") as file:
         writer = csv.writer(file, lineterminator="\n")
         writer.writerow(field.name for field in dataclasses.fields(Result))
-        # The sort is stable, so the runs of a part stay in the order of their times.
-        ordered = sorted([*kept, *added], key=lambda result: result.part)
-        writer.writerows(map(dataclasses.astuple, ordered))
+        writer.writerows(map(dataclasses.astuple, results))
 
 
 def check_of(test: ElementTree.Element) -> str:
@@ -164,12 +161,13 @@ def read_reports(folder: Path, part: str, revision: str) -> Iterator[Result]:
 
 def read_log(log: str, part: str, revision: str) -> Iterator[Result]:
     """Returns the results that scripts have printed."""
-    for outcome, check, text in re.findall(r"^RESULT (passed|failed) (.+?): (.+)", log, re.M):
-        passed = int(outcome == "passed")
+    line = r"^RESULT (passed|failed|inconclusive) (.+?): (.+)"
+    for outcome, check, text in re.findall(line, log, re.M):
+        passed, failed = int(outcome == "passed"), int(outcome == "failed")
         extent, _, seeds = text.partition("; failed: ")
         if not seeds and (sweep := re.match(r"([\d,]+) seeds? from (\d+)", extent)):
             seeds = f"{sweep[2]}..{int(sweep[2]) + int(sweep[1].replace(',', ''))}"
-        yield Result(part, check, revision, passed, 1 - passed, extent=extent, seeds=seeds)
+        yield Result(part, check, revision, passed, failed, extent=extent, seeds=seeds)
 
 
 def is_whole_run(part: str) -> bool:
@@ -199,16 +197,14 @@ def main() -> None:
         names = filter(os.environ.get, SETTINGS.split())
         settings = " ".join(f"{name}={os.environ[name]}" for name in names)
         results.append(Result(part, WHOLE_PART, revision, passed, failed, skipped, settings))
-    # A failure is recorded even if the source has changed during the run.
-    difference = ["git", "diff", "--name-only", revision, "--", *PRODUCT.split()]
-    product = "" if subprocess.check_output(difference, cwd=ROOT) else product_digest()
+    run = RELEASE if os.environ.get("IS_RELEASE") else NIGHTLY
     seed = int(os.environ["SEED"])
     results = [
-        dataclasses.replace(result, seeds=result.seeds or f"{seed}..{seed + 1}", product=product)
+        dataclasses.replace(result, seeds=result.seeds or f"{seed}..{seed + 1}", run=run)
         for result in results
     ]
-    # Each run has its own file, because `add` must see the runs one by one.
-    add(logs / f"{time.time_ns()}-{part}.csv", results)
+    # Each run has its own file, because `merge` must see the runs one by one.
+    save(logs / f"{time.time_ns()}-{part}.csv", results)
 
 
 if __name__ == "__main__":

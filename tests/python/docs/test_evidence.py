@@ -2,77 +2,16 @@
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-
-from native import run
-from paths import ROOT
+from repository import Project
 
 pytestmark = pytest.mark.suite("integration")
 
-GUARANTEES = """
-parts = ["sim", "slow"]
-
-[[feature]]
-name = "Locks"
-introduction = ""
-
-[[feature.row]]
-guarantee = "One holder."
-by = "simulation"
-parts = ["sim"]
-checks = ["members"]
-
-[[feature.row]]
-by = "processes"
-parts = ["slow"]
-checks = ["locks/*"]
-"""
 PYTEST = f"{sys.executable} -m pytest -p no:tenure --junitxml $TEST_REPORTS/pytest.xml $TESTS"
-
-
-class Project:
-    """A repository with the real scripts, in which each part is a command."""
-
-    def __init__(self, root: Path) -> None:
-        self.root = root
-        shutil.copytree(ROOT / "scripts/evidence", root / "scripts/evidence")
-        shutil.copy(ROOT / "scripts/test-all.sh", root / "scripts")
-        shutil.copy(ROOT / ".gitignore", root)
-        self.write("scripts/part.sh", '#!/bin/sh\neval "$COMMAND"\n').chmod(0o755)
-        self.write("tests/evidence/guarantees.toml", GUARANTEES)
-        self.write("docs/internals/evidence.md", "")
-        self.write("pytest.ini", "")
-        run(["git", "init", "-q"], cwd=root)
-
-    def write(self, name: str, text: str) -> Path:
-        path = self.root / name
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text)
-        return path
-
-    def commit(self) -> str:
-        run(["git", "add", "."], cwd=self.root)
-        identity = ["-c", "user.name=test", "-c", "user.email=test@example.com"]
-        run(["git", *identity, "commit", "-qm", "test"], cwd=self.root)
-        return run(["git", "rev-parse", "--short=8", "HEAD"], cwd=self.root).stdout.strip()
-
-    def run_part(self, part: str, command: str, **variables: str) -> None:
-        environment = {"PATH": os.environ["PATH"], "SEED": "7", "COMMAND": command, **variables}
-        subprocess.run(["scripts/test-all.sh", part], cwd=self.root, env=environment, check=False)
-
-    def page_after(self, part: str, command: str, **variables: str) -> str:
-        """Runs a part, and returns the regenerated page."""
-        self.run_part(part, command, **variables)
-        environment = {"PATH": os.environ["PATH"]}
-        run([sys.executable, "scripts/evidence/page.py"], cwd=self.root, env=environment)
-        return (self.root / "docs/internals/evidence.md").read_text()
 
 
 @pytest.fixture
@@ -122,11 +61,11 @@ def test_failure_stays_until_the_same_seeds_have_passed(project, variables):
         project.commit()
         page = project.page_after("sim", f"echo RESULT passed members: {seeds}", **variables)
         assert simulation_row(page).endswith("| **1 failed** |")
-        assert f"| {remaining} | `{first}` | **not fixed** |" in page
+        assert f"| {remaining} | `{first}` | **blocks a release** |" in page
     project.commit()
     page = project.page_after("sim", "echo RESULT passed members: 1 seeds from 50", **variables)
     assert simulation_row(page).endswith("| passed |")
-    assert "not fixed" not in page
+    assert "blocks a release**" not in page
 
 
 @pytest.mark.parametrize("command", ["false", "echo RESULT failed members: a test; false"])
@@ -134,21 +73,39 @@ def test_pass_with_another_seed_hides_no_failure_even_before_it_is_on_the_page(p
     project.commit()
     project.run_part("sim", command)
     page = project.page_after("sim", "echo RESULT passed members: a test", SEED="8")
-    assert "**not fixed**" in page
+    assert "**blocks a release**" in page
     assert "| passed |" not in page
 
 
-def test_failure_that_names_its_fix_stays_listed(project):
-    first = project.commit()
+def test_failure_that_names_its_fix_leaves_the_page_and_stays_in_the_data(project):
+    project.commit()
     project.page_after("sim", SWEEP)
     results = project.root / "tests/evidence/results.csv"
     results.write_text(re.sub(r"(50\.\.51,\w+,)", r"\1abcdef12", results.read_text()))
     project.commit()
-    assert simulation_row(project.page_after("slow", "true")).endswith("| **1 failed** |")
+    assert simulation_row(project.page()).endswith("| **not run** |")
     project.commit()
-    page = project.page_after("sim", "echo RESULT passed members: 9 seeds from 99", SEED="99")
+    page = project.page_after("sim", "echo RESULT passed members: 99 seeds from 1", SEED="1")
     assert simulation_row(page).endswith("| passed |")
-    assert f"| 9, 50 | `{first}` | `abcdef12` |" in page
+    assert "9, 50" not in page
+    assert "abcdef12" in results.read_text()
+
+
+def test_known_limit_is_listed_and_still_counts_against_its_guarantee(project):
+    revision = project.commit()
+    page = project.page_after("sim", SWEEP.replace("9..10 50..51", "70..71"))
+    assert f"| `sim` | `members` | 70 | `{revision}` | known limit: it is slow. |" in page
+    assert simulation_row(page).endswith("| **1 failed** |")
+
+
+def test_inconclusive_run_neither_passes_nor_clears_a_failure(project):
+    project.commit()
+    page = project.page_after("sim", "echo RESULT inconclusive members: 300 executions")
+    assert simulation_row(page).endswith("| **inconclusive:** `members` |")
+    project.commit()
+    project.run_part("sim", "echo RESULT failed members: 1 execution; false")
+    page = project.page_after("sim", "echo RESULT inconclusive members: 300 executions")
+    assert "**blocks a release**" in page
 
 
 def test_selection_that_fails_outside_its_checks_is_a_failure(project):
@@ -159,15 +116,12 @@ def test_selection_that_fails_outside_its_checks_is_a_failure(project):
     assert "**failed outside its checks**" in page
 
 
-def test_result_is_older_only_once_the_product_has_changed(project):
-    project.write("src/lib.rs", "")
-    revision = project.commit()
-    project.page_after("sim", "echo RESULT passed members: 9 seeds")
-    for file in ("docs/index.md", "src/sim/mod.rs", "src/gate/tests/mod.rs", "src/lib.rs"):
-        project.write(file, "changed")
-        project.commit()
-        row = simulation_row(project.page_after("slow", "true"))
-        assert (f"`{revision}` (older)" in row) == (file == "src/lib.rs")
+def test_change_of_the_product_leaves_the_page_as_it_is(project):
+    project.commit()
+    page = project.page_after("sim", "echo RESULT passed members: 9 seeds")
+    project.write("src/lib.rs", "changed")
+    project.commit()
+    assert project.page() == page
 
 
 def test_rerun_of_a_mutant_replaces_its_results_in_all_groups(project):

@@ -5,11 +5,21 @@ from __future__ import annotations
 import re
 import runpy
 import shlex
+import sys
 
+import pytest
 import yaml
 
 from paths import ROOT
 from suites import SUITES
+
+if sys.version_info >= (3, 11):
+    import tomllib
+else:
+    import tomli as tomllib
+
+GUARANTEES = tomllib.loads((ROOT / "tests/evidence/guarantees.toml").read_text())
+SIMULATORS = runpy.run_path(str(ROOT / "scripts/simulate.py"))["SIMULATORS"]
 
 
 def test_every_suite_is_run() -> None:
@@ -22,10 +32,9 @@ def test_every_suite_is_run() -> None:
 def test_every_part_is_listed_and_runs_nightly() -> None:
     cases = re.findall(r"^  ([a-z |-]+)\)", (ROOT / "scripts/part.sh").read_text(), re.MULTILINE)
     parts = {part for case in cases for part in case.split(" | ")}
-    guarantees = (ROOT / "tests/evidence/guarantees.toml").read_text()
-    assert set(re.findall(r'"(.+?)"', guarantees.partition("]")[0])) == parts
-    # The release workflow has its own job for this part.
+    # Only a release runs this part.
     parts.remove("release-check")
+    assert set(GUARANTEES["nightly"]) == parts
     makefile = (ROOT / "Makefile").read_text().replace("\\\n", "")
     assert set(" ".join(re.findall(r"PARTS [?:]= (.*)", makefile)).split()) == parts
     workflow = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())
@@ -36,6 +45,51 @@ def test_every_part_is_listed_and_runs_nightly() -> None:
 
 
 def test_groups_and_orchestrator_get_half_of_the_simulation_time() -> None:
-    simulators = runpy.run_path(str(ROOT / "scripts/simulate.py"))["SIMULATORS"]
-    shares = {name: simulator.share for name, simulator in simulators.items()}
+    shares = {name: simulator.share for name, simulator in SIMULATORS.items()}
     assert 2 * (shares["groups"] + shares["orchestrator"]) >= sum(shares.values())
+
+
+def test_release_starts_with_the_steps_of_ci() -> None:
+    script = (ROOT / "scripts/release/run.sh").read_text()
+    steps = re.findall(r"^steps=\((.+)\)", script, re.MULTILINE)[0].split()
+    ci = re.findall(
+        r"^make (?:test-all PARTS=)?(\S+)", (ROOT / ".ci/run").read_text(), re.MULTILINE
+    )
+    assert steps[: len(ci)] == ci
+    assert steps == GUARANTEES["release"]
+
+
+def test_tag_waits_for_nothing_but_the_release_run() -> None:
+    text = (ROOT / ".github/workflows/release.yml").read_text()
+    assert re.findall(r"run: (make .*)", text) == ["make release"]
+    assert not any("uses" in job for job in yaml.safe_load(text)["jobs"].values())
+
+
+def simulators_of(guarantee: str) -> set[str]:
+    """Returns the simulators that count against the guarantees whose text starts as given."""
+    found, current = set(), ""
+    for row in (row for feature in GUARANTEES["feature"] for row in feature["row"]):
+        current = row.get("guarantee", current)
+        if current.startswith(guarantee) and "sim" in row["parts"]:
+            found.update(row["checks"])
+    return found
+
+
+def test_every_simulator_counts_against_a_guarantee() -> None:
+    assert simulators_of("") == SIMULATORS.keys()
+
+
+@pytest.mark.parametrize(
+    ("module", "guarantee"),
+    [
+        ("sim::replication::", "One primary acknowledges"),
+        ("sim::deployment::", "One primary acknowledges"),
+        ("sim::deployment::", "A lock has one holder"),
+        ("sim::deployment::", "An attempt starts at most once"),
+        ("orchestrator::", "An attempt starts at most once"),
+    ],
+)
+def test_simulators_that_share_a_check_count_against_its_guarantee(module, guarantee) -> None:
+    names = {name for name, simulator in SIMULATORS.items() if simulator.test.startswith(module)}
+    assert names
+    assert names <= simulators_of(guarantee)
