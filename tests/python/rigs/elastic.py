@@ -27,6 +27,8 @@ from tenure.replica import GroupStatus
 from tenure.shards import MigrationStatus
 
 SLOTS = 16_384
+HOLD_LIMIT = 300.0
+"""Seconds for which a migration can be held in one step. No test may run longer."""
 
 
 class ElasticCluster:
@@ -222,7 +224,7 @@ class ElasticCluster:
         sender, receiver = self.wait_primary(source), self.wait_primary(target)
         with contextlib.ExitStack() as stack, contextlib.ExitStack() as target_stall:
             target_stall.enter_context(stalled(receiver))
-            migration = self.migrate(slots, target, max_pause=50.0)
+            migration = self.migrate(slots, target, max_pause=HOLD_LIMIT)
             if step == "fence":
                 wait_until(lambda: sender.info("shards")["copies_out"], 120, "the copy")
                 # The fence waits for this write, until the target has been stalled again.
@@ -238,7 +240,7 @@ class ElasticCluster:
     def client(self, **options: Any) -> redis.RedisCluster:
         """Returns a standard redis-py cluster client."""
         nodes = [ClusterNode(server.host, server.port) for server in self.running()]
-        return redis.RedisCluster(startup_nodes=nodes, socket_timeout=60, **options)
+        return redis.RedisCluster(startup_nodes=nodes, socket_timeout=HOLD_LIMIT, **options)
 
 
 @contextlib.contextmanager

@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator
 
 import pytest
-from elastic import ElasticCluster
+from elastic import HOLD_LIMIT, ElasticCluster
 from kvgate import BINARY
 
 from cluster import Cluster
@@ -20,15 +20,18 @@ NODE_SETTINGS = [
     f"session_ttl_ms={scaled_ms(10_000)}",
     f"request_timeout_ms={scaled_ms(30_000)}",
 ]
-GROUP_SETTINGS = {"lease_ttl": scaled(6), "lag_limit": scaled(3)}
+# A test holds a migration in one step by stalling a primary, which must not count as its fault.
+GROUP_SETTINGS = {"lease_ttl": scaled(6), "lag_limit": scaled(3), "failure_timeout": HOLD_LIMIT}
 REPLICA_OPTIONS = {
+    "callback_timeout_ms": round(1_000 * HOLD_LIMIT),
+    "unreachable_ms": round(1_000 * HOLD_LIMIT),
     # On a busy machine, a migration under load would wait long for a lag that fits a short pause.
     "pause_ms": scaled_ms(5_000),
 }
 SERVER_SETTINGS = {
     "replica_options": json.dumps(REPLICA_OPTIONS),
     "replica_ack_timeout_ms": str(scaled_ms(20_000)),
-    "shards_wait_ms": str(scaled_ms(60_000)),
+    "shards_wait_ms": str(round(1_000 * HOLD_LIMIT)),
 }
 
 

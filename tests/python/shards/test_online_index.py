@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 import redis
-from elastic import ElasticCluster, send_nowait, stalled
+from elastic import HOLD_LIMIT, ElasticCluster, send_nowait, stalled
 from kvgate import Server, free_port
 
 import tenure
@@ -47,7 +47,7 @@ def database(tmp_path: Path) -> Iterator[ElasticCluster]:
         "replica_ack_timeout_ms": str(scaled_ms(20_000)),
         "shards_wait_ms": str(scaled_ms(60_000)),
     }
-    group_settings = {"lease_ttl": scaled(6), "lag_limit": scaled(3)}
+    group_settings = {"lease_ttl": scaled(6), "lag_limit": scaled(3), "failure_timeout": HOLD_LIMIT}
     node_settings = [
         "gate.refresh_window_ms=10000",
         f"session_ttl_ms={scaled_ms(6_000)}",
