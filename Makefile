@@ -45,7 +45,7 @@ test: ## test every feature, in virtual time and with real processes
 	@echo "test: [1/3] building"
 	@$(MAKE) server redis-module
 	@echo "test: [2/3] Rust"
-	@scripts/rust-tests.sh default
+	@scripts/rust-tests.sh test
 	@cargo test -q --doc
 	@echo "test: [3/3] Python, C and C++"
 	@$(PYTEST) --suite unit,integration

@@ -30,6 +30,8 @@ case $1 in
   variants)
     setup native etcd
     make server redis-module
+    # Without nextest, `make test` has run all Rust tests.
+    if command -v cargo-nextest >/dev/null; then scripts/rust-tests.sh variants; fi
     suite variants
     ;;
   slow)

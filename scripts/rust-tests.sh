@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs the Rust tests of a profile in .config/nextest.toml.
+# Runs the Rust tests of a profile in .config/nextest.toml, or those of the part `variants`.
 # Usage: rust-tests.sh PROFILE [CARGO-OPTION ...] [-- TEST-OPTION ...]
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -16,10 +16,15 @@ if ! command -v cargo-nextest >/dev/null; then
   echo "SKIPPED the timeouts and the filter of the profile $profile: cargo-nextest is not installed"
   exec cargo test -q "${build[@]}" "$@"
 fi
+# The part `variants` has the tests that the profile `test` leaves out.
+selection=()
+if [ "$profile" = variants ]; then
+  profile=test selection=(--ignore-default-filter --filterset 'not default()')
+fi
 # nextest ignores CARGO_TARGET_DIR for its reports.
 report=target/nextest/$profile/junit.xml
 rm -f "$report"
 [ -z "${TEST_REPORTS:-}" ] || trap 'cp "$report" "$TEST_REPORTS/nextest.xml"' EXIT
 # Many tests wait more than they compute, so two of them share each core.
 cargo nextest run --cargo-quiet --profile "$profile" "${build[@]/#--profile/--cargo-profile}" \
-  -j "$((2 * $(nproc)))" "$@"
+  -j "$((2 * $(nproc)))" "${selection[@]}" "$@"

@@ -22,6 +22,7 @@ pytestmark = pytest.mark.suite("integration")
 SLOW = pytest.mark.suite("slow")
 C = ["-std=c11", "-D_GNU_SOURCE", "-DTENURE_ENABLE_INJECT"]
 CXX17 = pytest.param(["-std=c++17"], id="c++17")
+CXX17_VARIANT = pytest.param(["-std=c++17"], id="c++17", marks=pytest.mark.suite("variants"))
 CXX20 = pytest.param(["-std=c++20"], id="c++20", marks=SLOW)
 NO_EXCEPTIONS = pytest.param(["-std=c++17", *CXX_NO_EXCEPTIONS], id="no-exceptions", marks=SLOW)
 
@@ -111,6 +112,7 @@ def test_host_replaces_the_event_descriptor(c_program):
     run([c_program("process"), "replaced"])
 
 
+@pytest.mark.suite("variants")
 def test_small_thread_stacks(c_program, tmp_path):
     """Every kind of call and node works on a thread with 64 KiB of stack."""
     run([c_program("stacks"), tmp_path, free_address()])
@@ -201,17 +203,19 @@ def test_cpp_wrapper(prefix, tmp_path, flags):
     )
 
 
+@pytest.mark.suite("variants")
 def test_shared_gate_with_worker_processes(prefix, tmp_path):
     source, out = ["tests/cpp/shared_gate.cpp"], tmp_path / "shared_gate"
     run([compile_program(prefix, source, out, "-std=c++17", compiler="c++")])
 
 
-@pytest.mark.parametrize("flags", [CXX17, NO_EXCEPTIONS])
+@pytest.mark.parametrize("flags", [CXX17_VARIANT, NO_EXCEPTIONS])
 def test_owners_and_borrowers_of_permits(prefix, tmp_path, flags):
     source, out = ["tests/cpp/permits.cpp"], tmp_path / "permits"
     run([compile_program(prefix, source, out, *flags, compiler="c++")])
 
 
+@pytest.mark.suite("variants")
 def test_daemon_logs_the_exception_of_a_callback(prefix, tmp_path):
     source, out = ["tests/cpp/log.cpp"], tmp_path / "log"
     run([compile_program(prefix, source, out, "-std=c++17", compiler="c++")])
@@ -243,6 +247,7 @@ void f(Node& node, Session& session, GateRef gate, Permit& permit) {
 """
 
 
+@pytest.mark.suite("variants")
 @pytest.mark.parametrize(
     ("name", "standard", "text"),
     [("misuse.c", "c11", C_MISUSE), ("misuse.cpp", "c++17", CPP_MISUSE)],
@@ -280,6 +285,7 @@ def test_in_process_distributed_lock(prefix, tmp_path):
     )
 
 
+@pytest.mark.suite("variants")
 def test_cluster_lock_across_two_processes(prefix, tmp_path):
     """tenure::ClusterLock works over a member in one process and a client in another."""
     program = compile_program(
@@ -346,6 +352,7 @@ def test_orchestrator_in_cpp(prefix, tmp_path, name, flags):
     )
 
 
+@pytest.mark.suite("variants")
 def test_client_runs_jobs_in_c(c_program, member):
     run([c_program("orchestrator_host"), member[1]])
 
@@ -365,7 +372,7 @@ def test_group_administration_in_c(c_program, tmp_path, scenario):
     run([c_program("groups"), tmp_path, free_address(), scenario])
 
 
-@pytest.mark.parametrize("flags", [CXX17, NO_EXCEPTIONS])
+@pytest.mark.parametrize("flags", [CXX17_VARIANT, NO_EXCEPTIONS])
 @GROUP_SCENARIOS
 def test_group_administration_in_cpp(prefix, tmp_path, flags, scenario):
     sources = ["tests/cpp/groups.cpp"]
@@ -386,7 +393,7 @@ def test_replica_group_in_cpp(prefix, tmp_path, flags):
     run([program, tmp_path, free_address()])
 
 
-@pytest.mark.parametrize("flags", [CXX17, NO_EXCEPTIONS])
+@pytest.mark.parametrize("flags", [CXX17_VARIANT, NO_EXCEPTIONS])
 def test_shards_in_cpp(prefix, tmp_path, flags):
     """An in-memory host migrates a shard while it is being written, also by a script."""
     run(
@@ -398,7 +405,7 @@ def test_shards_in_cpp(prefix, tmp_path, flags):
     )
 
 
-@pytest.mark.parametrize("flags", [CXX17, NO_EXCEPTIONS])
+@pytest.mark.parametrize("flags", [CXX17_VARIANT, NO_EXCEPTIONS])
 def test_catalog_in_cpp(prefix, tmp_path, flags):
     """An in-memory host applies catalog changes while a lease uses the old definitions."""
     run(

@@ -86,6 +86,7 @@ def test_hidden_module_with_thread_local_data_finds_a_bound_permit(prefix, tmp_p
     run([build(prefix, tmp_path / "replica", REPLICA), module])
 
 
+@pytest.mark.suite("variants")
 def test_second_copy_of_the_library_rejects_gates_and_handles_of_the_first(prefix, tmp_path):
     copy = shutil.copy(prefix / "lib/libtenure.so", tmp_path / "copy.so")
     run([build(prefix, tmp_path / "server", TWO_COPIES), copy])

@@ -70,6 +70,7 @@ def test_names_of_nodes_and_gates_cannot_contain_an_escape_sequence():
         node.gate("orders\\n")
 
 
+@pytest.mark.suite("variants")
 def test_degraded_cluster_looks_the_same_in_every_view_and_keeps_its_members(tmp_path):
     with Cluster(tmp_path, **TIMEOUTS) as cluster:
         at = ["--connect", ",".join(cluster.addresses), *LONG_TIMEOUTS]

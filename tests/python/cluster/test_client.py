@@ -171,6 +171,7 @@ def test_client_can_administer_the_cluster(tmp_path):
             pass
 
 
+@pytest.mark.suite("variants")
 def test_watch_fails_over_to_another_member(tmp_path):
     with (
         Cluster(tmp_path, **FAILOVER) as cluster,
@@ -344,6 +345,7 @@ def test_dead_clients_locks_expire(tmp_path):
             assert grant.token > token
 
 
+@pytest.mark.suite("variants")
 def test_cpp_client(tmp_path):
     prefix = dev_prefix()
     program = compile_program(

@@ -57,6 +57,7 @@ def test_lease_is_renewed_while_the_gil_is_held(tmp_path: Path) -> None:
         assert cluster[0].holder("k")["token"] == grant.token
 
 
+@pytest.mark.suite("variants")
 def test_leases_are_renewed_while_a_callback_blocks(tmp_path: Path) -> None:
     blocked, unblock = threading.Event(), threading.Event()
 
@@ -92,6 +93,7 @@ def test_contender_with_a_shorter_ttl_does_not_shorten_the_lease(node: tenure.No
         assert node.holder("k").token == grant.token
 
 
+@pytest.mark.suite("variants")
 def test_holder_detects_lease_loss_while_all_members_are_paused(tmp_path: Path) -> None:
     ttl = scaled(3.0)
     with (

@@ -156,6 +156,7 @@ def test_client_returns_to_its_load_balancer_within_one_request(tmp_path: Path) 
         wait_until(survives_a_restart, "the first request after a restart succeeds")
 
 
+@pytest.mark.suite("variants")
 def test_closed_watches_do_not_count_against_the_limit(tmp_path: Path) -> None:
     address = free_address()
     with single_member(tmp_path / "a", address), client_of(address) as client:
@@ -163,6 +164,7 @@ def test_closed_watches_do_not_count_against_the_limit(tmp_path: Path) -> None:
             client.watch(f"key-{number}").close()
 
 
+@pytest.mark.suite("variants")
 def test_watch_fires_after_a_quorum_loss_longer_than_the_request_timeout(tmp_path: Path) -> None:
     """The client fails over to a member that cannot register the watch until the quorum is back."""
     with Cluster(tmp_path, timing={}) as cluster:

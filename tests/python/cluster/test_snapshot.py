@@ -72,6 +72,7 @@ def saved(tmp_path_factory):
     return root / "snapshot"
 
 
+@pytest.mark.suite("variants")
 def test_snapshot_larger_than_a_frame_contains_every_acknowledged_grant(tmp_path):
     file = tmp_path / "backup/snapshot"
     file.parent.mkdir()
@@ -177,6 +178,7 @@ def test_restore_repeats_no_tick_epoch_or_id_from_after_the_snapshot(tmp_path):
             assert gate.heartbeat(lease.epoch, ttl=lease.ttl, nonce=lease.nonce).accepted
 
 
+@pytest.mark.suite("variants")
 def test_old_members_are_shut_down_even_if_they_joined_after_the_snapshot(tmp_path):
     file = tmp_path / "snapshot"
     with Cluster(tmp_path, 2, timing=SETTINGS) as cluster:

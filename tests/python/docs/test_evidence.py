@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from repository import Project
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 PYTEST = f"{sys.executable} -m pytest -p no:tenure --junitxml $TEST_REPORTS/pytest.xml $TESTS"
 

@@ -54,6 +54,7 @@ def test_c_example_prints_expected_output(prefix, tmp_path):
     assert run([program]).stdout == "write x=1\nacknowledged\n"
 
 
+@pytest.mark.suite("variants")
 def test_cpp_example_prints_expected_output(prefix, tmp_path):
     source = "examples/cpp/heartbeats.cpp"
     program = compile_program(prefix, [source], tmp_path / "program", "-std=c++17", compiler="c++")

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from repository import Project
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = pytest.mark.suite("variants")
 
 STEPS = ["lint", "test", "variants", "sim", "faults", "redis", "release-check"]
 PART = """

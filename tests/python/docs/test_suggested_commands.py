@@ -89,6 +89,7 @@ def mistake(arguments: list[str]) -> str | None:
     return None
 
 
+@pytest.mark.suite("variants")
 def test_suggested_commands_exist() -> None:
     found = list(suggestions())
     # Guards against a pattern that no longer matches one kind of source.

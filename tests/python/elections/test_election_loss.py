@@ -53,7 +53,7 @@ def test_close_secures_the_last_writes_or_fails(group, obstacle):
         assert not group.lost()
 
 
-@pytest.mark.suite("integration")
+@pytest.mark.suite("variants")
 def test_log_of_an_abandoned_promotion_does_not_pass_the_floor(group):
     group["c"].options["priority"] = 0  # Otherwise c could win when the promotion of b fails.
     group.form("async")

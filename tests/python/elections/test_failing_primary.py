@@ -11,7 +11,7 @@ from tenure.errors import UnsafeError
 pytestmark = pytest.mark.suite("slow")
 
 
-@pytest.mark.suite("integration")
+@pytest.mark.suite("variants")
 def test_sync_primary_that_is_cut_from_its_replicas_is_replaced(group):
     group.form("sync")
 

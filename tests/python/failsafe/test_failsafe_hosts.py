@@ -41,7 +41,7 @@ def test_primary_outlasts_its_lease(tmp_path):
             let_pass(1.25 * LEASE_TTL)
 
 
-@pytest.mark.suite("integration")
+@pytest.mark.suite("variants")
 @repeat_after_stall
 def test_status_and_probes_work_without_a_quorum(tmp_path):
     with OutageCluster(tmp_path, ["n0"]) as cluster, running(tmp_path, cluster, "ab") as group:
@@ -82,7 +82,7 @@ def test_shard_host(tmp_path, mode):
             let_pass(LONG_OUTAGE)
 
 
-@pytest.mark.suite("integration")
+@pytest.mark.suite("variants")
 @repeat_after_stall
 def test_servers_that_embed_the_members(tmp_path):
     with (

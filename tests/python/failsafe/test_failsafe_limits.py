@@ -50,7 +50,7 @@ def wait_in_use(group):
     poll(lambda: group.status()["failsafe"] == "in_use", "the primary serves on promises")
 
 
-@pytest.mark.suite("integration")
+@pytest.mark.suite("variants")
 @repeat_after_stall
 def test_primary_that_is_cut_off_from_tenure_keeps_serving(group):
     with undisturbed(group):

@@ -15,7 +15,7 @@ EXAMPLE = ROOT / "examples/cpp/replicated_store"
 Store = runpy.run_path(str(EXAMPLE / "conformance.py"))["Store"]
 
 
-@pytest.mark.suite("integration")
+@pytest.mark.suite("variants")
 def test_gated_db(tmp_path):
     flags = ["-std=c++17", *CXX_NO_EXCEPTIONS, "-Wl,--no-as-needed", "-lrocksdb"]
     sources = ["tests/cpp/gated_db.cpp"]

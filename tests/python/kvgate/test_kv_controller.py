@@ -113,6 +113,7 @@ def test_controller_fails_over_and_persists_its_leases(
     )
 
 
+@pytest.mark.suite("variants")
 def test_cluster_clients_follow(cluster: tuple[list[Server], Program]) -> None:
     servers, _ = cluster
     first = wait_until(lambda: primary_of(servers), "a primary")

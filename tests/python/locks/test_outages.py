@@ -108,6 +108,7 @@ def test_outage_is_not_reported_as_busy(cluster, fault):
             call(waiter.result(LIMIT), "release()")
 
 
+@pytest.mark.suite("variants")
 def test_waiters_queue_again_after_their_sessions_expire(cluster, start):
     with clients(cluster) as (pool, nodes):
         holder = cluster.connect()
@@ -126,6 +127,7 @@ def test_waiters_queue_again_after_their_sessions_expire(cluster, start):
         assert command.wait().code == 0
 
 
+@pytest.mark.suite("variants")
 def test_rebuilt_cluster_is_a_permanent_error(cluster, tmp_path):
     with clients(cluster) as (pool, nodes):
         cluster.kill("n1")
@@ -152,6 +154,7 @@ def test_watch_of_a_rejected_client_fails(cluster, tmp_path):
             watch.next(timeout=LIMIT)
 
 
+@pytest.mark.suite("variants")
 def test_command_tells_a_refusal_from_a_busy_lock(cluster):
     for line in COMMANDS[2:]:
         result = tenure_command(
@@ -169,6 +172,7 @@ def test_command_returns_the_status_of_a_program_that_ends_in_an_outage(cluster,
     assert job.wait().code == 7
 
 
+@pytest.mark.suite("variants")
 def test_status_waits_for_the_cluster(cluster, start):
     cluster.kill("n1")
     connect = ["--connect", cluster.address]

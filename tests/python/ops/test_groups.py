@@ -142,6 +142,7 @@ def group(tmp_path):
                 group.stop(name)
 
 
+@pytest.mark.suite("variants")
 def test_position_and_lag_are_shown_everywhere(group):
     assert group.ok("group", "status").startswith("no groups; create one with `tenure group create")
     group.create()
@@ -206,6 +207,7 @@ def test_group_appears_under_one_name(group):
     wait_until(lambda: replica_view() == ("ok", ["a"]), "a replica shows its group as healthy")
 
 
+@pytest.mark.suite("variants")
 def test_probes_tell_the_primary_from_a_connected_replica(group):
     def codes(probe):
         return [server.node.ops(f"/health/{probe}").status for server in group.servers.values()]

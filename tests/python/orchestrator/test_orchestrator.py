@@ -263,7 +263,7 @@ def test_ticks_run_once_across_a_restart(tmp_path):
     assert ticks == sorted(ticks)
 
 
-@pytest.mark.suite("integration")
+@pytest.mark.suite("variants")
 def test_themisdb_schedule_round_trips():
     with tenure.orchestrator.Simulation(START) as sim:
         orch, ran = sim.orchestrator(), []

@@ -226,6 +226,7 @@ def test_identical_definition_can_be_written_during_a_leader_election(tmp_path):
             assert (len(revisions), failed) == (1, [])
 
 
+@pytest.mark.suite("variants")
 def test_definition_is_stored_as_written_and_undoes_no_pause():
     with tenure.orchestrator.Simulation("2026-01-01T00:00:00+00:00") as sim:
         orch, starts = sim.orchestrator(), []

@@ -176,6 +176,7 @@ def test_shared_secret_excludes_other_local_users(tmp_path: Path) -> None:
         tenure.connect("127.0.0.1:1", secret_file=str(other))
 
 
+@pytest.mark.suite("variants")
 def test_revoked_certificate_is_rejected(tmp_path: Path) -> None:
     """Revocation also applies to connections that are already open."""
     ca = CertificateAuthority(tmp_path / "ca")

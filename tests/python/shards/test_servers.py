@@ -123,6 +123,7 @@ def kill_primary(elastic: ElasticCluster, load: list[Counters], side: str, step:
         counters.work(20)
 
 
+@pytest.mark.suite("variants")
 def test_ledger_leader_killed_during_the_fence_step(
     elastic: ElasticCluster, ledger: Cluster, load: list[Counters]
 ) -> None:
@@ -135,6 +136,7 @@ def test_ledger_leader_killed_during_the_fence_step(
     ledger.restart(killed)
 
 
+@pytest.mark.suite("variants")
 def test_shard_migrates_back_before_its_cleanup(elastic: ElasticCluster) -> None:
     with Counters(elastic, "{" + MOVED + "}", 20) as moved:
         with elastic.held_in("cleanup", str(SLOT)) as migration:

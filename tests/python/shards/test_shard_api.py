@@ -201,6 +201,7 @@ def test_write_to_all_shards_is_rejected_during_a_migration(db):
     source.shards.enter_all("g1").leave()
 
 
+@pytest.mark.suite("variants")
 def test_switchover_waits_for_borrowed_writes(db):
     name = primaries(db["s1"].node)["g1"]
     server, shards = db[name], db[name].shards
