@@ -141,14 +141,16 @@ pub(super) fn why_no_primary(
         ));
     }
     let Some(blocker) = table.election_blocker(group, progress) else {
-        let problem = ProblemCode::Electing.with("no primary: an election is in progress");
+        let mut problem = ProblemCode::Electing.with("no primary: an election is in progress");
+        if let Some(wait) = progress.events.waits.longest(now) {
+            problem = problem.and(wait);
+        }
         let mut failed = group.members();
         failed.retain(|node| group.has_failed(node));
         if failed.is_empty() {
             return problem;
         }
-        let mut problem =
-            problem.and(format_args!("{} could not serve as primary", failed.join(", ")));
+        problem = problem.and(format_args!("{} could not serve as primary", failed.join(", ")));
         for node in failed.iter().filter(|node| table.is_failing(group, node, "promote")) {
             problem = problem.and(table.why_not_promoted(group, node));
         }

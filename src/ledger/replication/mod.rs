@@ -40,7 +40,7 @@ mod topology;
 
 pub use super::acl::ClientKind;
 pub(crate) use group::command::SpecDifference;
-pub use group::election::{REPORT_WAIT, UNSAFE_WAIT};
+pub use group::election::UNSAFE_WAIT;
 pub use group::events::{EventSummary, GroupCounts, LeaseLapse};
 pub use group::exit::{ExitDetection, ExitLock, ProcessObservation, ProcessState};
 pub use group::failsafe::PromiseUse;
@@ -63,6 +63,9 @@ pub use group::settings::{
 };
 pub use group::successor::{CatchUp, Drawback};
 pub use group::tally::ElectionBlocker;
+pub use group::waits::REPORT_WAIT;
+#[cfg(test)]
+pub(crate) use group::waits::{ElectionWait, WAIVED_WAIT};
 pub use migration::{
     AbortReason, FinishedMigration, Migration, MigrationKind, MigrationOutcome, MigrationStep,
     ReplicaChange,

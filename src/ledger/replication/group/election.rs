@@ -13,8 +13,8 @@
 //!    Every replica *detaches* (stops accepting and serving log records) and then reports its
 //!    position. A restart invalidates the report.
 //! 2. Once the reports determine a winner (see `tally`), the ledger waits for the reports that
-//!    could improve the result. Every such wait has a deadline. In the `Elected` phase, only the
-//!    winner can acquire the lease.
+//!    could improve the result (see `waits`). In the `Elected` phase, only the winner can acquire
+//!    the lease.
 //! 3. The winner's host becomes the primary, and the winner records the promotion in the ledger.
 //!    The phase becomes `Serving`, and only then do the other replicas follow the winner.
 //! 4. If the winner is not promoted in time, the ledger voids the result and revokes the lease.
@@ -24,32 +24,21 @@
 
 use std::time::Duration;
 
-use super::tally::{ElectionTally, Reporter};
+use super::tally::ElectionTally;
+use super::waits::PendingElection;
 use crate::base::{LedgerTime, SessionId, Token};
 use crate::ledger::history::HistoryKind;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
-    ElectionResult, ElectionRule, FailureKind, GroupId, GroupPhase, GroupProgress, GroupReplica,
-    GroupRow, NodeRow, PositionHistory, PrimaryElect, PromiseUse, Promotion, PromotionCause,
-    ReplicaPosition, ReplicationMode, ReplicationRejection, TOKEN_JUMP_MAX, UnboundedLoss,
-    group_lock_key,
+    ElectionResult, ElectionRule, FailureKind, GroupId, GroupPhase, GroupReplica, GroupRow,
+    NodeRow, PositionHistory, PrimaryElect, PromiseUse, Promotion, PromotionCause, ReplicaPosition,
+    ReplicationMode, ReplicationRejection, TOKEN_JUMP_MAX, UnboundedLoss, group_lock_key,
 };
 
-/// How long an election that has enough reports waits for the remaining ones.
-pub const REPORT_WAIT: Duration = Duration::from_millis(200);
-/// How long it waits for a replica that is in contact and may be a better primary, unless the lease
-/// TTL is longer.
-const BETTER_REPLICA_WAIT: Duration = Duration::from_secs(10);
 /// How long an election waits for enough reports before `unclean_election` takes effect. The wait
 /// starts with the first report.
 pub const UNSAFE_WAIT: Duration = Duration::from_secs(10);
-/// How long an election that may lose writes waits for the last primary's fault to end. If all
-/// servers share the fault, they recover at about the same time, but in any order.
-const RECOVERY_WAIT: Duration = Duration::from_millis(500);
-/// Backoff before a replica that has failed wins again. It doubles with each failure.
-const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
 /// A reported epoch above this one is ignored, so that a corrupt log cannot exhaust the tokens.
 const ADOPTED_EPOCH_MAX: u64 = 1 << 62;
 
@@ -60,28 +49,6 @@ fn promotion_timeout(group: &GroupRow, winner: &NodeRow) -> Duration {
     let new_ttl = group.settings.lease_ttl;
     let old_ttl = group.last_promotion.as_ref().map_or(new_ttl, |promotion| promotion.lease_ttl);
     winner.spec.callback_timeout.saturating_add(old_ttl).saturating_add(new_ttl)
-}
-
-/// Returns when a winner that has failed may try again. The backoff counts from the latest failure
-/// in the group, so that a fault which all servers share causes one election per backoff.
-fn retry_time(group: &GroupRow, winner: &str) -> Option<LedgerTime> {
-    let doublings = match group.failure_kind(winner)? {
-        FailureKind::Unable(count) => count.saturating_sub(1),
-        _ if group.is_suspect(winner) => 0,
-        _ => return None,
-    };
-    let delay = FIRST_RETRY_DELAY.saturating_mul(2_u32.saturating_pow(doublings));
-    let latest = group.replicas.iter().filter_map(|replica| Some(replica.failure?.at)).max()?;
-    Some(latest + delay.min(MAX_RETRY_DELAY))
-}
-
-/// Returns the end of the backoff after a primary has exited just after a failover. A client may be
-/// retrying a fatal request, which would kill the last server before the first has recovered.
-fn exit_backoff(group: &GroupRow, progress: &GroupProgress) -> Option<LedgerTime> {
-    let promotion = group.last_promotion.as_ref().filter(|p| p.exit_deadline.is_some())?;
-    let vacant_since = progress.vacant_since?;
-    let is_short_lived = vacant_since - *progress.events.failovers.first()? < promotion.lease_ttl;
-    is_short_lived.then(|| vacant_since + promotion.lease_ttl)
 }
 
 impl TableChange<'_> {
@@ -130,10 +97,11 @@ impl TableChange<'_> {
             phase != GroupPhase::Serving || matches!(group.phase, GroupPhase::Elected(_)),
             "only an elected replica becomes the primary"
         );
-        let last_token = self.last_token();
+        let (now, last_token) = (self.now, self.last_token());
         let progress = self.progress(group.id);
         progress.first_report_at = None;
         progress.enough_since = None;
+        progress.events.waits.switch(None, now);
         let mut deadline = None;
         match &phase {
             GroupPhase::Electing => _ = progress.epochs.abandon(last_token),
@@ -200,16 +168,25 @@ impl TableChange<'_> {
                 let progress = self.progress(id);
                 progress.first_report_at = first_report_at;
                 progress.enough_since = None;
+                progress.events.waits.switch(None, now);
                 let timers = unclean_at.into_iter().chain(blocked_at);
                 return self.set_timer(id, timers.filter(|at| *at > now).min());
             }
         };
-        let elect_at = self.election_time(&group, &progress, &tally, &winner, result);
-        if elect_at > now {
+        let election = PendingElection {
+            change: self,
+            group: &group,
+            progress: &progress,
+            tally: &tally,
+            winner: &winner,
+            result,
+        };
+        if let Some((wait, end)) = election.last_wait() {
             let progress = self.progress(id);
             progress.first_report_at = first_report_at;
             progress.enough_since.get_or_insert(now);
-            return self.set_timer(id, Some(elect_at));
+            progress.events.waits.switch(Some(wait), now);
+            return self.set_timer(id, Some(end));
         }
         let has_data = winner.rank.has_data();
         let elect = PrimaryElect {
@@ -244,88 +221,6 @@ impl TableChange<'_> {
             self.progress(id).epochs.start(adopted, last_token);
         }
         self.set_phase(group, GroupPhase::Elected(elect));
-    }
-
-    /// Returns the time at which `winner` is elected, unless the ledger hears from another replica.
-    fn election_time(
-        &self,
-        group: &GroupRow,
-        progress: &GroupProgress,
-        tally: &ElectionTally<'_>,
-        winner: &Reporter<'_>,
-        result: ElectionResult,
-    ) -> LedgerTime {
-        let since = progress.enough_since.unwrap_or(self.now);
-        let risks_confirmed_writes =
-            result.rule == ElectionRule::Regular && !result.keeps_confirmed_writes;
-        let mut at = since.max(retry_time(group, &winner.replica.node).unwrap_or(since));
-        at = at.max(exit_backoff(group, progress).unwrap_or(since));
-        let last_primary = group.last_primary().and_then(|node| group.replica(node));
-        if group.primary_fault.is_some()
-            && last_primary.is_some_and(|replica| replica.session.is_some())
-            && result.max_loss != Some(Duration::ZERO)
-        {
-            at = at.max(since + RECOVERY_WAIT);
-        }
-        let written = progress.history.last().map(|(_, end)| progress.epochs.trim(end));
-        let has_backlog = written.is_some_and(|end| !winner.rank.reaches(end));
-        let ttl = group.settings.lease_ttl;
-        let is_slow = |node: &str| progress.replicas.get(node).is_some_and(|r| r.is_ledger_slow);
-        for replica in tally.silent() {
-            let node = &replica.node;
-            let is_last_primary = group.is_last_primary(node);
-            let is_suspect = group.is_suspect(node);
-            let is_back = is_last_primary && !is_suspect && self.is_back(group, progress, replica);
-            // In `sync` mode, a primary that has failed has no write that the winner needs.
-            let is_written_off =
-                is_last_primary && !is_back && group.settings.mode == ReplicationMode::Sync;
-            if replica.session.is_some() && !is_written_off {
-                at = at.max(since + REPORT_WAIT);
-            }
-            // An exited primary may restart with the writes that it had not sent.
-            let may_report = replica.session.is_some() || has_backlog && is_last_primary;
-            if let Some(until) = group.applying_until()
-                && replica.in_sync
-                && may_report
-            {
-                at = at.max(until + REPORT_WAIT);
-            }
-            if risks_confirmed_writes && !tally.covers_majorities() {
-                at = at.max(since + ttl);
-            }
-            let last_rank = progress.last_known(node).map(|p| progress.rank(node, p));
-            let may_have_more = replica.is_proven() || last_rank > Some(winner.rank);
-            let has_only_lost_its_lease = is_back
-                && progress.vacant_since.is_some()
-                && group.last_promotion.as_ref().is_some_and(|promotion| !promotion.is_revoked)
-                && group.failure_kind(node).is_none()
-                // With a slower connection than the winner's, it would only lose the lease again.
-                && (!is_slow(node) || is_slow(&winner.replica.node))
-                && self.table().can_take_over(group, replica);
-            let is_named = group.named_primary() == Some(node);
-            let may_be_better = risks_confirmed_writes && may_have_more
-                || has_only_lost_its_lease
-                || group.is_suspect(&winner.replica.node) && (replica.in_sync || is_named)
-                || group.failover_target() == Some(node);
-            if may_be_better
-                && !is_suspect
-                && replica.session.is_some()
-                && let Some(end) = self.in_contact_until(group, node)
-            {
-                at = at.max(end.min(since + BETTER_REPLICA_WAIT.max(ttl)));
-            }
-        }
-        at
-    }
-
-    /// Returns whether the ledger has heard from the last primary since its lease has lapsed.
-    fn is_back(&self, group: &GroupRow, progress: &GroupProgress, primary: &GroupReplica) -> bool {
-        let reported_at = progress.replicas.get(&primary.node).map(|report| report.reported_at);
-        let renewed_at = primary.session.and_then(|session| self.renewed_at(session));
-        // Any earlier renewal would have kept the lease.
-        let kept_until =
-            renewed_at.zip(group.last_promotion.as_ref()).map(|(at, p)| at + p.lease_ttl);
-        reported_at >= progress.vacant_since || kept_until > progress.vacant_since
     }
 
     /// Returns until when a server is *in contact* unless the ledger hears from it again; `None` if

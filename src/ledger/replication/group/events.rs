@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use super::waits::WaitTimes;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::text::format_duration;
 use crate::base::time::{micros, millis};
@@ -78,12 +79,14 @@ pub struct EventSummary {
     /// The number of the last [`LeaseLapse`] of the current epoch.
     #[n(6)]
     lapse: Option<u32>,
+    #[n(7)]
+    pub(crate) waits: WaitTimes,
 }
 
 impl EventSummary {
     /// Returns what is still true after a forced recovery.
     pub(in crate::ledger) fn after_recovery(&self) -> EventSummary {
-        EventSummary { departure: None, blocker: None, ..self.clone() }
+        EventSummary { departure: None, blocker: None, waits: WaitTimes::default(), ..self.clone() }
     }
 
     fn add(&mut self, kind: HistoryKind, now: LedgerTime) {
@@ -300,8 +303,10 @@ impl TableChange<'_> {
         elect: &PrimaryElect,
         epoch: Token,
     ) {
+        let now = self.now;
         let progress = self.progress(group.id);
         progress.events.lapse = None;
+        let longest_wait = std::mem::take(&mut progress.events.waits).longest(now);
         let former_position = progress.primary_position.take();
         let departure = progress.events.departure.take();
         let (kind, note) = match (group.last_primary(), elect.cause) {
@@ -325,6 +330,7 @@ impl TableChange<'_> {
                     other => format!("{} reported \"{other}\"", elect.node),
                 });
                 notes.extend(former_position.map(|last| format!("{former} last reported {last}")));
+                notes.extend(longest_wait.map(|wait| wait.to_string()));
                 let max_loss_ms = result.max_loss.map(millis);
                 (HistoryKind::Failover { max_loss_ms }, Some(notes.join("; ")))
             }

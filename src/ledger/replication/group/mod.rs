@@ -21,3 +21,4 @@ pub(super) mod server;
 pub(super) mod settings;
 pub(super) mod successor;
 pub(super) mod tally;
+pub(super) mod waits;
