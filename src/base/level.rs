@@ -11,6 +11,7 @@ use super::error::Error;
 #[cfg(test)]
 use super::simulated_machine::SimulatedRelease;
 use super::status::Status;
+use super::tagged;
 
 /// The release that introduced each level, starting with level 1. A release that extends a format
 /// or changes a rule appends an entry here, which raises [`FeatureLevel::CURRENT`].
@@ -22,8 +23,27 @@ const RELEASES: &[&str] = &[
 ];
 
 /// The feature level that a release supports or that an operation requires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct FeatureLevel(pub u16);
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Encode,
+    Decode,
+    tagged::Encode,
+    tagged::Decode,
+)]
+#[cbor(transparent)]
+pub struct FeatureLevel(#[n(0)] pub u16);
+
+impl Default for FeatureLevel {
+    fn default() -> FeatureLevel {
+        FeatureLevel::FIRST
+    }
+}
 
 impl FeatureLevel {
     /// Level of the first release.

@@ -32,7 +32,8 @@ pub(crate) enum SimulatedRelease {
 }
 
 impl SimulatedRelease {
-    /// The new rule: every election skips this many tokens.
+    /// Under the new rule, every election skips this many tokens. Among equal replicas, it also
+    /// prefers the last in the group's list.
     pub const SKIPPED_TOKENS: u64 = 1 << 30;
 
     /// Returns the release of the current task's machine.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::sync::lock;
-use crate::base::{FeatureLevel, Key, SessionId, Token};
+use crate::base::{FeatureLevel, Key, LedgerTime, SessionId, Token};
 
 use super::acl::{AclTable, ClientUsage};
 use super::bounds::limit_to_usize;
@@ -338,7 +338,11 @@ impl Ledger {
 
     /// Raises the feature level, unless it is already that high.
     pub(crate) fn raise_level(&mut self, level: FeatureLevel) {
-        self.common.level = self.common.level.max(level);
+        if level > self.common.level {
+            self.common.level = level;
+            let now = LedgerTime::from_millis(self.clock.now());
+            lock(&self.common.components.replication).set_level(level, now);
+        }
     }
 
     /// Ensures that all future tokens exceed `last`.

@@ -1,6 +1,7 @@
 //! Rows of the replication table. Snapshots and query results both use these row types.
 
 use super::{FinishedMigration, GroupId, GroupRow, Migration, NodeRow, ShardRange};
+use crate::base::FeatureLevel;
 use crate::base::tagged::{Decode, Encode};
 
 /// Table-wide settings.
@@ -19,6 +20,9 @@ pub struct TableSettings {
     /// no group has a primary, and nothing is migrated or deleted.
     #[n(3)]
     pub frozen: bool,
+    /// The ledger's feature level, so that a copy of the table predicts with the rules that apply.
+    #[n(4)]
+    pub level: FeatureLevel,
 }
 
 /// A row, or a tombstone for a deleted row.

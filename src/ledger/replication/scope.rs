@@ -38,7 +38,8 @@ impl TableScope {
 impl ReplicationTable {
     /// Returns the rows in a scope that the reader lacks, and all of the scope's migrations.
     pub(super) fn rows_in(&self, scope: &TableScope) -> Vec<TableRow> {
-        let settings = TableSettings { frozen: self.settings.frozen, ..TableSettings::default() };
+        let TableSettings { frozen, level, .. } = self.settings;
+        let settings = TableSettings { frozen, level, ..TableSettings::default() };
         let mut rows = vec![TableRow::Settings(settings)];
         let mut nodes = BTreeMap::new();
         match self.nodes.get(&scope.node) {

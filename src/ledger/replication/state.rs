@@ -135,11 +135,9 @@ impl TableChange<'_> {
         &self.replication.table
     }
 
-    /// Returns the feature level whose rules apply. A dry run has no ledger, and so predicts with
-    /// the newest rules.
-    #[cfg_attr(not(test), expect(dead_code, reason = "no rule has changed since release 0.1"))]
+    /// Returns the feature level whose rules apply.
     pub(super) fn level(&self) -> FeatureLevel {
-        self.ledger.map_or(FeatureLevel::CURRENT, LedgerAccess::level)
+        self.ledger.map_or(self.table().settings.level, LedgerAccess::level)
     }
 
     fn decide(&self, decision: Decision) {
@@ -392,6 +390,13 @@ impl ReplicationState {
         &self.table
     }
 
+    /// Records the ledger's new feature level in a table that is in use.
+    pub(in crate::ledger) fn set_level(&mut self, level: FeatureLevel, now: LedgerTime) {
+        if self.table.rev != 0 {
+            self.change(now, None, |change| change.settings().level = level);
+        }
+    }
+
     /// Brings the table in line with a new ACL.
     pub(in crate::ledger) fn apply_acl(&mut self, acl: &AclTable, cx: &mut ComponentContext<'_>) {
         if self.table.rev == 0 {
@@ -507,6 +512,11 @@ impl ReplicationState {
             effects,
         };
         let result = action(&mut change);
+        // An unused table has no rows, so it gets its level with its first change.
+        let level = change.level();
+        if change.changed && change.table().settings.level != level {
+            change.settings().level = level;
+        }
         change.notify_group_watches();
         let TableChange { changed, touched, effects, .. } = change;
         if changed {

@@ -36,6 +36,8 @@ use std::fmt;
 use std::time::Duration;
 
 use super::epochs::LogRank;
+#[cfg(test)]
+use crate::base::simulated_machine::SimulatedRelease;
 use crate::ledger::replication::{
     ElectionResult, ElectionRule, GroupProgress, GroupReplica, GroupRow, LogPosition,
     OperatorChoice, Persistence, PromiseUse, ReplicaPosition, ReplicationMode, ReplicationTable,
@@ -394,6 +396,10 @@ impl<'a> ElectionTally<'a> {
             && let Some(incumbent) = group.last_primary()
         {
             qualified.retain(|reporter| reporter.replica.node == incumbent);
+        }
+        #[cfg(test)]
+        if SimulatedRelease::current().has_new_rule(self.table.settings.level) {
+            qualified.reverse();
         }
         // `max_by_key` returns the last of equal elements, so reverse to prefer the first replica.
         let best = qualified.into_iter().rev().max_by_key(|reporter| self.preference(reporter));

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use tokio::time::sleep;
 
+use super::super::machine::Process;
 use super::super::{Deployment, OPERATOR, SECOND, faults, run, run_release};
 use super::{ASYNC, SYNC};
 use crate::base::simulated_machine::SimulatedRelease;
 use crate::base::sync::lock;
 use crate::base::{FeatureLevel, Result, Status};
 use crate::ledger::Ledger;
+use crate::replication::RoutingSnapshot;
 use crate::status;
 
 /// A deployment whose members run in the servers.
@@ -63,6 +65,31 @@ fn new_cluster_starts_at_the_level_of_its_members() {
         assert_eq!(deployment.level(), FeatureLevel::CURRENT);
         assert!(deployment.alerted("upgrade_unfinished").await.is_empty());
     });
+}
+
+#[test]
+fn preference_behind_a_level_applies_once_the_upgrade_is_finished() {
+    for (is_finished, winner) in [(false, "b"), (true, "c")] {
+        run_release(SYNC, SimulatedRelease::Old, async move |deployment| {
+            for name in deployment.members {
+                *lock(&deployment.machine(name).release) = SimulatedRelease::Gated;
+                deployment.inject(faults::KILL, name);
+                deployment.heal(&deployment.names());
+                sleep(3 * SECOND).await;
+            }
+            if is_finished {
+                deployment.finish_upgrade().await.unwrap();
+            }
+            let read = |process: &Process| {
+                let node = process.node.get().unwrap();
+                RoutingSnapshot::read(node, &node.0.context.engine).unwrap().table.settings.level
+            };
+            assert_eq!(deployment.call(OPERATOR, read).await, deployment.level());
+            deployment.inject(faults::KILL, "a");
+            sleep(3 * SECOND).await;
+            assert_eq!(deployment.primaries(), [winner]);
+        });
+    }
 }
 
 /// `Deployment::check_safety` compares the members' decisions throughout.
