@@ -83,11 +83,11 @@ pub(super) fn primary_problem(
     }
     let name = name_argument(&group.name);
     let has_successor = group.others().any(|replica| table.can_take_over(group, replica));
-    let delay = match group.backoff {
+    let delay = match group.backoff_until {
         _ if group.is_paused => Some("the group is paused".to_owned()),
-        Some(backoff) if backoff.until > now => Some(format!(
+        Some(until) if until > now => Some(format!(
             "its predecessor failed too, so the failover waits {} s",
-            (backoff.until - now).as_secs()
+            (until - now).as_secs()
         )),
         _ => None,
     };

@@ -75,7 +75,8 @@ pub(super) fn flapping(status: &StatusView) -> Vec<Finding> {
         let text = format!(
             "Its last {FLAPPING_FAILOVERS} failovers were in the past {age}. The latest: {cause}. \
              If that server keeps failing, run `tenure server evacuate {}`. If healthy servers \
-             lose the lease, run `tenure group alter {} --lease-ttl {}`.",
+             lose the lease, run `tenure group alter {} --lease-ttl {}`. If slow requests block \
+             each primary, raise the group's failure_timeout.",
             name_argument(server),
             name_argument(&group.name),
             2.0 * group.settings.lease_ttl.as_secs_f64(),

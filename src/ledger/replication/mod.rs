@@ -50,9 +50,8 @@ pub use group::placement::{Placement, Replacement};
 pub use group::position::{LogPosition, PositionHistory, ReplicaPosition};
 pub use group::progress::{GroupProgress, ReplicaProgress};
 pub use group::row::{
-    ElectionResult, ElectionRule, FailoverBackoff, GroupId, GroupPhase, GroupReplica, GroupRow,
-    OperatorChoice, Persistence, PrimaryElect, Promotion, PromotionCause, ReplicationMode,
-    UnboundedLoss,
+    ElectionResult, ElectionRule, GroupId, GroupPhase, GroupReplica, GroupRow, OperatorChoice,
+    Persistence, PrimaryElect, Promotion, PromotionCause, ReplicationMode, UnboundedLoss,
 };
 pub use group::server::{
     CallbackError, DEFAULT_PRIORITY, FailsafeEndpoint, HostSpec, HostStage, NodeRow, NodeSpec,

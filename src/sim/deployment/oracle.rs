@@ -25,6 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest failover, that of a hung primary, takes 15 writes and reads of the ledger in
 /// sequence. Each is one round trip to the Raft leader, and one from there to a follower.
 const FAILOVER_ROUND_TRIPS: u32 = 30;
+/// The documented wait between two replacements of a primary that cannot serve.
+const BACKOFF: Duration = Duration::from_secs(30);
 
 /// What the core must provide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,10 +114,10 @@ impl Deployment {
         }
         let mut missing = self.await_services(services).await;
         if missing.iter().any(|service| of_group.contains(service))
-            && let Some(backoff) = self.remaining_backoff()
+            && self.group().is_some_and(|group| group.primary_fault.is_some())
         {
             self.counts.record("failover backoff");
-            self.be_quiet(backoff).await;
+            self.be_quiet(BACKOFF).await;
             missing.retain(|service| !of_group.contains(service));
             missing.extend(self.await_services(of_group.clone()).await);
         }
@@ -209,15 +211,6 @@ impl Deployment {
         let is_unwanted =
             |key: &str| [MUTEX, LEADER].contains(&key) && !requested.contains_key(key);
         Some(records.iter().any(|(key, count)| *count > if is_unwanted(key) { 0 } else { 1 }))
-    }
-
-    /// Returns how much longer a primary that cannot serve is kept because of an earlier
-    /// replacement.
-    fn remaining_backoff(&self) -> Option<Duration> {
-        let (group, _) = self.read_ledger(read_group)??;
-        let now = LedgerTime::from_millis(self.read_ledger(Ledger::clock_ms)?);
-        let backoff = group.backoff.filter(|backoff| backoff.until > now)?;
-        group.primary_fault.map(|_| backoff.until - now)
     }
 
     /// Returns whether a service is that of a replica which the operator has yet to add again.

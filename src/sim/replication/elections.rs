@@ -131,7 +131,7 @@ fn only_candidate_is_retried_with_a_backoff_until_an_operator_chooses_another() 
     c.kill(0);
     let before = c.records.entries();
     c.run_for(60 * SECOND);
-    assert!((5..12).contains(&(c.records.entries() - before)));
+    assert!((20..31).contains(&(c.records.entries() - before)));
     let accept = ReplicationCommand::AcceptLoss { group: "g1".into(), node: Some("n3".into()) };
     assert_eq!(c.execute(accept.clone()), Err(ReplicationRejection::BetterCopy));
     c.execute_with(accept, true).unwrap();

@@ -1,15 +1,13 @@
 //! Scenarios with a primary that renews its lease but cannot serve, and the commands for such a
 //! group. All use the default timeouts.
 
-use std::time::Duration;
-
 use super::cluster::Cluster;
 use super::host::{CallbackFault, StorageFault};
 use super::liveness::PermanentFault;
 use super::scenario::{BOUNDED, FOREVER, SECOND, UNBOUNDED, one_group};
 use crate::ledger::replication::ReplicationMode::{Async, Sync};
 use crate::ledger::replication::{
-    ElectionBlocker, GroupConfig, PrimaryOp, ReplicationCommand, ReplicationOp, ReplicationOutcome,
+    ElectionBlocker, PrimaryOp, ReplicationCommand, ReplicationOp, ReplicationOutcome,
     ReplicationRejection, group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
@@ -278,36 +276,34 @@ fn failing_primary_resumes_if_its_successor_dies() {
 }
 
 #[test]
-fn fault_that_all_servers_share_causes_few_failovers() {
-    for (timeout_s, duration_s, failovers) in [(10, 300, 3), (130, 2_000, 4)] {
-        let mut c = one_group(3, Async);
-        c.alter(GroupConfig::new().failure_timeout(Duration::from_secs(timeout_s)));
-        c.host_params.write_us = FOREVER;
-        c.start_writers(timeout_s * SECOND / 10);
-        c.run_for(duration_s * SECOND);
-        assert_eq!(c.checks.events.len(), failovers);
-    }
+fn fault_that_all_servers_share_causes_a_failover_every_thirty_seconds() {
+    let mut c = one_group(3, Async);
+    c.host_params.write_us = FOREVER;
+    c.start_writers(SECOND);
+    c.run_for(120 * SECOND);
+    assert_eq!(c.checks.events.len(), 4);
 }
 
 #[test]
 fn faulty_servers_do_not_take_turns_while_a_sound_one_waits() {
-    let mut c = one_group(4, Async);
+    let mut c = one_group(5, Async);
     c.host_params.reports_link = true;
-    (0..3).for_each(|machine| c.apply_fault(machine, PermanentFault::Unreachable));
+    (0..4).for_each(|machine| c.apply_fault(machine, PermanentFault::Unreachable));
     c.start_writers(SECOND);
-    // The third replacement follows backoffs of 30 and 120 s.
-    c.await_acknowledgement(200 * SECOND);
+    // The fourth replacement follows three backoffs.
+    c.await_acknowledgement(110 * SECOND);
 }
 
 #[test]
-fn backoff_ends_once_a_failover_has_helped() {
-    let mut c = one_group(2, Sync);
-    c.start_writers(SECOND);
-    for (failing, served_us) in [(0, 120 * SECOND), (1, 25 * SECOND), (0, 0)] {
-        c.machines[failing].is_unhealthy = true;
-        assert_ne!(c.await_promotion(), failing);
+fn each_fault_of_a_drill_costs_as_much_as_the_first() {
+    let mut c = one_group(3, Sync);
+    c.start_writers(SECOND / 2);
+    for _ in 0..4 {
+        c.apply_fault(c.primary_of("g1").unwrap(), PermanentFault::HungDisk);
+        c.run_for(SECOND);
+        c.await_acknowledgement(12 * SECOND);
         c.heal();
-        c.run_for(served_us);
+        c.run_for(25 * SECOND);
     }
 }
 

@@ -17,6 +17,8 @@ use crate::sweep::sweep;
 /// The time within which writes must resume, for each faulty replica. It covers the failure
 /// timeout, a switchover that times out, the wait for a slow report, and a promotion that hangs.
 const RECOVERY_US: u64 = 40 * SECOND;
+/// The documented wait between two replacements of a primary that cannot serve.
+const BACKOFF_US: u64 = 30 * SECOND;
 
 /// A fault that lasts until the cluster is healed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,24 +88,20 @@ impl Cluster {
         }
     }
 
-    /// Returns whether the group serves writes again in time. A backoff extends the time.
-    fn resumes(&mut self, faulty: &FaultyMachines) -> bool {
-        let mut remaining_us = RECOVERY_US * faulty.len() as u64;
+    /// Returns whether the group serves writes again in time.
+    fn resumes(&mut self, faulty: &FaultyMachines, is_single_fault: bool) -> bool {
+        let backoff_us = if is_single_fault { 0 } else { BACKOFF_US };
+        let mut remaining_us = (RECOVERY_US + backoff_us) * faulty.len() as u64;
         let mut serving_us = 0;
         // A doomed primary can serve for a few more seconds.
         while remaining_us > 0 && serving_us < 15 * SECOND {
             let acks = self.checks.ack_count;
             self.run_with(faulty);
-            let backoff = self.group().backoff.filter(|b| {
-                b.until.as_millis() > self.ledger.clock_ms() && b.delay.as_secs() <= 120
-            });
             if self.checks.ack_count > acks {
                 serving_us += SECOND;
             } else {
                 serving_us = 0;
-                if backoff.is_none() {
-                    remaining_us -= SECOND;
-                }
+                remaining_us -= SECOND;
             }
         }
         remaining_us > 0
@@ -191,7 +189,7 @@ pub(super) fn simulate(seed: u64) -> &'static str {
     }
     let primary = c.machines.iter().position(|machine| c.group().is_last_primary(&machine.name));
     faulty.insert(primary.unwrap(), FAULTS[c.rng.below(FAULTS.len() as u64) as usize]);
-    if c.resumes(&faulty) {
+    if c.resumes(&faulty, is_single_fault) {
         return "resumed";
     }
     match c.excuse(&faulty) {

@@ -6,36 +6,17 @@
 //! replicas' promises. The old primary's gate has thus closed by its end, whether or not that
 //! primary cooperates.
 
-use std::time::Duration;
-
 use super::tally::ElectionTally;
 use crate::base::Token;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::permissions::NOT_PERMITTED;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
-    FailoverBackoff, FailureKind, GroupId, GroupPhase, GroupProgress, GroupRow, OperatorChoice,
+    FailureKind, GroupId, GroupPhase, GroupProgress, GroupRow, OperatorChoice,
     ReplicationRejection, group_lock_key,
 };
 
-/// The first and the longest backoff between two replacements of a primary that cannot serve.
-const BACKOFF_MIN: Duration = Duration::from_secs(30);
-const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
-
 impl TableChange<'_> {
-    /// Delays the next replacement. A fault that all servers share would otherwise move the primary
-    /// role once per `failure_timeout`. A primary that has lasted for four delays starts over.
-    pub(crate) fn back_off(&self, group: &mut GroupRow) {
-        // The next primary's fault takes one timeout to show.
-        let grace = 2 * group.settings.failure_timeout;
-        let delay = match group.backoff {
-            Some(last) if self.now < last.until + grace.max(3 * last.delay) => 4 * last.delay,
-            _ => BACKOFF_MIN,
-        };
-        let delay = delay.min(BACKOFF_MAX);
-        group.backoff = Some(FailoverBackoff { delay, until: self.now + delay });
-    }
-
     /// Returns the last reports of the replicas that could report in an election now, other than
     /// the primary.
     fn survivors<'a>(
@@ -63,7 +44,7 @@ impl TableChange<'_> {
         if self.survivors(&group, &progress).count_regular().is_err() {
             return Err(ReplicationRejection::NoSuccessor);
         }
-        self.back_off(&mut group);
+        group.back_off(self.now);
         self.depose(group)
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use super::failure::BACKOFF;
 use super::waits::WaitTimes;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::text::format_duration;
@@ -182,8 +183,8 @@ impl TableChange<'_> {
             let silent = new.others().filter(|replica| !replica.is_promising);
             changes.extend(silent.map(|replica| format!("{} sends no promise", replica.node)));
         }
-        if let Some(backoff) = new.backoff.filter(|_| new.backoff != old.backoff) {
-            let delay = format_duration(backoff.delay);
+        if new.backoff_until != old.backoff_until {
+            let delay = format_duration(BACKOFF);
             changes.push(format!(
                 "if the next primary cannot serve either, its failover waits {delay}"
             ));

@@ -11,6 +11,8 @@ use crate::ledger::replication::{GroupReplica, GroupRow};
 const FAILURE_MEMORY: Duration = Duration::from_secs(60);
 /// The same for [`FailureKind::SlowCatchUp`], whose cause may just as well be the primary.
 const CATCH_UP_MEMORY: Duration = Duration::from_secs(10);
+/// The least time between two replacements of a primary that cannot serve.
+pub(super) const BACKOFF: Duration = Duration::from_secs(30);
 
 /// How a replica has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -69,11 +71,18 @@ impl GroupReplica {
 }
 
 impl GroupRow {
+    /// Delays the next replacement. A fault that all servers share would otherwise move the primary
+    /// role as often as it shows.
+    pub(super) fn back_off(&mut self, now: LedgerTime) {
+        self.backoff_until = Some(now + BACKOFF);
+    }
+
     /// Returns the failure that ranks a replica as the next primary. After a fault it must outlast
-    /// the backoff, or the servers that cannot serve would take turns forever.
+    /// a turn of every replica, or the servers that cannot serve would take turns forever.
     pub fn ranked_failure(&self, of: &GroupReplica, now: LedgerTime) -> Option<ReplicaFailure> {
-        let backoff = self.backoff.filter(|_| self.primary_fault.is_some());
-        let memory = backoff.map_or(Duration::ZERO, |backoff| 2 * backoff.delay);
+        let turn = 2 * (BACKOFF + self.settings.failure_timeout);
+        let turns = if self.primary_fault.is_some() { self.replicas.len() as u32 } else { 0 };
+        let memory = turn.saturating_mul(turns);
         of.failure.filter(|failure| now - failure.at < memory).or(of.recent_failure(now))
     }
 

@@ -31,7 +31,7 @@ impl TableChange<'_> {
         self.end_writes(&group, last_write.unwrap_or(position), last_write.is_some());
         if group.primary_fault.is_some() {
             group.record_primary_failure(FailureKind::Interrupted, self.now);
-            self.back_off(&mut group);
+            group.back_off(self.now);
         }
         self.set_phase(group, GroupPhase::Elected(elect));
         Ok(self.done())

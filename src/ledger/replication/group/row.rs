@@ -218,17 +218,6 @@ pub struct UnboundedLoss {
     pub rule: ElectionRule,
 }
 
-/// The wait between two replacements of a primary that cannot serve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct FailoverBackoff {
-    /// Length of the wait.
-    #[n(0)]
-    pub delay: Duration,
-    /// Ledger time at which it ends.
-    #[n(1)]
-    pub until: LedgerTime,
-}
-
 /// How a replica was chosen to become primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum PromotionCause {
@@ -405,9 +394,9 @@ pub struct GroupRow {
     /// Why the last primary cannot serve.
     #[n(15)]
     pub primary_fault: Option<String>,
-    /// The wait that has followed the last replacement of a primary that could not serve.
+    /// The end of the backoff after the last replacement of a primary that could not serve.
     #[cbor(n(16), decode_with = "tagged::optional")]
-    pub backoff: Option<FailoverBackoff>,
+    pub backoff_until: Option<LedgerTime>,
     /// The last failover that had no bound on the lost writes.
     #[cbor(n(17), decode_with = "tagged::optional")]
     pub last_loss: Option<UnboundedLoss>,
@@ -462,7 +451,7 @@ impl GroupRow {
 
     /// Returns whether neither a pause nor the backoff protects a primary that cannot serve.
     pub fn may_replace_primary(&self, now: LedgerTime) -> bool {
-        !self.is_paused && self.backoff.is_none_or(|backoff| backoff.until <= now)
+        !self.is_paused && self.backoff_until.is_none_or(|until| until <= now)
     }
 
     /// Returns the lag limit in force. In `async` mode it is part of the primary's loss bound, so a

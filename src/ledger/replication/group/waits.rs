@@ -14,8 +14,7 @@ use crate::base::tagged::{self, Decode, Encode};
 use crate::base::text::format_duration;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
-    ElectionResult, ElectionRule, FailureKind, GroupProgress, GroupReplica, GroupRow,
-    ReplicationMode,
+    ElectionResult, ElectionRule, GroupProgress, GroupReplica, GroupRow, ReplicationMode,
 };
 
 /// How long an election that has enough reports waits for the remaining ones.
@@ -25,9 +24,6 @@ pub const REPORT_WAIT: Duration = Duration::from_millis(200);
 const BETTER_REPLICA_WAIT: Duration = Duration::from_secs(10);
 /// How long an election that may lose writes waits for the last primary's fault to end.
 const RECOVERY_WAIT: Duration = Duration::from_millis(500);
-/// Backoff before a replica that has failed wins again. It doubles with each failure.
-const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
 
 /// Why an election that has a winner continues. `PendingElection` says what each wait protects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -254,14 +250,9 @@ impl PendingElection<'_> {
     /// from the latest failure in the group, because all servers may share the fault.
     fn retry(&self) -> Option<LedgerTime> {
         let (group, winner) = (self.group, &self.winner.replica.node);
-        let doublings = match group.failure_kind(winner)? {
-            FailureKind::Unable(count) => count.saturating_sub(1),
-            _ if group.is_suspect(winner) => 0,
-            _ => return None,
-        };
-        let delay = FIRST_RETRY_DELAY.saturating_mul(2_u32.saturating_pow(doublings));
+        let has_failed = group.failure_kind(winner).is_some() && group.is_suspect(winner);
         let latest = group.replicas.iter().filter_map(|replica| Some(replica.failure?.at)).max()?;
-        Some(latest + delay.min(MAX_RETRY_DELAY))
+        has_failed.then(|| latest + group.settings.lease_ttl)
     }
 
     /// If a primary exits just after a failover, a client may be retrying a fatal request. That

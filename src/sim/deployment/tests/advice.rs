@@ -40,7 +40,7 @@ fn advice_after_an_outage_admits_what_the_ledger_cannot_know() {
 
 #[test]
 #[ignore = "slow"]
-fn full_disks_cause_few_elections_and_no_advice_to_accept_a_loss() {
+fn full_disks_cause_one_election_per_lease_and_no_advice_to_accept_a_loss() {
     run(ASYNC, async |deployment| {
         deployment.inject(faults::NO_SPACE, "a");
         sleep(45 * SECOND).await;
@@ -55,7 +55,7 @@ fn full_disks_cause_few_elections_and_no_advice_to_accept_a_loss() {
             assert!(has_error || problem.code != ProblemCode::Electing, "{problem:?}");
         }
         rounds.dedup();
-        assert!(rounds.len() <= 12, "{rounds:?}");
+        assert!(rounds.len() <= 41, "{rounds:?}");
         assert_eq!(deployment.group_events().unwrap()[events..], []);
         deployment.heal(&deployment.names());
         assert!(deployment.await_write().await < 15 * SECOND);
