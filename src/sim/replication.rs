@@ -180,7 +180,6 @@ fn simulate(seed: u64) -> (CrashPoints, (u64, u64, u64)) {
         c.table.history.len(),
         c.crashes
     );
-    assert!(c.checks.ack_count > 20, "only {} acknowledged writes", c.checks.ack_count);
     for event in &c.checks.events {
         let kind = match event {
             HistoryKind::Failover { max_loss_ms: None } => "unbounded failover",
@@ -209,9 +208,10 @@ pub(super) fn run_groups(seed: u64) {
 #[test]
 #[ignore = "slow"]
 fn migrations_complete_or_roll_back_at_every_crash_point() {
-    let mut totals = CrashPoints::new();
+    let (mut totals, mut writes) = (CrashPoints::new(), 0);
     let run_count = sweep(0..24, |seed| {
-        let (crashes, fingerprint) = simulate(seed);
+        let (crashes, fingerprint @ (_, _, acknowledged)) = simulate(seed);
+        writes += acknowledged;
         if seed % 16 == 0 {
             assert_eq!(fingerprint, simulate(seed).1, "seed {seed} is not deterministic");
         }
@@ -222,6 +222,8 @@ fn migrations_complete_or_roll_back_at_every_crash_point() {
     let points: u64 = STEPS.iter().filter_map(|step| totals.get(step)).sum();
     println!("{run_count} seeds, {points} crash points: {totals:?}");
     if run_count >= 24 {
+        // The faults of one seed may leave no group with a primary.
+        assert!(writes > 20 * run_count, "only {writes} acknowledged writes in {run_count} seeds");
         let missing: Vec<_> = STEPS
             .iter()
             .chain(&PROMOTIONS)

@@ -11,7 +11,8 @@
 //!
 //! The guarantees assume that a replica keeps every write that it has confirmed. The checker
 //! therefore accepts the loss of a write if a fault destroyed a copy of the write and no replica
-//! still has the write. In `sync` mode, a copy on a replica outside the in-sync set is ignored.
+//! had the write when the election was decided. In `sync` mode, a copy on a replica outside the
+//! in-sync set is ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,6 +70,8 @@ pub struct Checks {
     /// The new primary's data at the start of each epoch. It is saved here because the primary may
     /// lose that data before the ledger records the promotion.
     pub initial_data: BTreeMap<Token, ShardData>,
+    /// For each group, the replicas' data when its last winner was chosen.
+    copies: BTreeMap<GroupId, Vec<ShardData>>,
     /// The epochs whose promotion the ledger has recorded.
     pub promotions: BTreeSet<Token>,
     /// The ledger's event for each promotion, except the first promotion of each group.
@@ -322,6 +325,9 @@ impl Cluster {
                 !has_shrunk || old.last_promotion.is_none() || group.last_loss != old.last_loss,
                 "the in-sync set shrank below min_in_sync: {group:?}"
             );
+            if matches!(group.phase, GroupPhase::Elected(_)) && group.round != old.round {
+                self.count_copies(&group);
+            }
             if group.epoch() != old.epoch() {
                 self.checks.promotions.insert(group.epoch().unwrap());
                 if old.last_promotion.is_some() {
@@ -329,6 +335,17 @@ impl Cluster {
                 }
             }
         }
+    }
+
+    /// Records the copies that an election could choose from. No rule can save a write that returns
+    /// only after the decision.
+    fn count_copies(&mut self, group: &GroupRow) {
+        let counts = |replica: &&GroupReplica| {
+            replica.in_sync || group.settings.mode == ReplicationMode::Async
+        };
+        let data_of = |r: &GroupReplica| self.data(self.machine_of(&r.node), &group.name);
+        let copies = group.replicas.iter().filter(counts).map(data_of).collect();
+        self.checks.copies.insert(group.id, copies);
     }
 
     /// Checks that a new primary lacks only writes that may be lost, and then stops requiring those
@@ -355,11 +372,7 @@ impl Cluster {
         if bound_ms.is_none() || has_warning {
             self.checks.warned_epochs.insert(group.name.clone(), group.epoch().unwrap());
         }
-        let data_of = |node: &str| self.data(self.machine_of(node), &group.name);
-        let counts = |replica: &&GroupReplica| {
-            replica.in_sync || old.settings.mode == ReplicationMode::Async
-        };
-        let copies: Vec<_> = old.replicas.iter().filter(counts).map(|r| data_of(&r.node)).collect();
+        let copies = self.checks.copies.remove(&group.id).unwrap();
         let data = self.checks.initial_data[&group.epoch().unwrap()];
         // For each epoch, the acknowledgement times of the first and the last lost write.
         let mut spans: BTreeMap<Token, (u64, u64)> = BTreeMap::new();

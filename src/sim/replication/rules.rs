@@ -10,7 +10,7 @@ use super::scenario::{SECOND, UNBOUNDED, one_group, spec};
 use crate::base::time::micros;
 use crate::ledger::replication::ReplicationMode::{Async, Sync};
 use crate::ledger::replication::{
-    ElectionBlocker, GroupConfig, GroupSpec, Persistence, PrimaryOp, ReplicaChange,
+    ElectionBlocker, GroupConfig, GroupPhase, GroupSpec, Persistence, PrimaryOp, ReplicaChange,
     ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationRejection, group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
@@ -526,6 +526,33 @@ fn late_write_of_a_deposed_primary_needs_a_majority_of_its_last_members() {
     assert_eq!(c.await_promotion(), 1);
     c.write_to(1, 1);
     c.assert_recovers_without_loss();
+}
+
+// ---- faults beyond the assumptions -------------------------------------------------------------
+
+#[test]
+fn election_does_not_wait_for_a_copy_that_returns_after_its_decision() {
+    let mut c = one_group(2, Async);
+    let before = c.disk(0, "g1");
+    c.write_to(0, 1);
+    // Both copies of that write vanish: n1 gets an old disk, and an empty clone replaces n2.
+    let written = c.data(0, "g1");
+    c.kill(0);
+    c.set_disk(0, "g1", before);
+    c.checks.record_destruction(written, c.data(0, "g1"));
+    let clone = c.start_clone(1);
+    c.kill(1);
+    c.machines[clone].disks.clear();
+    c.restart(clone);
+    c.run_until("the takeover", 10 * SECOND, |c| c.machine_of("n2") == clone);
+    c.machines[0].callback_faults.insert("promote", CallbackFault::Slow(5 * SECOND));
+    c.start(0);
+    c.run_until("a winner", 20 * SECOND, |c| matches!(c.group().phase, GroupPhase::Elected(_)));
+    c.kill_with_proof(clone);
+    c.start(1);
+    c.run_until("the return", 4 * SECOND, |c| c.machine_of("n2") == 1);
+    assert_eq!(c.await_promotion(), 0);
+    assert_eq!(c.checks.lost_count, 1);
 }
 
 // ---- cost --------------------------------------------------------------------------------------
