@@ -11,14 +11,14 @@ use std::time::Duration;
 const SCAN_INTERVAL: Duration = Duration::from_millis(100);
 /// Time after which a gate without writes forgets how long the last ones took.
 const MEMORY: Duration = Duration::from_secs(10);
-/// A write is long if it takes this many times the mean.
-const LONG_WRITE_FACTOR: u32 = 4;
-/// Lower bound of [`planned_drain_timeout`].
+/// The first value of [`planned_drain_timeout`].
 const PLANNED_DRAIN_MIN: Duration = Duration::from_millis(500);
 
-/// Returns how long a planned drain may keep a gate closed for the writes in flight.
-pub(crate) fn planned_drain_timeout(ordinary_drain: Duration) -> Duration {
-    PLANNED_DRAIN_MIN.max(2 * ordinary_drain)
+/// Returns the *drain limit*: how long a planned drain may keep a gate closed for the writes in
+/// flight. It grows with the time that the operation has `waited`, so that long writes which always
+/// overlap cannot block it. A single write is always older than that.
+pub(crate) fn planned_drain_timeout(waited: Duration, max: Duration) -> Duration {
+    (waited / 4).max(PLANNED_DRAIN_MIN).min(max)
 }
 
 /// Returns the timeout of the grace period before such a drain. A grace period waits for two phases
@@ -34,8 +34,6 @@ pub(crate) struct WriteTimes {
     pub(crate) oldest: Duration,
     /// How long an ordinary write takes.
     pub(crate) ordinary: Duration,
-    /// How long it takes until all ordinary writes in flight have finished.
-    pub(crate) ordinary_drain: Duration,
 }
 
 /// A scan of a gate's permit counters.
@@ -55,19 +53,12 @@ struct Period {
     age: Duration,
 }
 
-/// What one period says about the ordinary writes.
-#[derive(Clone, Copy, Debug, Default)]
-struct Estimate {
-    mean: Duration,
-    slowest: Duration,
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct WriteMeter {
     period: Option<Period>,
-    /// The estimates of the last two periods. The lower one counts, because a single slow period
-    /// may have had nothing but one long write.
-    estimates: [Estimate; 2],
+    /// The mean write times of the last two periods. The lower one counts, because a single slow
+    /// period may have had nothing but one long write.
+    estimates: [Duration; 2],
     estimated_at: Duration,
 }
 
@@ -84,8 +75,7 @@ impl WriteMeter {
         let [earlier, later] = self.estimates;
         WriteTimes {
             oldest: self.period.as_ref().map_or(Duration::ZERO, |period| period.age),
-            ordinary: earlier.mean.min(later.mean),
-            ordinary_drain: earlier.slowest.min(later.slowest),
+            ordinary: earlier.min(later),
         }
     }
 
@@ -103,9 +93,7 @@ impl WriteMeter {
                     0 => period.age,
                     _ => length.mul_f64(counts.in_flight as f64 / admitted as f64),
                 };
-                // A period lasts as long as its slowest write.
-                let slowest = length.clamp(mean, LONG_WRITE_FACTOR * mean);
-                self.estimates = [self.estimates[1], Estimate { mean, slowest }];
+                self.estimates = [self.estimates[1], mean];
                 self.estimated_at = now;
             } else if now - self.estimated_at > MEMORY {
                 self.estimates = Default::default();

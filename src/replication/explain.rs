@@ -176,7 +176,11 @@ impl TableView<'_> {
         }
         if let Some(successor) = &group.successor {
             let message = if progress.is_awaiting_writes(group) {
-                format!("the switchover to {successor} waits for a long write")
+                let limit = format_duration(group.settings.switchover_timeout);
+                format!(
+                    "the switchover to {successor} waits for a long write, and will not pause the \
+                     other writes for longer than switchover_timeout_ms ({limit})"
+                )
             } else {
                 format!("switching over to {successor}, which must catch up first")
             };

@@ -422,7 +422,9 @@ class AlterableGroupOptions(TypedDict, total=False):
     """
     lag_limit_ms: int | None
     switchover_timeout: Duration | None
-    """A switchover is cancelled if the successor has not caught up within this time."""
+    """A switchover is cancelled if the successor has not caught up within this time. It also
+    limits how long a switchover pauses writes for a long one.
+    """
     switchover_timeout_ms: int | None
     replace_after: Duration | None
     """A replica is replaced once its server has had no session for this long."""
@@ -485,7 +487,9 @@ class GroupSettings(TypedDict):
     failover.
     """
     switchover_timeout_ms: int
-    """A switchover is cancelled if the successor has not caught up within this time."""
+    """A switchover is cancelled if the successor has not caught up within this time. It also
+    limits how long a switchover pauses writes for a long one.
+    """
     replace_after_ms: int
     """A replica is replaced once its server has had no session for this long."""
     unclean_election: bool

@@ -7,13 +7,16 @@ use std::time::Duration;
 use super::handover::FINAL_RECORD_NEEDED;
 use super::state::GateState;
 use super::{Gate, GateRegistry};
-use crate::base::{Error, Key, Result, Status, Token, interrupt};
+use crate::base::sync::lock;
+use crate::base::{Error, Key, Result, Status, Token, interrupt, thread};
 use crate::gate::{GatePhase, planned_drain_timeout, planned_grace_timeout};
 use crate::node::context::NodeContext;
 use crate::node::wake::Deadline;
 
 /// Interval between the attempts to drain a gate that has a long write.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Upper bound of the drain limit. A plain gate has no `switchover_timeout`, so this is its default.
+const DRAIN_LIMIT_MAX: Duration = Duration::from_secs(5);
 
 impl GateRegistry {
     fn unmanaged(&self) -> impl Iterator<Item = Arc<GateState>> {
@@ -30,6 +33,7 @@ impl GateRegistry {
         context: &Arc<NodeContext>,
         deadline: &Deadline,
     ) -> Vec<String> {
+        let started_at = *lock(&self.drain_started_at).get_or_insert_with(thread::now);
         let gate = |state| Gate { context: context.clone(), registry: self.clone(), state };
         let mut gates: Vec<_> = self.unmanaged().map(gate).collect();
         gates.iter().for_each(|gate| gate.state.cancel_lease_request());
@@ -39,7 +43,11 @@ impl GateRegistry {
             for (index, gate) in gates.iter().enumerate() {
                 let share =
                     deadline.remaining() / u32::try_from(gates.len() - index).unwrap_or(u32::MAX);
-                let Err(error) = gate.drain_and_release(share) else { continue };
+                let limit = planned_drain_timeout(thread::now() - started_at, DRAIN_LIMIT_MAX);
+                // A shorter attempt could never fit both the grace period and the drain.
+                let share =
+                    share.max(planned_grace_timeout(limit) + limit).min(deadline.remaining());
+                let Err(error) = gate.drain_and_release(limit, share) else { continue };
                 let message = format!("gate {}: {}", gate.name(), error.message());
                 if error.status() == Status::Timeout {
                     waiting.push((gate.clone(), message));
@@ -68,6 +76,7 @@ impl GateRegistry {
     /// Cancels the drains that [`GateRegistry::drain_all`] left unfinished. Those gates admit
     /// writes again as long as their leases are valid.
     pub(in crate::node) fn cancel_drains(&self) {
+        *lock(&self.drain_started_at) = None;
         for gate in self.unmanaged() {
             gate.has_delayed_drain.store(false, SeqCst);
             if gate.status().phase == GatePhase::Draining
@@ -84,7 +93,7 @@ impl Gate {
     /// Drains the gate and releases its lease. Unlike [`Gate::resign`], this keeps the campaign, so
     /// the gate requests the lease again once the node stops draining. A closed gate without a
     /// lease needs no drain.
-    fn drain_and_release(&self, timeout: Duration) -> Result<()> {
+    fn drain_and_release(&self, limit: Duration, timeout: Duration) -> Result<()> {
         if self.needs_final_record() {
             return Err(Error::new(Status::Unsupported, FINAL_RECORD_NEEDED));
         }
@@ -97,7 +106,7 @@ impl Gate {
             return Ok(());
         }
         let grant = match self.status().phase {
-            GatePhase::Open => self.drain_between_long_writes(timeout)?,
+            GatePhase::Open => self.drain_between_long_writes(limit, timeout)?,
             _ => self.drain_for_grant(timeout)?,
         };
         grant.map_or(Ok(()), |(key, token)| self.state.session.release(key.as_bytes(), token))
@@ -107,12 +116,15 @@ impl Gate {
         self.drain_then(timeout, |campaign| campaign.as_mut()?.take_grant(0))
     }
 
-    /// Drains an open gate briefly, and only after a grace period has shown that this is likely to
-    /// succeed. After a timeout, the gate is open.
-    fn drain_between_long_writes(&self, timeout: Duration) -> Result<Option<(Key, Token)>> {
+    /// Drains an open gate for at most `limit`, and only after a grace period has shown that this
+    /// is likely to succeed. After a timeout, the gate is open.
+    fn drain_between_long_writes(
+        &self,
+        limit: Duration,
+        timeout: Duration,
+    ) -> Result<Option<(Key, Token)>> {
         let deadline = Deadline::after(timeout);
         let times = self.write_times(std::iter::empty());
-        let limit = planned_drain_timeout(times.ordinary_drain);
         let long_write = || {
             self.state.has_delayed_drain.store(true, SeqCst);
             Error::new(Status::Timeout, "waiting for a long write")

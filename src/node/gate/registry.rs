@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::time::Instant;
 
 use super::epoch_writer::EpochWriter;
 use super::state::GateState;
@@ -22,6 +23,8 @@ pub(crate) struct GateRegistry {
     /// Gates that must wait for in-flight writes before releasing their leases. Includes gates that
     /// have been shut down.
     releasing: Mutex<Vec<Arc<GateState>>>,
+    /// When the node's drain began, unless it has been undone.
+    pub(super) drain_started_at: Mutex<Option<Instant>>,
     /// Set if the machine was restored or cloned since the data directory was last open. Another
     /// copy of the machine may be using the epochs stored in that directory.
     pub(super) restored: bool,
@@ -34,6 +37,7 @@ impl GateRegistry {
             leases: Arc::default(),
             epoch_writer: Arc::default(),
             releasing: Mutex::default(),
+            drain_started_at: Mutex::default(),
             restored,
         }
     }

@@ -49,8 +49,6 @@ pub struct WriteActivity {
     pub oldest_permit: Duration,
     /// How long an ordinary write takes, apart from its wait for replicas.
     pub ordinary_write: Duration,
-    /// How long it takes until all such writes in flight have finished.
-    pub ordinary_drain: Duration,
     /// True if the gate admits writes.
     pub is_open: bool,
 }

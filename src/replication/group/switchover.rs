@@ -14,7 +14,8 @@
 //! 1. Wait until the successor has reached the primary's current position. Writes continue, so a
 //!    stuck successor causes no pause.
 //! 2. Wait for a short grace period, which shows that the drain would be short too. Writes
-//!    continue, so a long write causes no pause either. While there is one, start over.
+//!    continue, so a long write causes no pause either. While there is one, start over. What
+//!    counts as long grows with the time that the switchover has waited.
 //! 3. Drain the gate (stop admitting writes and wait for those in flight), and then read the final
 //!    position. If a new write outlasts the drain, reopen the gate and start over.
 //! 4. Wait until the successor has reached the final position.
@@ -79,9 +80,10 @@ pub(crate) enum SwitchoverCall {
 #[derive(Debug)]
 struct SwitchoverAttempt {
     successor: String,
+    started_at: LocalTime,
     /// True if this node had to leave its role when the attempt began.
     is_leaving: bool,
-    /// True from the discovery of a long write until a grace period has been short enough.
+    /// True from the discovery of a long write until a drain has been short enough.
     is_awaiting_writes: bool,
     /// `None` while a long write is known to be in flight.
     round: Option<SwitchoverRound>,
@@ -98,6 +100,11 @@ struct SwitchoverRound {
 }
 
 impl SwitchoverAttempt {
+    /// Returns how long a planned switchover may pause the writes in order to drain the gate.
+    fn drain_timeout(&self, group: &GroupRow, now: LocalTime) -> Duration {
+        planned_drain_timeout(now - self.started_at, group.settings.switchover_timeout)
+    }
+
     fn await_writes(&mut self) {
         self.is_awaiting_writes = true;
         self.round = None;
@@ -201,17 +208,18 @@ impl SwitchoverMachine {
                     // Any other failure means that the gate's mode has no grace period.
                     round.has_passed_grace_period = true;
                     round.started_at = now;
-                    attempt.is_awaiting_writes = false;
                 }
             }
             (SwitchoverCall::Drain, Some(pause)) => {
                 pause.is_drained = result.is_success();
                 pause.has_timed_out = has_timed_out;
-                if let Some(round) = self.attempt.as_mut().and_then(|a| a.round.as_mut())
+                if pause.is_drained
+                    && let Some(attempt) = &mut self.attempt
+                    && let Some(round) = &mut attempt.round
                     && round.has_passed_grace_period
-                    && pause.is_drained
                 {
                     round.started_at = now;
+                    attempt.is_awaiting_writes = false;
                 }
                 // Writes are paused, so shorten the backoff.
                 self.pacer.retry_at = self.pacer.retry_at.min(now + URGENT_INTERVAL);
@@ -235,10 +243,14 @@ impl SwitchoverMachine {
         fault: Option<&PrimaryFault>,
         context: &mut PollContext<'_>,
     ) {
+        let has_long_write = self.attempt.as_ref().is_some_and(|attempt| {
+            lag.activity.oldest_permit >= attempt.drain_timeout(group, context.now)
+        });
         if let Some((_, SwitchoverCall::GracePeriod)) = self.pacer.call
             && (fault.is_some()
                 || context.closing.is_some()
-                || lag.activity.oldest_permit >= drain_timeout(group, lag, context))
+                || has_long_write
+                || group.successor.is_none())
         {
             // Its result no longer matters.
             self.pacer.call = None;
@@ -341,11 +353,12 @@ impl SwitchoverMachine {
         let existing = self.attempt.take().filter(|attempt| attempt.successor == name);
         let attempt = self.attempt.insert(existing.unwrap_or_else(|| SwitchoverAttempt {
             successor: name.to_owned(),
+            started_at: now,
             is_leaving,
             is_awaiting_writes: false,
             round: None,
         }));
-        let drain_timeout = drain_timeout(group, lag, context);
+        let drain_timeout = attempt.drain_timeout(group, now);
         if is_planned {
             if self.pause.take_if(|pause| pause.has_timed_out).is_some() {
                 context.commands.push(DriverCommand::Resume { group: group.name.clone() });
@@ -519,12 +532,6 @@ impl SwitchoverMachine {
             && furthest.is_some_and(|position| position < lag.written());
         self.is_closed = !is_needed || context.is_due(deadlines.switchover);
     }
-}
-
-/// Returns how long a planned switchover may pause the writes in order to drain the gate.
-fn drain_timeout(group: &GroupRow, lag: &LagMeter, context: &PollContext<'_>) -> Duration {
-    let confirmation = context.writes.confirmation_times(&group.name).into_values().max();
-    planned_drain_timeout(lag.activity.ordinary_drain + confirmation.unwrap_or_default())
 }
 
 /// Returns the best successor, unless it would probably fail. This node would then be elected

@@ -98,7 +98,6 @@ impl GroupWrites {
             storage_failures: cell.storage_failures(),
             oldest_permit: times.oldest,
             ordinary_write: times.ordinary,
-            ordinary_drain: times.ordinary_drain,
             is_open: cell.check().is_ok(),
             ..tracker.activity()
         }

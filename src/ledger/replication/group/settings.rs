@@ -202,7 +202,7 @@ group_settings! {
         kind: Alterable,
         level: FeatureLevel::FIRST,
         description: "A switchover is cancelled if the successor has not caught up within this \
-                      time.",
+                      time. It also limits how long a switchover pauses writes for a long one.",
     }
     replace_after: Duration {
         name: "replace_after_ms",

@@ -17,6 +17,8 @@ use crate::orchestrator::{Handler, TaskContext};
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 pub const LONG_WRITE: Duration = Duration::from_secs(30);
+/// The drain limit grows from 500 ms to 5 s.
+const DRAIN_LIMIT_GROWTH: Duration = Duration::from_millis(4_500);
 const PLAIN_GATE: &str = "cache";
 /// The task kind of the jobs. Its parameter is its duration in seconds.
 const LONG_JOB: &str = "long";
@@ -34,6 +36,8 @@ pub const STORES: [Store; 2] = [Store::Group, Store::PlainGate];
 struct Observations {
     acknowledged_at: BTreeMap<Store, Instant>,
     longest_pause: Duration,
+    /// When each store last admitted a [`LONG_WRITE`].
+    long_write_at: BTreeMap<Store, Instant>,
     /// The server of each write in flight.
     writes: Vec<&'static str>,
     /// The server of each running handler.
@@ -154,6 +158,9 @@ impl Workload {
         let (name, server) = (process.name, process.server.get().unwrap());
         let work = || {
             lock(&self.observed).writes.push(name);
+            if time == LONG_WRITE {
+                lock(&self.observed).long_write_at.insert(store, Instant::now());
+            }
             thread::sleep(time);
         };
         let verdict = match store {
@@ -172,7 +179,12 @@ impl Workload {
         let mut observed = lock(&self.observed);
         remove_one(&mut observed.writes, name);
         if let Some(last) = observed.acknowledged_at.insert(store, Instant::now()) {
-            observed.longest_pause = observed.longest_pause.max(last.elapsed());
+            // A long write that begins just as the gate drains may use up the drain limit.
+            let began_at = observed.long_write_at.get(&store);
+            let has_met_drain = began_at.is_some_and(|at| *at + 4 * WRITE_INTERVAL > last);
+            let excused = if has_met_drain { DRAIN_LIMIT_GROWTH } else { Duration::ZERO };
+            observed.longest_pause =
+                observed.longest_pause.max(last.elapsed().saturating_sub(excused));
         }
     }
 

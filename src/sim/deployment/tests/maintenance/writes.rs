@@ -10,7 +10,7 @@ use super::super::super::{Deployment, GROUP, SECOND, faults, run};
 use super::super::{ASYNC, SYNC};
 use super::workload::{STORES, Store, Workload};
 use crate::base::sync::lock;
-use crate::base::{Status, thread};
+use crate::base::{Result, Status, thread};
 use crate::gate::Verdict;
 use crate::ledger::replication::GroupConfig;
 
@@ -123,25 +123,82 @@ fn gate_reopens_for_a_write_that_outlasts_the_drain_which_is_no_fault() {
     });
 }
 
-/// Drains the server that writes to `store`, while writes of `time` start at each `interval`.
+/// Runs `operation` while writes of `time` start at each `interval`.
+async fn beside_writes<T>(
+    workload: &Workload,
+    (store, interval): (Store, Duration),
+    time: impl Fn(&Deployment) -> Duration,
+    operation: impl Future<Output = T>,
+) -> T {
+    let write = async {
+        loop {
+            workload.start_write(store, time(&workload.deployment));
+            sleep(interval).await;
+        }
+    };
+    let operate = async {
+        sleep(2 * SECOND).await;
+        operation.await
+    };
+    tokio::select! {
+        () = write => unreachable!(),
+        result = operate => result,
+    }
+}
+
+/// Drains the server that writes to `store` within 30 s, in calls of 10 s.
 fn drain_beside(seed: u64, store: Store, interval: Duration, time: fn(&Deployment) -> Duration) {
     run(seed, async move |deployment| {
         let workload = Workload::start(deployment, false).await;
-        let write = async {
-            loop {
-                workload.start_write(store, time(deployment));
-                sleep(interval).await;
-            }
-        };
+        let server = workload.writer_of(store);
         let drain = async {
-            sleep(2 * SECOND).await;
-            workload.try_drain(workload.writer_of(store), 12 * SECOND).await
+            for _ in 0..2 {
+                workload.try_drain(server, 10 * SECOND).await;
+            }
+            workload.try_drain(server, 10 * SECOND).await
         };
-        tokio::select! {
-            () = write => {}
-            remaining = drain => assert_eq!(remaining, [""; 0], "{store:?}"),
-        }
+        let remaining = beside_writes(&workload, (store, interval), time, drain).await;
+        assert_eq!(remaining, [""; 0], "{store:?}");
     });
+}
+
+/// Requests a switchover with the command's default timeout, beside overlapping writes of `time`.
+fn switch_over_beside(time: Duration, check: fn(Result<String>, Duration)) {
+    run(SYNC, async move |deployment| {
+        let workload = Workload::start(deployment, false).await;
+        let switchover = deployment.command(|groups| groups.switchover(GROUP, None, 30 * SECOND));
+        let result = beside_writes(&workload, (Store::Group, time / 3), |_| time, switchover).await;
+        sleep(SECOND).await;
+        check(result, workload.take_longest_pause());
+    });
+}
+
+#[test]
+fn switchover_completes_beside_writes_that_take_three_seconds() {
+    switch_over_beside(3 * SECOND, |result, pause| {
+        result.unwrap();
+        assert!(pause < 3 * SECOND + SHORT_PAUSE, "{pause:?}");
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn switchover_names_its_setting_if_the_writes_exceed_it() {
+    switch_over_beside(9 * SECOND, |result, pause| {
+        assert!(result.unwrap_err().message().contains("switchover_timeout_ms (5"));
+        assert!(pause < SHORT_PAUSE, "{pause:?}");
+    });
+}
+
+#[test]
+fn plain_gate_is_drained_beside_a_bulk_loader() {
+    drain_beside(ASYNC, Store::PlainGate, 2 * SECOND, |_| 2 * SECOND);
+}
+
+#[test]
+#[ignore = "slow"]
+fn primary_is_drained_beside_a_bulk_loader() {
+    drain_beside(SYNC, Store::Group, 2 * SECOND, |_| 2 * SECOND);
 }
 
 #[test]
@@ -156,10 +213,13 @@ fn server_whose_writes_all_take_about_a_second_is_drained() {
 #[ignore = "slow"]
 fn server_whose_write_times_have_a_long_tail_is_drained() {
     // An exponential distribution with a mean of 200 ms.
-    let time = |deployment: &Deployment| {
-        (SECOND / 5).mul_f64(-deployment.up_to(SECOND).as_secs_f64().ln())
-    };
-    STORES.into_iter().for_each(|store| drain_beside(ASYNC, store, SECOND / 150, time));
+    let exponential: fn(&Deployment) -> Duration =
+        |deployment| (SECOND / 5).mul_f64(-deployment.up_to(SECOND).as_secs_f64().ln());
+    let one_in_fifty: fn(&Deployment) -> Duration =
+        |deployment| if deployment.below(50) == 0 { SECOND * 3 / 2 } else { Duration::ZERO };
+    for time in [exponential, one_in_fifty] {
+        STORES.into_iter().for_each(|store| drain_beside(ASYNC, store, SECOND / 150, time));
+    }
 }
 
 #[test]
