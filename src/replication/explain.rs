@@ -10,7 +10,7 @@ use crate::base::text::format_duration;
 use crate::base::{Error, LedgerTime, NodeId, Result};
 use crate::ledger::replication::{
     GroupId, GroupProgress, GroupReplica, GroupRow, Migration, MigrationStep, NodeRow, NodeState,
-    Placement, ProgressPage, ReplicaChange, ReplicaPosition, ReplicationTable,
+    Placement, ProgressPage, ReplicaChange, ReplicaPosition, ReplicationTable, SlowWrites,
 };
 
 /// What to explain.
@@ -150,9 +150,18 @@ impl TableView<'_> {
             problems.extend(group.replicas.iter().filter_map(problem));
             problems.extend(failsafe_problem(self.table, group, &primary.node));
             problems.extend(slow_ledger_problem(self.table, group, progress));
-            if let Some(time) = progress.slow_write_time(group) {
-                let (node, time) = (&primary.node, format_duration(time));
-                let message = format!("an ordinary write on {node} takes about {time}");
+            if let Some(slow) = progress.slow_writes(group) {
+                let node = &primary.node;
+                let message = match slow {
+                    SlowWrites::Ordinary(time) => {
+                        format!("an ordinary write on {node} takes about {}", format_duration(time))
+                    }
+                    SlowWrites::Unfinished => format!(
+                        "a request on {node} has not finished within {}; the primary is replaced \
+                         only if a second one does not finish either",
+                        format_duration(group.settings.failure_timeout)
+                    ),
+                };
                 problems.push(ProblemCode::PrimarySlow.with(message));
             }
         } else {

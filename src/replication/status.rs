@@ -205,7 +205,7 @@ pub enum ProblemCode {
     Paused,
     /// The primary cannot serve.
     PrimaryFailing,
-    /// An ordinary write takes seconds on the primary.
+    /// An ordinary write takes seconds on the primary, or its only request does not finish.
     PrimarySlow,
     /// A host reports itself unhealthy.
     ReplicaUnhealthy,

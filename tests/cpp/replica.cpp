@@ -120,7 +120,8 @@ static void switchover_waits_for_scripts_and_replicas(Server& from, Server& to) 
   Permit script = from.gate.enter();
   from.store(script.borrow());
   std::thread resigning([&] { CHECK(from.replica->resign("b", kLimit).value() == "b"); });
-  WAIT_UNTIL(from.gate.enter().reason() == tenure::DenialReason::Draining);
+  WAIT_UNTIL(from.reports("waits for a long write"));
+  CHECK(from.gate.check());
   to.log->is_stalled = true;
   const uint64_t last = from.store(script.borrow());
   std::optional<Verdict> verdict;

@@ -72,7 +72,7 @@ pub use migration::{
 pub use op::{
     GroupSpec, MigrationOp, PositionReport, PrimaryOp, ProgressPage, ReplicationCommand,
     ReplicationOp, ReplicationOutcome, ReplicationQuery, ReplicationQueryResult,
-    ReplicationRejection, TablePage,
+    ReplicationRejection, SlowWrites, TablePage,
 };
 pub use permissions::{GroupSet, ServerPermissions};
 pub use row::{PageCursor, TableRow, TableSettings};

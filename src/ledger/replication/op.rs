@@ -60,12 +60,23 @@ pub struct PositionReport {
     /// True if the node knows at first hand that the primary serves on promises.
     #[n(13)]
     pub is_failsafe_in_use: bool,
-    /// From a saturated primary: how long an ordinary write takes in its storage.
-    #[n(14)]
-    pub slow_write_time: Option<Duration>,
+    /// From a primary whose writes deserve a warning.
+    #[cbor(n(14), decode_with = "tagged::optional")]
+    pub slow_writes: Option<SlowWrites>,
     /// From a primary: true while its switchover waits for a long write.
     #[n(15)]
     pub is_awaiting_writes: bool,
+}
+
+/// Slow writes that are no fault of a primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum SlowWrites {
+    /// An ordinary write takes this long in its storage.
+    #[n(0)]
+    Ordinary(#[n(0)] Duration),
+    /// Its only request has outlasted `failure_timeout`.
+    #[n(1)]
+    Unfinished,
 }
 
 impl PositionReport {
@@ -86,7 +97,7 @@ impl PositionReport {
             confirmation_times: BTreeMap::new(),
             is_clock_slow: false,
             is_failsafe_in_use: false,
-            slow_write_time: None,
+            slow_writes: None,
             is_awaiting_writes: false,
         }
     }

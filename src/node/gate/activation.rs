@@ -170,6 +170,12 @@ impl Gate {
         self.state.grace.write_times(self.state.cell, now, excused)
     }
 
+    /// See [`super::grace::GracePeriods::has_two_unfinished_permits`].
+    pub(crate) fn has_two_unfinished_permits(&self) -> bool {
+        let now = Duration::from_nanos(self.context.clock.monotonic_ns());
+        self.state.grace.has_two_unfinished_permits(self.state.cell, now)
+    }
+
     /// Runs a callback of the host now or, with `delivery = fd`, in the host's next `dispatch`.
     pub(crate) fn deliver(&self, callback: impl FnOnce() + Send + 'static) {
         if self.context.delivery.is_polled() {

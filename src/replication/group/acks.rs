@@ -63,6 +63,10 @@ pub trait WritePath {
 
     /// Returns what the writers of a group have done so far.
     fn activity(&self, group: &str) -> WriteActivity;
+
+    /// Returns whether two permits of a group have each been in flight for a second, apart from any
+    /// wait for replicas. It may take repeated calls to find that out.
+    fn has_two_unfinished_permits(&self, group: &str) -> bool;
 }
 
 /// The origin of a write, which determines what it waits for in `async` mode.

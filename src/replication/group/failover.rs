@@ -788,7 +788,7 @@ impl ReplicaMachine {
             replica_id,
             confirmation_times: context.writes.confirmation_times(&self.name),
             is_clock_slow: context.is_clock_slow,
-            slow_write_time: self.primary().and_then(PrimaryMachine::slow_write_time),
+            slow_writes: self.primary().and_then(PrimaryMachine::slow_writes),
             is_awaiting_writes: self.is_awaiting_writes(),
             is_failsafe_in_use: self.standing(group, context.now)
                 == Some(PrimaryStanding::Promised),

@@ -89,6 +89,8 @@ pub(crate) struct PrimaryHealth {
     epoch: Token,
     pub(crate) pacer: CallPacer<()>,
     pub(crate) fault: Option<PrimaryFault>,
+    /// True while a single permit has outlasted `failure_timeout`, which is no fault.
+    pub(crate) has_lone_permit: bool,
     unhealthy_since: Option<LocalTime>,
     /// The gate's count of storage failures at the last poll.
     failure_count: u64,
@@ -104,6 +106,7 @@ impl PrimaryHealth {
             epoch,
             pacer: CallPacer::default(),
             fault: None,
+            has_lone_permit: false,
             unhealthy_since: None,
             failure_count: lag.activity.storage_failures,
             failures: None,
@@ -125,6 +128,12 @@ impl PrimaryHealth {
     ) {
         self.observe(lag, was_paused, context);
         let fault = self.diagnose(group, lag, reading_since, context);
+        let has_lone_permit =
+            fault.is_none() && self.is_stuck_for(group.settings.failure_timeout, lag, context.now);
+        if has_lone_permit && !self.has_lone_permit {
+            tracing::warn!(group = group.name, "a request has not finished within failure_timeout");
+        }
+        self.has_lone_permit = has_lone_permit;
         match (&self.fault, &fault) {
             (None, Some(fault)) => {
                 tracing::error!(group = group.name, %fault, "the primary cannot serve");
@@ -157,6 +166,15 @@ impl PrimaryHealth {
         }
     }
 
+    /// A server that finishes other writes is serving, however long one transaction takes. A write
+    /// that waits for replicas may hold a lock that the other requests need, and a closed gate
+    /// admits none.
+    fn is_stuck_for(&self, time: Duration, lag: &LagMeter, now: LocalTime) -> bool {
+        lag.activity.oldest_permit >= time
+            && lag.idle_for(now) >= time + self.paused_for
+            && !lag.activity.is_write_waiting
+    }
+
     fn diagnose(
         &self,
         group: &GroupRow,
@@ -181,17 +199,12 @@ impl PrimaryHealth {
         {
             return Some(PrimaryFault::StorageFailing);
         }
-        // A server that finishes other writes is serving, however long one transaction takes. A
-        // write that waits for replicas may hold a lock that the other requests need, and a
-        // closed gate admits none.
-        let is_stuck_for = |time: Duration| {
-            lag.activity.oldest_permit >= time
-                && lag.idle_for(context.now) >= time + self.paused_for
-                && !lag.activity.is_write_waiting
-        };
+        // One request may simply be long, as at night. Only a second one shows that clients suffer.
+        let seems_hung = self.is_stuck_for(timeout / 2, lag, context.now)
+            && context.writes.has_two_unfinished_permits(&group.name);
         let is_unreachable = is_unreachable(group, lag, context);
         // If all storage stalls, the replicas may merely have stalled first.
-        if is_stuck_for(timeout) || is_unreachable && is_stuck_for(timeout / 2) {
+        if seems_hung && (is_unreachable || self.is_stuck_for(timeout, lag, context.now)) {
             return Some(PrimaryFault::WriteStuck);
         }
         if reading_since.is_some_and(has_lasted) {

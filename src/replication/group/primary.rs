@@ -16,7 +16,7 @@ use super::sampler::{PendingRead, PositionSample};
 use super::switchover::SwitchoverMachine;
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
-    GroupRow, LogPosition, Migration, MigrationStep, ReplicationTable,
+    GroupRow, LogPosition, Migration, MigrationStep, ReplicationTable, SlowWrites,
 };
 use crate::replication::calls::CallCompletion;
 use crate::replication::command::CallId;
@@ -69,11 +69,14 @@ impl PrimaryMachine {
         self.health.fault.as_ref()
     }
 
-    /// Returns how long an ordinary write takes, if that deserves a warning. It is rounded, so that
-    /// it rarely needs a new report.
-    pub(crate) fn slow_write_time(&self) -> Option<Duration> {
+    /// Returns what deserves a warning. A time is rounded, so that it rarely needs a new report.
+    pub(crate) fn slow_writes(&self) -> Option<SlowWrites> {
+        if self.health.has_lone_permit {
+            return Some(SlowWrites::Unfinished);
+        }
         let time = self.lag.activity.ordinary_write;
-        (time >= SLOW_WRITE).then(|| Duration::from_secs(time.as_secs_f64().round() as u64))
+        let rounded = Duration::from_secs(time.as_secs_f64().round() as u64);
+        (time >= SLOW_WRITE).then_some(SlowWrites::Ordinary(rounded))
     }
 
     pub(crate) fn ack_rule(

@@ -252,6 +252,10 @@ impl WritePath for PendingWrites {
     fn activity(&self, group: &str) -> WriteActivity {
         self.of_group(group).map(|writes| writes.activity()).unwrap_or_default()
     }
+
+    fn has_two_unfinished_permits(&self, group: &str) -> bool {
+        self.of_group(group).is_some_and(|writes| writes.gate.has_two_unfinished_permits())
+    }
 }
 
 impl ReplicationCore {

@@ -80,6 +80,8 @@ pub struct Database {
     tasks: SimulatedMachine,
     log: Arc<Mutex<Log>>,
     role: Mutex<Role>,
+    /// False while the usual clients send no requests.
+    pub has_clients: Mutex<bool>,
     /// If set, `promote` blocks.
     pub is_promotion_stuck: Mutex<bool>,
     /// If set, the clients' writes fail in this way.
@@ -157,6 +159,7 @@ impl Server {
             tasks: process.tasks.clone(),
             log: deployment.machine(process.name).log.clone(),
             role: Mutex::new(Role::Detached),
+            has_clients: Mutex::new(true),
             is_promotion_stuck: Mutex::new(false),
             write_fault: Mutex::new(None),
             write_time: Mutex::default(),
@@ -176,13 +179,18 @@ impl Server {
             deployment.repeat(process, |deployment, process| {
                 deployment.think(Duration::from_millis(400));
                 let server = process.server.get().unwrap();
-                if let Ok(permit) = server.replica.gate().enter() {
+                if *lock(&server.database.has_clients)
+                    && let Ok(permit) = server.replica.gate().enter()
+                {
                     server.commit(deployment, process.name, permit);
                 }
             });
         }
         deployment.repeat(process, |deployment, process| {
             deployment.think(Duration::from_millis(400));
+            if !*lock(&process.server.get().unwrap().database.has_clients) {
+                return;
+            }
             let (key, request) = (deployment.below(KEYS as u64), Request::random(deployment));
             let execute =
                 || process.server.get().unwrap().execute(deployment, key as usize, request);

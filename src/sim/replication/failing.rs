@@ -83,6 +83,19 @@ fn slow_or_briefly_failing_primary_keeps_its_role() {
 }
 
 #[test]
+fn hung_host_that_admits_one_write_is_replaced_if_its_position_waits_too() {
+    for position_waits in [false, true] {
+        let mut c = one_group(3, Sync);
+        c.execute_write(c.pid(0).unwrap(), "g1".into(), Some(0), FOREVER);
+        if position_waits {
+            c.machines[0].callback_faults.insert("position", CallbackFault::Slow(FOREVER));
+        }
+        c.run_for(15 * SECOND);
+        assert_eq!(c.primary_of("g1") != Some(0), position_waits);
+    }
+}
+
+#[test]
 fn storage_fault_ends_although_no_client_writes_again() {
     let mut c = one_group(1, Sync);
     c.machines[0].storage_fault = Some(StorageFault::Full);

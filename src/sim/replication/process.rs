@@ -187,6 +187,11 @@ impl WritePath for GateView<'_> {
             ..gate.acks.activity()
         }
     }
+
+    fn has_two_unfinished_permits(&self, group: &str) -> bool {
+        let second = self.gates.get(group).and_then(|gate| gate.in_flight.values().nth(1));
+        second.is_some_and(|(_, at_us)| self.now_us - at_us >= 1_000_000)
+    }
 }
 
 /// A shard's state in a process's routing table.

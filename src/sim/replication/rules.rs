@@ -517,7 +517,7 @@ fn late_write_of_a_deposed_primary_needs_a_majority_of_its_last_members() {
     let mut c = one_group(1, Async);
     c.write_to(0, 1);
     c.machines[0].storage_fault = Some(StorageFault::Hung);
-    c.write_to(0, 1);
+    c.write_to(0, 2);
     // The new replica's last confirmation arrives before the new membership does.
     c.machines[0].table_lag_until_us = c.now_us + SECOND;
     let change = ReplicaChange::Add("n2".into());

@@ -58,14 +58,18 @@ def test_primary_with_a_hung_disk_is_replaced_and_rejoins(group, mode):
     assert not group.lost()
 
 
-def test_primary_with_a_stuck_write_is_replaced(group):
+def test_primary_is_replaced_only_for_a_second_stuck_write(group):
     group.form("sync")
     group.quiesce()
     group.switch("a", write="hang")
 
     assert not group.write("a")
 
-    poll(lambda: group.status()["primary"] in ("b", "c"), "one stuck permit deposes a")
+    poll(lambda: "primary_slow" in group.problems(), "the warning")
+    assert group["a"].call("is_open")
+
+    assert not group.write("a")
+
     group.wait_for_writes(on="bc")
     assert not group.lost()
 

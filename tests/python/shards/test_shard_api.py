@@ -208,8 +208,11 @@ def test_switchover_waits_for_borrowed_writes(db):
     version = shards.routing_version()
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
         with shards.enter(0) as outer:
-            switchover = pool.submit(shards.resign, "g1", timeout=LIMIT)
-            wait_until(lambda: not is_open(shards, "g1"), "the gate is draining")
+            # One long write never closes the gate. A second is a fault, which drains it at once.
+            with shards.enter(0) as second:
+                switchover = pool.submit(shards.resign, "g1", timeout=LIMIT)
+                wait_until(lambda: not is_open(shards, "g1"), "the gate is draining")
+                second.finish_at(0, timeout=LIMIT)
             with pytest.raises(tenure.DeniedError, match="draining"):
                 shards.enter(0)
             shards.extend(outer, 0, 1)

@@ -15,7 +15,7 @@ use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     EventSummary, FailureKind, GroupId, GroupPhase, GroupRow, LogPosition, PositionHistory,
-    PositionReport, ReplicaId, ReplicaPosition, ReplicationRejection,
+    PositionReport, ReplicaId, ReplicaPosition, ReplicationRejection, SlowWrites,
 };
 
 /// How long after the last write a confirmation time is still shown.
@@ -64,9 +64,9 @@ pub struct ReplicaProgress {
     /// See [`PositionReport::is_failsafe_in_use`].
     #[n(12)]
     pub(crate) is_failsafe_in_use: bool,
-    /// See [`PositionReport::slow_write_time`].
-    #[n(13)]
-    pub(crate) slow_write_time: Option<Duration>,
+    /// See [`PositionReport::slow_writes`].
+    #[cbor(n(13), decode_with = "tagged::optional")]
+    pub(crate) slow_writes: Option<SlowWrites>,
     /// See [`PositionReport::is_awaiting_writes`].
     #[n(14)]
     pub(crate) is_awaiting_writes: bool,
@@ -143,9 +143,9 @@ impl GroupProgress {
         Some(since.map_or(Duration::ZERO, |since| until - since))
     }
 
-    /// Returns the primary's [`PositionReport::slow_write_time`].
-    pub fn slow_write_time(&self, group: &GroupRow) -> Option<Duration> {
-        self.replicas.get(&group.serving()?.node)?.slow_write_time
+    /// Returns the primary's [`PositionReport::slow_writes`].
+    pub fn slow_writes(&self, group: &GroupRow) -> Option<SlowWrites> {
+        self.replicas.get(&group.serving()?.node)?.slow_writes
     }
 
     /// Returns whether a switchover is waiting for a long write.
@@ -297,7 +297,7 @@ impl TableChange<'_> {
             replica.is_ledger_slow = report.is_ledger_slow;
             replica.is_clock_slow = report.is_clock_slow;
             replica.is_failsafe_in_use = report.is_failsafe_in_use;
-            replica.slow_write_time = report.slow_write_time;
+            replica.slow_writes = report.slow_writes;
             replica.is_awaiting_writes = report.is_awaiting_writes;
             let had_failed_in = std::mem::replace(&mut replica.failed_in, report.failed_in);
             let is_intact = replica.last_known == Some(report.position);
