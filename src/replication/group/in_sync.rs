@@ -36,7 +36,8 @@ use super::lag::{LagMeter, is_link_up, reached, reported};
 use super::sampler::{PendingRead, PositionMark, PositionSample};
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
-    AbortReason, GroupReplica, GroupRow, PrimaryOp, ReplicaId, ReplicationMode, ReplicationTable,
+    AbortReason, GroupReplica, GroupRow, PrimaryOp, PromiseUse, ReplicaId, ReplicationMode,
+    ReplicationTable,
 };
 use crate::replication::calls::CallPacer;
 use crate::replication::context::PollContext;
@@ -244,18 +245,41 @@ impl InSyncSet {
         if remaining < group.settings.min_in_sync as usize {
             return None;
         }
+        if let Some(lagging) = lagging
+            && self.is_delaying_writes(group, lag, context)
+        {
+            return Some(lagging.node.clone());
+        }
         let down = self.possible_members(group).find(|replica| !context.is_running(group, replica));
         let laggard = down.or(lagging)?;
         // After an outage, a replica gets as long as its primary to register and report again.
-        let is_judged_by_ledger = (down.is_some() || group.settings.mode == ReplicationMode::Async)
-            && !context.relies_on_promises(group, laggard);
-        if is_judged_by_ledger
+        if !context.relies_on_promises(group, laggard)
             && let Some(unleased_at) = lag.unleased_at
             && !context.is_due(unleased_at + group.serving()?.lease_ttl)
         {
             return None;
         }
         Some(laggard.node.clone())
+    }
+
+    /// Returns whether clients wait for a lagging replica, rather than for the first reports after
+    /// an outage. Until those are due, every replica of an `async` group seems to lag.
+    fn is_delaying_writes(
+        &self,
+        group: &GroupRow,
+        lag: &LagMeter,
+        context: &PollContext<'_>,
+    ) -> bool {
+        let is_within_limit = |replica| {
+            let since = lag.behind_since(group, reached(group, replica, context));
+            since.is_none_or(|since| context.now - since < group.lag_limit())
+        };
+        let catch_up = INTERVALS_AFTER_STALL * group.settings.report_interval();
+        let has_news = group.promise_use() == PromiseUse::Possible
+            || lag.unleased_at.is_none_or(|at| context.now - at >= catch_up)
+            || self.possible_members(group).any(is_within_limit);
+        group.settings.mode == ReplicationMode::Sync
+            || self.exposure == LossExposure::AtBound && has_news
     }
 
     /// Returns when to exclude a replica that exceeds the lag limit at `due_at`. A stalled primary

@@ -691,3 +691,17 @@ fn busy_group_reports_less_than_once_a_second_per_replica() {
         assert!((21..=26).contains(&(c.route_ops - before)), "{}", c.route_ops - before);
     }
 }
+
+#[test]
+fn writes_do_not_wait_for_a_replica_that_has_died_in_an_outage() {
+    for mode in [Sync, Async] {
+        let mut c = armed_group(3, mode);
+        c.start_writers(100_000);
+        c.kill(2);
+        c.machines.iter_mut().for_each(|m| m.ledger_partition_until_us = c.now_us + 12 * SECOND);
+        c.run_for(12 * SECOND);
+        c.run_until("the primary", 10 * SECOND, |c| c.primary_of("g1") == Some(0));
+        c.await_acknowledgement(SECOND / 2);
+        assert!(c.group().replicas[1].in_sync, "{mode:?}");
+    }
+}
