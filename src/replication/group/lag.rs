@@ -186,6 +186,8 @@ impl LagMeter {
         let is_slow = is_too_slow(context.latency.longest(ttl, now), ttl.min(timeout));
         let lacks_reports = self.unleased_at == Some(now)
             || group.settings.mode == ReplicationMode::Async && is_slow;
+        // A host whose gate is closed may be unable to send even keep-alives, as Redis is.
+        let is_suspended = self.unleased_at == Some(now) && !self.activity.is_open;
         let mut old = std::mem::take(&mut self.evidence);
         for replica in group.others() {
             let new = ReplicaEvidence { received_at: now, ..ReplicaEvidence::default() };
@@ -195,7 +197,7 @@ impl LagMeter {
             let has_promises = context.relies_on_promises(group, replica);
             if position > evidence.position || is_link_up == Some(true) && position >= self.end {
                 evidence.received_at = now;
-            } else if lacks_reports && !has_promises {
+            } else if is_suspended || lacks_reports && !has_promises {
                 // Without news, the last verdict stands.
                 if now - evidence.received_at < timeout {
                     evidence.received_at = now;

@@ -705,3 +705,19 @@ fn writes_do_not_wait_for_a_replica_that_has_died_in_an_outage() {
         assert!(c.group().replicas[1].in_sync, "{mode:?}");
     }
 }
+
+#[test]
+fn silence_of_a_suspended_primary_is_not_its_fault() {
+    let mut c = armed_group(3, Async);
+    c.host_params.reports_link = true;
+    c.kill(2);
+    c.machines.iter_mut().for_each(|m| m.ledger_partition_until_us = c.now_us + 20 * SECOND);
+    c.run_for(3 * SECOND);
+    // The host sends no keep-alives while its gate is closed, so the link seems to be down.
+    c.host(c.pid(1).unwrap(), "g1").is_link_closed = true;
+    c.run_until("the end of the outage", 30 * SECOND, |c| c.primary_of("g1").is_some());
+    c.run_for(SECOND);
+    c.host(c.pid(1).unwrap(), "g1").is_link_closed = false;
+    c.run_for(5 * SECOND);
+    assert_eq!((c.has_fault_report, c.primary_of("g1")), (false, Some(0)));
+}

@@ -73,7 +73,7 @@ pub struct HostGroup {
     /// If set, the next `position` call finds that the running host has lost records.
     pub rolls_back: bool,
     /// True once a replica has read the end of its stream, or was refused one.
-    is_link_closed: bool,
+    pub is_link_closed: bool,
 }
 
 impl HostGroup {
