@@ -75,11 +75,48 @@ fn in_sync_replicas_suffice_although_all_have_restarted() {
 #[test]
 fn single_survivor_waits_one_ttl_for_a_majority_and_warns() {
     let mut c = one_group(3, Async);
-    c.stop(2);
+    c.kill_with_proof(2);
     c.kill(0);
     let elapsed_us = c.time_election();
     assert!((LEASE_TTL_US..LEASE_TTL_US + SECOND / 2).contains(&elapsed_us), "{elapsed_us}");
     assert_eq!((&c.checks.events[..], c.has_warned()), (&[BOUNDED][..], true));
+}
+
+#[test]
+fn final_position_counts_toward_the_majority_if_the_winner_has_reached_it() {
+    for require_majority in [false, true] {
+        let mut c = one_group(3, Async);
+        c.alter(GroupConfig::new().require_majority(require_majority));
+        c.stop(2);
+        c.write_to(0, 5);
+        c.kill(0);
+        assert!(c.time_election() < SECOND / 2);
+        assert!(!c.has_warned());
+        c.assert_recovers_without_loss();
+    }
+}
+
+#[test]
+fn final_position_does_not_count_if_it_is_ahead_or_outdated() {
+    for has_restarted in [false, true] {
+        let mut c = one_group(3, Async);
+        c.alter(GroupConfig::new().require_majority(true));
+        if has_restarted {
+            c.stop(2);
+            c.start(2);
+            c.run_for(SECOND / 2);
+        }
+        c.cut_replication(1);
+        c.write_to(0, 5);
+        if has_restarted {
+            c.kill_with_proof(2);
+        } else {
+            c.stop(2);
+        }
+        c.kill(0);
+        c.assert_blocked();
+        c.assert_recovers_without_loss();
+    }
 }
 
 #[test]
@@ -98,7 +135,7 @@ fn slow_replica_is_awaited_for_ten_seconds() {
 #[test]
 fn restarted_replica_is_awaited_if_it_last_reported_a_further_log() {
     let mut c = one_group(3, Async);
-    c.stop(2);
+    c.kill_with_proof(2);
     c.cut_replication(1);
     c.write_to(0, 5);
     c.run_for(SECOND);

@@ -34,8 +34,8 @@ def test_primary_restart_while_one_replica_is_down_ends_in_an_election(group):
 
     group.wait_for_writes(on="ab")
     assert not group.lost()
-    # Only b is proven, and it is less than half of the group.
-    assert MAJORITY_WARNING in group.promotion_after(before.epoch)["reason"]
+    # Only b is proven, but it has reached the final position of c, and the two are a majority.
+    assert MAJORITY_WARNING not in group.promotion_after(before.epoch)["reason"]
 
 
 @pytest.mark.suite("integration")

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 import redis_faults
+from failsafe_group import let_pass
 from redis_faults import SLOW_COMMAND_S, measure
-from redis_group import APPEND_ONLY, GROUP, NAMES, SNAPSHOTS, connect, wait_for
+from redis_group import APPEND_ONLY, FAILURE_TIMEOUT_MS, GROUP, NAMES, SNAPSHOTS, connect, wait_for
 
 from waiting import LIMIT
 
@@ -19,6 +20,29 @@ def wait_for_successor(group, primary):
 def test_writes_continue_while_tenure_is_down(start_group):
     outcome = measure(start_group(), redis_faults.manager_outage)
     assert (outcome.lost, outcome.two_primaries_s) == (0, 0), outcome
+
+
+def test_primary_stays_after_an_outage_in_which_a_replica_has_died(start_group):
+    group = start_group()
+    primary = group.write("SET", "k", "before")
+    with group.managers_down():
+        group.kill(group.others(primary)[0])
+        let_pass(3 * FAILURE_TIMEOUT_MS / 1000)
+    assert group.write("SET", "k", "after") == primary
+    assert group.failovers() == 0
+
+
+def test_majority_is_kept_beside_a_replica_that_has_shut_down(start_group):
+    group = start_group()
+    group.operator.groups.alter(GROUP, require_majority=True)
+    primary = group.wait_converged()
+    stopped, successor = group.others(primary)
+    group.stop(stopped)
+    with connect(group.address(primary), LIMIT) as client:
+        client.send_packed_command(client.pack_commands([("SET", "k", "v"), ("WAIT", 1, 0)]))
+        assert [client.read_response(), client.read_response()] == ["OK", 1]
+    group.kill(primary)
+    assert (group.write("SET", "later", "v"), group.read("k")) == (successor, "v")
 
 
 def test_primary_with_a_failed_disk_fails_its_probe_and_is_replaced(start_group):

@@ -26,7 +26,8 @@
 //! - `async`: any half of the replicas intersects every majority. A write that the host has
 //!   replicated to a majority therefore survives if half of the replicas are proven reporters, and
 //!   the winner is behind none. During a membership change, this must hold for both memberships.
-//!   Otherwise the result says that such writes may be lost.
+//!   The final position of a replica that has shut down counts like a report, if the winner has
+//!   reached it. Otherwise the result says that such writes may be lost.
 //!
 //! The in-sync set comes from Kafka, and the treatment of restarted replicas from its KIP-903 and
 //! KIP-966.
@@ -238,23 +239,38 @@ impl<'a> ElectionTally<'a> {
         self.unaccounted().all(|replica| !replica.in_sync)
     }
 
-    /// Returns whether the reports cover every write that a majority of the replicas has confirmed.
-    pub(super) fn covers_majorities(&self) -> bool {
+    /// Returns whether a replica has shut down with no record that `winner` lacks. A registration
+    /// discards the final position, so it has confirmed nothing since.
+    fn has_stopped_behind(&self, node: &str, winner: &Reporter<'_>) -> bool {
+        let report = self.progress.replicas.get(node).filter(|report| report.is_final);
+        let Some(position) = report.and_then(|report| report.position) else { return false };
+        let rank = self.progress.rank(node, position);
+        self.group.replica(node).is_some_and(GroupReplica::is_proven)
+            && rank.is_exact()
+            && rank <= winner.rank
+    }
+
+    /// Returns whether every write that a majority of the replicas has confirmed is in a reported
+    /// log, if `winner` lacks it.
+    pub(super) fn covers_majorities(&self, winner: &Reporter<'_>) -> bool {
+        let counts = |node: &&String| {
+            self.reporter(node).is_some_and(|reporter| reporter.is_proven())
+                || self.has_stopped_behind(node, winner)
+        };
         let has_half = |members: &[String]| {
-            let reporters = members.iter().filter_map(|node| self.reporter(node));
-            let proven = reporters.filter(Reporter::is_proven).count();
+            let proven = members.iter().filter(counts).count();
             2 * proven >= members.len()
         };
         let has_previous = self.group.previous_members.as_deref().is_none_or(has_half);
         has_previous && has_half(&self.group.members())
-            || self.unaccounted().next().is_none()
+            || self.unaccounted().all(|replica| self.has_stopped_behind(&replica.node, winner))
             || self.reporters.iter().any(|reporter| self.has_whole_log(reporter))
     }
 
     fn keeps_confirmed_writes(&self, winner: &Reporter<'_>) -> bool {
         !self.is_async()
             || self.has_whole_log(winner)
-            || self.covers_majorities() && self.is_behind_none(winner)
+            || self.covers_majorities(winner) && self.is_behind_none(winner)
     }
 
     fn qualifies(&self, reporter: &Reporter<'_>) -> bool {
@@ -313,7 +329,8 @@ impl<'a> ElectionTally<'a> {
     /// Elects a replica that has the data that the group's mode promises.
     pub(super) fn count_regular(&self) -> TallyOutcome<'a> {
         let needs_majority = self.group.settings.require_majority;
-        if !self.has_enough() || needs_majority && !self.covers_majorities() {
+        let has_majority = || self.reporters.iter().any(|r| self.covers_majorities(r));
+        if !self.has_enough() || needs_majority && !has_majority() {
             return Err(self.missing_reports());
         }
         let qualified: Vec<_> =

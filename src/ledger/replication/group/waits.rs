@@ -180,7 +180,7 @@ impl PendingElection<'_> {
     /// A replica that is restarting may have a write that a majority has confirmed.
     fn majority(&self) -> Option<LedgerTime> {
         let is_awaited = self.risks_confirmed_writes()
-            && !self.tally.covers_majorities()
+            && !self.tally.covers_majorities(self.winner)
             && self.tally.silent().next().is_some();
         is_awaited.then(|| self.since() + self.group.settings.lease_ttl)
     }
