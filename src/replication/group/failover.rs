@@ -41,8 +41,8 @@ use super::sampler::{PendingRead, PositionSample, PositionSampler, SentReport};
 use super::vacancy::VacancyWatch;
 use crate::base::{LocalTime, Status, Token};
 use crate::ledger::replication::{
-    GroupPhase, GroupRow, PositionReport, PrimaryElect, PrimaryOp, PromotionCause, ReplicaPosition,
-    ReplicationMode, ReplicationOp, ReplicationOutcome,
+    GroupPhase, GroupReplica, GroupRow, PositionReport, PrimaryElect, PrimaryOp, PromotionCause,
+    ReplicaPosition, ReplicationMode, ReplicationOp, ReplicationOutcome,
 };
 use crate::replication::calls::{CallCompletion, CallPacer, RETRY_DELAY};
 use crate::replication::command::{CallId, CallResult, DriverCommand, HostCall, Upstream};
@@ -150,6 +150,8 @@ pub(crate) struct ReplicaMachine {
     round: Option<u64>,
     /// Time at which the host reported that it cannot reach its current primary.
     link_down_since: Option<LocalTime>,
+    /// True once the host has reported that it reaches that primary, or has advanced.
+    has_connected: bool,
     /// While an election could lose this node's writes: the value of `WriteActivity::finished` up
     /// to which the floor covers them.
     pub(crate) secured_writes: Option<u64>,
@@ -176,6 +178,7 @@ impl ReplicaMachine {
             read: None,
             round: None,
             link_down_since: None,
+            has_connected: false,
             secured_writes: None,
             has_stopped: false,
             sampler: PositionSampler::default(),
@@ -229,6 +232,7 @@ impl ReplicaMachine {
     /// Records the state of the link to the primary. Returns whether that has changed.
     pub(crate) fn set_link(&mut self, is_up: bool, now: LocalTime) -> bool {
         let was_up = self.link_down_since.is_none();
+        self.has_connected |= is_up;
         self.link_down_since = if is_up { None } else { self.link_down_since.or(Some(now)) };
         was_up != is_up
     }
@@ -330,6 +334,7 @@ impl ReplicaMachine {
             }
             (ReplicaCall::Position(issued_at), CallResult::Position(position)) => {
                 self.read = None;
+                self.has_connected |= self.sampler.position().is_some_and(|last| last < position);
                 if self.sampler.on_read(Some(position), issued_at)
                     && let Some(epoch) = self.lease_epoch()
                 {
@@ -654,8 +659,12 @@ impl ReplicaMachine {
         if must_detach && self.promiser.is_bound(group, context) {
             return None;
         }
-        // A primary that has exited may have sent records that the host has yet to apply.
+        // A primary that has exited may have sent records that the host has yet to apply. A
+        // host that has just restarted may never have reached it.
+        let may_have_records =
+            self.has_connected || group.replica(context.name).is_some_and(GroupReplica::is_proven);
         if must_detach
+            && may_have_records
             && self.link_down_since.is_none()
             && let Some(until) = group.applying_until()
             && !context.is_due(context.now + (until - context.clock))
@@ -666,6 +675,9 @@ impl ReplicaMachine {
         match (&group.phase, group.lease) {
             (GroupPhase::Serving, _) if !group.is_last_primary(context.name) => {
                 let promotion = group.serving()?;
+                if !is_following && promotion.exit_deadline.is_some() {
+                    return Some(HostRole::Detached);
+                }
                 let node = promotion.node.clone();
                 let address = context.table.address(group, &node).to_owned();
                 let upstream = Upstream { node, address, replica_id: context.replica_id?.0 };
@@ -746,6 +758,7 @@ impl ReplicaMachine {
         };
         self.host = HostRole::Changing;
         self.link_down_since = None;
+        self.has_connected = false;
         context.call_host(&mut self.pacer, ReplicaCall::Role(role), call);
     }
 

@@ -64,6 +64,34 @@ fn next_process_proves_the_exit() {
 }
 
 #[test]
+fn restarted_replica_does_not_wait_for_records_of_a_primary_that_it_never_reached() {
+    let mut c = patient_group(3, Async);
+    c.host_params.reports_link = false;
+    (0..3).for_each(|machine| c.kill(machine));
+    // The replicas are told to follow the primary before its next process proves the exit.
+    (1..3).for_each(|machine| c.start(machine));
+    c.run_for(SECOND / 5);
+    c.start(0);
+    let time_us = c.time_promotion();
+    assert!(time_us < SECOND * 3 / 10, "{time_us} us");
+}
+
+#[test]
+fn restarted_replica_that_was_following_applies_what_it_has_received() {
+    let mut c = patient_group(2, Async);
+    c.host_params.reports_link = false;
+    c.machines[1].replication_lag_us = 3 * SECOND;
+    c.start_writers(100_000);
+    c.run_for(3 * SECOND);
+    c.restart(1);
+    c.run_for(5 * SECOND);
+    assert!(!c.group().replicas[1].is_proven());
+    c.kill_with_proof(0);
+    c.run_for(4 * SECOND);
+    assert_eq!(c.disk(1, "g1").head, c.disk(0, "g1").head);
+}
+
+#[test]
 fn exit_without_a_proof_waits_for_the_lease() {
     let mut c = patient_group(3, Sync);
     c.kill(0);
