@@ -498,6 +498,15 @@ impl Consensus {
         self.run(audit::admin(self.core.clone(), command, self.own_source()))
     }
 
+    /// Finds out whether so many voters have exited that the others are no quorum. `done` must not
+    /// block.
+    pub(crate) fn has_quorum_exited(&self, done: impl FnOnce(bool) + Send + 'static) {
+        let core = self.core.clone();
+        drop(spawn_on(&self.runtime, async move {
+            done(super::election::fast_failover::has_quorum_exited(&core).await.unwrap_or(false));
+        }));
+    }
+
     /// Returns the source under which the history records this process's commands.
     pub fn own_source(&self) -> CommandSource {
         CommandSource::local(&self.core.me.name)

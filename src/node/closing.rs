@@ -2,7 +2,7 @@
 //!
 //! Each step of a shutdown waits for the ledger. Without a quorum, their timeouts would add up. So
 //! the node pings the cluster during these waits, and ends all of them once it has been silent for
-//! [`PATIENCE`].
+//! [`PATIENCE`]. A member need not wait that long if it finds that the other voters have exited.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -24,6 +24,9 @@ pub(super) struct ClusterContact {
     checked_at: Instant,
     /// `None` while a ping is in flight.
     next_ping: Option<Instant>,
+    /// The same for a member's probes of the other voters.
+    next_probe: Option<Instant>,
+    has_quorum_exited: bool,
 }
 
 impl NodeContext {
@@ -41,17 +44,40 @@ impl NodeContext {
             silent_since: None,
             checked_at: now,
             next_ping: Some(now + PING_INTERVAL),
+            next_probe: Some(now + PING_INTERVAL),
+            has_quorum_exited: false,
         });
         contact.checked_at = now;
-        let is_gone = contact.silent_since.is_some_and(|since| now - since >= PATIENCE);
-        if contact.next_ping.take_if(|at| *at <= now).is_some() {
+        let is_gone = contact.has_quorum_exited
+            || contact.silent_since.is_some_and(|since| now - since >= PATIENCE);
+        let is_probe_due = contact.next_probe.take_if(|at| *at <= now).is_some();
+        let is_ping_due = contact.next_ping.take_if(|at| *at <= now).is_some();
+        if is_ping_due {
             contact.silent_since.get_or_insert(now);
-            drop(shared);
+        }
+        drop(shared);
+        if is_ping_due {
             let shared = Arc::clone(&self.cluster_contact);
             let done = move |result| record_ping(&shared, &result);
             self.engine.query_linearizable_async(Query::Grants(Vec::new()), Box::new(done));
         }
+        if is_probe_due {
+            self.probe_voters();
+        }
         is_gone
+    }
+
+    fn probe_voters(&self) {
+        #[cfg(feature = "cluster")]
+        if let Some(engine) = self.engine.as_cluster().and_then(|cluster| cluster.member()) {
+            let shared = Arc::clone(&self.cluster_contact);
+            engine.consensus().has_quorum_exited(move |has_exited| {
+                if let Some(contact) = &mut *lock(&shared) {
+                    contact.next_probe = Some(thread::now() + PING_INTERVAL);
+                    contact.has_quorum_exited |= has_exited;
+                }
+            });
+        }
     }
 
     /// Waits for a step of a shutdown that depends only on the ledger. Returns false if the
@@ -67,5 +93,6 @@ fn record_ping(shared: &Mutex<Option<ClusterContact>>, result: &Result<QueryResu
     contact.next_ping = Some(thread::now() + PING_INTERVAL);
     if !result.as_ref().is_err_and(|error| error.status() == Status::Unavailable) {
         contact.silent_since = None;
+        contact.has_quorum_exited = false;
     }
 }

@@ -60,6 +60,25 @@ async fn dead_leader(core: &MemberCore) -> Option<MemberIdentity> {
     tokio::time::timeout(probe_timeout(core), probe).await.unwrap_or(false).then_some(member)
 }
 
+/// Returns whether so many voters have exited that the others are no quorum.
+pub(crate) async fn has_quorum_exited(core: &MemberCore) -> Result<bool> {
+    let metrics = core.raft()?.server_metrics();
+    let voters =
+        Vec::from_iter(metrics.borrow_watched().membership_config.membership().voter_ids());
+    let mut exited = 0;
+    for member in voters.iter().filter(|id| **id != core.raft_id).filter_map(|id| core.member(*id))
+    {
+        // A leader stays connected to every voter. Behind a proxy, that is the only sign.
+        let has_left = matches!(core.role(), RaftRole::Leader { .. })
+            && !core.transport.is_connected(&member.name);
+        let probe = core.transport.has_exited(&member.name, &member.address);
+        if has_left || tokio::time::timeout(probe_timeout(core), probe).await == Ok(true) {
+            exited += 1;
+        }
+    }
+    Ok(exited > 0 && 2 * exited >= voters.len())
+}
+
 /// Returns whether this member agrees that another follower, the candidate, may start an election.
 /// Three conditions must hold. This member follows the term and leader that `ballot` names. The
 /// candidate's log, which ends at `last`, is not behind this member's log. This member also finds

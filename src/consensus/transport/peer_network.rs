@@ -239,6 +239,10 @@ impl PeerTransport for PeerNetwork {
         Some(self.net.clone())
     }
 
+    fn is_connected(&self, name: &str) -> bool {
+        self.net.is_connected(name)
+    }
+
     fn has_exited(&self, name: &str, address: &str) -> ExitProbeFuture {
         let (net, name, address) = (self.net.clone(), name.to_owned(), address.to_owned());
         Box::pin(async move { !net.is_connected(&name) && net.is_port_closed(&address).await })

@@ -56,6 +56,12 @@ pub trait PeerTransport: Send + Sync {
         None
     }
 
+    /// Returns false if no connection to the member is open.
+    fn is_connected(&self, name: &str) -> bool {
+        let _ = name;
+        true
+    }
+
     /// Returns whether the member's process appears to have exited: no connection to it is open,
     /// and new connections are refused.
     fn has_exited(&self, name: &str, address: &str) -> ExitProbeFuture {

@@ -17,7 +17,9 @@ fn every_kind_of_process_closes_within_two_seconds() {
         for name in [leader, "b", "a", APPLICATION] {
             let start = Instant::now();
             deployment.call(name, Process::close).await;
-            assert!(start.elapsed() <= 2 * SECOND, "{name}: {:?}", start.elapsed());
+            // A member can tell that the others have exited.
+            let limit = if name == leader { SECOND / 4 } else { 2 * SECOND };
+            assert!(start.elapsed() <= limit, "{name}: {:?}", start.elapsed());
             deployment.inject(faults::KILL, name);
         }
     });
