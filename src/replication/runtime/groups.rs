@@ -10,7 +10,7 @@ use super::admin::{choose_successor, switchover_result, timeout_error};
 use super::core::{ReplicationCore, ReplicationState};
 use super::open_host::OpenHost;
 use crate::base::sync::lock;
-use crate::base::{CollectTree, Error, NodeId, Result, Status};
+use crate::base::{CollectTree, Error, NodeId, Result, Status, interrupt};
 use crate::ledger::replication::{
     GroupRow, PrimaryOp, ProgressPage, ReplicationCommand, ReplicationOp, ReplicationOutcome,
     group_lock_key,
@@ -268,8 +268,9 @@ impl ReplicationCore {
                     if view.table.rev < rev { None } else { switchover_result(view, group, &node) }
                 });
                 if result.is_err()
-                    && lock(&self.state).driver.is_awaiting_writes(group)
-                    && let Err(error) = request(self.session.name())
+                    && (interrupt::is_interrupted()
+                        || lock(&self.state).driver.is_awaiting_writes(group))
+                    && let Err(error) = interrupt::uninterruptible(|| request(self.session.name()))
                 {
                     tracing::warn!(group, %error, "cannot withdraw the switchover");
                 }

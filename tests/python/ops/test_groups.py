@@ -6,13 +6,14 @@ import concurrent.futures
 import contextlib
 import json
 import re
+import signal
 
 import pytest
 
 import tenure
 from cluster import Cluster
 from dictdb import wait_registered
-from shell import LONG_TIMEOUTS, tenure_command, values
+from shell import LONG_TIMEOUTS, start, tenure_command, values
 from tenure.replica import EMPTY, Position
 from waiting import LIMIT, scaled, wait_until
 
@@ -415,3 +416,27 @@ def test_roll_waits_for_a_new_process_that_is_proven(group, tmp_path):
         rolled = rolling.result()
     assert rolled.returncode == 0, rolled.stderr
     assert [row["proven"] for row in group.rows("REPLICAS")] == [True, True]
+
+
+def test_ctrl_c_withdraws_a_switchover(group):
+    def successor():
+        return group.client.groups.status("orders")["successor"]
+
+    group.create("ab", "--failure-timeout", 4 * LIMIT)
+    primary = group.servers["a"]
+    wait_until(primary.replica.check, "the gate is open")
+    with primary.replica.write() as permit:
+        options = ["--connect", group.address, *LONG_TIMEOUTS, "--timeout", LIMIT]
+
+        def is_withdrawn():
+            # On a busy machine, the command may be killed before it has unwound.
+            command = start("group", "switchover", "orders", "--to", "b", *options)
+            wait_until(successor, "the request")
+            command.send_signal(signal.SIGINT)
+            command.communicate(timeout=LIMIT)
+            assert command.returncode == -signal.SIGINT
+            return successor() is None
+
+        wait_until(is_withdrawn)
+        permit.finish_at(primary.end.offset)
+    primary.write(1)

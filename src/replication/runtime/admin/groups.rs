@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::errors::unknown_group_error;
 use super::{Administrator, migration_result};
-use crate::base::{Error, NodeId, Result, Status};
+use crate::base::{Error, NodeId, Result, Status, interrupt};
 use crate::engine::Engine;
 use crate::ledger::HistoryRange;
 use crate::ledger::replication::{
@@ -175,7 +175,8 @@ impl Groups {
     /// - [`Status::Cancelled`] with the reason if the switchover failed, for example because the
     ///   successor did not catch up in time. The primary then keeps its lease.
     /// - [`Status::Timeout`], which says what the switchover is waiting for. If that is a long
-    ///   write, the request is withdrawn. Otherwise the switchover continues.
+    ///   write, the request is withdrawn. Otherwise the switchover continues. An interruption
+    ///   always withdraws the request.
     pub fn switchover(&self, group: &str, to: Option<&str>, timeout: Duration) -> Result<String> {
         let node = match to {
             Some(node) => node.to_owned(),
@@ -184,30 +185,38 @@ impl Groups {
                 choose_successor(self.admin.engine()?, &snapshot.table, group)?
             }
         };
-        self.execute(ReplicationCommand::Switchover {
-            group: group.to_owned(),
-            node: node.clone(),
-        })?;
-        let result =
-            self.wait_for_primary(group, timeout, |view| switchover_result(view, group, &node));
-        if result.as_ref().is_err_and(|error| error.status() == Status::Timeout)
-            && let Err(error) = self.withdraw_switchover(group, &node)
+        let request =
+            ReplicationCommand::Switchover { group: group.to_owned(), node: node.clone() };
+        let result = self.execute(request).and_then(|_| {
+            self.wait_for_primary(group, timeout, |view| switchover_result(view, group, &node))
+        });
+        let is_interrupted = interrupt::is_interrupted();
+        let withdraw = || self.withdraw_switchover(group, &node, is_interrupted);
+        if result.as_ref().is_err_and(|error| is_interrupted || error.status() == Status::Timeout)
+            && let Err(error) = interrupt::uninterruptible(withdraw)
         {
             tracing::warn!(group, %error, "cannot withdraw the switchover");
         }
         result
     }
 
-    /// Withdraws a switchover that waits for a long write. It could otherwise happen hours later.
-    fn withdraw_switchover(&self, group: &str, successor: &str) -> Result<()> {
+    /// Withdraws a switchover that waits for a long write, or that its caller has interrupted. It
+    /// could otherwise happen hours later.
+    fn withdraw_switchover(
+        &self,
+        group: &str,
+        successor: &str,
+        is_interrupted: bool,
+    ) -> Result<()> {
         let (engine, table) = (self.admin.engine()?, self.admin.read()?.table);
         let row = table.group(group).filter(|row| row.successor.as_deref() == Some(successor));
         let Some((row, primary)) = row.zip(row.and_then(|row| row.serving())) else {
             return Ok(());
         };
-        if read_progress(engine, &[row.id])?
-            .group(row.id)
-            .is_some_and(|p| p.is_awaiting_writes(row))
+        if is_interrupted
+            || read_progress(engine, &[row.id])?
+                .group(row.id)
+                .is_some_and(|p| p.is_awaiting_writes(row))
         {
             let node = primary.node.clone();
             let command = ReplicationCommand::Switchover { group: group.to_owned(), node };
