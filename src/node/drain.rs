@@ -24,7 +24,8 @@ pub struct DrainReport {
     /// this node, and for each job that is still running. A further message reports a failed
     /// transfer of Raft leadership.
     pub remaining: Vec<String>,
-    /// Number of locks that the node's sessions still hold. Only the host can release them.
+    /// Number of the host's locks that the node's sessions still hold. Only the host can release
+    /// them.
     pub locks: usize,
 }
 
@@ -71,7 +72,8 @@ impl Node {
         if let Err(error) = self.resign_raft_leadership() {
             remaining.push(format!("Raft leadership: {}", error.message()));
         }
-        let locks = core.session_list().iter().map(|session| session.grants.len()).sum();
+        let grants = core.session_list().into_iter().flat_map(|session| session.grants.list());
+        let locks = grants.filter(|(key, _)| !key.is_reserved()).count();
         Ok(DrainReport { remaining, locks })
     }
 

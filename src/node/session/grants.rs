@@ -580,11 +580,6 @@ impl Grants {
             .collect()
     }
 
-    pub(in crate::node) fn len(&self) -> usize {
-        let (stripes, _renewed) = self.lock_all();
-        stripes.iter().map(|stripe| stripe.grants.len()).sum()
-    }
-
     /// Returns all grants, sorted by token.
     pub(in crate::node) fn list(&self) -> Vec<(Key, Token)> {
         let (stripes, _renewed) = self.lock_all();

@@ -235,6 +235,15 @@ def test_alternating_drains_keep_one_primary_and_lose_no_write(servers, rounds):
     assert set(servers.acknowledged) <= set(servers.data[primary])
 
 
+def test_drain_does_not_count_the_locks_of_the_scheduler(token_file):
+    with tenure.Node(ops_token_file=token_file, **PATIENT) as node, node.orchestrator() as jobs:
+        has_run = threading.Event()
+        jobs.task("work")(lambda _: has_run.set())
+        jobs.schedule("job", "work", scope="singleton", every=1)
+        assert has_run.wait(LIMIT)
+        assert node.ops(DRAIN, "POST", AUTHORIZED).body.splitlines() == ["drained"]
+
+
 def test_drain_reports_remaining_work_and_can_be_undone(token_file):
     """A write in flight keeps the gate open until it completes, and is acknowledged."""
     with tenure.Node(ops_token_file=token_file, **PATIENT) as node:
