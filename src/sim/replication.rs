@@ -27,6 +27,7 @@
 //! | [`scenario`] | helpers for the scenarios with one group |
 //! | [`rules`] | scenarios for each rule that makes failover safe |
 //! | [`elections`] | scenarios for each rule that ends an election |
+//! | [`waits`] | a scenario for each wait of an election |
 //! | [`failing`] | scenarios with a primary that runs but cannot serve |
 //! | [`failsafe`] | scenarios with outages of the ledger, and for each rule of failsafe |
 //! | [`races`] | scenarios in which a migration races with another operation |
@@ -47,6 +48,7 @@ mod races;
 mod rules;
 mod scenario;
 mod tree;
+mod waits;
 mod writers;
 
 use std::collections::BTreeSet;

@@ -11,8 +11,8 @@ use super::scenario::{FOREVER, LOSSLESS, SECOND, UNBOUNDED, one_group, spec};
 use super::{migrate, step_of};
 use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
 use crate::ledger::replication::{
-    GroupConfig, GroupPhase, MigrationStep, PromiseUse, ReplicaChange, ReplicaId,
-    ReplicationCommand, ReplicationRejection,
+    GroupConfig, MigrationStep, PromiseUse, ReplicaChange, ReplicaId, ReplicationCommand,
+    ReplicationRejection,
 };
 use crate::ledger::{Outcome, Restore};
 use crate::replication::ReplicationOptions;
@@ -76,10 +76,6 @@ impl Cluster {
             self.run_for(50_000);
             assert_eq!(self.primary_of("g1"), None, "{}", self.describe());
         }
-    }
-
-    fn await_election(&mut self) {
-        self.run_until("an election", 10 * SECOND, |c| c.group().phase == GroupPhase::Electing);
     }
 
     fn accept_loss(&mut self, node: &str) {

@@ -109,6 +109,10 @@ impl Cluster {
         assert_eq!(self.group().round, round, "{}", self.describe());
     }
 
+    pub fn await_election(&mut self) {
+        self.run_until("an election", 15 * SECOND, |c| c.group().phase == GroupPhase::Electing);
+    }
+
     /// Waits for a primary in a later epoch, and returns its machine.
     pub fn await_promotion(&mut self) -> usize {
         let epoch = self.group().epoch();

@@ -52,7 +52,8 @@ fn full_disks_cause_one_election_per_lease_and_no_advice_to_accept_a_loss() {
             let problem = deployment.status().await.problems.remove(0);
             assert_eq!(problem.command, None);
             let has_error = problem.message.contains("no space left on device");
-            assert!(has_error || problem.code != ProblemCode::Electing, "{problem:?}");
+            let has_wait = problem.message.contains("longest wait: retry");
+            assert!(has_error && has_wait || problem.code != ProblemCode::Electing, "{problem:?}");
         }
         rounds.dedup();
         assert!(rounds.len() <= 41, "{rounds:?}");
