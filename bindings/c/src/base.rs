@@ -46,7 +46,7 @@
 //! File descriptors. While a node is open, close only descriptors that you opened yourself. In
 //! particular, do not call closefrom(3). If the host closes the files of a durable node, the node
 //! detects that and is poisoned. It checks a descriptor before each use, so a file that reuses
-//! the number is at risk only from an operation that is already under way. There is no such
+//! the number is at risk only from an operation that is already in progress. There is no such
 //! protection for network connections.
 //!
 //! Process state. The library's threads are named `tenure-*` and block asynchronous signals. The
