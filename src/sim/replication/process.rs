@@ -225,6 +225,8 @@ pub struct Process {
     is_closing: bool,
     /// Arrival time of the last session or lease request. Those requests arrive in order.
     last_request_us: u64,
+    /// Leases whose loss was reported before their grant. A real session remembers them too.
+    early_losses: Vec<Token>,
     /// Shared ID counter for requests and writes.
     pub last_id: u64,
     wake_us: u64,
@@ -343,6 +345,7 @@ impl Cluster {
             sees_predecessor,
             is_closing: false,
             last_request_us: 0,
+            early_losses: Vec::new(),
             last_id: 0,
             wake_us: u64::MAX,
         });
@@ -550,8 +553,9 @@ impl Cluster {
         let campaign = process.leases.values().find(|lease| lease.req == req);
         let deadline_us = process.renewed_us + campaign.map_or(0, |lease| lease.ttl_us);
         let won = process.leases.iter_mut().find(|(_, lease)| lease.req == req);
-        let Some((group, lease)) = won.filter(|_| now_us < deadline_us) else {
-            // The campaign was withdrawn, or the lease has already expired locally.
+        let is_valid = now_us < deadline_us && !process.early_losses.contains(&token);
+        let Some((group, lease)) = won.filter(|_| is_valid) else {
+            // The campaign was withdrawn, or the lease has already ended.
             self.release_lease(pid, token);
             return self.retry_campaign(pid, req);
         };
@@ -583,7 +587,9 @@ impl Cluster {
     pub fn on_lease_lost(&mut self, pid: Pid, token: Token) {
         let Some(process) = self.process_mut(pid) else { return };
         let held = process.leases.iter().find(|(_, lease)| lease.token == Some(token));
-        let Some(group) = held.map(|(group, _)| group.clone()) else { return };
+        let Some(group) = held.map(|(group, _)| group.clone()) else {
+            return process.early_losses.push(token);
+        };
         process.driver.on_lease_lost(&group, token);
         self.campaign_later(pid, &group, 5_000);
         self.poll(pid);
