@@ -852,7 +852,7 @@ int32_t tenure_orchestrator_open(tenure_node node,
  * Stops accepting work, signals the handlers to stop, and waits for them. Idempotent.
  *
  * The runs keep their leases for the whole timeout, whatever their `grace_ms`, and their results
- * are recorded. To let them finish without a signal, drain the node first.
+ * are recorded. To let them finish without a signal, call tenure_node_drain() first.
  *
  * @param orchestrator Orchestrator handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -1228,11 +1228,10 @@ int32_t tenure_orchestrator_add_precondition(struct tenure_orchestrator orchestr
                                              tenure_error *err);
 
 /**
- * Sets the callback that lists the targets of schedules that run once per target. The driver is
- * the node that currently assigns runs to nodes. The driver calls the callback before each tick,
- * so set the callback on every node that may become the driver. If the callback fails or takes
- * more than 5 s, the last known targets are used. The orchestrator's status and health reports
- * then show the failure.
+ * Sets the callback that lists the targets of schedules that run once per target. Before each
+ * tick, one of the nodes that can run the schedule calls it. Set it on all of them, before their
+ * handlers. If the callback fails or takes more than 5 s, the last known targets are used. The
+ * orchestrator's status and health reports then show the failure.
  *
  * @param orchestrator Orchestrator handle.
  * @param topology The callback, or NULL to remove it, in which case `free` is not called.

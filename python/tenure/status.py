@@ -194,7 +194,7 @@ class OrchestratorStatus(TypedDict):
     nominal_ms: int
     """Wall time at which work was last assigned, in Unix milliseconds."""
     clocks: dict[str, int]
-    """Offset of each node's wall clock from cluster time (the median clock), in milliseconds."""
+    """Offset of each worker's wall clock from cluster time, in milliseconds."""
     future_watermarks: dict[str, int]
     """Maps each schedule whose watermark is far in the future to that watermark, in Unix ms."""
     history_digest: str

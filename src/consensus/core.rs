@@ -22,6 +22,7 @@ use super::election::ElectionState;
 use super::errors::{fatal, unavailable};
 use super::log::snapshot::IncomingSnapshot;
 use super::members::addresses::AddressBook;
+use super::members::clocks::MemberClocks;
 use super::members::discovery::Candidates;
 use super::members::health::HealthTracker;
 use super::members::roster::{NodeInstance, RosterChange};
@@ -97,6 +98,7 @@ pub(crate) struct MemberCore {
     pub early_releases: Arc<EarlyReleases>,
     pub commit_demand: CommitDemand,
     pub transport: Arc<dyn PeerTransport>,
+    pub clocks: MemberClocks,
     pub stamper: Mutex<Stamper>,
     pub raft: OnceLock<Raft>,
     pub election: Mutex<ElectionState>,
@@ -161,6 +163,7 @@ impl MemberCore {
             me,
             shared,
             transport,
+            clocks: MemberClocks::new(stamper.clock()),
             stamper: Mutex::new(stamper),
             raft: OnceLock::new(),
             election: Mutex::default(),

@@ -13,10 +13,10 @@ use std::time::Duration;
 use crate::base::clock::NS_PER_MS;
 use crate::base::{Clock, Error, Key, KeyRef, Result, SessionId, Status, Token};
 use crate::ledger::{
-    AllStripes, BusiestLocks, ClockPeriod, CommandSource, CommonState, HashedKey, KeyPattern,
-    KeyRange, LIST_ALL_THRESHOLD, LedgerCounts, LedgerReading, LockView, NEVER, Op, OpContext,
-    OpTime, Outcome, Params, Query, QueryResult, Request, RequestOrigin, Spec, Stripe, StripeSet,
-    WatchStart, first_locks, limit_to_usize, merge_busiest, page, stripe_of,
+    AllStripes, BusiestLocks, CommandSource, CommonState, HashedKey, KeyPattern, KeyRange,
+    LIST_ALL_THRESHOLD, LedgerCounts, LockView, NEVER, Op, OpContext, OpTime, Outcome, Params,
+    Query, QueryResult, Request, RequestOrigin, Spec, Stripe, StripeSet, WatchStart, first_locks,
+    limit_to_usize, merge_busiest, page, stripe_of,
 };
 
 use super::delivery::OutcomeDelivery;
@@ -554,9 +554,7 @@ impl LedgerReader for MemoryEngine {
             }
             Query::Component(query) => {
                 let panic_guard = MemoryPanicGuard(self);
-                // An in-memory ledger's clock never stalls, so its period never changes.
-                let clock = LedgerReading { now_ms: self.now(), period: ClockPeriod::default() };
-                let result = self.common.query_component(&query, clock);
+                let result = self.common.query_component(&query, self.now());
                 std::mem::forget(panic_guard);
                 QueryResult::Component(result)
             }

@@ -18,7 +18,6 @@
 //! bad stamp or a suspended leader advances the clock by at most `max_step_ms`.
 
 use crate::base::codec::{Decode, Encode};
-use crate::base::tagged;
 
 /// Rounding margin added to every TTL, in ms. Stamps are truncated to whole milliseconds, so the
 /// difference between two stamps can exceed the real interval by up to 1 ms. A grant issued at
@@ -41,28 +40,6 @@ pub struct Stamp {
     pub ticks_ms: u64,
 }
 
-/// A reading of the ledger clock.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LedgerReading {
-    /// The ledger time, in ms.
-    pub now_ms: u64,
-    /// The uninterrupted period to which the reading belongs.
-    pub period: ClockPeriod,
-}
-
-/// Identifies a period during which the ledger clock counted all elapsed time. An unknown amount of
-/// real time passes between two such periods. A new period starts when the term or the proposing
-/// process changes, or when a step is clamped. Identifiers are never reused.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, tagged::Encode, tagged::Decode)]
-pub struct ClockPeriod {
-    #[n(0)]
-    term: u64,
-    #[n(1)]
-    instance_id: u64,
-    #[n(2)]
-    clamped: u64,
-}
-
 /// The state of the ledger clock. It is identical on all members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct ReplicatedClock {
@@ -78,12 +55,6 @@ pub(super) struct ReplicatedClock {
 impl ReplicatedClock {
     pub(super) fn now(&self) -> u64 {
         self.now
-    }
-
-    pub(super) fn reading(&self) -> LedgerReading {
-        let period =
-            ClockPeriod { term: self.term, instance_id: self.instance_id, clamped: self.clamped };
-        LedgerReading { now_ms: self.now, period }
     }
 
     /// Returns the stamp from which the next step is measured.

@@ -17,7 +17,8 @@ use super::components::ComponentOp;
 pub struct LogEntry {
     /// When the entry was proposed.
     pub stamp: Stamp,
-    /// The proposer's wall clock, in Unix ms. It only dates the history's events.
+    /// Cluster time: the median of the members' wall clocks, in Unix ms. Schedules follow it, and
+    /// it dates the history's events. No lease depends on it.
     pub unix_ms: u64,
     /// The operations, in the order in which they are applied.
     pub ops: Vec<Request>,

@@ -11,7 +11,6 @@ use crate::base::tagged::Tagged;
 use crate::base::{FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
 
 use super::acl::{Acl, Caller, ClientUsage};
-use super::clock::ClockPeriod;
 use super::decisions::Decision;
 use super::history::HistoryEvent;
 use super::issued_leases::RequiredLock;
@@ -244,6 +243,9 @@ pub trait LedgerAccess {
     /// Adds a decision that the outcomes and the events of the current entry do not show.
     fn decide(&self, decision: Decision);
 
+    /// Returns the wall time of the log entry that is being applied at `now`, in Unix ms.
+    fn unix_ms(&self, now: u64) -> u64;
+
     /// Returns whether a session is live at `now`.
     fn is_session_alive(&self, session: SessionId, now: u64) -> bool;
 
@@ -280,8 +282,6 @@ pub trait LedgerAccess {
 pub struct QueryContext<'a> {
     /// The ledger time, in ms.
     pub(super) now: u64,
-    /// The period of the ledger clock to which `now` belongs.
-    pub(super) period: ClockPeriod,
     pub(super) ledger: &'a dyn LedgerAccess,
 }
 

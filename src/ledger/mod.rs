@@ -60,7 +60,7 @@ pub use bounds::{
 pub(crate) use bounds_probe::{FIELDS, SECRET, SESSION, session_request, setup_requests};
 pub(crate) use claims::check_tick;
 pub use claims::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimPage, ClaimQuery};
-pub use clock::{ClockPeriod, LedgerReading, Stamp};
+pub use clock::Stamp;
 pub use command::{
     LockMode, LogEntry, Op, REVOKE_REASON_MAX, RenewalMode, Request, Spec, WaitLimit,
 };

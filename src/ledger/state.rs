@@ -10,7 +10,7 @@ use crate::base::{FeatureLevel, Key, LedgerTime, SessionId, Token};
 
 use super::acl::{AclTable, ClientUsage};
 use super::bounds::limit_to_usize;
-use super::clock::{LedgerReading, ReplicatedClock, Stamp};
+use super::clock::{ReplicatedClock, Stamp};
 use super::command::{LogEntry, Op, Request};
 use super::decisions::{Decision, DecisionDigest};
 use super::event::Event;
@@ -204,7 +204,7 @@ impl Ledger {
                 QueryResult::Grants(grants.iter().map(|grant| self.grant_status(grant)).collect())
             }
             Query::Component(query) => {
-                QueryResult::Component(self.common.query_component(query, self.clock_reading()))
+                QueryResult::Component(self.common.query_component(query, self.clock.now()))
             }
             Query::Busiest { prefix, limit } => {
                 QueryResult::Busiest(self.busiest(prefix, limit_to_usize(*limit)))
@@ -305,11 +305,10 @@ impl Ledger {
         self.clock.now()
     }
 
-    /// Returns the ledger time and its `ClockPeriod`. A period is an interval in which the ledger
-    /// clock counted all elapsed time. The clock does not count the time between two periods, for
-    /// example during a leader change.
-    pub fn clock_reading(&self) -> LedgerReading {
-        self.clock.reading()
+    /// Returns the wall time of the last entry that was applied, in Unix ms. A snapshot does not
+    /// have it, so the result is far in the past until the next entry.
+    pub(crate) fn last_unix_ms(&self) -> u64 {
+        super::component::LedgerAccess::unix_ms(&self.common, self.clock_ms())
     }
 
     /// Returns the *anchor*: the latest leader timestamp that the ledger clock has accepted. The
@@ -484,7 +483,7 @@ impl Ledger {
     /// Executes an orchestrator query.
     #[cfg(test)]
     pub fn query_orchestrator(&self, query: &schedules::OrchQuery) -> schedules::OrchQueryResult {
-        lock(&self.common.components.schedules).execute_query(query, self.clock_reading())
+        lock(&self.common.components.schedules).execute_query(query, self.clock.now())
     }
 
     /// Returns the ledger statistics.

@@ -15,6 +15,8 @@ use crate::engine::ClusterEngine;
 
 /// Poll interval while waiting for a concurrent drain.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Maximum number of remaining items that an error names.
+const NAMED_MAX: usize = 5;
 
 /// Result of [`Node::drain`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +29,24 @@ pub struct DrainReport {
     /// Number of the host's locks that the node's sessions still hold. Only the host can release
     /// them.
     pub locks: usize,
+}
+
+impl DrainReport {
+    /// Checks that the drain is complete.
+    ///
+    /// # Errors
+    /// [`Status::Timeout`], which says what remains.
+    pub fn check_complete(&self) -> Result<()> {
+        if self.remaining.is_empty() {
+            return Ok(());
+        }
+        let (named, others) = self.remaining.split_at(self.remaining.len().min(NAMED_MAX));
+        let mut message = format!("the drain is not complete: {}", named.join("; "));
+        if !others.is_empty() {
+            message += &format!("; and {} more", others.len());
+        }
+        Err(Error::new(Status::Timeout, message))
+    }
 }
 
 impl Node {
@@ -43,12 +63,17 @@ impl Node {
     /// jobs. Call again to resume an incomplete drain.
     ///
     /// # Errors
-    /// [`Status::WouldDeadlock`] inside a callback; [`Status::Timeout`] if another drain is still
-    /// in progress; the common errors listed at `Node`.
+    /// [`Status::WouldDeadlock`] inside a callback or a task handler; [`Status::Timeout`] if
+    /// another drain is still in progress; the common errors listed at `Node`.
     pub fn drain(&self, timeout: Duration) -> Result<DrainReport> {
         let (context, core) = (&self.0.context, &self.0.core);
         context.check()?;
         check_may_block()?;
+        if context.subsystems.is_running_caller() {
+            let message = "cannot drain the node from one of its handlers: the call would wait \
+                           for itself; drain it from another thread";
+            return Err(Error::new(Status::WouldDeadlock, message));
+        }
         let deadline = Deadline::after(timeout);
         context.draining.store(true, SeqCst);
         context.subsystems.drain_changed();

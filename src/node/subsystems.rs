@@ -46,6 +46,11 @@ pub(crate) trait NodeSubsystem: Send + Sync {
         None
     }
 
+    /// Returns whether the current thread does work that a drain of the subsystem would wait for.
+    fn is_running_caller(&self) -> bool {
+        false
+    }
+
     /// Called when the node begins to drain, and when that is undone. Must not block.
     fn drain_changed(&self) {}
 
@@ -145,6 +150,12 @@ impl SubsystemRegistry {
     pub(super) fn not_ready(&self) -> Option<super::NotReady> {
         let open = lock(&self.open).clone();
         open.iter().filter_map(Weak::upgrade).find_map(|subsystem| subsystem.not_ready())
+    }
+
+    /// See [`NodeSubsystem::is_running_caller`].
+    pub(super) fn is_running_caller(&self) -> bool {
+        let open = lock(&self.open).clone();
+        open.iter().filter_map(Weak::upgrade).any(|subsystem| subsystem.is_running_caller())
     }
 
     /// Calls [`NodeSubsystem::drain`] on every subsystem.

@@ -67,8 +67,9 @@ static int32_t topology(void* user, tenure_bytes id, tenure_target_fn add, void*
                         tenure_error* e) {
   (void)user, (void)id, (void)e;
   const int panics = panicking;
+  const tenure_bytes elsewhere = text("elsewhere");
   if (panics) tenure_test_inject(1, 0);
-  const int32_t status = add(targets, text("a"), NULL, 0);
+  const int32_t status = add(targets, text("a"), &elsewhere, 1);
   if (panics) tenure_test_inject(0, 0);
   CHECK(status == (panics ? TENURE_ERR_PANIC : TENURE_OK));
   return TENURE_OK;
@@ -99,10 +100,10 @@ static void callback_panics(tenure_orchestrator x) {
   OK(tenure_orchestrator_cancel(x, run, text(""), err));
   panicking = 1;
   OK(tenure_orchestrator_set_topology(x, topology, NULL, NULL, err));
-  /* This task kind has no handler. Otherwise its runs would call the precondition and the handler,
-   * and consume the injected panic. */
+  /* The target is on another node. Otherwise its runs would call the precondition, and consume the
+   * injected panic. */
   tenure_task_spec task;
-  tenure_schedule each = singleton("e", "nobody's", &task);
+  tenure_schedule each = singleton("e", "work", &task);
   each.scope = TENURE_RUN_SCOPE_EACH_TARGET, each.every_ms = 1000;
   OK(tenure_orchestrator_schedule(x, &each, 0, NULL, err));
   WAIT_UNTIL(report_contains(x, "status", 0, "panic while adding a target"));

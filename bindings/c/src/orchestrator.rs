@@ -139,7 +139,7 @@ pub unsafe extern "C" fn tenure_orchestrator_open(
 /// Stops accepting work, signals the handlers to stop, and waits for them. Idempotent.
 ///
 /// The runs keep their leases for the whole timeout, whatever their `grace_ms`, and their results
-/// are recorded. To let them finish without a signal, drain the node first.
+/// are recorded. To let them finish without a signal, call tenure_node_drain() first.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.

@@ -112,11 +112,10 @@ pub unsafe extern "C" fn tenure_orchestrator_add_precondition(
     })
 }
 
-/// Sets the callback that lists the targets of schedules that run once per target. The driver is
-/// the node that currently assigns runs to nodes. The driver calls the callback before each tick,
-/// so set the callback on every node that may become the driver. If the callback fails or takes
-/// more than 5 s, the last known targets are used. The orchestrator's status and health reports
-/// then show the failure.
+/// Sets the callback that lists the targets of schedules that run once per target. Before each
+/// tick, one of the nodes that can run the schedule calls it. Set it on all of them, before their
+/// handlers. If the callback fails or takes more than 5 s, the last known targets are used. The
+/// orchestrator's status and health reports then show the failure.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param topology The callback, or NULL to remove it, in which case `free` is not called.

@@ -69,7 +69,7 @@ SCHEDULE_FIELDS = """\
   such as ``{"each_node": {"max_parallel": 1}}``.
 - ``cron``: cron expression. Without ``cron`` or ``every``, the schedule runs only on
   request.
-- ``every``, ``anchor``: fixed interval, and the instant from which it counts.
+- ``every``, ``anchor``: fixed interval, and the ``datetime`` from which it counts.
 - ``zone``: time zone of ``cron``, ``windows`` and ``blackouts``. Default UTC.
 - ``gap``, ``fold``: handling of local times that a daylight saving change skips or repeats.
   Default ``auto``.

@@ -68,6 +68,8 @@ def to_unix_ms(argument: str, value: datetime | str) -> int:
     """Converts a timezone-aware ``datetime`` or ISO 8601 string to Unix milliseconds."""
     if isinstance(value, str):
         value = datetime.fromisoformat(value)
+    if not isinstance(value, datetime):
+        raise TypeError(f"{argument}: expected a datetime or an ISO 8601 string, got {value!r}")
     if value.tzinfo is None:
         raise InvalidArgumentError(f"{argument}: {value} has no time zone")
     return (value - EPOCH) // timedelta(milliseconds=1)

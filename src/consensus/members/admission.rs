@@ -108,7 +108,7 @@ impl MemberCore {
             }
             _ => {}
         }
-        let (sender, response) = wire::decode_response(bytes)?;
+        let (sender, response, unix_ms) = wire::decode_response(bytes)?;
         if let PeerResponse::Removed(failure) = response {
             // The responder reports that this node was removed. One member's report suffices,
             // because a removal is committed and irreversible. Waiting for more reports is unsafe.
@@ -124,6 +124,7 @@ impl MemberCore {
         }
         self.admit_responder(to, &sender, sent_at)?;
         check_response(self, &sender, &response)?;
+        self.clocks.record(&sender, unix_ms, sent_at.elapsed());
         let PeerResponse::Failed(failure) = response else {
             self.rejections().remove(&sender.name);
             return Ok((sender, response));

@@ -33,6 +33,7 @@
 pub(super) mod addresses;
 pub(super) mod admission;
 pub(super) mod change_tracker;
+pub(super) mod clocks;
 pub(super) mod discovery;
 pub(super) mod health;
 pub(super) mod levels;

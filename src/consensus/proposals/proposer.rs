@@ -22,6 +22,7 @@ use crate::base::{Error, Result, SessionId, Status};
 use crate::consensus::change::RaftProposal;
 use crate::consensus::core::{MemberCore, RaftRole};
 use crate::consensus::errors::{fatal, unavailable};
+use crate::consensus::members::clocks;
 use crate::consensus::members::levels;
 use crate::consensus::runtime::{now, spawn};
 use crate::consensus::transport::wire::{MessageLane, PeerRequest, PeerResponse};
@@ -301,7 +302,7 @@ pub(crate) async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, t
         let mut stamper = lock(&core.stamper);
         if core.is_sole_voter() { stamper.stamp_as_sole_voter(term) } else { stamper.stamp(term) }
     };
-    let unix_ms = lock(&core.stamper).unix_ms();
+    let unix_ms = clocks::cluster_time_ms(core);
     let entry = LogEntry { stamp, unix_ms, ops: std::mem::take(&mut batch.requests) };
     let encoded = RaftProposal::operations(&entry);
     batch.requests = entry.ops;

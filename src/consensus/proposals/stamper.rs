@@ -59,9 +59,9 @@ impl Stamper {
         self.sum_ns / NS_PER_MS
     }
 
-    /// Returns the wall-clock time, in Unix ms.
-    pub fn unix_ms(&self) -> u64 {
-        self.clock.realtime_ns() / NS_PER_MS
+    /// Returns the clocks that the stamps are taken from.
+    pub fn clock(&self) -> Arc<dyn Clock> {
+        self.clock.clone()
     }
 
     /// Returns a stamp for an entry proposed in `term`.

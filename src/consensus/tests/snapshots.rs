@@ -29,7 +29,7 @@ async fn send(
 ) {
     let body = wire::encode_request(&rig.core(from).me, &request, records).unwrap();
     let response = rig.server(to).serve(None, Bytes::from(body)).await.unwrap();
-    let (_, response) = wire::decode_response(response).unwrap();
+    let (_, response, _) = wire::decode_response(response).unwrap();
     assert!(!matches!(response, PeerResponse::Failed(_)), "{response:?}");
 }
 

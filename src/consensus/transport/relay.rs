@@ -105,8 +105,8 @@ pub(crate) async fn forward(
 /// Extracts the destination's response from the response of the next hop.
 fn relayed_response(response: Bytes) -> Result<Vec<u8>> {
     match wire::decode_response(response)? {
-        (_, PeerResponse::Relayed(inner)) => Ok(inner),
-        (hop, _) => Err(unavailable(format!("member {} rejected a relayed request", hop.name))),
+        (_, PeerResponse::Relayed(inner), _) => Ok(inner),
+        (hop, ..) => Err(unavailable(format!("member {} rejected a relayed request", hop.name))),
     }
 }
 

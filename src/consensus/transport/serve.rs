@@ -57,7 +57,7 @@ impl PeerServer {
         let is_former = core.shared.live().state.roster.is_retired(incarnation);
         is_former.then(|| {
             let response = PeerResponse::Removed((&NodeRejection::Removed.error(name)).into());
-            wire::encode_response(&core.me, &response).map(Bytes::from)
+            wire::encode_response(&core.me, &response, core.clocks.own_ms()).map(Bytes::from)
         })
     }
 
@@ -129,7 +129,7 @@ async fn authorize_and_handle(core: Arc<MemberCore>, origin: Origin, body: Bytes
         }
         Err(rejection) => PeerResponse::Failed((&rejection).into()),
     };
-    wire::encode_response(&core.me, &response).map(Bytes::from)
+    wire::encode_response(&core.me, &response, core.clocks.own_ms()).map(Bytes::from)
 }
 
 async fn handle_request(

@@ -260,12 +260,17 @@ pub(crate) fn decode_request(bytes: Bytes) -> Result<(SenderIdentity, PeerReques
     decode(bytes)
 }
 
-pub(crate) fn encode_response(sender: &SenderIdentity, response: &PeerResponse) -> Result<Vec<u8>> {
-    encode(sender, response, &[])
+/// Encodes a response, with the sender's wall clock in Unix ms.
+pub(crate) fn encode_response(
+    sender: &SenderIdentity,
+    response: &PeerResponse,
+    unix_ms: u64,
+) -> Result<Vec<u8>> {
+    encode(sender, &(response, unix_ms), &[])
 }
 
-pub(crate) fn decode_response(bytes: Bytes) -> Result<(SenderIdentity, PeerResponse)> {
-    decode(bytes).map(|(sender, response, _)| (sender, response))
+pub(crate) fn decode_response(bytes: Bytes) -> Result<(SenderIdentity, PeerResponse, u64)> {
+    decode(bytes).map(|(sender, (response, unix_ms), _)| (sender, response, unix_ms))
 }
 
 /// Fuzz target: decodes arbitrary bytes as a request and as a response. A decodable request must
@@ -313,7 +318,8 @@ pub(crate) fn is_message(bytes: &[u8]) -> bool {
     let again = [
         decode_request(whole())
             .and_then(|(sender, request, records)| encode_request(&sender, &request, &records)),
-        decode_response(whole()).and_then(|(sender, response)| encode_response(&sender, &response)),
+        decode_response(whole())
+            .and_then(|(sender, response, unix_ms)| encode_response(&sender, &response, unix_ms)),
     ];
     again.iter().any(|again| again.as_deref().is_ok_and(|again| again == bytes))
 }
@@ -349,7 +355,11 @@ pub(crate) fn sample_messages() -> Vec<Vec<u8>> {
     let encoded_requests =
         requests.iter().map(|message| encode_request(&sender, message, &[]).unwrap());
     encoded_requests
-        .chain(responses.iter().map(|message| encode_response(&sender, message).unwrap()))
+        .chain(
+            responses
+                .iter()
+                .map(|message| encode_response(&sender, message, 1_800_000_000_000).unwrap()),
+        )
         .collect()
 }
 
@@ -380,7 +390,7 @@ mod tests {
         let bytes = encode_request(&sender(), &request, &records).unwrap();
         assert_eq!(decode_request(bytes.into()).unwrap(), (sender(), request, records));
         let bytes =
-            encode_response(&sender(), &PeerResponse::Operations(vec![Ok(Outcome::Ticked)]))
+            encode_response(&sender(), &PeerResponse::Operations(vec![Ok(Outcome::Ticked)]), 1)
                 .unwrap();
         assert_eq!(
             decode_response(bytes.into()).unwrap().1,

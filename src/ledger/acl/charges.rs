@@ -133,6 +133,8 @@ pub enum Item {
     CatalogKind(#[n(0)] Box<str>),
     #[n(10)]
     CatalogHost(#[n(0)] SessionId),
+    #[n(11)]
+    ScheduleTargets(#[n(0)] String),
 }
 
 impl Item {
@@ -143,7 +145,9 @@ impl Item {
             Item::Campaign(..) => Resource::Campaigns,
             Item::HandoverRecord(_) => Resource::HandoverRecords,
             Item::Schedule(_) => Resource::Schedules,
-            Item::ScheduleDefinition(_) | Item::Run(_) => Resource::ScheduleBytes,
+            Item::ScheduleDefinition(_) | Item::ScheduleTargets(_) | Item::Run(_) => {
+                Resource::ScheduleBytes
+            }
             Item::Budget(_) => Resource::Budgets,
             Item::CatalogObject(_) => Resource::CatalogBytes,
             Item::CatalogKind(_) => Resource::CatalogKinds,
@@ -244,6 +248,27 @@ impl ComponentContext<'_> {
         let amounts = Amounts::from([(item, amount)]);
         self.check_quota(&amounts)?;
         self.record_charges(amounts);
+        Ok(())
+    }
+
+    /// Changes an item's amount, if the quota of the client that it is charged to allows that.
+    /// The caller may be another client, or the ledger itself.
+    ///
+    /// # Errors
+    /// [`Rejection::Quota`].
+    pub(in crate::ledger) fn resize_charge(
+        &self,
+        item: Item,
+        amount: u64,
+    ) -> Result<(), Rejection> {
+        let mut acl = lock(self.ledger.acl());
+        let Some(client) = acl.charges.by_item.get(&item).map(|charge| charge.client.clone())
+        else {
+            return Ok(());
+        };
+        let amounts = Amounts::from([(item.clone(), amount)]);
+        acl.charges.check(&client, acl.table().quota(&client), &amounts)?;
+        acl.charges.insert(item, Charge { client, amount });
         Ok(())
     }
 

@@ -180,8 +180,7 @@ impl AclTable {
     fn check_orchestrator_op(&self, sender: RequestSender<'_>, op: &OrchOp) -> Result<()> {
         let client = sender.client;
         match op {
-            // The ledger limits a worker to the schedules of its prefixes, and counts its clock
-            // only if that is all of them.
+            // The ledger limits a worker to the schedules of its prefixes.
             OrchOp::Join { .. } | OrchOp::Time { .. } => {
                 match self.prefixes(client, Permission::Schedule).next() {
                     Some(_) => Ok(()),
@@ -357,7 +356,10 @@ fn schedule_names(op: &OrchOp) -> Vec<&str> {
         OrchOp::Define { schedule, .. } => {
             [&schedule.id].into_iter().chain(schedule.budgets.keys()).map(String::as_str).collect()
         }
-        OrchOp::Remove { schedule, .. } | OrchOp::Trigger { schedule, .. } => vec![schedule],
+        OrchOp::Remove { schedule, .. }
+        | OrchOp::Trigger { schedule, .. }
+        | OrchOp::ListTargets { schedule, .. }
+        | OrchOp::FailListing { schedule, .. } => vec![schedule],
         OrchOp::Pause { schedule, .. }
         | OrchOp::Unpause { schedule }
         | OrchOp::Reset { schedule } => vec![schedule.as_deref().unwrap_or("")],
@@ -366,7 +368,7 @@ fn schedule_names(op: &OrchOp) -> Vec<&str> {
         | OrchOp::Leave
         | OrchOp::Claim(_)
         | OrchOp::Skip { .. }
-        | OrchOp::ListTarget { .. }
+        | OrchOp::RequestTargets { .. }
         | OrchOp::Assign { .. }
         | OrchOp::Renew { .. }
         | OrchOp::FinishTask { .. }

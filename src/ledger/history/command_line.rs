@@ -161,7 +161,9 @@ fn schedule_command(op: &OrchOp) -> Option<(Option<&str>, String)> {
         | OrchOp::Leave
         | OrchOp::Claim(_)
         | OrchOp::Skip { .. }
-        | OrchOp::ListTarget { .. }
+        | OrchOp::RequestTargets { .. }
+        | OrchOp::ListTargets { .. }
+        | OrchOp::FailListing { .. }
         | OrchOp::Assign { .. }
         | OrchOp::Renew { .. }
         | OrchOp::FinishTask { .. }

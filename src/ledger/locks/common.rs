@@ -72,7 +72,7 @@ pub(crate) struct CommonState {
     /// set, because such a ledger has no log.
     pub(crate) decisions: Mutex<Vec<Decision>>,
     /// Unix time minus ledger time, in ms, modulo 2^64. Every log entry sets it anew.
-    wall_offset_ms: AtomicU64,
+    pub(super) wall_offset_ms: AtomicU64,
 }
 
 impl CommonState {
@@ -101,11 +101,6 @@ impl CommonState {
     /// Sets the Unix time that corresponds to the ledger time `now`. Both are in ms.
     pub(crate) fn set_wall_clock(&self, now: u64, unix_ms: u64) {
         self.wall_offset_ms.store(unix_ms.wrapping_sub(now), Relaxed);
-    }
-
-    /// Converts the current ledger time to Unix time, in ms.
-    pub(crate) fn unix_ms(&self, now: u64) -> u64 {
-        now.wrapping_add(self.wall_offset_ms.load(Relaxed))
     }
 
     #[inline(always)]

@@ -2,13 +2,13 @@
 //! access to the lock and session tables.
 
 use std::sync::Mutex;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::super::command::{Op, Request};
 use crate::base::sync::lock;
 use crate::base::{FeatureLevel, Key, LedgerTime, SessionId, Token};
 
 use super::super::acl::{Acl, Caller, ClientUsage};
-use super::super::clock::LedgerReading;
 use super::super::component::{
     Component, ComponentContext, LedgerAccess, LockChange, LockHolder, QueryContext,
 };
@@ -58,6 +58,10 @@ impl LedgerAccess for CommonState {
 
     fn skip_tokens(&self, last: Token) {
         self.raise_last_token(last.0);
+    }
+
+    fn unix_ms(&self, now: u64) -> u64 {
+        now.wrapping_add(self.wall_offset_ms.load(Relaxed))
     }
 
     fn session_renewed_at(&self, session: SessionId) -> Option<LedgerTime> {
@@ -352,13 +356,8 @@ impl<S: StripeSet> ComponentRunner for SessionRunner<'_, '_, '_, S> {
 }
 
 impl CommonState {
-    /// Executes a component query at a reading of the ledger clock.
-    pub(crate) fn query_component(
-        &self,
-        query: &ComponentQuery,
-        clock: LedgerReading,
-    ) -> ComponentResult {
-        let LedgerReading { now_ms: now, period } = clock;
-        self.components.query(query, &QueryContext { now, period, ledger: self })
+    /// Executes a component query. `now` is the ledger clock, in ms.
+    pub(crate) fn query_component(&self, query: &ComponentQuery, now: u64) -> ComponentResult {
+        self.components.query(query, &QueryContext { now, ledger: self })
     }
 }

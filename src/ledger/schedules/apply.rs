@@ -1,24 +1,25 @@
 //! Applies the operations of the orchestrator (the job scheduler). The result is deterministic: it
 //! depends only on the state, the ledger clock and the operation.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::base::text::truncated;
-use crate::base::{Key, SessionId, Token};
+use crate::base::{CollectTree, Key, SessionId, Token};
 use crate::ledger::Decision;
 
 use super::super::acl::Item;
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::ComponentContext;
 use super::super::history::{HistoryEvent, HistoryKind};
+use super::listing::TargetListing;
 use super::op::{AttemptOutcome, MESSAGE_MAX, OrchInvalidReason, OrchOp, OrchOutcome};
 use super::schedule::{DEFINITION_BYTES_MAX, OverlapPolicy, Schedule, is_name};
 use super::state::{
     BUDGET_NAMES_MAX, HistoryRecord, OrchestratorState, Pause, Run, RunBudget, RunState,
     SCHEDULES_MAX, ScheduleEntry, TOMBSTONES_MAX, encoded_size,
 };
-use super::tasks::{TaskRecord, unsuccessful_tasks};
+use super::tasks::{TaskRecord, carry_over, unsuccessful_tasks};
 
 /// Truncates a message, note or reason to [`MESSAGE_MAX`] bytes.
 pub fn truncate_message(text: &str) -> String {
@@ -33,7 +34,7 @@ impl OrchestratorState {
         cx: &mut ComponentContext<'_>,
     ) -> OrchOutcome {
         let before = self.version;
-        self.cluster_time_ms = self.time.at(cx.now);
+        self.update_cluster_time(cx);
         let outcome = match op {
             OrchOp::Define { schedule, expected, now_ms } => {
                 self.define(schedule, *expected, *now_ms, cx)
@@ -87,8 +88,12 @@ impl OrchestratorState {
             OrchOp::Budget { name, limit } => self.set_budget(name, *limit),
             OrchOp::Time { now_ms } => self.report_clock(*now_ms, cx),
             OrchOp::Reset { schedule } => self.reset(schedule.as_deref()),
-            OrchOp::ListTarget { schedule, target, nodes } => {
-                self.list_target(schedule, target, nodes.as_deref())
+            OrchOp::RequestTargets { schedule } => self.request_targets(schedule, cx),
+            OrchOp::ListTargets { schedule, targets } => {
+                self.record_listing(schedule, Ok(targets), cx)
+            }
+            OrchOp::FailListing { schedule, reason } => {
+                self.record_listing(schedule, Err(reason), cx)
             }
         };
         if self.version != before {
@@ -126,7 +131,7 @@ impl OrchestratorState {
             return OrchOutcome::Limit { max: DEFINITION_BYTES_MAX };
         }
         self.definition_bytes = self.definition_bytes - before + after;
-        let now_ms = self.creation_time(now_ms);
+        let now_ms = self.correct_skew(now_ms).max(self.nominal_ms);
         // Revisions come from one global counter, so a recreated schedule never reuses a revision.
         self.last_revision += 1;
         let (revision, definition) = (self.last_revision, Arc::new(schedule.clone()));
@@ -140,37 +145,20 @@ impl OrchestratorState {
                 {
                     entry.created_ms = now_ms;
                 }
-                let kind_of_scope = |s: &Schedule| s.scope.as_ref().map(std::mem::discriminant);
-                if kind_of_scope(&entry.definition) != kind_of_scope(schedule) {
-                    entry.targets.clear();
-                }
-                // Runs that never started adopt the new definition if the size limit and the
-                // caller's quota allow. Those runs may be waiting only because of an error in the
-                // old definition.
-                for run in &entry.active {
-                    let Some(run) = self.runs.get_mut(run) else { continue };
-                    if run.state != RunState::Due {
-                        // Its worker applies the new throttles.
-                        cx.wake(run.worker);
-                    }
-                    if run.attempt > 0 {
-                        continue;
-                    }
-                    let run_bytes = run.definition_bytes() - encoded_size(&run.definition) + after;
-                    let definition_bytes =
-                        self.definition_bytes - run.definition_bytes() + run_bytes;
-                    if definition_bytes <= DEFINITION_BYTES_MAX
-                        && cx.charge(Item::Run(run.id), run_bytes).is_ok()
-                    {
-                        self.definition_bytes = definition_bytes;
-                        run.tasks = vec![TaskRecord::default(); definition.tasks.len()];
-                        run.definition = definition.clone();
-                    }
-                }
+                let has_new_scope = !has_same_scope(&entry.definition, schedule);
                 (entry.definition, entry.revision, entry.updated_ms) =
                     (definition, revision, now_ms);
+                if has_new_scope {
+                    entry.targets.clear();
+                    entry.buffer.clear();
+                    self.clear_listing(&schedule.id, cx);
+                }
             }
             None => {
+                // The runs of a removed schedule with this ID may still be stopping. The new runs
+                // must not overlap with them.
+                let assigned = self.leases.iter().filter_map(|(_, run)| self.runs.get(run));
+                let stopping = assigned.filter(|run| run.schedule == schedule.id);
                 let entry = ScheduleEntry {
                     definition,
                     revision,
@@ -179,7 +167,7 @@ impl OrchestratorState {
                     paused: None,
                     watermarks: BTreeMap::new(),
                     buffer: VecDeque::new(),
-                    active: BTreeSet::new(),
+                    active: stopping.map(|run| run.id).collect_tree(),
                     history: VecDeque::new(),
                     tick_failures: (0, 0),
                     changed: 0,
@@ -187,8 +175,16 @@ impl OrchestratorState {
                     resumed_ms: None,
                     forgotten_ms: None,
                     is_history_truncated: false,
+                    listing: TargetListing::default(),
                 };
                 self.schedules.insert(schedule.id.clone(), entry);
+            }
+        }
+        for run in self.schedules[&schedule.id].active.clone() {
+            match self.runs.get(&run) {
+                // Its worker applies the new throttles.
+                Some(run) if run.state != RunState::Due => cx.wake(run.worker),
+                _ => self.update_definition(run, cx),
             }
         }
         let entry = &self.schedules[&schedule.id];
@@ -198,6 +194,40 @@ impl OrchestratorState {
         }
         self.touch(&schedule.id);
         OrchOutcome::Written { revision }
+    }
+
+    /// Gives a waiting run its schedule's current definition, because no worker may be left that
+    /// can execute the old one. Ends the run if it cannot continue under that definition.
+    fn update_definition(&mut self, id: u64, cx: &mut ComponentContext<'_>) {
+        let Some(run) = self.runs.get_mut(&id) else { return };
+        let Some(entry) = self.schedules.get(&run.schedule) else { return };
+        let definition = &entry.definition;
+        if run.definition == *definition {
+            return;
+        }
+        let before = run.definition_bytes();
+        let after = before - encoded_size(&run.definition) + encoded_size(definition);
+        let total = self.definition_bytes - before + after;
+        let is_too_large = after > before && total > DEFINITION_BYTES_MAX;
+        let reason = match carry_over(&run.definition, &run.tasks, definition) {
+            _ if !has_same_scope(&run.definition, definition) => {
+                // No run of this target will succeed, and end the problem.
+                run.is_cancelled_by_operator = true;
+                "has another scope"
+            }
+            None => "lacks a task that has succeeded, and might repeat it under another name",
+            Some(_) if run.lost > definition.lost_retries() => "allows no further attempt",
+            Some(_) if is_too_large || cx.resize_charge(Item::Run(id), after).is_err() => {
+                "exceeds the size limit or the quota of schedules and runs"
+            }
+            Some(tasks) => {
+                (run.definition, run.tasks) = (definition.clone(), tasks);
+                self.definition_bytes = total;
+                return;
+            }
+        };
+        let message = format!("the schedule's new definition {reason}");
+        self.finish_run(id, RunState::Cancelled, &message, self.cluster_time_ms, cx);
     }
 
     fn remove(
@@ -222,14 +252,10 @@ impl OrchestratorState {
             if let Some(run) = self.runs.get_mut(&run) {
                 run.is_cancelled_by_operator = true;
             }
-            self.finish_run(
-                run,
-                RunState::Cancelled,
-                "the schedule was removed",
-                self.current_time(),
-                cx,
-            );
+            // An assigned run outlives its schedule until its handlers have stopped.
+            self.cancel(run, "the schedule was removed", self.cluster_time_ms, cx);
         }
+        self.clear_listing(id, cx);
         self.early.remove(id);
         if let Some(entry) = self.schedules.remove(id) {
             self.changes.remove(&entry.changed);
@@ -244,7 +270,7 @@ impl OrchestratorState {
     }
 
     fn set_pause(&mut self, schedule: Option<&str>, pause: Option<Pause>) -> OrchOutcome {
-        let now_ms = self.current_time();
+        let now_ms = self.cluster_time_ms;
         let end_of = |old: Option<Pause>| old.map(|old| old.until_ms.min(now_ms));
         let Some(id) = schedule else {
             let resumed_ms = end_of(std::mem::replace(&mut self.paused, pause));
@@ -283,7 +309,7 @@ impl OrchestratorState {
 
     /// Notes a change that may let a queued job start.
     pub(super) fn note_freed(&mut self) {
-        self.freed_ms = Some(self.current_time());
+        self.freed_ms = Some(self.cluster_time_ms);
     }
 
     // ---- runs ----------------------------------------------------------------------------------
@@ -374,7 +400,7 @@ impl OrchestratorState {
             }
             Ok(_) => end,
         };
-        let now_ms = self.effective_time(now_ms);
+        let now_ms = self.correct_skew(now_ms);
         if end == (AttemptOutcome::Skipped { is_lock_only: false }) {
             self.record_lock_skip(run, now_ms);
         }
@@ -400,7 +426,7 @@ impl OrchestratorState {
     ) -> OrchOutcome {
         let Some(r) = self.runs.get_mut(&run) else { return OrchOutcome::NotFound };
         if r.state == RunState::Due {
-            let now_ms = self.effective_time(now_ms);
+            let now_ms = self.correct_skew(now_ms);
             self.finish_run(run, RunState::Cancelled, reason, now_ms, cx);
             return OrchOutcome::Done;
         }
@@ -454,9 +480,8 @@ impl OrchestratorState {
     /// Makes the worker of the current attempt the last choice for the next one.
     fn note_tried(&mut self, run: u64) {
         let Some(r) = self.runs.get_mut(&run) else { return };
-        let is_worker = |name: &str| self.workers.values().any(|worker| worker.name == name);
-        r.tried_nodes.retain(|name| *name != r.node && is_worker(name));
-        r.tried_nodes.push(r.node.clone());
+        r.tried_workers.retain(|tried| *tried != r.worker && self.workers.contains_key(&tried.0));
+        r.tried_workers.push(r.worker);
     }
 
     /// Revokes the current attempt and requeues the run, to start no sooner than `after_ms` from
@@ -478,6 +503,7 @@ impl OrchestratorState {
         if self.schedules.get(&schedule).is_some_and(|entry| self.excludes_node(entry, &target)) {
             self.forget_node(&schedule, &target, cx);
         }
+        self.update_definition(run, cx);
     }
 
     /// Finishes a run: moves it to the history and creates a run for the next buffered tick.
@@ -585,7 +611,7 @@ impl OrchestratorState {
             progress: 0,
             closes_ms: i64::MAX,
             is_accepted: false,
-            tried_nodes: Vec::new(),
+            tried_workers: Vec::new(),
             declined_since: None,
             skipped_ticks: 0,
             is_cancelled_by_operator: false,
@@ -621,7 +647,7 @@ impl OrchestratorState {
     /// Expires up to `limit` overdue run leases.
     pub(super) fn expire_leases(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
         self.cluster_time_ms = self.time.at(cx.now);
-        let now_ms = self.current_time();
+        let now_ms = self.cluster_time_ms;
         self.remove_dead_sessions(cx);
         for _ in 0..limit {
             let Some(&(at, run)) = self.leases.first() else { break };
@@ -655,4 +681,10 @@ fn calendar(
     s: &Schedule,
 ) -> (&str, u64, i64, &str, super::schedule::GapPolicy, super::schedule::FoldPolicy) {
     (&s.cron, s.every_ms, s.anchor_ms, &s.zone, s.gap, s.fold)
+}
+
+/// Returns whether two definitions have the same kind of targets.
+fn has_same_scope(a: &Schedule, b: &Schedule) -> bool {
+    let kind = |schedule: &Schedule| schedule.scope.as_ref().map(std::mem::discriminant);
+    kind(a) == kind(b)
 }

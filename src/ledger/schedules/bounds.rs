@@ -7,7 +7,7 @@ use super::super::bounds::{
 };
 use super::op::{CHECKPOINT_MAX, OrchOp};
 use super::schedule::{NAME_MAX, PARAMS_MAX, Schedule, TASKS_MAX};
-use super::targets::TARGET_NODES_MAX;
+use super::targets::TARGET_RECORDS_MAX;
 use super::workers::WorkerSpec;
 
 fn names<'a>(field: &str, texts: impl IntoIterator<Item = &'a String>) -> Result<()> {
@@ -56,7 +56,9 @@ fn check_sizes(s: &Schedule) -> Result<()> {
 pub(super) fn check(op: &OrchOp) -> Result<()> {
     match op {
         OrchOp::Define { schedule, .. } => schedule.validate(),
-        OrchOp::Remove { schedule, .. } => names("schedule", [schedule]),
+        OrchOp::Remove { schedule, .. } | OrchOp::RequestTargets { schedule } => {
+            names("schedule", [schedule])
+        }
         OrchOp::Join { spec: WorkerSpec { kinds, labels, .. }, .. } => {
             check_count("kinds", kinds.len(), KINDS_MAX)?;
             names("kinds", kinds)?;
@@ -71,11 +73,15 @@ pub(super) fn check(op: &OrchOp) -> Result<()> {
             names("schedule", [schedule])?;
             names("target", [target])
         }
-        OrchOp::ListTarget { schedule, target, nodes } => {
+        OrchOp::ListTargets { schedule, targets } => {
             names("schedule", [schedule])?;
-            names("target", [target])?;
-            check_count("nodes", nodes.iter().flatten().count(), TARGET_NODES_MAX)?;
-            names("nodes", nodes.iter().flatten())
+            check_count("targets", targets.len(), TARGET_RECORDS_MAX)?;
+            names("targets", targets.keys())?;
+            names("nodes", targets.values().flatten())
+        }
+        OrchOp::FailListing { schedule, reason } => {
+            names("schedule", [schedule])?;
+            check_bytes("reason", reason, TEXT_MAX)
         }
         OrchOp::Trigger { schedule, target, key, params, .. } => {
             names("schedule", [schedule])?;

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
+use crate::base::SessionId;
 use crate::base::tagged::{self, Decode, Encode};
 
+use super::listing::TargetListing;
 use super::query::take_page;
 use super::schedule::Schedule;
 use super::state::{
@@ -95,9 +97,8 @@ pub struct ScheduleSummary {
     /// The active runs, ordered by ID.
     #[n(7)]
     pub runs: Vec<RunSummary>,
-    /// The earlier definitions that those runs still execute.
-    #[cbor(n(8), with = "tagged::adapted")]
-    pub earlier_definitions: Vec<Arc<Schedule>>,
+    #[n(8)]
+    pub listing: TargetListing,
 }
 
 /// The parts of a run that planning needs. Undocumented fields are those of [`Run`].
@@ -118,32 +119,20 @@ pub struct RunSummary {
     #[n(5)]
     pub since: u64,
     #[n(6)]
-    pub tried_nodes: Vec<String>,
-    /// An index into [`ScheduleSummary::earlier_definitions`]; `None` for the present definition.
-    #[n(7)]
-    pub definition: Option<u32>,
+    pub tried_workers: Vec<SessionId>,
 }
 
-impl ScheduleSummary {
-    fn add_run(&mut self, run: &Run) {
-        let definition = (run.definition != self.definition).then(|| {
-            let earlier = &mut self.earlier_definitions;
-            let index = earlier.iter().position(|definition| *definition == run.definition);
-            index.unwrap_or_else(|| {
-                earlier.push(run.definition.clone());
-                earlier.len() - 1
-            }) as u32
-        });
-        self.runs.push(RunSummary {
+impl RunSummary {
+    fn of(run: &Run) -> RunSummary {
+        RunSummary {
             id: run.id,
             target: run.target.clone(),
             due_at: (run.state == RunState::Due).then_some(run.until),
             manual: run.manual,
             force: run.force,
             since: run.since,
-            tried_nodes: run.tried_nodes.clone(),
-            definition,
-        });
+            tried_workers: run.tried_workers.clone(),
+        }
     }
 }
 
@@ -187,7 +176,8 @@ impl OrchestratorState {
     }
 
     fn summary(&self, entry: &ScheduleEntry) -> ScheduleSummary {
-        let mut summary = ScheduleSummary {
+        let runs = entry.active.iter().filter_map(|id| self.runs.get(id));
+        ScheduleSummary {
             definition: entry.definition.clone(),
             revision: entry.revision,
             created_ms: entry.created_ms,
@@ -195,12 +185,8 @@ impl OrchestratorState {
             watermarks: entry.watermarks.clone(),
             early: self.early.get(&entry.definition.id).cloned().unwrap_or_default(),
             targets: entry.targets.clone(),
-            runs: Vec::new(),
-            earlier_definitions: Vec::new(),
-        };
-        for run in entry.active.iter().filter_map(|id| self.runs.get(id)) {
-            summary.add_run(run);
+            runs: runs.map(RunSummary::of).collect(),
+            listing: entry.listing.clone(),
         }
-        summary
     }
 }

@@ -14,6 +14,7 @@ use super::op::{Claim, OrchInvalidReason, OrchOp, OrchOutcome, SkipReason, Windo
 use super::schedule::{DEFINITION_BYTES_MAX, NAME_MAX, OverlapPolicy, RunScope, Schedule, is_name};
 use super::state::{ACTIVE_MAX, OrchestratorState, RunState, ScheduleEntry, encoded_size};
 use super::time::count_early;
+use super::workers::count_eligible_nodes;
 
 /// Maximum time for a worker to accept an attempt, in ms. A long lease must not delay a run that
 /// was assigned to a dead worker.
@@ -107,9 +108,7 @@ impl OrchestratorState {
     ) -> OrchOutcome {
         let now_ms = self.advance_time(now_ms);
         let Some(r) = self.runs.get(&run) else { return OrchOutcome::NotFound };
-        let is_untried =
-            self.workers.get(&worker.0).is_some_and(|w| !r.tried_nodes.contains(&w.name));
-        if r.state != RunState::Due || (r.until > cx.now && !is_untried) {
+        if r.state != RunState::Due || (r.until > cx.now && r.tried_workers.contains(&worker)) {
             return OrchOutcome::AlreadyClaimed {
                 run,
                 token: r.token,
@@ -189,8 +188,7 @@ impl OrchestratorState {
         }
         let mut limit = if parallel == 0 { u32::MAX } else { parallel };
         if percent != 0 {
-            let eligible =
-                self.workers.values().filter(|w| w.is_eligible(&entry.definition)).count() as u32;
+            let eligible = count_eligible_nodes(self.workers.values(), &entry.definition) as u32;
             limit = limit.min((eligible.saturating_mul(percent) / 100).max(1));
         }
         let running =
@@ -429,7 +427,7 @@ impl OrchestratorState {
         if params.as_ref().is_some_and(|p| p.len() > super::schedule::PARAMS_MAX) {
             return OrchOutcome::Invalid(OrchInvalidReason::Schedule);
         }
-        let now_ms = self.effective_time(*now_ms);
+        let now_ms = self.correct_skew(*now_ms);
         let Some(entry) = self.schedules.get(schedule) else { return OrchOutcome::NotFound };
         if entry.definition.has_targets() == target.is_empty() {
             return OrchOutcome::Invalid(OrchInvalidReason::Target);

@@ -2,7 +2,6 @@
 
 use crate::base::{Key, Result, SessionId};
 
-use super::super::clock::LedgerReading;
 use super::super::component::{Component, ComponentContext, LockChange, QueryContext};
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
@@ -51,7 +50,7 @@ impl Component for OrchestratorState {
     }
 
     fn query(&self, query: &OrchQuery, cx: &QueryContext<'_>) -> OrchQueryResult {
-        self.execute_query(query, LedgerReading { now_ms: cx.now, period: cx.period })
+        self.execute_query(query, cx.now)
     }
 
     fn recover(&mut self, recovery: Recovery, cx: &mut ComponentContext<'_>) {

@@ -84,7 +84,7 @@ struct Inspection<'a> {
 impl OrchestratorState {
     /// Returns the problems of a schedule, at most one per target. `clock` is the ledger clock.
     pub(super) fn problems(&self, entry: &ScheduleEntry, clock: u64) -> Vec<ScheduleProblem> {
-        let now_ms = self.time.at(clock).unwrap_or(self.nominal_ms);
+        let now_ms = self.time.at(clock);
         let mut pauses = [&self.paused, &entry.paused].into_iter().flatten();
         if !entry.definition.enabled || pauses.any(|pause| pause.until_ms > now_ms) {
             return Vec::new();
@@ -175,7 +175,7 @@ impl Inspection<'_> {
             // Runs that keep being declined take turns in a slot, which must not hide their cause.
             Some(Obstacle::Queue) => {
                 let workers = self.workers(&run.definition, &run.target);
-                let has_tried_all = workers.iter().all(|w| run.tried_nodes.contains(&w.name));
+                let has_tried_all = workers.iter().all(|w| run.tried_workers.contains(&w.session));
                 (run.declined_since.is_some() && has_tried_all).then(|| run.reason.clone())
             }
             Some(Obstacle::Fault(cause)) => Some(cause),
@@ -219,7 +219,7 @@ impl Inspection<'_> {
                 absent.map(|(name, _)| (name.as_str(), created_ms)).chain(eligible).collect_tree()
             }
             Some(RunScope::EachTarget { .. }) => {
-                let listed = known.filter(|(_, target)| target.nodes.is_some());
+                let listed = known.filter(|(name, _)| self.entry.listing.nodes(name).is_some());
                 listed.map(|(name, _)| (name.as_str(), created_ms)).collect_tree()
             }
             Some(RunScope::Singleton) | None => BTreeMap::new(),
@@ -229,7 +229,7 @@ impl Inspection<'_> {
 
     /// Returns the eligible workers that the scope permits for a target.
     fn workers(&self, definition: &Schedule, target: &str) -> Vec<&Worker> {
-        let listed = self.entry.targets.get(target).and_then(|target| target.nodes.as_ref());
+        let listed = self.entry.listing.nodes(target);
         let is_permitted = |worker: &&Worker| match definition.scope {
             Some(RunScope::EachNode { .. }) => worker.name == target,
             Some(RunScope::EachTarget { .. }) => listed.is_some_and(|n| n.contains(&worker.name)),
@@ -241,7 +241,7 @@ impl Inspection<'_> {
 
     fn obstacle(&self, definition: &Schedule, target: &str) -> Option<Obstacle> {
         let state = self.state;
-        let listed = self.entry.targets.get(target).and_then(|target| target.nodes.as_ref());
+        let listed = self.entry.listing.nodes(target);
         let mut workers = self.workers(definition, target);
         if workers.is_empty() {
             let cause = match (definition.scope, listed) {

@@ -40,7 +40,7 @@
 //! higher fencing token, and the ledger rejects renewals, checkpoints and results that carry a
 //! stale token.
 //!
-//! Ticks are compared with cluster time, the median of the nodes' wall clocks; see the `time`
+//! Ticks are compared with cluster time, the median of the members' wall clocks; see the `time`
 //! module.
 
 mod apply;
@@ -52,6 +52,7 @@ mod changes;
 mod claim;
 mod component;
 mod health;
+mod listing;
 mod op;
 mod query;
 mod quotas;
@@ -71,6 +72,7 @@ pub use apply::truncate_message;
 pub(in crate::ledger) use batch::{ScheduleRejection, ScheduleValidator};
 pub use changes::{ChangeCursor, Registrations, RunSummary, ScheduleChanges, ScheduleSummary};
 pub use health::{ProblemKind, ScheduleProblem};
+pub use listing::{LISTING_BYTES_MAX, ListingStatus, TargetListing, TargetNodes};
 pub use op::{
     AttemptOutcome, CHECKPOINT_MAX, Claim, MESSAGE_MAX, OrchInvalidReason, OrchOp, OrchOutcome,
     SkipReason, WindowStatus,
@@ -87,11 +89,12 @@ pub use state::{
     HISTORY_MAX, HistoryRecord, OrchCounts, OrchestratorState, Pause, Run, RunBudget, RunState,
     ScheduleEntry, SkipCounts, Worker,
 };
-pub use targets::{TARGET_NODES_MAX, TARGET_RECORDS_MAX, TargetRecord};
+pub use targets::{TARGET_RECORDS_MAX, TargetRecord};
 pub use tasks::{TaskRecord, TaskState};
 pub(crate) use time::count_early;
-pub use time::{ClockOffsets, ClusterTime, MAX_SKEW_MS};
+pub use time::{ClusterTime, MAX_SKEW_MS};
 pub use worker_view::{AssignedAttempt, WorkerQuery, WorkerView};
+pub(crate) use workers::count_eligible_nodes;
 pub use workers::{DriverLock, WorkerSpec};
 
 /// The lock whose holder is the driver.

@@ -6,6 +6,7 @@ use crate::base::error::Error;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{SessionId, Status, Token};
 
+use super::listing::TargetNodes;
 use super::schedule::{DEFINITION_BYTES_MAX, Schedule};
 use super::workers::WorkerSpec;
 
@@ -175,7 +176,7 @@ pub enum OrchOp {
         #[n(2)]
         now_ms: i64,
     },
-    /// Removes a schedule and cancels its runs.
+    /// Removes a schedule and cancels its runs. An attempt keeps its budgets until it has ended.
     #[n(1)]
     Remove {
         /// Schedule ID.
@@ -410,18 +411,32 @@ pub enum OrchOp {
         #[n(0)]
         schedule: Option<String>,
     },
-    /// Records what the driver's topology says about a target, for the health of its schedule.
+    /// Asks an eligible worker for the targets of an `each_target` schedule.
     #[n(18)]
-    ListTarget {
+    RequestTargets {
         /// Schedule ID.
         #[n(0)]
         schedule: String,
-        /// Target name.
+    },
+    /// Answers `RequestTargets`.
+    #[n(19)]
+    ListTargets {
+        /// Schedule ID.
+        #[n(0)]
+        schedule: String,
+        /// The result of the worker's topology callback.
         #[n(1)]
-        target: String,
-        /// The target's nodes; `None` if the target no longer exists.
-        #[cbor(n(2), decode_with = "tagged::optional")]
-        nodes: Option<Vec<String>>,
+        targets: TargetNodes,
+    },
+    /// Answers `RequestTargets` with a failure.
+    #[n(20)]
+    FailListing {
+        /// Schedule ID.
+        #[n(0)]
+        schedule: String,
+        /// Human-readable reason.
+        #[n(1)]
+        reason: String,
     },
 }
 
@@ -434,7 +449,7 @@ impl OrchOp {
             OrchOp::Define { .. }
                 | OrchOp::Claim(_)
                 | OrchOp::Trigger { .. }
-                | OrchOp::ListTarget { .. }
+                | OrchOp::ListTargets { .. }
                 | OrchOp::Checkpoint { .. }
                 | OrchOp::Budget { .. }
         )
@@ -459,7 +474,6 @@ impl OrchOp {
                 | OrchOp::Budget { .. }
                 | OrchOp::Time { .. }
                 | OrchOp::Reset { .. }
-                | OrchOp::ListTarget { .. }
         )
     }
 }
@@ -633,6 +647,13 @@ pub enum OrchOutcome {
         /// The current value of what [`Claim::from_ms`] expects.
         #[n(0)]
         watermark_ms: i64,
+    },
+    /// The clock report was recorded.
+    #[n(20)]
+    Time {
+        /// Cluster time when it was applied, in Unix ms.
+        #[n(0)]
+        cluster_ms: i64,
     },
 }
 

@@ -10,9 +10,9 @@ use crate::base::suggestions::did_you_mean;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{CollectTree, Token};
 
-use super::super::clock::LedgerReading;
 use super::changes::{ChangeCursor, ScheduleChanges};
 use super::health::ScheduleProblem;
+use super::listing::ListingStatus;
 use super::schedule::Schedule;
 use super::state::{
     HistoryRecord, OrchCounts, OrchestratorState, Pause, Run, RunBudget, RunState, ScheduleEntry,
@@ -295,12 +295,14 @@ pub struct OrchestratorStatus {
     /// [`ScheduleInfo::last_success_ms`] of the first 1,000 schedules.
     #[n(12)]
     pub last_success_ms: BTreeMap<String, Option<i64>>,
+    /// The latest listings of up to 1,000 `each_target` schedules, preferably the failed ones.
+    #[n(13)]
+    pub targets: BTreeMap<String, ListingStatus>,
 }
 
 impl OrchestratorState {
-    /// Executes a query at a reading of the ledger clock.
-    pub fn execute_query(&self, query: &OrchQuery, clock: LedgerReading) -> OrchQueryResult {
-        let now = clock.now_ms;
+    /// Executes a query. `now` is the ledger clock, in ms.
+    pub fn execute_query(&self, query: &OrchQuery, now: u64) -> OrchQueryResult {
         let result = match query {
             OrchQuery::Schedule(id) => {
                 let info = self.schedules.get(id).map(|entry| self.schedule_info(entry, now));
@@ -334,7 +336,7 @@ impl OrchestratorState {
                 Some(OrchQueryResult::Changes(Box::new(self.changes_after(*cursor, now))))
             }
             OrchQuery::Worker(query) => {
-                Some(OrchQueryResult::Worker(Box::new(self.worker_view(*query, clock))))
+                Some(OrchQueryResult::Worker(Box::new(self.worker_view(*query))))
             }
             OrchQuery::Unschedulable(id) => self.schedules.get(id).and_then(|entry| {
                 self.unschedulable_reason(&entry.definition).map(OrchQueryResult::Unschedulable)
@@ -389,7 +391,10 @@ impl OrchestratorState {
         let future_watermarks = schedules()
             .filter_map(|(id, e)| self.future_watermark(e, now).map(|ms| (id.clone(), ms)));
         let successes = schedules().map(|(id, entry)| (id.clone(), entry.last_success_ms()));
+        let listings = schedules().filter_map(|(id, e)| Some((id.clone(), e.listing.status()?)));
+        let (failed, listed): (Vec<_>, Vec<_>) = listings.partition(|(_, l)| l.failure.is_some());
         OrchestratorStatus {
+            targets: failed.into_iter().chain(listed).take(STATUS_ITEMS_MAX).collect_tree(),
             schedules: self.schedules.len() as u64,
             runs: self.runs.len() as u64,
             due: self.runs.values().filter(|run| run.state == RunState::Due).count() as u64,

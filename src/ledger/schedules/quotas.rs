@@ -4,7 +4,7 @@
 use super::super::acl::{Amounts, Item};
 use super::op::{OrchOp, OrchOutcome};
 use super::state::{OrchestratorState, encoded_size};
-use crate::base::CollectTree;
+use crate::base::{CollectTree, tagged};
 
 impl OrchestratorState {
     /// Returns the amounts that an operation charges or releases if it takes effect.
@@ -24,6 +24,10 @@ impl OrchestratorState {
                 let bytes = entry.map(|entry| encoded_size(&entry.definition) + params_bytes);
                 bytes.map(|bytes| (Item::Run(self.last_run + 1), bytes)).into_iter().collect_tree()
             }
+            OrchOp::ListTargets { schedule, targets } => {
+                let bytes = tagged::length(targets) as u64;
+                Amounts::from([(Item::ScheduleTargets(schedule.clone()), bytes)])
+            }
             OrchOp::Budget { name, limit } => {
                 Amounts::from([(Item::Budget(name.clone()), u64::from(*limit != 0))])
             }
@@ -34,7 +38,8 @@ impl OrchestratorState {
             | OrchOp::Leave
             | OrchOp::Claim(_)
             | OrchOp::Skip { .. }
-            | OrchOp::ListTarget { .. }
+            | OrchOp::RequestTargets { .. }
+            | OrchOp::FailListing { .. }
             | OrchOp::Assign { .. }
             | OrchOp::Renew { .. }
             | OrchOp::FinishTask { .. }

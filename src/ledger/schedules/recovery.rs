@@ -6,11 +6,11 @@
 use super::super::component::ComponentContext;
 use super::super::recovery::Recovery;
 use super::state::{OrchestratorState, RunState};
-use super::time::ClusterTime;
 use super::workers::DriverLock;
 
 impl OrchestratorState {
     pub(super) fn force_recovery(&mut self, recovery: Recovery, cx: &mut ComponentContext<'_>) {
+        self.cluster_time_ms = self.time.at(cx.now);
         self.last_run = recovery.advance(self.last_run);
         self.last_revision = recovery.advance(self.last_revision);
         // The lost log entries may have accepted any assigned attempt.
@@ -28,9 +28,6 @@ impl OrchestratorState {
     /// Prevents all ticks up to `floor_ms`, in Unix ms, from starting. The lost log entries may
     /// have started those ticks already.
     fn skip_ticks_upto(&mut self, floor_ms: i64) {
-        // The offset between wall time and the ledger clock is as old as the recovered snapshot, so
-        // discard the offset. The next report of a node's wall clock sets a new offset.
-        (self.time, self.cluster_time_ms) = (ClusterTime::default(), None);
         self.nominal_ms = self.nominal_ms.max(floor_ms);
         for entry in self.schedules.values_mut() {
             entry.created_ms = entry.created_ms.max(floor_ms);

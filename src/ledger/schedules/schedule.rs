@@ -513,6 +513,11 @@ fn check_throttle(field: &str, throttle: &Throttle) -> Result<()> {
 }
 
 impl Schedule {
+    /// Returns a task's parameters, which default to the schedule's.
+    pub(crate) fn params_of<'a>(&'a self, task: &'a Task) -> &'a str {
+        if task.params.is_empty() { &self.params } else { &task.params }
+    }
+
     /// Returns how many times a run is restarted after its lease expires.
     pub fn lost_retries(&self) -> u32 {
         self.lost_retries.unwrap_or(if self.tasks.iter().all(|t| t.idempotent) { 3 } else { 0 })

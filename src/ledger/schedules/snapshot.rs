@@ -47,7 +47,7 @@ pub enum OrchImage {
     /// Runs, ordered by ID.
     #[n(2)]
     Runs(#[n(0)] Vec<Run>),
-    /// Clock reports and the cluster time offset. Omitted before the first report.
+    /// Clock reports and the cluster time offset. Omitted before the first operation.
     #[n(3)]
     Time(#[n(0)] ClusterTime),
     /// Ticks that had already started when cluster time stepped back, as
@@ -154,7 +154,11 @@ impl OrchestratorState {
             OrchImage::Schedules(entries) => {
                 for entry in entries {
                     self.changes.insert(entry.changed, entry.definition.id.clone());
-                    self.definition_bytes += encoded_size(&entry.definition);
+                    self.definition_bytes +=
+                        encoded_size(&entry.definition) + entry.listing.bytes();
+                    if let Some(worker) = entry.listing.pending_worker() {
+                        self.listing_requests.insert((worker, entry.definition.id.clone()));
+                    }
                     self.schedules.insert(entry.definition.id.clone(), entry);
                 }
             }

@@ -10,6 +10,7 @@ use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{SessionId, Token};
 
 use super::super::acl::{Caller, ClientKind};
+use super::listing::TargetListing;
 use super::op::{AttemptOutcome, SkipReason};
 use super::schedule::{DEFINITION_BYTES_MAX, Schedule};
 use super::targets::TargetRecord;
@@ -164,7 +165,8 @@ pub struct Run {
     /// Creation time on the ledger clock, in ms.
     #[n(17)]
     pub since: u64,
-    /// The schedule definition that the run executes. Fixed once the first attempt starts.
+    /// The schedule definition that the run executes. It is the current one while the run waits,
+    /// and fixed during an attempt.
     #[cbor(n(18), with = "tagged::adapted")]
     pub definition: Arc<Schedule>,
     /// Task records, in definition order.
@@ -181,7 +183,7 @@ pub struct Run {
     pub is_accepted: bool,
     /// The workers that have declined or lost the run, the most recent one last.
     #[n(23)]
-    pub tried_nodes: Vec<String>,
+    pub tried_workers: Vec<SessionId>,
     /// Since when attempts have ended before a handler started, in ms on the ledger clock.
     #[n(24)]
     pub declined_since: Option<u64>,
@@ -302,6 +304,11 @@ pub struct Worker {
     #[serde(skip)]
     #[n(12)]
     pub prefixes: Vec<String>,
+    /// True if a later process has registered under the worker's name, and the worker has sent
+    /// nothing since. It may then be that process's dead predecessor.
+    #[serde(skip)]
+    #[n(13)]
+    pub is_superseded: bool,
 }
 
 impl Worker {
@@ -495,6 +502,9 @@ pub struct ScheduleEntry {
     /// it.
     #[n(14)]
     pub is_history_truncated: bool,
+    /// The targets of an `each_target` schedule.
+    #[n(15)]
+    pub listing: TargetListing,
 }
 
 impl ScheduleEntry {
@@ -536,7 +546,7 @@ pub struct OrchestratorState {
     pub(super) driver: DriverLock,
     pub(super) time: ClusterTime,
     /// Cluster time of the operation being applied, in Unix ms. Derived from `time`.
-    pub(super) cluster_time_ms: Option<i64>,
+    pub(super) cluster_time_ms: i64,
     pub(super) early: EarlyTicks,
     pub(super) last_run: u64,
     pub(super) last_revision: u64,
@@ -560,6 +570,9 @@ pub struct OrchestratorState {
     pub(super) leases: BTreeSet<(u64, u64)>,
     /// The run of each attempt, by worker and token. Derived from `runs`.
     pub(super) assignments: BTreeMap<(SessionId, Token), u64>,
+    /// The worker and the schedule of each unanswered request for targets. Derived from
+    /// `schedules`.
+    pub(super) listing_requests: BTreeSet<(SessionId, String)>,
     /// Bytes counted against [`DEFINITION_BYTES_MAX`]. Derived from `schedules` and `runs`.
     pub(super) definition_bytes: u64,
     /// Schedule IDs by the version of their last change. Derived from `schedules`.
@@ -597,7 +610,7 @@ pub(super) fn encoded_size(schedule: &Schedule) -> u64 {
 impl OrchestratorState {
     /// Returns whether there is nothing to store.
     pub(crate) fn is_empty(&self) -> bool {
-        self.version == 0 && self.nominal_ms == 0 && self.counts == OrchCounts::default()
+        self.version == 0 && self.time == ClusterTime::default()
     }
 
     /// Returns the number of schedules.

@@ -4,14 +4,11 @@
 use crate::base::tagged::{self, Decode, Encode};
 
 use super::super::component::ComponentContext;
-use super::op::OrchOutcome;
 use super::schedule::RunScope;
 use super::state::{HistoryRecord, OrchestratorState, RunState, ScheduleEntry};
 
 /// Maximum number of [`TargetRecord`]s per schedule.
 pub const TARGET_RECORDS_MAX: usize = 4_096;
-/// Maximum length of [`TargetRecord::nodes`].
-pub const TARGET_NODES_MAX: usize = 16;
 
 /// The present state of one target of a schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -25,14 +22,11 @@ pub struct TargetRecord {
     /// The state and reason of the latest failure or missed tick since then.
     #[cbor(n(2), decode_with = "tagged::optional")]
     pub failure: Option<(RunState, String)>,
-    /// The nodes that the topology lists for a target of an `each_target` schedule.
-    #[cbor(n(3), decode_with = "tagged::optional")]
-    pub nodes: Option<Vec<String>>,
     /// When a run was last skipped because a peer held its lock, in Unix ms.
-    #[n(4)]
+    #[n(3)]
     pub last_lock_skip_ms: Option<i64>,
     /// When that happened the time before, in Unix ms.
-    #[n(5)]
+    #[n(4)]
     pub earlier_lock_skip_ms: Option<i64>,
 }
 
@@ -44,7 +38,8 @@ impl ScheduleEntry {
     /// Returns the record of a target. At the limit, a new one displaces the least recently run.
     pub(super) fn target_mut(&mut self, target: &str) -> &mut TargetRecord {
         if self.targets.len() >= TARGET_RECORDS_MAX && !self.targets.contains_key(target) {
-            let oldest = self.targets.iter().min_by_key(|(_, t)| (t.nodes.is_some(), t.last_run));
+            let is_listed = |name: &str| self.listing.nodes(name).is_some();
+            let oldest = self.targets.iter().min_by_key(|(name, t)| (is_listed(name), t.last_run));
             if let Some(oldest) = oldest.map(|(name, _)| name.clone()) {
                 self.targets.remove(&oldest);
             }
@@ -88,13 +83,14 @@ impl OrchestratorState {
     }
 
     /// Returns whether a per-node schedule does not apply to `node`: the ledger does not know that
-    /// name, or the worker lacks the labels, the version or the permission.
+    /// name, or all workers with that name lack the labels, the version or the permission.
     pub(super) fn excludes_node(&self, entry: &ScheduleEntry, node: &str) -> bool {
-        // A restarted node may be registered twice. Its newer session is the live one.
-        let worker = || self.workers.values().rfind(|worker| worker.name == node);
-        entry.is_per_node()
-            && (!self.first_seen.contains_key(node)
-                || worker().is_some_and(|worker| worker.is_excluded(&entry.definition)))
+        if !entry.is_per_node() {
+            return false;
+        }
+        let mut workers = self.workers.values().filter(|worker| worker.name == node).peekable();
+        !self.first_seen.contains_key(node)
+            || (workers.peek().is_some() && workers.all(|w| w.is_excluded(&entry.definition)))
     }
 
     /// Returns whether a tick of a per-node schedule is not one of `node`'s. The watermark cannot
@@ -134,7 +130,7 @@ impl OrchestratorState {
         let waiting = runs.filter(|run| run.target == node && run.state == RunState::Due);
         for run in Vec::from_iter(waiting.map(|run| run.id)) {
             let reason = "the schedule no longer applies to this node";
-            self.finish_run(run, RunState::Cancelled, reason, self.current_time(), cx);
+            self.finish_run(run, RunState::Cancelled, reason, self.cluster_time_ms, cx);
         }
         self.touch(id);
     }
@@ -145,21 +141,6 @@ impl OrchestratorState {
         pauses.map(|pause| pause.until_ms).chain(entry.resumed_ms).max()
     }
 
-    pub(super) fn list_target(
-        &mut self,
-        schedule: &str,
-        target: &str,
-        nodes: Option<&[String]>,
-    ) -> OrchOutcome {
-        let Some(entry) = self.schedules.get_mut(schedule) else { return OrchOutcome::NotFound };
-        match nodes {
-            Some(nodes) => entry.target_mut(target).nodes = Some(nodes.to_vec()),
-            None => _ = entry.targets.remove(target),
-        }
-        self.touch(schedule);
-        OrchOutcome::Done
-    }
-
     /// Forgets the failures of a schedule, and the nodes that are no longer workers.
     pub(super) fn reset_targets(&mut self, schedule: &str) {
         let Some(entry) = self.schedules.get_mut(schedule) else { return };
@@ -167,7 +148,7 @@ impl OrchestratorState {
             target.failure = None;
             (target.last_lock_skip_ms, target.earlier_lock_skip_ms) = (None, None);
             let is_worker = self.workers.values().any(|worker| worker.name == *name);
-            name.is_empty() || target.nodes.is_some() || is_worker
+            name.is_empty() || entry.listing.nodes(name).is_some() || is_worker
         });
     }
 }

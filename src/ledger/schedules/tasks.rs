@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::base::CollectTree;
 use crate::base::tagged::{self, Decode, Encode};
 
-use super::schedule::Schedule;
+use super::schedule::{Schedule, Task};
 
 /// Stored result and checkpoint of one task of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
@@ -71,6 +71,29 @@ pub(super) fn states(definition: &Schedule, records: &[TaskRecord]) -> Vec<TaskS
             None => return states,
         }
     }
+}
+
+/// Returns a run's records for the tasks of a new definition. A task keeps its result and its
+/// checkpoint if it has the same name, kind and parameters in both. Returns `None` if a task that
+/// has succeeded has no such counterpart, because it may only have been renamed.
+pub(super) fn carry_over(
+    old: &Schedule,
+    records: &[TaskRecord],
+    new: &Schedule,
+) -> Option<Vec<TaskRecord>> {
+    let mut carried = vec![TaskRecord::default(); new.tasks.len()];
+    for (task, record) in old.tasks.iter().zip(records) {
+        let is_same = |other: &Task| {
+            (other.name(), &other.kind, new.params_of(other))
+                == (task.name(), &task.kind, old.params_of(task))
+        };
+        match new.tasks.iter().position(is_same) {
+            Some(at) => carried[at] = record.clone(),
+            None if record.ended == Some(true) => return None,
+            None => {}
+        }
+    }
+    Some(carried)
 }
 
 /// Returns the tasks that did not succeed. Empty for a single-task run.

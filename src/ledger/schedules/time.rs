@@ -4,18 +4,16 @@
 //! start ticks early. Nor may that clock push a watermark far into the future, because no tick
 //! before that watermark would run.
 //!
-//! Each node that runs an orchestrator (the job scheduler) reports its wall clock, and the ledger
-//! stores each report as an offset from the ledger clock (the replicated monotonic clock that
-//! expires leases). Cluster time is the ledger clock plus the median offset, so one wrong clock out
-//! of three has no effect. With an even number of reports, there are two middle offsets, and the
-//! ledger picks whichever is closer to the offset already in use. A client counts only if it may
-//! run every schedule. The others report too, and so learn how far their clocks are off.
+//! Cluster time is the wall time in each log entry, which the Raft leader computes as the median of
+//! the members' clocks. One wrong clock out of three therefore has no effect, and neither has the
+//! clock of any client. Each node that runs an orchestrator (the job scheduler) reports its wall
+//! clock, and learns from the outcome how far that clock is off.
 //!
 //! Many operations carry a reading of their proposer's wall clock. The ledger uses that reading if
 //! it is within [`MAX_SKEW_MS`] of cluster time, and uses cluster time otherwise.
 //!
-//! Cluster time can step backward, after a clock correction or on the first report. Watermarks that
-//! are then in the future are rewound, so that ticks skipped under the wrong time become due again.
+//! Cluster time steps backward if the members' clocks are corrected. Watermarks that are then in
+//! the future are rewound, so that ticks skipped under the wrong time become due again.
 //! A rewind can also move a watermark below ticks that have already started. Those ticks are
 //! recorded as *early* ticks, so that they do not start a second time.
 //!
@@ -40,7 +38,7 @@ pub const MAX_SKEW_MS: i64 = 5_000;
 /// Adjustments of cluster time up to this size, in ms, are no change for the driver. Clock jitter
 /// therefore does not make it plan again.
 const MINOR_ADJUSTMENT_MS: i64 = 1_000;
-/// Upper bound for reported times, in Unix ms: the year 9000.
+/// Upper bound for wall times, in Unix ms: the year 9000.
 const LATEST_MS: i64 = 221_845_392_000_000;
 
 /// One session's wall clock report.
@@ -49,37 +47,26 @@ pub struct ClockReport {
     /// The session's name.
     #[n(0)]
     name: String,
-    /// The node's wall clock minus the ledger clock, in ms.
+    /// How far the node's wall clock is ahead of cluster time, in ms.
     #[n(1)]
-    offset_ms: i64,
+    ahead_ms: i64,
     /// How the ACL identifies the node; `None` for a member.
     #[cbor(n(2), decode_with = "tagged::optional")]
     client: Option<ClientKind>,
-    /// Whether the node may affect cluster time, and drive.
+    /// Whether the ACL lets the node drive.
     #[n(3)]
-    is_trusted: bool,
+    may_drive: bool,
 }
 
-/// How far a reported wall clock is ahead of other clocks, in ms. It is negative if that is behind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct ClockOffsets {
-    /// Its offset from the ledger clock.
-    #[n(0)]
-    pub ledger_ms: i64,
-    /// Its offset from cluster time; `None` while there is no cluster time.
-    #[n(1)]
-    pub cluster_ms: Option<i64>,
-}
-
-/// The nodes' clock reports and the cluster time derived from them.
+/// Cluster time, and the nodes' clock reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ClusterTime {
     /// Latest report of each session.
     #[n(0)]
     pub(super) reports: BTreeMap<u64, ClockReport>,
-    /// Cluster time minus the ledger clock, in ms; `None` before the first report.
+    /// Cluster time minus the ledger clock at the latest operation, in ms.
     #[n(1)]
-    offset_ms: Option<i64>,
+    offset_ms: i64,
 }
 
 /// Ticks that have already started but are above their watermark again, because cluster time
@@ -97,63 +84,57 @@ fn covers_all(prefixes: &[String]) -> bool {
 }
 
 impl ClusterTime {
-    /// Converts a ledger clock reading to cluster time, in Unix ms; `None` before the first report.
-    pub(super) fn at(&self, clock: u64) -> Option<i64> {
-        self.offset_ms.map(|offset| offset.saturating_add(clock as i64))
+    /// Converts a ledger clock reading to cluster time, in Unix ms.
+    pub(super) fn at(&self, clock: u64) -> i64 {
+        self.offset_ms.saturating_add(clock as i64)
     }
 
-    /// Returns the offsets of a session's wall clock, or `None` if the session has not reported.
-    pub(super) fn offsets_of(&self, session: SessionId) -> Option<ClockOffsets> {
-        let ledger_ms = self.reports.get(&session.0)?.offset_ms;
-        Some(ClockOffsets { ledger_ms, cluster_ms: self.offset_ms.map(|ms| ledger_ms - ms) })
+    pub(super) fn may_drive(&self, session: SessionId) -> bool {
+        self.reports.get(&session.0).is_some_and(|report| report.may_drive)
     }
 
-    pub(super) fn is_trusted(&self, session: SessionId) -> bool {
-        self.reports.get(&session.0).is_some_and(|report| report.is_trusted)
-    }
-
-    /// Returns whether any node would report an outage, which the ledger clock does not count.
-    fn is_maintained(&self) -> bool {
-        self.reports.values().any(|report| report.is_trusted)
-    }
-
-    /// Returns the offset of each node's wall clock from cluster time, in ms.
+    /// Returns the offset of each node's wall clock from cluster time, in ms. Of the processes that
+    /// share a name, the one with the worst clock counts.
     pub(super) fn all_offsets(&self) -> BTreeMap<String, i64> {
-        let Some(offset) = self.offset_ms else { return BTreeMap::new() };
-        let reports = self.reports.values();
-        reports.map(|report| (report.name.clone(), report.offset_ms - offset)).collect_tree()
+        let mut offsets: BTreeMap<String, i64> = BTreeMap::new();
+        for report in self.reports.values() {
+            let worst = offsets.entry(report.name.clone()).or_default();
+            if report.ahead_ms.abs() > worst.abs() {
+                *worst = report.ahead_ms;
+            }
+        }
+        offsets
     }
 
-    /// Returns the sessions that gain or lose trust under a new ACL.
+    /// Returns the sessions that gain or lose the permission to drive under a new ACL.
     pub(super) fn apply_acl(&mut self, acl: &AclTable) -> Vec<SessionId> {
         let mut changed = Vec::new();
         for (session, report) in &mut self.reports {
-            let is_trusted = covers_all(&acl.schedule_prefixes(&report.name, report.client));
-            if report.is_trusted != is_trusted {
-                report.is_trusted = is_trusted;
+            let may_drive = covers_all(&acl.schedule_prefixes(&report.name, report.client));
+            if report.may_drive != may_drive {
+                report.may_drive = may_drive;
                 changed.push(SessionId(*session));
             }
         }
         changed
     }
-
-    /// Returns the median offset. If there are two middle values, picks the value that is closer to
-    /// the current offset. With their average, one wrong clock in a two-node cluster would shift
-    /// cluster time.
-    fn median(&self) -> Option<i64> {
-        // A restarted node may have two sessions. Only its newer one counts.
-        let trusted = self.reports.values().filter(|report| report.is_trusted);
-        let by_name: BTreeMap<_, _> = trusted.map(|r| (&r.name, r.offset_ms)).collect_tree();
-        let mut all = Vec::from_iter(by_name.into_values());
-        all.sort_unstable();
-        let (low, high) = (*all.get(all.len().checked_sub(1)? / 2)?, *all.get(all.len() / 2)?);
-        let before = self.offset_ms.unwrap_or(low);
-        Some(if high.abs_diff(before) < low.abs_diff(before) { high } else { low })
-    }
 }
 
 impl OrchestratorState {
-    /// Records a node's clock report and recomputes cluster time.
+    /// Takes cluster time from the log entry that is being applied.
+    pub(super) fn update_cluster_time(&mut self, cx: &ComponentContext<'_>) {
+        let current_ms = cx.ledger.unix_ms(cx.now).min(LATEST_MS as u64) as i64;
+        let step_ms = current_ms - self.time.at(cx.now);
+        self.time.offset_ms += step_ms;
+        self.cluster_time_ms = current_ms;
+        if step_ms < -MAX_SKEW_MS || self.nominal_ms > current_ms + MAX_SKEW_MS {
+            self.rewind_all(current_ms);
+        } else if step_ms.abs() > MINOR_ADJUSTMENT_MS && !self.schedules.is_empty() {
+            self.touch_common();
+        }
+    }
+
+    /// Records a node's clock report.
     pub(super) fn report_clock(
         &mut self,
         now_ms: i64,
@@ -162,43 +143,16 @@ impl OrchestratorState {
         let Some((session, name)) = cx.requester.clone() else {
             return OrchOutcome::Invalid(OrchInvalidReason::Worker);
         };
-        let (before, was_maintained) = (self.time.offset_ms, self.time.is_maintained());
-        // The reports of expired sessions may not have been removed yet. Remove them now, so that
-        // they do not affect the median.
-        self.remove_dead_sessions(cx);
-        let offset_ms = now_ms.clamp(0, LATEST_MS).saturating_sub(cx.now as i64);
+        let ahead_ms = now_ms.clamp(0, LATEST_MS) - self.cluster_time_ms;
         let (client, prefixes) = cx.schedule_permissions(&name);
-        let is_trusted = covers_all(&prefixes);
-        let report = ClockReport { name, offset_ms, client, is_trusted };
-        self.time.reports.insert(session.0, report);
-        // The node reads its report back.
-        self.version += 1;
-        cx.wake(session);
-        if !is_trusted {
-            return OrchOutcome::Done;
+        let report = ClockReport { name, ahead_ms, client, may_drive: covers_all(&prefixes) };
+        if self.time.reports.insert(session.0, report).is_none() {
+            // The node may now drive.
+            self.version += 1;
+            cx.wake(session);
         }
-        self.time.offset_ms = self.time.median();
-        self.cluster_time_ms = self.time.at(cx.now);
-        let moved = match (before, self.time.offset_ms) {
-            (Some(a), Some(b)) => a.abs_diff(b) > MINOR_ADJUSTMENT_MS as u64,
-            _ => true,
-        };
-        if moved {
-            self.touch_common();
-        }
-        if let Some(current_ms) = self.cluster_time_ms {
-            let latest = current_ms.saturating_add(MAX_SKEW_MS);
-            // The last dispatch time (`nominal_ms`) and the workers' join times were not in the
-            // future when they were recorded. If any of those times is in the future now, cluster
-            // time has stepped back.
-            if self.nominal_ms > latest
-                || self.first_seen.values().any(|since| *since > latest)
-                || !was_maintained && self.schedules.values().any(|entry| entry.created_ms > latest)
-            {
-                self.rewind_all(current_ms);
-            }
-        }
-        OrchOutcome::Done
+        self.confirm_worker(session);
+        OrchOutcome::Time { cluster_ms: self.cluster_time_ms }
     }
 
     /// Returns the effective wall time of a driver operation, in Unix ms, and records it in
@@ -211,37 +165,13 @@ impl OrchestratorState {
         self.nominal_ms
     }
 
-    /// Returns the effective wall time, in Unix ms, of an operation that does not dispatch work,
-    /// such as a schedule definition or a cancellation. Does not advance `nominal_ms` once cluster
-    /// time is known.
-    pub(super) fn effective_time(&mut self, now_ms: i64) -> i64 {
-        // Before the first clock report there is no other source of time.
-        if self.cluster_time_ms.is_none() {
-            self.advance_time(now_ms)
-        } else {
-            self.correct_skew(now_ms)
-        }
-    }
-
-    /// Returns the time after which a new schedule has ticks, in Unix ms. Cluster time that nobody
-    /// maintains may be far behind, so the proposer's reading then counts too. If that was ahead,
-    /// the next clock report rewinds the schedule.
-    pub(super) fn creation_time(&mut self, now_ms: i64) -> i64 {
-        let earliest_ms = self.effective_time(now_ms).max(self.nominal_ms);
-        if self.time.is_maintained() { earliest_ms } else { earliest_ms.max(now_ms) }
-    }
-
-    /// Returns the wall time for an operation that carries no timestamp, in Unix ms.
-    pub(super) fn current_time(&self) -> i64 {
-        self.cluster_time_ms.unwrap_or(self.nominal_ms)
-    }
-
     /// Returns the proposer's reading `now_ms`, or cluster time if the two differ by more than
     /// [`MAX_SKEW_MS`].
     pub(super) fn correct_skew(&self, now_ms: i64) -> i64 {
-        match self.cluster_time_ms {
-            Some(current_ms) if now_ms.abs_diff(current_ms) > MAX_SKEW_MS as u64 => current_ms,
-            _ => now_ms,
+        if now_ms.abs_diff(self.cluster_time_ms) > MAX_SKEW_MS as u64 {
+            self.cluster_time_ms
+        } else {
+            now_ms
         }
     }
 
@@ -321,9 +251,8 @@ impl OrchestratorState {
         for (id, watermark) in Vec::from_iter(restored) {
             self.advance_watermark(&id, node, watermark);
             self.touch(&id);
-            if let Some(current_ms) = self.cluster_time_ms
-                && watermark > current_ms.saturating_add(MAX_SKEW_MS)
-            {
+            let current_ms = self.cluster_time_ms;
+            if watermark > current_ms.saturating_add(MAX_SKEW_MS) {
                 self.rewind_schedule(&id, current_ms, &BTreeSet::from([node.to_owned()]));
             }
         }
@@ -454,7 +383,7 @@ impl OrchestratorState {
         if schedule.is_some_and(|id| !self.schedules.contains_key(id)) {
             return OrchOutcome::NotFound;
         }
-        let current_ms = self.current_time();
+        let current_ms = self.cluster_time_ms;
         let ids: Vec<String> = self
             .schedules
             .keys()
@@ -479,7 +408,7 @@ impl OrchestratorState {
 
     /// Returns the highest watermark of a schedule, if it is far ahead of cluster time.
     pub(super) fn future_watermark(&self, entry: &ScheduleEntry, clock: u64) -> Option<i64> {
-        let latest_ms = self.time.at(clock)?.saturating_add(2 * MAX_SKEW_MS);
+        let latest_ms = self.time.at(clock).saturating_add(2 * MAX_SKEW_MS);
         entry.watermarks.values().copied().max().filter(|watermark| *watermark > latest_ms)
     }
 }

@@ -3,11 +3,9 @@
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{SessionId, Token};
 
-use super::super::clock::{ClockPeriod, LedgerReading};
 use super::query::take_page;
 use super::schedule::Schedule;
 use super::state::{OrchestratorState, Run, RunState};
-use super::time::ClockOffsets;
 use super::workers::DriverLock;
 
 /// Asks for a [`WorkerView`].
@@ -24,27 +22,24 @@ pub struct WorkerQuery {
 /// The state that concerns one session's orchestrator.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WorkerView {
-    /// The ledger clock, in ms.
+    /// Whether the ledger lacks the session's clock report, or doubts that its worker is alive.
     #[n(0)]
-    pub clock_ms: u64,
-    /// The period of that reading.
-    #[n(1)]
-    pub period: ClockPeriod,
-    /// What the session's clock report has shown, if the ledger has one.
-    #[cbor(n(2), decode_with = "tagged::optional")]
-    pub offsets: Option<ClockOffsets>,
+    pub needs_report: bool,
     /// Whether the session has reported its clock, and is permitted to drive.
-    #[n(3)]
+    #[n(1)]
     pub may_drive: bool,
     /// Whether any session holds the driver's lock.
-    #[n(4)]
+    #[n(2)]
     pub has_driver: bool,
     /// All attempts that are assigned to the session, ordered by token.
-    #[n(5)]
+    #[n(3)]
     pub attempts: Vec<AssignedAttempt>,
     /// The runs of the attempts after [`WorkerQuery::after`], or the first page of them.
-    #[n(6)]
+    #[n(4)]
     pub new_runs: Vec<Run>,
+    /// The schedules whose targets the session must list, or the first page of them.
+    #[n(5)]
+    pub listings: Vec<Schedule>,
 }
 
 /// What can change while a worker executes an attempt.
@@ -63,16 +58,17 @@ pub struct AssignedAttempt {
 }
 
 impl OrchestratorState {
-    pub(super) fn worker_view(&self, query: WorkerQuery, clock: LedgerReading) -> WorkerView {
+    pub(super) fn worker_view(&self, query: WorkerQuery) -> WorkerView {
         let runs = || self.runs_of(query.session);
+        let worker = self.workers.get(&query.session.0);
         WorkerView {
-            clock_ms: clock.now_ms,
-            period: clock.period,
-            offsets: self.time.offsets_of(query.session),
-            may_drive: self.time.is_trusted(query.session),
+            needs_report: !self.time.reports.contains_key(&query.session.0)
+                || worker.is_some_and(|worker| worker.is_superseded),
+            may_drive: self.time.may_drive(query.session),
             has_driver: self.driver == DriverLock::Held,
             attempts: runs().map(|run| self.assigned_attempt(run)).collect(),
             new_runs: take_page(runs().filter(|run| run.token > query.after).cloned()),
+            listings: take_page(self.listings_asked_of(query.session).cloned()),
         }
     }
 

@@ -9,7 +9,7 @@ use super::super::acl::{AclTable, Caller, ClientKind};
 use super::super::bounds::KINDS_MAX;
 use super::super::component::ComponentContext;
 use super::op::{OrchInvalidReason, OrchOutcome};
-use super::schedule::{check_labels, is_name};
+use super::schedule::{Schedule, check_labels, is_name};
 use super::state::{OrchestratorState, Worker};
 use crate::base::sync::lock;
 
@@ -62,6 +62,16 @@ impl Default for DriverLock {
     fn default() -> DriverLock {
         DriverLock::Free { since: 0 }
     }
+}
+
+/// Returns the number of nodes that have a worker which is eligible for a schedule. Processes that
+/// share a name are one node.
+pub(crate) fn count_eligible_nodes<'a>(
+    workers: impl Iterator<Item = &'a Worker>,
+    schedule: &Schedule,
+) -> usize {
+    let eligible = workers.filter(|worker| worker.is_eligible(schedule));
+    eligible.map(|worker| worker.name.as_str()).collect_tree::<BTreeSet<_>>().len()
 }
 
 impl ComponentContext<'_> {
@@ -119,7 +129,16 @@ impl OrchestratorState {
             has_generated_name,
             client,
             prefixes,
+            is_superseded: false,
         };
+        if is_new {
+            // A restart looks like a second process with the same name. The earlier ones show
+            // which it is, by reporting their clocks if they are alive.
+            for earlier in self.workers.values_mut().filter(|earlier| earlier.name == name) {
+                earlier.is_superseded = true;
+                cx.wake(earlier.session);
+            }
+        }
         self.workers.insert(session.0, worker);
         if is_returning {
             self.restore_watermarks(&name);
@@ -137,26 +156,41 @@ impl OrchestratorState {
         OrchOutcome::Done
     }
 
-    /// Removes the workers and clock reports of the given sessions. Cluster time is not recomputed
-    /// until the next clock report, so a quick node restart does not shift it.
+    /// Notes that a worker is alive, although a later process has registered under its name.
+    pub(super) fn confirm_worker(&mut self, session: SessionId) {
+        if let Some(worker) = self.workers.get_mut(&session.0)
+            && std::mem::take(&mut worker.is_superseded)
+        {
+            self.touch_common();
+        }
+    }
+
+    /// Removes the workers and clock reports of the given sessions.
     pub(super) fn remove_sessions(
         &mut self,
         sessions: &[SessionId],
         cx: &mut ComponentContext<'_>,
     ) {
-        let mut generated_names = Vec::new();
+        let mut departed = Vec::new();
         for session in sessions {
             let worker = self.workers.remove(&session.0);
             if self.time.reports.remove(&session.0).is_some() || worker.is_some() {
                 self.touch_common();
             }
-            generated_names.extend(worker.filter(|w| w.has_generated_name).map(|w| w.name));
+            departed.extend(worker);
         }
-        generated_names.retain(|name| self.workers.values().all(|worker| worker.name != *name));
-        for name in &generated_names {
-            self.first_seen.remove(name);
+        departed.iter().for_each(|worker| self.reassign_listings(worker.session, cx));
+        let mut changed_names = Vec::new();
+        for Worker { name, has_generated_name, .. } in departed {
+            if self.workers.values().any(|worker| worker.name == name) {
+                // The remaining processes may have other labels.
+                changed_names.push(name);
+            } else if has_generated_name {
+                self.first_seen.remove(&name);
+                changed_names.push(name);
+            }
         }
-        self.forget_excluded(&generated_names, cx);
+        self.forget_excluded(&changed_names, cx);
     }
 
     pub(super) fn remove_dead_sessions(&mut self, cx: &mut ComponentContext<'_>) {

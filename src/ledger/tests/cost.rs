@@ -224,8 +224,13 @@ fn operations() -> Vec<CostRow<Op>> {
             probe::join(vec!["t".into()], BTreeMap::new());
         Component(C::Schedules(OrchOp::Claim(_))) => probe::claim("s", "");
         Component(C::Schedules(OrchOp::Skip { .. })) => probe::skip("s", "");
-        Component(C::Schedules(OrchOp::ListTarget { .. })) =>
-            Op::from(OrchOp::ListTarget { schedule: "s".into(), target: "t".into(), nodes: None });
+        Component(C::Schedules(OrchOp::RequestTargets { .. })) =>
+            Op::from(OrchOp::RequestTargets { schedule: "s".into() });
+        Component(C::Schedules(OrchOp::ListTargets { .. })) => Op::from(OrchOp::ListTargets {
+            schedule: "s".into(), targets: BTreeMap::from([(text(), vec![text()])]),
+        });
+        Component(C::Schedules(OrchOp::FailListing { .. })) =>
+            Op::from(OrchOp::FailListing { schedule: "s".into(), reason: text() });
         Component(C::Schedules(OrchOp::Trigger { .. })) =>
             Op::from(probe::trigger("t", "", "", None));
         Component(C::Schedules(OrchOp::Assign { .. })) => Op::from(OrchOp::Assign {

@@ -15,6 +15,7 @@
 
 mod backlog;
 pub mod dag;
+mod listing;
 pub mod misfire;
 pub mod parse;
 pub mod place;
@@ -32,14 +33,13 @@ use crate::ledger::schedules::{
 };
 
 use self::backlog::{AvailableCapacity, ProposalBacklog};
-use self::proposals::{
-    CachedSchedule, RunProposal, ScheduleProposals, TargetLookup, UNAVAILABLE_POLL_MS,
-    schedule_proposals,
-};
+use self::proposals::{CachedSchedule, RunProposal, ScheduleProposals, schedule_proposals};
 
 /// Backoff before retrying a rejected proposal, in ms. A change to the proposal's schedule cancels
 /// the backoff.
 const REJECTION_BACKOFF_MS: i64 = 250;
+/// The same for a proposal that lacked a worker or a budget.
+const UNAVAILABLE_POLL_MS: i64 = 1_000;
 /// Maximum number of proposals per planning round, and thereby in flight.
 const MAX_PROPOSALS_PER_ROUND: usize = 64;
 /// Maximum number of schedules evaluated per planning round.
@@ -133,13 +133,13 @@ impl Planner {
             let id = cached.definition.id.clone();
             let old = self.schedules.remove(&id);
             self.unindex_runs(old.as_ref());
-            let (calendar, waiting_since) = match old {
-                Some(old) => {
-                    ((old.revision == cached.revision).then_some(old.calendar), old.waiting_since)
+            let mut calendar = None;
+            if let Some(old) = old {
+                cached.waiting_since = old.waiting_since;
+                if old.revision == cached.revision {
+                    (calendar, cached.listing_timer) = (Some(old.calendar), old.listing_timer);
                 }
-                None => (None, BTreeMap::new()),
-            };
-            cached.waiting_since = waiting_since;
+            }
             // The definition may come from a node with different time zone data, so parsing it may
             // fail on this node. The schedule's ticks then wait for a driver that can parse the
             // definition.
@@ -174,13 +174,6 @@ impl Planner {
         }
     }
 
-    /// Marks a schedule for evaluation in the next planning round.
-    pub fn invalidate(&mut self, id: &str) {
-        if self.schedules.contains_key(id) {
-            self.set_timer(id, i64::MIN);
-        }
-    }
-
     /// Sets a schedule's next evaluation time to `at`, unless an earlier time is already set.
     fn set_timer(&mut self, id: &str, at: i64) {
         if let Some(before) = self.timer_index.get(id).copied() {
@@ -195,7 +188,7 @@ impl Planner {
 
     /// Runs a planning round. `wall_ms` is the caller's wall clock, in Unix ms. `local_ms` must
     /// come from the same clock as in [`Planner::apply`].
-    pub fn plan(&mut self, wall_ms: i64, local_ms: u64, target_lookup: TargetLookup<'_>) -> Plan {
+    pub fn plan(&mut self, wall_ms: i64, local_ms: u64) -> Plan {
         let now_ms = self.now_ms(wall_ms);
         let mut capacity = AvailableCapacity::new(
             std::mem::take(&mut self.workers),
@@ -217,8 +210,7 @@ impl Planner {
                 if !seen.insert(id.clone()) {
                     continue;
                 }
-                let evaluated =
-                    self.evaluate(&id, &capacity.workers, (now_ms, local_ms), target_lookup);
+                let evaluated = self.evaluate(&id, &capacity.workers, (now_ms, local_ms));
                 if let Some(check_ms) = evaluated.next_check_ms {
                     self.set_timer(&id, check_ms.max(now_ms + 1));
                 }
@@ -249,6 +241,13 @@ impl Planner {
             }
         }
         self.workers = capacity.workers;
+        for op in &ops {
+            if let OrchOp::RequestTargets { schedule } = op
+                && let Some(cached) = self.schedules.get_mut(schedule)
+            {
+                cached.listing_timer.on_asked(local_ms);
+            }
+        }
         let starts = self.backlog.waits_for_next_round().then_some(now_ms);
         Plan {
             ops,
@@ -271,18 +270,12 @@ impl Planner {
 
     /// Recomputes a schedule's proposals and next evaluation time, discarding its blocked
     /// proposals.
-    fn evaluate(
-        &mut self,
-        id: &str,
-        workers: &[Worker],
-        now: (i64, u64),
-        target_lookup: TargetLookup<'_>,
-    ) -> ScheduleProposals {
+    fn evaluate(&mut self, id: &str, workers: &[Worker], now: (i64, u64)) -> ScheduleProposals {
         self.backlog.remove(id);
         let global_pause_ms = self.paused.as_ref().map(|p| p.until_ms);
         self.schedules
             .get_mut(id)
-            .map(|cached| schedule_proposals(cached, workers, global_pause_ms, now, target_lookup))
+            .map(|cached| schedule_proposals(cached, workers, global_pause_ms, now))
             .unwrap_or_default()
     }
 
@@ -291,7 +284,7 @@ impl Planner {
         match op {
             OrchOp::Claim(claim) => Some(claim.schedule.clone()),
             OrchOp::Assign { run, .. } => self.run_schedules.get(run).cloned(),
-            OrchOp::Skip { schedule, .. } | OrchOp::ListTarget { schedule, .. } => {
+            OrchOp::Skip { schedule, .. } | OrchOp::RequestTargets { schedule } => {
                 Some(schedule.clone())
             }
             _ => None,
@@ -303,7 +296,11 @@ impl Planner {
     fn back_off(&mut self, op: &OrchOp, now_ms: i64, backoff_ms: i64) -> Option<String> {
         let id = self.schedule_id_of(op)?;
         self.backlog.remove(&id);
-        self.schedules.get_mut(&id)?.backoff_until_ms = now_ms + backoff_ms;
+        let cached = self.schedules.get_mut(&id)?;
+        cached.backoff_until_ms = now_ms + backoff_ms;
+        if let OrchOp::RequestTargets { .. } = op {
+            cached.listing_timer.on_lost();
+        }
         self.set_timer(&id, now_ms + backoff_ms);
         Some(id)
     }
@@ -356,13 +353,8 @@ impl Planner {
                 cached.waiting_since.remove(&claim.target);
                 self.pending_assignments.push((id, cached.definition.clone(), claim.worker));
             }
-            OrchOp::Assign { run, worker, .. } => {
-                let definition = cached
-                    .runs
-                    .iter()
-                    .find(|r| r.run == *run)
-                    .map_or(&cached.definition, |r| &r.definition);
-                self.pending_assignments.push((id, definition.clone(), *worker));
+            OrchOp::Assign { worker, .. } => {
+                self.pending_assignments.push((id, cached.definition.clone(), *worker));
             }
             _ => {}
         }

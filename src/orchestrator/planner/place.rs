@@ -1,7 +1,9 @@
 //! Run placement: chooses the worker for a run.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
+use crate::base::SessionId;
 use crate::ledger::schedules::calendar::hash;
 use crate::ledger::schedules::{PlacementPolicy, Schedule, Worker};
 
@@ -16,14 +18,19 @@ pub struct PlacementRequest<'a> {
     pub allowed_nodes: Option<&'a [String]>,
     /// The workers that have declined or lost this run, the most recent one last. They come after
     /// all others, and take turns. A dead worker stays registered until its session expires.
-    pub tried_nodes: &'a [String],
+    pub tried_workers: &'a [SessionId],
+    /// Whether those workers must wait before they get the run again.
+    pub is_delayed: bool,
 }
 
 impl PlacementRequest<'_> {
     /// Returns whether the worker is eligible for the run, ignoring capacity.
     pub fn is_eligible(&self, worker: &Worker) -> bool {
+        // A superseded worker is probably dead, and would hold the run for longer than the delay.
+        let is_last_resort = worker.is_superseded || self.tried_workers.contains(&worker.session);
         worker.is_eligible(self.schedule)
             && self.allowed_nodes.is_none_or(|names| names.contains(&worker.name))
+            && !(self.is_delayed && is_last_resort)
     }
 }
 
@@ -35,6 +42,9 @@ impl PlacementRequest<'_> {
 /// does not depend on the other workers, so a schedule's runs stay on the same worker, and removing
 /// a worker moves only that worker's runs. With [`PlacementPolicy::LeastLoaded`], the lowest load
 /// wins and the score breaks ties.
+///
+/// A worker that restarts keeps its name, and so its runs. Processes that share a name are told
+/// apart by their sessions.
 pub fn place(
     workers: &[Worker],
     request: &PlacementRequest<'_>,
@@ -46,17 +56,22 @@ pub fn place(
     let effective_load = |load: u32| {
         if request.schedule.placement == PlacementPolicy::LeastLoaded { load } else { 0 }
     };
-    // A restarted worker may be registered twice. Prefer the newer session, which is the live one.
+    let mut processes: BTreeMap<&str, usize> = BTreeMap::new();
+    for worker in workers.iter().filter(|w| !w.is_superseded && !w.is_draining) {
+        *processes.entry(&worker.name).or_default() += 1;
+    }
     let score = |w: &Worker| {
-        (
-            hash(&[request.schedule.id.as_bytes(), request.target.as_bytes(), w.name.as_bytes()]),
-            w.session,
-        )
+        let (id, target, name) = (request.schedule.id.as_bytes(), request.target, &w.name);
+        if processes.get(name.as_str()).is_some_and(|count| *count > 1) {
+            hash(&[id, target.as_bytes(), name.as_bytes(), &w.session.0.to_le_bytes()])
+        } else {
+            hash(&[id, target.as_bytes(), name.as_bytes()])
+        }
     };
     eligible
         .max_by_key(|(_, w, load)| {
-            let tried = request.tried_nodes.iter().position(|name| *name == w.name);
-            (Reverse(tried), Reverse(effective_load(*load)), score(w))
+            let tried = request.tried_workers.iter().position(|tried| *tried == w.session);
+            (!w.is_superseded, Reverse(tried), Reverse(effective_load(*load)), score(w))
         })
         .map(|(at, ..)| at)
 }
@@ -64,7 +79,6 @@ pub fn place(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::SessionId;
     use crate::ledger::schedules::Task;
 
     #[test]
@@ -83,6 +97,7 @@ mod tests {
             has_generated_name: false,
             client: None,
             prefixes: vec![String::new()],
+            is_superseded: false,
         };
         let all: Vec<Worker> = (1..=5).map(worker).collect();
         let schedule = |n: u32| Schedule {
@@ -94,8 +109,13 @@ mod tests {
                   s: &Schedule,
                   allowed_nodes: Option<&[String]>,
                   failed_worker: Option<SessionId>| {
-            let tried_nodes = &Vec::from_iter(failed_worker.map(|id| format!("node{}", id.0)));
-            let request = PlacementRequest { schedule: s, target: "", allowed_nodes, tried_nodes };
+            let request = PlacementRequest {
+                schedule: s,
+                target: "",
+                allowed_nodes,
+                tried_workers: failed_worker.as_slice(),
+                is_delayed: false,
+            };
             place(workers, &request, |_| Some(0)).map(|at| workers[at].session)
         };
         let mut counts = [0; 6];
@@ -122,7 +142,8 @@ mod tests {
             schedule: &schedule(0),
             target: "",
             allowed_nodes: None,
-            tried_nodes: &[],
+            tried_workers: &[],
+            is_delayed: false,
         };
         assert_eq!(
             place(&all, &request, |at| (Some(at) != full).then_some(0)).map(|at| all[at].session),

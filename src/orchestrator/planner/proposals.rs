@@ -6,25 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::base::{CollectTree, SessionId};
+use crate::base::SessionId;
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
-    Claim, NAME_MAX, OrchOp, OverlapPolicy, Pause, RunScope, RunSummary, Schedule, ScheduleSummary,
-    SkipReason, TARGET_NODES_MAX, TargetRecord, WindowStatus, Worker, count_early,
+    Claim, OrchOp, OverlapPolicy, Pause, RunScope, RunSummary, Schedule, ScheduleSummary,
+    SkipReason, TargetListing, TargetRecord, WindowStatus, Worker, count_early,
+    count_eligible_nodes,
 };
 
+use super::listing::ListingTimer;
 use super::misfire::due_ticks;
 use super::place::PlacementRequest;
 
-/// Poll interval for a schedule that is waiting for nodes, targets or workers, in ms.
-pub(crate) const UNAVAILABLE_POLL_MS: i64 = 1_000;
 /// Placeholder for the worker until one is chosen.
 const UNASSIGNED: SessionId = SessionId(0);
-
-/// Looks up a schedule's targets, each with the names of its nodes. Returns `None` if the targets
-/// are not known yet. Once they are known, the caller must call
-/// [`super::Planner::invalidate`].
-pub type TargetLookup<'a> = &'a dyn Fn(&Schedule) -> Option<Vec<(String, Vec<String>)>>;
 
 /// The parts of a run that planning needs.
 #[derive(Clone, Debug)]
@@ -36,9 +31,7 @@ pub(crate) struct CachedRun {
     manual: bool,
     force: bool,
     since: u64,
-    tried_nodes: Vec<String>,
-    /// The definition against which the ledger validates the run.
-    pub definition: Arc<Schedule>,
+    tried_workers: Vec<SessionId>,
 }
 
 /// The parts of a schedule that planning needs.
@@ -53,6 +46,8 @@ pub(crate) struct CachedSchedule {
     /// not start again when their time comes.
     early: BTreeMap<String, BTreeSet<i64>>,
     targets: BTreeMap<String, TargetRecord>,
+    listing: TargetListing,
+    pub listing_timer: ListingTimer,
     /// The active runs, sorted by target and ID.
     pub runs: Vec<CachedRun>,
     pub calendar: Option<Arc<Calendar>>,
@@ -68,19 +63,14 @@ impl CachedSchedule {
     /// `clock_ms` is the ledger clock in the summary, and `local_ms` the local clock at its
     /// arrival.
     pub fn new(summary: ScheduleSummary, clock_ms: u64, local_ms: u64) -> CachedSchedule {
-        let cache = |run: RunSummary| {
-            let earlier =
-                run.definition.and_then(|at| summary.earlier_definitions.get(at as usize));
-            CachedRun {
-                run: run.id,
-                target: run.target,
-                due_at: run.due_at.map(|at| local_ms + at.saturating_sub(clock_ms)),
-                manual: run.manual,
-                force: run.force,
-                since: local_ms.saturating_sub(clock_ms.saturating_sub(run.since)),
-                tried_nodes: run.tried_nodes,
-                definition: earlier.unwrap_or(&summary.definition).clone(),
-            }
+        let cache = |run: RunSummary| CachedRun {
+            run: run.id,
+            target: run.target,
+            due_at: run.due_at.map(|at| local_ms + at.saturating_sub(clock_ms)),
+            manual: run.manual,
+            force: run.force,
+            since: local_ms.saturating_sub(clock_ms.saturating_sub(run.since)),
+            tried_workers: run.tried_workers,
         };
         let mut runs = Vec::from_iter(summary.runs.into_iter().map(cache));
         runs.sort_by(|a, b| a.target.cmp(&b.target));
@@ -92,6 +82,8 @@ impl CachedSchedule {
             watermarks: summary.watermarks,
             early: summary.early,
             targets: summary.targets,
+            listing_timer: ListingTimer::new(&summary.listing),
+            listing: summary.listing,
             runs,
             calendar: None,
             backoff_until_ms: i64::MIN,
@@ -117,7 +109,7 @@ impl CachedSchedule {
         };
         let mut limit = if parallel == 0 { usize::MAX } else { parallel };
         if percent != 0 {
-            let eligible = workers.iter().filter(|w| w.is_eligible(&self.definition)).count();
+            let eligible = count_eligible_nodes(workers.iter(), &self.definition);
             limit = limit.min((eligible.saturating_mul(percent) / 100).max(1));
         }
         limit.saturating_sub(self.runs.iter().filter(|r| r.due_at.is_none()).count())
@@ -144,7 +136,9 @@ pub(crate) struct RunProposal {
     pub definition: Arc<Schedule>,
     target: String,
     allowed_nodes: Option<Vec<String>>,
-    tried_nodes: Vec<String>,
+    tried_workers: Vec<SessionId>,
+    /// See [`PlacementRequest::is_delayed`].
+    is_delayed: bool,
     /// True if the tick overlaps an active run of its target. Such a claim needs no worker or
     /// budget, because the ledger only applies the schedule's overlap policy to it.
     pub overlaps: bool,
@@ -160,7 +154,8 @@ impl RunProposal {
             definition: definition.clone(),
             target: target.to_owned(),
             allowed_nodes: None,
-            tried_nodes: Vec::new(),
+            tried_workers: Vec::new(),
+            is_delayed: false,
             overlaps: false,
             op,
         }
@@ -175,7 +170,8 @@ impl RunProposal {
             schedule: &self.definition,
             target: &self.target,
             allowed_nodes: self.allowed_nodes.as_deref(),
-            tried_nodes: &self.tried_nodes,
+            tried_workers: &self.tried_workers,
+            is_delayed: self.is_delayed,
         }
     }
 
@@ -198,6 +194,8 @@ pub(crate) struct ScheduleProposals {
     pub all: Vec<RunProposal>,
     /// Maximum number of these proposals that may start a run now.
     pub slots: usize,
+    /// True if a run waits for a target that does not exist now.
+    lacks_target: bool,
     /// When to re-evaluate the schedule if nothing changes earlier, in Unix ms.
     pub next_check_ms: Option<i64>,
 }
@@ -214,7 +212,6 @@ pub(crate) fn schedule_proposals(
     workers: &[Worker],
     global_pause_ms: Option<i64>,
     (now_ms, local_ms): (i64, u64),
-    target_lookup: TargetLookup<'_>,
 ) -> ScheduleProposals {
     let mut proposals = ScheduleProposals::default();
     let Some(calendar) = cached.calendar.clone() else { return proposals };
@@ -234,19 +231,9 @@ pub(crate) fn schedule_proposals(
     }
     cached.backoff_until_ms = i64::MIN;
     let window = calendar.window_status(now_ms);
-    let Some(targets) = targets(&cached.definition, workers, target_lookup) else {
-        proposals.check_again_at(now_ms + UNAVAILABLE_POLL_MS);
-        return proposals;
-    };
+    let targets = targets(cached, workers);
+    let has_targets = !targets.is_empty();
     proposals.slots = cached.slots(workers);
-    let has_topology = matches!(cached.definition.scope, Some(RunScope::EachTarget { .. }));
-    if has_topology {
-        propose_listings(cached, &targets, &mut proposals);
-        // A target may appear by the next tick.
-        if let Some(next_ms) = calendar.next(now_ms).filter(|_| targets.is_empty()) {
-            proposals.check_again_at(next_ms);
-        }
-    }
     propose_assignments(cached, &targets, workers, (now_ms, local_ms), window, &mut proposals);
     let mut waiting_since = BTreeMap::new();
     if cached.definition.enabled {
@@ -262,18 +249,45 @@ pub(crate) fn schedule_proposals(
         }
     }
     cached.waiting_since = waiting_since;
-    if proposals.all.iter().any(RunProposal::is_start) {
-        if let WindowStatus::Open { until_ms } = window
-            && until_ms != i64::MAX
-        {
-            proposals.check_again_at(until_ms);
+    if proposals.all.iter().any(RunProposal::is_start)
+        && let WindowStatus::Open { until_ms } = window
+        && until_ms != i64::MAX
+    {
+        proposals.check_again_at(until_ms);
+    }
+    if matches!(cached.definition.scope, Some(RunScope::EachTarget { .. }))
+        && workers.iter().any(|worker| worker.is_eligible(&cached.definition))
+    {
+        // A target may appear by the next tick.
+        if let Some(next_ms) = calendar.next(now_ms).filter(|_| !has_targets) {
+            proposals.check_again_at(next_ms);
         }
-        // Nothing announces that a waiting target has moved to other nodes, so poll.
-        if has_topology {
-            proposals.check_again_at(now_ms + UNAVAILABLE_POLL_MS);
-        }
+        propose_listing(cached, &calendar, (now_ms, local_ms), &mut proposals);
     }
     proposals
+}
+
+/// Requests the schedule's targets if the known ones are too old for `proposals`, and withholds
+/// those until the answer has come.
+fn propose_listing(
+    cached: &mut CachedSchedule,
+    calendar: &Calendar,
+    (now_ms, local_ms): (i64, u64),
+    proposals: &mut ScheduleProposals,
+) {
+    let has_work = proposals.lacks_target || proposals.all.iter().any(RunProposal::is_start);
+    let calendar = cached.definition.enabled.then_some(calendar);
+    let step = cached.listing_timer.poll(&cached.listing, calendar, has_work, (now_ms, local_ms));
+    if step.must_wait {
+        proposals.all.clear();
+    }
+    if step.must_ask {
+        let op = OrchOp::RequestTargets { schedule: cached.definition.id.clone() };
+        proposals.all.push(RunProposal::without_worker(&cached.definition, "", i64::MIN, op));
+    }
+    if let Some(next_ms) = step.next_ms {
+        proposals.check_again_at(now_ms + next_ms as i64);
+    }
 }
 
 /// Proposes assignments for waiting runs: lost, postponed and manual runs, and runs created from
@@ -303,37 +317,18 @@ fn propose_assignments(
         // A run bound to a target must wait until that target is available again.
         let target = targets.iter().find(|t| t.name == run.target);
         if target.is_none() && !run.target.is_empty() {
-            proposals.check_again_at(now_ms + UNAVAILABLE_POLL_MS);
+            proposals.lacks_target = true;
             continue;
         }
-        let mut allowed_nodes = target.and_then(|t| t.allowed_nodes.clone());
-        if due_at > local_ms {
-            proposals.check_again_at(now_ms + (due_at - local_ms) as i64);
-            // The delay applies only to the workers that have had the run.
-            let eligible = workers.iter().filter(|worker| worker.is_eligible(&run.definition));
-            let mut untried = Vec::from_iter(eligible.map(|worker| worker.name.clone()));
-            untried.retain(|name| {
-                !run.tried_nodes.contains(name)
-                    && allowed_nodes.as_ref().is_none_or(|nodes| nodes.contains(name))
-            });
-            if untried.is_empty() {
-                continue;
-            }
-            allowed_nodes = Some(untried);
-        }
-        let busy = busy.entry(&run.target).or_default();
-        if *busy >= max_concurrent_runs(&run.definition) {
-            continue;
-        }
-        *busy += 1;
         let at_ms = now_ms - local_ms.saturating_sub(run.since) as i64;
-        proposals.all.push(RunProposal {
+        let proposal = RunProposal {
             rank: cached.rank(&run.target, at_ms),
             at_ms,
-            definition: run.definition.clone(),
+            definition: cached.definition.clone(),
             target: run.target.clone(),
-            allowed_nodes,
-            tried_nodes: run.tried_nodes.clone(),
+            allowed_nodes: target.and_then(|target| target.allowed_nodes.clone()),
+            tried_workers: run.tried_workers.clone(),
+            is_delayed: due_at > local_ms,
             overlaps: false,
             op: OrchOp::Assign {
                 run: run.run,
@@ -342,7 +337,18 @@ fn propose_assignments(
                 now_ms,
                 window,
             },
-        });
+        };
+        if proposal.is_delayed {
+            proposals.check_again_at(now_ms + (due_at - local_ms) as i64);
+            if !workers.iter().any(|worker| proposal.placement_request().is_eligible(worker)) {
+                continue;
+            }
+        }
+        let busy = busy.entry(&run.target).or_default();
+        if *busy < max_concurrent_runs(&cached.definition) {
+            *busy += 1;
+            proposals.all.push(proposal);
+        }
     }
 }
 
@@ -443,7 +449,8 @@ fn propose_ticks(
         definition: definition.clone(),
         target: target.name.clone(),
         allowed_nodes: target.allowed_nodes,
-        tried_nodes: Vec::new(),
+        tried_workers: Vec::new(),
+        is_delayed: false,
         overlaps,
         op: OrchOp::Claim(Box::new(claim)),
     });
@@ -455,40 +462,15 @@ fn max_concurrent_runs(definition: &Schedule) -> usize {
     if let OverlapPolicy::Allow(n) = definition.overlap { n as usize } else { 1 }
 }
 
-/// Proposes to record each change of the topology, which only the driver knows.
-fn propose_listings(
-    cached: &CachedSchedule,
-    targets: &[ScheduleTarget],
-    proposals: &mut ScheduleProposals,
-) {
-    let mut listed: BTreeMap<&str, Option<Vec<String>>> =
-        cached.targets.keys().map(|name| (name.as_str(), None)).collect_tree();
-    for target in targets {
-        let nodes = target.allowed_nodes.iter().flatten().filter(|node| node.len() <= NAME_MAX);
-        let nodes = BTreeSet::from_iter(nodes).into_iter().take(TARGET_NODES_MAX);
-        listed.insert(&target.name, Some(nodes.cloned().collect()));
-    }
-    for (name, nodes) in listed {
-        if nodes.is_none() || cached.targets.get(name).is_none_or(|known| known.nodes != nodes) {
-            let schedule = cached.definition.id.clone();
-            let op = OrchOp::ListTarget { schedule, target: name.to_owned(), nodes };
-            proposals.all.push(RunProposal::without_worker(&cached.definition, name, i64::MIN, op));
-        }
-    }
-}
-
 struct ScheduleTarget {
     name: String,
     allowed_nodes: Option<Vec<String>>,
     since_ms: i64,
 }
 
-fn targets(
-    definition: &Schedule,
-    workers: &[Worker],
-    target_lookup: TargetLookup<'_>,
-) -> Option<Vec<ScheduleTarget>> {
-    Some(match definition.scope {
+fn targets(cached: &CachedSchedule, workers: &[Worker]) -> Vec<ScheduleTarget> {
+    let definition = &cached.definition;
+    match definition.scope {
         Some(RunScope::EachNode { .. }) => {
             let mut nodes: BTreeMap<&str, i64> = BTreeMap::new();
             for worker in workers.iter().filter(|w| w.is_eligible(definition)) {
@@ -501,16 +483,16 @@ fn targets(
             };
             nodes.into_iter().map(target).collect()
         }
-        Some(RunScope::EachTarget { .. }) => target_lookup(definition)?
-            .into_iter()
-            .map(|(name, nodes)| ScheduleTarget {
-                name,
-                allowed_nodes: Some(nodes),
+        Some(RunScope::EachTarget { .. }) => {
+            let target = |(name, nodes): (&String, &Vec<String>)| ScheduleTarget {
+                name: name.clone(),
+                allowed_nodes: Some(nodes.clone()),
                 since_ms: i64::MIN,
-            })
-            .collect(),
+            };
+            cached.listing.targets.iter().flatten().map(target).collect()
+        }
         Some(RunScope::Singleton) | None => {
             vec![ScheduleTarget { name: String::new(), allowed_nodes: None, since_ms: i64::MIN }]
         }
-    })
+    }
 }

@@ -144,7 +144,6 @@ impl Orchestrator {
 
     fn write(&self, schedule: &Schedule, expected: Option<u64>) -> Result<u64> {
         let core = self.core()?;
-        core.refresh_report();
         let op = OrchOp::Define {
             schedule: Box::new(schedule.clone()),
             expected,
@@ -168,7 +167,8 @@ impl Orchestrator {
         self.put(&parse::schedule(json)?, expected)
     }
 
-    /// Removes a schedule and its history, and cancels its runs.
+    /// Removes a schedule and its history, and cancels its runs. As after [`Orchestrator::cancel`],
+    /// a run keeps its budgets until its handlers have stopped.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if the schedule does not exist; [`Status::Conflict`] as for

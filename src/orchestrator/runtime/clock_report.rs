@@ -1,11 +1,10 @@
 //! Reports this node's wall clock to the ledger and estimates cluster time locally.
 //!
-//! Schedules follow cluster time. The ledger stores each report as an offset from the *ledger
-//! clock*, its own monotonic clock, which stalls while there is no Raft leader. BOOTTIME below is
-//! the local `CLOCK_BOOTTIME`, which never steps. A node reports again when its session changes,
-//! when its wall clock steps or drifts, and when the ledger clock has stalled. If its clock is more
-//! than `MAX_SKEW_MS` from cluster time, the node corrects its readings by the difference. When the
-//! time is uncertain, the node uses the earlier time: a late tick is safer than an early one.
+//! Schedules follow cluster time, which the members' clocks decide. The outcome of a report says
+//! what time that is. If this node's clock is more than `MAX_SKEW_MS` from it, the node corrects
+//! its readings by the difference. When the time is uncertain, the node uses the earlier time: a
+//! late tick is safer than an early one. BOOTTIME below is the local `CLOCK_BOOTTIME`, which never
+//! steps.
 
 use std::sync::Arc;
 
@@ -13,65 +12,40 @@ use super::OrchestratorCore;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Result, SessionId};
-use crate::ledger::schedules::{MAX_SKEW_MS, OrchOp, OrchOutcome, WorkerView};
-use crate::ledger::{ClockPeriod, LedgerReading};
+use crate::ledger::schedules::{MAX_SKEW_MS, OrchOp, OrchOutcome};
 
-/// Wall clock drift that triggers a new report, in ms.
+/// A step of the wall clock by more than this triggers a new report, in ms.
 const MAX_DRIFT_MS: u64 = 1_000;
-/// A new report is sent once the ledger clock has lost this many ms against the wall clock since
-/// the last report. The ledger clock loses time because it stalls without a Raft leader.
-const MAX_LEDGER_LAG_MS: i64 = 3_000;
-/// Report interval for a clock that is far from cluster time, in ms. Such a clock may in fact be
-/// right, and the nodes that determined the median may have left. The ledger recomputes the median
-/// only when it receives a report.
-const SKEWED_REPORT_INTERVAL_MS: u64 = 10_000;
+/// Interval between reports, in ms. Nothing announces that the members' clocks were corrected.
+const REPORT_INTERVAL_MS: i64 = 10_000;
+/// Interval between reports that fail, in ms.
+const RETRY_INTERVAL_MS: i64 = 500;
 
 /// State of this node's clock reporting.
 #[derive(Default)]
 pub(super) struct WallClockReport {
-    /// Session of the last confirmed report. A report is *confirmed* once this node has read it
-    /// back from the ledger.
+    /// Session of the last report that was answered.
     confirmed_session: SessionId,
     /// Wall clock minus BOOTTIME at that report, in ms. A change reveals a clock step or drift.
     base_ms: i64,
-    /// A report takes time to reach the ledger, which makes the sender's clock appear behind. This
-    /// is an upper bound on that error for the last confirmed report, in ms.
-    latency_ms: i64,
     /// How far this node's clock is ahead of cluster time, in ms; 0 if within `MAX_SKEW_MS`.
     /// The value is deliberately overestimated, so that ticks start late rather than early.
     ahead_ms: i64,
-    /// The period of the ledger clock in which the last confirmed report was made; `None` while a
-    /// newer report is in flight. A *period* is a span in which the ledger clock runs without
-    /// stalling. During a stall, wall clocks advance and the ledger clock does not, so reports made
-    /// afterwards have larger offsets. Compared with those reports, this node's older report would
-    /// make its clock appear behind. `ahead_ms` is therefore updated only while this period lasts.
-    period: Option<ClockPeriod>,
-    /// An acknowledged report that has not been read back yet.
-    acked: Option<AckedReport>,
-    /// True from an acknowledgement until the next read begins.
-    needs_read: bool,
-    /// When the last acknowledgement arrived, in BOOTTIME ms.
-    acked_ms: u64,
-    /// When the last report was sent, in BOOTTIME ms.
-    sent_ms: u64,
-    /// The last observed reading of the ledger clock.
-    ledger_clock: LedgerReading,
-    /// Sequence number of the last report.
-    last_seq: u64,
-    /// True while the last report is in flight.
-    in_flight: bool,
+    /// When that report was sent, in BOOTTIME ms.
+    sent_ms: i64,
+    /// The earliest time of the next report, in BOOTTIME ms.
+    retry_ms: i64,
+    is_in_flight: bool,
 }
 
-/// A report that the ledger has acknowledged.
-struct AckedReport {
-    seq: u64,
+/// A report that has been sent.
+#[derive(Clone, Copy)]
+struct SentReport {
+    session: SessionId,
     /// This node's wall clock in the report, in Unix ms.
     wall_ms: i64,
     /// When the report was sent, in BOOTTIME ms.
     local_ms: i64,
-    /// A clock period from before the report was sent. If the period is still the same afterwards,
-    /// the report was applied within that period.
-    period: ClockPeriod,
 }
 
 impl OrchestratorCore {
@@ -104,101 +78,25 @@ impl OrchestratorCore {
         i64::try_from(self.now().boottime_ns / NS_PER_MS).unwrap_or(i64::MAX)
     }
 
-    /// Returns whether a report has been acknowledged since the last call.
-    pub(super) fn take_report_ack(&self) -> bool {
-        std::mem::take(&mut lock(&self.clock_report).needs_read)
-    }
-
-    /// Reports this node's wall clock to the ledger if `view` shows that a report is due. The read
-    /// of `view` began at `read_ms` (BOOTTIME).
-    pub(super) fn report_time_if_due(
-        self: &Arc<Self>,
-        session: SessionId,
-        view: &WorkerView,
-        read_ms: u64,
-    ) {
-        if self.is_closed() {
+    /// Reports this node's wall clock if that is due, or if the ledger has asked for it. Does not
+    /// wait for the response.
+    pub(super) fn report_time_if_due(self: &Arc<Self>, is_asked: bool) {
+        let (session, wall_ms, local_ms) = (self.session.id(), self.wall_ms(), self.uptime_ms());
+        if self.is_closed() || session == SessionId::default() {
             return;
         }
-        let (clock, stored) =
-            (LedgerReading { now_ms: view.clock_ms, period: view.period }, view.offsets);
-        let (wall_ms, local_ms) = (self.wall_ms(), self.uptime_ms());
-        let base_ms = wall_ms.saturating_sub(local_ms);
-        let due = {
-            let mut reporting = lock(&self.clock_report);
-            let waited_ms = (local_ms as u64).saturating_sub(reporting.sent_ms);
-            if let Some(acked) = reporting.acked.take().filter(|acked| acked.period == clock.period)
-            {
-                let latency_ms = waited_ms as i64 + 1;
-                // The view may still hold a report from an earlier `ClockPeriod`, whose offset is
-                // too small because the ledger clock has stalled since. Accept the stored offset
-                // only if the acknowledged report could have produced it.
-                let latest_ms = (clock.now_ms as i64).saturating_add(latency_ms);
-                if stored.is_some_and(|stored| {
-                    acked.wall_ms.saturating_sub(stored.ledger_ms) <= latest_ms
-                }) {
-                    (reporting.confirmed_session, reporting.base_ms) =
-                        (session, acked.wall_ms - acked.local_ms);
-                    (reporting.latency_ms, reporting.period) = (2 * latency_ms, Some(acked.period));
-                } else if read_ms <= reporting.acked_ms + MAX_DRIFT_MS {
-                    reporting.acked = Some(acked);
-                }
+        {
+            let mut last = lock(&self.clock_report);
+            let is_due = is_asked
+                || last.confirmed_session != session
+                || wall_ms.abs_diff(local_ms.saturating_add(last.base_ms)) > MAX_DRIFT_MS
+                || local_ms >= last.sent_ms + REPORT_INTERVAL_MS;
+            if !is_due || last.is_in_flight || local_ms < last.retry_ms {
+                return;
             }
-            let has_advanced = clock.now_ms > reporting.ledger_clock.now_ms;
-            reporting.ledger_clock = clock;
-            let is_current = reporting.confirmed_session == session
-                && reporting.period == Some(clock.period)
-                && stored.is_some();
-            let mut due = !is_current && reporting.acked.is_none();
-            if let Some(stored) = stored.filter(|_| is_current) {
-                let ahead_ms = stored.cluster_ms.unwrap_or(0);
-                let is_skewed = ahead_ms.abs() > MAX_SKEW_MS;
-                reporting.ahead_ms = if is_skewed { ahead_ms + reporting.latency_ms } else { 0 };
-                // A slow read must not look like a stall.
-                let read_wall_ms = base_ms.saturating_add(read_ms as i64);
-                let behind_ms = read_wall_ms
-                    .saturating_sub(clock.now_ms as i64)
-                    .saturating_sub(stored.ledger_ms);
-                due |= base_ms.abs_diff(reporting.base_ms) > MAX_DRIFT_MS;
-                due |= has_advanced && behind_ms > MAX_LEDGER_LAG_MS && waited_ms > MAX_DRIFT_MS;
-                due |= reporting.ahead_ms != 0 && waited_ms > SKEWED_REPORT_INTERVAL_MS;
-            }
-            due && !reporting.in_flight
-        };
-        if due {
-            self.report_time();
+            last.is_in_flight = true;
         }
-    }
-
-    /// Reports the clock before a schedule is written, because cluster time stalls while the ledger
-    /// is shut down. Without a fresh report, the schedule would get a creation time in the past.
-    /// All fire times between that time and now would then be due immediately.
-    pub(super) fn refresh_report(self: &Arc<Self>) {
-        let reporting = lock(&self.clock_report);
-        let age_ms = (self.uptime_ms() as u64).saturating_sub(reporting.sent_ms);
-        let is_fresh = reporting.last_seq > 0 && age_ms < MAX_DRIFT_MS;
-        drop(reporting);
-        // Each report supersedes the last, so a stream of them would never be confirmed.
-        if !is_fresh {
-            self.report_time();
-        }
-    }
-
-    /// Sends a clock report without waiting for the response.
-    fn report_time(self: &Arc<Self>) {
-        let session = self.session.id();
-        if !self.is_worker() || session.0 == 0 {
-            return;
-        }
-        let (wall_ms, local_ms) = (self.wall_ms(), self.uptime_ms());
-        let (seq, period) = {
-            let mut reporting = lock(&self.clock_report);
-            (reporting.period, reporting.acked) = (None, None);
-            (reporting.in_flight, reporting.sent_ms) = (true, local_ms as u64);
-            reporting.last_seq += 1;
-            (reporting.last_seq, reporting.ledger_clock.period)
-        };
-        let report = AckedReport { seq, wall_ms, local_ms, period };
+        let report = SentReport { session, wall_ms, local_ms };
         self.submit_with_callback(
             session,
             OrchOp::Time { now_ms: wall_ms },
@@ -206,33 +104,27 @@ impl OrchestratorCore {
         );
     }
 
-    fn on_report_response(self: &Arc<Self>, report: AckedReport, response: Result<OrchOutcome>) {
-        let mut reporting = lock(&self.clock_report);
-        if report.seq != reporting.last_seq {
-            return;
-        }
-        reporting.in_flight = false;
-        match response {
-            Ok(OrchOutcome::Done) => {
-                // The next read shows this clock's offset from cluster time.
-                (reporting.acked, reporting.needs_read) = (Some(report), true);
-                reporting.acked_ms = self.uptime_ms() as u64;
-                drop(reporting);
-                self.wake.raise();
+    fn on_report_response(&self, report: SentReport, response: Result<OrchOutcome>) {
+        let now_ms = self.uptime_ms();
+        let mut last = lock(&self.clock_report);
+        last.is_in_flight = false;
+        let Ok(OrchOutcome::Time { cluster_ms }) = response else {
+            last.retry_ms = now_ms + RETRY_INTERVAL_MS;
+            drop(last);
+            if let Err(error) = &response {
+                self.session.context.log_denial(error);
             }
-            Ok(other) => tracing::debug!(
-                node = self.session.name(),
-                ?other,
-                "the ledger rejected this node's clock report"
-            ),
-            Err(error) => {
-                self.session.context.log_denial(&error);
-                tracing::debug!(
-                    node = self.session.name(),
-                    %error,
-                    "cannot report this node's clock"
-                )
-            }
-        }
+            let node = self.session.name();
+            return tracing::debug!(node, ?response, "cannot report this node's clock");
+        };
+        // The ledger has read cluster time at some moment between the report and the response.
+        let least_ms = report.wall_ms.saturating_sub(cluster_ms);
+        let most_ms = least_ms.saturating_add(now_ms - report.local_ms);
+        let is_skewed = least_ms > MAX_SKEW_MS || most_ms < -MAX_SKEW_MS;
+        last.ahead_ms = if is_skewed { most_ms } else { 0 };
+        last.base_ms = report.wall_ms.saturating_sub(report.local_ms);
+        (last.confirmed_session, last.sent_ms) = (report.session, report.local_ms);
+        drop(last);
+        self.wake.raise();
     }
 }

@@ -420,8 +420,7 @@ impl TaskContext {
         let (attempt, task) = (&self.0.attempt, &self.0.attempt.schedule.tasks[self.0.task]);
         match &attempt.params {
             Some(params) => params,
-            None if task.params.is_empty() => &attempt.schedule.params,
-            None => &task.params,
+            None => attempt.schedule.params_of(task),
         }
     }
 
@@ -543,31 +542,54 @@ impl TaskContext {
     /// Throttle changes take effect within a second. Returns false, without completing the sleep,
     /// if the handler must stop.
     pub fn pace(&self, bytes: u64) -> bool {
-        let Ok(core) = self.core() else { return false };
-        let now_ns = core.now().boottime_ns;
-        let worked_ns = now_ns.saturating_sub(self.0.segment_ns.load(Relaxed));
-        self.0.bucket().add(bytes, self.throttle().bytes_per_s, now_ns);
-        let mut slept_ns = 0;
-        while self.stop() == Stop::No {
-            let (throttle, now) = (self.throttle(), core.now().boottime_ns);
-            let intensity = u64::from(throttle.intensity.clamp(1, 1000));
-            let idle_ns =
-                (worked_ns.saturating_mul(1000 - intensity) / intensity).saturating_sub(slept_ns);
-            let sleep_ns = idle_ns.max(self.0.bucket().delay_ns(throttle.bytes_per_s, now));
-            if sleep_ns == 0 {
-                break;
-            }
-            let step_ns = sleep_ns.min(THROTTLE_POLL_NS);
-            self.wait_stop(Duration::from_nanos(step_ns));
-            slept_ns += step_ns;
-            self.0.bucket().drain(throttle.bytes_per_s, now.saturating_add(step_ns));
+        for time in self.pacing(bytes) {
+            self.wait_stop(time);
         }
-        self.0.segment_ns.store(core.now().boottime_ns, Relaxed);
-        self.stop() == Stop::No
+        self.core().is_ok() && self.stop() == Stop::No
+    }
+
+    /// Like [`TaskContext::pace`], for a handler that must not block. The handler sleeps for each
+    /// of the returned times, before it takes the next.
+    pub fn pacing(&self, bytes: u64) -> Pacing {
+        let mut worked_ns = 0;
+        if let Ok(core) = self.core() {
+            let now_ns = core.now().boottime_ns;
+            worked_ns = now_ns.saturating_sub(self.0.segment_ns.load(Relaxed));
+            self.0.bucket().add(bytes, self.throttle().bytes_per_s, now_ns);
+        }
+        Pacing { task: self.clone(), worked_ns, slept_ns: 0 }
     }
 
     /// Completes the try with a result. Only the first call has an effect.
     pub fn finish(&self, result: TaskResult) {
         self.0.finish(result);
+    }
+}
+
+/// The sleeps that follow one unit of work; see [`TaskContext::pacing`].
+#[derive(Debug)]
+pub struct Pacing {
+    task: TaskContext,
+    worked_ns: u64,
+    slept_ns: u64,
+}
+
+impl Iterator for Pacing {
+    type Item = Duration;
+
+    fn next(&mut self) -> Option<Duration> {
+        let task = &self.task;
+        let (now_ns, throttle) = (task.core().ok()?.now().boottime_ns, task.throttle());
+        let intensity = u64::from(throttle.intensity.clamp(1, 1000));
+        let idle_ns = self.worked_ns.saturating_mul(1000 - intensity) / intensity;
+        let delay_ns = task.0.bucket().delay_ns(throttle.bytes_per_s, now_ns);
+        let sleep_ns = idle_ns.saturating_sub(self.slept_ns).max(delay_ns).min(THROTTLE_POLL_NS);
+        if sleep_ns == 0 || task.stop() != Stop::No {
+            task.0.segment_ns.store(now_ns, Relaxed);
+            return None;
+        }
+        self.slept_ns += sleep_ns;
+        task.0.bucket().drain(throttle.bytes_per_s, now_ns.saturating_add(sleep_ns));
+        Some(Duration::from_nanos(sleep_ns))
     }
 }

@@ -9,7 +9,6 @@
 //! blocks.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use super::OrchestratorCore;
 use super::reads::{QueryProgress, WatchedQuery};
@@ -17,15 +16,15 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Result, Token};
 use crate::ledger::schedules::{
-    DRIVER_KEY, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, Schedule, schedules_watch_key,
+    DRIVER_KEY, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, schedules_watch_key,
 };
 use crate::ledger::{ComponentOutcome, Outcome, queries};
 use crate::node::convert::unexpected;
 use crate::node::planner_election::{ElectedPlanner, LOCK_POLL_INTERVAL_NS, Proposal};
 use crate::orchestrator::planner::Planner;
 
-/// If cluster time (the median of the nodes' wall clocks) steps back by more than this many ms, the
-/// driver resets the planner. After a smaller step, the driver waits for the time to catch up.
+/// If cluster time (the median of the members' wall clocks) steps back by more than this many ms,
+/// the driver resets the planner. After a smaller step, the driver waits for the time to catch up.
 const MAX_BACKWARD_STEP_MS: i64 = 1_000;
 
 pub(super) struct ScheduleDriver {
@@ -34,8 +33,6 @@ pub(super) struct ScheduleDriver {
     changes: Option<WatchedQuery>,
     /// Latest time for which the driver has planned, in Unix ms.
     planned_ms: i64,
-    /// Start of the current round, in BOOTTIME ns.
-    now_ns: u64,
 }
 
 impl ScheduleDriver {
@@ -45,9 +42,7 @@ impl ScheduleDriver {
         self.planner.waiting()
     }
 
-    /// Prepares a round that starts at `now_ns` (BOOTTIME).
-    fn begin_round(&mut self, core: &OrchestratorCore, now_ns: u64) {
-        self.now_ns = now_ns;
+    fn begin_round(&mut self, core: &OrchestratorCore) {
         let wall_ms = core.cluster_time_ms();
         if wall_ms < self.planned_ms.saturating_sub(MAX_BACKWARD_STEP_MS) {
             // Time stepped back. The old planner's timers are now in the future, so that planner
@@ -55,9 +50,6 @@ impl ScheduleDriver {
             (self.planner, self.changes) = (Planner::new(), None);
         }
         self.planned_ms = wall_ms;
-        for id in lock(&core.targets).take_completed() {
-            self.planner.invalidate(&id);
-        }
     }
 }
 
@@ -77,8 +69,8 @@ impl ElectedPlanner for ScheduleDriver {
     type Op = OrchOp;
     type Owner = OrchestratorCore;
 
-    fn new(now_ns: u64, _: Token) -> ScheduleDriver {
-        ScheduleDriver { planner: Planner::new(), changes: None, planned_ms: 0, now_ns }
+    fn new(_: u64, _: Token) -> ScheduleDriver {
+        ScheduleDriver { planner: Planner::new(), changes: None, planned_ms: 0 }
     }
 
     fn plan(&mut self, core: &OrchestratorCore) -> Result<(Vec<OrchOp>, Option<u64>)> {
@@ -103,8 +95,7 @@ impl ElectedPlanner for ScheduleDriver {
         let local_ms = core.local_ms();
         let wall_ms = core.cluster_time_ms();
         self.planned_ms = self.planned_ms.max(wall_ms);
-        let targets = |schedule: &Schedule| lock(&core.targets).get(schedule, self.now_ns);
-        let plan = self.planner.plan(wall_ms, local_ms, &targets);
+        let plan = self.planner.plan(wall_ms, local_ms);
         let now_ms = self.planner.now_ms(wall_ms);
         let until_ns = |at_ms: i64| ((at_ms - now_ms).max(0) as u64).saturating_mul(NS_PER_MS);
         Ok((plan.ops, plan.next_ms.map(until_ns)))
@@ -125,7 +116,7 @@ impl ElectedPlanner for ScheduleDriver {
             match response {
                 Ok(response) => {
                     let mut metrics = lock(&core.metrics);
-                    if !matches!(op, OrchOp::ListTarget { .. }) {
+                    if !matches!(op, OrchOp::RequestTargets { .. }) {
                         metrics.record_response(response_label(response));
                     }
                     if let OrchOutcome::Claimed { .. } = response {
@@ -154,18 +145,7 @@ impl ElectedPlanner for ScheduleDriver {
 
 impl OrchestratorCore {
     /// Dispatches the work that is due. Returns the time until the next round, in ns.
-    pub(super) fn drive_step(self: &Arc<Self>) -> u64 {
-        loop {
-            let next = self.drive_round();
-            // The host's topology callback, which lists a schedule's targets, must be called with
-            // no lock held. It is therefore started here, outside `drive_round`.
-            if !self.start_target_lookups() {
-                return next;
-            }
-        }
-    }
-
-    fn drive_round(&self) -> u64 {
+    pub(super) fn drive_step(&self) -> u64 {
         let view = lock(&self.view).as_ref().map(|view| (view.may_drive, view.has_driver));
         let mut election = lock(&self.election);
         // Check under the election mutex. `close` sets the `closed` flag before it takes the mutex
@@ -185,7 +165,7 @@ impl OrchestratorCore {
         if !self.has_reported_clock() {
             return LOCK_POLL_INTERVAL_NS;
         }
-        driver.begin_round(self, now_ns);
+        driver.begin_round(self);
         election.run(self)
     }
 }

@@ -7,131 +7,61 @@
 //! Callbacks run on separate threads with no lock held. If a precondition times out, the run is
 //! postponed. If the topology callback times out, the last known targets stay in use.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
 use super::group_targets::group_targets;
-use super::phase::{CALLBACK_TIMEOUT_NS, HostResult, POSTPONE_MS, RunOutcome};
+use super::phase::{HostResult, POSTPONE_MS, RunOutcome};
 use super::{HostTopology, Orchestrator, OrchestratorCore, Precondition};
-use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
-use crate::base::{CollectTree, Result};
-use crate::ledger::schedules::{AttemptOutcome, NAME_MAX, Schedule, TARGET_RECORDS_MAX};
+use crate::base::{Error, Result, SessionId, Status, tagged};
+use crate::ledger::schedules::{
+    AttemptOutcome, LISTING_BYTES_MAX, NAME_MAX, OrchOp, OrchOutcome, Schedule, TARGET_RECORDS_MAX,
+    TargetNodes, truncate_message,
+};
 
 /// Maximum number of concurrent precondition checks. A hung check keeps counting against this
 /// limit.
 const MAX_CONCURRENT_CHECKS: u32 = 64;
-/// Cache TTL of a target list, in ns. All targets of a tick are planned from the same list.
-const CACHE_TTL_NS: u64 = 1_000 * NS_PER_MS;
-/// Maximum number of schedules in the target cache. Evicted entries are fetched again.
-const MAX_CACHED_SCHEDULES: usize = 4_096;
 
 /// Target names, each with the names of the nodes that hold the target.
 pub type TargetList = Vec<(String, Vec<String>)>;
 
-/// Cached target list of one schedule.
+/// The topology callback, and the ledger's requests for its results.
 #[derive(Default)]
-struct CachedTargets {
-    targets: Option<TargetList>,
-    /// When the last lookup completed, in BOOTTIME ns.
-    completed_ns: Option<u64>,
-    /// When the pending lookup was requested, in BOOTTIME ns.
-    requested_ns: Option<u64>,
-    failure: Option<String>,
-}
-
-/// Cache of the target lists of `each_target` schedules.
-#[derive(Default)]
-pub(super) struct TargetDirectory {
+pub(super) struct TargetLister {
     topology: Option<Arc<HostTopology>>,
-    cache: BTreeMap<String, CachedTargets>,
+    /// The requests for which the callback has yet to be called.
     requested: Vec<Schedule>,
-    /// Schedules to re-plan because their lookup has completed.
-    completed: BTreeSet<String>,
+    /// The IDs of the schedules whose request the ledger has no answer to yet. A callback that
+    /// hangs is thus not called again.
+    in_progress: BTreeSet<String>,
+    /// The IDs of the schedules whose failure has been logged.
+    failing: BTreeSet<String>,
 }
 
-impl TargetDirectory {
-    /// Returns a schedule's targets to the planner, which decides which runs to start. Returns
-    /// `None` if a lookup (a call of the topology callback) must complete first.
-    pub(super) fn get(&mut self, schedule: &Schedule, now_ns: u64) -> Option<TargetList> {
-        if self.cache.len() >= MAX_CACHED_SCHEDULES && !self.cache.contains_key(&schedule.id) {
-            self.cache.retain(|_, cached| cached.requested_ns.is_some());
-        }
-        let cached = self.cache.entry(schedule.id.clone()).or_default();
-        if cached.completed_ns.is_some_and(|at| now_ns.saturating_sub(at) < CACHE_TTL_NS) {
-            return cached.targets.clone();
-        }
-        match cached.requested_ns {
-            Some(since) if now_ns.saturating_sub(since) < CALLBACK_TIMEOUT_NS => None,
-            Some(_) => {
-                cached.failure = Some("the topology callback timed out".to_owned());
-                cached.targets.clone()
-            }
-            None => {
-                cached.requested_ns = Some(now_ns);
-                self.requested.push(schedule.clone());
-                None
+impl TargetLister {
+    pub(super) fn add_requests(&mut self, schedules: Vec<Schedule>) {
+        for schedule in schedules {
+            if self.in_progress.insert(schedule.id.clone()) {
+                self.requested.push(schedule);
             }
         }
     }
-
-    /// Takes the schedules that need re-planning.
-    pub(super) fn take_completed(&mut self) -> BTreeSet<String> {
-        std::mem::take(&mut self.completed)
-    }
-
-    fn on_lookup_result(
-        &mut self,
-        id: &str,
-        result: std::result::Result<TargetList, String>,
-        now_ns: u64,
-    ) {
-        let cached = self.cache.entry(id.to_owned()).or_default();
-        (cached.completed_ns, cached.requested_ns) = (Some(now_ns), None);
-        match result {
-            Ok(targets) => (cached.targets, cached.failure) = (Some(targets), None),
-            Err(reason) => {
-                tracing::warn!(
-                    schedule = id,
-                    reason,
-                    "the topology lookup failed; using the last known targets"
-                );
-                cached.failure = Some(reason);
-            }
-        }
-        self.completed.insert(id.to_owned());
-    }
-
-    /// Returns the result of the last topology lookup of each schedule.
-    pub(super) fn status(&self) -> BTreeMap<String, TopologyStatus> {
-        let status = |cached: &CachedTargets| TopologyStatus {
-            count: cached.targets.as_ref().map(Vec::len),
-            failure: cached.failure.clone(),
-        };
-        self.cache.iter().map(|(id, cached)| (id.clone(), status(cached))).collect_tree()
-    }
 }
 
-/// The number of targets that the topology callback last returned for a schedule, and the error if
-/// its latest call failed.
-#[derive(serde::Serialize)]
-pub(super) struct TopologyStatus {
-    count: Option<usize>,
-    pub(super) failure: Option<String>,
-}
-
-/// Checks the number of targets, and checks that their names are unique and of valid length.
-fn validate_targets(targets: TargetList) -> std::result::Result<TargetList, String> {
-    if targets.len() > TARGET_RECORDS_MAX {
+/// Checks the number and size of the targets, and that their names are unique and of valid length.
+fn validate_targets(list: TargetList) -> std::result::Result<TargetNodes, String> {
+    if list.len() > TARGET_RECORDS_MAX {
         return Err(format!(
             "the topology callback returned {} targets; the limit is {TARGET_RECORDS_MAX}",
-            targets.len()
+            list.len()
         ));
     }
-    let mut names = BTreeSet::new();
-    for (name, _) in &targets {
+    let mut targets = TargetNodes::new();
+    for (name, mut nodes) in list {
         if name.is_empty() || name.len() > NAME_MAX {
             return Err(format!(
                 "the topology callback returned a target name of {} bytes; expected 1 to \
@@ -139,9 +69,19 @@ fn validate_targets(targets: TargetList) -> std::result::Result<TargetList, Stri
                 name.len()
             ));
         }
-        if !names.insert(name.as_str()) {
+        if targets.contains_key(&name) {
             return Err(format!("the topology callback returned target {name:?} twice"));
         }
+        // No worker can have such a name.
+        nodes.retain(|node| node.len() <= NAME_MAX);
+        targets.insert(name, nodes);
+    }
+    let bytes = tagged::length(&targets);
+    if bytes > LISTING_BYTES_MAX {
+        return Err(format!(
+            "the topology callback returned {bytes} bytes of names; the limit is \
+             {LISTING_BYTES_MAX}"
+        ));
     }
     Ok(targets)
 }
@@ -207,20 +147,19 @@ impl OrchestratorCore {
         });
     }
 
-    /// Starts the target lookups requested by the last planning round. Returns true if they ran
-    /// synchronously because the orchestrator has no threads (manual mode), in which case the
-    /// caller should plan again.
-    pub(super) fn start_target_lookups(self: &Arc<Self>) -> bool {
+    /// Calls the topology callback for the ledger's new requests. Returns true if it did so on this
+    /// thread, because the orchestrator has no threads (manual mode).
+    pub(super) fn start_listings(self: &Arc<Self>) -> bool {
         let (topology, requested) = {
-            let mut targets = lock(&self.targets);
-            (targets.topology.clone(), std::mem::take(&mut targets.requested))
+            let mut lister = lock(&self.targets);
+            (lister.topology.clone(), std::mem::take(&mut lister.requested))
         };
-        if requested.is_empty() {
-            return false;
-        }
-        let core = Arc::downgrade(self);
-        let lookup = move || {
-            for schedule in requested {
+        let has_listed = self.manual && !requested.is_empty();
+        // Each gets a thread, so that a callback that hangs holds up no other schedule.
+        for schedule in requested {
+            let (id, topology, core) =
+                (schedule.id.clone(), topology.clone(), Arc::downgrade(self));
+            let list = move || {
                 let returned = catch_unwind(AssertUnwindSafe(|| match &topology {
                     Some(topology) => topology(&schedule),
                     None => core.upgrade().map_or_else(
@@ -231,30 +170,57 @@ impl OrchestratorCore {
                 let result = returned
                     .unwrap_or_else(|_| Err("the topology callback panicked".to_owned()))
                     .and_then(validate_targets);
-                let Some(core) = core.upgrade() else { return };
-                let now_ns = core.now().boottime_ns;
-                let mut targets = lock(&core.targets);
-                // Discard the result if the topology callback was replaced during the call.
-                let is_current = match (&targets.topology, &topology) {
-                    (Some(current), Some(called)) => Arc::ptr_eq(current, called),
-                    (current, called) => current.is_none() && called.is_none(),
-                };
-                if is_current {
-                    targets.on_lookup_result(&schedule.id, result, now_ns);
+                if let Some(core) = core.upgrade() {
+                    core.send_listing(schedule.id, result);
                 }
-                drop(targets);
-                core.wake.raise();
+            };
+            if self.manual {
+                list();
+            } else if let Err(error) = self.session.context.workers.submit(Box::new(list)) {
+                self.send_listing(id, Err(format!("cannot start a thread: {error}")));
+            }
+        }
+        has_listed
+    }
+
+    fn send_listing(
+        self: &Arc<Self>,
+        id: String,
+        result: std::result::Result<TargetNodes, String>,
+    ) {
+        let session = self.session.id();
+        if session == SessionId::default() || self.is_closed() {
+            lock(&self.targets).in_progress.remove(&id);
+            return;
+        }
+        let (schedule, is_failure) = (id.clone(), result.is_err());
+        let op = match result {
+            Ok(targets) => {
+                lock(&self.targets).failing.remove(&id);
+                OrchOp::ListTargets { schedule, targets }
+            }
+            Err(reason) => {
+                if lock(&self.targets).failing.insert(id.clone()) {
+                    tracing::warn!(
+                        schedule,
+                        reason,
+                        "the topology lookup failed; using the last known targets"
+                    );
+                }
+                OrchOp::FailListing { schedule, reason: truncate_message(&reason) }
             }
         };
-        if self.manual {
-            lookup();
-            return true;
-        }
-        if let Err(error) = self.session.context.workers.submit(Box::new(lookup)) {
-            tracing::warn!(%error, "cannot start a thread for the topology lookup");
-            lock(&self.targets).cache.values_mut().for_each(|cached| cached.requested_ns = None);
-        }
-        false
+        self.submit_with_callback(session, op, move |core, response| {
+            let error = match response {
+                Ok(outcome @ OrchOutcome::Limit { .. }) => Some(Error::from(outcome)),
+                other => other.err(),
+            };
+            match error.filter(|error| error.status() == Status::Limit && !is_failure) {
+                Some(error) => core.send_listing(id, Err(error.message().to_owned())),
+                // If the answer was lost, the next read shows the request again.
+                None => _ = lock(&core.targets).in_progress.remove(&id),
+            }
+        });
     }
 }
 
@@ -275,10 +241,11 @@ impl Orchestrator {
 
     /// Sets or removes the callback that lists the targets for `each_target` schedules.
     ///
-    /// The driver invokes the callback on a separate thread before each tick of such a schedule.
-    /// Set the callback on every node that can become the driver. If the callback fails, panics, or
-    /// takes longer than 5 s, the last known targets stay in use, and the status and health reports
-    /// show the error. The schedule has no targets until the first successful call.
+    /// Before each tick of such a schedule, one of the workers that are eligible for it invokes the
+    /// callback on a separate thread. Set the callback on all of them, before their handlers. If it
+    /// fails, panics, or takes longer than 5 s, the last known targets stay in use, the next worker
+    /// is asked, and the status and health reports show the error. The schedule has no targets
+    /// until the first successful call.
     ///
     /// Without a callback, the targets are the groups in the [replication
     /// table](crate::replication), and each run executes on an in-sync replica.
@@ -286,13 +253,10 @@ impl Orchestrator {
     /// # Errors
     /// [`crate::base::Status::Closed`], [`crate::base::Status::Poisoned`].
     pub fn set_topology(&self, topology: Option<Arc<HostTopology>>) -> Result<()> {
-        let core = &self.0.core;
-        core.check()?;
-        let mut targets = lock(&core.targets);
-        let completed = targets.cache.keys().cloned().collect_tree();
-        *targets = TargetDirectory { topology, completed, ..TargetDirectory::default() };
-        drop(targets);
-        core.wake.raise();
+        self.0.core.check()?;
+        let replaced = std::mem::replace(&mut lock(&self.0.core.targets).topology, topology);
+        // Its destructor is host code, which must not run under the mutex.
+        drop(replaced);
         Ok(())
     }
 }

@@ -96,8 +96,6 @@ impl Orchestrator {
     /// - `waiting` (driver only): the number of runs waiting to start, by the resource that they
     ///   wait for: `worker` (a free worker), `start` (the responses to earlier starts) or
     ///   `budget NAME` (units of that cluster-wide semaphore).
-    /// - `targets` (driver only): for each schedule, the result of the last call of the topology
-    ///   callback, which lists the schedule's targets.
     /// - `warnings`: the schedules whose run lock (the optional lock around a run) may expire
     ///   before the run finishes.
     /// - `unsafe_options`: the unsafe options that are enabled.
@@ -126,7 +124,6 @@ impl Orchestrator {
         }
         status["metrics"] = json!(metrics);
         status["zone_data"] = json!(crate::ledger::schedules::calendar::zone_data());
-        status["targets"] = json!(lock(&core.targets).status());
         status["unsafe_options"] = json!(core.unsafe_options());
         status["warnings"] = json!(self.short_ttl_warnings()?);
         status["closed"] = json!(core.closed.load(SeqCst));
@@ -151,7 +148,7 @@ impl Orchestrator {
         for (id, problems) in &status.problems {
             reasons.extend(problems.iter().map(|problem| format!("schedule {id}: {problem}")));
         }
-        for (id, topology) in lock(&core.targets).status() {
+        for (id, topology) in status.targets {
             reasons.extend(topology.failure.map(|reason| format!("targets of {id}: {reason}")));
         }
         reasons.extend(self.short_ttl_warnings()?);

@@ -33,7 +33,7 @@ use std::time::Duration;
 
 pub use self::simulation::Simulation;
 pub use api::RunNow;
-pub use context::{Stop, TaskContext, TaskResult};
+pub use context::{Pacing, Stop, TaskContext, TaskResult};
 pub use host::TargetList;
 
 pub use crate::ledger::schedules::{
@@ -44,7 +44,7 @@ pub use crate::ledger::schedules::{
 
 use self::clock_report::WallClockReport;
 use self::driver::ScheduleDriver;
-use self::host::TargetDirectory;
+use self::host::TargetLister;
 use self::metrics::OrchestratorMetrics;
 use self::phase::HostResult;
 use self::run_lock::RunLockService;
@@ -162,7 +162,7 @@ pub(crate) struct OrchestratorCore {
     preconditions: Mutex<Vec<Arc<Precondition>>>,
     /// Number of precondition checks in progress.
     precondition_checks: Arc<AtomicU32>,
-    targets: Mutex<TargetDirectory>,
+    targets: Mutex<TargetLister>,
     registration: Mutex<WorkerRegistration>,
     clock_report: Mutex<WallClockReport>,
     election: Mutex<PlannerElection<ScheduleDriver>>,
@@ -240,6 +240,10 @@ impl Drop for OpenOrchestrator {
 impl NodeSubsystem for OpenOrchestrator {
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()> {
         Orchestrator(self).close(timeout)
+    }
+
+    fn is_running_caller(&self) -> bool {
+        runner::is_in_handler(&self.core)
     }
 
     fn drain_changed(&self) {
@@ -485,14 +489,20 @@ impl OrchestratorCore {
         if !self.is_worker() {
             return u64::MAX;
         }
+        self.report_time_if_due(false);
         self.follow_ledger();
         self.register_worker();
-        let work = self.run_step();
-        let drive = self.drive_step();
-        // Immediately start any run that the driver has just assigned to this node.
-        let work = work.min(self.run_step());
+        let mut next = self.run_step();
+        loop {
+            next = next.min(self.drive_step());
+            // Immediately start any run that the driver has just assigned to this node.
+            next = next.min(self.run_step());
+            if !self.start_listings() {
+                break;
+            }
+        }
         self.renewals.raise();
-        work.min(drive)
+        next
     }
 
     fn is_closed(&self) -> bool {
@@ -507,8 +517,7 @@ impl OrchestratorCore {
             kinds: kinds.len(),
             is_draining: self.host.is_leaving_service(),
         };
-        // Until the clock report, cluster time may still lack an outage. The worker would then get
-        // the ticks of `each_node` schedules from before it joined.
+        // A worker must know cluster time, or it would stop runs when their windows are still open.
         if !self.has_reported_clock() || kinds.is_empty() || self.is_closed() {
             return;
         }

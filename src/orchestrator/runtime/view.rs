@@ -1,5 +1,5 @@
-//! Follows what the ledger holds for this orchestrator's session: its attempts, its clock report,
-//! and whether there is a driver.
+//! Follows what the ledger holds for this orchestrator's session: its attempts, the requests
+//! for targets, and whether there is a driver.
 
 use std::sync::Arc;
 
@@ -10,8 +10,7 @@ use crate::base::sync::lock;
 use crate::base::{SessionId, Token};
 use crate::ledger::schedules::{OrchQuery, OrchQueryResult, WorkerQuery, schedules_watch_key};
 
-/// Interval between reads while nothing changes. No watch announces that the ledger clock has
-/// stalled, or that cluster time has moved.
+/// Interval between reads while nothing changes, in case an announcement or an answer was lost.
 const POLL_INTERVAL_NS: u64 = 1_000 * NS_PER_MS;
 
 /// The reads of one ledger session. A new session starts afresh.
@@ -45,7 +44,7 @@ impl OrchestratorCore {
         });
         loop {
             let now_ns = self.now().boottime_ns;
-            if self.take_report_ack() || now_ns >= view.read_ns + POLL_INTERVAL_NS {
+            if now_ns >= view.read_ns + POLL_INTERVAL_NS {
                 view.query.invalidate();
             }
             let (adopted_session, adopted) = *lock(&self.session.state.adopted);
@@ -64,7 +63,8 @@ impl OrchestratorCore {
                 _ => return u64::MAX,
             };
             (view.may_drive, view.has_driver) = (read.may_drive, read.has_driver);
-            self.report_time_if_due(session, &read, view.read_ns / NS_PER_MS);
+            self.report_time_if_due(read.needs_report);
+            lock(&self.targets).add_requests(read.listings);
             let adopted = read.new_runs.last().map_or(after, |run| run.token);
             *lock(&self.session.state.adopted) = (session, adopted);
             if read.attempts.last().is_some_and(|attempt| attempt.token > adopted) {

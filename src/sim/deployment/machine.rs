@@ -12,7 +12,7 @@ use super::database::{Log, Server};
 use super::{Deployment, application};
 use crate::base::simulated_machine::{SimulatedMachine, SimulatedRelease};
 use crate::base::sync::lock;
-use crate::base::{Config, NodeId, Result, Rng, SeededRng, process, simulated_thread};
+use crate::base::{Clock, Config, NodeId, Result, Rng, SeededRng, process, simulated_thread};
 use crate::client::ClusterLinkOptions;
 use crate::consensus::{
     ConsensusHandle, ConsensusOptions, DiskSpace, ElectionTiming, LocalIdentity, NodeAddresses,
@@ -101,6 +101,11 @@ impl Machine {
     /// Returns whether the ledger may not know yet that the log has lost records.
     pub fn has_just_lost_records(&self) -> bool {
         lock(&self.lost_records_at).is_some_and(|at| at.elapsed() < Duration::from_secs(60))
+    }
+
+    /// Returns the machine's wall clock, in Unix ms.
+    pub fn wall_ms(&self) -> i64 {
+        (self.clock.realtime_ns() / 1_000_000) as i64
     }
 
     pub fn process(&self) -> Option<Arc<Process>> {

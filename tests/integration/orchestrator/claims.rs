@@ -13,6 +13,7 @@ use tenure::ledger::{
 
 /// 2026-01-01T00:00:00Z.
 const START: i64 = 1_767_225_600_000;
+const CLAIMED_AT: i64 = START + 3_600_000;
 const OPEN: WindowStatus = WindowStatus::Open { until_ms: i64::MAX };
 
 struct World {
@@ -20,6 +21,8 @@ struct World {
     term: u64,
     instance: u64,
     now: u64,
+    /// The members' wall time.
+    unix_ms: i64,
     index: u64,
     workers: Vec<SessionId>,
 }
@@ -33,6 +36,7 @@ impl World {
             term: 1,
             instance: 1,
             now: 0,
+            unix_ms: START,
             index: 0,
             workers: Vec::new(),
         };
@@ -64,7 +68,7 @@ impl World {
     fn request(&mut self, session: SessionId, op: Op) -> Outcome {
         self.index += 1;
         let entry = LogEntry {
-            unix_ms: 0,
+            unix_ms: self.unix_ms as u64,
             stamp: Stamp { term: self.term, instance_id: self.instance, ticks_ms: self.now },
             ops: vec![Request { session, seq: 0, op }],
         };
@@ -91,6 +95,7 @@ impl World {
             "tasks": [{"kind": "work"}]
         });
         schedule.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        self.unix_ms = START;
         let schedule: Schedule = serde_json::from_value(schedule).unwrap();
         match self.orch(OrchOp::Define {
             schedule: Box::new(schedule),
@@ -116,13 +121,14 @@ impl World {
             revision,
             from_ms,
             tick_ms,
-            now_ms: START + 3_600_000,
+            now_ms: CLAIMED_AT,
             window: OPEN,
             worker,
         }
     }
 
     fn propose(&mut self, claim: Claim) -> OrchOutcome {
+        self.unix_ms = CLAIMED_AT;
         self.orch(OrchOp::Claim(Box::new(claim)))
     }
 
@@ -361,7 +367,8 @@ fn ticks_before_a_schedule_was_enabled_never_run() {
         "tasks": [{"kind": "work"}]
     });
     let schedule = Box::new(serde_json::from_value(schedule).unwrap());
-    let enabled = OrchOp::Define { schedule, expected, now_ms: START + 10_000 };
+    world.unix_ms = START + 10_000;
+    let enabled = OrchOp::Define { schedule, expected, now_ms: world.unix_ms };
     let OrchOutcome::Written { revision } = world.orch(enabled) else { panic!("not written") };
     let old = world.propose(world.claim("s", revision, 0, 10));
     assert!(!matches!(old, OrchOutcome::Claimed { .. }), "{old:?}");

@@ -127,42 +127,22 @@ fn misfire_limit_covers_the_whole_backlog_after_clock_corrections() {
     assert_eq!(visit(40), 3);
 }
 
-// G1: a departed node no longer affects cluster time or health.
 #[test]
-fn clock_of_a_departed_node_is_ignored() {
+fn workers_cannot_outvote_the_members_clocks() {
     for offset in [HOUR_MS, -HOUR_MS] {
-        let workers = Workers::new(vec![with_clock_offset(offset), OrchestratorOptions::default()]);
+        let workers = Workers::new(vec![with_clock_offset(offset), with_clock_offset(offset)]);
         workers.run(SECOND);
         put(&workers, json!({"every_ms": 1_000}));
-        workers.run(5 * SECOND);
-        let run_query = |query: OrchQuery| json!(workers.all[1].query(query).unwrap());
-        assert_eq!(
-            run_query(OrchQuery::Status)["clocks"],
-            json!({"w0": 0, "w1": -offset}),
-            "cluster time follows the first worker"
-        );
+        assert!(workers.run(30 * SECOND).len() >= 29);
+        let now_ms = (START + 31 * SECOND) as i64;
+        for line in workers.history("s") {
+            let tick_ms = line["tick_ms"].as_i64().unwrap();
+            assert!((now_ms - 31_000..=now_ms).contains(&tick_ms), "{offset}: {line}");
+        }
+        let clocks = || json!(workers.all[1].query(OrchQuery::Status).unwrap())["clocks"].clone();
+        assert_eq!(clocks(), json!({"w0": offset, "w1": offset}));
         workers.all[0].close(Duration::ZERO).unwrap();
-        assert_eq!(run_query(OrchQuery::Status)["clocks"], json!({"w1": -offset}));
-        workers.run_without(0, 12 * SECOND);
-        assert_eq!(run_query(OrchQuery::Status)["clocks"], json!({"w1": 0}));
-        assert_eq!(workers.all[1].health().unwrap()["reasons"], json!([]));
-        workers.run_without(0, 10 * SECOND);
-        let (lines, now_ms) = (
-            run_query(OrchQuery::History { schedule: "s".to_owned(), limit: 100 }),
-            (START + 28 * SECOND) as i64,
-        );
-        let ticks: Vec<i64> = lines
-            .as_array()
-            .unwrap()
-            .iter()
-            .rev()
-            .take(8)
-            .map(|l| l["tick_ms"].as_i64().unwrap())
-            .collect();
-        assert!(
-            ticks.iter().all(|tick_ms| (now_ms - 10_000..=now_ms).contains(tick_ms)),
-            "{offset}: {ticks:?}"
-        );
+        assert_eq!(clocks(), json!({"w1": offset}));
     }
 }
 
@@ -177,11 +157,14 @@ fn schedule_created_after_a_suspend_has_no_missed_ticks() {
     assert_eq!(workers.run(10 * MINUTE).len(), 1);
 }
 
-/// A ledger to which no node has reported its wall clock yet.
+/// A ledger whose members' clocks follow the times in its operations. From the first clock report
+/// on, they follow only such reports.
 struct BareLedger {
     ledger: Ledger,
     index: u64,
     now: u64,
+    unix_ms: i64,
+    has_report: bool,
     worker: SessionId,
     target: &'static str,
 }
@@ -192,6 +175,8 @@ impl BareLedger {
             ledger: Ledger::new(Params::default()),
             index: 0,
             now: 0,
+            unix_ms: START as i64,
+            has_report: false,
             worker: SessionId(0),
             target: "",
         };
@@ -219,8 +204,11 @@ impl BareLedger {
         self.index += 1;
         self.now += 10;
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.now };
-        let entry =
-            LogEntry { unix_ms: 0, stamp, ops: vec![Request { session: self.worker, seq: 0, op }] };
+        let entry = LogEntry {
+            unix_ms: self.unix_ms as u64,
+            stamp,
+            ops: vec![Request { session: self.worker, seq: 0, op }],
+        };
         let mut outcomes = Vec::new();
         self.ledger.apply(
             LogId { term: 1, index: self.index },
@@ -232,6 +220,15 @@ impl BareLedger {
     }
 
     fn orch(&mut self, op: OrchOp) -> OrchOutcome {
+        match &op {
+            OrchOp::Time { now_ms } => (self.unix_ms, self.has_report) = (*now_ms, true),
+            _ if self.has_report => {}
+            OrchOp::Claim(claim) => self.unix_ms = self.unix_ms.max(claim.now_ms),
+            OrchOp::Define { now_ms, .. }
+            | OrchOp::Skip { now_ms, .. }
+            | OrchOp::Trigger { now_ms, .. } => self.unix_ms = self.unix_ms.max(*now_ms),
+            _ => {}
+        }
         match self.request(Op::from(op)) {
             Outcome::Component(ComponentOutcome::Schedules(answer)) => answer,
             other => panic!("{other:?}"),
@@ -330,21 +327,21 @@ impl BareLedger {
     fn watermarks(&self) -> Value {
         let query = OrchQuery::Schedule("s".to_owned());
         self.ledger.with_orchestrator(|state| {
-            json!(state.execute_query(&query, self.ledger.clock_reading()))
+            json!(state.execute_query(&query, self.ledger.clock_ms()))
         })["watermarks"]
             .clone()
     }
 
     fn status(&self) -> Value {
         self.ledger.with_orchestrator(|state| {
-            json!(state.execute_query(&OrchQuery::Status, self.ledger.clock_reading()))
+            json!(state.execute_query(&OrchQuery::Status, self.ledger.clock_ms()))
         })
     }
 }
 
-// G1: before the first clock report, any proposer can move the time far ahead.
+// G1: the members' clocks were years ahead.
 #[test]
-fn first_clock_report_rewinds_a_time_in_the_future() {
+fn corrected_cluster_time_rewinds_a_time_in_the_future() {
     let (mut bare, start) = (BareLedger::new(), START as i64);
     assert!(matches!(bare.claim(start, start + 1_000, start + 1_000), OrchOutcome::Claimed { .. }));
     let far = start + YEARS_MS;
@@ -374,7 +371,7 @@ fn first_clock_report_rewinds_a_time_in_the_future() {
         (bare.watermarks(), bare.status()["counts"]["missed"].clone()),
         (json!({"": far}), json!(10_000))
     );
-    assert_eq!(bare.orch(OrchOp::Time { now_ms: start + 3_000 }), OrchOutcome::Done);
+    bare.orch(OrchOp::Time { now_ms: start + 3_000 });
     assert_eq!(
         (bare.watermarks(), bare.status()["counts"]["missed"].clone()),
         (json!({"": start + 1_000}), json!(0))
@@ -383,7 +380,7 @@ fn first_clock_report_rewinds_a_time_in_the_future() {
     let mut restore = Restore::new();
     bare.ledger.snapshot(&mut |piece| restore.push(piece)).unwrap();
     assert_eq!(restore.finish().unwrap().state_hash().unwrap(), bare.ledger.state_hash().unwrap());
-    // From now on, a proposer cannot move the time far ahead.
+    // A proposer cannot move the time far ahead.
     assert_eq!(
         bare.claim(start + 1_000, far, far),
         OrchOutcome::Invalid(tenure::ledger::schedules::OrchInvalidReason::Future)
@@ -501,7 +498,7 @@ fn closed_worker_is_removed_before_any_clock_report() {
     assert_eq!(bare.ledger.state_hash().unwrap(), restored.ledger.state_hash().unwrap());
 }
 
-// G1: one node rewinds cluster time to before another node's join time.
+// G1: cluster time steps back to before a node's join time.
 #[test]
 fn future_join_time_is_rewound_with_cluster_time() {
     let (mut bare, start) = (BareLedger::new(), START as i64);

@@ -11,8 +11,9 @@ use tenure::base::rng::SeededRng;
 use tenure::base::{Rng, SessionId, Token};
 use tenure::ledger::schedules::calendar::Calendar;
 use tenure::ledger::schedules::{
-    AttemptOutcome, MisfirePolicy, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, OverlapPolicy,
-    Run, RunScope, RunState, Schedule, ScheduleChanges, Task, WorkerQuery, WorkerSpec, WorkerView,
+    AttemptOutcome, MAX_SKEW_MS, MisfirePolicy, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult,
+    OverlapPolicy, Run, RunScope, RunState, Schedule, ScheduleChanges, Task, WorkerQuery,
+    WorkerSpec, WorkerView,
 };
 use tenure::ledger::{
     Caller, ClientOp, ComponentOp, ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params,
@@ -79,6 +80,8 @@ struct World {
     seed: u64,
     rng: SeededRng,
     now: u64,
+    /// How far the members' clocks are ahead.
+    members_offset_ms: i64,
     term: u64,
     instance: u64,
     index: u64,
@@ -135,6 +138,7 @@ impl World {
             seed,
             rng,
             now: 0,
+            members_offset_ms: 0,
             term: 1,
             instance: 1,
             index: 0,
@@ -175,7 +179,8 @@ impl World {
         self.index += 1;
         let stamp = Stamp { term: self.term, instance_id: self.instance, ticks_ms: self.now };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
-        let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
+        let unix_ms = self.cluster_time() as u64;
+        let entry = LogEntry { unix_ms, stamp, ops: vec![Request { session, seq: 0, op }] };
         self.ledger.apply(
             LogId { term: self.term, index: self.index },
             &entry,
@@ -208,6 +213,10 @@ impl World {
         self.request(session, Op::Client(Box::new(op)))
     }
 
+    fn cluster_time(&self) -> i64 {
+        START_MS + self.now as i64 + self.members_offset_ms
+    }
+
     fn wall(&self, node: usize) -> i64 {
         START_MS + self.now as i64 + self.nodes[node].offset_ms
     }
@@ -234,8 +243,11 @@ impl World {
                 self.nodes[node].partitioned_until = self.now + 1_000 + self.rng.below(20_000);
                 self.seen.partitions += 1;
             }
-            4 => self.nodes[node].offset_ms = self.rng.below(2 * HOUR_MS as u64) as i64 - HOUR_MS,
-            5 => self.nodes[node].offset_ms = 0,
+            4 => {
+                let offset_ms = self.rng.below(2 * HOUR_MS as u64) as i64 - HOUR_MS;
+                self.set_clock(node, offset_ms);
+            }
+            5 => self.set_clock(node, 0),
             // Leader change or restart.
             6 => {
                 self.seen.leader_changes += 1;
@@ -255,6 +267,14 @@ impl World {
                 );
                 self.ledger = copy;
             }
+        }
+    }
+
+    /// On even seeds, the members' clocks sometimes move too.
+    fn set_clock(&mut self, node: usize, offset_ms: i64) {
+        self.nodes[node].offset_ms = offset_ms;
+        if self.seed.is_multiple_of(2) && self.rng.below(2) == 0 {
+            self.members_offset_ms = offset_ms;
         }
     }
 
@@ -291,12 +311,9 @@ impl World {
         }
     }
 
-    /// Nodes report their wall clocks only for odd seeds. For even seeds, the ledger uses the
-    /// latest time in any request.
     fn report_time(&mut self, node: usize) {
         let n = &self.nodes[node];
-        if self.seed.is_multiple_of(2)
-            || n.session.0 == 0
+        if n.session.0 == 0
             || (n.last_clock_report.0 == n.offset_ms && self.now < n.last_clock_report.1 + 10_000)
         {
             return;
@@ -321,7 +338,7 @@ impl World {
             }
         }
         let wall = self.wall(node);
-        let plan = self.nodes[node].planner.plan(wall, local, &|_| None);
+        let plan = self.nodes[node].planner.plan(wall, local);
         let mut ops = plan.ops;
         // Proposals may be reordered or dropped.
         if self.rng.below(4) == 0 {
@@ -342,6 +359,8 @@ impl World {
                     self.seed,
                     claim.tick_ms
                 );
+                let early_ms = claim.tick_ms - self.cluster_time();
+                assert!(early_ms <= MAX_SKEW_MS, "seed {}: {early_ms} ms early", self.seed);
                 let every = self.schedule.every_ms as i64;
                 assert!(
                     claim.tick_ms % every == 0,
@@ -361,7 +380,7 @@ impl World {
             return Some(view);
         }
         let query = OrchQuery::Worker(WorkerQuery { session: n.session, after: n.adopted });
-        let clock = self.ledger.clock_reading();
+        let clock = self.ledger.clock_ms();
         match self.ledger.with_orchestrator(|state| state.execute_query(&query, clock)) {
             OrchQueryResult::Worker(view) if has_clients => n.view.replace(view),
             OrchQueryResult::Worker(view) => Some(view),
@@ -539,6 +558,7 @@ impl World {
             (node.up, node.frozen_until, node.partitioned_until, node.offset_ms) =
                 (true, 0, 0, HOUR_MS);
         }
+        self.members_offset_ms = HOUR_MS;
         let healed_at = self.now;
         while self.now < healed_at + 180_000 {
             self.step();
@@ -632,7 +652,7 @@ fn planner_that_has_missed_many_removals_plans_only_the_schedules_that_exist() {
         let mut planner = Planner::new();
         let mut has_work = |world: &World| {
             planner.apply(read_changes(&world.ledger, &planner), 0);
-            planner.plan(START_MS, 0, &|_| None).next_ms.is_some()
+            planner.plan(START_MS, 0).next_ms.is_some()
         };
         assert!(has_work(&world));
         let remove = |id: &str| OrchOp::Remove { schedule: id.to_owned(), expected: None };

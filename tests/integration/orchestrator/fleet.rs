@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 use tenure::base::rng::SeededRng;
 use tenure::base::{Clock, Config, VirtualClock};
 use tenure::node::{Env, Node, Session};
-use tenure::orchestrator::{Handler, Orchestrator, OrchestratorOptions, Stop, TaskContext};
+use tenure::orchestrator::{
+    Handler, Orchestrator, OrchestratorOptions, Schedule, Stop, TaskContext,
+};
 
 use super::workers::{SECOND, START};
 
@@ -24,6 +26,8 @@ pub struct Start {
     /// Time of the tick since the start of the test, in ms.
     pub tick_ms: u64,
     pub server: &'static str,
+    pub kind: String,
+    pub checkpoint: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +37,8 @@ pub enum Condition {
     Unfit,
     /// Its handler fails.
     Failing,
-    /// Its handler does not return until [`Fleet::release`] or [`Fleet::obey_stops`].
+    /// Its handler does not return until [`Fleet::release`] or [`Fleet::obey_stops`], unless the
+    /// task has the kind `quick`.
     Hanging,
     /// It does nothing, although its session lives on.
     Frozen,
@@ -54,6 +59,8 @@ pub struct Fleet {
     pub node: Node,
     pub admin: Orchestrator,
     pub options: OrchestratorOptions,
+    /// The task kinds of the servers that start from now on.
+    pub kinds: Vec<&'static str>,
     pub topology: Topology,
     hosts: Arc<Mutex<Hosts>>,
     servers: BTreeMap<&'static str, (Session, Orchestrator)>,
@@ -76,6 +83,7 @@ impl Fleet {
             admin: admin.unwrap(),
             node,
             options,
+            kinds: vec!["work"],
             topology: Arc::default(),
             hosts: Arc::default(),
             servers: BTreeMap::new(),
@@ -86,31 +94,41 @@ impl Fleet {
         fleet
     }
 
+    /// Starts a server. The name of its session ends before any `#`, so `app#1` and `app#2` are two
+    /// processes that share a name.
     pub fn start(&mut self, server: &'static str) {
         self.set(server, Condition::Fit);
-        let session = self.node.open_session(server, SESSION_TTL).unwrap();
+        let name = server.split('#').next().unwrap();
+        let session = self.node.open_session(name, SESSION_TTL).unwrap();
         let orchestrator = session.orchestrator(self.options.clone(), true).unwrap();
         let hosts = self.hosts.clone();
         let handler = move |task: TaskContext| {
             let mut hosts = hosts.lock().unwrap();
             let (schedule, target) = (task.schedule().to_owned(), task.target().to_owned());
             let tick_ms = task.tick_ms() as u64 - START;
-            hosts.starts.push(Start { schedule, target, tick_ms, server });
+            let (kind, checkpoint) = (task.kind().to_owned(), task.checkpoint());
+            hosts.starts.push(Start { schedule, target, tick_ms, server, kind, checkpoint });
             match hosts.conditions[server] {
+                Condition::Hanging if task.kind() == "quick" => task.finish(Ok(())),
                 Condition::Hanging => hosts.hanging.push(task),
                 Condition::Failing => task.finish(Err("broken".to_owned())),
                 _ => task.finish(Ok(())),
             }
         };
-        orchestrator.register("work", Handler::Deferred(Arc::new(handler))).unwrap();
+        let handler = Handler::Deferred(Arc::new(handler));
+        for kind in &self.kinds {
+            orchestrator.register(kind, handler.clone()).unwrap();
+        }
         let (hosts, topology) = (self.hosts.clone(), self.topology.clone());
         let is_unfit = move || hosts.lock().unwrap().conditions[server] == Condition::Unfit;
         orchestrator
             .add_precondition(Arc::new(move |_, _| is_unfit().then(|| "disk 12% free".to_owned())))
             .unwrap();
-        orchestrator
-            .set_topology(Some(Arc::new(move |_| Ok(topology.lock().unwrap().clone()))))
-            .unwrap();
+        // A server without the usual handler belongs to another application.
+        if self.kinds.contains(&"work") {
+            let list = move |_: &Schedule| Ok(topology.lock().unwrap().clone());
+            orchestrator.set_topology(Some(Arc::new(list))).unwrap();
+        }
         self.servers.insert(server, (session, orchestrator));
     }
 
@@ -132,6 +150,17 @@ impl Fleet {
     /// Closes the orchestrator of an idle server.
     pub fn close(&mut self, server: &str) {
         self.servers.remove(server).unwrap().1.close(Duration::ZERO).unwrap();
+    }
+
+    /// Lets the hanging handlers save a checkpoint.
+    pub fn save_checkpoints(&self, data: &[u8]) {
+        let hanging = self.hosts.lock().unwrap().hanging.clone();
+        hanging.iter().for_each(|task| task.save_checkpoint(data).unwrap());
+    }
+
+    /// Returns why each hanging handler must stop.
+    pub fn stops(&self) -> Vec<Stop> {
+        self.hosts.lock().unwrap().hanging.iter().map(TaskContext::stop).collect()
     }
 
     /// Lets the hanging handlers succeed.

@@ -2,6 +2,7 @@
 
 mod claims;
 mod clock_skew;
+mod deployments;
 mod fault_injection;
 mod features;
 mod fleet;

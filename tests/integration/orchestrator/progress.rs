@@ -175,7 +175,10 @@ fn random_jobs(fleet: &Fleet, rng: &mut SeededRng) -> Vec<Job> {
 fn check_progress(seed: u64) {
     let (mut rng, mut fleet) = (SeededRng::new(seed), Fleet::new(&[]));
     fleet.options.capacity = 2 * rng.below(2) as u32;
-    SERVERS.iter().for_each(|server| fleet.start(server));
+    for server in SERVERS {
+        fleet.options.wall_offset_ms = (rng.below(3) as i64 - 1) * DAY as i64;
+        fleet.start(server);
+    }
     let jobs = random_jobs(&fleet, &mut rng);
     for tick_ms in (2..6).map(|round| round * PERIOD) {
         fleet.run_until(tick_ms - 12 * SECOND);

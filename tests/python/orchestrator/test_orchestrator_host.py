@@ -121,10 +121,13 @@ def test_each_target_runs_once_per_tick_and_a_failing_topology_keeps_the_last_re
         sim.run(minutes=2)
         assert {target for target, _ in ran} == {"b", "c"}
         assert max(Counter(ran).values()) == 1
+
+        # A worker without a callback cannot take the targets away.
         orch.set_topology(None)
         ran.clear()
         sim.run(minutes=2)
-        assert ran == []
+        assert Counter(target for target, _ in ran) == {"b": 2, "c": 2}
+        assert "no topology callback is set" in str(orch.health()["reasons"])
 
 
 @pytest.mark.suite("integration")

@@ -30,6 +30,9 @@ impl LedgerAccess for StubLedger {
     fn params(&self) -> &Params {
         &self.0
     }
+    fn unix_ms(&self, now: u64) -> u64 {
+        now
+    }
     fn is_session_alive(&self, session: SessionId, _: u64) -> bool {
         self.1.contains(&Some(session))
     }

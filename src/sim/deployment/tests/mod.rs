@@ -22,7 +22,7 @@ use super::super::counts::Counts;
 use super::machine::Process;
 use super::oracle::Service;
 use super::{Deployment, GROUP, OPERATOR, SECOND, VARIANTS, faults, run};
-use crate::base::{Clock, Status, thread};
+use crate::base::{Status, thread};
 use crate::ledger::schedules::OrchestratorState;
 use crate::node::LockOptions;
 use crate::orchestrator::Handler;
@@ -58,7 +58,7 @@ impl Deployment {
 
     /// Returns the operator's wall clock, in Unix ms.
     fn wall_ms(&self) -> i64 {
-        (self.machine(OPERATOR).clock.realtime_ns() / 1_000_000) as i64
+        self.machine(OPERATOR).wall_ms()
     }
 
     /// Returns the time until the group acknowledges another write.

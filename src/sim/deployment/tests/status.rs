@@ -70,7 +70,12 @@ fn replica_that_delays_every_write_is_named() {
         // A write waits for up to two round trips, which must stay within the lag limit of 1 s.
         deployment.network.set_latency("c", SECOND * 23 / 100);
         sleep(5 * SECOND).await;
-        let problems = deployment.problems().await;
+        // A write that needs only one round trip is not slow enough, so look more than once.
+        let mut problems = String::new();
+        for _ in 0..5 {
+            problems += &deployment.problems().await;
+            sleep(SECOND / 2).await;
+        }
         assert!(problems.contains("ms for c to confirm"), "{problems}");
         assert!(!problems.contains("for b"), "{problems}");
         deployment.heal(&deployment.names());

@@ -225,3 +225,31 @@ fn client_runs_no_tick_from_an_outage_before_it_started() {
         assert!(ticks.iter().all(|(_, tick_ms)| *tick_ms >= start_ms), "{start_ms}: {ticks:?}");
     });
 }
+
+#[test]
+fn one_wrong_member_and_all_workers_together_do_not_move_cluster_time() {
+    for error_ms in [DAY.as_millis() as i64, -(DAY.as_millis() as i64)] {
+        run(SYNC, async |deployment| {
+            let wrong = deployment.members[0];
+            for name in deployment.replicas.into_iter().chain([wrong]) {
+                deployment.machine(name).clock.step_wall_clock(error_ms);
+            }
+            let transfer =
+                move |process: &Process| process.node.get().unwrap().transfer_leader(Some(wrong));
+            deployment.call(OPERATOR, transfer).await.unwrap();
+            for is_member_down in [false, true] {
+                if is_member_down {
+                    let member = deployment.machine(deployment.members[1]);
+                    member.kill(deployment, CrashDisk::kill_process);
+                }
+                lock(&deployment.job_starts).clear();
+                let start_ms = deployment.wall_ms();
+                sleep(21 * SECOND).await;
+                let ticks =
+                    Vec::from_iter(lock(&deployment.job_starts).iter().map(|s| s.0 - start_ms));
+                assert!(ticks.len() >= 4, "{error_ms}: {ticks:?}");
+                assert!(ticks.iter().all(|ms| (-5_000..21_100).contains(ms)), "{ticks:?}");
+            }
+        });
+    }
+}

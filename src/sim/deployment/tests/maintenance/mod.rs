@@ -3,6 +3,7 @@
 
 mod jobs;
 mod operations;
+mod shop;
 mod workload;
 mod writes;
 
@@ -31,6 +32,7 @@ fn maintain(
         let each_node =
             RunScope::EachNode { max_parallel: 0, max_parallel_percent: 0, halt_after_failures: 0 };
         workload.schedule(each_node, job_time / 2, job_time, 400 * SECOND).await;
+        workload.deploy().await;
         for operation in choose(&workload) {
             pauses.push((operation, workload.perform(operation).await));
         }
@@ -59,7 +61,13 @@ fn random_operations_cost_nothing() {
 
 #[test]
 fn a_few_operations_cost_nothing() {
-    let choose =
-        |_: &Workload| vec![Operation::AclChange, Operation::ServerRestart, Operation::Evacuation];
+    let choose = |_: &Workload| {
+        vec![
+            Operation::AclChange,
+            Operation::ServerRestart,
+            Operation::Deployment,
+            Operation::Evacuation,
+        ]
+    };
     maintain(3, 20 * SECOND, choose);
 }

@@ -34,10 +34,11 @@ pub enum Operation {
     SettingChange,
     AclChange,
     LeadershipTransfer,
+    Deployment,
 }
 
 impl Operation {
-    pub const ALL: [Operation; 10] = [
+    pub const ALL: [Operation; 11] = [
         Operation::Switchover,
         Operation::Resign,
         Operation::Evacuation,
@@ -48,6 +49,7 @@ impl Operation {
         Operation::SettingChange,
         Operation::AclChange,
         Operation::LeadershipTransfer,
+        Operation::Deployment,
     ];
 }
 
@@ -67,6 +69,7 @@ impl Workload {
                 self.admin(move |node| node.groups().switchover(GROUP, to, TIMEOUT)).await;
                 assert_ne!(deployment.primaries(), [primary]);
             }
+            Operation::Deployment => self.deploy().await,
             Operation::Resign => self.resign(primary).await,
             Operation::Evacuation => {
                 self.evacuate(server).await;

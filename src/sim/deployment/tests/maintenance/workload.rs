@@ -8,8 +8,9 @@ use tokio::time::{Instant, sleep};
 
 use super::super::super::machine::Process;
 use super::super::super::{Deployment, OPERATOR, SECOND};
+use super::shop::{Shop, TABLES};
 use crate::base::sync::lock;
-use crate::base::{Config, process, thread};
+use crate::base::{Clock, Config, process, thread};
 use crate::gate::Verdict;
 use crate::ledger::schedules::{RunScope, Schedule, Task};
 use crate::node::LockOptions;
@@ -20,7 +21,7 @@ pub const LONG_WRITE: Duration = Duration::from_secs(30);
 /// The drain limit grows from 500 ms to 5 s.
 const DRAIN_LIMIT_GROWTH: Duration = Duration::from_millis(4_500);
 const PLAIN_GATE: &str = "cache";
-/// The task kind of the jobs. Its parameter is its duration in seconds.
+/// The task kind of the database servers' jobs.
 const LONG_JOB: &str = "long";
 
 /// What a write goes through. The database servers have both.
@@ -70,14 +71,19 @@ pub fn long_handler(work: impl Fn(&TaskContext) + Clone + Send + Sync + 'static)
 #[derive(Clone)]
 pub struct Workload {
     pub deployment: Arc<Deployment>,
+    pub shop: Arc<Mutex<Shop>>,
     has_long_writes: bool,
     observed: Arc<Mutex<Observations>>,
 }
 
 impl Workload {
     pub async fn start(deployment: &Arc<Deployment>, has_long_writes: bool) -> Workload {
-        let workload =
-            Workload { deployment: deployment.clone(), has_long_writes, observed: Arc::default() };
+        let workload = Workload {
+            deployment: deployment.clone(),
+            shop: Arc::default(),
+            has_long_writes,
+            observed: Arc::default(),
+        };
         for name in deployment.names() {
             workload.start_on(name).await;
         }
@@ -207,18 +213,31 @@ impl Workload {
     }
 
     fn register_handler(&self, process: &Arc<Process>) {
-        let (name, observed) = (process.name, self.observed.clone());
+        let orchestrator = process.orchestrator.get().unwrap();
+        orchestrator.register(LONG_JOB, self.handler(process.name)).unwrap();
+    }
+
+    /// Returns a handler for the server `name`. Its parameter is its duration in seconds.
+    pub fn handler(&self, name: &'static str) -> Handler {
+        let (observed, clock) =
+            (self.observed.clone(), self.deployment.machine(OPERATOR).clock.clone());
         let handler = move |task: &TaskContext| {
             let job = (task.schedule().to_owned(), task.target().to_owned());
             let is_new = lock(&observed).ticks.entry(job).or_default().insert(task.tick_ms());
             assert!(is_new, "{task:?} has started twice");
+            let early_ms = task.tick_ms() - (clock.realtime_ns() / 1_000_000) as i64;
+            assert!(early_ms < 1_000, "{task:?} has started {early_ms} ms early");
             lock(&observed).handlers.push(name);
             let is_stopped = task.wait_stop(task.params().parse::<u32>().unwrap() * SECOND);
             assert!(!is_stopped, "{task:?} was stopped on {name}: {:?}", task.stop());
             remove_one(&mut lock(&observed).handlers, name);
         };
-        let orchestrator = process.orchestrator.get().unwrap();
-        orchestrator.register(LONG_JOB, long_handler(handler)).unwrap();
+        long_handler(handler)
+    }
+
+    /// Notes that every tick of a schedule must start.
+    pub fn expect(&self, schedule: Schedule) {
+        lock(&self.observed).schedules.push(schedule);
     }
 
     /// Defines a job that takes `time`, and is first due in `first`.
@@ -239,7 +258,7 @@ impl Workload {
             tasks: vec![Task { kind: LONG_JOB.to_owned(), ..Task::default() }],
             ..Schedule::default()
         };
-        lock(&self.observed).schedules.push(schedule.clone());
+        self.expect(schedule.clone());
         let put = move |process: &Process| {
             process.node.get().unwrap().orchestrator(Default::default())?.put(&schedule, None)
         };
@@ -262,9 +281,12 @@ impl Workload {
         sleep(5 * SECOND).await;
         let observed = lock(&self.observed);
         for schedule in &observed.schedules {
-            let is_singleton = schedule.scope == Some(RunScope::Singleton);
-            let targets = if is_singleton { vec![""] } else { self.deployment.replicas.to_vec() };
-            for target in targets {
+            let targets: &[&str] = match schedule.scope {
+                Some(RunScope::EachNode { .. }) => &self.deployment.replicas,
+                Some(RunScope::EachTarget { .. }) => &TABLES,
+                _ => &[""],
+            };
+            for &target in targets {
                 let started = observed.ticks.get(&(schedule.id.clone(), target.to_owned()));
                 for tick in (schedule.anchor_ms..now_ms).step_by(schedule.every_ms as usize) {
                     let has_started = started.is_some_and(|ticks| ticks.contains(&tick));
