@@ -49,4 +49,6 @@ int main(int argc, char** argv) {
 
   for (const int signal : {SIGTERM, SIGINT}) std::signal(signal, [](int) { stopping = 1; });
   while (!stopping) std::this_thread::sleep_for(100ms);
+  if (const auto drained = node.drain(1min); !drained)  // lets a running job finish
+    std::cerr << drained.error().message() << '\n';
 }

@@ -347,6 +347,24 @@ int32_t tenure_connect_abi(uint32_t abi_version,
 int32_t tenure_node_wait_ready(struct tenure_node node, uint64_t timeout_ms, tenure_error *err);
 
 /**
+ * Drains a node, so that closing it interrupts no work. Call it on SIGTERM, before
+ * tenure_node_close(). It is the drain of `POST /health/drain`.
+ *
+ * The node starts no further job, and waits for those that are running. Its gates finish their
+ * writes and give up their leases, and its primaries switch over. A Raft leader transfers its
+ * leadership. Locks that the host has acquired stay held. The node remains drained after an error.
+ *
+ * @param node Node handle.
+ * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER. Choose more than the longest job.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_TIMEOUT if work remains, which the message names; call again to keep
+ *   waiting. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback or a task
+ *   handler.
+ */
+int32_t tenure_node_drain(struct tenure_node node, uint64_t timeout_ms, tenure_error *err);
+
+/**
  * Closes a node. Idempotent, and allowed on a poisoned node.
  *
  * Orchestrators close first. They get all of `timeout_ms` but 5 s, or all but 40 s if the node

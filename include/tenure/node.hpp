@@ -261,6 +261,10 @@ class [[nodiscard]] Node {
   }
   /// Pings the watchdog of every gate of the node.
   void ping_watchdog() noexcept { tenure_node_ping_watchdog(get(), nullptr); }
+  /// Waits for the node's jobs and writes, and hands over its leases. Call it before close().
+  Result<void> drain(milliseconds timeout) {
+    return detail::call(tenure_node_drain, get(), timeout);
+  }
   Result<void> close(milliseconds timeout = milliseconds(5'000)) {
     return detail::call(tenure_node_close, get(), timeout);
   }

@@ -88,7 +88,7 @@ class DatabaseMaintenanceOrchestrator {
     return {};
   }
   /// Signals this node's jobs to stop, and waits up to `timeout` for them. Returns false if a job
-  /// remains, whose run is then lost. To let the jobs finish, drain the node first.
+  /// remains, whose run is then lost. To let the jobs finish, call Node::drain() first.
   bool stop(milliseconds timeout = milliseconds(5'000)) {
     const auto orchestrator = running();
     if (!orchestrator) return true;

@@ -536,11 +536,27 @@ class Node(LocksAndElections, BaseNode):
 
         return stop
 
+    def drain(self, *, timeout: Duration = 30.0) -> None:
+        """Lets the node's work finish, so that closing it interrupts nothing. Call it on SIGTERM.
+
+        The node starts no further job, and waits for those that are running, so choose a
+        ``timeout`` above your longest job. Its gates finish their writes and give up their leases,
+        and its primaries switch over. A Raft leader transfers its leadership. Your locks and
+        elections are not affected. It is the drain of ``POST /health/drain``.
+
+        Raises ``OperationTimeout`` if work remains, and names it. The node stays drained, so you
+        can call this method again, or close the node. Raises ``WouldDeadlockError`` in a handler.
+        """
+        for service in self._services.copy():
+            if check_not_in_handler := getattr(service, "_check_not_in_handler", None):
+                check_not_in_handler("drain the node")
+        self._open.drain(timeout)
+
     def close(self, *, timeout: Duration = 5.0) -> None:
         """Closes the node: first its orchestrator, then its gates and sessions.
 
         Running jobs are signaled to stop, and get all of ``timeout`` but 5 s, or all but 40 s if
-        the node stores replicas, and at least half of it. To let them finish, drain the node first.
+        the node stores replicas, and at least half of it. To let them finish, :meth:`drain` first.
 
         Leaders and ``with`` blocks on other threads see their grants as lost, and get up to
         ``timeout`` to finish and release them. A lock that is still held afterwards is left to

@@ -435,6 +435,7 @@ static void nodes(void) {
   REJECTED(TENURE_ERR_MISUSE, tenure_node_event_fd(node, &o.fd, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_event_fd(node, NULL, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_wait_ready(n, 1, err));
+  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_drain(n, 1, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_members(n, &o.members, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_members(node, NULL, &o.needed, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_node_members(node, &o.members, &o.needed, err));

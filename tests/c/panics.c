@@ -119,6 +119,7 @@ int main(void) {
   POISONS(tenure_node_unsubscribe(node, 1, err));
   POISONS(tenure_node_event_fd(node, &fd, err));
   POISONS(tenure_node_wait_ready(node, 0, err));
+  POISONS(tenure_node_drain(node, 0, err));
   POISONS(tenure_node_members(node, NULL, &needed, err));
   POISONS(tenure_node_transfer_leader(node, empty, err));
   POISONS(tenure_node_finish_upgrade(node, err));

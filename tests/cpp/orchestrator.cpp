@@ -171,6 +171,18 @@ int main() {
   auto count = orchestrator.backfill("b", 0, 1);
   CHECK(count && *count == 0);
   CHECK(orchestrator.remove("nightly"));
+
+  // A drain waits for a running task, and does not signal it.
+  run = orchestrator.run_now("d");
+  WAIT_UNTIL([&] {
+    const std::lock_guard<std::mutex> lock(mutex);
+    return started.size() == 2;
+  }());
+  auto drained = node->drain(0ms);
+  CHECK(!drained && drained.error().status() == tenure::Status::Timeout);
+  CHECK(drained.error().message().find("job d") != std::string::npos && !started[1].cancelled());
+  started[1].finish();
+  CHECK(node->drain(60s) && contains(orchestrator.run(*run), "\"succeeded\""));
   CHECK(orchestrator.close(60s));
   {
     const tenure::Orchestrator dropped = std::move(orchestrator);

@@ -429,6 +429,12 @@ impl Node {
         self.call(py, |n| Ok(n.jobs_timeout(timeout).as_secs_f64()))
     }
 
+    /// Drains the node. Fails if work remains.
+    fn drain(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
+        let timeout = args::duration("timeout", timeout)?;
+        self.call(py, |n| n.drain(timeout)?.check_complete())
+    }
+
     /// Closes the node. Fails in a forked child.
     fn close(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;

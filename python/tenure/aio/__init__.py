@@ -364,6 +364,14 @@ class Node(LocksAndElections):
         """
         return self._sync.on_event(on_loop(asyncio.get_running_loop(), callback))
 
+    async def drain(self, *, timeout: Duration = 30.0) -> None:
+        """Lets the node's work finish, so that closing it interrupts nothing. Call it on SIGTERM.
+
+        If the call is cancelled, the drain continues in the background until ``timeout``. See
+        :meth:`tenure.Node.drain`.
+        """
+        await to_thread(self._sync.drain, timeout=timeout)
+
     async def close(self, *, timeout: Duration = 5.0) -> None:
         """Closes the node: first its orchestrator, then its gates and sessions.
 
