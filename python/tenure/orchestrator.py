@@ -7,7 +7,7 @@ to a *worker*, which is a node that has task handlers. A *topology* maps each ap
 target to the nodes that store it.
 
 A target's *watermark* is the time up to which its ticks have been started, buffered or skipped. A
-tick is due when *cluster time*, the median of the nodes' wall clocks, reaches it. The ``themis``
+tick is due when *cluster time*, the median of the members' wall clocks, reaches it. The ``themis``
 methods provide compatibility with the scheduler of the ThemisDB database.
 
 >>> import tenure
@@ -387,7 +387,8 @@ class Orchestrator(NonCopyable):
         """Registers the handler for a task kind: ``@orch.task("compaction")``.
 
         With a bare ``@orch.task``, the kind is the function's name. A client becomes a worker with
-        its first handler.
+        its first handler. A waiting run can start at once, so register the handlers after the
+        preconditions, the topology and the distributed lock.
 
         The handler is called with a :class:`Task` on a dedicated thread. A coroutine function runs
         on that thread in a new event loop. The task fails if the handler raises an exception. **A
@@ -427,9 +428,8 @@ class Orchestrator(NonCopyable):
         """Sets the callback that lists the targets, for schedules with the scope ``each_target``.
 
         ``topology(schedule_id)`` returns ``{"target": ["node", ...]}``, mapping each target to the
-        nodes that store it. One node at a time assigns runs to workers, and that node calls
-        ``topology`` on a dedicated thread before each tick. Another node can take over that role,
-        so set the callback on every node that has ``drive=True``.
+        nodes that store it. Before each tick, one of the workers that can run the schedule calls
+        ``topology`` on a dedicated thread. Set the callback on all of them, before their handlers.
 
         If the callback raises or takes longer than 5 s, the last known targets are used, and
         ``status()["targets"]`` and ``health()`` report the failure. There are no targets until the
@@ -668,12 +668,12 @@ class Orchestrator(NonCopyable):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _check_not_in_handler(self) -> None:
+    def _check_not_in_handler(self, action: str = "close the orchestrator") -> None:
         scope = _CURRENT_HANDLER.get()
         if scope is not None and scope.orchestrator is self:
             raise WouldDeadlockError(
-                "cannot close the orchestrator from one of its handlers: it would wait for "
-                "itself; close it from another thread"
+                f"cannot {action} from one of its handlers: it would wait for itself; "
+                "use another thread"
             )
 
     def _stop_runs(self, timeout: float) -> OperationTimeout | None:

@@ -67,7 +67,7 @@ mod _core {
     #[pymodule_export]
     use super::node::Node;
     #[pymodule_export]
-    use super::orchestrator::{Orchestrator, Simulation, Task, due_tick};
+    use super::orchestrator::{Orchestrator, Pacing, Simulation, Task, due_tick};
     #[pymodule_export]
     use super::plug::Plug;
     #[pymodule_export]

@@ -1,6 +1,6 @@
 //! The orchestrator, its tasks, and its simulation in virtual time.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -339,12 +339,37 @@ impl Task {
         self.call(py, |t| Ok(t.pace(byte_count)))
     }
 
+    /// Returns the sleeps of `pace`, for a coroutine.
+    fn pacing(&self, py: Python<'_>, byte_count: u64) -> PyResult<Pacing> {
+        let inner = self.call(py, |t| Ok(t.pacing(byte_count)))?;
+        Ok(Pacing { inner: ForkSafe::new(Mutex::new(inner)) })
+    }
+
     /// Completes the task. `failure` is the error message if it failed.
     fn finish(&self, py: Python<'_>, failure: Option<HostText>) -> PyResult<()> {
         self.call(py, |t| {
             t.finish(failure.map_or(Ok(()), |reason| Err(reason.0)));
             Ok(())
         })
+    }
+}
+
+/// An iterator over the sleeps that follow one unit of work, in seconds.
+#[pyclass(frozen, module = "tenure._core")]
+pub struct Pacing {
+    inner: ForkSafe<Mutex<tenure::orchestrator::Pacing>>,
+}
+
+#[pymethods]
+impl Pacing {
+    fn __iter__(this: Py<Self>) -> Py<Self> {
+        this
+    }
+
+    fn __next__(&self, py: Python<'_>) -> PyResult<Option<f64>> {
+        let pacing = self.inner.get(py)?;
+        let next = || pacing.lock().unwrap_or_else(PoisonError::into_inner).next();
+        guard(py, |_| (), || Ok(py.detach(next).map(|time| time.as_secs_f64())))
     }
 }
 

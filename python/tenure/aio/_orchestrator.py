@@ -2,7 +2,7 @@
 
 It wraps :mod:`tenure.orchestrator`, which defines the terms tick, target, run, attempt and
 watermark. A *budget* is a cluster-wide concurrency limit that schedules share. *Cluster time* is
-the median of the nodes' wall clocks. A *worker* is a node that has task handlers. The ``themis``
+the median of the members' wall clocks. A *worker* is a node that has task handlers. The ``themis``
 methods provide compatibility with the scheduler of the ThemisDB database.
 """
 
@@ -17,6 +17,7 @@ from typing import Any, ParamSpec, TypeVar, overload
 
 from tenure._arguments.help import SCHEDULE_FIELDS, with_options
 from tenure._arguments.schedule import ScheduleFields
+from tenure._arguments.settings import milliseconds
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.paging import iterate_async
 from tenure._base.typing import Self, Unpack
@@ -33,6 +34,8 @@ from tenure.types import Duration
 P = ParamSpec("P")
 T = TypeVar("T")
 HandlerT = TypeVar("HandlerT", bound=Callable[..., Any])
+
+_STOP_POLL_S = 0.05
 
 
 class Task(_SyncTask):
@@ -51,16 +54,31 @@ class Task(_SyncTask):
     async def wait_cancelled(self, timeout: Duration) -> bool:  # type: ignore[override]
         """Waits up to ``timeout`` until the handler must stop. Returns whether it must stop.
 
-        The wait occupies a worker thread. See :meth:`tenure.orchestrator.Task.wait_cancelled`.
+        See :meth:`tenure.orchestrator.Task.wait_cancelled`.
         """
-        return await to_thread(super().wait_cancelled, timeout)
+        await self._sleep(milliseconds("timeout", timeout) / 1000)
+        return self.cancelled
 
     async def pace(self, byte_count: int = 0) -> bool:  # type: ignore[override]
         """Sleeps as required by the schedule's throttle, after processing ``byte_count`` bytes.
 
         Returns ``False`` if the handler must stop. See :meth:`tenure.orchestrator.Task.pace`.
         """
-        return await to_thread(super().pace, byte_count)
+        # Even a handler that is not throttled must let the loop's other tasks run.
+        await asyncio.sleep(0)
+        for seconds in self._core.pacing(byte_count):
+            await self._sleep(seconds)
+        return not self.cancelled
+
+    async def _sleep(self, seconds: float) -> None:
+        # Waiting on a worker thread would let many handlers fill the pool, which `close` needs too.
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + seconds
+        while not self.cancelled:
+            remaining = deadline - loop.time()
+            if remaining <= 0:
+                return
+            await asyncio.sleep(min(remaining, _STOP_POLL_S))
 
 
 def on_loop(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -53,6 +53,40 @@ def test_drain_names_the_running_job_and_starts_no_other(tmp_path, lock_only):
         wait_until(lambda: orch.run(later)["state"] == "succeeded", "the run after the drain")
 
 
+def test_node_drains_itself_and_says_what_remains():
+    with tenure.Node() as node:
+        orch = node.orchestrator()
+        run, may_end = start_dump(orch)
+        with pytest.raises(tenure.OperationTimeout, match=f"job dump: run {run} is still running"):
+            node.drain(timeout=0)
+        later = orch.run_now("dump")
+        may_end.set()
+        node.drain(timeout=LIMIT)
+        assert [orch.run(number)["state"] for number in (run, later)] == ["succeeded", "due"]
+
+
+@pytest.mark.parametrize("wait", ["wait_cancelled", "pace"])
+async def test_more_waiting_coroutines_than_threads_do_not_delay_a_close(wait):
+    started, stopped = [], []
+    async with tenure.aio.Node() as node:
+        orch = await node.orchestrator()
+
+        @orch.task
+        async def idle(task):
+            started.append(task.run)
+            await (task.pace(1 << 30) if wait == "pace" else task.wait_cancelled(10 * LIMIT))
+            stopped.append(task.stop_reason)
+
+        for number in range(70):
+            await orch.schedule(
+                f"s{number}", "idle", scope="singleton", throttle={"bytes_per_s": 1}
+            )
+            await orch.run_now(f"s{number}")
+        await wait_until_async(lambda: len(started) == 70, "the handlers")
+        await asyncio.wait_for(orch.close(timeout=LIMIT), LIMIT)
+    assert stopped == ["closing"] * 70
+
+
 def test_close_outlasts_the_grace_period_and_records_the_result():
     with tenure.Node() as node:
         orch = node.orchestrator()
@@ -71,10 +105,11 @@ def test_node_closes_but_reports_the_handler_that_remains():
     assert node.closed
 
 
-def test_handler_cannot_close_its_node():
+@pytest.mark.parametrize("method", ["close", "drain"])
+def test_handler_cannot_wait_for_its_node(method):
     with tenure.Node() as node:
         orch = node.orchestrator()
-        orch.task("quit")(lambda _task: node.close(timeout=10 * LIMIT))
+        orch.task("quit")(lambda _task: getattr(node, method)(timeout=10 * LIMIT))
         orch.schedule("quit", "quit", scope="singleton")
         run = orch.run_now("quit")
         wait_until(lambda: "WouldDeadlockError" in orch.run(run)["reason"], "the error")
