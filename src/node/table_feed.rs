@@ -126,6 +126,8 @@ pub(crate) fn read_progress(
     ledger: &impl LedgerReader,
     groups: &[GroupId],
 ) -> Result<ProgressPage> {
+    let mut groups = groups.to_vec();
+    groups.sort_unstable();
     let mut all: Option<ProgressPage> = None;
     for groups in groups.chunks(REPORTS_MAX) {
         let page = ledger.read(ProgressOf(groups.to_vec()))?;

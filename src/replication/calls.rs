@@ -182,6 +182,11 @@ impl CallTable {
         self.callbacks.values().map(|running| &running.call)
     }
 
+    /// Returns a running host callback, and its lane.
+    pub(super) fn callback(&self, id: CallId) -> Option<(&CallLane, &HostCall)> {
+        self.callbacks.get(&id).map(|running| (&running.lane, &running.call))
+    }
+
     /// Returns whether a `follow` or `promote` callback is running for the group `name`.
     pub(super) fn is_changing_role(&self, name: &str) -> bool {
         self.running().any(|call| match call {

@@ -1,8 +1,9 @@
 //! [`PollContext`]: what the driver's state machines read, and how they issue commands.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::batch::BatchQueue;
 use super::calls::{CallLane, CallPacer, CallTable};
 use super::command::{CallId, DriverCommand, HostCall};
 use super::exchange::{PromiseExchange, ReceivedPromise, RequestBatch};
@@ -62,7 +63,17 @@ pub(super) struct CloseDeadlines {
     pub(super) detach: LocalTime,
 }
 
-/// Context of one *poll*, which runs each of the driver's state machines once.
+/// An input that belongs to no single group. A change wakes the groups that are waiting for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SharedInput {
+    TableRevision,
+    /// The latency of the session's renewals.
+    Latency,
+    /// The end of another group's switchover.
+    SwitchoverSlot,
+}
+
+/// Context of one poll of the driver.
 pub(super) struct PollContext<'a> {
     pub(super) name: &'a str,
     /// The session under which the current host is registered.
@@ -75,7 +86,7 @@ pub(super) struct PollContext<'a> {
     pub(super) latency: &'a LedgerLatency,
     /// True while the local clock is slower than the ledger's.
     pub(super) is_clock_slow: bool,
-    /// The shortest interval at which a state machine needs to know that the ledger responds.
+    /// The interval at which the current state machine needs to know that the ledger responds.
     pub(super) ping_interval: Option<Duration>,
     pub(super) exchange: &'a PromiseExchange,
     /// The promises to request, by node name.
@@ -85,7 +96,7 @@ pub(super) struct PollContext<'a> {
     /// The positions that each group's replicas have reported, as last read from the ledger, with
     /// the table revision of that read.
     pub(super) progress: &'a BTreeMap<GroupId, (u64, GroupProgress)>,
-    pub(super) wanted_progress: &'a mut BTreeSet<GroupId>,
+    pub(super) wanted_progress: &'a mut BatchQueue<GroupId, ()>,
     pub(super) writes: &'a dyn WritePath,
     /// Why the host has reported itself unhealthy.
     pub(super) unhealthy: Option<String>,
@@ -100,8 +111,10 @@ pub(super) struct PollContext<'a> {
     /// The lane of the state machine that is currently running.
     pub(super) lane: CallLane,
     pub(super) calls: &'a mut CallTable,
-    /// Earliest wake-up time that any state machine has requested.
+    /// Earliest wake-up time that the current state machine has requested.
     pub(super) wake: Option<LocalTime>,
+    /// What else the current state machine is waiting for, apart from its own rows and calls.
+    pub(super) awaited: Vec<SharedInput>,
 }
 
 impl<'a> PollContext<'a> {
@@ -151,12 +164,12 @@ impl<'a> PollContext<'a> {
         replica.session.is_some() || self.relies_on_promises(group, replica)
     }
 
-    /// Requests a poll no later than `at`.
+    /// Requests a step no later than `at`.
     pub(super) fn wake_at(&mut self, at: LocalTime) {
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }
 
-    /// Returns whether `at` has been reached. If not, requests a poll at that time.
+    /// Returns whether `at` has been reached. If not, requests a step at that time.
     pub(super) fn is_due(&mut self, at: LocalTime) -> bool {
         if self.now < at {
             self.wake_at(at);
@@ -166,7 +179,14 @@ impl<'a> PollContext<'a> {
 
     /// Returns whether a state machine may issue a call now.
     pub(super) fn can_call<K>(&mut self, pacer: &CallPacer<K>) -> bool {
-        pacer.call.is_none() && self.is_due(pacer.retry_at) && pacer.rev <= Some(self.table.rev)
+        if pacer.call.is_some() || !self.is_due(pacer.retry_at) {
+            return false;
+        }
+        let is_behind = pacer.rev > Some(self.table.rev);
+        if is_behind {
+            self.awaited.push(SharedInput::TableRevision);
+        }
+        !is_behind
     }
 
     /// Issues a command that is not a host callback.
@@ -182,7 +202,7 @@ impl<'a> PollContext<'a> {
     }
 
     /// Calls the host, unless the lane's previous callback is still running. In that case the
-    /// driver polls again when that callback returns.
+    /// group is woken when that callback returns.
     pub(super) fn call_host<K>(&mut self, pacer: &mut CallPacer<K>, kind: K, call: HostCall) {
         self.call_host_within(pacer, kind, call, self.options.callback_timeout);
     }
@@ -258,7 +278,7 @@ impl<'a> PollContext<'a> {
 
     /// Requests a new read of a group's reported positions.
     pub(super) fn request_progress(&mut self, group: &GroupRow) {
-        self.wanted_progress.insert(group.id);
+        self.wanted_progress.put(group.id, (), group.successor.is_some());
     }
 }
 

@@ -174,20 +174,27 @@ impl PromiseExchange {
         self.pending.contains_key(&call)
     }
 
-    pub(super) fn on_result(&mut self, call: CallId, result: CallResult) {
-        let Some(request) = self.pending.remove(&call) else { return };
+    /// Completes a request. Returns the groups that have received a promise.
+    pub(super) fn on_result(&mut self, call: CallId, result: CallResult) -> Vec<GroupId> {
+        let Some(request) = self.pending.remove(&call) else { return Vec::new() };
         let recorded = match result {
             CallResult::Promises { sent, response } => self.record(&request, sent, &response),
             CallResult::Failed(error) => Err(error),
-            _ => Ok(()),
+            _ => Ok(Vec::new()),
         };
-        match recorded {
-            Ok(()) => _ = self.errors.remove(&request.node),
-            Err(error) => _ = self.errors.insert(request.node, error),
+        match &recorded {
+            Ok(_) => _ = self.errors.remove(&request.node),
+            Err(error) => _ = self.errors.insert(request.node, error.clone()),
         }
+        recorded.unwrap_or_default()
     }
 
-    fn record(&mut self, sent_request: &SentRequest, sent: Moment, response: &[u8]) -> Result<()> {
+    fn record(
+        &mut self,
+        sent_request: &SentRequest,
+        sent: Moment,
+        response: &[u8],
+    ) -> Result<Vec<GroupId>> {
         let SentRequest { node, request, rev } = sent_request;
         let response = PromiseResponse::from_bytes(response)?;
         let is_wanted = |promise: &Promise| {
@@ -198,7 +205,7 @@ impl PromiseExchange {
         if is_replay || !response.promises.iter().all(is_wanted) {
             return Err(Error::invalid("response", "it answers another request"));
         }
-        for promise in response.promises {
+        for &promise in &response.promises {
             let received = ReceivedPromise { promise, sent, rev: *rev };
             let latest = self
                 .received
@@ -210,7 +217,7 @@ impl PromiseExchange {
                 *latest = received;
             }
         }
-        Ok(())
+        Ok(response.promises.iter().map(|promise| promise.group).collect())
     }
 
     pub(super) fn latest(&self, group: GroupId, node: &str) -> Option<&ReceivedPromise> {
@@ -219,6 +226,10 @@ impl PromiseExchange {
 
     pub(super) fn error(&self, node: &str) -> Option<&Error> {
         self.errors.get(node)
+    }
+
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.received.remove(&group);
     }
 
     /// Forgets the groups for which `is_primary` is false.

@@ -61,6 +61,11 @@ impl LedgerLatency {
         ended.chain(pending).chain([(now, self.renewal)])
     }
 
+    /// Returns when the next of the [`LedgerLatency::waits`] will be older than `period`.
+    pub(super) fn next_expiry(&self, period: Duration, now: LocalTime) -> Option<LocalTime> {
+        self.samples.iter().map(|(end, _)| *end + period).find(|at| *at > now)
+    }
+
     /// Returns the longest of the [`LedgerLatency::waits`].
     pub(super) fn longest(&self, period: Duration, now: LocalTime) -> Duration {
         self.waits(period, now).map(|(_, length)| length).max().unwrap_or_default()

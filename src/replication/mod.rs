@@ -9,6 +9,7 @@
 //! results and the time as inputs, and returns commands. The same code therefore runs in a real
 //! node and in a simulation that kills primaries at every step.
 
+mod batch;
 mod calls;
 mod command;
 mod context;
@@ -36,6 +37,8 @@ pub use crate::ledger::replication::{
 pub use command::{CallId, CallResult, DriverCommand, HostCall, MigrationEvent, MigrationNotice};
 pub use command::{CopyOutcome, CopyProgress, ShardCopy, Upstream};
 pub use context::GroupPrimary;
+#[cfg(test)]
+pub(crate) use driver::audit::WakeupAudit;
 #[doc(hidden)]
 pub use driver::{ImportTicket, ReplicationDriver};
 pub use explain::ExplainSubject;

@@ -3,11 +3,15 @@
 //! Each batch is a Raft operation. A token bucket therefore limits the batches that have only
 //! routine reports. The ledger still learns of an occasional write at once.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::batch::BatchQueue;
 use super::calls::CallPacer;
 use super::context::PollContext;
-use super::group::sampler::SentReport;
+use super::group::sampler::{ReportUrgency, SentReport};
 use crate::base::LocalTime;
-use crate::ledger::replication::{REPORTS_MAX, ReplicationOp};
+use crate::ledger::replication::ReplicationOp;
 
 /// Number of routine batches that may be sent ahead of their time.
 const BURST: u32 = 2;
@@ -19,52 +23,72 @@ type ReportBatch = Vec<(String, SentReport)>;
 pub(super) struct ReportSender {
     /// Limits the node to one batch in flight, and stores that batch.
     pub(super) pacer: CallPacer<ReportBatch>,
-    /// The last group of the previous batch, if the pending reports did not all fit. The next batch
-    /// continues after it, so that no group starves.
-    cursor: Option<String>,
+    /// The reports to send, by group name.
+    queue: BatchQueue<String, SentReport>,
+    /// Their urgencies and tickets, most urgent first.
+    urgencies: BTreeSet<(ReportUrgency, u64)>,
+    /// The last ticket when the bucket last allowed a batch. The reports up to it need no further
+    /// token, however many batches they take.
+    allowed_ticket: u64,
     /// Time at which the bucket is full again.
     refilled_at: LocalTime,
 }
 
 impl ReportSender {
-    /// Submits a batch if one is due. `pending` is in the order of the group names. Returns the
-    /// groups in the batch.
-    pub(super) fn send(
-        &mut self,
-        mut pending: ReportBatch,
-        process: u64,
-        context: &mut PollContext<'_>,
-    ) -> Vec<String> {
-        let cursor = self.cursor.take();
-        let Some(interval) = pending.iter().map(|(_, sent)| sent.routine_interval).min() else {
+    /// Sets the report that a group has to send.
+    pub(super) fn set(&mut self, group: &str, report: Option<SentReport>) {
+        let group = group.to_owned();
+        if let Some((ticket, previous)) = self.queue.get(&group) {
+            self.urgencies.remove(&(previous.urgency, ticket));
+        }
+        let Some(sent) = report else { return self.queue.remove(&group) };
+        let urgency = sent.urgency;
+        let ticket = self.queue.put(group, sent, urgency == ReportUrgency::Blocking);
+        self.urgencies.insert((urgency, ticket));
+    }
+
+    /// Returns whether a report of the group is queued or in flight.
+    #[cfg(test)]
+    pub(super) fn has(&self, group: &str) -> bool {
+        let mut in_flight = self.pacer.call.iter().flat_map(|(_, batch)| batch);
+        self.queue.get(&group.to_owned()).is_some() || in_flight.any(|(name, _)| name == group)
+    }
+
+    /// Submits a batch if one is due. Returns the groups in the batch.
+    pub(super) fn send(&mut self, process: u64, context: &mut PollContext<'_>) -> Vec<String> {
+        let Some(&(urgency, ticket)) = self.urgencies.first() else { return Vec::new() };
+        if !context.can_call(&self.pacer) {
             return Vec::new();
-        };
-        if let Some(interval) = interval
-            && cursor.is_none()
+        }
+        if let ReportUrgency::Routine(interval) = urgency
+            && ticket > self.allowed_ticket
+            && !self.take_token(interval, context)
         {
-            // The last batch may have had a much longer interval.
-            self.refilled_at = self.refilled_at.min(context.now + (BURST + 1) * interval);
-            let wait = (self.refilled_at - context.now).saturating_sub(BURST * interval);
-            if !context.is_due(context.now + wait) {
-                return Vec::new();
-            }
-            self.refilled_at = self.refilled_at.max(context.now) + interval;
+            return Vec::new();
         }
-        let first = pending.partition_point(|(name, _)| Some(name) <= cursor.as_ref());
-        pending.rotate_left(first);
-        if pending.len() > REPORTS_MAX {
-            pending.truncate(REPORTS_MAX);
-            self.cursor = pending.last().map(|(name, _)| name.clone());
+        let mut batch = Vec::new();
+        for (group, ticket, sent) in self.queue.take_batch() {
+            self.urgencies.remove(&(sent.urgency, ticket));
+            batch.push((group, sent));
         }
-        let groups = pending.iter().map(|(name, _)| name.clone()).collect();
-        let reports = pending.iter().map(|(_, sent)| sent.report.clone()).collect();
+        let groups = batch.iter().map(|(name, _)| name.clone()).collect();
+        let reports = batch.iter().map(|(_, sent)| sent.report.clone()).collect();
         let seq = context.calls.last_call + 1;
         let seen_rev = context.table.rev;
-        context.submit(
-            &mut self.pacer,
-            pending,
-            ReplicationOp::Report { process, seq, seen_rev, reports },
-        );
+        let op = ReplicationOp::Report { process, seq, seen_rev, reports };
+        context.submit(&mut self.pacer, batch, op);
         groups
+    }
+
+    fn take_token(&mut self, interval: Duration, context: &mut PollContext<'_>) -> bool {
+        // The last batch may have had a much longer interval.
+        self.refilled_at = self.refilled_at.min(context.now + (BURST + 1) * interval);
+        let wait = (self.refilled_at - context.now).saturating_sub(BURST * interval);
+        if !context.is_due(context.now + wait) {
+            return false;
+        }
+        self.refilled_at = self.refilled_at.max(context.now) + interval;
+        self.allowed_ticket = self.queue.last_ticket();
+        true
     }
 }

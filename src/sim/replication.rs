@@ -40,6 +40,7 @@ mod exits;
 mod failing;
 mod failsafe;
 mod faults;
+mod fleet;
 mod host;
 mod liveness;
 mod process;

@@ -195,6 +195,11 @@ impl Migration {
         }
     }
 
+    /// Returns the IDs of the source and the target, which are the same in a replica migration.
+    pub fn groups(&self) -> [GroupId; 2] {
+        [self.group(), self.target()]
+    }
+
     /// Returns the change that a replica migration makes.
     pub fn replica_change(&self) -> Option<&ReplicaChange> {
         match &self.kind {

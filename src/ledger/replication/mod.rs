@@ -57,6 +57,7 @@ pub use group::server::{
     CallbackError, DEFAULT_PRIORITY, FailsafeEndpoint, HostSpec, HostStage, NodeRow, NodeSpec,
     NodeState, ProcessIdentity, ReplicaId,
 };
+pub(crate) use group::settings::LEASE_TTL_MIN;
 pub use group::settings::{
     GROUP_SETTINGS, GroupConfig, GroupSetting, GroupSettingKind, GroupSettings, SettingsConflict,
 };

@@ -35,7 +35,7 @@
 use std::time::Duration;
 
 use super::health::PrimaryFault;
-use super::primary::PrimaryMachine;
+use super::primary::{PrimaryMachine, step_interval};
 use super::promiser::Promiser;
 use super::sampler::{PendingRead, PositionSample, PositionSampler, SentReport};
 use super::vacancy::VacancyWatch;
@@ -535,6 +535,7 @@ impl ReplicaMachine {
         let is_incumbent = group.incumbent().is_some_and(|promotion| promotion.epoch == epoch);
         match &self.lease {
             LeaseRole::Winner { since, .. } => {
+                context.wake_at(context.now + step_interval(group));
                 let timeout = context.options.callback_timeout;
                 // The rest of the promotion is up to the ledger, which has its own deadline.
                 let is_promoted =
@@ -779,6 +780,10 @@ impl ReplicaMachine {
             (HostRole::Following(_, epoch), Some(at)) if context.is_due(at) => Some(*epoch),
             _ => None,
         };
+        let is_failsafe_in_use = match self.primary() {
+            Some(primary) => primary.standing == PrimaryStanding::Promised,
+            None => self.promiser.is_relied_on(group, context),
+        };
         let ended_in = self.ended.as_ref().map(|ended| ended.epoch);
         let has_failed = match self.ended.as_ref().and_then(|ended| ended.cause.as_ref()) {
             Some(StepDown::Failed(_) | StepDown::BadPromotion(_)) => true,
@@ -803,8 +808,7 @@ impl ReplicaMachine {
             is_clock_slow: context.is_clock_slow,
             slow_writes: self.primary().and_then(PrimaryMachine::slow_writes),
             is_awaiting_writes: self.is_awaiting_writes(),
-            is_failsafe_in_use: self.standing(group, context.now)
-                == Some(PrimaryStanding::Promised),
+            is_failsafe_in_use,
             ..report
         })
     }

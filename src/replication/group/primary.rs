@@ -26,6 +26,16 @@ use crate::replication::exchange::PrimaryStanding;
 /// A primary is saturated if an ordinary write takes this long.
 const SLOW_WRITE: Duration = Duration::from_secs(2);
 
+/// A write's timeout, and the loss of a lease, are noticed at most this late.
+const STEP_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// Returns the longest time between the steps of a lease's holder. Writers do not wake the driver,
+/// and neither does a lost lease, or a `position` callback that hangs.
+pub(super) fn step_interval(group: &GroupRow) -> Duration {
+    let settings = &group.settings;
+    settings.report_interval().min(settings.failure_timeout / 4).min(STEP_INTERVAL_MAX)
+}
+
 #[derive(Debug)]
 pub(crate) struct PrimaryMachine {
     pub(crate) epoch: Token,
@@ -127,9 +137,7 @@ impl PrimaryMachine {
             group.is_serving_in(self.epoch),
             "a primary must not act, or resume writes, after its handover or replacement"
         );
-        // Writers do not wake the driver, and a `position` callback that hangs does not either.
-        let interval = group.settings.report_interval().min(group.settings.failure_timeout / 4);
-        context.wake_at(context.now + interval);
+        context.wake_at(context.now + step_interval(group));
         if !has_lease {
             self.lag.unleased_at = Some(context.now);
         }

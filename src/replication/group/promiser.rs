@@ -59,6 +59,12 @@ impl Promiser {
         (group.incumbent()?.epoch == last.epoch && now < last.until).then_some(last.standing)
     }
 
+    /// Returns whether the incumbent has said, within one TTL, that it serves on promises.
+    pub(crate) fn is_relied_on(&self, group: &GroupRow, context: &mut PollContext<'_>) -> bool {
+        self.standing(group, context.now) == Some(PrimaryStanding::Promised)
+            && self.last.is_some_and(|last| !context.is_due(last.until))
+    }
+
     /// Returns the history of the incumbent's writes, unless it is older than one TTL.
     pub(crate) fn written(
         &self,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::base::{LocalTime, SessionId};
 use crate::ledger::replication::{
-    ExitLock, HostSpec, HostStage, NodeRow, NodeSpec, ReplicaId, ReplicaPosition, ReplicationOp,
-    ReplicationOutcome, ReplicationRejection, ReplicationTable,
+    CallbackError, ExitLock, HostSpec, HostStage, NodeRow, NodeSpec, ReplicaId, ReplicaPosition,
+    ReplicationOp, ReplicationOutcome, ReplicationRejection, ReplicationTable,
 };
 use crate::replication::calls::{CallCompletion, CallLane, CallPacer};
 use crate::replication::command::{CallId, CallResult, HostCall};
@@ -131,6 +131,8 @@ pub(crate) struct NodeRegistration {
     circumstances: JoinCircumstances,
     /// The call in flight, with the hosts that it unregisters.
     pacer: CallPacer<Vec<ReplicaId>>,
+    /// The callbacks' errors at the last step.
+    errors: Vec<CallbackError>,
     next_errors: LocalTime,
 }
 
@@ -197,8 +199,22 @@ impl NodeRegistration {
         }
     }
 
+    fn current_errors(&self, context: &PollContext<'_>) -> Vec<CallbackError> {
+        if self.host(None).is_some() {
+            context.calls.errors()
+        } else {
+            context.calls.errors_by_group()
+        }
+    }
+
+    /// Returns whether a callback has begun or ceased to fail since the last step.
+    pub(crate) fn has_new_errors(&self, context: &PollContext<'_>) -> bool {
+        self.errors != self.current_errors(context)
+    }
+
     /// Registers the node or updates its row. Unregisters the node once all its hosts have stopped.
     pub(crate) fn step(&mut self, context: &mut PollContext<'_>) {
+        self.errors = self.current_errors(context);
         let is_registered = self.registered_session(context.name, context.table).is_some();
         for host in &mut self.hosts {
             let is_closing = host.closing.is_some();
@@ -241,11 +257,7 @@ impl NodeRegistration {
             }
             return;
         }
-        let errors = if self.host(None).is_some() {
-            context.calls.errors()
-        } else {
-            context.calls.errors_by_group()
-        };
+        let errors = self.errors.clone();
         if is_registered
             && leaving.is_empty()
             && let Some(row) = row

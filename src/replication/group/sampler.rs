@@ -76,12 +76,22 @@ impl PositionMark {
     }
 }
 
-/// A report in flight.
+/// How soon the ledger needs a report. The most urgent sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ReportUrgency {
+    /// An election or a switchover awaits it, so the group's writes may too.
+    Blocking,
+    /// Something else awaits it, such as an admission.
+    Awaited,
+    /// Such reports are needed at this interval.
+    Routine(Duration),
+}
+
+/// A report that is queued or in flight.
 #[derive(Clone, Debug)]
 pub(crate) struct SentReport {
     pub(crate) report: PositionReport,
-    /// The interval at which such reports are needed; `None` if something is waiting for this one.
-    pub(crate) routine_interval: Option<Duration>,
+    pub(crate) urgency: ReportUrgency,
     regressions: u64,
     seen_rev: u64,
 }
@@ -192,10 +202,19 @@ impl PositionSampler {
                     ..recorded
                 } == report
         });
-        let is_routine = has_only_advanced && !is_awaited(group, context);
+        let is_blocking = report.detached_in.is_some()
+            || report.is_final
+            || group.successor.as_deref() == Some(context.name);
+        let urgency = if is_blocking {
+            ReportUrgency::Blocking
+        } else if has_only_advanced && !is_awaited(group, context) {
+            ReportUrgency::Routine(group.settings.routine_interval())
+        } else {
+            ReportUrgency::Awaited
+        };
         Some(SentReport {
             report,
-            routine_interval: is_routine.then(|| group.settings.routine_interval()),
+            urgency,
             regressions: self.regressions,
             seen_rev: context.table.rev,
         })
@@ -228,11 +247,7 @@ fn is_awaited(group: &GroupRow, context: &PollContext<'_>) -> bool {
         || !is_settled
         || group.successor.is_some()
         || group.previous_members.is_some()
-        || context
-            .table
-            .migrations
-            .values()
-            .any(|row| [row.group(), row.target()].contains(&group.id))
+        || context.table.migrations.values().any(|row| row.groups().contains(&group.id))
 }
 
 /// Returns the longest interval between reads that the group's state allows.

@@ -53,10 +53,10 @@ use crate::ledger::replication::{
 };
 use crate::replication::calls::{CallCompletion, CallPacer, RETRY_DELAY};
 use crate::replication::command::{CallId, CallResult, DriverCommand};
-use crate::replication::context::{CloseDeadlines, PollContext, truncate_note};
+use crate::replication::context::{CloseDeadlines, PollContext, SharedInput, truncate_note};
 
 /// Maximum number of concurrent switchovers that a node starts by itself.
-const MAX_SWITCHOVERS: usize = 16;
+pub(crate) const MAX_SWITCHOVERS: usize = 16;
 /// Timeout of a switchover that is unlikely to complete, while there is a quicker alternative.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval at which a primary that cannot serve asks the ledger to depose it.
@@ -284,7 +284,11 @@ impl SwitchoverMachine {
             .any(|failure| failure.kind == FailureKind::SlowCatchUp);
         let may_try = is_replaceable && !(may_depose && has_cancelled);
         let must_leave = self.must_leave(group, may_try, context);
-        let successor = if must_leave { choose_successor(group, lag, context) } else { None };
+        let has_slot = context.switchovers < MAX_SWITCHOVERS;
+        // The choice costs a pass over the candidates' groups, so it waits for the slot too.
+        let is_queued = must_leave && !has_slot && fault.is_none();
+        let successor =
+            if must_leave && !is_queued { choose_successor(group, lag, context) } else { None };
         // A switchover that can complete only by luck is worth its time only if it saves writes.
         let has_every_write = |replica: &GroupReplica| {
             context.table.can_take_over(group, replica)
@@ -303,12 +307,11 @@ impl SwitchoverMachine {
                 context.commands.push(DriverCommand::Resume { group: group.name.clone() });
             }
         }
+        if is_queued || successor.is_some() && !has_slot {
+            return context.awaited.push(SharedInput::SwitchoverSlot);
+        }
         match (successor, context.closing) {
-            (Some(_), _) if context.switchovers >= MAX_SWITCHOVERS => {
-                context.wake_at(context.now + RETRY_DELAY);
-            }
             (Some(successor), _) => {
-                context.switchovers += 1;
                 self.propose(group, PrimaryOp::RequestSwitchover(successor), context);
             }
             (None, Some(deadlines)) => self.serve_log(group, lag, deadlines, context),

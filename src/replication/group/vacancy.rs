@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::base::LocalTime;
 use crate::ledger::replication::{GroupPhase, GroupRow, ReplicationOp};
 use crate::replication::calls::CallPacer;
-use crate::replication::context::PollContext;
+use crate::replication::context::{PollContext, SharedInput};
 use crate::replication::latency::is_too_slow;
 
 /// How long the replicas wait for the winner of an election to acquire the lease, in addition to
@@ -37,9 +37,10 @@ impl VacancyWatch {
     ) {
         let ttl = group.serving().map_or(group.settings.lease_ttl, |promotion| promotion.lease_ttl);
         let interval = ttl / PINGS_PER_TTL;
-        if group.incumbent().is_some() && serving_until < Some(context.now + ttl / 2) {
-            context.ping_interval =
-                Some(context.ping_interval.map_or(interval, |other| other.min(interval)));
+        // While the primary's requests keep arriving, it does not depend on the ledger.
+        let silent_at = serving_until.map(|until| LocalTime(until.0.saturating_sub(ttl / 2)));
+        if group.incumbent().is_some() && silent_at.is_none_or(|at| context.is_due(at)) {
+            context.ping_interval = Some(interval);
         }
         // A winner gains no time by acquiring leases that it cannot keep.
         let has_resumed = group.phase == GroupPhase::Serving && group.lease.is_some();
@@ -77,6 +78,13 @@ impl VacancyWatch {
                 reconnected_at.max(serving_until.unwrap_or_default())
             }
         };
+        if context.now < open_at {
+            // The wait ends sooner if the ledger turns out to be quick again.
+            context.awaited.push(SharedInput::Latency);
+            if let Some(at) = context.latency.next_expiry(ttl, context.now) {
+                context.wake_at(at);
+            }
+        }
         if context.session.is_some() && context.is_due(open_at) && context.can_call(&self.pacer) {
             let op = ReplicationOp::OpenElection {
                 group: group.id,

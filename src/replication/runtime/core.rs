@@ -15,7 +15,7 @@ use std::time::Duration;
 use super::balance::{BalanceInput, BalanceRunner};
 use super::execute::PositionQueue;
 use super::exits::ExitTracker;
-use super::gates::GroupGates;
+use super::gates::{GroupGates, publish_persistence};
 use super::hints::PrimaryHints;
 use super::open_host::{OpenHost, new_replica_id};
 use super::probe::RecentProgress;
@@ -25,9 +25,7 @@ use super::writes::PendingWrites;
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::sync::{Condvar, lock};
 use crate::base::worker_pool::WorkerPool;
-use crate::base::{
-    CollectTree, Error, Key, LedgerTime, LocalTime, Result, SessionId, Status, Token, interrupt,
-};
+use crate::base::{Error, Key, LedgerTime, LocalTime, Result, SessionId, Status, Token, interrupt};
 use crate::engine::{Engine, LedgerReader};
 use crate::ledger::queries::TableRevision;
 use crate::ledger::replication::{
@@ -73,6 +71,8 @@ pub(super) struct ReplicationState {
     /// The replica hosts that the driver knows. Only a round changes them, so a command never
     /// reaches the successor of the host for which it was meant.
     pub(super) driven_hosts: BTreeMap<String, Arc<OpenHost>>,
+    /// True if one of those may have closed.
+    has_closed_host: bool,
     /// Time at which this node last saw each group gain shards, by group ID.
     pub(super) gained_at: BTreeMap<GroupId, LocalTime>,
     /// Time of the last full read of the table.
@@ -80,6 +80,8 @@ pub(super) struct ReplicationState {
     exits: ExitTracker,
     /// The last logged reason why the ledger rejected this node's registration.
     logged_rejection: Option<ReplicationRejection>,
+    /// The table revision that was last checked for missing permissions.
+    checked_rev: Option<u64>,
 }
 
 impl ReplicationState {
@@ -94,6 +96,10 @@ impl ReplicationState {
     /// destructors are host code, and must run without the mutex.
     fn update_hosts(&mut self) -> Vec<(String, Arc<OpenHost>)> {
         let mut closed = Vec::new();
+        let has_unstarted_host = self.replica_hosts.len() > self.driven_hosts.len();
+        if !std::mem::take(&mut self.has_closed_host) && !has_unstarted_host {
+            return closed;
+        }
         for (group, host) in &self.driven_hosts {
             if !self.replica_hosts.get(group).is_some_and(|open| Arc::ptr_eq(open, host)) {
                 closed.push((group.clone(), host.clone()));
@@ -111,7 +117,9 @@ impl ReplicationState {
                 && let Some(gate) = &host.gate
                 && self.gates.add(group, gate.clone()).is_ok()
             {
+                publish_persistence(gate, group, self.driver.table());
                 self.driver.add_host(host.spec.clone());
+                host.configure(&mut self.driver);
                 self.driven_hosts.insert(group.clone(), host.clone());
             }
         }
@@ -225,10 +233,12 @@ impl ReplicationCore {
                 refresh: TableRefresh::default(),
                 replica_hosts: BTreeMap::new(),
                 driven_hosts: BTreeMap::new(),
+                has_closed_host: false,
                 gained_at: BTreeMap::new(),
                 last_full_read: LocalTime::default(),
                 exits,
                 logged_rejection: None,
+                checked_rev: None,
             })),
             shard_host,
             is_scoped,
@@ -410,6 +420,15 @@ impl ReplicationCore {
         self.shard_host.as_ref().ok_or_else(error)
     }
 
+    /// Passes a host's changed settings or health to the driver.
+    pub(super) fn reconfigure(&self, host: &OpenHost) {
+        let mut state = lock(&self.state);
+        if state.drives(host) {
+            host.configure(&mut state.driver);
+        }
+        self.wake.raise();
+    }
+
     /// Returns the gate of a group that has a replica on this node.
     pub(super) fn gate(&self, group: &str) -> Option<Gate> {
         lock(&self.state).gates.get(group).cloned()
@@ -466,20 +485,18 @@ impl ReplicationCore {
     /// Emits [`Event::RoutingChanged`] if the routing has changed, so that the host can retry the
     /// client requests that it has put on hold.
     fn announce_routing(&self) {
-        let mut state = lock(&self.state);
+        let mut guard = lock(&self.state);
+        let state = &mut *guard;
         let mut hasher = DefaultHasher::new();
         (state.refresh.is_loaded, state.driver.table().rev).hash(&mut hasher);
-        for primary in state.driver.primaries().values() {
-            (primary.epoch.0, state.hints.masks(state.driver.table(), &primary.node))
-                .hash(&mut hasher);
-        }
-        state.gates.iter().for_each(|gate| gate.cell().check().ok().hash(&mut hasher));
+        state.hints.masked_primaries(state.driver.table()).for_each(|node| node.hash(&mut hasher));
+        state.gates.count_changes(state.driver.stepped()).hash(&mut hasher);
         let digest = hasher.finish();
         if state.refresh.is_loaded && std::mem::replace(&mut state.routing_digest, digest) != digest
         {
             let version = self.session.context.routing_version.fetch_add(1, SeqCst) + 1;
             state.routing_version = version;
-            drop(state);
+            drop(guard);
             self.session.context.emit(Event::RoutingChanged { version });
         }
     }
@@ -501,17 +518,26 @@ impl ReplicationCore {
                 DriverInput::Completed(call, result) => state.driver.on_result(call, result, now),
             }
         }
-        for (group, token) in state.gates.take_lost_leases() {
-            state.driver.on_lease_lost(&group, token);
+        for group in self.writes.take_blocked() {
+            state.driver.wake_group(&group);
         }
         if !state.refresh.is_loaded {
             return (Vec::new(), None);
         }
         self.update_registration(state);
+        for (group, token) in state.gates.take_lost_leases(state.driver.due_groups(now)) {
+            state.driver.on_lease_lost(&group, token);
+        }
 
         state.gates.publish(state.driver.table(), self.session.name());
         let polled = state.driver.poll(now, &self.writes);
-        self.update_readiness(state);
+        // A command may reopen a gate whose lease has lapsed since the last look.
+        state.gates.count_changes(state.driver.stepped());
+        self.update_readiness(state, state.driver.stepped());
+        if *lock(&self.session.context.unwritable_groups) != *state.driver.unwritable_groups() {
+            lock(&self.session.context.unwritable_groups)
+                .clone_from(state.driver.unwritable_groups());
+        }
         // If this node has changed the table itself, read it without waiting for a notification.
         if let Some(rev) = state.driver.take_wanted_rev() {
             state.refresh.wanted_rev = state.refresh.wanted_rev.max(rev);
@@ -519,7 +545,7 @@ impl ReplicationCore {
         }
         // Publish the acknowledgement sets before any command runs. A command may read the
         // primary's log position, and every write beyond that position must wait for the new set.
-        let completed = self.writes.update(&state.gates, &state.driver);
+        let completed = self.writes.update(&mut state.gates, &state.driver);
         drop(guard);
         if (!completed.is_empty() || !closed.is_empty())
             && let Err(error) = self.pool.submit(Box::new(|| drop((completed, closed))))
@@ -540,17 +566,12 @@ impl ReplicationCore {
             driver.restart_hosts(|| new_replica_id(&self.session));
             state.exits.disown();
         }
-        for host in state.driven_hosts.values().chain(&self.shard_host) {
-            driver.set_unhealthy(host.group(), lock(&host.unhealthy).as_deref());
-            let settings = lock(&host.settings);
-            driver.configure_host(host.group(), settings.priority, settings.persistence);
-        }
-        *lock(&context.unwritable_groups) =
-            driver.unwritable_groups().map(str::to_owned).collect_tree();
         driver.set_draining(context.draining.load(SeqCst));
         let row = driver.table().nodes.get(self.session.name());
         *lock(&context.shard_node_state) = row.map(|row| row.state);
-        if let Some(row) = row {
+        if let Some(row) = row
+            && state.checked_rev.replace(driver.table().rev) != Some(driver.table().rev)
+        {
             self.log_missing_permissions(row, driver.table());
         }
         let registered = row.map(|row| row.spec.process);
@@ -622,6 +643,7 @@ impl ReplicationCore {
         let mut unsecured = state.driver.unsecured_groups(&self.writes);
         unsecured.retain(|name| name == group && state.drives(host));
         state.replica_hosts.remove(group);
+        state.has_closed_host = true;
         let completed = self.writes.close_group(group);
         drop(state);
         drop(completed);

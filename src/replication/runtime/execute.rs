@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::admin::errors::abort_reason_name;
 use super::core::{DriverInput, MAX_SLEEP, ReplicationCore, outcome};
+use super::gates::publish_persistence;
 use super::host::HostKind;
 use super::open_host::OpenHost;
 use crate::base::sync::lock;
@@ -150,9 +151,15 @@ impl ReplicationCore {
         let Some(host) = self.driven_host(request.name_and_group().1) else {
             return self.complete(call, Err(Status::Closed.into()));
         };
-        if let HostCall::Position { .. } = request {
+        if let HostCall::Position { group } = &request {
+            let is_awaited = |group: &String| lock(&self.state).driver.is_position_awaited(group);
+            let is_awaited = group.as_ref().is_some_and(is_awaited);
             let mut queue = lock(&self.positions);
-            queue.calls.push_back((call, host, request));
+            if is_awaited {
+                queue.calls.push_front((call, host, request));
+            } else {
+                queue.calls.push_back((call, host, request));
+            }
             queue.added += 1;
         } else {
             self.spawn(call, move |core| core.call_host(&host, request));
@@ -168,7 +175,10 @@ impl ReplicationCore {
             return Ok(gate);
         }
         let gate = Gate::open_for_group(&self.registry, &self.session, group)?;
-        let added = lock(&self.state).gates.add(group, gate.clone());
+        let mut state = lock(&self.state);
+        publish_persistence(&gate, group, state.driver.table());
+        let added = state.gates.add(group, gate.clone());
+        drop(state);
         // A concurrent `shutdown` may have missed this gate.
         if added.is_err() || self.closed.load(SeqCst) {
             gate.close()?;

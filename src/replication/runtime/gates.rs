@@ -4,12 +4,14 @@
 //! A *routing entry* is one atomic word per shard, which holds the shard's state and the index of
 //! its gate. The *publisher* writes these entries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::base::{LocalTime, Result, Token};
 use crate::gate::{RoutePublisher, RouteRef, RouteState};
-use crate::ledger::replication::{GroupId, GroupRow, MigrationStep, ReplicationTable, SHARDS_MAX};
+use crate::ledger::replication::{
+    GroupId, GroupRow, MigrationStep, Persistence, ReplicationTable, SHARDS_MAX,
+};
 use crate::node::gate::Gate;
 
 struct GroupGateEntry {
@@ -18,6 +20,14 @@ struct GroupGateEntry {
     index: u32,
     /// Token of the lease that was last reported to the driver.
     token: Option<Token>,
+    /// The epoch in which the gate was open when it was last looked at.
+    open_epoch: Option<u64>,
+}
+
+/// Tells the gate's writers whether its group requires synced writes.
+pub(super) fn publish_persistence(gate: &Gate, group: &str, table: &ReplicationTable) {
+    let persistence = table.group(group).map(|row| row.settings.persistence);
+    gate.cell().set_requires_sync(persistence == Some(Persistence::Fsync));
 }
 
 pub(super) struct GroupGates {
@@ -30,6 +40,10 @@ pub(super) struct GroupGates {
     /// Table revision at which the routing entries were last published; `None` if a gate has been
     /// added since.
     published_rev: Option<u64>,
+    /// True if a gate has been added or removed since [`GroupGates::take_has_other_gates`].
+    has_other_gates: bool,
+    /// See [`GroupGates::count_changes`].
+    changes: u64,
     /// Groups whose campaign failed to start, each with its retry time and lease TTL.
     pub(super) campaign_retries: BTreeMap<String, (LocalTime, Duration)>,
 }
@@ -41,6 +55,8 @@ impl GroupGates {
             gates: BTreeMap::new(),
             free_indexes: Vec::new(),
             published_rev: None,
+            has_other_gates: false,
+            changes: 0,
             campaign_retries: BTreeMap::new(),
         })
     }
@@ -72,7 +88,11 @@ impl GroupGates {
         if let Some(publisher) = &mut self.publisher {
             publisher.set_gate(index, gate.cell())?;
         }
-        self.gates.insert(group.to_owned(), GroupGateEntry { gate, index, token: None });
+        self.gates.insert(
+            group.to_owned(),
+            GroupGateEntry { gate, index, token: None, open_epoch: None },
+        );
+        self.has_other_gates = true;
         self.published_rev = None;
         Ok(())
     }
@@ -81,6 +101,23 @@ impl GroupGates {
     pub(super) fn remove(&mut self, group: &str) {
         self.free_indexes.extend(self.gates.remove(group).map(|entry| entry.index));
         self.campaign_retries.remove(group);
+        self.has_other_gates = true;
+        self.changes += 1;
+    }
+
+    pub(super) fn take_has_other_gates(&mut self) -> bool {
+        std::mem::take(&mut self.has_other_gates)
+    }
+
+    /// Looks at the gates of `groups`. Returns how often any gate has been seen to open or close.
+    pub(super) fn count_changes(&mut self, groups: &BTreeSet<String>) -> u64 {
+        for group in groups {
+            if let Some(entry) = self.gates.get_mut(group) {
+                let epoch = entry.gate.cell().check().ok();
+                self.changes += u64::from(std::mem::replace(&mut entry.open_epoch, epoch) != epoch);
+            }
+        }
+        self.changes
     }
 
     /// Records the token of a lease that is being reported to the driver, so that
@@ -91,13 +128,14 @@ impl GroupGates {
         }
     }
 
-    /// Returns the recorded leases that have ended since the last call.
-    pub(super) fn take_lost_leases(&mut self) -> Vec<(String, Token)> {
-        let lost =
-            self.gates.iter_mut().filter_map(|(group, GroupGateEntry { gate, token, .. })| {
-                Some((token.take_if(|token| gate.lease_token() != Some(*token))?, group))
-            });
-        lost.map(|(token, group)| (group.clone(), token)).collect()
+    /// Returns the recorded leases of `groups` that have ended since the last call.
+    pub(super) fn take_lost_leases(&mut self, groups: &BTreeSet<String>) -> Vec<(String, Token)> {
+        let take_lost = |group: &String| {
+            let GroupGateEntry { gate, token, .. } = self.gates.get_mut(group)?;
+            let lost = token.take_if(|token| gate.lease_token() != Some(*token))?;
+            Some((group.clone(), lost))
+        };
+        groups.iter().filter_map(take_lost).collect()
     }
 
     /// Publishes every shard's routing entry. Then shuts down the gates of groups that no longer
@@ -133,6 +171,7 @@ impl GroupGates {
                 || entry.gate.lease_token().is_some();
             if !is_needed {
                 self.free_indexes.push(entry.index);
+                self.has_other_gates = true;
                 if let Err(error) = entry.gate.close() {
                     tracing::debug!(group, %error, "cannot close a removed replica's gate");
                 }

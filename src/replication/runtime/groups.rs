@@ -204,7 +204,8 @@ impl ReplicationCore {
         let mut unhealthy = lock(&host.unhealthy);
         if unhealthy.is_some() != reason.is_some() {
             *unhealthy = reason.map(str::to_owned);
-            self.wake.raise();
+            drop(unhealthy);
+            self.reconfigure(host);
         }
         Ok(())
     }

@@ -106,6 +106,14 @@ impl PrimaryHints {
             .is_some_and(|(outage, node)| self.masks_outage(node, outage))
     }
 
+    /// Returns the nodes that are the primary of a group, and are masked.
+    pub(super) fn masked_primaries(
+        &self,
+        table: &ReplicationTable,
+    ) -> impl Iterator<Item = &String> {
+        self.epochs.keys().filter(|node| self.masks(table, node))
+    }
+
     fn masks_outage(&self, node: &NodeRow, outage: GossipOutage) -> bool {
         match self.epochs.get(&node.name) {
             // Winning an election after the outage started proved that the node was alive.

@@ -10,7 +10,7 @@ use crate::base::{Result, Status};
 use crate::ledger::replication::{HostSpec, Persistence, ReplicaId, ReplicationMode};
 use crate::node::Gate;
 use crate::node::session::Session;
-use crate::replication::ReplicationOptions;
+use crate::replication::{ReplicationDriver, ReplicationOptions};
 
 #[derive(Default)]
 struct CallbackCount {
@@ -71,6 +71,13 @@ impl OpenHost {
     /// Returns the name by which the driver knows the host.
     pub(super) fn group(&self) -> Option<&str> {
         self.spec.group.as_deref()
+    }
+
+    /// Tells the driver what the host can change while it runs.
+    pub(super) fn configure(&self, driver: &mut ReplicationDriver) {
+        driver.set_unhealthy(self.group(), lock(&self.unhealthy).as_deref());
+        let settings = lock(&self.settings);
+        driver.configure_host(self.group(), settings.priority, settings.persistence);
     }
 
     pub(super) fn check_open(&self) -> Result<()> {

@@ -138,14 +138,19 @@ impl ReplicationCore {
         }
     }
 
-    /// Makes each replica host ready once one of its probes passes. In an election or a switchover
+    /// Makes the host of each of `groups` ready once one of its probes passes. In an election or a switchover
     /// neither does, so a host stays ready until there is evidence against it.
-    pub(super) fn update_readiness(&self, state: &ReplicationState) {
+    pub(super) fn update_readiness<'a>(
+        &self,
+        state: &ReplicationState,
+        groups: impl IntoIterator<Item = &'a String>,
+    ) {
         let driver = &state.driver;
-        for (name, host) in &state.driven_hosts {
+        for name in groups {
+            let Some(host) = state.driven_hosts.get(name) else { continue };
             let is_ready = driver.table().group(name).is_some_and(|group| {
                 let is_serving = match self.local_health(driver, group) {
-                    ReplicaHealth::Primary => driver.unwritable_groups().all(|other| other != name),
+                    ReplicaHealth::Primary => !driver.unwritable_groups().contains(name),
                     health => health == ReplicaHealth::Replicating,
                 };
                 is_serving || host.is_ready.load(SeqCst) && !self.is_stale(driver, group)
@@ -185,7 +190,7 @@ impl ReplicationCore {
             let has_only_stale_replicas = groups.peek().is_some() && groups.all(is_cut_off);
             return has_only_stale_replicas.then_some(NotReady::NotReplicating);
         }
-        self.update_readiness(&state);
+        self.update_readiness(&state, state.driven_hosts.keys());
         if state.replica_hosts.values().any(|host| host.is_ready.load(SeqCst)) {
             return None;
         }

@@ -246,7 +246,7 @@ impl Replica {
     pub fn set_priority(&self, priority: u32) -> Result<()> {
         let core = self.core()?;
         lock(&self.open.host.settings).priority = priority;
-        core.wake.raise();
+        core.reconfigure(&self.open.host);
         Ok(())
     }
 
@@ -259,7 +259,7 @@ impl Replica {
     pub fn set_persistence(&self, persistence: Persistence) -> Result<()> {
         let core = self.core()?;
         lock(&self.open.host.settings).persistence = Some(persistence);
-        core.wake.raise();
+        core.reconfigure(&self.open.host);
         Ok(())
     }
 

@@ -114,8 +114,9 @@ impl Shards {
     pub fn set_persistence(&self, persistence: Persistence) -> Result<()> {
         let core = &self.0.core;
         core.check_open()?;
-        lock(&core.shard_host()?.settings).persistence = Some(persistence);
-        core.wake.raise();
+        let host = core.shard_host()?;
+        lock(&host.settings).persistence = Some(persistence);
+        core.reconfigure(host);
         Ok(())
     }
 }

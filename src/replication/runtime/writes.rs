@@ -5,12 +5,12 @@
 //! *driver* is the state machine that decides what this node does for failover and migration. A
 //! *batch* is a unit of the data that a migration copies to its target group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use super::core::ReplicationCore;
-use super::gates::GroupGates;
+use super::gates::{GroupGates, publish_persistence};
 use super::shards::{Shards, no_replica_error};
 use super::verdicts::{VerdictCallback, VerdictCallbacks};
 use crate::base::sync::lock;
@@ -19,8 +19,9 @@ use crate::gate::{
     GroupGate, GroupPermit, LogAccess, Permit, PermitView, ReplicaWaiter, RouteDenial, Verdict,
     VerdictReceiver, WriteCallback, WriteClass, wait_for_verdict,
 };
-use crate::ledger::replication::{LogPosition, Migration, Persistence, ReplicaId, ReplicationMode};
+use crate::ledger::replication::{LogPosition, Migration, ReplicaId, ReplicationMode};
 use crate::node::Gate;
+use crate::node::gate::group_of_gate;
 use crate::node::wake::WakeSignal;
 use crate::replication::{
     AckRule, AckTracker, ImportTicket, ReplicationDriver, WriteActivity, WriteKind, WritePath,
@@ -63,19 +64,26 @@ fn complete(((permit, mut completion), is_replicated): (WaitingWrite, bool)) -> 
     completion
 }
 
+/// The groups whose writes are waiting at the loss bound, until the driver has been told.
+struct BlockedGroups {
+    groups: Mutex<BTreeSet<String>>,
+    wake: Arc<WakeSignal>,
+}
+
 /// The waiting writes of one group.
 struct GroupWrites {
     gate: Gate,
     clock: Arc<dyn Clock>,
-    wake: Arc<WakeSignal>,
+    blocked: Arc<BlockedGroups>,
     tracker: Mutex<AckTracker<WaitingWrite>>,
     callbacks: Arc<VerdictCallbacks>,
 }
 
 impl GroupWrites {
-    fn attach(gate: &Gate, clock: Arc<dyn Clock>, wake: Arc<WakeSignal>) -> Arc<GroupWrites> {
+    fn attach(gate: &Gate, clock: Arc<dyn Clock>, blocked: Arc<BlockedGroups>) -> Arc<GroupWrites> {
         let (tracker, callbacks) = (Mutex::default(), VerdictCallbacks::new(gate.clone()));
-        let writes = Arc::new(GroupWrites { gate: gate.clone(), clock, wake, tracker, callbacks });
+        let writes =
+            Arc::new(GroupWrites { gate: gate.clone(), clock, blocked, tracker, callbacks });
         gate.cell().set_waiter(Arc::<GroupWrites>::downgrade(&writes));
         writes
     }
@@ -146,7 +154,8 @@ impl GroupWrites {
         let needs_exclusion = tracker.is_at_bound();
         drop(tracker);
         if needs_exclusion {
-            self.wake.raise();
+            lock(&self.blocked.groups).extend(group_of_gate(self.gate.name()).map(str::to_owned));
+            self.blocked.wake.raise();
         }
         drop(completed.map(complete));
     }
@@ -165,7 +174,7 @@ impl ReplicaWaiter for GroupWrites {
 /// The waiting writes of all of a node's groups.
 pub(super) struct PendingWrites {
     clock: Arc<dyn Clock>,
-    wake: Arc<WakeSignal>,
+    blocked: Arc<BlockedGroups>,
     /// `None` after [`PendingWrites::close`].
     groups: RwLock<Option<BTreeMap<String, Arc<GroupWrites>>>>,
     /// A group's callbacks can outlast its entry in `groups`.
@@ -175,20 +184,38 @@ pub(super) struct PendingWrites {
 impl PendingWrites {
     pub(super) fn new(clock: Arc<dyn Clock>, wake: Arc<WakeSignal>) -> PendingWrites {
         let groups = RwLock::new(Some(BTreeMap::new()));
-        PendingWrites { clock, wake, groups, callbacks: Mutex::default() }
+        let blocked = Arc::new(BlockedGroups { groups: Mutex::default(), wake });
+        PendingWrites { clock, blocked, groups, callbacks: Mutex::default() }
+    }
+
+    /// Returns the groups in which a write has reached the loss bound since the last call.
+    pub(super) fn take_blocked(&self) -> BTreeSet<String> {
+        std::mem::take(&mut *lock(&self.blocked.groups))
     }
 
     fn of_group(&self, group: &str) -> Option<Arc<GroupWrites>> {
         self.groups.read().unwrap_or_else(PoisonError::into_inner).as_ref()?.get(group).cloned()
     }
 
-    /// Publishes the driver's [`AckRule`] (what a write must wait for) for every group. Returns the
-    /// writes that complete as a result.
+    /// Publishes the driver's [`AckRule`] (what a write must wait for) for the groups that it has
+    /// stepped. Returns the writes that complete as a result.
     pub(super) fn update(
         &self,
-        gates: &GroupGates,
+        gates: &mut GroupGates,
         driver: &ReplicationDriver,
     ) -> Vec<WriteCompletion> {
+        let mut completed =
+            if gates.take_has_other_gates() { self.update_gates(gates) } else { Vec::new() };
+        for group in driver.stepped() {
+            let Some(writes) = self.of_group(group) else { continue };
+            publish_persistence(&writes.gate, group, driver.table());
+            completed.extend(writes.set_rule(driver.ack_rule(group)));
+        }
+        completed
+    }
+
+    /// Attaches the new gates. Returns the writes that were waiting at a gate that has gone.
+    fn update_gates(&self, gates: &GroupGates) -> Vec<WriteCompletion> {
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
         let Some(groups) = groups.as_mut() else { return Vec::new() };
         let mut completed = Vec::new();
@@ -201,17 +228,12 @@ impl PendingWrites {
         });
         for (group, gate) in gates.by_group() {
             if !groups.contains_key(group) {
-                let writes = GroupWrites::attach(gate, self.clock.clone(), self.wake.clone());
+                let writes = GroupWrites::attach(gate, self.clock.clone(), self.blocked.clone());
                 let mut callbacks = lock(&self.callbacks);
                 callbacks.retain(|callbacks| callbacks.strong_count() > 0);
                 callbacks.push(Arc::downgrade(&writes.callbacks));
                 groups.insert(group.to_owned(), writes);
             }
-        }
-        for (group, writes) in groups {
-            let persistence = driver.table().group(group).map(|row| row.settings.persistence);
-            writes.gate.cell().set_requires_sync(persistence == Some(Persistence::Fsync));
-            completed.extend(writes.set_rule(driver.ack_rule(group)));
         }
         completed
     }

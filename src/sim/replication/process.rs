@@ -19,7 +19,7 @@ use crate::ledger::replication::{
 use crate::ledger::{ComponentOutcome, Op, Outcome, RenewalMode, Spec};
 use crate::replication::{
     AckTracker, CallId, CallResult, DriverCommand, HostCall, ReplicationDriver, ReplicationOptions,
-    WriteActivity, WritePath,
+    WakeupAudit, WriteActivity, WritePath,
 };
 
 /// Default TTL of a group's lease.
@@ -207,6 +207,8 @@ pub struct Process {
     pub pid: Pid,
     pub name: String,
     pub driver: ReplicationDriver,
+    /// `None` if the process has too many groups to step them all after each poll.
+    pub audit: Option<WakeupAudit>,
     /// 0 while no session is open.
     pub session: SessionId,
     /// Send time of the last acknowledged renewal.
@@ -334,6 +336,7 @@ impl Cluster {
             pid,
             name: host.name.clone(),
             driver,
+            audit: Some(WakeupAudit::default()),
             session: SessionId(0),
             renewed_us: 0,
             leases: BTreeMap::new(),
@@ -635,9 +638,14 @@ impl Cluster {
         }
         process.driver.set_unhealthy(None, unhealthy);
         let gates = GateView { gates: &process.gates, leases: &process.leases, now_us };
-        let (commands, wake) = process.driver.poll(LocalTime::from_micros(local_us), &gates);
+        let now = LocalTime::from_micros(local_us);
+        let (commands, wake) = process.driver.poll(now, &gates);
+        if let Some(audit) = &mut process.audit {
+            audit.check(&mut process.driver, now, &gates);
+        }
         let mut completed = Vec::new();
-        for (group, gate) in &mut process.gates {
+        for group in process.driver.stepped() {
+            let Some(gate) = process.gates.get_mut(group) else { continue };
             let writes =
                 gate.acks.update(process.driver.ack_rule(group), Duration::from_micros(now_us));
             completed.extend((!writes.is_empty()).then(|| (group.clone(), writes)));

@@ -194,6 +194,7 @@ impl Cluster {
             None => Some((write, false)),
         };
         if gate.acks.is_at_bound() {
+            self.process_mut(pid).unwrap().driver.wake_group(group);
             self.schedule_on(pid, 0, move |c| c.poll(pid));
         }
         self.complete_writes(pid, group, Vec::from_iter(completed));

@@ -18,6 +18,8 @@ use crate::ledger::replication::{Persistence, REPLICAS_MAX, ReplicationMode};
 
 /// Maximum length of a setting's name or value, in bytes.
 const TEXT_MAX: usize = 64;
+/// The shortest lease that a group can have.
+pub(crate) const LEASE_TTL_MIN: Duration = Duration::from_millis(100);
 /// The floor is only as recent as the reports, however high the lag limit is.
 const ROUTINE_INTERVAL_MAX: Duration = Duration::from_millis(2_500);
 const MODE: SettingType = SettingType::Choice(&["sync", "async"]);
@@ -178,7 +180,7 @@ group_settings! {
     }
     lease_ttl: Duration {
         name: "lease_ttl_ms",
-        values: SettingType::Number(100, 86_400_000),
+        values: SettingType::Number(LEASE_TTL_MIN.as_millis() as u64, 86_400_000),
         default: "2000",
         kind: Alterable,
         level: FeatureLevel::FIRST,

@@ -9,32 +9,38 @@
 //! A *report* sends a replica's log position to the ledger. A group's *progress* is the set of
 //! positions that its replicas have reported.
 
+#[cfg(test)]
+pub(crate) mod audit;
+mod poll;
+mod wakeups;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::calls::{CallCompletion, CallLane, CallPacer, CallTable};
-use super::command::{CallId, CallResult, DriverCommand, HostCall};
+use self::poll::{GroupIndex, NodeCalls};
+use self::wakeups::Wakeups;
+use super::batch::BatchQueue;
+use super::calls::{CallCompletion, CallLane, CallTable};
+use super::command::{CallId, CallResult, HostCall};
 use super::context::{
-    CloseDeadlines, GroupPrimary, ImportBatch, PollContext, overlap, truncate_note,
+    CloseDeadlines, GroupPrimary, ImportBatch, SharedInput, overlap, truncate_note,
 };
 use super::exchange::{
-    MESSAGE_GROUPS_MAX, PrimaryStanding, Promise, PromiseExchange, PromiseRequest, PromiseResponse,
-    RequestBatch, RequestNonce, WantedPromise,
+    PrimaryStanding, Promise, PromiseExchange, PromiseRequest, PromiseResponse, WantedPromise,
 };
 use super::group::acks::{AckRule, WritePath};
 use super::group::failover::ReplicaMachine;
 use super::group::registration::NodeRegistration;
-use super::latency::LedgerLatency;
+use super::latency::{LedgerLatency, is_too_slow};
 use super::options::ReplicationOptions;
-use super::reports::ReportSender;
 use super::shard::cleanup::ShardCleanup;
 use super::shard::migration::MigrationMachine;
 use super::status::ReplicaRole;
-use crate::base::{Error, LedgerTime, LocalTime, Result, SessionId, Status, Token};
+use crate::base::{CollectTree, Error, LedgerTime, LocalTime, Result, SessionId, Status, Token};
 use crate::ledger::replication::{
-    ExitLock, GroupId, GroupProgress, GroupRow, GroupSettings, HostSpec, Migration, MigrationKind,
-    NodeSpec, Persistence, ProcessIdentity, ReplicaId, ReplicaPosition, ReplicationMode,
-    ReplicationOutcome, ReplicationRejection, ReplicationTable, TablePage, TableRow, TableScope,
+    ExitLock, GroupId, GroupProgress, GroupRow, GroupSettings, HostSpec, LEASE_TTL_MIN, NodeSpec,
+    Persistence, ProcessIdentity, ReplicaId, ReplicaPosition, ReplicationMode, ReplicationOutcome,
+    ReplicationRejection, ReplicationTable, TablePage, TableRow, TableScope,
 };
 
 /// A short `failure_timeout` must not make a close give up on a long write.
@@ -65,17 +71,18 @@ pub struct ReplicationDriver {
     /// One for each group whose primary is this node.
     cleanups: BTreeMap<String, ShardCleanup>,
     calls: CallTable,
-    reports: ReportSender,
+    node_calls: NodeCalls,
+    wakeups: Wakeups,
+    /// The groups of the last poll.
+    stepped: BTreeSet<String>,
+    index: GroupIndex,
     exchange: PromiseExchange,
     latency: LedgerLatency,
     is_clock_slow: bool,
-    ping_pacer: CallPacer<Duration>,
     /// The progress of each group whose primary is this node, as last read from the ledger, with
     /// the table revision of that read.
     progress: BTreeMap<GroupId, (u64, GroupProgress)>,
-    wanted_progress: BTreeSet<GroupId>,
-    progress_pacer: CallPacer<()>,
-    load_pacer: CallPacer<()>,
+    wanted_progress: BatchQueue<GroupId, ()>,
     /// The batches that the host is writing, by ticket ID.
     imports: BTreeMap<u64, ImportBatch>,
     last_ticket: u64,
@@ -132,48 +139,67 @@ impl ReplicationDriver {
 
     /// Adds a host. The methods that take a `host` identify it by [`HostSpec::group`].
     pub fn add_host(&mut self, spec: HostSpec) {
+        self.wakeups.wake_host(spec.group.as_deref());
         self.registration.add_host(spec);
     }
 
     /// Forgets the replica host of `group`, whose gate has been shut down.
     pub fn remove_host(&mut self, group: &str) {
         self.registration.hosts.retain(|host| host.spec.group.as_deref() != Some(group));
-        self.groups.remove(group);
-        self.calls.forget_group(group);
+        self.remove_group(group);
         self.calls.abandon_callbacks(group);
+        self.wakeups.wake_node();
     }
 
     /// Makes all hosts register as if they had restarted. A restored machine has forgotten its
     /// latest promises and records.
     pub fn restart_hosts(&mut self, mut new_id: impl FnMut() -> ReplicaId) {
         self.registration.hosts.iter_mut().for_each(|host| host.spec.id = new_id());
+        self.wakeups.wake_all();
     }
 
     /// Sets the latency of the last renewal of the node's session.
     pub fn set_renewal_latency(&mut self, latency: Duration) {
-        self.latency.renewal = latency;
+        let previous = std::mem::replace(&mut self.latency.renewal, latency);
+        if previous == latency {
+            return;
+        }
+        self.wakeups.wake_waiters(SharedInput::Latency, usize::MAX);
+        // A replica reports whether the ledger is too slow for its group's lease.
+        if is_too_slow(previous.max(latency), LEASE_TTL_MIN) {
+            self.wakeups.wake_all();
+        }
     }
 
     /// Sets whether the node's clock is slower than the ledger's.
     pub fn set_clock_slow(&mut self, is_slow: bool) {
-        self.is_clock_slow = is_slow;
+        if replace(&mut self.is_clock_slow, is_slow) {
+            self.wakeups.wake_all();
+        }
     }
 
     /// Sets the node's current session.
     pub fn set_session(&mut self, session: Option<SessionId>) {
-        self.registration.session = session;
+        if replace(&mut self.registration.session, session) {
+            self.wakeups.wake_all();
+        }
     }
 
     /// Sets whether the node is draining. A draining node hands its primary roles to other
     /// replicas.
     pub fn set_draining(&mut self, is_draining: bool) {
-        self.registration.is_draining = is_draining;
+        if replace(&mut self.registration.is_draining, is_draining) {
+            self.wakeups.wake_node();
+        }
     }
 
     /// Sets why a host is unhealthy; `None` if it is healthy.
     pub fn set_unhealthy(&mut self, host: Option<&str>, reason: Option<&str>) {
-        if let Some(host) = self.registration.host_mut(host) {
-            host.spec.unhealthy = reason.map(|reason| truncate_note(reason.to_owned()));
+        let reason = reason.map(|reason| truncate_note(reason.to_owned()));
+        if let Some(local) = self.registration.host_mut(host)
+            && replace(&mut local.spec.unhealthy, reason)
+        {
+            self.wakeups.wake_host(host);
         }
     }
 
@@ -187,24 +213,51 @@ impl ReplicationDriver {
         if let Some(host) = self.registration.host_mut(host) {
             host.spec.priority = priority;
             host.spec.persistence = persistence;
+            self.wakeups.wake_node();
         }
     }
 
     /// Sets whether the host can reach the primary that it follows. Returns whether that has
     /// changed.
     pub fn set_link(&mut self, group: &str, is_up: bool, now: LocalTime) -> bool {
-        self.groups.get_mut(group).is_some_and(|machine| machine.set_link(is_up, now))
+        let machine = self.groups.get_mut(group);
+        let has_changed = machine.is_some_and(|machine| machine.set_link(is_up, now));
+        if has_changed {
+            self.wakeups.wake_group(group);
+        }
+        has_changed
     }
 
     /// Declares that this node's earlier process, which held `lock`, has provably exited. The
     /// registration presents that proof.
     pub fn set_exited(&mut self, lock: ExitLock) {
-        self.registration.exited = Some(lock);
+        if replace(&mut self.registration.exited, Some(lock)) {
+            self.wakeups.wake_node();
+        }
     }
 
     /// Sets the exit lock that this process registers.
     pub fn set_exit_lock(&mut self, lock: Option<ExitLock>) {
-        self.registration.spec.process.exit_lock = lock;
+        if replace(&mut self.registration.spec.process.exit_lock, lock) {
+            self.wakeups.wake_node();
+        }
+    }
+
+    /// Makes the next poll step a group, whose writers are waiting for its primary to act.
+    pub fn wake_group(&mut self, group: &str) {
+        self.wakeups.wake_group(group);
+    }
+
+    /// Returns the groups that a poll at `now` would step. Before that poll, the caller must report
+    /// the leases that they have lost.
+    pub fn due_groups(&mut self, now: LocalTime) -> &BTreeSet<String> {
+        self.wakeups.due_groups(now, self.groups.keys())
+    }
+
+    /// Returns the groups that were due in the last poll. The role, the health and the
+    /// [`ReplicationDriver::ack_rule`] of any other group are as before.
+    pub fn stepped(&self) -> &BTreeSet<String> {
+        &self.stepped
     }
 
     /// Returns whether this process is registered under its current session.
@@ -232,6 +285,7 @@ impl ReplicationDriver {
             .filter(|group| host.is_none_or(|name| name == group.name));
         let limit = groups.map(|group| patience(&group.settings)).max();
         let at = |percent: u32| now + timeout.min(limit.unwrap_or_default()) / 100 * percent;
+        self.wakeups.wake_host(host);
         let Some(host) = self.registration.host_mut(host) else { return };
         host.closing.get_or_insert(CloseDeadlines {
             drain: at(75),
@@ -275,6 +329,9 @@ impl ReplicationDriver {
     /// the current one.
     pub fn replace(&mut self, table: ReplicationTable, clock: LedgerTime, now: LocalTime) {
         if table.rev >= self.table.rev {
+            self.wakeups.wake_all();
+            let hosted = self.registration.hosts.iter().filter_map(|host| host.spec.group.as_ref());
+            hosted.for_each(|group| self.wakeups.wake_group(group));
             self.table = table;
             self.clock = Some((clock, now));
             self.update_primaries();
@@ -287,20 +344,24 @@ impl ReplicationDriver {
         if page.rev < self.table.rev {
             return;
         }
-        let is_group =
-            |row: &TableRow| matches!(row, TableRow::Group(_) | TableRow::GroupDeleted(_));
-        let has_groups = page.rows.iter().any(is_group);
-        page.rows.into_iter().for_each(|row| self.table.put(row));
+        self.wakeups.wake_readers(&page.rows, &self.table, &self.name);
+        for row in page.rows {
+            let group = match &row {
+                TableRow::Group(group) => Some(group.name.clone()),
+                TableRow::GroupDeleted(id) => Some(self.table.group_name(*id).to_owned()),
+                _ => None,
+            };
+            self.table.put(row);
+            group.into_iter().for_each(|group| self.update_primary(group));
+        }
         self.table.rev = page.rev;
         self.clock = Some((page.clock, now));
-        if has_groups {
-            self.update_primaries();
-        }
     }
 
     /// Applies the answer to `scope`. Ignores a page that is older than the local table.
     pub fn update_scope(&mut self, scope: &TableScope, page: TablePage, now: LocalTime) {
         if page.rev >= self.table.rev {
+            self.wakeups.wake_readers(&page.rows, &self.table, &self.name);
             self.table.put_scope(scope, page.rows);
             self.table.rev = page.rev;
             self.clock = Some((page.clock, now));
@@ -309,12 +370,21 @@ impl ReplicationDriver {
     }
 
     fn update_primaries(&mut self) {
-        self.primaries = GroupPrimary::all(&self.table);
+        let primary = |group: &GroupRow| Some((group.name.clone(), self.primary_of(group)?));
+        self.primaries = self.table.groups.values().filter_map(primary).collect_tree();
+    }
+
+    fn update_primary(&mut self, name: String) {
+        match self.table.group(&name).and_then(|group| self.primary_of(group)) {
+            Some(primary) => self.primaries.insert(name, primary),
+            None => self.primaries.remove(&name),
+        };
+    }
+
+    fn primary_of(&self, group: &GroupRow) -> Option<GroupPrimary> {
         // This node knows that it is running, even while it has no session.
-        for group in self.table.groups_of(&self.name).filter(|group| group.is_armed()) {
-            self.primaries
-                .extend(group.serving().map(|promotion| (group.name.clone(), promotion.into())));
-        }
+        let is_promised = group.replica(&self.name).is_some() && group.is_armed();
+        group.serving().filter(|_| is_promised).or(group.primary()).map(GroupPrimary::from)
     }
 
     /// Answers another server's request for promises. `caller` is its authenticated identity. The
@@ -341,6 +411,10 @@ impl ReplicationDriver {
             return None;
         }
         let machine = self.groups.get_mut(&group.name)?;
+        // The replica passes the primary's standing on to the ledger.
+        if machine.promiser.standing(group, now) != Some(wanted.standing) {
+            self.wakeups.wake_group(&group.name);
+        }
         machine.promiser.record(wanted, promotion.lease_ttl, now);
         Some(Promise {
             group: wanted.group,
@@ -380,6 +454,7 @@ impl ReplicationDriver {
     pub fn on_elected(&mut self, group: &str, token: Token, now: LocalTime) {
         if let Some(machine) = self.groups.get_mut(group) {
             machine.on_elected(token, now);
+            self.wakeups.wake_group(group);
         }
     }
 
@@ -387,6 +462,7 @@ impl ReplicationDriver {
     pub fn on_lease_lost(&mut self, group: &str, token: Token) {
         if let Some(machine) = self.groups.get_mut(group) {
             machine.on_lease_lost(token);
+            self.wakeups.wake_group(group);
         }
     }
 
@@ -404,10 +480,8 @@ impl ReplicationDriver {
     }
 
     /// Returns the groups whose primary is this node, and cannot store writes.
-    pub fn unwritable_groups(&self) -> impl Iterator<Item = &str> {
-        self.groups.iter().filter_map(|(name, machine)| {
-            machine.primary()?.fault()?.prevents_writes().then_some(name.as_str())
-        })
+    pub fn unwritable_groups(&self) -> &BTreeSet<String> {
+        &self.index.unwritable
     }
 
     /// Returns the groups whose lease this node holds.
@@ -419,6 +493,12 @@ impl ReplicationDriver {
     /// Returns whether this node's switchover of a group is waiting for a long write.
     pub fn is_awaiting_writes(&self, group: &str) -> bool {
         self.groups.get(group).is_some_and(ReplicaMachine::is_awaiting_writes)
+    }
+
+    /// Returns whether a role change or a switchover awaits the group's next `position` call.
+    pub fn is_position_awaited(&self, group: &str) -> bool {
+        self.groups.get(group).is_some_and(|machine| machine.sampler.position().is_none())
+            || self.table.group(group).is_some_and(|row| row.successor.is_some())
     }
 
     /// Returns what this node's writes to a group must wait for.
@@ -484,15 +564,28 @@ impl ReplicationDriver {
     /// Records that a batch has been written or abandoned.
     pub fn end_import(&mut self, ticket: ImportTicket) {
         self.imports.remove(&ticket.id);
+        self.wakeups.wake_group(&ticket.group);
     }
 
     /// Delivers the result of a call.
     pub fn on_result(&mut self, call: CallId, result: CallResult, now: LocalTime) {
         if self.exchange.awaits(call) {
-            return self.exchange.on_result(call, result);
+            for group in self.exchange.on_result(call, result) {
+                self.wakeups.wake_group(self.table.group_name(group));
+            }
+            return;
+        }
+        // A callback that has missed its deadline delivers nothing, but it frees its lane.
+        if let Some((lane, callback)) = self.calls.callback(call) {
+            if let Some(group) = callback.name_and_group().1 {
+                self.wakeups.wake_group(group);
+            }
+            if let CallLane::Probe(_) = lane {
+                self.wakeups.wake_node();
+            }
         }
         if let CallResult::Submitted(ReplicationOutcome::Done { rev }) = result
-            && !self.reports.pacer.awaits(call)
+            && !self.node_calls.reports.pacer.awaits(call)
         {
             self.wanted_rev = self.wanted_rev.max(Some(rev));
         }
@@ -514,11 +607,13 @@ impl ReplicationDriver {
             CallLane::Cleanup(name) => {
                 if let Some(cleanup) = self.cleanups.get_mut(name) {
                     cleanup.on_result(call, completion, now);
+                    self.wakeups.wake_group(name);
                 }
             }
             CallLane::Group(name) => {
                 if let Some(machine) = self.groups.get_mut(name) {
                     machine.on_result(call, completion, now);
+                    self.wakeups.wake_group(name);
                 }
             }
             CallLane::Migration(id) => {
@@ -529,254 +624,56 @@ impl ReplicationDriver {
             CallLane::Probe(host) => {
                 if let Some(host) = self.registration.host_mut(host.as_deref()) {
                     host.on_probed(call, completion, now);
+                    self.wakeups.wake_node();
                 }
             }
-            CallLane::Node if self.ping_pacer.awaits(call) => {
+            CallLane::Node if self.node_calls.ping.awaits(call) => {
                 if let Some((interval, CallResult::Done)) =
-                    self.ping_pacer.complete(call, completion, now)
+                    self.node_calls.ping.complete(call, completion, now)
                 {
-                    self.ping_pacer.retry_at = now + interval;
+                    self.node_calls.ping.retry_at = now + interval;
                 }
             }
             CallLane::Load => {
-                if self.load_pacer.complete(call, completion, now).is_some() {
-                    self.load_pacer.retry_at = now + self.options.balance_interval;
+                if self.node_calls.load.complete(call, completion, now).is_some() {
+                    self.node_calls.load.retry_at = now + self.options.balance_interval;
                 }
             }
-            CallLane::Node if self.reports.pacer.awaits(call) => {
-                let completed = self.reports.pacer.complete(call, completion, now);
-                let recorded = completed.filter(|(_, result)| result.is_success());
+            CallLane::Node if self.node_calls.reports.pacer.awaits(call) => {
+                let completed = self.node_calls.reports.pacer.complete(call, completion, now);
                 // Reports do not depend on the replication table, so the next batch need not wait
                 // for the local table to catch up.
-                self.reports.pacer.rev = None;
-                for (name, sent) in recorded.into_iter().flat_map(|(reports, _)| reports) {
-                    if let Some(machine) = self.groups.get_mut(&name) {
+                self.node_calls.reports.pacer.rev = None;
+                let Some((batch, result)) = completed else { return };
+                for (name, sent) in batch {
+                    self.wakeups.wake_group(&name);
+                    if let Some(machine) = self.groups.get_mut(&name)
+                        && result.is_success()
+                    {
                         machine.sampler.on_recorded(sent);
                     }
                 }
             }
-            CallLane::Node if self.progress_pacer.awaits(call) => {
-                let completed = self.progress_pacer.complete(call, completion, now);
+            CallLane::Node if self.node_calls.progress.awaits(call) => {
+                let completed = self.node_calls.progress.complete(call, completion, now);
                 if let Some((_, CallResult::Progress(page))) = completed {
-                    let entry = |progress: GroupProgress| (progress.group, (page.rev, progress));
-                    self.progress.extend(page.groups.into_iter().map(entry));
+                    for progress in page.groups {
+                        self.wakeups.wake_group(self.table.group_name(progress.group));
+                        self.progress.insert(progress.group, (page.rev, progress));
+                    }
                 }
             }
-            CallLane::Node => self.registration.on_result(call, completion, now),
-        }
-    }
-
-    /// Creates the state machines that the table requires, and discards those that are done.
-    fn update_machines(&mut self) {
-        let table = &self.table;
-        let calls = &mut self.calls;
-        self.groups.retain(|name, machine| {
-            if machine.is_done {
-                calls.forget_group(name);
-            }
-            !machine.is_done
-        });
-        self.migrations.retain(|id, machine| {
-            if machine.is_done() {
-                let group = table.group_name(machine.group);
-                calls.forget(&CallLane::Migration(*id));
-                calls.resolve_errors(|e| {
-                    e.group.as_deref() == Some(group) && e.callback.starts_with("copy")
-                });
-            }
-            !machine.is_done()
-        });
-        self.source_epochs.retain(|id, _| table.migrations.contains_key(id));
-        let epoch_of = |groups: &BTreeMap<String, ReplicaMachine>, group: GroupId| {
-            groups.get(table.group_name(group))?.primary_epoch()
-        };
-        self.progress.retain(|group, _| epoch_of(&self.groups, *group).is_some());
-        self.exchange.retain(|group| epoch_of(&self.groups, group).is_some());
-        if self.is_registered()
-            && let Some(node) = table.nodes.get(&self.name)
-        {
-            let names =
-                table.groups_of(&self.name).map(|group| &group.name).chain(node.drops.keys());
-            for name in names {
-                if !self.groups.contains_key(name) && self.registration.host(Some(name)).is_some() {
-                    self.groups.insert(name.clone(), ReplicaMachine::new(name));
-                }
-            }
-        }
-        let is_shards = |row: &&Migration| matches!(row.kind, MigrationKind::Shards { .. });
-        for row in table.migrations.values().filter(is_shards) {
-            if let Some(epoch) = epoch_of(&self.groups, row.group()) {
-                self.migrations.entry(row.id).or_insert_with(|| MigrationMachine::new(row, epoch));
-            }
-        }
-    }
-
-    /// Returns the commands due at `now`, and the latest time at which to poll again.
-    ///
-    /// Before it executes the commands, the caller must make the current routing entries and
-    /// [`ReplicationDriver::ack_rule`] visible to the host's writers. A command may read the
-    /// position or wait for the writes in flight, and relies on all later writes using the new
-    /// values.
-    pub fn poll(
-        &mut self,
-        now: LocalTime,
-        writes: &dyn WritePath,
-    ) -> (Vec<DriverCommand>, Option<LocalTime>) {
-        for (call, lane, completion) in self.calls.expire(now) {
-            self.deliver(call, &lane, completion, now);
-        }
-        if self.clock.is_none() {
-            return (Vec::new(), None);
-        }
-        self.update_machines();
-        let table = &self.table;
-        let row = self.registration.own_row(&self.name, table);
-        let session = self.registration.registered_session(&self.name, table);
-        let is_switching = |machine: &&ReplicaMachine| {
-            machine.primary().is_some_and(|primary| primary.switchover.is_active())
-        };
-        let mut context = PollContext {
-            name: &self.name,
-            session,
-            session_ttl: self.registration.spec.session_ttl,
-            options: &self.options,
-            table,
-            replica_id: None,
-            latency: &self.latency,
-            is_clock_slow: self.is_clock_slow,
-            ping_interval: None,
-            exchange: &self.exchange,
-            promise_requests: BTreeMap::new(),
-            primaries: &self.primaries,
-            progress: &self.progress,
-            writes,
-            unhealthy: None,
-            imports: &self.imports,
-            closing: None,
-            now,
-            clock: self.clock(now),
-            switchovers: self.groups.values().filter(is_switching).count(),
-            commands: Vec::new(),
-            lane: CallLane::Node,
-            wanted_progress: &mut self.wanted_progress,
-            calls: &mut self.calls,
-            wake: None,
-        };
-        let can_report = context.can_call(&self.reports.pacer);
-        let mut reports = Vec::new();
-        for (name, machine) in &mut self.groups {
-            let Some(host) = self.registration.host(Some(name)) else { continue };
-            context.select_host(host, row, session);
-            context.lane = CallLane::Group(name.clone());
-            machine.step(&mut context);
-            if can_report && let Some(report) = machine.next_report(&mut context) {
-                reports.push((name.clone(), report));
-            }
-            step_cleanup(&mut self.cleanups, name, machine.primary_epoch(), &mut context);
-        }
-        for (id, machine) in &mut self.migrations {
-            context.lane = CallLane::Migration(*id);
-            if context.can_call(&machine.pacer) {
-                let source = self.groups.get(table.group_name(machine.group));
-                machine.step(source.and_then(ReplicaMachine::primary_epoch), &mut context);
-            }
-        }
-        for host in self.registration.hosts.iter_mut().filter(|host| host.closing.is_some()) {
-            host.has_stopped |= match &host.spec.group {
-                Some(group) => self.groups.get(group).is_none_or(|machine| machine.has_stopped),
-                None => {
-                    self.groups.values().all(|machine| machine.has_stopped)
-                        && self.migrations.is_empty()
-                }
-            };
-        }
-        self.registration.step(&mut context);
-        for group in self.reports.send(reports, self.registration.spec.process.id, &mut context) {
-            if let Some(machine) = self.groups.get_mut(&group) {
-                machine.sampler.on_sent();
-            }
-        }
-        if let Some(interval) = context.ping_interval
-            && context.can_call(&self.ping_pacer)
-        {
-            context.call(&mut self.ping_pacer, interval, DriverCommand::Ping);
-        }
-        if session.is_some() {
-            read_progress(&mut self.progress_pacer, &mut context);
-            context.lane = CallLane::Load;
-            if self.registration.host(None).is_some() && context.can_call(&self.load_pacer) {
-                context.call_host(&mut self.load_pacer, (), HostCall::Load);
-            }
-        }
-        // Poll again at once to discard a finished state machine. Other work, such as unregistering
-        // the node, may be waiting until that state machine is gone.
-        if self.groups.values().any(|m| m.is_done) || self.migrations.values().any(|m| m.is_done())
-        {
-            context.wake_at(now);
-        }
-        if let Some(deadline) = context.calls.next_deadline() {
-            context.wake_at(deadline);
-        }
-        let PollContext { mut commands, promise_requests, wake, .. } = context;
-        for command in &commands {
-            if let DriverCommand::Submit(call, _)
-            | DriverCommand::ReadProgress(call, _)
-            | DriverCommand::Ping(call) = command
-            {
-                self.latency.start(*call, now);
-            }
-        }
-        for (node, batch) in promise_requests {
-            self.request_promises(&node, &batch, &mut commands);
-        }
-        (commands, wake)
-    }
-
-    fn request_promises(
-        &mut self,
-        node: &str,
-        batch: &RequestBatch,
-        commands: &mut Vec<DriverCommand>,
-    ) {
-        let Some(to) = self.table.endpoint(node) else { return };
-        for wanted in batch.wanted.chunks(MESSAGE_GROUPS_MAX) {
-            self.calls.last_call += 1;
-            let nonce = RequestNonce {
-                process: self.registration.spec.process.id,
-                call: self.calls.last_call,
-            };
-            let request = PromiseRequest { nonce, wanted: wanted.to_vec() };
-            match self.exchange.send((node, to), request, self.table.rev, batch.timeout) {
-                Ok(command) => commands.push(command),
-                Err(error) => tracing::error!(node, %error, "cannot request promises"),
+            CallLane::Node => {
+                self.registration.on_result(call, completion, now);
+                self.wakeups.wake_node();
             }
         }
     }
 }
 
-/// Runs a group's [`ShardCleanup`], which lasts for one epoch of this node as the group's primary.
-fn step_cleanup(
-    cleanups: &mut BTreeMap<String, ShardCleanup>,
-    name: &str,
-    epoch: Option<Token>,
-    context: &mut PollContext<'_>,
-) {
-    if cleanups.get(name).is_some_and(|cleanup| Some(cleanup.epoch) != epoch) {
-        cleanups.remove(name);
-    }
-    if let Some(epoch) = epoch
-        && let Some(group) = context.table.group(name)
-        && context.table.can_own_shards(group)
-    {
-        let new = || ShardCleanup::new(group, epoch);
-        cleanups.entry(name.to_owned()).or_insert_with(new).step(group, context);
-    }
-}
-
-/// Reads the reported positions that state machines have requested.
-fn read_progress(pacer: &mut CallPacer<()>, context: &mut PollContext<'_>) {
-    if !context.wanted_progress.is_empty() && context.can_call(pacer) {
-        let groups = std::mem::take(context.wanted_progress).into_iter().collect();
-        context.call(pacer, (), |call| DriverCommand::ReadProgress(call, groups));
-    }
+/// Stores `value`, and returns whether that is a change.
+fn replace<T: PartialEq>(slot: &mut T, value: T) -> bool {
+    let has_changed = *slot != value;
+    *slot = value;
+    has_changed
 }
