@@ -212,6 +212,7 @@ fn flag(is_set: bool) -> f64 {
 fn table(report: &ReportedNode, cluster: &StatusView, node_metrics: NodeMetrics) -> MetricTable {
     let (status, mut table) = (&report.status, MetricTable::default());
     add_gate_metrics(&mut table, report);
+    add_group_totals(&mut table, cluster);
     add_group_metrics(&mut table, cluster);
     add_group_counters(&mut table, cluster);
     add_replica_metrics(&mut table, cluster);
@@ -277,8 +278,8 @@ fn process_table() -> MetricTable {
 
 fn add_alert_metrics(table: &mut MetricTable, cluster: &StatusView) {
     let by_rule = RULES.iter().map(|rule| {
-        let active = cluster.alerts.iter().filter(|alert| alert.id == rule.id).count();
-        (rule.id.to_owned(), active as f64)
+        let active = cluster.alerts.iter().filter(|alert| alert.id == rule.id);
+        (rule.id.to_owned(), active.map(|alert| alert.count).sum::<usize>() as f64)
     });
     table.gauges(
         "alerts",
@@ -459,6 +460,21 @@ fn add_gate_metrics(table: &mut MetricTable, report: &ReportedNode) {
         "gate_writes_in_flight",
         "Number of admitted writes that have not finished.",
         each(|gate| Some(gate.in_flight as f64)),
+    );
+}
+
+fn add_group_totals(table: &mut MetricTable, cluster: &StatusView) {
+    let totals = cluster.counts.group_totals.as_ref();
+    let states = totals.iter().flat_map(|totals| &totals.states);
+    table.gauges(
+        "groups",
+        "Number of replica groups, by state.",
+        labeled("state", states.map(|(state, count)| ((*state).to_owned(), *count as f64))),
+    );
+    table.gauge(
+        "groups_under_replicated",
+        "Number of groups with fewer replicas in sync than their size.",
+        totals.map(|totals| totals.under_replicated as f64),
     );
 }
 

@@ -39,6 +39,16 @@ pub enum GroupState {
 }
 
 impl GroupState {
+    /// All states.
+    pub const ALL: [GroupState; 6] = [
+        GroupState::Serving,
+        GroupState::Suspended,
+        GroupState::Promoting,
+        GroupState::Electing,
+        GroupState::Blocked,
+        GroupState::Frozen,
+    ];
+
     /// Returns the stable code, as it appears in JSON and SQL.
     pub fn as_str(self) -> &'static str {
         match self {

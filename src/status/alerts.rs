@@ -24,6 +24,9 @@ use crate::replication::GroupStatus;
 /// Alert when p99 fsync latency exceeds this.
 const SLOW_FSYNC: Duration = Duration::from_millis(50);
 
+/// Maximum number of alerts of one rule. The last then stands for all the rest.
+const RULE_ALERTS_MAX: usize = 100;
+
 /// Alert severity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -74,6 +77,8 @@ pub struct Alert {
     /// The position in the list of the alert that reports the same incident, and that a
     /// presentation shows in its place.
     pub caused_by: Option<usize>,
+    /// The number of alerts that this one stands for: 1, unless the rule has too many to list.
+    pub count: usize,
 }
 
 /// An alert without its rule's ID and severity.
@@ -164,14 +169,11 @@ const INCIDENTS: [&[&str]; 2] = [
     ],
 ];
 
-/// Evaluates all rules and returns the active alerts, in the order of [`RULES`].
-pub fn active_alerts(status: &StatusView) -> Vec<Alert> {
-    let evaluate_rule = |rule: &AlertRule| {
-        let id = rule.id;
-        let level = rule.level;
-        (rule.evaluate)(status).into_iter().map(move |finding| Alert {
-            id,
-            level,
+impl AlertRule {
+    fn alerts(&self, status: &StatusView) -> Vec<Alert> {
+        let alert = |finding: Finding, count| Alert {
+            id: self.id,
+            level: self.level,
             title: finding.title,
             text: finding.text,
             since: None,
@@ -179,13 +181,29 @@ pub fn active_alerts(status: &StatusView) -> Vec<Alert> {
             node: finding.node,
             subject: finding.subject,
             caused_by: None,
-        })
-    };
-    let mut alerts: Vec<Alert> = RULES.iter().flat_map(evaluate_rule).collect();
+            count,
+        };
+        let mut findings = (self.evaluate)(status);
+        let omitted = (findings.len() > RULE_ALERTS_MAX)
+            .then(|| findings.split_off(RULE_ALERTS_MAX - 1).len());
+        let mut alerts = Vec::from_iter(findings.into_iter().map(|finding| alert(finding, 1)));
+        if let Some(omitted) = omitted {
+            let title = format!("{omitted} more {} alerts", self.id);
+            let text = "They are too many to list.".to_owned();
+            alerts.push(alert(Finding { title, text, ..Finding::default() }, omitted));
+        }
+        alerts
+    }
+}
+
+/// Evaluates all rules and returns the active alerts, in the order of [`RULES`].
+pub fn active_alerts(status: &StatusView) -> Vec<Alert> {
+    let mut alerts: Vec<Alert> = RULES.iter().flat_map(|rule| rule.alerts(status)).collect();
     for incident in INCIDENTS {
         let mut first_by_subject = BTreeMap::new();
         for id in incident {
-            for (at, alert) in alerts.iter_mut().enumerate().filter(|(_, alert)| alert.id == *id) {
+            let single = alerts.iter_mut().enumerate().filter(|(_, alert)| alert.count == 1);
+            for (at, alert) in single.filter(|(_, alert)| alert.id == *id) {
                 let (first, first_id) =
                     *first_by_subject.entry(alert.subject.clone()).or_insert((at, alert.id));
                 alert.caused_by = (first_id != alert.id).then_some(first);

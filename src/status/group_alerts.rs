@@ -6,31 +6,61 @@ use super::NodeCallbackError;
 use super::alerts::{Finding, command};
 use super::format::{count, escaped, format_duration, name_argument};
 use super::view::StatusView;
-use crate::replication::{GroupStatus, LossStatus, ProblemCode};
+use crate::replication::{GroupStatus, LossStatus, ProblemCode, ReplicaStatus};
 
 /// How long the alert about an unbounded loss stays active. Nothing else could clear it, because
 /// the group is healthy again.
 const LOSS_ALERT_DURATION: Duration = Duration::from_secs(3_600);
 
-/// Returns whether a status may omit a group. Only listed groups raise alerts, so this must be
-/// false for every group that a rule would report.
-pub(super) fn is_healthy(group: &GroupStatus) -> bool {
-    group.primary.is_some()
-        && group.primary_fault.is_none()
-        && group.problems.is_empty()
-        && group.unsafe_options.is_empty()
-        && !group.paused
-        && !is_under_replicated(group)
-        && recent_loss(group).is_none()
-        && !super::history_alerts::is_reported(group)
-        && group.replicas.iter().all(|r| r.alive && r.unhealthy.is_none() && !r.link_down)
+/// How much a group needs an operator's attention. The worst sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum GroupCondition {
+    NoPrimary,
+    /// The primary cannot serve, or cannot acknowledge writes.
+    NoWrites,
+    /// A recent failover had no bound on its loss.
+    Damaged,
+    Degraded,
+    /// The group is well now, but has had a recent event or has an unusual setting.
+    Notable,
+    /// No alert rule reports the group, so the rules need not see it.
+    Healthy,
+}
+
+pub(super) fn condition(group: &GroupStatus) -> GroupCondition {
+    let is_degraded = |r: &ReplicaStatus| !r.alive || r.unhealthy.is_some() || r.link_down;
+    if group.primary.is_none() {
+        GroupCondition::NoPrimary
+    } else if group.primary_fault.is_some()
+        || running_in_sync(group) < group.settings.min_in_sync as usize
+    {
+        GroupCondition::NoWrites
+    } else if recent_loss(group).is_some() {
+        GroupCondition::Damaged
+    } else if !group.problems.is_empty()
+        || is_under_replicated(group)
+        || group.replicas.iter().any(is_degraded)
+    {
+        GroupCondition::Degraded
+    } else if !group.unsafe_options.is_empty()
+        || group.paused
+        || super::history_alerts::is_reported(group)
+    {
+        GroupCondition::Notable
+    } else {
+        GroupCondition::Healthy
+    }
+}
+
+fn running_in_sync(group: &GroupStatus) -> usize {
+    group.replicas.iter().filter(|replica| replica.alive && replica.in_sync).count()
 }
 
 fn recent_loss(group: &GroupStatus) -> Option<&LossStatus> {
     group.last_loss.as_ref().filter(|loss| loss.age < LOSS_ALERT_DURATION)
 }
 
-fn is_under_replicated(group: &GroupStatus) -> bool {
+pub(super) fn is_under_replicated(group: &GroupStatus) -> bool {
     group.in_sync_count() < group.settings.size as usize
 }
 
@@ -88,7 +118,10 @@ pub(super) fn no_primary(status: &StatusView) -> Vec<Finding> {
 
 pub(super) fn below_min_in_sync(status: &StatusView) -> Vec<Finding> {
     let finding = |group: &GroupStatus| {
-        let running = group.replicas.iter().filter(|r| r.alive && r.in_sync).count();
+        let running = running_in_sync(group);
+        if running >= group.settings.min_in_sync as usize {
+            return None;
+        }
         let title = format!("Group {} cannot acknowledge writes", escaped(&group.name));
         let consequence = format!(
             "Writes wait until {} replicas are running and in sync; currently {running}. Start \
@@ -98,8 +131,7 @@ pub(super) fn below_min_in_sync(status: &StatusView) -> Vec<Finding> {
         );
         let name = name_argument(&group.name);
         let fix = command(status, &format!("group alter {name} --min-in-sync {}", running.max(1)));
-        (running < group.settings.min_in_sync as usize)
-            .then(|| Finding { fix, ..group_finding(status, group, title, &consequence) })
+        Some(Finding { fix, ..group_finding(status, group, title, &consequence) })
     };
     status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
 }
@@ -114,10 +146,11 @@ pub(super) fn under_replicated(status: &StatusView) -> Vec<Finding> {
              as a spare.",
             count(group.settings.size.into(), "replica"),
         );
-        let finding = || Finding { text, ..group_finding(status, group, title, "") };
-        is_under_replicated(group).then(finding)
+        let subject = Some(group.name.clone());
+        Finding { node: None, subject, title, text, fix: history(status, group) }
     };
-    status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
+    let with_primary = status.known_groups().filter(|group| group.primary.is_some());
+    with_primary.filter(|group| is_under_replicated(group)).map(finding).collect()
 }
 
 pub(super) fn callback_failing(status: &StatusView) -> Vec<Finding> {

@@ -45,7 +45,7 @@ use crate::node::report::MemberReportResult;
 use crate::node::reported::{ReportedMember, ReportedNode};
 use crate::node::{EngineKind, LedgerLease, LockMode, MemberHealth, Node, SecurityMode};
 use crate::orchestrator::{RunScope, RunState};
-use crate::replication::{MigrationStatus, MigrationSubject, ReadLevel};
+use crate::replication::{GroupStatus, MigrationStatus, MigrationSubject, ReadLevel};
 
 /// Timeout for collecting member reports.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -156,6 +156,7 @@ fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) ->
         add_ledger(&mut status, overview);
     } else {
         status.groups = node.own_groups();
+        status.groups.iter_mut().for_each(|groups| groups.sort_by_key(group_alerts::condition));
         if own.status.engine == EngineKind::Member {
             status.last_known = last_known_groups(node);
         }
@@ -169,13 +170,25 @@ fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) ->
         history.since.insert(subject, since);
     }
     status.health = summary::health(&status);
+    // Only now, because the alerts and the summary count what is left out.
+    status.groups.iter_mut().for_each(keep_worst);
+    if let Some(errors) = &mut status.callback_errors {
+        errors.truncate(overview::OVERVIEW_STATUSES_MAX);
+    }
     status
+}
+
+/// Shortens a list of groups that has the worst first, and sorts it by name.
+fn keep_worst(groups: &mut Vec<GroupStatus>) {
+    groups.truncate(overview::OVERVIEW_STATUSES_MAX);
+    groups.sort_by(|a, b| a.name.cmp(&b.name));
 }
 
 fn last_known_groups(node: &Node) -> Option<LastKnownGroups> {
     let ledger = node.reader(ReadLevel::Eventual);
     let mut groups = ledger.groups(b"").ok()?;
-    groups.truncate(overview::OVERVIEW_STATUSES_MAX);
+    groups.sort_by_cached_key(group_alerts::condition);
+    keep_worst(&mut groups);
     Some(LastKnownGroups { age: ledger.age(), groups })
 }
 
@@ -430,6 +443,7 @@ fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
         waiting: overview.waiting,
         runs: overview.orchestrator.as_ref().map(|orchestrator| orchestrator.runs),
         groups: overview.table.as_ref().map(|table| table.group_count),
+        group_totals: overview.table.as_ref().map(|table| table.totals.clone()),
         last_token: Some(overview.last_token),
     };
     if let Some(orchestrator) = overview.orchestrator {

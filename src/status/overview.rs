@@ -6,8 +6,9 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::EVENTS_SHOWN;
-use super::group_alerts::is_healthy;
+use super::group_alerts::{GroupCondition, condition};
 use super::timeline::{GroupHistory, read_histories};
+use super::view::GroupTotals;
 use crate::base::clock::NS_PER_MS;
 use crate::base::key::RESERVED;
 use crate::base::{CollectTree, Key, Result};
@@ -34,8 +35,11 @@ const OVERVIEW_TICKS_MAX: usize = 48;
 /// Maximum length of `ReplicationOverview::groups`. This is also the largest shard count for which
 /// the overview lists the owner of each shard.
 const OVERVIEW_GROUPS_MAX: usize = 64;
-/// Length beyond which the lists of an overview omit healthy groups and past callback errors.
+/// Maximum number of groups, and of callback errors, in a status. An overview lists more only if
+/// they can raise alerts.
 pub(super) const OVERVIEW_STATUSES_MAX: usize = 200;
+/// Maximum number of groups whose counters an overview has.
+const OVERVIEW_COUNTERS_MAX: usize = 1_000;
 const DAY_MS: i64 = 86_400_000;
 
 /// Lock in a [`LedgerOverview`].
@@ -94,10 +98,13 @@ pub struct ReplicationOverview {
     pub groups: Vec<GroupOverview>,
     /// Total number of groups.
     pub group_count: u64,
-    /// The status of every unhealthy group, and of healthy groups up to a total of 200, sorted by
-    /// name.
+    /// The numbers of groups in each condition.
+    pub totals: GroupTotals,
+    /// The status of every unhealthy group, worst first, and of healthy groups up to a total of
+    /// 200.
     pub statuses: Vec<GroupStatus>,
-    /// The counters of all groups, and the timelines of those in `statuses`, by name.
+    /// The counters of the first 1,000 groups in that order, and the timelines of the first 200,
+    /// by name.
     pub histories: BTreeMap<String, GroupHistory>,
     /// The error of every failing callback, followed by past errors up to a total of 200.
     pub callback_errors: Vec<NodeCallbackError>,
@@ -172,16 +179,17 @@ impl Node {
         let view = snapshot.view();
         let table = view.table;
         let mut statuses = snapshot.groups(ledger, table.groups.values())?;
+        let totals = GroupTotals::of(&statuses);
+        statuses.sort_by_cached_key(condition);
         // Prometheus would miss the first increase of a counter that appears only with it.
-        let counts = |group: &GroupStatus| GroupHistory {
-            timeline: Vec::new(),
-            counts: group.recent.counts,
+        let counts = |group: &GroupStatus| {
+            (group.name.clone(), GroupHistory { timeline: Vec::new(), counts: group.recent.counts })
         };
         let mut histories: BTreeMap<_, _> =
-            statuses.iter().map(|group| (group.name.clone(), counts(group))).collect_tree();
-        shorten(&mut statuses, is_healthy);
-        histories.extend(read_histories(ledger, &statuses)?);
-        statuses.sort_by(|a, b| a.name.cmp(&b.name));
+            statuses.iter().take(OVERVIEW_COUNTERS_MAX).map(counts).collect_tree();
+        shorten(&mut statuses, |group| condition(group) == GroupCondition::Healthy);
+        let listed = statuses.len().min(OVERVIEW_STATUSES_MAX);
+        histories.extend(read_histories(ledger, &statuses[..listed])?);
         let mut callback_errors = callback_errors(table);
         shorten(&mut callback_errors, |row| !row.error.is_failing);
         let has_shards = |group: &&GroupRow| {
@@ -207,6 +215,7 @@ impl Node {
             owners: listed_shards.map(|shard| table.owner(shard).and_then(group_index)).collect(),
             groups: groups.collect(),
             group_count: table.groups.len() as u64,
+            totals,
             histories,
             statuses,
             callback_errors,
@@ -215,9 +224,8 @@ impl Node {
     }
 }
 
-/// Moves the optional rows to the end, and drops those beyond [`OVERVIEW_STATUSES_MAX`].
+/// Drops the optional rows, which come last, beyond [`OVERVIEW_STATUSES_MAX`].
 fn shorten<T>(rows: &mut Vec<T>, is_optional: impl Fn(&T) -> bool) {
-    rows.sort_by_key(&is_optional);
     let required = rows.partition_point(|row| !is_optional(row));
     rows.truncate(required.max(OVERVIEW_STATUSES_MAX));
 }
@@ -300,14 +308,19 @@ mod tests {
 
     #[test]
     fn only_healthy_groups_are_omitted() {
-        let replica =
-            ReplicaStatus { alive: true, state: ReplicaState::Primary, ..ReplicaStatus::default() };
+        let replica = ReplicaStatus {
+            alive: true,
+            in_sync: true,
+            state: ReplicaState::Primary,
+            ..ReplicaStatus::default()
+        };
         let mut healthy = GroupStatus {
             primary: Some("a".to_owned()),
             replicas: vec![replica],
             ..GroupStatus::default()
         };
         healthy.settings.size = 1;
+        healthy.settings.min_in_sync = 1;
         let faults: [fn(&mut GroupStatus); 5] = [
             |group| group.primary = None,
             |group| group.paused = true,
@@ -318,7 +331,8 @@ mod tests {
         for fault in faults {
             let mut groups = vec![healthy.clone(); 300];
             groups[250..].iter_mut().for_each(fault);
-            shorten(&mut groups, is_healthy);
+            groups.sort_by_key(condition);
+            shorten(&mut groups, |group| condition(group) == GroupCondition::Healthy);
             assert_eq!(groups.len(), OVERVIEW_STATUSES_MAX);
             assert_eq!(groups.iter().filter(|group| **group != healthy).count(), 50);
         }

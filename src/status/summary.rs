@@ -49,7 +49,8 @@ fn without_leader(status: &StatusView) -> HealthRow {
 fn headline(status: &StatusView) -> (AlertLevel, String) {
     let warnings = status.alerts.iter().filter(|alert| alert.level >= AlertLevel::Warning);
     let is_past = warnings.clone().all(|alert| LOSSES.contains(&alert.id));
-    let urgent = warnings.filter(|alert| alert.caused_by.is_none()).count();
+    let urgent =
+        warnings.filter(|alert| alert.caused_by.is_none()).map(|alert| alert.count).sum::<usize>();
     let alerts = count(urgent as u64, "alert");
     let is_any_open = status.gates.iter().chain(&status.group_gates).any(|gate| gate.is_open());
     let has_leases =
@@ -81,7 +82,7 @@ fn headline(status: &StatusView) -> (AlertLevel, String) {
 /// Returns a sentence that counts the groups that have a primary, if there are any groups.
 fn describe_groups(status: &StatusView) -> Option<String> {
     let total = status.counts.groups.unwrap_or(status.known_groups().count() as u64);
-    // The status lists every unhealthy group.
+    // The status still lists every unhealthy group.
     let without = status.known_groups().filter(|group| group.primary.is_none()).count();
     let with = total.saturating_sub(without as u64);
     (total != 0).then(|| format!("Groups: {with} of {total} with a primary."))

@@ -19,7 +19,7 @@ use crate::node::{
     ChainLink, ClientCertificate, EngineKind, EventLevel, LeaseState, MemberHealth, ProcessInfo,
 };
 use crate::orchestrator::RunState;
-use crate::replication::GroupStatus;
+use crate::replication::{GroupState, GroupStatus};
 use crate::status::{GroupHistory, NodeCallbackError};
 
 /// Schema version.
@@ -87,17 +87,17 @@ pub struct StatusView {
     pub schedule_problems: BTreeMap<String, Vec<ScheduleProblem>>,
     /// For each schedule, the time since which all its targets have succeeded, in Unix ms.
     pub schedule_last_success_ms: BTreeMap<String, Option<i64>>,
-    /// The replica groups, sorted by name. Lists every unhealthy group, and healthy groups up to a
-    /// total of 200. Null if the groups cannot be read, for example without a quorum. A server
-    /// then lists its own groups, as far as it knows their state.
+    /// The 200 least healthy replica groups, sorted by name. Null if the groups cannot be read, for
+    /// example without a quorum. A server then lists its own groups, as far as it knows their
+    /// state.
     pub groups: Option<Vec<GroupStatus>>,
-    /// Without a leader, the first 200 groups in this member's copy of the ledger.
+    /// Without a leader, the 200 least healthy groups in this member's copy of the ledger.
     pub last_known: Option<LastKnownGroups>,
-    /// The counters of every group, and the timeline of each listed group. Empty if the ledger
-    /// cannot be read.
+    /// The counters of the 1,000 least healthy groups, and the timeline of each listed group. Empty
+    /// if the ledger cannot be read.
     pub group_histories: BTreeMap<String, GroupHistory>,
-    /// The last error of each host callback on each node: every callback that is still failing,
-    /// then past errors up to a total of 200. Null if the errors cannot be read.
+    /// The last error of each host callback on each node: the callbacks that are still failing,
+    /// then past errors, up to a total of 200. Null if the errors cannot be read.
     pub callback_errors: Option<Vec<NodeCallbackError>>,
     /// Shard placement, or null if no shards are defined.
     pub shards: Option<ShardMap>,
@@ -113,6 +113,15 @@ impl StatusView {
     /// Returns the groups that are known.
     pub fn known_groups(&self) -> impl Iterator<Item = &GroupStatus> {
         self.groups.iter().flatten()
+    }
+
+    /// Returns the `limit` least healthy of those, sorted by name.
+    pub fn worst_groups(&self, limit: usize) -> Vec<&GroupStatus> {
+        let mut groups = Vec::from_iter(self.known_groups());
+        groups.sort_by_key(|group| super::group_alerts::condition(group));
+        groups.truncate(limit);
+        groups.sort_by_key(|group| &group.name);
+        groups
     }
 
     /// Returns whether this process is a member or a client of a cluster.
@@ -153,8 +162,34 @@ pub struct CountsRow {
     pub runs: Option<u64>,
     /// Number of replica groups.
     pub groups: Option<u64>,
+    /// The same by condition, including the groups that the status does not list.
+    pub group_totals: Option<GroupTotals>,
     /// Last fencing token issued.
     pub last_token: Option<u64>,
+}
+
+/// Numbers of replica groups.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct GroupTotals {
+    /// The groups in each state.
+    pub states: BTreeMap<&'static str, u64>,
+    /// The groups with a primary that can serve.
+    pub serving: u64,
+    /// The groups with fewer replicas in sync than their size.
+    pub under_replicated: u64,
+}
+
+impl GroupTotals {
+    pub(super) fn of(groups: &[GroupStatus]) -> GroupTotals {
+        let mut totals = GroupTotals::default();
+        totals.states.extend(GroupState::ALL.iter().map(|state| (state.as_str(), 0)));
+        for group in groups {
+            *totals.states.entry(group.state.as_str()).or_default() += 1;
+            totals.serving += u64::from(group.primary.is_some() && group.primary_fault.is_none());
+            totals.under_replicated += u64::from(super::group_alerts::is_under_replicated(group));
+        }
+        totals
+    }
 }
 
 code_enum! {

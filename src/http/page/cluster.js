@@ -14,17 +14,13 @@ const COUNTERS_SHOWN = 4;
 const EVENTS_SHOWN = 8;
 
 /** Returns the labels and values of the numbers about what this cluster is used for. */
-function countersOf({ counts, groups, shards, gates, schedules } = {}) {
-  const rows = list(groups);
-  // The status lists every group that has a problem, but not every healthy one.
-  const groupsWith = (test) => `${count(counts.groups - rows.filter((g) => !test(g)).length)} of ${
-    count(counts.groups)}`;
-  const isWhole = (g) =>
-    list(g.replicas).filter((r) => ["primary", "in_sync"].includes(r.state)).length >= g.size;
+function countersOf({ counts, shards, gates, schedules } = {}) {
+  const totals = counts?.groups && counts.group_totals;
+  const ofGroups = (n) => `${count(n)} of ${count(counts.groups)}`;
   const hasLocks = counts?.locks || counts?.waiting;
   return [
-    counts?.groups && ["groups serving", groupsWith((g) => g.primary && !g.primary_fault)],
-    counts?.groups && ["fully replicated", groupsWith(isWhole)],
+    totals && ["groups serving", ofGroups(totals.serving)],
+    totals && ["fully replicated", ofGroups(counts.groups - totals.under_replicated)],
     shards?.count && ["shards", count(shards.count)],
     list(gates).length && ["gates", count(list(gates).length)],
     hasLocks && ["locks held", count(counts.locks)],

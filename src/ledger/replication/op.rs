@@ -781,7 +781,7 @@ pub struct ProgressPage {
     /// Ledger time of the read.
     #[n(1)]
     pub clock: LedgerTime,
-    /// One entry for each requested group that exists.
+    /// One entry for each requested group that exists, sorted by ID.
     #[n(2)]
     pub groups: Vec<GroupProgress>,
 }
@@ -789,7 +789,7 @@ pub struct ProgressPage {
 impl ProgressPage {
     /// Returns the positions of one group.
     pub fn group(&self, id: GroupId) -> Option<&GroupProgress> {
-        self.groups.iter().find(|progress| progress.group == id)
+        self.groups.get(self.groups.binary_search_by_key(&id, |progress| progress.group).ok()?)
     }
 }
 

@@ -861,7 +861,8 @@ impl Component for ReplicationState {
             ReplicationQuery::Progress(groups) => {
                 let groups = groups.iter().take(REPORTS_MAX).filter_map(|g| self.progress.get(g));
                 let rev = self.table.rev;
-                let groups = groups.cloned().collect();
+                let mut groups = Vec::from_iter(groups.cloned());
+                groups.sort_by_key(|progress| progress.group);
                 ReplicationQueryResult::Progress(ProgressPage { rev, clock, groups })
             }
         }

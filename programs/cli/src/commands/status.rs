@@ -25,6 +25,8 @@ use crate::time;
 use crate::wait::WaitOption;
 
 const GATE_COLUMNS: [&str; 6] = ["gate", "node", "state", "lease", "epoch", "reason"];
+/// Maximum number of groups, and of alerts of one rule, in the text. The JSON has more.
+const LISTED_MAX: usize = 20;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -175,9 +177,7 @@ fn print_health(report: &Report<'_>, out: &Output) -> Result<()> {
     let view = report.view;
     out.text("")?;
     out.text(format_args!("{} {}", view.health.headline, view.health.text))?;
-    for status in view.known_groups() {
-        out.text(group::status::summary(status))?;
-    }
+    print_groups(view, out)?;
     if let Some(oldest) = &view.oldest_release
         && report.releases.values().any(|release| release != oldest)
     {
@@ -186,13 +186,37 @@ fn print_health(report: &Report<'_>, out: &Output) -> Result<()> {
     for option in &report.unsafe_options {
         out.text(format_args!("unsafe option: {option}"))?;
     }
-    for (at, alert) in view.alerts.iter().enumerate().filter(|(_, a)| a.caused_by.is_none()) {
-        out.text(format_args!("{}: {}. {}", alert.level.as_str(), alert.title, alert.text))?;
-        for effect in view.alerts.iter().filter(|effect| effect.caused_by == Some(at)) {
-            out.text(format_args!("  also: {}", effect.title))?;
+    print_alerts(view, out)
+}
+
+fn print_groups(view: &StatusView, out: &Output) -> Result<()> {
+    let listed = view.worst_groups(LISTED_MAX);
+    for status in &listed {
+        out.text(group::status::summary(status))?;
+    }
+    let total = view.counts.groups.map_or(view.known_groups().count(), |total| total as usize);
+    if total > listed.len() {
+        out.text(format_args!("and {} more; see `tenure group status`", total - listed.len()))?;
+    }
+    Ok(())
+}
+
+fn print_alerts(view: &StatusView, out: &Output) -> Result<()> {
+    let causes = view.alerts.iter().enumerate().filter(|(_, alert)| alert.caused_by.is_none());
+    for rule in Vec::from_iter(causes).chunk_by(|(_, a), (_, b)| a.id == b.id) {
+        let (listed, omitted) = rule.split_at(rule.len().min(LISTED_MAX));
+        for (at, alert) in listed {
+            out.text(format_args!("{}: {}. {}", alert.level.as_str(), alert.title, alert.text))?;
+            for effect in view.alerts.iter().filter(|effect| effect.caused_by == Some(*at)) {
+                out.text(format_args!("  also: {}", effect.title))?;
+            }
+            if let Some(fix) = &alert.fix {
+                out.text(format_args!("  {}", out.suggested(fix)))?;
+            }
         }
-        if let Some(fix) = &alert.fix {
-            out.text(format_args!("  {}", out.suggested(fix)))?;
+        if let Some((_, first)) = omitted.first() {
+            let count: usize = omitted.iter().map(|(_, alert)| alert.count).sum();
+            out.text(format_args!("{}: {count} more {} alerts.", first.level.as_str(), first.id))?;
         }
     }
     Ok(())
