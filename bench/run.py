@@ -44,6 +44,7 @@ CPP_PROGRAMS = {
     "capi": ["lock/capi.cpp", "lock/reference.cpp"],
     "catalog": ["catalog/catalog.cpp"],
     "group-host": ["groups/host.cpp"],
+    "scale-host": ["groups/scale_host.cpp"],
     "group-watch": ["groups/watch.cpp"],
 }
 
@@ -83,6 +84,10 @@ def failover(mode: str, servers: tuple[str, ...] = ()) -> Benchmark:
 
 def groups(script: str, *args: str, servers: tuple[str, ...] = ()) -> Benchmark:
     return Benchmark(f"groups/{script}", args, ("group-host", "own_disk", "extension"), servers)
+
+
+def scale(*args: str) -> Benchmark:
+    return Benchmark("groups/scale.py", args, ("scale-host", "own_disk", "extension"))
 
 
 # The benchmarks of each suite, by mode.
@@ -138,6 +143,8 @@ SUITES = {
     "fleet": {
         "costs": groups("fleet.py", "costs", servers=("faults",)),
         "zones": groups("fleet.py", "zones", os.environ.get("FLEET_SIZES", "10,100,1000")),
+        **{mode: scale(mode) for mode in ("replicas", "shards", "servers", "scrape")},
+        "live": scale("live", os.environ.get("LIVE_SIZES", "750,2000,5000,10000")),
     },
     "membership": {
         "all": Benchmark(
@@ -199,6 +206,7 @@ class Build:
         python_path = (self.out / "python", BENCH, tests / "rigs", tests / "support")
         self.env = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, python_path))}
         self.env["TENURE_BENCH_GROUP_HOST"] = str(self.out / "group-host")
+        self.env["TENURE_BENCH_SCALE_HOST"] = str(self.out / "scale-host")
         self.env["TENURE_BENCH_SQL"] = str(self.cargo_dir / "tenure-sql")
 
     def build(self, benchmarks: list[Benchmark]) -> None:
