@@ -104,8 +104,8 @@ pub use self::{
     base::{Config, Error, Key, NodeId, Result, SessionId, Status, Token},
     engine::lock_service::plug,
     gate::{
-        DenialReason, GateMode, GatePhase, GateRef, GateStatus, Heartbeat, HeartbeatRejection,
-        HeartbeatReply, Permit, SharedGate, Verdict, WriteClass,
+        DenialReason, GateMode, GatePhase, GateRef, GateStatus, Heartbeat, HeartbeatReply, Permit,
+        SharedGate, Verdict, WriteClass,
     },
     node::{
         Election, Event, Gate, Grant, Granter, Holder, Leadership, LockMode, LockOptions,

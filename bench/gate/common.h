@@ -62,8 +62,7 @@ inline tenure::Node open_node() {
 // Gives the gate a lease under a new epoch. The lease outlasts the benchmark.
 inline void grant(tenure::Gate& gate) {
   static uint64_t epoch = 0;
-  if (!gate.heartbeat({++epoch, std::chrono::minutes(5), gate.next_nonce().value()})->accepted)
-    fail("a heartbeat was rejected");
+  gate.heartbeat({++epoch, std::chrono::minutes(5), gate.next_nonce().value()}).value();
 }
 
 inline tenure::Gate open_gate(tenure::Node& node, const char* mode = "block-write") {

@@ -24,7 +24,7 @@ def main() -> None:
         print("before the first heartbeat:", write(gate, log, "a"))
 
         reply = gate.heartbeat(epoch=7, ttl=4.0, nonce=gate.next_nonce())
-        print("lease granted:", reply.accepted, "in epoch", reply.epoch)
+        print("lease granted in epoch", reply.epoch)
         print("with a lease:", write(gate, log, "b"))
 
         while gate.check():

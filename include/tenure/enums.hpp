@@ -77,6 +77,7 @@ enum class DenialReason : int32_t {
   Suspended = 9,
   Restored = 10,
   WatchdogExpired = 11,
+  HeartbeatRejected = 12,
   Away = 32,
   Frozen = 33,
   UnknownShard = 34,
@@ -159,16 +160,6 @@ enum class GateMode : int32_t {
   BlockWrite = 0,
   LogOnly = 1,
   Disabled = 2,
-};
-
-/// See #tenure_heartbeat_rejection in tenure/gate.h.
-enum class HeartbeatRejection : int32_t {
-  None = 0,
-  NoNonce = 1,
-  UnknownNonce = 2,
-  Expired = 3,
-  Draining = 4,
-  WatchdogExpired = 5,
 };
 
 /// See #tenure_member_health in tenure/cluster.h.

@@ -54,47 +54,6 @@ typedef int32_t tenure_gate_mode;
 #endif // __cplusplus
 
 /**
- * Why a valid heartbeat did not renew the lease.
- */
-enum tenure_heartbeat_rejection
-#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
-  : int32_t
-#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
- {
-  /**
-   * The heartbeat was accepted.
-   */
-  TENURE_HEARTBEAT_REJECTION_NONE = 0,
-  /**
-   * The heartbeat has no nonce, and `gate.trust_receipt` is off.
-   */
-  TENURE_HEARTBEAT_REJECTION_NO_NONCE = 1,
-  /**
-   * The nonce was not issued by this gate, or is no longer valid.
-   */
-  TENURE_HEARTBEAT_REJECTION_UNKNOWN_NONCE = 2,
-  /**
-   * The TTL had already elapsed since the nonce was issued.
-   */
-  TENURE_HEARTBEAT_REJECTION_EXPIRED = 3,
-  /**
-   * A drain of the heartbeat's epoch is in progress or has completed.
-   */
-  TENURE_HEARTBEAT_REJECTION_DRAINING = 4,
-  /**
-   * The host missed its watchdog ping.
-   */
-  TENURE_HEARTBEAT_REJECTION_WATCHDOG_EXPIRED = 5,
-};
-#ifndef __cplusplus
-#if __STDC_VERSION__ >= 202311L
-typedef enum tenure_heartbeat_rejection tenure_heartbeat_rejection;
-#else
-typedef int32_t tenure_heartbeat_rejection;
-#endif // __STDC_VERSION__ >= 202311L
-#endif // __cplusplus
-
-/**
  * Options of a gate.
  */
 typedef struct tenure_gate_opts {
@@ -160,7 +119,7 @@ typedef struct tenure_heartbeat {
 } tenure_heartbeat;
 
 /**
- * The reply to a heartbeat.
+ * The reply to a heartbeat that has granted or renewed the lease.
  */
 typedef struct tenure_heartbeat_reply {
   /**
@@ -168,29 +127,21 @@ typedef struct tenure_heartbeat_reply {
    */
   uint32_t struct_size;
   /**
-   * 1 if the lease was granted or renewed, otherwise 0.
+   * Always 0.
    */
-  int32_t accepted;
+  uint32_t reserved;
   /**
-   * Epoch of the lease, or the highest known epoch if there is no lease.
+   * Epoch of the lease.
    */
   uint64_t epoch;
   /**
-   * Time until the lease expires; 0 without a lease.
+   * Time until the lease expires.
    */
   uint64_t remaining_ms;
   /**
    * Nonce for the next heartbeat. That heartbeat's TTL counts from now.
    */
   uint64_t next_nonce;
-  /**
-   * A #tenure_heartbeat_rejection.
-   */
-  int32_t rejection;
-  /**
-   * Always 0.
-   */
-  uint32_t reserved;
 } tenure_heartbeat_reply;
 
 /**
@@ -343,14 +294,17 @@ int32_t tenure_gate_wait(struct tenure_gate gate,
  * @param heartbeat The heartbeat.
  * @param out_reply Receives the reply. Initialize it with TENURE_HEARTBEAT_REPLY_INIT.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_OK for a valid heartbeat, even if `out_reply->accepted` is 0; #TENURE_ERR_FENCED
- *   if the epoch is below the highest seen (`err->token`) or belongs to another node;
- *   #TENURE_ERR_INVALID_ARGUMENT for a TTL out of range or an epoch that is too far above the
- *   highest seen; #TENURE_ERR_IO if a new epoch cannot be persisted. An error leaves the lease
- *   unchanged.
+ * @return #TENURE_OK only if the lease was granted or renewed. #TENURE_ERR_DENIED if the nonce is
+ *   missing, unknown or older than the TTL, if the epoch has been drained, or if the host has
+ *   missed its watchdog ping; #TENURE_ERR_FENCED if the epoch is below the highest seen
+ *   (`err->token`) or belongs to another node; #TENURE_ERR_INVALID_ARGUMENT for a TTL out of range
+ *   or an epoch that is too far above the highest seen; #TENURE_ERR_IO if a new epoch cannot be
+ *   persisted. An error leaves the lease unchanged. Send it to the controller, with a new nonce
+ *   from tenure_gate_next_nonce().
  * @note Thread-safe. May be called from a callback. A durable node waits for the disk if the epoch
  *   is new.
  */
+TENURE_MUST_USE
 int32_t tenure_gate_heartbeat(struct tenure_gate gate,
                               const struct tenure_heartbeat *heartbeat,
                               struct tenure_heartbeat_reply *out_reply,
@@ -551,6 +505,6 @@ void tenure_gate_free(struct tenure_gate gate);
 
 /** The defaults of #tenure_heartbeat_reply. */
 #define TENURE_HEARTBEAT_REPLY_INIT \
-  {sizeof(tenure_heartbeat_reply), 0, 0, 0, 0, 0, 0}
+  {sizeof(tenure_heartbeat_reply), 0, 0, 0, 0}
 
 #endif /* TENURE_GATE_H */

@@ -20,11 +20,9 @@ struct Heartbeat {
 
 /// See #tenure_heartbeat_reply.
 struct HeartbeatReply {
-  bool accepted;
   uint64_t epoch;
   milliseconds remaining;
   uint64_t next_nonce;
-  HeartbeatRejection rejection;
 };
 
 /// See #tenure_gate_status.
@@ -144,7 +142,8 @@ class [[nodiscard]] Gate : public GateRef {
   Result<uint64_t> wait(milliseconds timeout = forever) const {
     return detail::get<uint64_t>(tenure_gate_wait, get(), timeout);
   }
-  /// Applies a controller's heartbeat.
+  /// Applies a controller's heartbeat. Fails unless it has granted or renewed the lease. Send the
+  /// error to the controller, with next_nonce().
   Result<HeartbeatReply> heartbeat(const Heartbeat& heartbeat) {
     tenure_heartbeat in = TENURE_HEARTBEAT_INIT;
     tenure_heartbeat_reply out = TENURE_HEARTBEAT_REPLY_INIT;
@@ -154,8 +153,7 @@ class [[nodiscard]] Gate : public GateRef {
     in.nonce = heartbeat.nonce.value_or(0);
     const auto done = detail::call(tenure_gate_heartbeat, get(), &in, &out);
     if (!done) return done.error();
-    return HeartbeatReply{out.accepted != 0, out.epoch, detail::from_ms(out.remaining_ms),
-                          out.next_nonce, static_cast<HeartbeatRejection>(out.rejection)};
+    return HeartbeatReply{out.epoch, detail::from_ms(out.remaining_ms), out.next_nonce};
   }
   /// Issues a nonce for the controller to echo in its next heartbeat. That heartbeat's TTL counts
   /// from now, so a delayed heartbeat cannot extend the lease.

@@ -68,6 +68,11 @@ enum tenure_reason
    */
   TENURE_REASON_WATCHDOG_EXPIRED = 11,
   /**
+   * The gate has no lease, and has rejected a heartbeat since it last had one. The error of
+   * tenure_gate_heartbeat() says why.
+   */
+  TENURE_REASON_HEARTBEAT_REJECTED = 12,
+  /**
    * Only for writes that name a shard: another group owns the shard. Redirect the client.
    */
   TENURE_REASON_AWAY = 32,

@@ -12,7 +12,6 @@ __all__ = [
     "EventKind",
     "GateMode",
     "GatePhase",
-    "HeartbeatRejection",
     "LockMode",
     "LossReason",
     "NodeState",
@@ -125,6 +124,7 @@ class DenialReason(_StrEnum):
     - ``SUSPENDED``: the machine was suspended.
     - ``RESTORED``: the virtual machine was restored or cloned.
     - ``WATCHDOG_EXPIRED``: the host did not call ``ping_watchdog()`` in time.
+    - ``HEARTBEAT_REJECTED``: the gate has no lease, and has rejected a heartbeat.
     - ``POISONED``: an earlier failure disabled the node.
     - ``FORKED``: the gate belongs to the parent process.
     - ``CLOSED``: the gate was shut down permanently by ``close()``.
@@ -142,6 +142,7 @@ class DenialReason(_StrEnum):
     SUSPENDED = "suspended"
     RESTORED = "restored"
     WATCHDOG_EXPIRED = "watchdog_expired"
+    HEARTBEAT_REJECTED = "heartbeat_rejected"
     POISONED = "poisoned"
     FORKED = "forked"
     CLOSED = "closed"
@@ -176,26 +177,6 @@ class CopyOutcome(_StrEnum):
     COMPLETED = "completed"
     ABORTED = "aborted"
     INTERRUPTED = "interrupted"
-
-
-class HeartbeatRejection(_StrEnum):
-    """Why a heartbeat did not renew a gate's lease.
-
-    A *nonce* is a value that the gate issues and the next heartbeat returns. The gate counts the
-    lease's TTL from the moment at which it issued the nonce.
-
-    - ``NO_NONCE``: the heartbeat had no nonce.
-    - ``UNKNOWN_NONCE``: the gate does not recognize the nonce.
-    - ``EXPIRED``: the heartbeat's TTL, counted from its nonce, had elapsed when it arrived.
-    - ``DRAINING``: the gate is draining.
-    - ``WATCHDOG_EXPIRED``: the host did not call ``ping_watchdog()`` in time.
-    """
-
-    NO_NONCE = "no_nonce"
-    UNKNOWN_NONCE = "unknown_nonce"
-    EXPIRED = "expired"
-    DRAINING = "draining"
-    WATCHDOG_EXPIRED = "watchdog_expired"
 
 
 class EventKind(_StrEnum):

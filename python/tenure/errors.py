@@ -183,7 +183,7 @@ class CancelledError(Error):
 
 
 class DeniedError(GateError):
-    """The gate rejected the write. The message and the gate's status give the reason."""
+    """The gate rejected the write or the heartbeat. The message gives the reason."""
 
     code = 7
     status = "DENIED"

@@ -152,12 +152,14 @@ class Gate(NonCopyable):
 
         ``nonce`` is a value that this gate issued earlier, through :meth:`next_nonce` or a
         heartbeat reply. The lease expires ``ttl`` after the nonce was issued, so a delayed
-        heartbeat cannot extend the lease too far. A heartbeat without a nonce does not grant or
-        renew the lease, unless the unsafe option ``trust_receipt`` is set. If the call returns
-        without renewing the lease, the reply gives the reason.
+        heartbeat cannot extend the lease too far. Only with the unsafe option ``trust_receipt``
+        may a heartbeat omit the nonce.
 
-        Raises ``FencedError`` if the gate has seen a higher epoch, and ``InvalidArgumentError`` if
-        ``ttl`` is out of range or the epoch jumps too far ahead.
+        Returns only if the lease was granted or renewed. Raises ``DeniedError`` if the nonce is
+        missing, unknown or older than ``ttl``, if the epoch has been drained, or if the host has
+        missed its watchdog ping. Raises ``FencedError`` if the gate has seen a higher epoch, and
+        ``InvalidArgumentError`` if ``ttl`` is out of range or the epoch jumps too far ahead. Send
+        the error to the controller, with a new nonce from :meth:`next_nonce`.
         """
         return HeartbeatReply(*self._core.heartbeat(epoch, ttl, nonce))
 

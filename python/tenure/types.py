@@ -15,7 +15,6 @@ from typing import Literal, TypedDict, Union
 from tenure.enums import (
     DenialReason,
     EventKind,
-    HeartbeatRejection,
     LockMode,
     LossReason,
     PeerState,
@@ -297,24 +296,14 @@ class Event:
 
 @dataclasses.dataclass(frozen=True)
 class HeartbeatReply:
-    """A gate's reply to a heartbeat."""
+    """A gate's reply to a heartbeat that has granted or renewed its lease."""
 
-    accepted: bool
-    """``True`` if the heartbeat granted or renewed the lease."""
     epoch: int
-    """Epoch of the lease. Without a lease, the highest epoch that the gate has seen."""
+    """Epoch of the lease."""
     remaining: float
     """Seconds until the lease expires."""
     next_nonce: int
     """Value to send in the next heartbeat. That heartbeat's TTL counts from this reply."""
-    reason: HeartbeatRejection | None
-    """Why the heartbeat was rejected."""
-    closed: DenialReason | None
-    """Why the gate is closed. ``None`` while it is open."""
-
-    def __post_init__(self) -> None:
-        _convert(self, "reason", HeartbeatRejection)
-        _convert(self, "closed", DenialReason)
 
 
 @dataclasses.dataclass(frozen=True)

@@ -27,7 +27,7 @@ pub enum Status {
     Fenced = 5,
     /// The operation was cancelled before it took effect.
     Cancelled = 6,
-    /// The gate rejected the write. The message and the gate's status give the reason.
+    /// The gate rejected the write or the heartbeat. The message gives the reason.
     Denied = 7,
     /// The write outlasted its lease or epoch. It may have taken effect and must not be
     /// acknowledged.

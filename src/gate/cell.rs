@@ -88,11 +88,13 @@ pub enum DenialReason {
     Restored = 10,
     /// The host has not sent a watchdog ping within `gate.watchdog_timeout_ms`.
     WatchdogExpired = 11,
+    /// The gate has no lease, and has rejected a heartbeat since it last had one.
+    HeartbeatRejected = 12,
 }
 
 impl DenialReason {
     /// Every reason, in numeric order.
-    pub const ALL: [DenialReason; 11] = [
+    pub const ALL: [DenialReason; 12] = [
         DenialReason::NeverGranted,
         DenialReason::Expired,
         DenialReason::Superseded,
@@ -104,6 +106,7 @@ impl DenialReason {
         DenialReason::Suspended,
         DenialReason::Restored,
         DenialReason::WatchdogExpired,
+        DenialReason::HeartbeatRejected,
     ];
 
     /// Converts a C ABI code. Returns `None` if the code is unknown.
@@ -125,6 +128,7 @@ impl DenialReason {
             DenialReason::Suspended => "suspended",
             DenialReason::Restored => "restored",
             DenialReason::WatchdogExpired => "watchdog_expired",
+            DenialReason::HeartbeatRejected => "heartbeat_rejected",
         }
     }
 }

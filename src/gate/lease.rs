@@ -6,8 +6,7 @@
 
 use std::time::Duration;
 
-use super::cell::DenialReason;
-use crate::base::Moment;
+use crate::base::{Error, Moment, Status};
 
 /// The holder's view of its lease.
 #[derive(Clone, Copy, Debug)]
@@ -67,8 +66,7 @@ pub struct Heartbeat {
 }
 
 /// Why a well-formed heartbeat did not renew the lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeartbeatRejection {
     /// The heartbeat carries no nonce, and `trust_receipt` is off.
     NoNonce,
@@ -84,19 +82,32 @@ pub enum HeartbeatRejection {
 }
 
 impl HeartbeatRejection {
-    /// Returns the stable snake_case name.
-    pub const fn name(self) -> &'static str {
+    /// Returns what was wrong, and what to do about it.
+    pub const fn advice(self) -> &'static str {
         match self {
-            HeartbeatRejection::NoNonce => "no_nonce",
-            HeartbeatRejection::UnknownNonce => "unknown_nonce",
-            HeartbeatRejection::Expired => "expired",
-            HeartbeatRejection::Draining => "draining",
-            HeartbeatRejection::WatchdogExpired => "watchdog_expired",
+            HeartbeatRejection::NoNonce => "it has no nonce; echo one from next_nonce",
+            HeartbeatRejection::UnknownNonce => {
+                "its nonce is unknown or no longer valid; echo a new one from next_nonce"
+            }
+            HeartbeatRejection::Expired => {
+                "its TTL has elapsed since its nonce was issued; echo a new one from next_nonce"
+            }
+            HeartbeatRejection::Draining => {
+                "the gate is draining, or has retired this epoch; a higher epoch reopens it \
+                 after the drain"
+            }
+            HeartbeatRejection::WatchdogExpired => {
+                "the host has missed its watchdog ping; call ping_watchdog"
+            }
         }
+    }
+
+    pub(super) fn into_error(self) -> Error {
+        Error::new(Status::Denied, format!("cannot accept the heartbeat: {}", self.advice()))
     }
 }
 
-/// Result of a grant or a heartbeat.
+/// Result of a grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GrantReply {
     /// True if the lease was granted or renewed.
@@ -107,15 +118,15 @@ pub struct GrantReply {
     pub remaining_ns: u64,
     /// Why the grant was rejected; `None` if `accepted`.
     pub rejection: Option<HeartbeatRejection>,
-    /// Why the gate is closed; `None` while it is open.
-    pub closed: Option<DenialReason>,
 }
 
-/// Response to a heartbeat.
+/// Response to a heartbeat that has granted or renewed the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeartbeatReply {
-    /// Result of the heartbeat.
-    pub grant: GrantReply,
+    /// The lease's epoch.
+    pub epoch: u64,
+    /// Time until the lease expires, in nanoseconds.
+    pub remaining_ns: u64,
     /// Nonce to include in the next heartbeat. That heartbeat's TTL counts from this response.
     pub next_nonce: u64,
 }

@@ -49,7 +49,8 @@ impl Publisher {
     ///
     /// # Errors
     /// Same as [`Publisher::grant`]. Also [`Status::InvalidArgument`] if the TTL is out of
-    /// range or the epoch increase exceeds the maximum.
+    /// range or the epoch increase exceeds the maximum, and [`Status::Denied`] for a
+    /// [`HeartbeatRejection`].
     pub fn heartbeat(
         &mut self,
         heartbeat: &Heartbeat,
@@ -58,19 +59,28 @@ impl Publisher {
         rng: &mut dyn Rng,
         events: &mut Vec<GateEvent>,
     ) -> Result<HeartbeatReply> {
-        self.check_heartbeat(heartbeat)?;
-        let grant = match self.lease_start(heartbeat, received) {
-            Ok(sent) => self.apply_grant(heartbeat.epoch, heartbeat.ttl_ns, sent, now, events)?,
-            Err(rejection) => self.reject(rejection, now),
-        };
-        if grant.accepted
-            && let Some(lease) = &mut self.lease
-        {
+        self.check_heartbeat(heartbeat).inspect_err(|_| self.blame_heartbeat())?;
+        let sent = self.lease_start(heartbeat, received).map_err(|r| self.reject_heartbeat(r))?;
+        let grant = self.apply_grant(heartbeat.epoch, heartbeat.ttl_ns, sent, now, events)?;
+        if let Some(rejection) = grant.rejection {
+            self.blame_heartbeat();
+            return Err(rejection.into_error());
+        }
+        if let Some(lease) = &mut self.lease {
             lease.heartbeat_interval =
                 Some(Duration::from_nanos(heartbeat.ttl_ns / HEARTBEATS_PER_TTL));
         }
-        self.counters.trusted_receipts += u64::from(heartbeat.nonce.is_none() && grant.accepted);
-        Ok(HeartbeatReply { grant, next_nonce: self.nonces.issue(now, rng) })
+        self.counters.trusted_receipts += u64::from(heartbeat.nonce.is_none());
+        let next_nonce = self.nonces.issue(now, rng);
+        Ok(HeartbeatReply { epoch: grant.epoch, remaining_ns: grant.remaining_ns, next_nonce })
+    }
+
+    /// A gate that merely lacks a lease tells its writers that the controller is trying in vain.
+    fn blame_heartbeat(&mut self) {
+        let lacks_lease = matches!(self.reason, DenialReason::NeverGranted | DenialReason::Expired);
+        if lacks_lease && !self.open && self.lease.is_none() {
+            self.set_reason(Some(DenialReason::HeartbeatRejected));
+        }
     }
 
     /// Returns whether [`Publisher::heartbeat`] would accept this heartbeat at `now`.
@@ -183,7 +193,6 @@ impl Publisher {
             epoch: self.lease.map_or(self.epoch_seen, |lease| lease.epoch),
             remaining_ns: self.remaining_ns(now),
             rejection,
-            closed: (!self.open).then_some(self.reason),
         }
     }
 
@@ -276,15 +285,11 @@ impl Publisher {
         self.nonces.invalidations
     }
 
-    /// Rejects a heartbeat with the given reason and issues the next nonce.
-    pub fn reject_heartbeat(
-        &mut self,
-        rejection: HeartbeatRejection,
-        now: Moment,
-        rng: &mut dyn Rng,
-    ) -> HeartbeatReply {
-        let grant = self.reject(rejection, now);
-        HeartbeatReply { grant, next_nonce: self.nonces.issue(now, rng) }
+    /// Counts a rejected heartbeat, and returns its error.
+    pub fn reject_heartbeat(&mut self, rejection: HeartbeatRejection) -> Error {
+        self.counters.rejected_grants += 1;
+        self.blame_heartbeat();
+        rejection.into_error()
     }
 
     /// Shuts the gate down. All later writes are rejected.

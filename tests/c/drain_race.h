@@ -38,7 +38,6 @@ static void race_writers_with_drains(tenure_gate gate, uint64_t epochs) {
     h.flags = TENURE_HEARTBEAT_NONCE, h.epoch = epoch, h.ttl_ms = 60000;
     __atomic_store_n(&drained, 0, __ATOMIC_SEQ_CST);
     OK(tenure_gate_heartbeat(gate, &h, &r, err));
-    CHECK(r.accepted);
     WAIT_UNTIL(__atomic_load_n(&written, __ATOMIC_RELAXED) > before + 100);
     OK(tenure_gate_drain(gate, 60000, err));
     __atomic_store_n(&drained, 1, __ATOMIC_SEQ_CST);

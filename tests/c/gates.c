@@ -9,7 +9,7 @@ static tenure_heartbeat_reply send_heartbeat(tenure_gate gate, uint64_t epoch, u
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
   h.epoch = epoch, h.ttl_ms = ttl_ms, h.nonce = nonce;
-  h.flags = nonce ? TENURE_HEARTBEAT_NONCE : 0;
+  h.flags = TENURE_HEARTBEAT_NONCE;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
   CHECK(r.struct_size == sizeof r && r.next_nonce != 0);
   return r;
@@ -25,13 +25,14 @@ static void heartbeats(tenure_node node) {
   CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NEVER_GRANTED);
   CHECK(tenure_gate_check(ref, &epoch) == TENURE_REASON_NEVER_GRANTED);
 
-  tenure_heartbeat_reply r = send_heartbeat(gate, 7, 60000, 0);
-  CHECK(!r.accepted && r.rejection == TENURE_HEARTBEAT_REJECTION_NO_NONCE);
-  CHECK(tenure_gate_enter(ref, &p) != TENURE_REASON_NONE);
+  tenure_heartbeat without_nonce = TENURE_HEARTBEAT_INIT;
+  tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
+  without_nonce.epoch = 7, without_nonce.ttl_ms = 60000;
+  CHECK(tenure_gate_heartbeat(gate, &without_nonce, &r, NULL) == TENURE_ERR_DENIED);
+  CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_HEARTBEAT_REJECTED);
   OK(tenure_gate_next_nonce(gate, &nonce, err));
   r = send_heartbeat(gate, 7, 60000, nonce);
-  CHECK(r.accepted && r.epoch == 7 && r.remaining_ms > 0 && r.remaining_ms <= 60000 &&
-        r.rejection == TENURE_HEARTBEAT_REJECTION_NONE);
+  CHECK(r.epoch == 7 && r.remaining_ms > 0 && r.remaining_ms <= 60000);
   CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE && p.epoch == 7);
   CHECK(tenure_permit_precommit(&p) == TENURE_REASON_NONE);
   CHECK(tenure_permit_finish(&p) == TENURE_VERDICT_HELD);

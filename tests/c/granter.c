@@ -33,7 +33,7 @@ int main(void) {
         h.flags == TENURE_HEARTBEAT_NONCE);
   tenure_free(grant);
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
-  CHECK(r.accepted && tenure_gate_check(ref, NULL) == TENURE_REASON_NONE);
+  CHECK(tenure_gate_check(ref, NULL) == TENURE_REASON_NONE);
 
   /* No other holder can be promoted while the current one may still write. The error gives the
    * remaining time. */

@@ -179,12 +179,10 @@ IS(offsetof(tenure_heartbeat, epoch), 8);
 IS(offsetof(tenure_heartbeat, ttl_ms), 16);
 IS(offsetof(tenure_heartbeat, nonce), 24);
 IS(offsetof(tenure_heartbeat, reserved), 32);
-IS(sizeof(tenure_heartbeat_reply), 40);
-IS(offsetof(tenure_heartbeat_reply, accepted), 4);
+IS(sizeof(tenure_heartbeat_reply), 32);
 IS(offsetof(tenure_heartbeat_reply, epoch), 8);
 IS(offsetof(tenure_heartbeat_reply, remaining_ms), 16);
 IS(offsetof(tenure_heartbeat_reply, next_nonce), 24);
-IS(offsetof(tenure_heartbeat_reply, rejection), 32);
 
 IS(offsetof(tenure_gate_status, json), 144);
 IS(offsetof(tenure_gate_status, reason), 0);
@@ -226,7 +224,7 @@ ENDS_WITH(tenure_schedule, reserved);
 ENDS_WITH(tenure_replica_opts, unreachable_ms);
 ENDS_WITH(tenure_group_spec, setting_count);
 ENDS_WITH(tenure_shards_opts, reserved0);
-ENDS_WITH(tenure_heartbeat_reply, reserved);
+ENDS_WITH(tenure_heartbeat_reply, next_nonce);
 ENDS_WITH(tenure_event, reserved);
 
 IS(TENURE_ABI_VERSION, 1);
@@ -300,6 +298,7 @@ int main(void) {
   REASON(SUSPENDED, 9);
   REASON(RESTORED, 10);
   REASON(WATCHDOG_EXPIRED, 11);
+  REASON(HEARTBEAT_REJECTED, 12);
   REASON(AWAY, 32);
   REASON(FROZEN, 33);
   REASON(UNKNOWN_SHARD, 34);

@@ -46,7 +46,7 @@ static tenure::GateRef gate_of(uint64_t epoch) {
   const std::lock_guard lock(mutex);
   if (gates.count(epoch) == 0) gates.emplace(epoch, node.gate(std::to_string(epoch)).value());
   tenure::Gate& gate = gates.at(epoch);
-  CHECK(gate.heartbeat({epoch, 60s, gate.next_nonce().value()}).value().accepted);
+  CHECK(gate.heartbeat({epoch, 60s, gate.next_nonce().value()}));
   return gate;
 }
 
@@ -576,7 +576,7 @@ static void heartbeats_gate_the_writes() {
   CHECK(d.set("k").IsAborted() && d.set("k", {}, &replication).IsAborted());
   CHECK(!d.has("k"));
 
-  CHECK(gate.heartbeat({5, 60s, gate.next_nonce().value()}).value().accepted);
+  CHECK(gate.heartbeat({5, 60s, gate.next_nonce().value()}));
   rocksdb::WriteOptions no_wal;
   no_wal.disableWAL = true;
   const int syncs = d.disk.syncs;

@@ -41,7 +41,7 @@ static Permit command(GateRef gate) {
 }
 
 static void grant(Gate& gate, uint64_t epoch) {
-  CHECK(gate.heartbeat({epoch, 5min, gate.next_nonce().value()})->accepted);
+  CHECK(gate.heartbeat({epoch, 5min, gate.next_nonce().value()}));
 }
 
 static void only_the_first_finish_is_held(GateRef gate) {
@@ -241,9 +241,7 @@ static void drain_waits_for_the_borrow_of_a_cancelled_request(Gate& gate) {
 // "Under a controller" in examples/kvgate/kvrocks.md.
 static void controller_sends_its_version_without_a_nonce(Node& node) {
   Gate gate = node.gate("controlled", {{"gate.trust_receipt", "true"}}).value();
-  const auto receive = [&](uint64_t version) {
-    CHECK(gate.heartbeat({version + 1, 5min})->accepted);
-  };
+  const auto receive = [&](uint64_t version) { CHECK(gate.heartbeat({version + 1, 5min})); };
   receive(0);
   Permit in_flight = command(gate);
   receive(1);

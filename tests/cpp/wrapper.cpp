@@ -291,11 +291,10 @@ static void gates() {
   if (auto permit = gate.enter()) CHECK(!"a gate that was never granted is open");
   CHECK(std::string_view(gate.enter().reason_name()) == "never_granted" &&
         gate.enter().finish() != tenure::Verdict::Held);
-  auto reply = must(gate.heartbeat({4, 60s}));
-  CHECK(!reply.accepted && reply.rejection == tenure::HeartbeatRejection::NoNonce);
-  reply = must(gate.heartbeat({4, 60s, reply.next_nonce}));
-  CHECK(reply.accepted && reply.epoch == 4 && reply.remaining > 0ms &&
-        reply.rejection == tenure::HeartbeatRejection::None);
+  CHECK(gate.heartbeat({4, 60s}).error().status() == tenure::Status::Denied);
+  CHECK(gate.enter().reason() == tenure::DenialReason::HeartbeatRejected);
+  auto reply = must(gate.heartbeat({4, 60s, must(gate.next_nonce())}));
+  CHECK(reply.epoch == 4 && reply.remaining > 0ms);
   uint64_t epoch = 0;
   CHECK(gate.check(&epoch) && epoch == 4 && gate.check_epoch(3) == 4 && gate.check_epoch(4) == 0);
   {
@@ -322,7 +321,7 @@ static void gates() {
     CHECK(!late && late.reason() == tenure::DenialReason::Superseded && late.epoch() == 0 &&
           !late.precommit());
     reply = must(gate.heartbeat({6, 60s, reply.next_nonce}));
-    CHECK(reply.accepted && gate.enter().epoch() == 6);
+    CHECK(gate.enter().epoch() == 6);
   }
   must(gate.grace(20s));
   auto in_flight = gate.enter();
@@ -451,7 +450,7 @@ static void granters() {
     CHECK(must(granter.promote("shard", "a")) == 1);
     const auto issued_at = std::chrono::steady_clock::now();
     const auto issued = must(granter.heartbeat("shard", 60s, must(gate.next_nonce())));
-    CHECK(issued.holder == "a" && must(gate.heartbeat(issued.heartbeat)).accepted && gate.check());
+    CHECK(issued.holder == "a" && gate.heartbeat(issued.heartbeat) && gate.check());
     const auto early = granter.promote("shard", "b");
     CHECK(!early && early.error().status() == tenure::Status::TooEarly &&
           early.error().retriable() &&

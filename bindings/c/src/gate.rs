@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tenure::base::clock::NS_PER_MS;
 use tenure::base::{Config, Error, Result};
-use tenure::gate::{GateMode, GateStatus, Heartbeat, HeartbeatRejection};
+use tenure::gate::{GateMode, GateStatus, Heartbeat};
 use tenure::node::{Gate, METADATA_MAX};
 
 use crate::args::{
@@ -36,7 +36,7 @@ use crate::table::HandleObject;
 const HEARTBEAT_MIN_SIZE: usize = 64;
 
 /// Size of `tenure_heartbeat_reply` in its first release.
-const HEARTBEAT_REPLY_MIN_SIZE: usize = 40;
+const HEARTBEAT_REPLY_MIN_SIZE: usize = 32;
 
 /// Size of `tenure_gate_opts` in its first release.
 const GATE_OPTS_MIN_SIZE: usize = 24;
@@ -73,23 +73,6 @@ pub enum tenure_gate_mode {
     LogOnly = 1,
     /// Unsafe option: writes are admitted without a check.
     Disabled = 2,
-}
-
-/// Why a valid heartbeat did not renew the lease.
-#[repr(i32)]
-pub enum tenure_heartbeat_rejection {
-    /// The heartbeat was accepted.
-    None = 0,
-    /// The heartbeat has no nonce, and `gate.trust_receipt` is off.
-    NoNonce = 1,
-    /// The nonce was not issued by this gate, or is no longer valid.
-    UnknownNonce = 2,
-    /// The TTL had already elapsed since the nonce was issued.
-    Expired = 3,
-    /// A drain of the heartbeat's epoch is in progress or has completed.
-    Draining = 4,
-    /// The host missed its watchdog ping.
-    WatchdogExpired = 5,
 }
 
 /// Options of a gate.
@@ -130,24 +113,20 @@ pub struct tenure_heartbeat {
     pub reserved: [u64; 4],
 }
 
-/// The reply to a heartbeat.
+/// The reply to a heartbeat that has granted or renewed the lease.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_heartbeat_reply {
     /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// 1 if the lease was granted or renewed, otherwise 0.
-    pub accepted: i32,
-    /// Epoch of the lease, or the highest known epoch if there is no lease.
+    /// Always 0.
+    pub reserved: u32,
+    /// Epoch of the lease.
     pub epoch: u64,
-    /// Time until the lease expires; 0 without a lease.
+    /// Time until the lease expires.
     pub remaining_ms: u64,
     /// Nonce for the next heartbeat. That heartbeat's TTL counts from now.
     pub next_nonce: u64,
-    /// A #tenure_heartbeat_rejection.
-    pub rejection: i32,
-    /// Always 0.
-    pub reserved: u32,
 }
 
 /// State of a gate, and its counters since tenure_gate_open().
@@ -297,13 +276,16 @@ pub unsafe extern "C" fn tenure_gate_wait(
 /// @param heartbeat The heartbeat.
 /// @param out_reply Receives the reply. Initialize it with TENURE_HEARTBEAT_REPLY_INIT.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK for a valid heartbeat, even if `out_reply->accepted` is 0; #TENURE_ERR_FENCED
-///   if the epoch is below the highest seen (`err->token`) or belongs to another node;
-///   #TENURE_ERR_INVALID_ARGUMENT for a TTL out of range or an epoch that is too far above the
-///   highest seen; #TENURE_ERR_IO if a new epoch cannot be persisted. An error leaves the lease
-///   unchanged.
+/// @return #TENURE_OK only if the lease was granted or renewed. #TENURE_ERR_DENIED if the nonce is
+///   missing, unknown or older than the TTL, if the epoch has been drained, or if the host has
+///   missed its watchdog ping; #TENURE_ERR_FENCED if the epoch is below the highest seen
+///   (`err->token`) or belongs to another node; #TENURE_ERR_INVALID_ARGUMENT for a TTL out of range
+///   or an epoch that is too far above the highest seen; #TENURE_ERR_IO if a new epoch cannot be
+///   persisted. An error leaves the lease unchanged. Send it to the controller, with a new nonce
+///   from tenure_gate_next_nonce().
 /// @note Thread-safe. May be called from a callback. A durable node waits for the disk if the epoch
 ///   is new.
+#[must_use]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_heartbeat(
     gate: tenure_gate,
@@ -339,12 +321,10 @@ pub unsafe extern "C" fn tenure_gate_heartbeat(
         unsafe {
             reply.set(tenure_heartbeat_reply {
                 struct_size: 0,
-                accepted: i32::from(response.grant.accepted),
-                epoch: response.grant.epoch,
-                remaining_ms: response.grant.remaining_ns / NS_PER_MS,
-                next_nonce: response.next_nonce,
-                rejection: rejection_to_c(response.grant.rejection) as i32,
                 reserved: 0,
+                epoch: response.epoch,
+                remaining_ms: response.remaining_ns / NS_PER_MS,
+                next_nonce: response.next_nonce,
             });
         }
         Ok(())
@@ -639,16 +619,5 @@ fn mode_to_c(mode: GateMode) -> tenure_gate_mode {
         GateMode::Block => tenure_gate_mode::BlockWrite,
         GateMode::LogOnly => tenure_gate_mode::LogOnly,
         GateMode::Disabled => tenure_gate_mode::Disabled,
-    }
-}
-
-fn rejection_to_c(rejection: Option<HeartbeatRejection>) -> tenure_heartbeat_rejection {
-    match rejection {
-        None => tenure_heartbeat_rejection::None,
-        Some(HeartbeatRejection::NoNonce) => tenure_heartbeat_rejection::NoNonce,
-        Some(HeartbeatRejection::UnknownNonce) => tenure_heartbeat_rejection::UnknownNonce,
-        Some(HeartbeatRejection::Expired) => tenure_heartbeat_rejection::Expired,
-        Some(HeartbeatRejection::Draining) => tenure_heartbeat_rejection::Draining,
-        Some(HeartbeatRejection::WatchdogExpired) => tenure_heartbeat_rejection::WatchdogExpired,
     }
 }

@@ -495,6 +495,7 @@ pub extern "C" fn tenure_reason_name(reason: i32) -> *const c_char {
         Some(DenialReason::Suspended) => c"suspended",
         Some(DenialReason::Restored) => c"restored",
         Some(DenialReason::WatchdogExpired) => c"watchdog_expired",
+        Some(DenialReason::HeartbeatRejected) => c"heartbeat_rejected",
     };
     name.as_ptr()
 }

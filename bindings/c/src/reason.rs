@@ -30,6 +30,9 @@ pub enum tenure_reason {
     Restored = 10,
     /// The host missed its watchdog ping.
     WatchdogExpired = 11,
+    /// The gate has no lease, and has rejected a heartbeat since it last had one. The error of
+    /// tenure_gate_heartbeat() says why.
+    HeartbeatRejected = 12,
     /// Only for writes that name a shard: another group owns the shard. Redirect the client.
     Away = 32,
     /// Only for writes that name a shard: writes to the shard are paused for a migration's cutover.
@@ -121,6 +124,7 @@ const _: () = {
     assert!(tenure_reason::Suspended as i32 == DenialReason::Suspended as i32);
     assert!(tenure_reason::Restored as i32 == DenialReason::Restored as i32);
     assert!(tenure_reason::WatchdogExpired as i32 == DenialReason::WatchdogExpired as i32);
+    assert!(tenure_reason::HeartbeatRejected as i32 == DenialReason::HeartbeatRejected as i32);
     assert!(tenure_reason::Away as i32 == RouteDenial::Away.code());
     assert!(tenure_reason::Frozen as i32 == RouteDenial::Frozen.code());
     assert!(tenure_reason::UnknownShard as i32 == RouteDenial::Unknown.code());

@@ -44,7 +44,7 @@ pub fn already_finished(py: Python<'_>) -> PyErr {
 }
 
 /// The fields of `HeartbeatReply`, in declaration order.
-type ReplyFields = (bool, u64, f64, u64, Option<&'static str>, Option<&'static str>);
+type ReplyFields = (u64, f64, u64);
 
 /// Parses the name of a *write class*, which tells the gate what kind of write it is admitting.
 fn write_class(py: Python<'_>, name: &str) -> PyResult<WriteClass> {
@@ -114,15 +114,7 @@ impl Gate {
         let ttl = args::duration("ttl", ttl)?;
         let ttl_ns = u64::try_from(ttl.as_nanos()).map_err(|_| invalid(py, "ttl", "too long"))?;
         let reply = self.0.call(py, |g| g.heartbeat(&gate::Heartbeat { epoch, ttl_ns, nonce }))?;
-        let lease = reply.grant;
-        Ok((
-            lease.accepted,
-            lease.epoch,
-            Duration::from_nanos(lease.remaining_ns).as_secs_f64(),
-            reply.next_nonce,
-            lease.rejection.map(gate::HeartbeatRejection::name),
-            lease.closed.map(DenialReason::name),
-        ))
+        Ok((reply.epoch, Duration::from_nanos(reply.remaining_ns).as_secs_f64(), reply.next_nonce))
     }
 
     /// Returns a nonce for the controller's next heartbeat. That heartbeat's TTL counts from now,

@@ -9,24 +9,6 @@ namespace kvgate {
 
 namespace {
 
-const char* rejection_name(tenure::HeartbeatRejection rejection) {
-  switch (rejection) {
-    case tenure::HeartbeatRejection::None:
-      return "";
-    case tenure::HeartbeatRejection::NoNonce:
-      return "no_nonce";
-    case tenure::HeartbeatRejection::UnknownNonce:
-      return "unknown_nonce";
-    case tenure::HeartbeatRejection::Expired:
-      return "expired";
-    case tenure::HeartbeatRejection::Draining:
-      return "draining";
-    case tenure::HeartbeatRejection::WatchdogExpired:
-      return "watchdog_expired";
-  }
-  return "unknown";
-}
-
 void log_from_library(tenure::LogLevel level, std::string_view target, std::string_view message) {
   std::string text = "tenure ";
   text += target;
@@ -94,7 +76,7 @@ std::optional<uint64_t> Gatekeeper::open_epoch() const {
   return probe ? std::optional<uint64_t>(probe.epoch()) : std::nullopt;
 }
 
-HeartbeatReply Gatekeeper::unrenewed(const char* reason) {
+HeartbeatReply Gatekeeper::unrenewed(std::string_view reason) {
   HeartbeatReply reply;
   reply.reason = reason;
   reply.epoch = epoch_seen();
@@ -105,6 +87,9 @@ HeartbeatReply Gatekeeper::unrenewed(const char* reason) {
 HeartbeatReply Gatekeeper::heartbeat(const tenure::Heartbeat& request) {
   if (role() == Role::kReplica) return unrenewed("not_primary");
   const tenure::Result<tenure::HeartbeatReply> result = gate_->heartbeat(request);
+  if (!result && result.error().status() == tenure::Status::Denied) {
+    return unrenewed(result.error().message());
+  }
   HeartbeatReply reply;
   if (!result) {
     reply.stale = result.error().status() == tenure::Status::Fenced;
@@ -112,11 +97,10 @@ HeartbeatReply Gatekeeper::heartbeat(const tenure::Heartbeat& request) {
     reply.error = result.error().message();
     return reply;
   }
-  reply.accepted = result->accepted;
+  reply.accepted = true;
   reply.epoch = result->epoch;
   reply.remaining_ms = static_cast<uint64_t>(result->remaining.count());
   reply.next_nonce = result->next_nonce;
-  reply.reason = rejection_name(result->rejection);
   return reply;
 }
 

@@ -48,7 +48,7 @@ struct HeartbeatReply {
   uint64_t epoch = 0;  // epoch of the lease, or the highest known one
   uint64_t remaining_ms = 0;
   uint64_t next_nonce = 0;
-  std::string reason;  // one-word rejection reason
+  std::string reason;  // why the lease was not renewed
   bool stale = false;  // the heartbeat's epoch is below `epoch`
   std::string error;   // message when the library reported an error; otherwise empty
 };
@@ -123,7 +123,7 @@ class Gatekeeper {
   tenure::Node& node() { return *node_; }
 
  private:
-  HeartbeatReply unrenewed(const char* reason);
+  HeartbeatReply unrenewed(std::string_view reason);
   // Highest epoch seen from any node. Epoch 0 is always stale, so check_epoch() returns the highest
   // one.
   uint64_t epoch_seen() const { return gate_ ? gate_->check_epoch(0) : 0; }

@@ -109,23 +109,35 @@ fn ttl_counts_from_send_time() {
     assert_eq!((reply.accepted, reply.rejection), (false, Some(HeartbeatRejection::Expired)));
 }
 
+fn is_rejected(r: &mut GateRig, epoch: u64, nonce: Option<u64>, cause: HeartbeatRejection) -> bool {
+    r.heartbeat(epoch, 1_000, nonce) == Err(cause.into_error())
+}
+
+#[test]
+fn rejected_heartbeat_leaves_an_open_gate_open() {
+    let mut r = rig(&[]);
+    let nonce = r.nonce();
+    r.heartbeat(1, 1_000, Some(nonce)).unwrap();
+    assert!(is_rejected(&mut r, 1, None, HeartbeatRejection::NoNonce));
+    assert!(r.enter().is_ok());
+}
+
 #[test]
 fn delayed_heartbeat_does_not_renew() {
     let mut r = rig(&[]);
     let nonce = r.nonce();
-    assert!(r.heartbeat(1, 1_000, Some(nonce)).unwrap().grant.accepted);
+    assert!(r.heartbeat(1, 1_000, Some(nonce)).is_ok());
     // The process is paused and a new primary is promoted. The paused process then resumes and
     // reads a queued heartbeat.
     r.clock.advance(10_000 * MS);
-    let reply = r.heartbeat(1, 1_000, Some(nonce)).unwrap();
-    assert_eq!(
-        (reply.grant.accepted, reply.grant.rejection),
-        (false, Some(HeartbeatRejection::Expired))
-    );
+    let is_late = |r: &mut GateRig| is_rejected(r, 1, Some(nonce), HeartbeatRejection::Expired);
+    assert!(is_late(&mut r));
     r.tick();
     assert_eq!(r.denial_reason(), DenialReason::Expired);
-    // The nonce in the response is fresh, so the next TTL counts from now.
-    assert!(r.heartbeat(1, 1_000, Some(reply.next_nonce)).unwrap().grant.accepted);
+    assert!(is_late(&mut r));
+    assert_eq!(r.denial_reason(), DenialReason::HeartbeatRejected);
+    let nonce = r.nonce();
+    r.heartbeat(1, 1_000, Some(nonce)).unwrap();
     assert!(r.enter().is_ok());
 }
 
@@ -133,18 +145,12 @@ fn delayed_heartbeat_does_not_renew() {
 fn heartbeat_requires_a_known_nonce() {
     let mut r = rig(&[]);
     let nonce = r.nonce();
-    assert_eq!(
-        r.heartbeat(1, 1_000, None).unwrap().grant.rejection,
-        Some(HeartbeatRejection::NoNonce)
-    );
-    assert_eq!(
-        r.heartbeat(1, 1_000, Some(nonce ^ 1)).unwrap().grant.rejection,
-        Some(HeartbeatRejection::UnknownNonce)
-    );
-    assert_eq!(r.denial_reason(), DenialReason::NeverGranted);
+    assert!(is_rejected(&mut r, 1, None, HeartbeatRejection::NoNonce));
+    assert!(is_rejected(&mut r, 1, Some(nonce ^ 1), HeartbeatRejection::UnknownNonce));
+    assert_eq!(r.denial_reason(), DenialReason::HeartbeatRejected);
     assert_eq!(r.status().rejected_grants, 2);
     let mut trusting = rig(&[("gate.trust_receipt", "true")]);
-    assert!(trusting.heartbeat(1, 1_000, None).unwrap().grant.accepted);
+    assert!(trusting.heartbeat(1, 1_000, None).is_ok());
     let status = trusting.status();
     assert!(status.trust_receipt && status.trusted_receipts == 1);
 }
@@ -156,10 +162,7 @@ fn reset_invalidates_nonces_and_keeps_the_epoch() {
     r.heartbeat(5, 1_000, Some(nonce)).unwrap();
     r.publisher.reset(&mut r.events).unwrap();
     assert_eq!(r.denial_reason(), DenialReason::NeverGranted);
-    assert_eq!(
-        r.heartbeat(5, 1_000, Some(nonce)).unwrap().grant.rejection,
-        Some(HeartbeatRejection::UnknownNonce)
-    );
+    assert!(is_rejected(&mut r, 5, Some(nonce), HeartbeatRejection::UnknownNonce));
     let e = r.heartbeat(4, 1_000, None).unwrap_err();
     assert_eq!(
         (e.status(), e.message(), e.token()),
@@ -175,12 +178,12 @@ fn ttls_are_bounded_and_never_wrap() {
         let e = r.heartbeat(1, ttl, None).unwrap_err();
         assert!(e.status() == Status::InvalidArgument && e.message().contains(message), "{e}");
     }
-    assert_eq!(r.denial_reason(), DenialReason::NeverGranted);
+    assert_eq!(r.denial_reason(), DenialReason::HeartbeatRejected);
     for ttl in [u64::MAX, u64::MAX / MS, 2_001] {
         assert!(r.heartbeat(1, ttl, None).unwrap_err().message().contains("gate.ttl_max_ms"));
     }
     let reply = r.heartbeat(1, 2_000, None).unwrap();
-    assert_eq!(reply.grant.remaining_ns, crate::base::clock::holder_ttl(2_000 * MS));
+    assert_eq!(reply.remaining_ns, crate::base::clock::holder_ttl(2_000 * MS));
 }
 
 #[test]
@@ -229,7 +232,7 @@ fn excessive_epoch_jump_is_rejected() {
             "{invalid}"
         );
     }
-    assert!(r.heartbeat(10, 1_000, None).unwrap().grant.accepted);
+    assert!(r.heartbeat(10, 1_000, None).is_ok());
     assert_eq!(r.grant(1 << 63, 1_000).unwrap_err().status(), Status::InvalidArgument);
     // Grants from the node's own ledger are trusted, so the epoch increase is not limited.
     assert!(r.grant(1 << 40, 1_000).unwrap().accepted);

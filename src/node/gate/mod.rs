@@ -226,10 +226,11 @@ impl Gate {
 
     /// Applies a controller's heartbeat. The heartbeat echoes a nonce (see [`Gate::next_nonce`]).
     /// The lease starts at the time that nonce was issued, so a delayed heartbeat cannot lengthen
-    /// the lease. A valid heartbeat that does not renew the lease is not an error: the reply gives
-    /// the reason.
+    /// the lease. After an error, send the controller a new nonce.
     ///
     /// # Errors
+    /// - [`Status::Denied`] if the nonce is missing, unknown or older than the TTL, if the epoch
+    ///   has been drained, or if the host has missed its watchdog ping.
     /// - [`Status::Fenced`] if the epoch is lower than the highest seen or belongs to another node.
     ///   The error carries the locally known epoch.
     /// - [`Status::InvalidArgument`] if the TTL is invalid or the epoch increases by too much.
@@ -248,10 +249,10 @@ impl Gate {
         self.step(|publisher, now, events| {
             let rng = &mut self.context.rng();
             if self.state.is_watchdog_expired() {
-                Ok(publisher.reject_heartbeat(HeartbeatRejection::WatchdogExpired, now, rng))
+                Err(publisher.reject_heartbeat(HeartbeatRejection::WatchdogExpired))
             } else if publisher.invalidations() != invalidations {
                 // The gate was reset while the epoch was being stored.
-                Ok(publisher.reject_heartbeat(HeartbeatRejection::UnknownNonce, now, rng))
+                Err(publisher.reject_heartbeat(HeartbeatRejection::UnknownNonce))
             } else {
                 publisher.heartbeat(heartbeat, received, now, rng, events)
             }

@@ -599,7 +599,7 @@ impl GateState {
             Some(HeartbeatRejection::Draining) if phase == GatePhase::Draining => {}
             Some(HeartbeatRejection::Expired) => return Err(not_held()),
             Some(rejection) => {
-                let message = format!("cannot open gate {}: {}", self.name, rejection.name());
+                let message = format!("cannot open gate {}: {}", self.name, rejection.advice());
                 return Err(Error::new(Status::Denied, message));
             }
         }

@@ -26,7 +26,7 @@ fn config(settings: &[(&str, &str)]) -> Config {
 
 fn heartbeat(gate: &Gate, epoch: u64, ttl_ms: u64) -> bool {
     let nonce = Some(gate.next_nonce().unwrap());
-    gate.heartbeat(&Heartbeat { epoch, ttl_ns: ttl_ms * MS, nonce }).unwrap().grant.accepted
+    gate.heartbeat(&Heartbeat { epoch, ttl_ns: ttl_ms * MS, nonce }).is_ok()
 }
 
 fn gate_events(v: &VirtualNode) -> Vec<GateEvent> {
@@ -72,11 +72,7 @@ fn suspend_closes_the_gate_until_the_lease_is_confirmed() {
     v.node.step();
     assert!(heartbeat_gate.enter().unwrap_err().message().ends_with("suspended"));
     assert!(
-        !heartbeat_gate
-            .heartbeat(&Heartbeat { epoch: 4, ttl_ns: 60_000 * MS, nonce: old })
-            .unwrap()
-            .grant
-            .accepted
+        heartbeat_gate.heartbeat(&Heartbeat { epoch: 4, ttl_ns: 60_000 * MS, nonce: old }).is_err()
     );
     assert!(heartbeat(&heartbeat_gate, 4, 60_000) && heartbeat_gate.enter().is_ok());
 }

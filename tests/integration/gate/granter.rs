@@ -49,7 +49,7 @@ impl Server {
             ttl_ns: lease.ttl.as_nanos() as u64,
             nonce: lease.nonce,
         };
-        self.gate.heartbeat(&heartbeat).is_ok_and(|reply| reply.grant.accepted)
+        self.gate.heartbeat(&heartbeat).is_ok()
     }
 
     fn is_serving(&self) -> bool {

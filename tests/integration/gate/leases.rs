@@ -33,7 +33,7 @@ fn gate_events(v: &VirtualNode) -> Vec<GateEvent> {
 
 fn heartbeat(gate: &Gate, epoch: u64, ttl_ms: u64) -> bool {
     let nonce = Some(gate.next_nonce().unwrap());
-    gate.heartbeat(&Heartbeat { epoch, ttl_ns: ttl_ms * MS, nonce }).unwrap().grant.accepted
+    gate.heartbeat(&Heartbeat { epoch, ttl_ns: ttl_ms * MS, nonce }).is_ok()
 }
 
 #[test]
@@ -84,8 +84,7 @@ fn delayed_heartbeat_is_rejected() {
     // be promoted.
     v.clock.advance(5_000 * MS);
     let late = Heartbeat { epoch: 1, ttl_ns: 1_000 * MS, nonce };
-    let reply = gate.heartbeat(&late).unwrap();
-    assert!(!reply.grant.accepted);
+    assert_eq!(gate.heartbeat(&late).unwrap_err().status(), Status::Denied);
     assert!(gate.enter().is_err());
 
     let trusting = {
@@ -93,7 +92,7 @@ fn delayed_heartbeat_is_rejected() {
         open(&v, &[("gate.trust_receipt", "true")])
     };
     let plain = Heartbeat { nonce: None, ..late };
-    assert!(trusting.heartbeat(&plain).unwrap().grant.accepted);
+    assert!(trusting.heartbeat(&plain).is_ok());
     assert!(trusting.enter().is_ok(), "the unsafe option accepts the stale heartbeat");
     assert_eq!(v.node.status().unsafe_options, ["master: gate.trust_receipt=true"]);
 }

@@ -129,7 +129,7 @@ int main(int, char** argv) {
   if (db.written.size() != 2) return 4;
   tenure::Heartbeat request{7, std::chrono::minutes(1), server->gate.next_nonce().value()};
   if (heartbeat(*server, false, request) || server->gate.check()) return 5;
-  if (!heartbeat(*server, true, request)->accepted) return 6;
+  if (!heartbeat(*server, true, request)) return 6;
   if (command() != "+OK" || db.written.back() != 7) return 6;
   // A write that the database rejects is not acknowledged.
   db.next = {"Aborted: epoch fenced"};
@@ -144,7 +144,7 @@ int main(int, char** argv) {
   if (execute(server->gate, late) != "-MASTERLEASE master lease superseded") return 10;
   if (!db.written.empty()) return 12;
   request = {9, std::chrono::minutes(1), server->gate.next_nonce().value()};
-  if (!heartbeat(*server, true, request)->accepted) return 11;
+  if (!heartbeat(*server, true, request)) return 11;
   // The lease is lost between a command's two writes. Both complete, but are not acknowledged.
   db.written.clear();
   db.during_write = [&] { (void)server->gate.observe(10, "another"); };

@@ -27,7 +27,7 @@ def test_gate_only_node_uses_at_most_10_mib_of_disk(tmp_path: Path) -> None:
 def test_write_admitted_without_a_lease_has_epoch_zero(mode: tenure.GateMode) -> None:
     """If the write carried the last known epoch, replicas would reject it."""
     with tenure.Node() as node, node.gate("writes", refresh_window=10) as gate:
-        assert gate.heartbeat(7, ttl=60, nonce=gate.next_nonce()).accepted
+        gate.heartbeat(7, ttl=60, nonce=gate.next_nonce())
         with gate.write() as permit:
             assert permit.epoch == 7
         gate.reset()

@@ -37,7 +37,7 @@ def test_gate_is_closed_until_it_is_granted_a_lease(gate):
     with pytest.raises(tenure.DeniedError):
         gate.require()
     reply = send_heartbeat(gate, epoch=7)
-    assert (reply.accepted, reply.epoch, reply.reason, reply.closed) == (True, 7, None, None)
+    assert reply.epoch == 7
     assert 0 < reply.remaining <= 60
     assert gate.check()
     assert gate.require() == 7
@@ -45,7 +45,7 @@ def test_gate_is_closed_until_it_is_granted_a_lease(gate):
         assert permit.epoch == 7
         assert permit.precommit() is tenure.Verdict.HELD
     renewed = gate.heartbeat(7, ttl=60.0, nonce=reply.next_nonce)
-    assert renewed.accepted
+    assert renewed.epoch == 7
 
 
 def test_renewal_does_not_undo_a_rejected_precommit(gate):
@@ -98,18 +98,21 @@ def test_exception_in_a_write_block_takes_precedence_over_the_verdict(gate):
 
 
 def test_heartbeat_ttl_counts_from_when_its_nonce_was_issued(gate):
-    assert gate.heartbeat(1, ttl=5.0).reason == "no_nonce"
-    assert gate.heartbeat(1, ttl=5.0, nonce=12345).reason == "unknown_nonce"
     nonce = gate.next_nonce()
     time.sleep(0.15)  # Longer than the TTL below.
-    reply = gate.heartbeat(1, ttl=0.1, nonce=nonce)
-    assert (reply.accepted, reply.reason) == (False, "expired")
-    assert not gate.check()
+    for echoed, cause in [(None, "no nonce"), (12345, "unknown"), (nonce, "TTL has elapsed")]:
+        with pytest.raises(tenure.DeniedError, match=f"{cause}.*next_nonce"):
+            gate.heartbeat(1, ttl=0.1, nonce=echoed)
+    with pytest.raises(tenure.DeniedError) as denied:
+        gate.enter()
+    assert denied.value.reason == "heartbeat_rejected"
+    send_heartbeat(gate)
+    assert gate.check()
 
 
 def test_trust_receipt_is_reported_as_an_unsafe_option(node):
     with node.gate("w", trust_receipt=True) as gate:
-        assert gate.heartbeat(1, ttl=60.0).accepted
+        gate.heartbeat(1, ttl=60.0)
         assert gate.check()
         assert any("trust_receipt" in option for option in node.status()["unsafe_options"])
 
@@ -260,7 +263,7 @@ def test_reset_closes_the_gate_and_keeps_the_highest_epoch(gate):
     assert not gate.check()
     with pytest.raises(tenure.FencedError):
         send_heartbeat(gate, epoch=2)
-    assert send_heartbeat(gate, epoch=4).accepted
+    send_heartbeat(gate, epoch=4)
 
 
 def test_close_is_permanent(node):
@@ -412,9 +415,9 @@ def test_on_expiry_controls_whether_the_process_aborts(program, on_expiry, in_fl
             # Retry if the lease expires before it is accepted or before the write is admitted.
             while True:
                 try:
-                    if gate.heartbeat(1, ttl=0.2, nonce=gate.next_nonce()).accepted:
-                        permit = gate.enter() if {in_flight} else None
-                        break
+                    gate.heartbeat(1, ttl=0.2, nonce=gate.next_nonce())
+                    permit = gate.enter() if {in_flight} else None
+                    break
                 except tenure.DeniedError:
                     pass
             while gate.status()["remaining_ms"] or gate.status()["losses"] == 0:
@@ -432,14 +435,16 @@ def test_gate_closes_when_the_host_stops_pinging_the_watchdog(node):
     def renewed():
         # On a busy machine the watchdog may time out between the ping and the heartbeat.
         gate.ping_watchdog()
-        return gate.heartbeat(1, ttl=60.0, nonce=gate.next_nonce()).accepted
+        with contextlib.suppress(tenure.DeniedError):
+            return send_heartbeat(gate)
 
     wait_until(renewed)
     wait_until(lambda: not gate.check())
     with pytest.raises(tenure.DeniedError) as denied:
         gate.enter()
     assert denied.value.reason == "watchdog_expired"
-    assert gate.heartbeat(1, ttl=60.0, nonce=gate.next_nonce()).reason == "watchdog_expired"
+    with pytest.raises(tenure.DeniedError, match="watchdog"):
+        send_heartbeat(gate)
     wait_until(renewed)
 
 
@@ -458,8 +463,9 @@ def test_restored_vm_needs_a_higher_epoch(tmp_path):
         wait_until(lambda: not gate.check())
         assert gate.status()["reason"] == "restored"
         assert node.status()["clock"]["restores"] == 1
-        assert not gate.heartbeat(4, ttl=60.0, nonce=gate.next_nonce()).accepted
-        assert gate.heartbeat(5, ttl=60.0, nonce=gate.next_nonce()).accepted
+        with pytest.raises(tenure.DeniedError, match="retired this epoch"):
+            send_heartbeat(gate, epoch=4)
+        gate.heartbeat(5, ttl=60.0, nonce=gate.next_nonce())
 
 
 @pytest.mark.suite("integration")
@@ -511,7 +517,9 @@ def test_step_down_events_arrive_in_order(node):
 
         def expires_with_a_warning():
             kinds.clear()
-            if not send_heartbeat(gate, next(epochs), ttl=0.5).accepted:
+            try:
+                send_heartbeat(gate, next(epochs), ttl=0.5)
+            except tenure.DeniedError:
                 return False
             wait_until(lambda: "gate_drained" in kinds)
             # The warning is skipped if the background thread stalls for the last fifth of the TTL.

@@ -19,7 +19,7 @@ def test_promotion_is_rejected_while_the_issued_lease_is_valid(node):
         grant = granter.heartbeat("shard", ttl=60.0, nonce=gate.next_nonce())
         assert (grant.epoch, grant.holder, grant.ttl) == (1, "a", 60.0)
         assert grant.reserved > 60.6
-        assert gate.heartbeat(grant.epoch, ttl=grant.ttl, nonce=grant.nonce).accepted
+        gate.heartbeat(grant.epoch, ttl=grant.ttl, nonce=grant.nonce)
         with pytest.raises(tenure.errors.TooEarlyError) as early:
             granter.promote("shard", "b")
         assert early.value.token == 1
@@ -33,7 +33,8 @@ def test_successor_waits_for_the_previous_holders_lease_to_expire():
 
             def grant_lease():
                 grant = granter.heartbeat("shard", ttl=0.2, nonce=gate.next_nonce())
-                return gate.heartbeat(grant.epoch, ttl=grant.ttl, nonce=grant.nonce).accepted
+                with contextlib.suppress(tenure.DeniedError):
+                    return gate.heartbeat(grant.epoch, ttl=grant.ttl, nonce=grant.nonce)
 
             def promote():
                 with contextlib.suppress(tenure.errors.TooEarlyError):
@@ -84,7 +85,7 @@ def test_lease_without_a_nonce_is_reported_as_unsafe():
             "granter_trust_receipt" in option for option in controller.status()["unsafe_options"]
         )
         with server.gate("master", trust_receipt=True) as gate:
-            assert gate.heartbeat(grant.epoch, ttl=grant.ttl).accepted
+            gate.heartbeat(grant.epoch, ttl=grant.ttl)
             assert any("trust_receipt" in option for option in server.status()["unsafe_options"])
 
 

@@ -146,7 +146,6 @@ def test_results_use_enums(node):
     with node.lock("k", mode=tenure.LockMode.SHARED), node.gate() as gate:
         assert node.holder("k").mode is tenure.LockMode.SHARED
         assert gate.mode is tenure.GateMode.BLOCK_WRITE
-        assert gate.heartbeat(1, ttl=5).reason is enums.HeartbeatRejection.NO_NONCE
         with pytest.raises(tenure.DeniedError) as denied:
             gate.enter()
     assert denied.value.reason is tenure.DenialReason.NEVER_GRANTED
@@ -158,7 +157,6 @@ def test_results_use_enums(node):
     [
         (enums.LossReason, r'LossReason::\w+ => "(\w+)"'),
         (enums.DenialReason, r'(?:DenialReason|RouteDenial)::\w+ => "(\w+)"'),
-        (enums.HeartbeatRejection, r'HeartbeatRe\w+::\w+ => "(\w+)"'),
         (enums.StopReason, r'\bStop::\w+ => "(\w+)"'),
         (enums.ReplicaRole, r'ReplicaRole::\w+ => "(\w+)"'),
         (enums.GateMode, r'GateMode::\w+ => "([\w-]+)"'),

@@ -128,13 +128,13 @@ def test_unusable_data_dir_is_left_untouched(tmp_path):
 
 def test_gate_epoch_survives_a_restart(data_dir):
     with tenure.Node(data_dir=data_dir) as node, node.gate("w") as gate:
-        assert gate.heartbeat(9, ttl=60.0, nonce=gate.next_nonce()).accepted
+        gate.heartbeat(9, ttl=60.0, nonce=gate.next_nonce())
     with tenure.Node(data_dir=data_dir) as node, node.gate("w") as gate:
         assert not gate.check(), "the gate must start closed"
         with pytest.raises(tenure.FencedError) as fenced:
             gate.heartbeat(8, ttl=60.0, nonce=gate.next_nonce())
         assert fenced.value.token == 9
-        assert gate.heartbeat(9, ttl=60.0, nonce=gate.next_nonce()).accepted
+        gate.heartbeat(9, ttl=60.0, nonce=gate.next_nonce())
 
 
 def test_wiped_directory_is_rejected(data_dir):
