@@ -213,6 +213,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.node }} is slow"
           runbook_url: *runbook_url
+      - alert: TenureLeaderFlapping
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="leader_flapping"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The Raft leader changes frequently"
+          runbook_url: *runbook_url
       # Members raise this alert for their clients too, such as the database servers.
       - alert: TenureCertificateExpires
         expr: max by (job, id, node, subject) (tenure_alert_active{id="certificate_expires"})

@@ -47,6 +47,14 @@ class Admin(NonCopyable):
         """
         self._node._open.finish_upgrade()
 
+    def raise_limit(self, setting: str, value: int) -> None:
+        """Raises ``max_locks``, ``max_sessions`` or ``max_waiters_per_key``, on all members.
+
+        Also works on a durable node. Raises ``InvalidArgumentError`` if ``value`` is below the
+        current limit.
+        """
+        self._node._open.raise_limit(setting, value)
+
     def gate_leases(self) -> list[GateLease]:
         """Returns the leases that gates on any node hold or campaign for, sorted by name.
 

@@ -1,13 +1,14 @@
 //! Feature levels, for rolling upgrades.
 //!
-//! A release can read everything that earlier releases stored or sent, but not the operations,
-//! snapshot sections or messages that later releases add. A *feature level* is a number that
-//! increases with each release that makes such an addition, or that changes a rule of the ledger.
+//! A release can read what the releases of its own series and of the previous one stored or sent,
+//! but not the operations, snapshot sections or messages that later releases add. A *feature level*
+//! is a number that increases with each release that makes such an addition, or that changes a rule
+//! of the ledger.
 //! Processes exchange their levels when they connect. The ledger has a level too, which rises only
 //! if every member supports the new one. Kafka's `metadata.version` works in the same way.
 
 use super::codec::{Decode, Encode};
-use super::error::Error;
+use super::error::{Error, Result};
 #[cfg(test)]
 use super::simulated_machine::SimulatedRelease;
 use super::status::Status;
@@ -48,6 +49,8 @@ impl Default for FeatureLevel {
 impl FeatureLevel {
     /// Level of the first release.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
+    /// The lowest level whose rules this build still has.
+    const OLDEST: FeatureLevel = FeatureLevel::FIRST;
     /// Level of this build.
     pub const CURRENT: FeatureLevel = FeatureLevel(RELEASES.len() as u16);
     /// Level of this build without the test-only level.
@@ -62,6 +65,33 @@ impl FeatureLevel {
             return FeatureLevel::RELEASED;
         }
         FeatureLevel::CURRENT
+    }
+
+    /// Returns the lowest level whose rules this process has.
+    pub fn oldest() -> FeatureLevel {
+        #[cfg(test)]
+        if SimulatedRelease::current() == SimulatedRelease::Pruned {
+            return FeatureLevel::CURRENT;
+        }
+        FeatureLevel::OLDEST
+    }
+
+    /// Checks that this process has the rules of a ledger that was stored at this level.
+    ///
+    /// # Errors
+    /// [`Status::DataVersion`], which names the release to go through.
+    pub fn check_has_rules(self) -> Result<()> {
+        if self >= FeatureLevel::oldest() {
+            return Ok(());
+        }
+        let (stored, next) = (self.release(), FeatureLevel(self.0 + 1).release());
+        Err(Error::new(
+            Status::DataVersion,
+            format!(
+                "cannot read the ledger: it follows the rules of release {stored}, which this \
+                 release no longer has; run release {next} first, and finish that upgrade"
+            ),
+        ))
     }
 
     /// Returns the first release that supports this level.

@@ -15,6 +15,7 @@ pub mod ids;
 pub mod interrupt;
 pub mod json;
 pub mod key;
+mod ledger_limit;
 pub mod level;
 pub mod log_level;
 #[cfg(feature = "cluster")]
@@ -48,6 +49,7 @@ pub use config::Config;
 pub use error::{Error, Result};
 pub use ids::{NodeId, SessionId, Token};
 pub use key::{Key, KeyRef};
+pub use ledger_limit::LedgerLimit;
 pub use level::FeatureLevel;
 pub use rng::{Rng, SeededRng, SystemRng};
 pub use status::Status;

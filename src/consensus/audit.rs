@@ -31,6 +31,9 @@ pub(super) async fn admin(
         AdminCommand::RemoveMember { name, force: true } => format!("member remove {name} --force"),
         AdminCommand::CreateJoinToken { node, .. } => format!("member join-token {node}"),
         AdminCommand::FinishUpgrade => "member finish-upgrade".to_owned(),
+        AdminCommand::RaiseLimit { limit, value } => {
+            format!("member raise-limit {} {value}", limit.setting())
+        }
     };
     run(&core, source, text, members::admin(core.clone(), command)).await
 }

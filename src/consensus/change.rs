@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::log::encoding::RaftPosition;
 use super::members::roster::{Roster, RosterChange};
 use super::types::RaftCommand;
-use crate::base::codec::{self, EnvelopeKind};
+use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::{Error, FeatureLevel, Result, Status};
 use crate::ledger::{self, Event, Ledger, Outcome, Params};
 
@@ -26,7 +26,7 @@ const CHECKPOINTS_KEPT: usize = 3;
 
 /// The digest of a member's decisions up to a log index. All members take a checkpoint at the
 /// same entries: those that record the progress of replication.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct DecisionCheckpoint {
     /// The log index.
     pub index: u64,
@@ -90,6 +90,9 @@ pub(crate) struct ReplicatedState {
     pub applied: Option<RaftPosition>,
     /// The latest checkpoints, oldest first. A snapshot does not keep them.
     pub checkpoints: VecDeque<DecisionCheckpoint>,
+    /// The index of the checkpoint since which this member has differed from the leaders. A snapshot
+    /// does not keep it either.
+    pub diverged_at: Option<u64>,
 }
 
 impl ReplicatedState {
@@ -99,6 +102,7 @@ impl ReplicatedState {
             roster: Roster::default(),
             applied: None,
             checkpoints: VecDeque::new(),
+            diverged_at: None,
         }
     }
 
@@ -168,10 +172,20 @@ impl ReplicatedState {
         }
         match change {
             RosterChange::Bootstrap { level, .. } if self.roster.incarnation() == 0 => {
-                self.raise_level(level)?;
+                level.check_has_rules()?;
+                let has_history = self.ledger.applied() != ledger::LogId::default();
+                self.raise_level(level, has_history.then_some(index))?;
             }
-            RosterChange::RaiseLevel(level) => self.raise_level(level)?,
-            RosterChange::Progress { .. } => {
+            RosterChange::RaiseLevel(level) => self.raise_level(level, Some(index))?,
+            RosterChange::RaiseLimit { limit, value } => self.ledger.raise_limit(limit, value),
+            RosterChange::Progress { checkpoint, .. } => {
+                if let Some(leaders) = checkpoint
+                    && let Some(own) =
+                        self.checkpoints.iter().find(|own| own.index == leaders.index)
+                {
+                    let since = self.diverged_at.unwrap_or(own.index);
+                    self.diverged_at = (*own != leaders).then_some(since);
+                }
                 if self.checkpoints.len() == CHECKPOINTS_KEPT {
                     self.checkpoints.pop_front();
                 }
@@ -184,7 +198,7 @@ impl ReplicatedState {
         Ok(())
     }
 
-    fn raise_level(&mut self, level: FeatureLevel) -> Result<()> {
+    fn raise_level(&mut self, level: FeatureLevel, index: Option<u64>) -> Result<()> {
         if level > FeatureLevel::supported() {
             return Err(Error::new(
                 Status::DataVersion,
@@ -196,7 +210,7 @@ impl ReplicatedState {
                 ),
             ));
         }
-        self.ledger.raise_level(level);
+        self.ledger.raise_level(level, index);
         Ok(())
     }
 }
@@ -209,16 +223,18 @@ pub(crate) fn sample_commands() -> Vec<Vec<u8>> {
     let (name, hash, level) = ("a".to_owned(), [7; 32], FeatureLevel::RELEASED);
     let instance =
         NodeInstance { disk_id: 9, open_count: 1, instance_id: 5, log_end: 3, committed_end: 2 };
+    let checkpoint = DecisionCheckpoint { index: 6, digest: ledger::DecisionDigest(4) };
     let changes = [
         RosterChange::PredecessorToken { last_token: 300 },
         RosterChange::Bootstrap { incarnation: 8, params: Params::default(), tokens: true, level },
         RosterChange::Started { name: name.clone(), instance },
-        RosterChange::Progress { ends: vec![(name.clone(), 9, 7)] },
+        RosterChange::Progress { ends: vec![(name.clone(), 9, 7)], checkpoint: Some(checkpoint) },
         RosterChange::TokenCreated { hash, node: name.clone(), ttl_ms: 60_000 },
         RosterChange::TokenPresented { hash, node: name.clone(), disk_id: 9 },
         RosterChange::Retired { name, disk_id: 9 },
         RosterChange::RequireTokens,
         RosterChange::RaiseLevel(level),
+        RosterChange::RaiseLimit { limit: crate::base::LedgerLimit::Sessions, value: 1 << 20 },
     ];
     let command = |change| RaftProposal::roster_change(change).unwrap().command().bytes.to_vec();
     changes.iter().map(command).collect()
@@ -230,4 +246,28 @@ pub(crate) fn is_command(bytes: &[u8]) -> bool {
     let mut state = ReplicatedState::new(Params::default());
     let at = RaftPosition { term: 1, leader: 1, index: 1 };
     state.apply(at, bytes, &mut Vec::new(), &mut Vec::new()).is_ok_and(|decoded| decoded)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_differs_from_the_leaders_until_a_checkpoint_agrees() {
+        let mut state = ReplicatedState::new(Params::default());
+        let own = state.ledger.decision_digest();
+        let other = ledger::DecisionDigest(own.0 + 1);
+        let mut compare = |index: u64, digest| {
+            let checkpoint = Some(DecisionCheckpoint { index: index - 1, digest });
+            let change = RosterChange::Progress { ends: Vec::new(), checkpoint };
+            state.apply_roster_change(index, change).unwrap();
+            state.diverged_at
+        };
+        assert_eq!(compare(1, other), None, "this member has no such checkpoint");
+        assert_eq!(compare(2, own), None);
+        assert_eq!(compare(3, other), Some(2));
+        assert_eq!(compare(4, other), Some(2));
+        assert_eq!(compare(5, own), None);
+    }
 }

@@ -22,6 +22,7 @@ use super::election::ElectionState;
 use super::errors::{fatal, unavailable};
 use super::log::snapshot::IncomingSnapshot;
 use super::members::addresses::AddressBook;
+use super::members::change_tracker::LeaderChanges;
 use super::members::clocks::MemberClocks;
 use super::members::discovery::Candidates;
 use super::members::health::HealthTracker;
@@ -137,8 +138,7 @@ pub(crate) struct MemberCore {
     pub admission: AdmissionState,
     /// Counter that makes snapshot transfer IDs unique.
     pub next_transfer_id: AtomicU64,
-    /// Number of leaders that this member has seen since startup.
-    pub leader_changes: AtomicU64,
+    pub leader_changes: Mutex<LeaderChanges>,
 }
 
 impl MemberCore {
@@ -190,7 +190,7 @@ impl MemberCore {
             incoming_snapshot: tokio::sync::Mutex::default(),
             admission: AdmissionState::default(),
             next_transfer_id: AtomicU64::new(1),
-            leader_changes: AtomicU64::new(0),
+            leader_changes: Mutex::default(),
             options,
         }
     }
@@ -455,6 +455,7 @@ impl MemberCore {
         let failure = failure.map(|cause| {
             Error::new(Status::Poisoned, cause.message().to_owned()).with_errno(cause.os_errno())
         });
+        let failure = failure.or_else(|| self.shared.version_error());
         let reason = failure.as_ref().unwrap_or(reason);
         let first = self.stopped.send_if_modified(|stopped| {
             let first = stopped.is_none();

@@ -20,7 +20,7 @@ use super::log::encoding::RaftPosition;
 use super::log::{RaftLog, snapshot};
 use super::members::change_tracker::ClusterChangeTracker;
 use super::members::roster::NodeInstance;
-use super::members::{addresses, discovery, health, seeds};
+use super::members::{addresses, discovery, health, levels, limits, seeds};
 use super::metrics::{self, RaftMetrics};
 use super::options::ConsensusOptions;
 use super::proposals::queue::{Forwarding, OutcomeCallback};
@@ -99,6 +99,8 @@ pub struct ConsensusStatus {
     pub recorded_progress: BTreeMap<String, u64>,
     /// Number of leaders that this member has seen since startup.
     pub leader_changes: u64,
+    /// Number of times that the leader has changed in the last 15 minutes.
+    pub recent_leader_changes: u64,
     /// Why this node has not bootstrapped or joined a cluster yet.
     pub waiting_reason: Option<String>,
     /// Why this member stopped; `None` while it is running.
@@ -211,7 +213,8 @@ impl RunningMember {
             LedgerStateMachine::new(shared),
         )
         .await;
-        let raft = raft.map_err(fatal)?;
+        let raft =
+            raft.map_err(|error| core.shared.version_error().unwrap_or_else(|| fatal(error)))?;
         drop(core.raft.set(raft));
         parts.server.bind(&core);
         drop(spawn(monitor(core.clone())));
@@ -282,6 +285,20 @@ fn config(options: &ConsensusOptions) -> Result<Arc<openraft::Config>> {
     config.validate().map(Arc::new).map_err(|e| Error::invalid("timing", e))
 }
 
+/// Logs that this member differs from the leader, unless `logged` shows that it has done so.
+fn log_divergence(core: &MemberCore, logged: &mut Option<u64>) {
+    let diverged_at = core.shared.live().state.diverged_at;
+    if std::mem::replace(logged, diverged_at) != diverged_at
+        && let Some(index) = diverged_at
+    {
+        tracing::error!(
+            index,
+            "this member and the Raft leader have decided differently; restart nothing, and \
+             follow the runbook of the alert member_diverged"
+        );
+    }
+}
+
 /// Reports cluster changes, tracks the members' addresses and health, and stops the member if
 /// openraft exits. Triggers a snapshot when the log has grown enough or disk space is low.
 async fn monitor(core: Arc<MemberCore>) {
@@ -290,15 +307,14 @@ async fn monitor(core: Arc<MemberCore>) {
     // several times per entry.
     let mut metrics = raft.server_metrics();
     let mut stopped = core.stopped();
-    let (mut last_leader, mut tracker) = (None, ClusterChangeTracker::default());
+    let mut tracker = ClusterChangeTracker::default();
+    let (mut compared_params, mut logged_divergence) = (None, None);
     loop {
         core.is_bootstrapped();
         let changes = {
             let metrics = metrics.borrow_watched();
-            if let Some(leader) = metrics.current_leader
-                && last_leader.replace(leader) != Some(leader)
-            {
-                core.leader_changes.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            if let Some(leader) = metrics.current_leader {
+                lock(&core.leader_changes).observe(leader, now());
             }
             let membership = &metrics.membership_config;
             let term = metrics.vote.leader_id().term;
@@ -319,6 +335,14 @@ async fn monitor(core: Arc<MemberCore>) {
             && let Err(error) = raft.trigger().snapshot().await
         {
             core.stop(&fatal(error));
+        }
+        if let Err(error) = levels::purge_old_entries(&core).await {
+            core.stop(&error);
+        }
+        // Until its start is recorded, the member may be replaying what has since been corrected.
+        if core.is_bootstrapped() && core.is_recorded(&core.me) {
+            limits::warn_of_differences(&core, &mut compared_params);
+            log_divergence(&core, &mut logged_divergence);
         }
         tokio::select! {
             biased;
@@ -803,13 +827,15 @@ pub(super) fn status(core: &MemberCore) -> ConsensusStatus {
     let (applied_end, recorded_progress) =
         (live.state.applied.map_or(0, |p| p.index + 1), live.state.roster.progress());
     drop(live);
+    let (leader_changes, recent_leader_changes) = lock(&core.leader_changes).counts(now());
     let mut status = ConsensusStatus {
         applied_end,
         pending,
         rejections: core.rejection_messages(),
         rejected_messages: core.admission.rejected_messages(),
         recorded_progress,
-        leader_changes: core.leader_changes.load(std::sync::atomic::Ordering::Relaxed),
+        leader_changes,
+        recent_leader_changes,
         waiting_reason: core
             .waiting
             .get()

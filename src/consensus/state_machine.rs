@@ -4,7 +4,7 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -105,6 +105,8 @@ pub(crate) struct StateMachineContext {
     pub snapshot_bytes: Arc<AtomicU64>,
     /// Number of undecodable entries that were skipped.
     pub skipped_entries: Arc<AtomicU64>,
+    /// The error with which an entry could not be applied.
+    pub apply_failure: Arc<OnceLock<Error>>,
     /// Wakes the member's background monitor task. The task is woken whenever the heartbeat or
     /// election timer fires, and after bootstrap.
     pub monitor_wakeup: Arc<Notify>,
@@ -133,6 +135,7 @@ impl StateMachineContext {
             entries_since_snapshot: Arc::default(),
             snapshot_bytes: Arc::default(),
             skipped_entries: Arc::default(),
+            apply_failure: Arc::default(),
             monitor_wakeup: Arc::default(),
             saving: Arc::default(),
         }
@@ -149,6 +152,12 @@ impl StateMachineContext {
         let bytes = self.bytes_since_snapshot.load(Relaxed);
         let has_many_entries = self.entries_since_snapshot.load(Relaxed) >= SNAPSHOT_ENTRIES;
         (bytes >= threshold_bytes || has_many_entries) && bytes >= self.snapshot_bytes.load(Relaxed)
+    }
+
+    /// Returns why the log is of another release, if applying it has shown that. openraft would
+    /// hide the status of that error.
+    pub fn version_error(&self) -> Option<Error> {
+        self.apply_failure.get().filter(|error| error.status() == Status::DataVersion).cloned()
     }
 
     pub fn live(&self) -> MutexGuard<'_, AppliedState> {
@@ -250,7 +259,7 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         while let Some(next) = entries.try_next().await? {
             events += self.apply_one(next).map_err(|error| {
                 tracing::error!(%error, "cannot apply a log entry; stopping the member");
-                to_io_error(&error)
+                to_io_error(self.shared.apply_failure.get_or_init(|| error))
             })?;
             if events >= EVENTS_PER_YIELD {
                 events = 0;

@@ -11,7 +11,9 @@ use std::time::Duration;
 use super::{Completion, HandoverCalls, KeyWatch, LedgerReader, LocalRead, MemoryEngine};
 use crate::base::code::code_enum;
 use crate::base::interrupt::receive;
-use crate::base::{Error, FeatureLevel, Key, Moment, Result, SessionId, Status, Token};
+use crate::base::{
+    Error, FeatureLevel, Key, LedgerLimit, Moment, Result, SessionId, Status, Token,
+};
 use crate::engine::lock_service::plug::Capabilities;
 use crate::ledger::queries::unexpected;
 use crate::ledger::{
@@ -166,6 +168,18 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
     /// [`Status::Unsupported`] or [`Status::Unavailable`] if a member is older or offline.
     fn finish_upgrade(&self) -> Result<()> {
         Ok(())
+    }
+
+    /// Raises a limit of a stored ledger.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if `value` is below the limit; [`Status::Misuse`] if the ledger
+    /// is not stored.
+    fn raise_limit(&self, limit: LedgerLimit, _value: u64) -> Result<()> {
+        let setting = limit.setting();
+        let message =
+            format!("cannot raise {setting}: this node stores no ledger; change the setting");
+        Err(Error::new(Status::Misuse, message))
     }
 
     /// Returns the capabilities of the host's lock service, if that is the backend.

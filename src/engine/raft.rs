@@ -17,7 +17,9 @@ use std::time::Duration;
 use crate::base::interrupt::{self, receive};
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
-use crate::base::{Clock, CollectTree, Error, Key, NodeId, Result, Rng, Status, SystemRng};
+use crate::base::{
+    Clock, CollectTree, Error, Key, LedgerLimit, NodeId, Result, Rng, Status, SystemRng,
+};
 use crate::consensus::{
     self, Consensus, ConsensusObserver, ConsensusOptions, ConsensusParts, DiskSpace,
     ElectionTiming, LocalIdentity, NodeAddresses, PeerNetwork, PeerServer, PeerTransport,
@@ -708,6 +710,10 @@ impl Backend for RaftEngine {
 
     fn finish_upgrade(&self) -> Result<()> {
         self.consensus.admin(net::AdminCommand::FinishUpgrade)
+    }
+
+    fn raise_limit(&self, limit: LedgerLimit, value: u64) -> Result<()> {
+        self.consensus.admin(net::AdminCommand::RaiseLimit { limit, value })
     }
 
     fn as_cluster(&self) -> Option<ClusterEngine<'_>> {

@@ -34,7 +34,7 @@ use super::{
 };
 use crate::base::interrupt::receive_within;
 use crate::base::sync::lock;
-use crate::base::{Error, Key, Result, SessionId, Status, Token};
+use crate::base::{Error, Key, LedgerLimit, Result, SessionId, Status, Token};
 use crate::client::{
     ClientQuery, ClientQueryResult, ClientRequest, ClusterLink, ClusterLinkOptions,
     ClusterLinkStatus, Member, MemberReport, SessionEvent, SessionListener,
@@ -728,6 +728,10 @@ impl Backend for ClientEngine {
 
     fn finish_upgrade(&self) -> Result<()> {
         self.admin(AdminCommand::FinishUpgrade)
+    }
+
+    fn raise_limit(&self, limit: LedgerLimit, value: u64) -> Result<()> {
+        self.admin(AdminCommand::RaiseLimit { limit, value })
     }
 
     fn as_cluster(&self) -> Option<ClusterEngine<'_>> {

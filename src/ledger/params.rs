@@ -1,10 +1,11 @@
-//! Ledger parameters, which are fixed at creation and identical on all members.
+//! Ledger parameters, which are identical on all members.
 
 use super::bounds::{KEYS_MAX, METADATA_MAX};
+use crate::base::LedgerLimit;
 use crate::base::codec::{Decode, Encode};
 
-/// Immutable ledger parameters. They are part of the replicated state and are included in
-/// snapshots.
+/// Ledger parameters. They are part of the replicated state and are included in snapshots. All are
+/// fixed at creation, except that a [`LedgerLimit`] can be raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Params {
     /// Maximum amount by which one log entry advances the clock, in ms. If the process that
@@ -32,6 +33,28 @@ pub struct Params {
     /// Maximum TTL, in ms. Also the maximum lock-delay: the time for which a key stays unavailable
     /// after its holder has lost it.
     pub max_ttl_ms: u32,
+}
+
+impl Params {
+    /// Returns the value of a limit.
+    pub fn limit(&self, limit: LedgerLimit) -> u64 {
+        match limit {
+            LedgerLimit::Locks => self.max_locks,
+            LedgerLimit::Sessions => self.max_sessions,
+            LedgerLimit::WaitersPerKey => self.max_waiters_per_key.into(),
+        }
+    }
+
+    pub(super) fn raise(&mut self, limit: LedgerLimit, value: u64) {
+        let value = value.max(self.limit(limit));
+        match limit {
+            LedgerLimit::Locks => self.max_locks = value,
+            LedgerLimit::Sessions => self.max_sessions = value,
+            LedgerLimit::WaitersPerKey => {
+                self.max_waiters_per_key = u32::try_from(value).unwrap_or(u32::MAX);
+            }
+        }
+    }
 }
 
 impl Default for Params {

@@ -101,7 +101,13 @@ impl From<Rejection> for Error {
                     LimitKind::MetadataBytes | LimitKind::KeysPerRequest => Status::InvalidArgument,
                     _ => Status::Limit,
                 };
-                Error::new(status, format!("{name}: limit of {max} reached"))
+                let remedy = match kind {
+                    LimitKind::Locks | LimitKind::Sessions | LimitKind::WaitersPerKey => {
+                        "; in a cluster, `tenure member raise-limit` raises it"
+                    }
+                    _ => "",
+                };
+                Error::new(status, format!("{name}: limit of {max} reached{remedy}"))
             }
             Rejection::Invalid(field) => Error::new(
                 Status::InvalidArgument,

@@ -61,7 +61,10 @@ enum SnapshotPart {
     },
     /// The feature level required to read the ledger. If present, this is the first part after the
     /// header. It is omitted at the initial level, so that the first release can read the snapshot.
-    Level(FeatureLevel),
+    Level {
+        level: FeatureLevel,
+        raised_at: Option<u64>,
+    },
     /// Present only after a forced recovery, which restarts the cluster from a state that lacks
     /// later log entries. Holds the lower bounds that keep the ledger from repeating what those
     /// entries may have done.
@@ -189,7 +192,7 @@ impl Ledger {
 
     fn write_parts(&self, out: &mut dyn FnMut(SnapshotPart) -> Result<()>) -> Result<()> {
         if self.level() > FeatureLevel::FIRST {
-            out(SnapshotPart::Level(self.level()))?;
+            out(SnapshotPart::Level { level: self.level(), raised_at: self.level_raised_at })?;
         }
         if self.common.floors != RecoveryFloors::default() {
             out(SnapshotPart::Floors(self.common.floors))?;
@@ -383,7 +386,7 @@ impl Restore {
                 ledger.common.groups().insert(first, KeyGroup { session, req, keys });
             }
             SnapshotPart::Component(part) => ledger.common.components.load_snapshot_part(part),
-            SnapshotPart::Level(level) if level > FeatureLevel::CURRENT => {
+            SnapshotPart::Level { level, .. } if level > FeatureLevel::CURRENT => {
                 return Err(Error::new(
                     Status::DataVersion,
                     format!(
@@ -394,7 +397,10 @@ impl Restore {
                     ),
                 ));
             }
-            SnapshotPart::Level(level) => ledger.common.level = level,
+            SnapshotPart::Level { level, raised_at } => {
+                ledger.common.level = level;
+                ledger.level_raised_at = raised_at;
+            }
             SnapshotPart::Floors(floors) => ledger.common.floors = floors,
             SnapshotPart::TerminatedSessions(sessions) => self.terminated.extend(sessions),
             SnapshotPart::End { digest } => {
@@ -412,7 +418,8 @@ impl Restore {
     /// Returns the restored ledger. Call this after pushing the entire stream.
     ///
     /// # Errors
-    /// [`Status::DataCorrupt`] if the stream is incomplete.
+    /// [`Status::DataCorrupt`] if the stream is incomplete; [`Status::DataVersion`] if this release
+    /// lacks the rules of its level.
     pub fn finish(self) -> Result<Ledger> {
         let (Some(mut ledger), Some(header)) = (self.ledger, self.header) else {
             return Err(corrupt("missing header"));
@@ -423,6 +430,7 @@ impl Restore {
         {
             return Err(corrupt("incomplete data"));
         }
+        ledger.level().check_has_rules()?;
         let next_deadline =
             ledger.stripes.iter_mut().filter_map(|s| s.next_deadline()).min().unwrap_or(NEVER);
         let sessions = ledger.common.sessions.index().next_deadline().unwrap_or(NEVER);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::sync::lock;
-use crate::base::{FeatureLevel, Key, LedgerTime, SessionId, Token};
+use crate::base::{FeatureLevel, Key, LedgerLimit, LedgerTime, SessionId, Token};
 
 use super::acl::{AclTable, ClientUsage};
 use super::bounds::limit_to_usize;
@@ -46,6 +46,8 @@ pub struct Ledger {
     pub(super) stripes: Vec<Stripe>,
     pub(super) clock: ReplicatedClock,
     pub(super) applied: LogId,
+    /// See [`Ledger::level_raised_at`].
+    pub(super) level_raised_at: Option<u64>,
     pub(super) generation: u64,
     pub(super) decision_digest: DecisionDigest,
     /// The decisions of the last entry, sorted.
@@ -89,6 +91,7 @@ impl Ledger {
             stripes: (0..count).map(Stripe::new).collect(),
             clock: ReplicatedClock::default(),
             applied: LogId::default(),
+            level_raised_at: None,
             generation: 0,
             decision_digest: DecisionDigest::default(),
             last_decisions: Vec::new(),
@@ -112,7 +115,9 @@ impl Ledger {
         if let Some(entries) = &mut *lock(&RECORDED_ENTRIES) {
             entries.insert(at.index, (at, entry.clone()));
         }
-        entry.ops.iter().for_each(|request| self.raise_level(request.op.feature_level()));
+        for request in &entry.ops {
+            self.raise_level(request.op.feature_level(), Some(at.index));
+        }
         // A forced recovery decides outside any entry, and a snapshot does not keep that list.
         lock(&self.common.decisions).clear();
         self.last_decisions.clear();
@@ -335,9 +340,24 @@ impl Ledger {
         self.common.level
     }
 
-    /// Raises the feature level, unless it is already that high.
-    pub(crate) fn raise_level(&mut self, level: FeatureLevel) {
+    /// Returns the index of the entry that last raised the level. Replaying the entries before it
+    /// needs the rules of an earlier level.
+    pub fn level_raised_at(&self) -> Option<u64> {
+        self.level_raised_at
+    }
+
+    /// Raises a limit, unless it is already that high.
+    pub(crate) fn raise_limit(&mut self, limit: LedgerLimit, value: u64) {
+        let before = self.common.params.max_locks;
+        self.common.params.raise(limit, value);
+        self.common.release_capacity(self.common.params.max_locks - before);
+    }
+
+    /// Raises the feature level, unless it is already that high. `index` is that of the current
+    /// entry; `None` if no entry has followed the rules of the previous level.
+    pub(crate) fn raise_level(&mut self, level: FeatureLevel, index: Option<u64>) {
         if level > self.common.level {
+            self.level_raised_at = index;
             self.common.level = level;
             let now = LedgerTime::from_millis(self.clock.now());
             lock(&self.common.components.replication).set_level(level, now);

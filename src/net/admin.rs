@@ -1,7 +1,7 @@
 //! Administrative commands that an operator sends to the cluster leader.
 
 use crate::base::codec::{Decode, Encode};
-use crate::base::{Error, Status};
+use crate::base::{Error, LedgerLimit, Status};
 
 /// A change to the cluster's leadership or membership. Only the leader executes it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -27,6 +27,13 @@ pub enum AdminCommand {
     },
     /// Raises the ledger's feature level to that of the members.
     FinishUpgrade,
+    /// Raises a limit of the ledger.
+    RaiseLimit {
+        /// The limit.
+        limit: LedgerLimit,
+        /// Its new value.
+        value: u64,
+    },
 }
 
 impl AdminCommand {

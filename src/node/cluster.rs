@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::delivery::check_may_block;
 use super::{Node, cluster_status};
-use crate::base::{Error, NodeId, Result, SessionId, Status};
+use crate::base::{Error, LedgerLimit, NodeId, Result, SessionId, Status};
 use crate::client::Member;
 use crate::engine::{ClusterEngine, LedgerReader};
 use crate::ledger::gossip::{
@@ -90,6 +90,25 @@ impl Node {
         check_may_block()?;
         self.0.context.check()?;
         self.0.context.engine.finish_upgrade()
+    }
+
+    /// Raises `max_locks`, `max_sessions` or `max_waiters_per_key` in a running cluster or durable
+    /// node. Safe to retry.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] for another setting, or a value that is out of range or below
+    /// the limit; [`Status::Misuse`] on a node that stores no ledger; [`Status::WouldDeadlock`]
+    /// inside a callback.
+    pub fn raise_limit(&self, setting: &str, value: u64) -> Result<()> {
+        check_may_block()?;
+        self.0.context.check()?;
+        let Some(limit) = LedgerLimit::ALL.into_iter().find(|limit| limit.setting() == setting)
+        else {
+            let known = LedgerLimit::ALL.map(LedgerLimit::setting).join(", ");
+            return Err(Error::invalid("setting", format_args!("must be one of {known}")));
+        };
+        limit.check(value)?;
+        self.0.context.engine.raise_limit(limit, value)
     }
 
     /// Permanently removes a member. The member is notified, and its data directory can no longer

@@ -1,5 +1,5 @@
 //! Backward compatibility tests: this build must read the log entries, snapshots and messages of
-//! every earlier release.
+//! every recorded release.
 //!
 //! Each line of `tests/compat/RELEASE/messages.txt` holds one sample: its kind and hex bytes.
 //! To record the current release, run `RECORD_COMPAT=1 cargo test --lib tests::compat`. Never

@@ -444,6 +444,11 @@ static void nodes(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_transfer_leader(node, not_utf8, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_node_transfer_leader(node, empty, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_finish_upgrade(n, err));
+  const tenure_bytes limit = text("max_locks");
+  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_raise_limit(n, limit, 1, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_raise_limit(node, huge, 1, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_raise_limit(node, limit, 0, err));
+  REJECTED(TENURE_ERR_MISUSE, tenure_node_raise_limit(node, limit, 1, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_remove_member(n, text("b"), 0, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_remove_member(node, null_with_length, 0, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_remove_member(node, text("b"), 2, err));

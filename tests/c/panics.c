@@ -123,6 +123,7 @@ int main(void) {
   POISONS(tenure_node_members(node, NULL, &needed, err));
   POISONS(tenure_node_transfer_leader(node, empty, err));
   POISONS(tenure_node_finish_upgrade(node, err));
+  POISONS(tenure_node_raise_limit(node, text("max_locks"), 1, err));
   POISONS(tenure_node_remove_member(node, key, 0, err));
   POISONS(tenure_node_join_token_create(node, key, 60000, fresh(&buf), &needed, err));
   POISONS(tenure_node_acl(node, fresh(&buf), &needed, err));

@@ -114,6 +114,8 @@ static void locks() {
   auto rejected = session.try_acquire("b", bad);
   CHECK(!rejected && rejected.error().status() == tenure::Status::InvalidArgument);
   CHECK(must(session.force_release("s", 0ms)));
+  CHECK(tenure::Admin(node).raise_limit("max_locks", 1).error().status() != tenure::Status::Ok);
+  must(node.finish_upgrade());
   CHECK(must(tenure::Admin(node).gate_leases()).front() == '[');
   CHECK(!must(node.locks("", 10)).empty() || must(session.release_all()) == 0);
   must(other.close());

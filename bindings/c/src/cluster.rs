@@ -18,6 +18,8 @@ use crate::log::check_may_block;
 use crate::node::{NodeObject, tenure_node};
 use crate::owned::{OwnedOut, TextOut, json};
 
+const SETTING_MAX: usize = 64;
+
 /// Flag of tenure_node_remove_member(): remove the member even if that endangers the quorum.
 pub const TENURE_REMOVE_FORCE: u32 = 1;
 

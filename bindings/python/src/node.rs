@@ -156,6 +156,11 @@ impl Node {
         self.call(py, |n| n.finish_upgrade())
     }
 
+    /// Raises a limit of the ledger.
+    fn raise_limit(&self, py: Python<'_>, setting: String, value: u64) -> PyResult<()> {
+        self.call(py, |n| n.raise_limit(&setting, value))
+    }
+
     /// Permanently removes a member from the cluster.
     fn remove_member(&self, py: Python<'_>, name: String, force: bool) -> PyResult<()> {
         self.call(py, |n| n.remove_member(&name, force))

@@ -408,6 +408,13 @@ class Admin(NonCopyable):
         """
         await self._node._run(self._node._sync.admin.finish_upgrade)
 
+    async def raise_limit(self, setting: str, value: int) -> None:
+        """Raises ``max_locks``, ``max_sessions`` or ``max_waiters_per_key``, on all members.
+
+        See :meth:`tenure.admin.Admin.raise_limit`.
+        """
+        await self._node._run(self._node._sync.admin.raise_limit, setting, value)
+
     async def gate_leases(self) -> list[GateLease]:
         """Returns the leases that gates on any node hold or campaign for, sorted by name.
 

@@ -134,7 +134,13 @@ impl SnapshotAssembler {
             ));
         }
         let (roster, applied) = (header.roster.clone(), Some(header.last));
-        let state = ReplicatedState { ledger, roster, applied, checkpoints: VecDeque::new() };
+        let state = ReplicatedState {
+            ledger,
+            roster,
+            applied,
+            checkpoints: VecDeque::new(),
+            diverged_at: None,
+        };
         Ok((header, state))
     }
 }

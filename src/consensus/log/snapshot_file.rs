@@ -106,7 +106,8 @@ impl SnapshotFile {
     ///
     /// # Errors
     /// [`Status::DataForeign`] if the bytes are not a snapshot file, [`Status::DataCorrupt`] if the
-    /// file is damaged or truncated, and [`Status::DataVersion`] if a newer release saved it.
+    /// file is damaged or truncated, and [`Status::DataVersion`] if a newer release saved it, or
+    /// one whose rules this release no longer has.
     pub fn decode(bytes: &[u8]) -> Result<SnapshotFile> {
         let (body, digest) = verify(bytes)?;
         let (header, parts) = split_envelope(body)?;

@@ -1,6 +1,9 @@
 //! [`ClusterChangeTracker`]: describes leader and membership changes for operators.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::base::CollectTree;
 use crate::consensus::log::encoding::RaftPosition;
@@ -80,6 +83,35 @@ fn moves(
         }
     };
     moved.map(|(_, member)| describe(member)).collect()
+}
+
+/// The leaders that a member has seen since it started.
+#[derive(Default)]
+pub(crate) struct LeaderChanges {
+    leader: Option<u64>,
+    total: u64,
+    /// When one leader replaced another, oldest first.
+    recent: VecDeque<Instant>,
+}
+
+impl LeaderChanges {
+    /// The window of etcd's alert `etcdHighNumberOfLeaderChanges`.
+    const RECENT: Duration = Duration::from_secs(15 * 60);
+
+    pub fn observe(&mut self, leader: u64, now: Instant) {
+        let previous = self.leader.replace(leader);
+        if previous != Some(leader) {
+            self.total += 1;
+            self.recent.retain(|at| now - *at < LeaderChanges::RECENT);
+            self.recent.extend(previous.map(|_| now));
+        }
+    }
+
+    /// Returns the number of leaders, and the number of recent changes.
+    pub fn counts(&self, now: Instant) -> (u64, u64) {
+        let recent = self.recent.iter().filter(|at| now - **at < LeaderChanges::RECENT);
+        (self.total, recent.count() as u64)
+    }
 }
 
 #[cfg(test)]

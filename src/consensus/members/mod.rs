@@ -37,6 +37,7 @@ pub(super) mod clocks;
 pub(super) mod discovery;
 pub(super) mod health;
 pub(super) mod levels;
+pub(super) mod limits;
 pub(super) mod recovery;
 pub(super) mod roster;
 pub(super) mod seeds;
@@ -124,8 +125,10 @@ pub(super) async fn record_progress(core: Arc<MemberCore>) {
         let Ok((members, _)) = members(&core) else { continue };
         let acknowledged = core.acknowledged(term);
         let ends = progress_to_record(&core, &members, &acknowledged);
+        let checkpoint = core.shared.live().state.checkpoints.back().copied();
         if !ends.is_empty()
-            && let Err(error) = core.write_roster_change(&RosterChange::Progress { ends }).await
+            && let Err(error) =
+                core.write_roster_change(&RosterChange::Progress { ends, checkpoint }).await
         {
             tracing::debug!(%error, "cannot record replication progress; will retry");
         }
@@ -478,6 +481,7 @@ pub(super) async fn execute_admin(core: &Arc<MemberCore>, command: AdminCommand)
             Ok(())
         }
         AdminCommand::FinishUpgrade => levels::finish_upgrade(core).await,
+        AdminCommand::RaiseLimit { limit, value } => limits::raise(core, limit, value).await,
         AdminCommand::CreateJoinToken { hash, node, ttl_ms } => {
             core.write_roster_change(&RosterChange::TokenCreated { hash, node, ttl_ms }).await?;
             if core.shared.live().state.roster.has_token(&hash) {
@@ -556,7 +560,8 @@ async fn check_removal(
 ) -> Result<()> {
     // A voter that failed a moment ago still has the whole log, and would look healthy. So append a
     // no-op entry, which only live voters can persist.
-    let (no_op, timeout) = (RosterChange::Progress { ends: Vec::new() }, core.options.timeout);
+    let (no_op, timeout) =
+        (RosterChange::Progress { ends: Vec::new(), checkpoint: None }, core.options.timeout);
     let written = tokio::time::timeout(timeout, core.write_roster_change(&no_op)).await;
     written.map_err(|_| unavailable("the leader has lost its quorum"))??;
     let raft_id = raft_id_of(member.disk_id);

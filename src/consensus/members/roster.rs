@@ -24,7 +24,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::codec::{Decode, Encode};
-use crate::base::{self, CollectTree, Error, FeatureLevel, NodeId, Status};
+use crate::base::{self, CollectTree, Error, FeatureLevel, LedgerLimit, NodeId, Status};
+use crate::consensus::change::DecisionCheckpoint;
 use crate::ledger::Params;
 
 /// A node instance: one start of a node, as described in each of its messages.
@@ -129,8 +130,9 @@ pub(crate) enum RosterChange {
     /// A node has presented a join token.
     TokenPresented { hash: [u8; 32], node: String, disk_id: u128 },
     /// Replication progress. For each member: its name, its disk ID, and the index after the last
-    /// committed entry that it has acknowledged.
-    Progress { ends: Vec<(String, u128, u64)> },
+    /// committed entry that it has acknowledged. `checkpoint` is the leader's latest, with which
+    /// the other members compare their own.
+    Progress { ends: Vec<(String, u128, u64)>, checkpoint: Option<DecisionCheckpoint> },
     /// Records the last known fencing token of a lost cluster that the new cluster replaces. This
     /// change precedes `Bootstrap` in the log.
     PredecessorToken { last_token: u64 },
@@ -138,10 +140,12 @@ pub(crate) enum RosterChange {
     RequireTokens,
     /// Raises the ledger's feature level.
     RaiseLevel(FeatureLevel),
+    /// Raises a limit of the ledger, unless it is already that high.
+    RaiseLimit { limit: LedgerLimit, value: u64 },
 }
 
 impl RosterChange {
-    /// Validates the node names in the change.
+    /// Validates the node names and the limit in the change.
     pub fn check(&self) -> base::Result<()> {
         let name = |name: &str| NodeId::new(name).map(drop);
         match self {
@@ -149,7 +153,10 @@ impl RosterChange {
             | RosterChange::PredecessorToken { .. }
             | RosterChange::RaiseLevel(_)
             | RosterChange::RequireTokens => Ok(()),
-            RosterChange::Progress { ends } => ends.iter().try_for_each(|(node, ..)| name(node)),
+            RosterChange::RaiseLimit { limit, value } => limit.check(*value),
+            RosterChange::Progress { ends, .. } => {
+                ends.iter().try_for_each(|(node, ..)| name(node))
+            }
             RosterChange::Started { name: node, .. }
             | RosterChange::Retired { name: node, .. }
             | RosterChange::TokenCreated { node, .. }
@@ -212,7 +219,8 @@ impl Roster {
             }
             RosterChange::Bootstrap { .. }
             | RosterChange::PredecessorToken { .. }
-            | RosterChange::RaiseLevel(_) => {}
+            | RosterChange::RaiseLevel(_)
+            | RosterChange::RaiseLimit { .. } => {}
             RosterChange::RequireTokens => self.tokens_required = true,
             RosterChange::TokenCreated { hash, node, ttl_ms } => {
                 self.tokens.retain(|_, t| t.expires_ms > clock_ms);
@@ -236,7 +244,7 @@ impl Roster {
                     token.used_by = Some(disk_id);
                 }
             }
-            RosterChange::Progress { ends } => {
+            RosterChange::Progress { ends, .. } => {
                 for (name, disk_id, end) in ends {
                     if let Some(known) = self
                         .known
@@ -605,7 +613,10 @@ mod tests {
             committed_end: 0,
         };
         roster.apply(RosterChange::Started { name: "a".into(), instance: before }, 0);
-        roster.apply(RosterChange::Progress { ends: vec![("a".into(), 1, 200)] }, 0);
+        roster.apply(
+            RosterChange::Progress { ends: vec![("a".into(), 1, 200)], checkpoint: None },
+            0,
+        );
         // Simulate a leader that admitted the restarted node before it had applied the `Progress`
         // change.
         let old = NodeInstance { open_count: 4, instance_id: 101, ..before };

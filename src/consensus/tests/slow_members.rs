@@ -134,7 +134,7 @@ async fn read_does_not_wait_for_entries_that_the_next_leader_lacks() {
     let before = end();
     for _ in 0..8 {
         let core = core.clone();
-        let change = RosterChange::Progress { ends: Vec::new() };
+        let change = RosterChange::Progress { ends: Vec::new(), checkpoint: None };
         drop(tokio::spawn(async move { core.write_roster_change(&change).await }));
     }
     wait_until_virtual("the leader has unreplicated entries", || end() >= before + 8).await;

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import signal
 import sys
 import threading
+import uuid
+from concurrent.futures import ThreadPoolExecutor, as_completed
 
 import pytest
 
@@ -376,3 +379,51 @@ def test_schedules_command_inspects_and_controls_schedules(member):
         assert tenure_command("schedule", *at, "remove", "nightly").returncode == 0
         assert orch.get("nightly") is None
         assert "does not exist" in tenure_command("schedule", *at, "remove", "nightly").stderr
+
+
+def waiters_admitted(open_session):
+    """Returns how many of three requests may wait for one lock."""
+    with contextlib.ExitStack() as stack, ThreadPoolExecutor() as pool:
+        holder, *waiters = [stack.enter_context(open_session(f"s{i}")) for i in range(4)]
+        with holder.lock(uuid.uuid4().hex) as grant:
+            waits = [pool.submit(waiter.acquire, grant.key) for waiter in waiters]
+
+            def are_settled():
+                queued = len(holder.contenders(grant.key).waiters)
+                return queued + sum(wait.done() for wait in waits) == len(waits)
+
+            wait_until(are_settled)
+        rejected = 0
+        for wait in as_completed(waits):
+            try:
+                wait.result().release()
+            except tenure.errors.LimitError:
+                rejected += 1
+        return len(waits) - rejected
+
+
+def test_limit_is_raised_in_a_running_cluster(tmp_path):
+    with Cluster(tmp_path, max_waiters_per_key=1, request_timeout=LIMIT) as cluster:
+        command = ["member", "raise-limit", "--connect", ",".join(cluster.addresses)]
+        raised = tenure_command(*command, "max_waiters_per_key", "100", *LONG_TIMEOUTS)
+        assert (raised.returncode, raised.stdout) == (0, "max_waiters_per_key is 100\n")
+        lowered = tenure_command(*command, "max_waiters_per_key", "2", *LONG_TIMEOUTS)
+        assert lowered.returncode != 0
+        assert "cannot be lowered from 100 to 2" in lowered.stderr
+        with tenure.connect(cluster.addresses, request_timeout=LIMIT) as client:
+            assert waiters_admitted(client.session) == 3
+
+
+def test_limit_is_raised_on_a_durable_node_which_warns_of_its_setting(tmp_path, caplog):
+    with tenure.Node(data_dir=tmp_path, max_waiters_per_key=1, max_locks=8) as node:
+        assert waiters_admitted(node.session) == 1
+        node.admin.raise_limit("max_waiters_per_key", 2)
+        node.admin.raise_limit("max_locks", 20)
+        with contextlib.ExitStack() as stack:
+            for key in range(20):
+                stack.enter_context(node.lock(str(key)))
+    caplog.clear()
+    with tenure.Node(data_dir=tmp_path, max_waiters_per_key=3, max_locks=20) as node:
+        assert waiters_admitted(node.session) == 2
+        wait_until(lambda: "max_waiters_per_key" in caplog.text)
+    assert "max_locks" not in caplog.text

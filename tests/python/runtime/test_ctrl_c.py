@@ -60,6 +60,7 @@ CALLS = [
     "node.admin.gate_leases()",
     "node.admin.transfer_leader()",
     "node.admin.finish_upgrade()",
+    "node.admin.raise_limit('max_sessions', 100_000)",
     "node.admin.remove_member('x')",
     "node.admin.join_token_create('x')",
     "node.admin.acl()",

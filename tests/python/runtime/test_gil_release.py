@@ -103,9 +103,11 @@ LOCAL_METHODS = {
 }
 OTHER_BLOCKING_METHODS = {
     "wait_ready",
+    "drain",
     "close",
     "transfer_leader",
     "finish_upgrade",
+    "raise_limit",
     "remove_member",
     "ops",
 }

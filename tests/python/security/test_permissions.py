@@ -118,6 +118,7 @@ OPERATIONS: dict[str, dict[str, Callable[[tenure.Node], object]]] = {
     "admin": {
         "transfer_leader": lambda c: c.admin.transfer_leader("nobody"),
         "finish_upgrade": lambda c: c.admin.finish_upgrade(),
+        "raise_limit": lambda c: c.admin.raise_limit("max_sessions", 100_000),
         "remove_member": lambda c: c.admin.remove_member("nobody"),
         "join_token_create": lambda c: c.admin.join_token_create("new"),
         "groups.create": lambda c: c.groups.create("g", ["nobody"]),

@@ -55,6 +55,15 @@ pub enum Action {
     ///
     /// No member can be downgraded afterwards.
     FinishUpgrade,
+    /// Raise a limit of the running cluster
+    ///
+    /// A limit cannot be lowered.
+    RaiseLimit {
+        /// max_locks, max_sessions or max_waiters_per_key
+        setting: String,
+        /// The new limit
+        value: u64,
+    },
 }
 
 pub fn run(action: Action, context: &Context) -> Result<Exit> {
@@ -86,6 +95,11 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
         Action::FinishUpgrade => {
             with_progress(&client, out, "finishing the upgrade", Node::finish_upgrade)?;
             out.value(&json!({ "finished": true }), "the upgrade is finished")?;
+        }
+        Action::RaiseLimit { setting, value } => {
+            client.raise_limit(&setting, value)?;
+            let result = json!({ "setting": setting, "value": value });
+            out.value(&result, format_args!("{setting} is {value}"))?;
         }
     }
     Ok(Exit::SUCCESS)

@@ -1,8 +1,9 @@
 //! Rolling upgrades to a release that changes a rule; see [`SimulatedRelease`].
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use tokio::time::sleep;
+use tracing::span;
 
 use super::super::machine::Process;
 use super::super::{Deployment, OPERATOR, SECOND, faults, run, run_release};
@@ -129,8 +130,52 @@ fn rule_behind_a_level_keeps_a_mixed_cluster_equal() {
 }
 
 #[test]
+fn finished_upgrade_lets_the_next_release_delete_the_old_rule() {
+    run_release(ASYNC, SimulatedRelease::Old, async |deployment| {
+        // The log then has an election that only the old rule replays correctly.
+        let primary = deployment.primaries()[0];
+        deployment.inject(faults::KILL, primary);
+        sleep(5 * SECOND).await;
+        for release in [SimulatedRelease::Gated, SimulatedRelease::Pruned] {
+            for name in deployment.members {
+                *lock(&deployment.machine(name).release) = release;
+                deployment.inject(faults::KILL, name);
+                deployment.heal(&deployment.names());
+                sleep(3 * SECOND).await;
+            }
+            deployment.finish_upgrade().await.unwrap();
+            sleep(SECOND).await;
+        }
+        assert!(!deployment.has_used_the_new_rule());
+        deployment.assert_live(&mut deployment.names()).await;
+    });
+}
+
+/// Collects the errors that are logged.
+#[derive(Clone, Default)]
+struct ErrorLog(Arc<Mutex<Vec<String>>>);
+
+impl tracing::Subscriber for ErrorLog {
+    fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
+        *metadata.level() == tracing::Level::ERROR
+    }
+    fn event(&self, event: &tracing::Event<'_>) {
+        lock(&self.0).push(format!("{event:?}"));
+    }
+    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        span::Id::from_u64(1)
+    }
+    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+    fn enter(&self, _: &span::Id) {}
+    fn exit(&self, _: &span::Id) {}
+}
+
+#[test]
 fn rule_without_a_level_raises_an_alert_that_names_the_member() {
     run_release(ASYNC, SimulatedRelease::Old, async |deployment| {
+        let errors = ErrorLog::default();
+        let _log = tracing::subscriber::set_default(errors.clone());
         let leader = deployment.leader().unwrap().name;
         let upgraded = deployment.members.into_iter().find(|name| *name != leader).unwrap();
         *lock(&deployment.machine(upgraded).release) = SimulatedRelease::Ungated;
@@ -140,5 +185,7 @@ fn rule_without_a_level_raises_an_alert_that_names_the_member() {
         deployment.inject(faults::KILL, deployment.primaries()[0]);
         sleep(30 * SECOND).await;
         assert_eq!(deployment.alerted("member_diverged").await, [upgraded]);
+        sleep(30 * SECOND).await;
+        assert_eq!(lock(&errors.0).iter().filter(|e| e.contains("member_diverged")).count(), 1);
     });
 }
