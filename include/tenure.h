@@ -3,8 +3,8 @@
  * @file
  * The stable C API. tenure/base.h describes its conventions.
  *
- * The headers for shards, the catalog, gossip and statements are experimental. Include them by
- * name.
+ * Every function of these headers is stable. The other C headers are experimental, and say so
+ * at their top. Include them by name.
  */
 #ifndef TENURE_H
 #define TENURE_H
@@ -16,15 +16,11 @@
 #include "tenure/session.h"
 #include "tenure/lock.h"
 #include "tenure/gate.h"
-#include "tenure/handover.h"
-#include "tenure/shared_gate.h"
 #include "tenure/fence.h"
 #include "tenure/granter.h"
 #include "tenure/lock_service.h"
-#include "tenure/cluster.h"
 #include "tenure/orchestrator.h"
-#include "tenure/themis.h"
-#include "tenure/groups.h"
+#include "tenure/group_watch.h"
 #include "tenure/replica.h"
 
 #endif /* TENURE_H */

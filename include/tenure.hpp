@@ -2,13 +2,12 @@
 /// The stable C++17 API. tenure/base.hpp describes its conventions. To compile faster, include
 /// only the headers that you need.
 ///
-/// The headers for shards, the catalog, gossip and statements are experimental. Include them by
-/// name.
+/// The few experimental classes and methods of these headers say so. The other C++ headers are
+/// experimental as a whole, except for tenure/rocksdb/gated_db.hpp. Include them by name.
 #ifndef TENURE_HPP
 #define TENURE_HPP
 
 #include "tenure/base.hpp"
-#include "tenure/cluster.hpp"
 #include "tenure/distributed_lock.hpp"
 #include "tenure/fence.hpp"
 #include "tenure/future.hpp"
@@ -22,6 +21,5 @@
 #include "tenure/permit.hpp"
 #include "tenure/replica.hpp"
 #include "tenure/schedule.hpp"
-#include "tenure/themis.hpp"
 
 #endif  // TENURE_HPP

@@ -1,5 +1,5 @@
 // A server with ThemisDB's lock and orchestrator interfaces. See docs/guides/themisdb.md.
-#include <tenure.hpp>
+#include <tenure/themis.hpp>
 
 #include <csignal>
 #include <iostream>

@@ -150,7 +150,7 @@ enum tenure_status
    */
   TENURE_ERR_CANCELLED = 6,
   /**
-   * The gate rejected the write. The message and the gate's status give the reason.
+   * The gate rejected the write or the heartbeat. The message gives the reason.
    */
   TENURE_ERR_DENIED = 7,
   /**

@@ -5,6 +5,8 @@
  *
  * Unless noted otherwise, functions that administer a cluster return #TENURE_ERR_MISUSE on a node
  * that is neither a member nor a client.
+ *
+ * @warning Experimental: this API may change in any release.
  */
 #ifndef TENURE_CLUSTER_H
 #define TENURE_CLUSTER_H
@@ -114,17 +116,20 @@ int32_t tenure_node_members(tenure_node node,
 int32_t tenure_node_transfer_leader(tenure_node node, tenure_bytes to, tenure_error *err);
 
 /**
- * Finishes a rolling upgrade: raises the ledger's feature level to that of the members, so that
- * the rules of their release apply. No member can be downgraded afterwards. Also works on a
- * durable node. Does nothing if the ledger has that level.
+ * Raises a limit of the ledger, on all members. Also works on a durable node. Safe to retry.
  *
  * @param node Node handle.
+ * @param setting `max_locks`, `max_sessions` or `max_waiters_per_key`.
+ * @param value The new limit, within the range of that setting.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_UNSUPPORTED if a member runs an older release than another;
- *   #TENURE_ERR_UNAVAILABLE if a member is offline. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_INVALID_ARGUMENT if `value` is below the current limit. Otherwise #TENURE_OK
+ *   or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
-int32_t tenure_node_finish_upgrade(tenure_node node, tenure_error *err);
+int32_t tenure_node_raise_limit(tenure_node node,
+                                tenure_bytes setting,
+                                uint64_t value,
+                                tenure_error *err);
 
 /**
  * Removes a member permanently. Its data directory is rejected from then on, but a node with an

@@ -1,5 +1,7 @@
 /// @file
 /// Cluster administration.
+///
+/// @warning Experimental: this API may change in any release.
 #ifndef TENURE_CLUSTER_HPP
 #define TENURE_CLUSTER_HPP
 
@@ -36,8 +38,10 @@ class Admin {
   Result<void> transfer_leader(std::string_view to = {}) const {
     return detail::call(tenure_node_transfer_leader, node_, to);
   }
-  /// Finishes a rolling upgrade. No member can be downgraded afterwards.
-  Result<void> finish_upgrade() const { return detail::call(tenure_node_finish_upgrade, node_); }
+  /// Raises `max_locks`, `max_sessions` or `max_waiters_per_key`, on all members.
+  Result<void> raise_limit(std::string_view setting, uint64_t value) const {
+    return detail::call(tenure_node_raise_limit, node_, setting, value);
+  }
   /// Removes a member permanently. With `force`, the member is removed even if the cluster may then
   /// lose its quorum.
   Result<void> remove_member(std::string_view name, bool force = false) const {

@@ -45,6 +45,8 @@ struct PendingGrant {
 
 /// A copyable view of a shared gate, for servers with one process per worker. It does not own the
 /// memory. See tenure/shared_gate.h.
+///
+/// @warning Experimental: this class may change in any release.
 class SharedGate {
  public:
   /// Returns the size in bytes of a shared gate with `slots` slots.
@@ -97,46 +99,6 @@ class [[nodiscard]] Gate : public GateRef {
   /// @param metadata Published in GateStatus::leader, such as the service address.
   Result<void> hold(std::string_view key, milliseconds ttl, std::string_view metadata = {}) {
     return detail::call(tenure_gate_hold, get(), key, ttl, metadata);
-  }
-  /// Like hold(), but the host accepts or declines each grant. See tenure/handover.h.
-  Result<void> campaign(std::string_view key, milliseconds ttl, std::string_view metadata = {}) {
-    return detail::call(tenure_gate_campaign, get(), key, ttl, metadata);
-  }
-  /// Waits until a grant of campaign() is pending.
-  Result<PendingGrant> wait_for_grant(milliseconds timeout = forever) const {
-    uint64_t epoch = 0;
-    auto record = detail::get_text(tenure_gate_wait_for_grant, get(), timeout, &epoch);
-    if (!record) return record.error();
-    return PendingGrant{epoch, std::move(*record)};
-  }
-  /// Stores `record` as the handover record, then opens the gate under the pending grant.
-  Result<void> accept(uint64_t epoch, std::string_view record) {
-    return detail::call(tenure_gate_accept, get(), epoch, record);
-  }
-  /// Releases the pending grant without changing the handover record.
-  Result<void> decline(uint64_t epoch) { return detail::call(tenure_gate_decline, get(), epoch); }
-  /// Returns the lease's handover record.
-  Result<std::string> record() const {
-    return detail::get_text(tenure_gate_record, get(), tenure_bytes{});
-  }
-  /// Returns the handover record of the lease `key`. Needs no campaign.
-  Result<std::string> record_of(std::string_view key) const {
-    return detail::get_text(tenure_gate_record, get(), std::optional(key));
-  }
-  /// Replaces the handover record while this gate holds the grant `epoch`.
-  /// See tenure_gate_set_record().
-  Result<void> set_record(uint64_t epoch, std::string_view record) {
-    return detail::call(tenure_gate_set_record, get(), epoch, record);
-  }
-  /// Deposes the lease's holder. Does nothing if this node is the holder, or if the lease's
-  /// handover record is no longer `record`.
-  Result<void> preempt(std::string_view record) {
-    return detail::call(tenure_gate_preempt, get(), record);
-  }
-  /// Makes this process the owner of `shared`: the workers then write under this gate's lease. The
-  /// shared memory must stay mapped until the process exits.
-  Result<void> share(SharedGate shared) {
-    return detail::call(tenure_gate_share, get(), shared.memory());
   }
   /// Waits until the gate admits writes, and returns the epoch.
   Result<uint64_t> wait(milliseconds timeout = forever) const {
@@ -214,6 +176,51 @@ class [[nodiscard]] Gate : public GateRef {
                       detail::copy(s.json)};
   }
   tenure_gate get() const noexcept { return handle_.get(); }
+
+  /// @name Experimental
+  /// @warning Experimental: these methods may change in any release.
+  /// @{
+  /// Like hold(), but the host accepts or declines each grant. See tenure/handover.h.
+  Result<void> campaign(std::string_view key, milliseconds ttl, std::string_view metadata = {}) {
+    return detail::call(tenure_gate_campaign, get(), key, ttl, metadata);
+  }
+  /// Waits until a grant of campaign() is pending.
+  Result<PendingGrant> wait_for_grant(milliseconds timeout = forever) const {
+    uint64_t epoch = 0;
+    auto record = detail::get_text(tenure_gate_wait_for_grant, get(), timeout, &epoch);
+    if (!record) return record.error();
+    return PendingGrant{epoch, std::move(*record)};
+  }
+  /// Stores `record` as the handover record, then opens the gate under the pending grant.
+  Result<void> accept(uint64_t epoch, std::string_view record) {
+    return detail::call(tenure_gate_accept, get(), epoch, record);
+  }
+  /// Releases the pending grant without changing the handover record.
+  Result<void> decline(uint64_t epoch) { return detail::call(tenure_gate_decline, get(), epoch); }
+  /// Returns the lease's handover record.
+  Result<std::string> record() const {
+    return detail::get_text(tenure_gate_record, get(), tenure_bytes{});
+  }
+  /// Returns the handover record of the lease `key`. Needs no campaign.
+  Result<std::string> record_of(std::string_view key) const {
+    return detail::get_text(tenure_gate_record, get(), std::optional(key));
+  }
+  /// Replaces the handover record while this gate holds the grant `epoch`.
+  /// See tenure_gate_set_record().
+  Result<void> set_record(uint64_t epoch, std::string_view record) {
+    return detail::call(tenure_gate_set_record, get(), epoch, record);
+  }
+  /// Deposes the lease's holder. Does nothing if this node is the holder, or if the lease's
+  /// handover record is no longer `record`.
+  Result<void> preempt(std::string_view record) {
+    return detail::call(tenure_gate_preempt, get(), record);
+  }
+  /// Makes this process the owner of `shared`: the workers then write under this gate's lease. The
+  /// shared memory must stay mapped until the process exits.
+  Result<void> share(SharedGate shared) {
+    return detail::call(tenure_gate_share, get(), shared.memory());
+  }
+  /// @}
 
  private:
   using Handle = detail::Handle<tenure_gate, tenure_gate_free>;

@@ -1,5 +1,6 @@
 /// @file
-/// Administration of replica groups and of their servers. tenure/groups.h describes the rules.
+/// The watch on replica groups, and the experimental administration of groups and of their
+/// servers. tenure/groups.h describes the rules.
 ///
 ///     tenure::GroupOptions options;
 ///     options.primary = "a";
@@ -106,6 +107,10 @@ class Groups {
     return Subscription::open(std::move(f), tenure_node_unwatch, tenure_groups_watch, node_, prefix,
                               &detail::deliver_group_changes<F>);
   }
+
+  /// @name Experimental
+  /// @warning Experimental: these methods may change in any release.
+  /// @{
   /// Creates a group from servers that are running. Does not wait for its first primary.
   Result<void> create(std::string_view name, const std::vector<std::string>& replicas,
                       const GroupOptions& options = {}) const {
@@ -185,6 +190,7 @@ class Groups {
   }
   /// Reports the status of all groups as JSON.
   Result<std::string> list() const { return detail::get_text(tenure_groups_list, node_); }
+  /// @}
 
  private:
   friend class Node;
@@ -195,6 +201,8 @@ class Groups {
 
 /// The operations of `tenure server`, from Node::servers(). All of them block. This object does not
 /// own the node.
+///
+/// @warning Experimental: this class may change in any release.
 class Servers {
  public:
   /// Starts moving all primary roles off a server, which keeps its replicas.

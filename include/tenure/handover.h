@@ -10,6 +10,8 @@
  *
  * These functions work on a Tenure cluster, a single node and etcd. Call tenure_gate_campaign()
  * first, or the other functions, except tenure_gate_record(), return #TENURE_ERR_MISUSE.
+ *
+ * @warning Experimental: this API may change in any release.
  */
 #ifndef TENURE_HANDOVER_H
 #define TENURE_HANDOVER_H

@@ -7,6 +7,7 @@
 
 #include "base.hpp"
 #include "lock.h"
+#include "takeover.h"
 
 namespace tenure {
 
@@ -277,6 +278,14 @@ class [[nodiscard]] Session {
                       detail::holders_from_c(c.waiters, c.waiter_count),
                       detail::from_ms(c.delay_ms)};
   }
+  /// Closes the session, and leaves the locks that are still held to expire.
+  /// The default session cannot be closed.
+  Result<void> close() { return detail::call(tenure_session_close, get()); }
+  tenure_session get() const noexcept { return handle_.get(); }
+
+  /// @name Experimental
+  /// @warning Experimental: these methods may change in any release.
+  /// @{
   /// Returns the session secret, which proves ownership of the session to Node::take_over().
   Result<std::string> secret() const {
     std::string secret(TENURE_SECRET_SIZE, '\0');
@@ -292,10 +301,7 @@ class [[nodiscard]] Session {
     };
     return detail::get_list<Grants, tenure_grant>(convert, tenure_session_inherited, get());
   }
-  /// Closes the session, and leaves the locks that are still held to expire.
-  /// The default session cannot be closed.
-  Result<void> close() { return detail::call(tenure_session_close, get()); }
-  tenure_session get() const noexcept { return handle_.get(); }
+  /// @}
 
  private:
   detail::Handle<tenure_session, tenure_session_free> handle_;

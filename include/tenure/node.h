@@ -451,36 +451,6 @@ int32_t tenure_node_status(struct tenure_node node,
                            tenure_error *err);
 
 /**
- * Returns a descriptor that is readable while callbacks are pending, for use in an event loop.
- *
- * @param node Node handle.
- * @param out_fd Receives the descriptor. Poll it, but do not read or close it. It is closed after
- *   tenure_node_free().
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE unless the node was opened with `delivery = fd`. Otherwise #TENURE_OK
- *   or a common error.
- * @note Thread-safe. May be called from a callback.
- */
-int32_t tenure_node_event_fd(struct tenure_node node, int *out_fd, tenure_error *err);
-
-/**
- * Runs pending callbacks on the calling thread, without waiting for more.
- *
- * @param node Node handle.
- * @param max Maximum number of callbacks to run.
- * @param out_done Receives the number of callbacks run. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE unless the node was opened with `delivery = fd`. Otherwise #TENURE_OK
- *   or a common error.
- * @note Thread-safe: concurrent calls run callbacks concurrently. Returns
- *   #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_node_dispatch(struct tenure_node node,
-                             size_t max,
-                             size_t *out_done,
-                             tenure_error *err);
-
-/**
  * Subscribes to the node's lock, gate, routing and poisoning events.
  *
  * @param node Node handle.
@@ -547,6 +517,19 @@ int32_t tenure_node_watch(struct tenure_node node,
  *   running it.
  */
 int32_t tenure_node_unwatch(struct tenure_node node, uint64_t watch, tenure_error *err);
+
+/**
+ * Finishes a rolling upgrade: raises the ledger's feature level to that of the members, so that
+ * the rules of their release apply. No member can be downgraded afterwards. Also works on a
+ * durable node. Does nothing if the ledger has that level.
+ *
+ * @param node Node handle.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_UNSUPPORTED if a member runs an older release than another;
+ *   #TENURE_ERR_UNAVAILABLE if a member is offline. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_node_finish_upgrade(struct tenure_node node, tenure_error *err);
 
 #ifdef __cplusplus
 }  // extern "C"

@@ -5,6 +5,7 @@
 
 #include <memory>
 
+#include "dispatch.h"
 #include "gate.hpp"
 #include "lock.hpp"
 #include "node.h"
@@ -193,10 +194,8 @@ class [[nodiscard]] Node {
     if (!done) return done.error();
     return Gate::adopt(handle);
   }
-  /// Administers replica groups. Include tenure/groups.hpp.
+  /// Watches and administers replica groups. Include tenure/groups.hpp.
   inline Groups groups() const noexcept;
-  /// Administers the servers of replica groups. Include tenure/groups.hpp.
-  inline Servers servers() const noexcept;
 
   Result<std::string> node_id() const { return detail::get_text(tenure_node_id, get()); }
   /// Returns the value of a setting, or its default.
@@ -252,15 +251,10 @@ class [[nodiscard]] Node {
     return Subscription::open(std::move(f), tenure_node_unwatch, tenure_node_watch, get(), prefix,
                               uint32_t{TENURE_WATCH_PREFIX}, &detail::deliver_event<F>);
   }
-  /// Returns a file descriptor that is readable while callbacks are pending. Requires the setting
-  /// `delivery = fd`.
-  Result<int> event_fd() const { return detail::get<int>(tenure_node_event_fd, get()); }
-  /// Runs up to `max` pending callbacks, and returns their number.
-  Result<size_t> dispatch(size_t max) {
-    return detail::get<size_t>(tenure_node_dispatch, get(), max);
-  }
   /// Pings the watchdog of every gate of the node.
   void ping_watchdog() noexcept { tenure_node_ping_watchdog(get(), nullptr); }
+  /// Finishes a rolling upgrade. No member can be downgraded afterwards.
+  Result<void> finish_upgrade() const { return detail::call(tenure_node_finish_upgrade, get()); }
   /// Waits for the node's jobs and writes, and hands over its leases. Call it before close().
   Result<void> drain(milliseconds timeout) {
     return detail::call(tenure_node_drain, get(), timeout);

@@ -7,6 +7,9 @@
  * A tick is a scheduled time. A run executes a schedule's tasks for one tick and one target: the
  * whole cluster (a singleton), one node, or a named unit such as a replica group. A worker is a
  * node that has task handlers, and the driver is the node that currently assigns runs to workers.
+ *
+ * The fields and values that configure budgets, throttles, topologies and checkpoints keep their
+ * layout. Their meaning is experimental, as in tenure/orchestrator_extensions.h.
  */
 #ifndef TENURE_ORCHESTRATOR_H
 #define TENURE_ORCHESTRATOR_H
@@ -706,44 +709,6 @@ typedef struct tenure_run_opts {
 } tenure_run_opts;
 
 /**
- * Decides whether a run may start on this node. Returns #TENURE_OK to allow it. Any other status
- * postpones the run, and `err->message` may give the reason. `target` is empty if the schedule
- * runs once per cluster.
- *
- * The callback runs concurrently on library threads. If the callback throws an exception or takes
- * more than 5 s, the run is postponed. The callback must not call longjmp, exit its thread or
- * close the orchestrator. Its arguments are valid until it returns.
- */
-typedef int32_t (*tenure_precondition_fn)(void *user,
-                                          tenure_bytes schedule,
-                                          tenure_bytes target,
-                                          tenure_error *err);
-
-/**
- * Adds one target and the names of its nodes (at most 1024) to a topology. This function may be
- * called only until the topology callback returns. Returns #TENURE_OK, or
- * #TENURE_ERR_INVALID_ARGUMENT, which fails the whole topology.
- */
-typedef int32_t (*tenure_target_fn)(void *targets,
-                                    tenure_bytes target,
-                                    const tenure_bytes *nodes,
-                                    size_t count);
-
-/**
- * Lists the targets of a schedule. Call `add` once for each target, passing the opaque pointer
- * `targets` as its first argument. Returns #TENURE_OK, or any other status if the targets are
- * unknown, in which case `err->message` may give the reason.
- *
- * The callback runs on a library thread, and an exception counts as a failure. It must not call
- * longjmp, exit its thread or close the orchestrator.
- */
-typedef int32_t (*tenure_topology_fn)(void *user,
-                                      tenure_bytes schedule,
-                                      tenure_target_fn add,
-                                      void *targets,
-                                      tenure_error *err);
-
-/**
  * A handle to one try of a task, that is, to one call of the task's handler.
  */
 typedef struct tenure_task {
@@ -965,22 +930,6 @@ int32_t tenure_orchestrator_reset(struct tenure_orchestrator orchestrator,
                                   tenure_error *err);
 
 /**
- * Sets the limit of a budget, which is a cluster-wide semaphore. Active runs keep the units that
- * they already hold.
- *
- * @param orchestrator Orchestrator handle.
- * @param name Budget name.
- * @param limit Number of units, or 0 to remove the budget.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_orchestrator_set_budget(struct tenure_orchestrator orchestrator,
-                                       tenure_bytes name,
-                                       uint32_t limit,
-                                       tenure_error *err);
-
-/**
  * Requests an immediate run, from any node.
  *
  * @param orchestrator Orchestrator handle.
@@ -997,28 +946,6 @@ int32_t tenure_orchestrator_run_now(struct tenure_orchestrator orchestrator,
                                     const struct tenure_run_opts *opts,
                                     uint64_t *out_run,
                                     tenure_error *err);
-
-/**
- * Requests a run for each tick in a range. Ticks that are still in the history do not run twice.
- *
- * @param orchestrator Orchestrator handle.
- * @param schedule Schedule ID.
- * @param target Target of the runs; empty for a singleton.
- * @param from_ms Start of the range in Unix ms, inclusive.
- * @param to_ms End of the range in Unix ms, inclusive.
- * @param out_count Receives the number of runs. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule or more than 10000 ticks. Otherwise
- *   #TENURE_OK or a common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_orchestrator_backfill(struct tenure_orchestrator orchestrator,
-                                     tenure_bytes schedule,
-                                     tenure_bytes target,
-                                     int64_t from_ms,
-                                     int64_t to_ms,
-                                     uint64_t *out_count,
-                                     tenure_error *err);
 
 /**
  * Cancels a run, from any node. A run that has not started ends immediately.
@@ -1208,47 +1135,6 @@ int32_t tenure_orchestrator_handlers(struct tenure_orchestrator orchestrator,
                                      tenure_error *err);
 
 /**
- * Adds a precondition that is checked before each attempt on this node. If the precondition is not
- * met, the run is postponed and does not fail. The run reports the reason, and the precondition is
- * checked again after 5 s.
- *
- * @param orchestrator Orchestrator handle.
- * @param precondition The callback.
- * @param user Passed to the callback.
- * @param free Called once with `user`, on any thread, when the callback is no longer needed. Not
- *   called if this call fails, nor in a forked child. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
- * @note Thread-safe. May be called from a callback.
- */
-int32_t tenure_orchestrator_add_precondition(struct tenure_orchestrator orchestrator,
-                                             tenure_precondition_fn precondition,
-                                             void *user,
-                                             void (*free)(void *user),
-                                             tenure_error *err);
-
-/**
- * Sets the callback that lists the targets of schedules that run once per target. Before each
- * tick, one of the nodes that can run the schedule calls it. Set it on all of them, before their
- * handlers. If the callback fails or takes more than 5 s, the last known targets are used. The
- * orchestrator's status and health reports then show the failure.
- *
- * @param orchestrator Orchestrator handle.
- * @param topology The callback, or NULL to remove it, in which case `free` is not called.
- * @param user Passed to the callback.
- * @param free Called once with `user`, on any thread, when the callback is no longer needed. Not
- *   called if this call fails, nor in a forked child. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
- * @note Thread-safe. May be called from a callback.
- */
-int32_t tenure_orchestrator_set_topology(struct tenure_orchestrator orchestrator,
-                                         tenure_topology_fn topology,
-                                         void *user,
-                                         void (*free)(void *user),
-                                         tenure_error *err);
-
-/**
  * Registers or replaces the handler of a task kind. This node receives a run only if the node has
  * a handler for every task of that run. A try that is in progress keeps the handler with which it
  * started.
@@ -1313,60 +1199,6 @@ int32_t tenure_task_stop_reason(struct tenure_task task,
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
 int32_t tenure_task_check(struct tenure_task task, uint64_t *out_remaining_ms, tenure_error *err);
-
-/**
- * Reports the run's progress, which is sent with the next lease renewal.
- *
- * @param task Task handle.
- * @param per_mille Progress in thousandths, 0 to 1000.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
- * @note Thread-safe and non-blocking. May be called from a callback.
- */
-int32_t tenure_task_progress(struct tenure_task task, uint32_t per_mille, tenure_error *err);
-
-/**
- * Returns the task's latest checkpoint from any attempt; empty if there is none.
- *
- * @param task Task handle.
- * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
- * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
- * @note Thread-safe and non-blocking. May be called from a callback.
- */
-int32_t tenure_task_checkpoint(struct tenure_task task,
-                               char **out_text,
-                               size_t *out_len,
-                               tenure_error *err);
-
-/**
- * Saves a checkpoint for later tries and attempts.
- *
- * @param task Task handle.
- * @param data The checkpoint, at most 65536 bytes.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_FENCED if this is no longer the current attempt. Otherwise #TENURE_OK or a
- *   common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_task_save_checkpoint(struct tenure_task task, tenure_bytes data, tenure_error *err);
-
-/**
- * Sleeps for as long as the schedule's throttle requires. Call this function after each unit of
- * work. Returns early if the handler must stop.
- *
- * @param task Task handle.
- * @param byte_count Bytes read and written since the previous call.
- * @param out_stop Receives a #tenure_stop_reason. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
- * @note Thread-safe and blocking.
- */
-int32_t tenure_task_pace(struct tenure_task task,
-                         uint64_t byte_count,
-                         int32_t *out_stop,
-                         tenure_error *err);
 
 /**
  * Finishes a deferred task. Only the first call has an effect. The handle must still be freed.

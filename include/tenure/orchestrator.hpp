@@ -9,6 +9,7 @@
 #include <functional>
 
 #include "lock_service.hpp"
+#include "orchestrator_extensions.h"
 #include "schedule.hpp"
 
 namespace tenure {
@@ -52,6 +53,18 @@ class Task {
   Result<milliseconds> check() const {
     return detail::get<milliseconds, uint64_t>(tenure_task_check, task_);
   }
+  /// Finishes and frees a task whose handler was registered with Orchestrator::task_deferred().
+  void finish(const Result<void>& result = {}) const noexcept {
+    const std::string_view message = result ? std::string_view() : result.error().message();
+    const int32_t status = result ? TENURE_OK : TENURE_ERR_SERVICE_FAILED;
+    tenure_task_finish(task_, status, detail::bytes(message), nullptr);
+    tenure_task_free(task_);
+  }
+  tenure_task get() const noexcept { return task_; }
+
+  /// @name Experimental
+  /// @warning Experimental: these methods may change in any release.
+  /// @{
   /// Reports the run's progress, from 0 to 1.
   Result<void> progress(double fraction) const {
     if (!(fraction >= 0 && fraction <= 1))
@@ -71,14 +84,7 @@ class Task {
     tenure_task_pace(task_, byte_count, &reason, nullptr);
     return reason == TENURE_STOP_REASON_NONE;
   }
-  /// Finishes and frees a task whose handler was registered with Orchestrator::task_deferred().
-  void finish(const Result<void>& result = {}) const noexcept {
-    const std::string_view message = result ? std::string_view() : result.error().message();
-    const int32_t status = result ? TENURE_OK : TENURE_ERR_SERVICE_FAILED;
-    tenure_task_finish(task_, status, detail::bytes(message), nullptr);
-    tenure_task_free(task_);
-  }
-  tenure_task get() const noexcept { return task_; }
+  /// @}
 
  private:
   tenure_task task_;
@@ -138,23 +144,6 @@ class [[nodiscard]] Orchestrator {
   Result<void> task_deferred(std::string_view kind, TaskHandler handler) {
     return add_handler(kind, std::move(handler), TENURE_TASK_DEFERRED);
   }
-  /// Adds a precondition that is checked before each attempt on this node.
-  Result<void> add_precondition(Precondition precondition) {
-    return transfer(std::move(precondition), [&](Precondition* user) {
-      return detail::call(tenure_orchestrator_add_precondition, get(), &check_precondition, user,
-                          &detail::destroy<Precondition>);
-    });
-  }
-  /// Sets the callback that lists the targets of schedules with RunScope::EachTarget. An empty
-  /// function removes the callback.
-  Result<void> set_topology(Topology topology) {
-    if (!topology)
-      return detail::call(tenure_orchestrator_set_topology, get(), nullptr, nullptr, nullptr);
-    return transfer(std::move(topology), [&](Topology* user) {
-      return detail::call(tenure_orchestrator_set_topology, get(), &list_targets, user,
-                          &detail::destroy<Topology>);
-    });
-  }
   /// Sets a lock to acquire around each run on this node. Null removes the lock.
   Result<void> set_distributed_lock(std::shared_ptr<LockService> lock) {
     const auto install = [&](const tenure_lock_service* table) {
@@ -184,9 +173,6 @@ class [[nodiscard]] Orchestrator {
   Result<void> reset(std::string_view id) {
     return detail::call(tenure_orchestrator_reset, get(), id);
   }
-  Result<void> set_budget(std::string_view name, uint32_t limit) {
-    return detail::call(tenure_orchestrator_set_budget, get(), name, limit);
-  }
   /// Requests an immediate run, and returns its ID.
   Result<uint64_t> run_now(std::string_view id, const RunOptions& options = {}) {
     tenure_run_opts opts = TENURE_RUN_OPTS_INIT;
@@ -196,13 +182,6 @@ class [[nodiscard]] Orchestrator {
     if (options.params) opts.params = detail::bytes(*options.params);
     if (options.tick_ms) opts.tick_ms = detail::given(*options.tick_ms);
     return detail::get<uint64_t>(tenure_orchestrator_run_now, get(), id, &opts);
-  }
-  /// Requests a run for each tick from `first_ms` to `last_ms` inclusive, both in Unix ms. Returns
-  /// the number of runs.
-  Result<uint64_t> backfill(std::string_view id, int64_t first_ms, int64_t last_ms,
-                            std::string_view target = {}) {
-    return detail::get<uint64_t>(tenure_orchestrator_backfill, get(), id, target, first_ms,
-                                 last_ms);
   }
   Result<void> cancel(uint64_t run, std::string_view reason = {}) {
     return detail::call(tenure_orchestrator_cancel, get(), run, reason);
@@ -244,6 +223,38 @@ class [[nodiscard]] Orchestrator {
     return detail::call(tenure_orchestrator_close, get(), timeout);
   }
   tenure_orchestrator get() const noexcept { return handle_.get(); }
+
+  /// @name Experimental
+  /// @warning Experimental: these methods may change in any release.
+  /// @{
+  /// Adds a precondition that is checked before each attempt on this node.
+  Result<void> add_precondition(Precondition precondition) {
+    return transfer(std::move(precondition), [&](Precondition* user) {
+      return detail::call(tenure_orchestrator_add_precondition, get(), &check_precondition, user,
+                          &detail::destroy<Precondition>);
+    });
+  }
+  /// Sets the callback that lists the targets of schedules with RunScope::EachTarget. An empty
+  /// function removes the callback.
+  Result<void> set_topology(Topology topology) {
+    if (!topology)
+      return detail::call(tenure_orchestrator_set_topology, get(), nullptr, nullptr, nullptr);
+    return transfer(std::move(topology), [&](Topology* user) {
+      return detail::call(tenure_orchestrator_set_topology, get(), &list_targets, user,
+                          &detail::destroy<Topology>);
+    });
+  }
+  Result<void> set_budget(std::string_view name, uint32_t limit) {
+    return detail::call(tenure_orchestrator_set_budget, get(), name, limit);
+  }
+  /// Requests a run for each tick from `first_ms` to `last_ms` inclusive, both in Unix ms. Returns
+  /// the number of runs.
+  Result<uint64_t> backfill(std::string_view id, int64_t first_ms, int64_t last_ms,
+                            std::string_view target = {}) {
+    return detail::get<uint64_t>(tenure_orchestrator_backfill, get(), id, target, first_ms,
+                                 last_ms);
+  }
+  /// @}
 
  private:
   // Transfers ownership of a host function to the library if `install` succeeds.

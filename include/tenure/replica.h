@@ -29,7 +29,7 @@
 #ifndef TENURE_REPLICA_H
 #define TENURE_REPLICA_H
 
-#include "groups.h"
+#include "group_watch.h"
 #include "permit.h"
 
 /**

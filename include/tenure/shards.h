@@ -15,6 +15,7 @@
 #ifndef TENURE_SHARDS_H
 #define TENURE_SHARDS_H
 
+#include "groups.h"
 #include "replica.h"
 #include "route.h"
 

@@ -4,6 +4,8 @@
  * Compatibility functions for ThemisDB, a database whose maintenance scheduler Tenure can replace.
  * They read and write schedules and runs in ThemisDB's JSON formats, with ThemisDB's field names
  * and rules. ThemisDB calls a run a *job*.
+ *
+ * @warning Experimental: this API may change in any release.
  */
 #ifndef TENURE_THEMIS_H
 #define TENURE_THEMIS_H

@@ -7,6 +7,8 @@
 /// - Entries and jobs are JSON text with ThemisDB's field names.
 /// - Task types are strings.
 /// - Schedules belong to the cluster, so each tick runs once even without setDistributedLock().
+///
+/// @warning Experimental: this API may change in any release.
 #ifndef TENURE_THEMIS_HPP
 #define TENURE_THEMIS_HPP
 

@@ -17,6 +17,8 @@ class Admin(NonCopyable):
     """Administrative operations of a node: membership, ACL, switchover and SQL statements.
 
     They work on any member, and on any client that has the required permission.
+
+    Experimental: except for :meth:`finish_upgrade`, this API may change in any release.
     """
 
     def __init__(self, node: BaseNode) -> None:

@@ -15,6 +15,8 @@ Changes are atomic, and a transaction is never more than one version behind::
             write(lease["collection", "orders"].payload)
 
 See ``docs/guides/catalog.md`` for a guide.
+
+Experimental: this API may change in any release.
 """
 
 from __future__ import annotations

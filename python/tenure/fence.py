@@ -55,6 +55,8 @@ class EpochFence(NonCopyable):
 
     Raises ``DataLostError`` if the file does not exist. The file is never created implicitly,
     because an empty file would admit writes from old epochs; use :meth:`create`.
+
+    Experimental: this API may change in any release.
     """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:

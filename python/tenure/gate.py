@@ -37,6 +37,8 @@ class SharedGate:
     ``slots`` is the maximum number of workers. Each worker needs its own *slot*, which counts its
     permits. Slots are numbered from 0, and all threads and tasks of a worker may use its slot. No
     method blocks. The shared memory is freed when the last process exits.
+
+    Experimental: this API may change in any release.
     """
 
     def __init__(self, slots: int) -> None:
@@ -219,6 +221,8 @@ class Gate(NonCopyable):
 
         Every candidate for ``key`` must use this method: a lease with a record rejects ``hold``.
         Raises ``UnsupportedError`` on a lock service other than etcd.
+
+        Experimental: this API may change in any release.
         """
         self._core.hold(key, ttl, metadata, requires_accept=True)
 
@@ -228,6 +232,8 @@ class Gate(NonCopyable):
         The grant is *pending* until it is accepted, declined or lost, and repeated calls return the
         same grant. The lease is renewed meanwhile. Before accepting, the application therefore has
         time to replay its log up to the position in the handover record.
+
+        Experimental: this API may change in any release.
         """
         fields = self._core.wait_for_grant(timeout)
         return None if fields is None else PendingGrant(*fields)
@@ -237,6 +243,8 @@ class Gate(NonCopyable):
 
         Raises ``NotHolderError`` if the grant was lost. After any other error the grant stays
         pending, and the record may have been stored.
+
+        Experimental: this API may change in any release.
         """
         self._core.accept(epoch, record)
 
@@ -244,17 +252,24 @@ class Gate(NonCopyable):
         """Releases the pending grant ``epoch`` without changing the handover record.
 
         The gate campaigns again after a third of the TTL.
+
+        Experimental: this API may change in any release.
         """
         self._core.decline(epoch)
 
     def record(self) -> bytes:
-        """Returns the lease's handover record, which is empty if no holder has stored one."""
+        """Returns the lease's handover record, which is empty if no holder has stored one.
+
+        Experimental: this API may change in any release.
+        """
         return self._core.record()
 
     def record_of(self, key: Key) -> bytes:
         """Like :meth:`record`, for the lease ``key``, and without a campaign.
 
         A replica can thus check whether it has the data to be promoted.
+
+        Experimental: this API may change in any release.
         """
         return self._core.record_of(key)
 
@@ -267,6 +282,8 @@ class Gate(NonCopyable):
         An empty ``record`` deletes the stored record. If an update times out and the record is then
         deleted, the delayed update can still restore the record between :meth:`close` and the
         release of the lease.
+
+        Experimental: this API may change in any release.
         """
         self._core.set_record(epoch, record)
 
@@ -278,6 +295,8 @@ class Gate(NonCopyable):
 
         ``record`` is the result of :meth:`record` on which the decision was based. The call does
         nothing if the record has changed, because a newer primary may then hold the lease.
+
+        Experimental: this API may change in any release.
         """
         self._core.preempt(record)
 
@@ -287,6 +306,8 @@ class Gate(NonCopyable):
         :meth:`drain`, :meth:`grace` and :meth:`status` include the workers' permits. Ownership ends
         when :meth:`close` is called or the process exits. Raises ``BusyError`` if ``shared`` has
         another owner.
+
+        Experimental: this API may change in any release.
         """
         self._core.share(shared._core)
 

@@ -151,7 +151,10 @@ GroupCallback = Callable[[list[GroupChange]], object]
 
 
 class Groups(NonCopyable):
-    """The cluster's replica groups, from ``node.groups``."""
+    """The cluster's replica groups, from ``node.groups``.
+
+    Experimental: except for :meth:`watch`, this API may change in any release.
+    """
 
     def __init__(self, node: BaseNode) -> None:
         # Keeps the node from being garbage-collected.
@@ -335,7 +338,10 @@ class Groups(NonCopyable):
 
 
 class Servers(NonCopyable):
-    """The servers that store replicas, from ``node.servers``."""
+    """The servers that store replicas, from ``node.servers``.
+
+    Experimental: this API may change in any release.
+    """
 
     def __init__(self, node: BaseNode) -> None:
         # Keeps the node from being garbage-collected.

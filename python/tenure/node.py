@@ -269,6 +269,8 @@ class Node(LocksAndElections, BaseNode):
 
         The result is this node's local view and only a hint; see ``docs/operations/membership.md``.
         Raises ``MisuseError`` unless the node was opened with ``gossip_listen``.
+
+        Experimental: this API may change in any release.
         """
         rows = json.loads(self._open.peers())
         return [Peer(since=row.pop("since_ms") / 1000, **row) for row in rows]
@@ -286,6 +288,8 @@ class Node(LocksAndElections, BaseNode):
 
         With ``on_change``, calls it for each change, as :meth:`on_event` does, and returns a
         function that unsubscribes. Raises the same exceptions as :meth:`peers`.
+
+        Experimental: this API may change in any release.
         """
         core = self._open.watch_peers()
         if on_change is None:
@@ -380,6 +384,8 @@ class Node(LocksAndElections, BaseNode):
 
         Raises ``ExpiredError`` if the old session no longer exists, and ``LimitError`` if it holds
         more than 4096 locks.
+
+        Experimental: this API may change in any release.
         """
         session = Session(self, self._open.take_over(name, secret, ttl, keep))
         if keep:
@@ -468,6 +474,8 @@ class Node(LocksAndElections, BaseNode):
 
         Raises ``MisuseError`` if the node already has a replica host or a shard host, and
         ``UnsupportedError`` if it uses a lock service.
+
+        Experimental: this API may change in any release.
         """
         return tenure.shards.open_shards(self, host, **options)
 
@@ -497,6 +505,8 @@ class Node(LocksAndElections, BaseNode):
         Raises ``DataForeignError`` if ``position`` belongs to another catalog, ``UnsupportedError``
         if the catalog contains objects of unsupported kinds, and ``MisuseError`` if the node
         already has a catalog.
+
+        Experimental: this API may change in any release.
         """
         return tenure.catalog.open_catalog(self, position, kinds, apply, check)
 
@@ -516,6 +526,8 @@ class Node(LocksAndElections, BaseNode):
         ``node.ops("/health/ready")``. ``headers`` are the request headers. The application is
         responsible for access control, with one exception: a request to drain the gates always
         requires the token from ``ops_token_file``. That request is also the only one that blocks.
+
+        Experimental: this API may change in any release.
         """
         lines = "\n".join(f"{name}: {value}" for name, value in (headers or {}).items())
         status, response_headers, body = self._open.ops(method, target, lines)

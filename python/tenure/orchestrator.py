@@ -171,18 +171,26 @@ class Task(NonCopyable):
 
     @property
     def checkpoint(self) -> bytes:
-        """Checkpoint saved by this or an earlier attempt of the task. Empty if there is none."""
+        """Checkpoint saved by this or an earlier attempt of the task. Empty if there is none.
+
+        Experimental: this API may change in any release.
+        """
         return self._core.checkpoint
 
     def save_checkpoint(self, data: bytes) -> None:
         """Saves a checkpoint of up to 64 KiB for the next attempt.
 
         Raises ``FencedError`` if this attempt has been superseded.
+
+        Experimental: this API may change in any release.
         """
         self._core.save_checkpoint(data)
 
     def progress(self, done: float) -> None:
-        """Reports the progress of the run, 0 to 1."""
+        """Reports the progress of the run, 0 to 1.
+
+        Experimental: this API may change in any release.
+        """
         self._core.progress(done)
 
     @property
@@ -216,6 +224,8 @@ class Task(NonCopyable):
         """Sleeps as required by the schedule's throttle, after processing ``byte_count`` bytes.
 
         Returns ``False`` if the handler must stop.
+
+        Experimental: this API may change in any release.
         """
         return self._core.pace(byte_count)
 
@@ -417,6 +427,8 @@ class Orchestrator(NonCopyable):
         this node. It returns ``None`` to let the run start, or the reason for postponing it. After
         a postponement, the precondition is called again in 5 s, and ``run()`` and ``runs()`` report
         the ``reason``. Raising an exception or taking longer than 5 s also postpones the run.
+
+        Experimental: this API may change in any release.
         """
         _check_callback(precondition, "schedule_id", "target")
         callback = _Callback(functools.partial(_check_precondition, precondition), "tenure-check")
@@ -434,6 +446,8 @@ class Orchestrator(NonCopyable):
         If the callback raises or takes longer than 5 s, the last known targets are used, and
         ``status()["targets"]`` and ``health()`` report the failure. There are no targets until the
         callback first succeeds.
+
+        Experimental: this API may change in any release.
         """
         callback = None
         if topology is not None:
@@ -473,15 +487,23 @@ class Orchestrator(NonCopyable):
         """Stores a schedule given in ThemisDB's JSON format, and returns its revision.
 
         ThemisDB's field names and validation rules apply.
+
+        Experimental: this API may change in any release.
         """
         return self._core.put_themis(json.dumps(dict(entry)), expected)
 
     def get_themis(self, schedule_id: str) -> dict[str, Any]:
-        """Returns a schedule in ThemisDB's JSON format."""
+        """Returns a schedule in ThemisDB's JSON format.
+
+        Experimental: this API may change in any release.
+        """
         return cast("dict[str, Any]", self._query("themis", schedule_id, 0))
 
     def patch_themis(self, schedule_id: str, **fields: Any) -> int:
-        """Updates fields of a schedule by their ThemisDB names, and returns the new revision."""
+        """Updates fields of a schedule by their ThemisDB names, and returns the new revision.
+
+        Experimental: this API may change in any release.
+        """
         return self._core.patch_themis(schedule_id, json.dumps(fields))
 
     def get(self, schedule_id: str) -> dict[str, Any] | None:
@@ -533,7 +555,10 @@ class Orchestrator(NonCopyable):
     def backfill(
         self, schedule_id: str, start: datetime, end: datetime, target: str = ""
     ) -> list[int]:
-        """Requests a run for each tick from ``start`` to ``end`` inclusive. Returns the run IDs."""
+        """Requests a run for each tick from ``start`` to ``end`` inclusive. Returns the run IDs.
+
+        Experimental: this API may change in any release.
+        """
         return self._core.backfill(
             schedule_id, target, to_unix_ms("start", start), to_unix_ms("end", end)
         )
@@ -625,6 +650,8 @@ class Orchestrator(NonCopyable):
 
         A *budget* limits concurrency across schedules: each active run takes the number of units
         that its schedule lists in ``budgets``.
+
+        Experimental: this API may change in any release.
         """
         self._core.set_budget(name, limit)
 
@@ -636,7 +663,10 @@ class Orchestrator(NonCopyable):
         return cast("dict[str, Any]", self._query("health", "", 0))
 
     def themis_job(self, run: int) -> dict[str, Any] | None:
-        """Returns a run in ThemisDB's job format, or ``None`` if it is unknown."""
+        """Returns a run in ThemisDB's job format, or ``None`` if it is unknown.
+
+        Experimental: this API may change in any release.
+        """
         return cast("dict[str, Any] | None", self._query("themis_job", "", run))
 
     def status(self) -> OrchestratorStatus:

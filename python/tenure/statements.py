@@ -1,6 +1,8 @@
 """Administrative SQL statements, such as ``SHOW LOCKS`` and ``DRAIN NODE db-1``.
 
 ``docs/reference/statements.md`` lists the statements and the tables that ``SHOW`` reads.
+
+Experimental: this API may change in any release.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Compares the ABI that the C headers declare with tests/abi/baseline.xml. Additions are allowed.
+# Compares the ABI of the stable C headers with tests/abi/baseline.xml. Additions are allowed.
 # With --record, replaces the baseline instead.
 # Usage: abi.sh INCLUDE_DIRECTORY [--record]
 #
@@ -12,7 +12,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cd "$work"
 
-printf '#include "%s"\n' "$include"/tenure/*.h >headers.c
+echo '#include <tenure.h>' >headers.c
 # -aux-info lists every prototype, one per line.
 gcc -I"$include" -fsyntax-only -aux-info prototypes headers.c
 {

@@ -84,32 +84,33 @@ pub const SETTINGS: &[Setting] = &[
         name: "breaker_cooldown_ms",
         value_type: SettingType::Number(10, 60_000),
         default: "1000",
-        description: "How long an open circuit breaker blocks requests to a member before it \
-                      allows one trial request, with 25% jitter. Each failed trial doubles the \
-                      cooldown, up to ten times this value.",
+        description: "Experimental. How long an open circuit breaker blocks requests to a member \
+                      before it allows one trial request, with 25% jitter. Each failed trial \
+                      doubles the cooldown, up to ten times this value.",
     },
     Setting {
         name: "breaker_failures",
         value_type: SettingType::Number(1, 100),
         default: "5",
-        description: "A member's circuit breaker opens after this many consecutive requests or \
-                      connection attempts get no response. The member then receives no requests \
-                      until it responds again. Raft elections and replication bypass the breaker. \
-                      The status lists the members with an open breaker in `net.unreachable`.",
+        description: "Experimental. A member's circuit breaker opens after this many consecutive \
+                      requests or connection attempts get no response. The member then receives \
+                      no requests until it responds again. Raft elections and replication bypass \
+                      the breaker. The status lists the members with an open breaker in \
+                      `net.unreachable`.",
     },
     Setting {
         name: "breaker_probe_interval_ms",
         value_type: SettingType::Number(10, 60_000),
         default: "1000",
-        description: "Interval between pings to members whose circuit breaker is open, so that \
-                      requests resume soon after they recover.",
+        description: "Experimental. Interval between pings to members whose circuit breaker is \
+                      open, so that requests resume soon after they recover.",
     },
     Setting {
         name: "breaker_probe_peers",
         value_type: SettingType::Number(1, 1_024),
         default: "16",
-        description: "Maximum number of members pinged per `breaker_probe_interval_ms`, in \
-                      round-robin order.",
+        description: "Experimental. Maximum number of members pinged per \
+                      `breaker_probe_interval_ms`, in round-robin order.",
     },
     Setting {
         name: "cluster_id",
@@ -144,8 +145,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "delivery",
         value_type: SettingType::Choice(&["thread", "fd"]),
         default: "thread",
-        description: "Where completion and event callbacks run: on the library's thread \
-                      (`thread`), or inside the host's dispatch call once the event file \
+        description: "Experimental. Where completion and event callbacks run: on the library's \
+                      thread (`thread`), or inside the host's dispatch call once the event file \
                       descriptor is readable (`fd`). With `fd`, verdict callbacks too run only \
                       inside the host's own calls.",
     },
@@ -431,27 +432,31 @@ pub const SETTINGS: &[Setting] = &[
         name: "max_locks",
         value_type: SettingType::Number(1, 1 << 32),
         default: "16777216",
-        description: "Maximum number of lock keys in use at one time.",
+        description: "Maximum number of lock keys in use at one time. In an existing cluster, only \
+                      `tenure member raise-limit` changes it.",
     },
     Setting {
         name: "max_sessions",
         value_type: SettingType::Number(1, 1 << 24),
         default: "65536",
-        description: "Maximum number of concurrent sessions.",
+        description: "Maximum number of concurrent sessions. In an existing cluster, only \
+                      `tenure member raise-limit` changes it.",
     },
     Setting {
         name: "max_waiters_per_key",
         value_type: SettingType::Number(1, 1 << 20),
         default: "1024",
-        description: "Maximum length of one lock's wait queue.",
+        description: "Maximum length of one lock's wait queue. In an existing cluster, only \
+                      `tenure member raise-limit` changes it.",
     },
     Setting {
         name: "memory_stripes",
         value_type: SettingType::Number(0, 65_536),
         default: "0",
-        description: "Number of stripes (independently locked partitions) in an in-memory node's \
-                      lock table, rounded up to a power of two. More stripes reduce contention \
-                      between threads but use more CPU cache. 0 means 512 per CPU.",
+        description: "Experimental. Number of stripes (independently locked partitions) in an \
+                      in-memory node's lock table, rounded up to a power of two. More stripes \
+                      reduce contention between threads but use more CPU cache. 0 means 512 per \
+                      CPU.",
     },
     Setting {
         name: "net_bytes",
@@ -567,14 +572,14 @@ pub const SETTINGS: &[Setting] = &[
         name: "take_over",
         value_type: SettingType::Choice(&["off", "release", "keep"]),
         default: "off",
-        description: "What a durable node does with the session left by its crashed predecessor, \
-                      provided that the predecessor also ran with this setting. `off`: the \
-                      session expires normally. `release`: its locks are lost immediately, and \
-                      become available after their lock delays. `keep`: the locks are reserved \
-                      for this process, which gets a new fencing token when it acquires each one. \
-                      The reservation ends after one minute. \
-                      After a reboot, or in a copy of the directory, the old process cannot be \
-                      proven dead, so its gate leases stay unavailable for one TTL.",
+        description: "Experimental. What a durable node does with the session left by its crashed \
+                      predecessor, provided that the predecessor also ran with this setting. \
+                      `off`: the session expires normally. `release`: its locks are lost \
+                      immediately, and become available after their lock delays. `keep`: the \
+                      locks are reserved for this process, which gets a new fencing token when it \
+                      acquires each one. The reservation ends after one minute. After a reboot, \
+                      or in a copy of the directory, the old process cannot be proven dead, so \
+                      its gate leases stay unavailable for one TTL.",
     },
     Setting {
         name: "tls_ca",

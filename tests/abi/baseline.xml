@@ -7,41 +7,19 @@
     <elf-symbol name='abi_tenure_borrow_precommit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_borrow_storage_failed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_borrow_written' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_catalog_change_add' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_catalog_change_begin' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_catalog_change_commit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_catalog_change_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_catalog_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_catalog_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_catalog_lease_child' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_catalog_lease_finish' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_catalog_lease_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_catalog_lease_get' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_catalog_lease_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_catalog_lease_replaced' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_catalog_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_connect_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_election_campaign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_election_leader' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_election_proclaim' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_election_resign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_epoch_admit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_epoch_fence_create' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_epoch_fence_enter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_epoch_fence_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_epoch_fence_highest' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_epoch_fence_open_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_epoch_pass_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_epoch_read' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_accept' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_borrow_bound' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_campaign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_cancel_drain' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_check' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_check_epoch' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_decline' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_drain' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_enter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_enter_class' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -53,19 +31,14 @@
     <elf-symbol name='abi_tenure_gate_observe' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_ping_watchdog' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_preempt' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_properties' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_record' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_ref_of' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_reset' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_resign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_set_mode' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_set_record' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_share' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_standalone' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_status_of' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_wait' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_gate_wait_for_grant' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_granter_acknowledge' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_granter_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_granter_heartbeat' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -73,60 +46,29 @@
     <elf-symbol name='abi_tenure_granter_promote' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_granter_resign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_granter_term' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_groups_accept_loss' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_groups_add' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_groups_alter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_groups_confirm' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_groups_create' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_groups_drop' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_groups_failover' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_groups_history' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_groups_list' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_groups_pause' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_groups_remove' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_groups_resume' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_groups_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_groups_switchover' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_groups_wait' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_watch' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_log_set' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_log_warn' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_acl' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_client_usage' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_dispatch' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_event_fd' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_node_drain' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_finish_upgrade' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_gate_leases' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_gossip_key' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_id' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_issued_leases' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_job_ticks' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_join_token_create' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_locks' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_members' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_once' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_open_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_open_with_service_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_ops' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_peers' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_ping_watchdog' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_remove_member' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_session' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_set_acl' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_setting' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_subscribe' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_take_over' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_transfer_leader' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_unsubscribe' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_unwatch' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_wait_ready' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_watch' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_node_watch_peers' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_orchestrator_add_precondition' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_orchestrator_backfill' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_cancel' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -145,9 +87,7 @@
     <elf-symbol name='abi_tenure_orchestrator_runs' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_schedule' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_schedules' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_orchestrator_set_budget' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_set_distributed_lock' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_orchestrator_set_topology' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_task' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_permit_bind' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -179,14 +119,6 @@
     <elf-symbol name='abi_tenure_replica_start' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_wait_registered' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_route_check' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_route_enter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_route_extend' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_servers_decommission' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_servers_evacuate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_servers_list' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_servers_restore' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_servers_wait' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_acquire' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_acquire_all' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_acquire_async' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -198,7 +130,6 @@
     <elf-symbol name='abi_tenure_session_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_holder' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_holder_local' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_session_inherited' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_loss_reason' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_release' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -209,102 +140,29 @@
     <elf-symbol name='abi_tenure_session_renew' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_require_ttl' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_revoke' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_session_secret' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_try_acquire' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_abort' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_assign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_balance' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_begin_read' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_closed_time' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_confirmed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_define' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_enter_all' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_enter_copy' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_explain' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_explain_migration' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_gate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_locate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_may_read' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_migrate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_migrations' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_peers' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_plan' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_ranges' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_read_index_receive' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_read_index_request' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_read_index_respond' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_redirect' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_report_healthy' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_report_link' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_report_unhealthy' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_resign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_role_of' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_routes' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_routing' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_routing_version' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_set_persistence' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_start' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_wait' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_wait_routing' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shared_gate_check' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shared_gate_enter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shared_gate_init' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shared_gate_reap' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shared_gate_size' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_statements_execute' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_statements_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_statements_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_status_is' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_status_name' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_status_text' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_task_check' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_task_checkpoint' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_task_finish' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_task_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_task_get_info' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_task_pace' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_task_progress' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_task_save_checkpoint' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_task_stop_reason' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_themis_create' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_themis_job' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_themis_jobs' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_themis_patch' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_themis_put' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_themis_replace' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_themis_schedule' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_themis_schedules' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_version_number' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_version_string' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_borrow' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_budget' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_bytes' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_catalog' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_catalog_batch' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_catalog_change' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_catalog_committed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_catalog_effect' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_catalog_lease' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_catalog_object' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_catalog_opts' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_catalog_step' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_contenders' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_copy_progress' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_epoch_fence' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_epoch_pass' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_epoch_record' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_error' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_event' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_gate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_gate_opts' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_gate_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_grant' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_granter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_group_change' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_group_spec' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_heartbeat' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_heartbeat_reply' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_holder' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -316,34 +174,20 @@
     <elf-symbol name='abi_type_tenure_lock_opts' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_lock_service' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_log_position' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_member' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_node' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_node_load' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_node_opts' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_orchestrator' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_orchestrator_opts' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_pair' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_peer' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_peer_change' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_permit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_position' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_read' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_replica' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_replica_host' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_replica_opts' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_replica_peer' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_route_group' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_route_range' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_routing' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_run_opts' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_schedule' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_session' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_shard_copy' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_shard_host' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_shard_range' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_shards' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_shards_opts' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_statements' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_task' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_task_dependency' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_task_info' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -361,8 +205,6 @@
     <array-type-def dimensions='1' type-id='a84c031d' size-in-bits='576' id='8a77ef7e'>
       <subrange length='72' type-id='f0981eeb' id='62e54ff6'/>
     </array-type-def>
-    <type-decl name='double' size-in-bits='64' id='a0eb0f08'/>
-    <type-decl name='float' size-in-bits='32' id='a6c45d85'/>
     <type-decl name='int' size-in-bits='32' id='95e97e5e'/>
     <type-decl name='long int' size-in-bits='64' id='95e97e5f'/>
     <class-decl name='tenure_borrow' size-in-bits='512' is-struct='yes' visibility='default' id='116f1312'>
@@ -389,171 +231,6 @@
         <var-decl name='len' type-id='b59d7dce' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_catalog' size-in-bits='64' is-struct='yes' visibility='default' id='bdfde822'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='id' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_catalog_batch' size-in-bits='320' is-struct='yes' visibility='default' id='c1846219'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='is_reset' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='position' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='effects' type-id='c0676f59' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='effect_count' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_catalog_change' size-in-bits='64' is-struct='yes' visibility='default' id='f4185f63'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='id' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_catalog_committed' size-in-bits='384' is-struct='yes' visibility='default' id='7d61041f'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='converged' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='position' type-id='014804d6' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='pending_hosts' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_catalog_effect' size-in-bits='896' is-struct='yes' visibility='default' id='92616d62'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='action' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='reserved0' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='id' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='parent' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='version' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='kind' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='384'>
-        <var-decl name='name' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='512'>
-        <var-decl name='former_name' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='640'>
-        <var-decl name='payload' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='768'>
-        <var-decl name='reserved' type-id='c1c22e6c' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_catalog_lease' size-in-bits='64' is-struct='yes' visibility='default' id='a678535b'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='id' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_catalog_object' size-in-bits='640' is-struct='yes' visibility='default' id='b4357524'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='reserved0' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='id' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='parent' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='version' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='kind' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='384'>
-        <var-decl name='name' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='512'>
-        <var-decl name='payload' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_catalog_opts' size-in-bits='832' is-struct='yes' visibility='default' id='acf48dd5'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='reserved0' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='position' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='kinds' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='320'>
-        <var-decl name='user' type-id='eaa32e2f' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='384'>
-        <var-decl name='apply_batch' type-id='15a5a129' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='448'>
-        <var-decl name='check_batch' type-id='4548461d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='512'>
-        <var-decl name='free' type-id='b7f9d8e6' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='576'>
-        <var-decl name='reserved' type-id='85c64d26' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_catalog_step' size-in-bits='1088' is-struct='yes' visibility='default' id='ee6770f5'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='action' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='flags' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='kind' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='name' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='320'>
-        <var-decl name='parent_kind' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='448'>
-        <var-decl name='parent' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='576'>
-        <var-decl name='payload' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='704'>
-        <var-decl name='new_name' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='832'>
-        <var-decl name='expected' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='896'>
-        <var-decl name='reserved' type-id='c5bff621' visibility='default'/>
-      </data-member>
-    </class-decl>
     <class-decl name='tenure_contenders' size-in-bits='320' is-struct='yes' visibility='default' id='e30730d4'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='holders' type-id='7393698f' visibility='default'/>
@@ -569,33 +246,6 @@
       </data-member>
       <data-member access='public' layout-offset-in-bits='256'>
         <var-decl name='delay_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_copy_progress' size-in-bits='256' is-struct='yes' visibility='default' id='45ee7a5c'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='reachable' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='copied' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='total' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='offset' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_epoch_fence' size-in-bits='64' is-struct='yes' visibility='default' id='c28d352a'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='id' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_epoch_pass' size-in-bits='64' is-struct='yes' visibility='default' id='03d385d4'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='id' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_epoch_record' size-in-bits='192' is-struct='yes' visibility='default' id='9b60dfe0'>
@@ -748,14 +398,6 @@
         <var-decl name='json' type-id='f5c976c3' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_grant' size-in-bits='192' is-struct='yes' visibility='default' id='fc1cc0c7'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='key' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='token' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
     <class-decl name='tenure_granter' size-in-bits='64' is-struct='yes' visibility='default' id='16dce39c'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='id' type-id='9c313c2d' visibility='default'/>
@@ -778,32 +420,6 @@
         <var-decl name='is_dropped' type-id='c894953d' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_group_spec' size-in-bits='576' is-struct='yes' visibility='default' id='ed9854ac'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='flags' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='name' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='replicas' type-id='118aea5b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='replica_count' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='320'>
-        <var-decl name='primary' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='448'>
-        <var-decl name='settings' type-id='9241b8a2' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='512'>
-        <var-decl name='setting_count' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-    </class-decl>
     <class-decl name='tenure_heartbeat' size-in-bits='512' is-struct='yes' visibility='default' id='ff5c85b5'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
@@ -824,12 +440,12 @@
         <var-decl name='reserved' type-id='85c64d26' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_heartbeat_reply' size-in-bits='320' is-struct='yes' visibility='default' id='3c832e82'>
+    <class-decl name='tenure_heartbeat_reply' size-in-bits='256' is-struct='yes' visibility='default' id='3c832e82'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='accepted' type-id='3ff5601b' visibility='default'/>
+        <var-decl name='reserved' type-id='8f92235e' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='64'>
         <var-decl name='epoch' type-id='9c313c2d' visibility='default'/>
@@ -839,12 +455,6 @@
       </data-member>
       <data-member access='public' layout-offset-in-bits='192'>
         <var-decl name='next_nonce' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='rejection' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='288'>
-        <var-decl name='reserved' type-id='8f92235e' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_holder' size-in-bits='640' is-struct='yes' visibility='default' id='1803de71'>
@@ -1033,46 +643,9 @@
         <var-decl name='offset' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_member' size-in-bits='384' is-struct='yes' visibility='default' id='26f3943d'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='name' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='address' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='log_end' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='320'>
-        <var-decl name='voter' type-id='c894953d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='328'>
-        <var-decl name='leader' type-id='c894953d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='352'>
-        <var-decl name='health' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-    </class-decl>
     <class-decl name='tenure_node' size-in-bits='64' is-struct='yes' visibility='default' id='de83407f'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='id' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_node_load' size-in-bits='256' is-struct='yes' visibility='default' id='ca98879c'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='reserved0' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='cpu' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='p95_us' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='bytes' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_node_opts' size-in-bits='320' is-struct='yes' visibility='default' id='dd76d89e'>
@@ -1134,43 +707,6 @@
         <var-decl name='value' type-id='0b2315ea' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_peer' size-in-bits='448' is-struct='yes' visibility='default' id='01d891ff'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='node' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='address' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='incarnation' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='320'>
-        <var-decl name='since_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='384'>
-        <var-decl name='state' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='416'>
-        <var-decl name='breaker_open' type-id='c894953d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_peer_change' size-in-bits='320' is-struct='yes' visibility='default' id='77c58878'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='old' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='current' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='incarnation' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='node' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-    </class-decl>
     <class-decl name='tenure_permit' size-in-bits='1024' is-struct='yes' visibility='default' id='fd8e6bec'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='epoch' type-id='9c313c2d' visibility='default'/>
@@ -1191,14 +727,6 @@
       </data-member>
       <data-member access='public' layout-offset-in-bits='128'>
         <var-decl name='offset' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_read' size-in-bits='128' is-struct='yes' visibility='default' id='cf46df83'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='started_us' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='bound_us' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_replica' size-in-bits='64' is-struct='yes' visibility='default' id='b91f6d4d'>
@@ -1267,51 +795,6 @@
       </data-member>
       <data-member access='public' layout-offset-in-bits='264'>
         <var-decl name='is_reachable' type-id='c894953d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_route_group' size-in-bits='384' is-struct='yes' visibility='default' id='4d4b27b8'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='name' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='epoch' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='primary' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='replicas' type-id='a60687f9' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='320'>
-        <var-decl name='replica_count' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_route_range' size-in-bits='128' is-struct='yes' visibility='default' id='667e406e'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='first' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='last' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='group' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_routing' size-in-bits='320' is-struct='yes' visibility='default' id='e1245e77'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='version' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='ranges' type-id='a7378126' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='range_count' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='groups' type-id='ad9edafc' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='group_count' type-id='b59d7dce' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_run_opts' size-in-bits='512' is-struct='yes' visibility='default' id='3c12364b'>
@@ -1482,183 +965,6 @@
         <var-decl name='id' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_shard_copy' size-in-bits='896' is-struct='yes' visibility='default' id='b8ece0cf'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='reserved0' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='id' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='ranges' type-id='88f6dfd0' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='range_count' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='from' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='384'>
-        <var-decl name='epoch' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='448'>
-        <var-decl name='to' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='576'>
-        <var-decl name='target' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='704'>
-        <var-decl name='address' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='832'>
-        <var-decl name='target_epoch' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_shard_host' size-in-bits='1088' is-struct='yes' visibility='default' id='a2e06acc'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='modes' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='user' type-id='eaa32e2f' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='position' type-id='984f3160' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='follow' type-id='534102f2' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='promote' type-id='724c5739' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='320'>
-        <var-decl name='copy_begin' type-id='eedf4130' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='384'>
-        <var-decl name='copy_poll' type-id='f641b569' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='448'>
-        <var-decl name='copy_finish' type-id='57e8918a' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='512'>
-        <var-decl name='copy_end' type-id='2f96c15d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='576'>
-        <var-decl name='drop_shards' type-id='f93aec79' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='640'>
-        <var-decl name='drop_group' type-id='b44d4e28' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='704'>
-        <var-decl name='load' type-id='d0782e6a' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='768'>
-        <var-decl name='free' type-id='b7f9d8e6' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='832'>
-        <var-decl name='reserved' type-id='85c64d26' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_shard_range' size-in-bits='64' is-struct='yes' visibility='default' id='e534300f'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='first' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='last' type-id='8f92235e' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_shards' size-in-bits='64' is-struct='yes' visibility='default' id='ab04536e'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='id' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_shards_opts' size-in-bits='1216' is-struct='yes' visibility='default' id='5fca2331'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='weight' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='address' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='labels' type-id='9241b8a2' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
-        <var-decl name='label_count' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='320'>
-        <var-decl name='pause_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='384'>
-        <var-decl name='pause_max_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='448'>
-        <var-decl name='abort_after_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='512'>
-        <var-decl name='unreachable_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='576'>
-        <var-decl name='callback_timeout_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='640'>
-        <var-decl name='balance_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='704'>
-        <var-decl name='balance_start' type-id='a0eb0f08' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='768'>
-        <var-decl name='balance_stop' type-id='a0eb0f08' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='832'>
-        <var-decl name='max_groups' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='864'>
-        <var-decl name='max_ranges' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='896'>
-        <var-decl name='copies' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='928'>
-        <var-decl name='balance_max_migrations' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='960'>
-        <var-decl name='balance_cooldown' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='992'>
-        <var-decl name='balance_cpu' type-id='a6c45d85' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1024'>
-        <var-decl name='balance_weight_bytes' type-id='a6c45d85' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1056'>
-        <var-decl name='balance_weight_requests' type-id='a6c45d85' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1088'>
-        <var-decl name='balance_weight_cpu' type-id='a6c45d85' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1120'>
-        <var-decl name='balance_weight_count' type-id='a6c45d85' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1152'>
-        <var-decl name='priority' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1184'>
-        <var-decl name='reserved0' type-id='8f92235e' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_statements' size-in-bits='64' is-struct='yes' visibility='default' id='46f9f495'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='id' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-    </class-decl>
     <class-decl name='tenure_task' size-in-bits='64' is-struct='yes' visibility='default' id='679c6ad6'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='id' type-id='9c313c2d' visibility='default'/>
@@ -1811,22 +1117,8 @@
     <typedef-decl name='tenure_borrow' type-id='116f1312' id='98dd2219'/>
     <typedef-decl name='tenure_budget' type-id='9ced7f72' id='8f2e5c79'/>
     <typedef-decl name='tenure_bytes' type-id='0b2315ea' id='f5c976c3'/>
-    <typedef-decl name='tenure_catalog' type-id='bdfde822' id='c148e027'/>
-    <typedef-decl name='tenure_catalog_apply_fn' type-id='580c6822' id='15a5a129'/>
-    <typedef-decl name='tenure_catalog_batch' type-id='c1846219' id='0af3f260'/>
-    <typedef-decl name='tenure_catalog_change' type-id='f4185f63' id='56631100'/>
-    <typedef-decl name='tenure_catalog_check_fn' type-id='bea5fb84' id='4548461d'/>
-    <typedef-decl name='tenure_catalog_committed' type-id='7d61041f' id='9e3f0502'/>
-    <typedef-decl name='tenure_catalog_effect' type-id='92616d62' id='a533e2f9'/>
-    <typedef-decl name='tenure_catalog_lease' type-id='a678535b' id='550c55b6'/>
-    <typedef-decl name='tenure_catalog_object' type-id='b4357524' id='a0af687f'/>
-    <typedef-decl name='tenure_catalog_opts' type-id='acf48dd5' id='4ca3c136'/>
-    <typedef-decl name='tenure_catalog_step' type-id='ee6770f5' id='a488c20a'/>
     <typedef-decl name='tenure_contenders' type-id='e30730d4' id='06a87577'/>
-    <typedef-decl name='tenure_copy_progress' type-id='45ee7a5c' id='f321f9f1'/>
     <typedef-decl name='tenure_done_fn' type-id='39bb2dac' id='4e539785'/>
-    <typedef-decl name='tenure_epoch_fence' type-id='c28d352a' id='4551cd4f'/>
-    <typedef-decl name='tenure_epoch_pass' type-id='03d385d4' id='c533b627'/>
     <typedef-decl name='tenure_epoch_record' type-id='9b60dfe0' id='bd73f5b3'/>
     <typedef-decl name='tenure_error' type-id='0552fd8f' id='6771e65e'/>
     <typedef-decl name='tenure_event' type-id='cb1463fd' id='4f93d4a0'/>
@@ -1836,10 +1128,8 @@
     <typedef-decl name='tenure_gate_opts' type-id='f948308b' id='5521240e'/>
     <typedef-decl name='tenure_gate_ref' type-id='fd2032e2' id='ff78894d'/>
     <typedef-decl name='tenure_gate_status' type-id='bebc714f' id='49e2c072'/>
-    <typedef-decl name='tenure_grant' type-id='fc1cc0c7' id='ee715f1e'/>
     <typedef-decl name='tenure_granter' type-id='16dce39c' id='06f71629'/>
     <typedef-decl name='tenure_group_change' type-id='47e1debf' id='81a9b51c'/>
-    <typedef-decl name='tenure_group_spec' type-id='ed9854ac' id='13309bbf'/>
     <typedef-decl name='tenure_groups_fn' type-id='76034d00' id='12cf2a15'/>
     <typedef-decl name='tenure_heartbeat' type-id='ff5c85b5' id='e4aed968'/>
     <typedef-decl name='tenure_heartbeat_reply' type-id='3c832e82' id='aec891b7'/>
@@ -1853,41 +1143,22 @@
     <typedef-decl name='tenure_lock_service' type-id='80e78364' id='c9284de3'/>
     <typedef-decl name='tenure_log_fn' type-id='307a1e39' id='e810361f'/>
     <typedef-decl name='tenure_log_position' type-id='c56f1ef3' id='a4298fcc'/>
-    <typedef-decl name='tenure_member' type-id='26f3943d' id='cdd692aa'/>
     <typedef-decl name='tenure_node' type-id='de83407f' id='62f8cf84'/>
-    <typedef-decl name='tenure_node_load' type-id='ca98879c' id='87f5a41d'/>
     <typedef-decl name='tenure_node_opts' type-id='dd76d89e' id='79d7b127'/>
     <typedef-decl name='tenure_orchestrator' type-id='c27b0f57' id='77b400d0'/>
     <typedef-decl name='tenure_orchestrator_opts' type-id='5167b0c6' id='31433f93'/>
     <typedef-decl name='tenure_pair' type-id='b44046af' id='4a39c50c'/>
-    <typedef-decl name='tenure_peer' type-id='01d891ff' id='fe7c7efc'/>
-    <typedef-decl name='tenure_peer_change' type-id='77c58878' id='b4865b39'/>
-    <typedef-decl name='tenure_peer_fn' type-id='be33b0ce' id='967331b9'/>
     <typedef-decl name='tenure_permit' type-id='fd8e6bec' id='c9310d6b'/>
     <typedef-decl name='tenure_position' type-id='3893021c' id='ee5321eb'/>
     <typedef-decl name='tenure_position_fn' type-id='8a1d9e51' id='984f3160'/>
-    <typedef-decl name='tenure_precondition_fn' type-id='d1a245a1' id='1de7e6d7'/>
     <typedef-decl name='tenure_promote_fn' type-id='e7da87a2' id='724c5739'/>
-    <typedef-decl name='tenure_read' type-id='cf46df83' id='a2b019ac'/>
     <typedef-decl name='tenure_replica' type-id='b91f6d4d' id='04c17c04'/>
     <typedef-decl name='tenure_replica_host' type-id='1f391760' id='218b70bb'/>
     <typedef-decl name='tenure_replica_opts' type-id='ac2597e4' id='e50a96a7'/>
     <typedef-decl name='tenure_replica_peer' type-id='772e9186' id='f15d8c85'/>
-    <typedef-decl name='tenure_route_group' type-id='4d4b27b8' id='2c7681a1'/>
-    <typedef-decl name='tenure_route_range' type-id='667e406e' id='d824527b'/>
-    <typedef-decl name='tenure_routes' type-id='3abef7f5' id='62d24cc2'/>
-    <typedef-decl name='tenure_routing' type-id='e1245e77' id='f8652c7e'/>
     <typedef-decl name='tenure_run_opts' type-id='3c12364b' id='f7409864'/>
     <typedef-decl name='tenure_schedule' type-id='30bb629e' id='48d56705'/>
     <typedef-decl name='tenure_session' type-id='c9d5e909' id='f3431fe4'/>
-    <typedef-decl name='tenure_shard_copy' type-id='b8ece0cf' id='50ad9f3c'/>
-    <typedef-decl name='tenure_shard_host' type-id='a2e06acc' id='c36f5767'/>
-    <typedef-decl name='tenure_shard_load_fn' type-id='3a0b4ecf' id='73121ece'/>
-    <typedef-decl name='tenure_shard_range' type-id='e534300f' id='84d0ba0a'/>
-    <typedef-decl name='tenure_shards' type-id='ab04536e' id='6c33beb9'/>
-    <typedef-decl name='tenure_shards_opts' type-id='5fca2331' id='1b35c640'/>
-    <typedef-decl name='tenure_statements' type-id='46f9f495' id='4da68362'/>
-    <typedef-decl name='tenure_target_fn' type-id='690d6d96' id='16b72eee'/>
     <typedef-decl name='tenure_task' type-id='679c6ad6' id='661d93dd'/>
     <typedef-decl name='tenure_task_dependency' type-id='90da851e' id='1cfbd853'/>
     <typedef-decl name='tenure_task_fn' type-id='4acb1cf6' id='65da6f6a'/>
@@ -1895,7 +1166,6 @@
     <typedef-decl name='tenure_task_spec' type-id='f9e38cfc' id='713584e1'/>
     <typedef-decl name='tenure_throttle_window' type-id='66e270c4' id='3ae5ebd9'/>
     <typedef-decl name='tenure_time_window' type-id='fd6488db' id='49d29106'/>
-    <typedef-decl name='tenure_topology_fn' type-id='4e43e9b1' id='90e6c21a'/>
     <typedef-decl name='tenure_upstream' type-id='e3773bb2' id='59e22285'/>
     <typedef-decl name='tenure_write_fn' type-id='1ed1e4cd' id='0ff4b12c'/>
     <typedef-decl name='uint16_t' type-id='253c2d2a' id='149c6638'/>
@@ -1904,12 +1174,6 @@
     <typedef-decl name='uint8_t' type-id='c51d6389' id='b96825af'/>
     <array-type-def dimensions='1' type-id='9c313c2d' size-in-bits='960' id='f3136236'>
       <subrange length='15' type-id='f0981eeb' id='8484ba73'/>
-    </array-type-def>
-    <array-type-def dimensions='1' type-id='9c313c2d' size-in-bits='128' id='c1c22e6c'>
-      <subrange length='2' type-id='f0981eeb' id='52efc4ef'/>
-    </array-type-def>
-    <array-type-def dimensions='1' type-id='9c313c2d' size-in-bits='192' id='c5bff621'>
-      <subrange length='3' type-id='f0981eeb' id='56f209d2'/>
     </array-type-def>
     <array-type-def dimensions='1' type-id='9c313c2d' size-in-bits='256' id='85c64d26'>
       <subrange length='4' type-id='f0981eeb' id='16fe7105'/>
@@ -1943,14 +1207,6 @@
     <pointer-type-def type-id='a93b16e9' size-in-bits='64' id='2b04d4f9'/>
     <qualified-type-def type-id='f5c976c3' const='yes' id='2bd01133'/>
     <pointer-type-def type-id='2bd01133' size-in-bits='64' id='118aea5b'/>
-    <qualified-type-def type-id='c1846219' const='yes' id='7dd85e10'/>
-    <pointer-type-def type-id='7dd85e10' size-in-bits='64' id='559c554e'/>
-    <qualified-type-def type-id='92616d62' const='yes' id='3f700ec9'/>
-    <pointer-type-def type-id='3f700ec9' size-in-bits='64' id='c0676f59'/>
-    <qualified-type-def type-id='acf48dd5' const='yes' id='563fbc86'/>
-    <pointer-type-def type-id='563fbc86' size-in-bits='64' id='725602c4'/>
-    <qualified-type-def type-id='ee6770f5' const='yes' id='311cb75a'/>
-    <pointer-type-def type-id='311cb75a' size-in-bits='64' id='c034c550'/>
     <qualified-type-def type-id='6771e65e' const='yes' id='71d7408e'/>
     <pointer-type-def type-id='71d7408e' size-in-bits='64' id='d9dac22c'/>
     <qualified-type-def type-id='cb1463fd' const='yes' id='f6cf3370'/>
@@ -1962,16 +1218,10 @@
     <pointer-type-def type-id='fe200978' size-in-bits='64' id='83cc4e2a'/>
     <pointer-type-def type-id='0ec34d97' size-in-bits='64' id='d6c148c3'/>
     <pointer-type-def type-id='dd732755' size-in-bits='64' id='1b472ced'/>
-    <qualified-type-def type-id='fc1cc0c7' const='yes' id='93d1b8ae'/>
-    <pointer-type-def type-id='93d1b8ae' size-in-bits='64' id='372577cc'/>
-    <pointer-type-def type-id='372577cc' size-in-bits='64' id='b5fbbf12'/>
-    <pointer-type-def type-id='b5fbbf12' size-in-bits='64' id='b34e0528'/>
     <qualified-type-def type-id='47e1debf' const='yes' id='58ca89cc'/>
     <pointer-type-def type-id='58ca89cc' size-in-bits='64' id='acd71512'/>
     <qualified-type-def type-id='acd71512' const='yes' id='a38ff39d'/>
     <pointer-type-def type-id='a38ff39d' size-in-bits='64' id='329ca915'/>
-    <qualified-type-def type-id='ed9854ac' const='yes' id='5fa014ef'/>
-    <pointer-type-def type-id='5fa014ef' size-in-bits='64' id='4e00b21f'/>
     <qualified-type-def type-id='ff5c85b5' const='yes' id='0b978f98'/>
     <pointer-type-def type-id='0b978f98' size-in-bits='64' id='f1973536'/>
     <qualified-type-def type-id='1803de71' const='yes' id='62765996'/>
@@ -1994,10 +1244,6 @@
     <qualified-type-def type-id='c9284de3' const='yes' id='39f66714'/>
     <pointer-type-def type-id='39f66713' size-in-bits='64' id='77e47ebb'/>
     <pointer-type-def type-id='39f66714' size-in-bits='64' id='77e47ebc'/>
-    <qualified-type-def type-id='26f3943d' const='yes' id='961895ba'/>
-    <pointer-type-def type-id='961895ba' size-in-bits='64' id='d8b371b0'/>
-    <pointer-type-def type-id='d8b371b0' size-in-bits='64' id='bc7bd56e'/>
-    <pointer-type-def type-id='bc7bd56e' size-in-bits='64' id='faf0ba0c'/>
     <qualified-type-def type-id='dd76d89e' const='yes' id='ce954677'/>
     <qualified-type-def type-id='79d7b127' const='yes' id='ce954678'/>
     <pointer-type-def type-id='ce954677' size-in-bits='64' id='91fdc467'/>
@@ -2006,12 +1252,6 @@
     <pointer-type-def type-id='f090e0e3' size-in-bits='64' id='7d11dc6b'/>
     <qualified-type-def type-id='4a39c50c' const='yes' id='0f8dd23c'/>
     <pointer-type-def type-id='0f8dd23c' size-in-bits='64' id='9241b8a2'/>
-    <qualified-type-def type-id='01d891ff' const='yes' id='c46fefec'/>
-    <pointer-type-def type-id='c46fefec' size-in-bits='64' id='023674b2'/>
-    <pointer-type-def type-id='023674b2' size-in-bits='64' id='13b98b48'/>
-    <pointer-type-def type-id='13b98b48' size-in-bits='64' id='6f166b46'/>
-    <qualified-type-def type-id='77c58878' const='yes' id='cf6ea029'/>
-    <pointer-type-def type-id='cf6ea029' size-in-bits='64' id='8e25e4b9'/>
     <qualified-type-def type-id='1f391760' const='yes' id='0290cb0b'/>
     <pointer-type-def type-id='0290cb0b' size-in-bits='64' id='2aefc4f3'/>
     <qualified-type-def type-id='ac2597e4' const='yes' id='0f4f6697'/>
@@ -2021,34 +1261,13 @@
     <pointer-type-def type-id='52411415' size-in-bits='64' id='bb72df2d'/>
     <pointer-type-def type-id='52411416' size-in-bits='64' id='bb72df2e'/>
     <qualified-type-def type-id='bb72df2d' const='yes' id='75323302'/>
-    <qualified-type-def type-id='bb72df2e' const='yes' id='75323303'/>
     <pointer-type-def type-id='75323302' size-in-bits='64' id='a60687f8'/>
-    <pointer-type-def type-id='75323303' size-in-bits='64' id='a60687f9'/>
     <pointer-type-def type-id='bb72df2e' size-in-bits='64' id='1cd51805'/>
     <pointer-type-def type-id='1cd51805' size-in-bits='64' id='927511fd'/>
-    <qualified-type-def type-id='4d4b27b8' const='yes' id='16878611'/>
-    <pointer-type-def type-id='16878611' size-in-bits='64' id='b2584ee1'/>
-    <qualified-type-def type-id='b2584ee1' const='yes' id='eee986be'/>
-    <pointer-type-def type-id='eee986be' size-in-bits='64' id='ad9edafc'/>
-    <qualified-type-def type-id='667e406e' const='yes' id='e96b4c2b'/>
-    <pointer-type-def type-id='e96b4c2b' size-in-bits='64' id='74e8a593'/>
-    <qualified-type-def type-id='74e8a593' const='yes' id='8e114a28'/>
-    <pointer-type-def type-id='8e114a28' size-in-bits='64' id='a7378126'/>
-    <qualified-type-def type-id='62d24cc2' const='yes' id='6c2da532'/>
-    <pointer-type-def type-id='6c2da532' size-in-bits='64' id='63dae4c8'/>
-    <pointer-type-def type-id='63dae4c8' size-in-bits='64' id='13964fc6'/>
     <qualified-type-def type-id='3c12364b' const='yes' id='aacbcc14'/>
     <pointer-type-def type-id='aacbcc14' size-in-bits='64' id='1cd2859a'/>
     <qualified-type-def type-id='30bb629e' const='yes' id='f21cd035'/>
     <pointer-type-def type-id='f21cd035' size-in-bits='64' id='425ba0cd'/>
-    <qualified-type-def type-id='b8ece0cf' const='yes' id='9aa7b40c'/>
-    <pointer-type-def type-id='9aa7b40c' size-in-bits='64' id='9c0097d2'/>
-    <qualified-type-def type-id='a2e06acc' const='yes' id='5f24f5f7'/>
-    <pointer-type-def type-id='5f24f5f7' size-in-bits='64' id='a42f0ae7'/>
-    <qualified-type-def type-id='e534300f' const='yes' id='f3acc2da'/>
-    <pointer-type-def type-id='f3acc2da' size-in-bits='64' id='88f6dfd0'/>
-    <qualified-type-def type-id='5fca2331' const='yes' id='1f3dec30'/>
-    <pointer-type-def type-id='1f3dec30' size-in-bits='64' id='487aacee'/>
     <qualified-type-def type-id='90da851e' const='yes' id='850f6483'/>
     <pointer-type-def type-id='850f6483' size-in-bits='64' id='203b760b'/>
     <qualified-type-def type-id='f9e38cfc' const='yes' id='c3f75ad1'/>
@@ -2061,7 +1280,6 @@
     <pointer-type-def type-id='9169f8d5' size-in-bits='64' id='e8d2f96d'/>
     <qualified-type-def type-id='9c313c2d' const='yes' id='c3b7ba7d'/>
     <pointer-type-def type-id='c3b7ba7d' size-in-bits='64' id='713a56f5'/>
-    <pointer-type-def type-id='95e97e5e' size-in-bits='64' id='7292109c'/>
     <pointer-type-def type-id='3ff5601b' size-in-bits='64' id='4aafb922'/>
     <pointer-type-def type-id='9da381c4' size-in-bits='64' id='cb785ebf'/>
     <pointer-type-def type-id='cb785ebf' size-in-bits='64' id='e37ce48f'/>
@@ -2069,29 +1287,9 @@
     <pointer-type-def type-id='98dd2219' size-in-bits='64' id='171fbad0'/>
     <pointer-type-def type-id='8f2e5c79' size-in-bits='64' id='f26b6ff0'/>
     <pointer-type-def type-id='f5c976c3' size-in-bits='64' id='de1bb7e8'/>
-    <pointer-type-def type-id='bdfde822' size-in-bits='64' id='deb9c590'/>
-    <pointer-type-def type-id='c148e027' size-in-bits='64' id='deb9c591'/>
-    <pointer-type-def type-id='0af3f260' size-in-bits='64' id='472bf5e1'/>
-    <pointer-type-def type-id='f4185f63' size-in-bits='64' id='8e6e2383'/>
-    <pointer-type-def type-id='56631100' size-in-bits='64' id='8e6e2384'/>
-    <pointer-type-def type-id='7d61041f' size-in-bits='64' id='a441c4b7'/>
-    <pointer-type-def type-id='9e3f0502' size-in-bits='64' id='a441c4b8'/>
-    <pointer-type-def type-id='a533e2f9' size-in-bits='64' id='e1f06930'/>
-    <pointer-type-def type-id='a678535b' size-in-bits='64' id='353217bb'/>
-    <pointer-type-def type-id='550c55b6' size-in-bits='64' id='353217bc'/>
-    <pointer-type-def type-id='b4357524' size-in-bits='64' id='9aad6142'/>
-    <pointer-type-def type-id='a0af687f' size-in-bits='64' id='9aad6143'/>
-    <pointer-type-def type-id='4ca3c136' size-in-bits='64' id='b2607595'/>
-    <pointer-type-def type-id='a488c20a' size-in-bits='64' id='cb29f425'/>
     <pointer-type-def type-id='e30730d4' size-in-bits='64' id='092e0412'/>
     <pointer-type-def type-id='06a87577' size-in-bits='64' id='092e0413'/>
     <pointer-type-def type-id='092e0412' size-in-bits='64' id='ab70a428'/>
-    <pointer-type-def type-id='45ee7a5c' size-in-bits='64' id='4ef0ca9a'/>
-    <pointer-type-def type-id='f321f9f1' size-in-bits='64' id='4ef0ca9b'/>
-    <pointer-type-def type-id='c28d352a' size-in-bits='64' id='d789f158'/>
-    <pointer-type-def type-id='4551cd4f' size-in-bits='64' id='d789f159'/>
-    <pointer-type-def type-id='03d385d4' size-in-bits='64' id='01b251f2'/>
-    <pointer-type-def type-id='c533b627' size-in-bits='64' id='01b251f3'/>
     <pointer-type-def type-id='9b60dfe0' size-in-bits='64' id='b3ab2826'/>
     <pointer-type-def type-id='bd73f5b3' size-in-bits='64' id='b3ab2827'/>
     <pointer-type-def type-id='6771e65e' size-in-bits='64' id='45eeb267'/>
@@ -2102,11 +1300,9 @@
     <pointer-type-def type-id='bebc714f' size-in-bits='64' id='129103c7'/>
     <pointer-type-def type-id='49e2c072' size-in-bits='64' id='129103c8'/>
     <pointer-type-def type-id='129103c7' size-in-bits='64' id='27492e17'/>
-    <pointer-type-def type-id='ee715f1e' size-in-bits='64' id='778629df'/>
     <pointer-type-def type-id='16dce39c' size-in-bits='64' id='54cd204a'/>
     <pointer-type-def type-id='06f71629' size-in-bits='64' id='54cd204b'/>
     <pointer-type-def type-id='81a9b51c' size-in-bits='64' id='002f2157'/>
-    <pointer-type-def type-id='13309bbf' size-in-bits='64' id='630f4f5a'/>
     <pointer-type-def type-id='e4aed968' size-in-bits='64' id='ff7be975'/>
     <pointer-type-def type-id='3c832e82' size-in-bits='64' id='c36dc4d0'/>
     <pointer-type-def type-id='aec891b7' size-in-bits='64' id='c36dc4d1'/>
@@ -2125,45 +1321,25 @@
     <pointer-type-def type-id='4541dfee' size-in-bits='64' id='ae8f911b'/>
     <pointer-type-def type-id='c9284de3' size-in-bits='64' id='fea87162'/>
     <pointer-type-def type-id='a4298fcc' size-in-bits='64' id='b69aa1c3'/>
-    <pointer-type-def type-id='cdd692aa' size-in-bits='64' id='3948b75d'/>
     <pointer-type-def type-id='de83407f' size-in-bits='64' id='a48c81f7'/>
     <pointer-type-def type-id='62f8cf84' size-in-bits='64' id='a48c81f8'/>
-    <pointer-type-def type-id='ca98879c' size-in-bits='64' id='416c6bca'/>
-    <pointer-type-def type-id='87f5a41d' size-in-bits='64' id='416c6bcb'/>
     <pointer-type-def type-id='79d7b127' size-in-bits='64' id='e29d0794'/>
     <pointer-type-def type-id='c27b0f57' size-in-bits='64' id='f380715f'/>
     <pointer-type-def type-id='77b400d0' size-in-bits='64' id='f3807160'/>
     <pointer-type-def type-id='31433f93' size-in-bits='64' id='4fe88b8c'/>
     <pointer-type-def type-id='4a39c50c' size-in-bits='64' id='044d7d97'/>
-    <pointer-type-def type-id='fe7c7efc' size-in-bits='64' id='288959d7'/>
-    <pointer-type-def type-id='b4865b39' size-in-bits='64' id='d551823e'/>
     <pointer-type-def type-id='c9310d6b' size-in-bits='64' id='ff86ffda'/>
     <pointer-type-def type-id='3893021c' size-in-bits='64' id='68538a3a'/>
     <pointer-type-def type-id='ee5321eb' size-in-bits='64' id='68538a3b'/>
-    <pointer-type-def type-id='cf46df83' size-in-bits='64' id='e790e093'/>
-    <pointer-type-def type-id='a2b019ac' size-in-bits='64' id='e790e094'/>
     <pointer-type-def type-id='b91f6d4d' size-in-bits='64' id='c5d1f99d'/>
     <pointer-type-def type-id='04c17c04' size-in-bits='64' id='c5d1f99e'/>
     <pointer-type-def type-id='218b70bb' size-in-bits='64' id='68e3f216'/>
     <pointer-type-def type-id='e50a96a7' size-in-bits='64' id='8f151012'/>
     <pointer-type-def type-id='f15d8c85' size-in-bits='64' id='7eed1ddc'/>
-    <pointer-type-def type-id='2c7681a1' size-in-bits='64' id='876492be'/>
-    <pointer-type-def type-id='d824527b' size-in-bits='64' id='eaac66d4'/>
-    <pointer-type-def type-id='e1245e77' size-in-bits='64' id='e1adde4f'/>
-    <pointer-type-def type-id='f8652c7e' size-in-bits='64' id='e1adde50'/>
-    <pointer-type-def type-id='e1adde4f' size-in-bits='64' id='a9b518ff'/>
     <pointer-type-def type-id='f7409864' size-in-bits='64' id='7178de4b'/>
     <pointer-type-def type-id='48d56705' size-in-bits='64' id='213bfa44'/>
     <pointer-type-def type-id='c9d5e909' size-in-bits='64' id='66d89641'/>
     <pointer-type-def type-id='f3431fe4' size-in-bits='64' id='66d89642'/>
-    <pointer-type-def type-id='50ad9f3c' size-in-bits='64' id='440225a7'/>
-    <pointer-type-def type-id='c36f5767' size-in-bits='64' id='131368fa'/>
-    <pointer-type-def type-id='84d0ba0a' size-in-bits='64' id='b3a9cb47'/>
-    <pointer-type-def type-id='ab04536e' size-in-bits='64' id='d5b7fee4'/>
-    <pointer-type-def type-id='6c33beb9' size-in-bits='64' id='d5b7fee5'/>
-    <pointer-type-def type-id='1b35c640' size-in-bits='64' id='6a018729'/>
-    <pointer-type-def type-id='46f9f495' size-in-bits='64' id='900c3055'/>
-    <pointer-type-def type-id='4da68362' size-in-bits='64' id='900c3056'/>
     <pointer-type-def type-id='661d93dd' size-in-bits='64' id='b16909cc'/>
     <pointer-type-def type-id='1cfbd853' size-in-bits='64' id='b88b51c4'/>
     <pointer-type-def type-id='5e5085ef' size-in-bits='64' id='1fac7a27'/>
@@ -2176,20 +1352,7 @@
     <pointer-type-def type-id='59e20191' size-in-bits='64' id='7043a2dd'/>
     <pointer-type-def type-id='90854c32' size-in-bits='64' id='57dcab8c'/>
     <pointer-type-def type-id='9231ca52' size-in-bits='64' id='1193068c'/>
-    <pointer-type-def type-id='ce36b345' size-in-bits='64' id='ede30151'/>
-    <pointer-type-def type-id='3ea68279' size-in-bits='64' id='19e5ebf5'/>
     <pointer-type-def type-id='6870396a' size-in-bits='64' id='aafa889c'/>
-    <pointer-type-def type-id='0a46595c' size-in-bits='64' id='f2f3eb06'/>
-    <pointer-type-def type-id='de5e7bd4' size-in-bits='64' id='87b1d4b6'/>
-    <pointer-type-def type-id='ce708144' size-in-bits='64' id='29d9e24e'/>
-    <pointer-type-def type-id='95f93ea8' size-in-bits='64' id='cb0d17f2'/>
-    <pointer-type-def type-id='e4c58acb' size-in-bits='64' id='a52a228f'/>
-    <pointer-type-def type-id='4dc59c61' size-in-bits='64' id='c4600745'/>
-    <pointer-type-def type-id='80c249a7' size-in-bits='64' id='cd386d03'/>
-    <pointer-type-def type-id='154d1374' size-in-bits='64' id='0e4095fe'/>
-    <pointer-type-def type-id='8ea2ab5e' size-in-bits='64' id='5db77d78'/>
-    <pointer-type-def type-id='98a730ca' size-in-bits='64' id='a8696b44'/>
-    <pointer-type-def type-id='dbac5df0' size-in-bits='64' id='2fcd4cea'/>
     <pointer-type-def type-id='66f25bea' size-in-bits='64' id='ff8edad4'/>
     <pointer-type-def type-id='7173a83e' size-in-bits='64' id='9c61cf98'/>
     <pointer-type-def type-id='08cbd8ee' size-in-bits='64' id='5ccd3fb8'/>
@@ -2207,9 +1370,7 @@
     <pointer-type-def type-id='226baca1' size-in-bits='64' id='d8576435'/>
     <pointer-type-def type-id='e526b941' size-in-bits='64' id='5c10527d'/>
     <pointer-type-def type-id='95016f59' size-in-bits='64' id='07a327ad'/>
-    <pointer-type-def type-id='5dfc649c' size-in-bits='64' id='83b00d3e'/>
     <pointer-type-def type-id='2432af05' size-in-bits='64' id='1c6fd4e1'/>
-    <pointer-type-def type-id='019a9e8f' size-in-bits='64' id='df26bd33'/>
     <pointer-type-def type-id='e8c86154' size-in-bits='64' id='ac274dfe'/>
     <pointer-type-def type-id='11452399' size-in-bits='64' id='36737ad5'/>
     <pointer-type-def type-id='142aa844' size-in-bits='64' id='baf9d81e'/>
@@ -2221,14 +1382,10 @@
     <pointer-type-def type-id='eef858b4' size-in-bits='64' id='928644c6'/>
     <pointer-type-def type-id='11bbc572' size-in-bits='64' id='b6c76fd4'/>
     <pointer-type-def type-id='43707430' size-in-bits='64' id='b0691d7a'/>
-    <pointer-type-def type-id='248ab3fa' size-in-bits='64' id='104d63b4'/>
     <pointer-type-def type-id='8276a802' size-in-bits='64' id='21e6d074'/>
     <pointer-type-def type-id='97a3d1da' size-in-bits='64' id='f4571a34'/>
     <pointer-type-def type-id='761fe848' size-in-bits='64' id='afd716f2'/>
     <pointer-type-def type-id='084dd09c' size-in-bits='64' id='a54246a6'/>
-    <pointer-type-def type-id='084dd09d' size-in-bits='64' id='a54246a7'/>
-    <pointer-type-def type-id='5e2b5f2a' size-in-bits='64' id='fa87ec74'/>
-    <pointer-type-def type-id='bff3a1e2' size-in-bits='64' id='c9d8e244'/>
     <pointer-type-def type-id='baf5f583' size-in-bits='64' id='9d0f4cdf'/>
     <pointer-type-def type-id='baf5f584' size-in-bits='64' id='9d0f4ce0'/>
     <pointer-type-def type-id='509c09cb' size-in-bits='64' id='5d757997'/>
@@ -2245,43 +1402,9 @@
     <pointer-type-def type-id='8c9724c7' size-in-bits='64' id='7ecb9e3b'/>
     <pointer-type-def type-id='1836e29b' size-in-bits='64' id='8a3b213f'/>
     <pointer-type-def type-id='8c9724c8' size-in-bits='64' id='7ecb9e3c'/>
-    <pointer-type-def type-id='a5108fbc' size-in-bits='64' id='9dc2a27e'/>
     <pointer-type-def type-id='4b62d2cd' size-in-bits='64' id='a1577f89'/>
-    <pointer-type-def type-id='4b373baa' size-in-bits='64' id='17e9e244'/>
-    <pointer-type-def type-id='d90a0596' size-in-bits='64' id='76efc270'/>
-    <pointer-type-def type-id='b1514dee' size-in-bits='64' id='3395fc98'/>
-    <pointer-type-def type-id='10cc4faf' size-in-bits='64' id='039754b3'/>
-    <pointer-type-def type-id='b2802f03' size-in-bits='64' id='df504cdf'/>
-    <pointer-type-def type-id='d95753c0' size-in-bits='64' id='b8fc5a6a'/>
-    <pointer-type-def type-id='2f30ac4a' size-in-bits='64' id='23896aac'/>
-    <pointer-type-def type-id='3e74b31b' size-in-bits='64' id='9b5f80ff'/>
-    <pointer-type-def type-id='720e2873' size-in-bits='64' id='526cbc27'/>
-    <pointer-type-def type-id='46ee77ff' size-in-bits='64' id='f592caeb'/>
-    <pointer-type-def type-id='e8a820f5' size-in-bits='64' id='222579f1'/>
-    <pointer-type-def type-id='9894fb2b' size-in-bits='64' id='67f7acdf'/>
-    <pointer-type-def type-id='bd727ec4' size-in-bits='64' id='6f6c2e7e'/>
-    <pointer-type-def type-id='651bb197' size-in-bits='64' id='ed8466d3'/>
-    <pointer-type-def type-id='455a7d4f' size-in-bits='64' id='afa88393'/>
-    <pointer-type-def type-id='e5a21f89' size-in-bits='64' id='1ecafd3d'/>
-    <pointer-type-def type-id='d549582b' size-in-bits='64' id='76a93f67'/>
-    <pointer-type-def type-id='087e96f4' size-in-bits='64' id='6eb2cfc6'/>
-    <pointer-type-def type-id='c0773eec' size-in-bits='64' id='cb20b056'/>
-    <pointer-type-def type-id='ce88d8a5' size-in-bits='64' id='3c3a48f9'/>
-    <pointer-type-def type-id='73291e0e' size-in-bits='64' id='3dedf350'/>
-    <pointer-type-def type-id='f22d49d7' size-in-bits='64' id='a45d72a3'/>
-    <pointer-type-def type-id='59e73ef3' size-in-bits='64' id='ab9fe727'/>
-    <pointer-type-def type-id='885008f0' size-in-bits='64' id='c587e802'/>
-    <pointer-type-def type-id='7e93d956' size-in-bits='64' id='944f80c8'/>
-    <pointer-type-def type-id='71b9e808' size-in-bits='64' id='76d65242'/>
-    <pointer-type-def type-id='c3f87231' size-in-bits='64' id='b7973a4d'/>
-    <pointer-type-def type-id='cf751df7' size-in-bits='64' id='26500a9b'/>
-    <pointer-type-def type-id='8a5d0f8f' size-in-bits='64' id='43a15163'/>
-    <pointer-type-def type-id='92f09fe2' size-in-bits='64' id='c3b53f14'/>
-    <pointer-type-def type-id='f36166ce' size-in-bits='64' id='004b78e8'/>
     <pointer-type-def type-id='19911242' size-in-bits='64' id='598d5cfc'/>
     <pointer-type-def type-id='762d2738' size-in-bits='64' id='ae14fc92'/>
-    <pointer-type-def type-id='fb33a6f7' size-in-bits='64' id='82948083'/>
-    <pointer-type-def type-id='d9a51376' size-in-bits='64' id='17caf478'/>
     <pointer-type-def type-id='d4e9f795' size-in-bits='64' id='630cae89'/>
     <pointer-type-def type-id='57cd366f' size-in-bits='64' id='aabd1253'/>
     <pointer-type-def type-id='2dcde402' size-in-bits='64' id='d9f34af4'/>
@@ -2291,44 +1414,17 @@
     <pointer-type-def type-id='7e87dafe' size-in-bits='64' id='fa5c5ad0'/>
     <pointer-type-def type-id='bcb61765' size-in-bits='64' id='47c54201'/>
     <pointer-type-def type-id='e7e05dc5' size-in-bits='64' id='2155a301'/>
-    <pointer-type-def type-id='d4938921' size-in-bits='64' id='2700f79d'/>
-    <pointer-type-def type-id='d124d56d' size-in-bits='64' id='dc958e91'/>
-    <pointer-type-def type-id='141ab2d7' size-in-bits='64' id='0c842663'/>
-    <pointer-type-def type-id='faadf62c' size-in-bits='64' id='6a8b46d6'/>
-    <pointer-type-def type-id='5e01df77' size-in-bits='64' id='109a390b'/>
-    <pointer-type-def type-id='0f2a04a9' size-in-bits='64' id='bc35ba25'/>
-    <pointer-type-def type-id='3eeeed47' size-in-bits='64' id='19cc6263'/>
-    <pointer-type-def type-id='3089adce' size-in-bits='64' id='ecaad458'/>
     <pointer-type-def type-id='5a04f78f' size-in-bits='64' id='ae4c1f8b'/>
-    <pointer-type-def type-id='3ed0d628' size-in-bits='64' id='bf221502'/>
-    <pointer-type-def type-id='27e1029f' size-in-bits='64' id='23c1a81b'/>
     <pointer-type-def type-id='ae05939f' size-in-bits='64' id='f4a9cbbb'/>
-    <pointer-type-def type-id='b9053ab9' size-in-bits='64' id='07186f8d'/>
-    <pointer-type-def type-id='9d1c3630' size-in-bits='64' id='ab760912'/>
     <pointer-type-def type-id='c9792a54' size-in-bits='64' id='93de0236'/>
     <pointer-type-def type-id='99b518f5' size-in-bits='64' id='24aa6151'/>
-    <pointer-type-def type-id='f19a9297' size-in-bits='64' id='cd50fa63'/>
     <pointer-type-def type-id='33582412' size-in-bits='64' id='a76ce46c'/>
-    <pointer-type-def type-id='dc2905aa' size-in-bits='64' id='0b0cce44'/>
     <pointer-type-def type-id='c4851ed0' size-in-bits='64' id='9325781a'/>
-    <pointer-type-def type-id='7d959ad4' size-in-bits='64' id='72b744f6'/>
-    <pointer-type-def type-id='4b688cd8' size-in-bits='64' id='67e3a20a'/>
-    <pointer-type-def type-id='c69515ff' size-in-bits='64' id='e3ea8383'/>
-    <pointer-type-def type-id='ebb63525' size-in-bits='64' id='1486b191'/>
-    <pointer-type-def type-id='f634668c' size-in-bits='64' id='b10a0b6e'/>
-    <pointer-type-def type-id='03d470c2' size-in-bits='64' id='f0caf25c'/>
     <pointer-type-def type-id='72568f52' size-in-bits='64' id='c2026384'/>
-    <pointer-type-def type-id='e8b58474' size-in-bits='64' id='9c83baf6'/>
-    <pointer-type-def type-id='72568f53' size-in-bits='64' id='c2026385'/>
-    <pointer-type-def type-id='e8b58475' size-in-bits='64' id='9c83baf7'/>
+    <pointer-type-def type-id='7d959ad4' size-in-bits='64' id='72b744f6'/>
+    <pointer-type-def type-id='03d470c2' size-in-bits='64' id='f0caf25c'/>
     <pointer-type-def type-id='2d9fe1ec' size-in-bits='64' id='d9876906'/>
-    <pointer-type-def type-id='91161751' size-in-bits='64' id='ab15d715'/>
     <pointer-type-def type-id='91082eb1' size-in-bits='64' id='34100c35'/>
-    <pointer-type-def type-id='cf52545f' size-in-bits='64' id='dc98148b'/>
-    <pointer-type-def type-id='8658cd3d' size-in-bits='64' id='73222f69'/>
-    <pointer-type-def type-id='4a1b8ca1' size-in-bits='64' id='39c67aad'/>
-    <pointer-type-def type-id='114dfb44' size-in-bits='64' id='4c8ea97e'/>
-    <pointer-type-def type-id='0d2c5b33' size-in-bits='64' id='2a3d8047'/>
     <pointer-type-def type-id='40a20305' size-in-bits='64' id='e655a151'/>
     <pointer-type-def type-id='27b347d7' size-in-bits='64' id='c32eedd3'/>
     <pointer-type-def type-id='2a645690' size-in-bits='64' id='348f9ab2'/>
@@ -2350,51 +1446,24 @@
     <pointer-type-def type-id='baff165b' size-in-bits='64' id='92412e5f'/>
     <pointer-type-def type-id='dbe97921' size-in-bits='64' id='174c4d2d'/>
     <pointer-type-def type-id='d36ddc54' size-in-bits='64' id='962a0596'/>
-    <pointer-type-def type-id='7542de59' size-in-bits='64' id='b99ca065'/>
-    <pointer-type-def type-id='b90a8758' size-in-bits='64' id='580c6822'/>
-    <pointer-type-def type-id='addcfbca' size-in-bits='64' id='bea5fb84'/>
-    <pointer-type-def type-id='8f906a7d' size-in-bits='64' id='f641b569'/>
-    <pointer-type-def type-id='8fd767d6' size-in-bits='64' id='eedf4130'/>
-    <pointer-type-def type-id='7c1d8bb1' size-in-bits='64' id='2f96c15d'/>
-    <pointer-type-def type-id='f325d288' size-in-bits='64' id='57e8918a'/>
     <pointer-type-def type-id='3d19dcec' size-in-bits='64' id='4acb1cf6'/>
-    <pointer-type-def type-id='cd280be8' size-in-bits='64' id='d0782e6a'/>
-    <pointer-type-def type-id='8dbea13c' size-in-bits='64' id='690d6d96'/>
-    <pointer-type-def type-id='8eb9d105' size-in-bits='64' id='f93aec79'/>
     <pointer-type-def type-id='1c3f7df4' size-in-bits='64' id='843646f6'/>
-    <pointer-type-def type-id='2116f166' size-in-bits='64' id='b44d4e28'/>
     <pointer-type-def type-id='5b29320d' size-in-bits='64' id='8a1d9e51'/>
-    <pointer-type-def type-id='437558d5' size-in-bits='64' id='d1a245a1'/>
-    <pointer-type-def type-id='a1624aed' size-in-bits='64' id='4e43e9b1'/>
     <pointer-type-def type-id='476081b8' size-in-bits='64' id='e7da87a2'/>
     <pointer-type-def type-id='5a367732' size-in-bits='64' id='b8b6091c'/>
     <pointer-type-def type-id='8bf0e64e' size-in-bits='64' id='f56a9b60'/>
     <pointer-type-def type-id='338213a0' size-in-bits='64' id='fa0a935a'/>
     <pointer-type-def type-id='7187df01' size-in-bits='64' id='66bbcd9d'/>
-    <pointer-type-def type-id='9a38d5b7' size-in-bits='64' id='b66c7013'/>
-    <pointer-type-def type-id='6827bcf6' size-in-bits='64' id='aafb5f30'/>
-    <pointer-type-def type-id='9f19269b' size-in-bits='64' id='3a0b4ecf'/>
-    <pointer-type-def type-id='cf9d3016' size-in-bits='64' id='c15c3050'/>
-    <pointer-type-def type-id='32efe300' size-in-bits='64' id='17a94daa'/>
     <pointer-type-def type-id='ae2eaa42' size-in-bits='64' id='0838a534'/>
     <pointer-type-def type-id='93976292' size-in-bits='64' id='85bd2cac'/>
     <pointer-type-def type-id='9eb53f84' size-in-bits='64' id='dfbacc06'/>
-    <pointer-type-def type-id='8f92235e' size-in-bits='64' id='90421557'/>
     <pointer-type-def type-id='9c313c2d' size-in-bits='64' id='5d6479ae'/>
-    <pointer-type-def type-id='b96825af' size-in-bits='64' id='ae3e8ca6'/>
-    <pointer-type-def type-id='84ec4a2f' size-in-bits='64' id='89c66dcb'/>
-    <pointer-type-def type-id='0ac03c50' size-in-bits='64' id='417a0e42'/>
-    <pointer-type-def type-id='cd273fac' size-in-bits='64' id='ff1637ae'/>
-    <pointer-type-def type-id='ff564fc3' size-in-bits='64' id='9c885aaf'/>
-    <pointer-type-def type-id='c214e5d1' size-in-bits='64' id='26b6be4d'/>
     <pointer-type-def type-id='61fd5d0d' size-in-bits='64' id='db1706b1'/>
     <pointer-type-def type-id='0a08e821' size-in-bits='64' id='2e10c40d'/>
     <pointer-type-def type-id='066dfb30' size-in-bits='64' id='fcd39a12'/>
     <pointer-type-def type-id='75880edc' size-in-bits='64' id='23abf5be'/>
     <pointer-type-def type-id='f525c9d6' size-in-bits='64' id='9d376300'/>
     <pointer-type-def type-id='7660670e' size-in-bits='64' id='a9a49210'/>
-    <pointer-type-def type-id='981029af' size-in-bits='64' id='4e297fdb'/>
-    <pointer-type-def type-id='9b9cd0ae' size-in-bits='64' id='0d9eb078'/>
     <pointer-type-def type-id='eb60bb0b' size-in-bits='64' id='cf7cf50f'/>
     <pointer-type-def type-id='d4b7325d' size-in-bits='64' id='54e55271'/>
     <pointer-type-def type-id='2c128087' size-in-bits='64' id='3abbd90b'/>
@@ -2404,13 +1473,11 @@
     <pointer-type-def type-id='c5c76c9c' size-in-bits='64' id='b7f9d8e6'/>
     <pointer-type-def type-id='92663839' size-in-bits='64' id='3a3de49d'/>
     <pointer-type-def type-id='9e08c24e' size-in-bits='64' id='76034d00'/>
-    <pointer-type-def type-id='a3f791fc' size-in-bits='64' id='be33b0ce'/>
     <pointer-type-def type-id='2922fb19' size-in-bits='64' id='1ed1e4cd'/>
     <pointer-type-def type-id='5dedb03d' size-in-bits='64' id='307a1e39'/>
     <pointer-type-def type-id='5a3e3222' size-in-bits='64' id='39bb2dac'/>
     <pointer-type-def type-id='48b5725f' size-in-bits='64' id='eaa32e2f'/>
     <class-decl name='tenure_gate_ref' is-struct='yes' visibility='default' is-declaration-only='yes' id='fd2032e2'/>
-    <class-decl name='tenure_routes' is-struct='yes' visibility='default' is-declaration-only='yes' id='3abef7f5'/>
     <type-decl name='void' id='48b5725f'/>
     <var-decl name='abi_tenure_version_number' type-id='0838a534' mangled-name='abi_tenure_version_number' visibility='default' elf-symbol-id='abi_tenure_version_number'/>
     <var-decl name='abi_tenure_version_string' type-id='e5f872ed' mangled-name='abi_tenure_version_string' visibility='default' elf-symbol-id='abi_tenure_version_string'/>
@@ -2421,52 +1488,6 @@
     <var-decl name='abi_tenure_free' type-id='b7f9d8e6' mangled-name='abi_tenure_free' visibility='default' elf-symbol-id='abi_tenure_free'/>
     <var-decl name='abi_tenure_log_warn' type-id='aafa889c' mangled-name='abi_tenure_log_warn' visibility='default' elf-symbol-id='abi_tenure_log_warn'/>
     <var-decl name='abi_tenure_log_set' type-id='fa5c5ad0' mangled-name='abi_tenure_log_set' visibility='default' elf-symbol-id='abi_tenure_log_set'/>
-    <var-decl name='abi_tenure_node_open_abi' type-id='174c4d2d' mangled-name='abi_tenure_node_open_abi' visibility='default' elf-symbol-id='abi_tenure_node_open_abi'/>
-    <var-decl name='abi_tenure_connect_abi' type-id='962a0596' mangled-name='abi_tenure_connect_abi' visibility='default' elf-symbol-id='abi_tenure_connect_abi'/>
-    <var-decl name='abi_tenure_node_wait_ready' type-id='eab9a287' mangled-name='abi_tenure_node_wait_ready' visibility='default' elf-symbol-id='abi_tenure_node_wait_ready'/>
-    <var-decl name='abi_tenure_node_close' type-id='eab9a287' mangled-name='abi_tenure_node_close' visibility='default' elf-symbol-id='abi_tenure_node_close'/>
-    <var-decl name='abi_tenure_node_free' type-id='fcd39a12' mangled-name='abi_tenure_node_free' visibility='default' elf-symbol-id='abi_tenure_node_free'/>
-    <var-decl name='abi_tenure_node_ping_watchdog' type-id='1c6fd4e1' mangled-name='abi_tenure_node_ping_watchdog' visibility='default' elf-symbol-id='abi_tenure_node_ping_watchdog'/>
-    <var-decl name='abi_tenure_node_id' type-id='07a327ad' mangled-name='abi_tenure_node_id' visibility='default' elf-symbol-id='abi_tenure_node_id'/>
-    <var-decl name='abi_tenure_node_setting' type-id='ac274dfe' mangled-name='abi_tenure_node_setting' visibility='default' elf-symbol-id='abi_tenure_node_setting'/>
-    <var-decl name='abi_tenure_node_status' type-id='07a327ad' mangled-name='abi_tenure_node_status' visibility='default' elf-symbol-id='abi_tenure_node_status'/>
-    <var-decl name='abi_tenure_node_event_fd' type-id='83b00d3e' mangled-name='abi_tenure_node_event_fd' visibility='default' elf-symbol-id='abi_tenure_node_event_fd'/>
-    <var-decl name='abi_tenure_node_dispatch' type-id='df26bd33' mangled-name='abi_tenure_node_dispatch' visibility='default' elf-symbol-id='abi_tenure_node_dispatch'/>
-    <var-decl name='abi_tenure_node_subscribe' type-id='baf9d81e' mangled-name='abi_tenure_node_subscribe' visibility='default' elf-symbol-id='abi_tenure_node_subscribe'/>
-    <var-decl name='abi_tenure_node_unsubscribe' type-id='eab9a287' mangled-name='abi_tenure_node_unsubscribe' visibility='default' elf-symbol-id='abi_tenure_node_unsubscribe'/>
-    <var-decl name='abi_tenure_node_watch' type-id='36737ad5' mangled-name='abi_tenure_node_watch' visibility='default' elf-symbol-id='abi_tenure_node_watch'/>
-    <var-decl name='abi_tenure_node_unwatch' type-id='eab9a287' mangled-name='abi_tenure_node_unwatch' visibility='default' elf-symbol-id='abi_tenure_node_unwatch'/>
-    <var-decl name='abi_tenure_catalog_open' type-id='bc35ba25' mangled-name='abi_tenure_catalog_open' visibility='default' elf-symbol-id='abi_tenure_catalog_open'/>
-    <var-decl name='abi_tenure_catalog_close' type-id='29d9e24e' mangled-name='abi_tenure_catalog_close' visibility='default' elf-symbol-id='abi_tenure_catalog_close'/>
-    <var-decl name='abi_tenure_catalog_free' type-id='89c66dcb' mangled-name='abi_tenure_catalog_free' visibility='default' elf-symbol-id='abi_tenure_catalog_free'/>
-    <var-decl name='abi_tenure_catalog_change_begin' type-id='f2f3eb06' mangled-name='abi_tenure_catalog_change_begin' visibility='default' elf-symbol-id='abi_tenure_catalog_change_begin'/>
-    <var-decl name='abi_tenure_catalog_change_add' type-id='cb0d17f2' mangled-name='abi_tenure_catalog_change_add' visibility='default' elf-symbol-id='abi_tenure_catalog_change_add'/>
-    <var-decl name='abi_tenure_catalog_change_commit' type-id='a52a228f' mangled-name='abi_tenure_catalog_change_commit' visibility='default' elf-symbol-id='abi_tenure_catalog_change_commit'/>
-    <var-decl name='abi_tenure_catalog_change_free' type-id='417a0e42' mangled-name='abi_tenure_catalog_change_free' visibility='default' elf-symbol-id='abi_tenure_catalog_change_free'/>
-    <var-decl name='abi_tenure_catalog_lease_open' type-id='87b1d4b6' mangled-name='abi_tenure_catalog_lease_open' visibility='default' elf-symbol-id='abi_tenure_catalog_lease_open'/>
-    <var-decl name='abi_tenure_catalog_lease_get' type-id='0e4095fe' mangled-name='abi_tenure_catalog_lease_get' visibility='default' elf-symbol-id='abi_tenure_catalog_lease_get'/>
-    <var-decl name='abi_tenure_catalog_lease_child' type-id='5db77d78' mangled-name='abi_tenure_catalog_lease_child' visibility='default' elf-symbol-id='abi_tenure_catalog_lease_child'/>
-    <var-decl name='abi_tenure_catalog_lease_replaced' type-id='c4600745' mangled-name='abi_tenure_catalog_lease_replaced' visibility='default' elf-symbol-id='abi_tenure_catalog_lease_replaced'/>
-    <var-decl name='abi_tenure_catalog_lease_finish' type-id='cd386d03' mangled-name='abi_tenure_catalog_lease_finish' visibility='default' elf-symbol-id='abi_tenure_catalog_lease_finish'/>
-    <var-decl name='abi_tenure_catalog_lease_free' type-id='ff1637ae' mangled-name='abi_tenure_catalog_lease_free' visibility='default' elf-symbol-id='abi_tenure_catalog_lease_free'/>
-    <var-decl name='abi_tenure_node_members' type-id='ecaad458' mangled-name='abi_tenure_node_members' visibility='default' elf-symbol-id='abi_tenure_node_members'/>
-    <var-decl name='abi_tenure_node_transfer_leader' type-id='0b0cce44' mangled-name='abi_tenure_node_transfer_leader' visibility='default' elf-symbol-id='abi_tenure_node_transfer_leader'/>
-    <var-decl name='abi_tenure_node_finish_upgrade' type-id='1c6fd4e1' mangled-name='abi_tenure_node_finish_upgrade' visibility='default' elf-symbol-id='abi_tenure_node_finish_upgrade'/>
-    <var-decl name='abi_tenure_node_remove_member' type-id='9c83baf6' mangled-name='abi_tenure_node_remove_member' visibility='default' elf-symbol-id='abi_tenure_node_remove_member'/>
-    <var-decl name='abi_tenure_node_join_token_create' type-id='c2026385' mangled-name='abi_tenure_node_join_token_create' visibility='default' elf-symbol-id='abi_tenure_node_join_token_create'/>
-    <var-decl name='abi_tenure_node_acl' type-id='07a327ad' mangled-name='abi_tenure_node_acl' visibility='default' elf-symbol-id='abi_tenure_node_acl'/>
-    <var-decl name='abi_tenure_node_set_acl' type-id='0b0cce44' mangled-name='abi_tenure_node_set_acl' visibility='default' elf-symbol-id='abi_tenure_node_set_acl'/>
-    <var-decl name='abi_tenure_node_client_usage' type-id='07a327ad' mangled-name='abi_tenure_node_client_usage' visibility='default' elf-symbol-id='abi_tenure_node_client_usage'/>
-    <var-decl name='abi_tenure_node_gate_leases' type-id='07a327ad' mangled-name='abi_tenure_node_gate_leases' visibility='default' elf-symbol-id='abi_tenure_node_gate_leases'/>
-    <var-decl name='abi_tenure_node_ops' type-id='67e3a20a' mangled-name='abi_tenure_node_ops' visibility='default' elf-symbol-id='abi_tenure_node_ops'/>
-    <var-decl name='abi_tenure_epoch_admit' type-id='47c54201' mangled-name='abi_tenure_epoch_admit' visibility='default' elf-symbol-id='abi_tenure_epoch_admit'/>
-    <var-decl name='abi_tenure_epoch_read' type-id='2155a301' mangled-name='abi_tenure_epoch_read' visibility='default' elf-symbol-id='abi_tenure_epoch_read'/>
-    <var-decl name='abi_tenure_epoch_fence_create' type-id='aafa889c' mangled-name='abi_tenure_epoch_fence_create' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_create'/>
-    <var-decl name='abi_tenure_epoch_fence_open_abi' type-id='b99ca065' mangled-name='abi_tenure_epoch_fence_open_abi' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_open_abi'/>
-    <var-decl name='abi_tenure_epoch_fence_highest' type-id='2fcd4cea' mangled-name='abi_tenure_epoch_fence_highest' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_highest'/>
-    <var-decl name='abi_tenure_epoch_fence_enter' type-id='a8696b44' mangled-name='abi_tenure_epoch_fence_enter' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_enter'/>
-    <var-decl name='abi_tenure_epoch_pass_free' type-id='26b6be4d' mangled-name='abi_tenure_epoch_pass_free' visibility='default' elf-symbol-id='abi_tenure_epoch_pass_free'/>
-    <var-decl name='abi_tenure_epoch_fence_free' type-id='9c885aaf' mangled-name='abi_tenure_epoch_fence_free' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_free'/>
     <var-decl name='abi_tenure_gate_standalone' type-id='83cc4e2a' mangled-name='abi_tenure_gate_standalone' visibility='default' elf-symbol-id='abi_tenure_gate_standalone'/>
     <var-decl name='abi_tenure_gate_enter' type-id='2a9277ee' mangled-name='abi_tenure_gate_enter' visibility='default' elf-symbol-id='abi_tenure_gate_enter'/>
     <var-decl name='abi_tenure_gate_enter_class' type-id='57dcab8c' mangled-name='abi_tenure_gate_enter_class' visibility='default' elf-symbol-id='abi_tenure_gate_enter_class'/>
@@ -2492,69 +1513,25 @@
     <var-decl name='abi_tenure_borrow_leave' type-id='54e55271' mangled-name='abi_tenure_borrow_leave' visibility='default' elf-symbol-id='abi_tenure_borrow_leave'/>
     <var-decl name='abi_tenure_borrow_storage_failed' type-id='54e55271' mangled-name='abi_tenure_borrow_storage_failed' visibility='default' elf-symbol-id='abi_tenure_borrow_storage_failed'/>
     <var-decl name='abi_tenure_reason_name' type-id='36b5e028' mangled-name='abi_tenure_reason_name' visibility='default' elf-symbol-id='abi_tenure_reason_name'/>
-    <var-decl name='abi_tenure_gate_open' type-id='93de0236' mangled-name='abi_tenure_gate_open' visibility='default' elf-symbol-id='abi_tenure_gate_open'/>
-    <var-decl name='abi_tenure_gate_ref_of' type-id='ff8edad4' mangled-name='abi_tenure_gate_ref_of' visibility='default' elf-symbol-id='abi_tenure_gate_ref_of'/>
-    <var-decl name='abi_tenure_gate_set_mode' type-id='7c589265' mangled-name='abi_tenure_gate_set_mode' visibility='default' elf-symbol-id='abi_tenure_gate_set_mode'/>
-    <var-decl name='abi_tenure_gate_wait' type-id='b3d4480b' mangled-name='abi_tenure_gate_wait' visibility='default' elf-symbol-id='abi_tenure_gate_wait'/>
-    <var-decl name='abi_tenure_gate_heartbeat' type-id='9c61cf98' mangled-name='abi_tenure_gate_heartbeat' visibility='default' elf-symbol-id='abi_tenure_gate_heartbeat'/>
-    <var-decl name='abi_tenure_gate_ping_watchdog' type-id='5ccd3fb8' mangled-name='abi_tenure_gate_ping_watchdog' visibility='default' elf-symbol-id='abi_tenure_gate_ping_watchdog'/>
-    <var-decl name='abi_tenure_gate_next_nonce' type-id='6ad3fa75' mangled-name='abi_tenure_gate_next_nonce' visibility='default' elf-symbol-id='abi_tenure_gate_next_nonce'/>
-    <var-decl name='abi_tenure_gate_observe' type-id='a25d3a4b' mangled-name='abi_tenure_gate_observe' visibility='default' elf-symbol-id='abi_tenure_gate_observe'/>
-    <var-decl name='abi_tenure_gate_reset' type-id='5ccd3fb8' mangled-name='abi_tenure_gate_reset' visibility='default' elf-symbol-id='abi_tenure_gate_reset'/>
-    <var-decl name='abi_tenure_gate_hold' type-id='e642636a' mangled-name='abi_tenure_gate_hold' visibility='default' elf-symbol-id='abi_tenure_gate_hold'/>
-    <var-decl name='abi_tenure_gate_drain' type-id='49774fd2' mangled-name='abi_tenure_gate_drain' visibility='default' elf-symbol-id='abi_tenure_gate_drain'/>
-    <var-decl name='abi_tenure_gate_cancel_drain' type-id='5ccd3fb8' mangled-name='abi_tenure_gate_cancel_drain' visibility='default' elf-symbol-id='abi_tenure_gate_cancel_drain'/>
-    <var-decl name='abi_tenure_gate_grace' type-id='49774fd2' mangled-name='abi_tenure_gate_grace' visibility='default' elf-symbol-id='abi_tenure_gate_grace'/>
-    <var-decl name='abi_tenure_gate_resign' type-id='0c6ce117' mangled-name='abi_tenure_gate_resign' visibility='default' elf-symbol-id='abi_tenure_gate_resign'/>
-    <var-decl name='abi_tenure_gate_status_of' type-id='4d4a804e' mangled-name='abi_tenure_gate_status_of' visibility='default' elf-symbol-id='abi_tenure_gate_status_of'/>
-    <var-decl name='abi_tenure_gate_close' type-id='5ccd3fb8' mangled-name='abi_tenure_gate_close' visibility='default' elf-symbol-id='abi_tenure_gate_close'/>
-    <var-decl name='abi_tenure_gate_free' type-id='db1706b1' mangled-name='abi_tenure_gate_free' visibility='default' elf-symbol-id='abi_tenure_gate_free'/>
-    <var-decl name='abi_tenure_node_watch_peers' type-id='dc98148b' mangled-name='abi_tenure_node_watch_peers' visibility='default' elf-symbol-id='abi_tenure_node_watch_peers'/>
-    <var-decl name='abi_tenure_node_peers' type-id='bf221502' mangled-name='abi_tenure_node_peers' visibility='default' elf-symbol-id='abi_tenure_node_peers'/>
-    <var-decl name='abi_tenure_node_gossip_key' type-id='ab760912' mangled-name='abi_tenure_node_gossip_key' visibility='default' elf-symbol-id='abi_tenure_node_gossip_key'/>
-    <var-decl name='abi_tenure_granter_open' type-id='34100c35' mangled-name='abi_tenure_granter_open' visibility='default' elf-symbol-id='abi_tenure_granter_open'/>
-    <var-decl name='abi_tenure_granter_term' type-id='5c10527d' mangled-name='abi_tenure_granter_term' visibility='default' elf-symbol-id='abi_tenure_granter_term'/>
-    <var-decl name='abi_tenure_granter_promote' type-id='33ddf979' mangled-name='abi_tenure_granter_promote' visibility='default' elf-symbol-id='abi_tenure_granter_promote'/>
-    <var-decl name='abi_tenure_granter_heartbeat' type-id='8fe402aa' mangled-name='abi_tenure_granter_heartbeat' visibility='default' elf-symbol-id='abi_tenure_granter_heartbeat'/>
-    <var-decl name='abi_tenure_granter_acknowledge' type-id='d8576435' mangled-name='abi_tenure_granter_acknowledge' visibility='default' elf-symbol-id='abi_tenure_granter_acknowledge'/>
-    <var-decl name='abi_tenure_granter_resign' type-id='2ba073a2' mangled-name='abi_tenure_granter_resign' visibility='default' elf-symbol-id='abi_tenure_granter_resign'/>
-    <var-decl name='abi_tenure_granter_free' type-id='2e10c40d' mangled-name='abi_tenure_granter_free' visibility='default' elf-symbol-id='abi_tenure_granter_free'/>
-    <var-decl name='abi_tenure_node_issued_leases' type-id='24aa6151' mangled-name='abi_tenure_node_issued_leases' visibility='default' elf-symbol-id='abi_tenure_node_issued_leases'/>
-    <var-decl name='abi_tenure_groups_create' type-id='19cc6263' mangled-name='abi_tenure_groups_create' visibility='default' elf-symbol-id='abi_tenure_groups_create'/>
-    <var-decl name='abi_tenure_groups_alter' type-id='cd50fa63' mangled-name='abi_tenure_groups_alter' visibility='default' elf-symbol-id='abi_tenure_groups_alter'/>
-    <var-decl name='abi_tenure_groups_drop' type-id='9c83baf6' mangled-name='abi_tenure_groups_drop' visibility='default' elf-symbol-id='abi_tenure_groups_drop'/>
-    <var-decl name='abi_tenure_groups_add' type-id='e3ea8383' mangled-name='abi_tenure_groups_add' visibility='default' elf-symbol-id='abi_tenure_groups_add'/>
-    <var-decl name='abi_tenure_groups_remove' type-id='b10a0b6e' mangled-name='abi_tenure_groups_remove' visibility='default' elf-symbol-id='abi_tenure_groups_remove'/>
-    <var-decl name='abi_tenure_groups_wait' type-id='73222f69' mangled-name='abi_tenure_groups_wait' visibility='default' elf-symbol-id='abi_tenure_groups_wait'/>
-    <var-decl name='abi_tenure_groups_switchover' type-id='1486b191' mangled-name='abi_tenure_groups_switchover' visibility='default' elf-symbol-id='abi_tenure_groups_switchover'/>
-    <var-decl name='abi_tenure_groups_failover' type-id='1486b191' mangled-name='abi_tenure_groups_failover' visibility='default' elf-symbol-id='abi_tenure_groups_failover'/>
-    <var-decl name='abi_tenure_groups_pause' type-id='0b0cce44' mangled-name='abi_tenure_groups_pause' visibility='default' elf-symbol-id='abi_tenure_groups_pause'/>
-    <var-decl name='abi_tenure_groups_resume' type-id='0b0cce44' mangled-name='abi_tenure_groups_resume' visibility='default' elf-symbol-id='abi_tenure_groups_resume'/>
-    <var-decl name='abi_tenure_groups_confirm' type-id='1c6fd4e1' mangled-name='abi_tenure_groups_confirm' visibility='default' elf-symbol-id='abi_tenure_groups_confirm'/>
-    <var-decl name='abi_tenure_groups_accept_loss' type-id='1486b191' mangled-name='abi_tenure_groups_accept_loss' visibility='default' elf-symbol-id='abi_tenure_groups_accept_loss'/>
-    <var-decl name='abi_tenure_groups_status' type-id='ac274dfe' mangled-name='abi_tenure_groups_status' visibility='default' elf-symbol-id='abi_tenure_groups_status'/>
-    <var-decl name='abi_tenure_groups_history' type-id='c2026384' mangled-name='abi_tenure_groups_history' visibility='default' elf-symbol-id='abi_tenure_groups_history'/>
-    <var-decl name='abi_tenure_groups_list' type-id='07a327ad' mangled-name='abi_tenure_groups_list' visibility='default' elf-symbol-id='abi_tenure_groups_list'/>
-    <var-decl name='abi_tenure_groups_watch' type-id='f0caf25c' mangled-name='abi_tenure_groups_watch' visibility='default' elf-symbol-id='abi_tenure_groups_watch'/>
-    <var-decl name='abi_tenure_servers_evacuate' type-id='0b0cce44' mangled-name='abi_tenure_servers_evacuate' visibility='default' elf-symbol-id='abi_tenure_servers_evacuate'/>
-    <var-decl name='abi_tenure_servers_restore' type-id='0b0cce44' mangled-name='abi_tenure_servers_restore' visibility='default' elf-symbol-id='abi_tenure_servers_restore'/>
-    <var-decl name='abi_tenure_servers_decommission' type-id='109a390b' mangled-name='abi_tenure_servers_decommission' visibility='default' elf-symbol-id='abi_tenure_servers_decommission'/>
-    <var-decl name='abi_tenure_servers_wait' type-id='9c83baf7' mangled-name='abi_tenure_servers_wait' visibility='default' elf-symbol-id='abi_tenure_servers_wait'/>
-    <var-decl name='abi_tenure_servers_list' type-id='07a327ad' mangled-name='abi_tenure_servers_list' visibility='default' elf-symbol-id='abi_tenure_servers_list'/>
-    <var-decl name='abi_tenure_gate_campaign' type-id='e642636a' mangled-name='abi_tenure_gate_campaign' visibility='default' elf-symbol-id='abi_tenure_gate_campaign'/>
-    <var-decl name='abi_tenure_gate_wait_for_grant' type-id='0c842663' mangled-name='abi_tenure_gate_wait_for_grant' visibility='default' elf-symbol-id='abi_tenure_gate_wait_for_grant'/>
-    <var-decl name='abi_tenure_gate_accept' type-id='a25d3a4b' mangled-name='abi_tenure_gate_accept' visibility='default' elf-symbol-id='abi_tenure_gate_accept'/>
-    <var-decl name='abi_tenure_gate_decline' type-id='49774fd2' mangled-name='abi_tenure_gate_decline' visibility='default' elf-symbol-id='abi_tenure_gate_decline'/>
-    <var-decl name='abi_tenure_gate_record' type-id='2700f79d' mangled-name='abi_tenure_gate_record' visibility='default' elf-symbol-id='abi_tenure_gate_record'/>
-    <var-decl name='abi_tenure_gate_set_record' type-id='a25d3a4b' mangled-name='abi_tenure_gate_set_record' visibility='default' elf-symbol-id='abi_tenure_gate_set_record'/>
-    <var-decl name='abi_tenure_gate_preempt' type-id='dc958e91' mangled-name='abi_tenure_gate_preempt' visibility='default' elf-symbol-id='abi_tenure_gate_preempt'/>
+    <var-decl name='abi_tenure_node_open_abi' type-id='174c4d2d' mangled-name='abi_tenure_node_open_abi' visibility='default' elf-symbol-id='abi_tenure_node_open_abi'/>
+    <var-decl name='abi_tenure_connect_abi' type-id='962a0596' mangled-name='abi_tenure_connect_abi' visibility='default' elf-symbol-id='abi_tenure_connect_abi'/>
+    <var-decl name='abi_tenure_node_wait_ready' type-id='eab9a287' mangled-name='abi_tenure_node_wait_ready' visibility='default' elf-symbol-id='abi_tenure_node_wait_ready'/>
+    <var-decl name='abi_tenure_node_drain' type-id='eab9a287' mangled-name='abi_tenure_node_drain' visibility='default' elf-symbol-id='abi_tenure_node_drain'/>
+    <var-decl name='abi_tenure_node_close' type-id='eab9a287' mangled-name='abi_tenure_node_close' visibility='default' elf-symbol-id='abi_tenure_node_close'/>
+    <var-decl name='abi_tenure_node_free' type-id='fcd39a12' mangled-name='abi_tenure_node_free' visibility='default' elf-symbol-id='abi_tenure_node_free'/>
+    <var-decl name='abi_tenure_node_ping_watchdog' type-id='1c6fd4e1' mangled-name='abi_tenure_node_ping_watchdog' visibility='default' elf-symbol-id='abi_tenure_node_ping_watchdog'/>
+    <var-decl name='abi_tenure_node_id' type-id='07a327ad' mangled-name='abi_tenure_node_id' visibility='default' elf-symbol-id='abi_tenure_node_id'/>
+    <var-decl name='abi_tenure_node_setting' type-id='ac274dfe' mangled-name='abi_tenure_node_setting' visibility='default' elf-symbol-id='abi_tenure_node_setting'/>
+    <var-decl name='abi_tenure_node_status' type-id='07a327ad' mangled-name='abi_tenure_node_status' visibility='default' elf-symbol-id='abi_tenure_node_status'/>
+    <var-decl name='abi_tenure_node_subscribe' type-id='baf9d81e' mangled-name='abi_tenure_node_subscribe' visibility='default' elf-symbol-id='abi_tenure_node_subscribe'/>
+    <var-decl name='abi_tenure_node_unsubscribe' type-id='eab9a287' mangled-name='abi_tenure_node_unsubscribe' visibility='default' elf-symbol-id='abi_tenure_node_unsubscribe'/>
+    <var-decl name='abi_tenure_node_watch' type-id='36737ad5' mangled-name='abi_tenure_node_watch' visibility='default' elf-symbol-id='abi_tenure_node_watch'/>
+    <var-decl name='abi_tenure_node_unwatch' type-id='eab9a287' mangled-name='abi_tenure_node_unwatch' visibility='default' elf-symbol-id='abi_tenure_node_unwatch'/>
+    <var-decl name='abi_tenure_node_finish_upgrade' type-id='1c6fd4e1' mangled-name='abi_tenure_node_finish_upgrade' visibility='default' elf-symbol-id='abi_tenure_node_finish_upgrade'/>
     <var-decl name='abi_tenure_node_session' type-id='f4a9cbbb' mangled-name='abi_tenure_node_session' visibility='default' elf-symbol-id='abi_tenure_node_session'/>
     <var-decl name='abi_tenure_session_open' type-id='d9876906' mangled-name='abi_tenure_session_open' visibility='default' elf-symbol-id='abi_tenure_session_open'/>
     <var-decl name='abi_tenure_session_close' type-id='a1577f89' mangled-name='abi_tenure_session_close' visibility='default' elf-symbol-id='abi_tenure_session_close'/>
     <var-decl name='abi_tenure_session_free' type-id='a9a49210' mangled-name='abi_tenure_session_free' visibility='default' elf-symbol-id='abi_tenure_session_free'/>
-    <var-decl name='abi_tenure_session_secret' type-id='17e9e244' mangled-name='abi_tenure_session_secret' visibility='default' elf-symbol-id='abi_tenure_session_secret'/>
-    <var-decl name='abi_tenure_node_take_over' type-id='ab15d715' mangled-name='abi_tenure_node_take_over' visibility='default' elf-symbol-id='abi_tenure_node_take_over'/>
-    <var-decl name='abi_tenure_session_inherited' type-id='9dc2a27e' mangled-name='abi_tenure_session_inherited' visibility='default' elf-symbol-id='abi_tenure_session_inherited'/>
     <var-decl name='abi_tenure_session_try_acquire' type-id='dff6e48c' mangled-name='abi_tenure_session_try_acquire' visibility='default' elf-symbol-id='abi_tenure_session_try_acquire'/>
     <var-decl name='abi_tenure_session_acquire' type-id='348f9ab2' mangled-name='abi_tenure_session_acquire' visibility='default' elf-symbol-id='abi_tenure_session_acquire'/>
     <var-decl name='abi_tenure_session_acquire_all' type-id='e655a151' mangled-name='abi_tenure_session_acquire_all' visibility='default' elf-symbol-id='abi_tenure_session_acquire_all'/>
@@ -2580,19 +1557,44 @@
     <var-decl name='abi_tenure_election_leader' type-id='55f3bf24' mangled-name='abi_tenure_election_leader' visibility='default' elf-symbol-id='abi_tenure_election_leader'/>
     <var-decl name='abi_tenure_election_resign' type-id='68aae32e' mangled-name='abi_tenure_election_resign' visibility='default' elf-symbol-id='abi_tenure_election_resign'/>
     <var-decl name='abi_tenure_node_once' type-id='9325781a' mangled-name='abi_tenure_node_once' visibility='default' elf-symbol-id='abi_tenure_node_once'/>
-    <var-decl name='abi_tenure_node_job_ticks' type-id='c2026385' mangled-name='abi_tenure_node_job_ticks' visibility='default' elf-symbol-id='abi_tenure_node_job_ticks'/>
+    <var-decl name='abi_tenure_node_job_ticks' type-id='c2026384' mangled-name='abi_tenure_node_job_ticks' visibility='default' elf-symbol-id='abi_tenure_node_job_ticks'/>
+    <var-decl name='abi_tenure_gate_open' type-id='93de0236' mangled-name='abi_tenure_gate_open' visibility='default' elf-symbol-id='abi_tenure_gate_open'/>
+    <var-decl name='abi_tenure_gate_ref_of' type-id='ff8edad4' mangled-name='abi_tenure_gate_ref_of' visibility='default' elf-symbol-id='abi_tenure_gate_ref_of'/>
+    <var-decl name='abi_tenure_gate_set_mode' type-id='7c589265' mangled-name='abi_tenure_gate_set_mode' visibility='default' elf-symbol-id='abi_tenure_gate_set_mode'/>
+    <var-decl name='abi_tenure_gate_wait' type-id='b3d4480b' mangled-name='abi_tenure_gate_wait' visibility='default' elf-symbol-id='abi_tenure_gate_wait'/>
+    <var-decl name='abi_tenure_gate_heartbeat' type-id='9c61cf98' mangled-name='abi_tenure_gate_heartbeat' visibility='default' elf-symbol-id='abi_tenure_gate_heartbeat'/>
+    <var-decl name='abi_tenure_gate_ping_watchdog' type-id='5ccd3fb8' mangled-name='abi_tenure_gate_ping_watchdog' visibility='default' elf-symbol-id='abi_tenure_gate_ping_watchdog'/>
+    <var-decl name='abi_tenure_gate_next_nonce' type-id='6ad3fa75' mangled-name='abi_tenure_gate_next_nonce' visibility='default' elf-symbol-id='abi_tenure_gate_next_nonce'/>
+    <var-decl name='abi_tenure_gate_observe' type-id='a25d3a4b' mangled-name='abi_tenure_gate_observe' visibility='default' elf-symbol-id='abi_tenure_gate_observe'/>
+    <var-decl name='abi_tenure_gate_reset' type-id='5ccd3fb8' mangled-name='abi_tenure_gate_reset' visibility='default' elf-symbol-id='abi_tenure_gate_reset'/>
+    <var-decl name='abi_tenure_gate_hold' type-id='e642636a' mangled-name='abi_tenure_gate_hold' visibility='default' elf-symbol-id='abi_tenure_gate_hold'/>
+    <var-decl name='abi_tenure_gate_drain' type-id='49774fd2' mangled-name='abi_tenure_gate_drain' visibility='default' elf-symbol-id='abi_tenure_gate_drain'/>
+    <var-decl name='abi_tenure_gate_cancel_drain' type-id='5ccd3fb8' mangled-name='abi_tenure_gate_cancel_drain' visibility='default' elf-symbol-id='abi_tenure_gate_cancel_drain'/>
+    <var-decl name='abi_tenure_gate_grace' type-id='49774fd2' mangled-name='abi_tenure_gate_grace' visibility='default' elf-symbol-id='abi_tenure_gate_grace'/>
+    <var-decl name='abi_tenure_gate_resign' type-id='0c6ce117' mangled-name='abi_tenure_gate_resign' visibility='default' elf-symbol-id='abi_tenure_gate_resign'/>
+    <var-decl name='abi_tenure_gate_status_of' type-id='4d4a804e' mangled-name='abi_tenure_gate_status_of' visibility='default' elf-symbol-id='abi_tenure_gate_status_of'/>
+    <var-decl name='abi_tenure_gate_close' type-id='5ccd3fb8' mangled-name='abi_tenure_gate_close' visibility='default' elf-symbol-id='abi_tenure_gate_close'/>
+    <var-decl name='abi_tenure_gate_free' type-id='db1706b1' mangled-name='abi_tenure_gate_free' visibility='default' elf-symbol-id='abi_tenure_gate_free'/>
+    <var-decl name='abi_tenure_epoch_admit' type-id='47c54201' mangled-name='abi_tenure_epoch_admit' visibility='default' elf-symbol-id='abi_tenure_epoch_admit'/>
+    <var-decl name='abi_tenure_epoch_read' type-id='2155a301' mangled-name='abi_tenure_epoch_read' visibility='default' elf-symbol-id='abi_tenure_epoch_read'/>
+    <var-decl name='abi_tenure_granter_open' type-id='34100c35' mangled-name='abi_tenure_granter_open' visibility='default' elf-symbol-id='abi_tenure_granter_open'/>
+    <var-decl name='abi_tenure_granter_term' type-id='5c10527d' mangled-name='abi_tenure_granter_term' visibility='default' elf-symbol-id='abi_tenure_granter_term'/>
+    <var-decl name='abi_tenure_granter_promote' type-id='33ddf979' mangled-name='abi_tenure_granter_promote' visibility='default' elf-symbol-id='abi_tenure_granter_promote'/>
+    <var-decl name='abi_tenure_granter_heartbeat' type-id='8fe402aa' mangled-name='abi_tenure_granter_heartbeat' visibility='default' elf-symbol-id='abi_tenure_granter_heartbeat'/>
+    <var-decl name='abi_tenure_granter_acknowledge' type-id='d8576435' mangled-name='abi_tenure_granter_acknowledge' visibility='default' elf-symbol-id='abi_tenure_granter_acknowledge'/>
+    <var-decl name='abi_tenure_granter_resign' type-id='2ba073a2' mangled-name='abi_tenure_granter_resign' visibility='default' elf-symbol-id='abi_tenure_granter_resign'/>
+    <var-decl name='abi_tenure_granter_free' type-id='2e10c40d' mangled-name='abi_tenure_granter_free' visibility='default' elf-symbol-id='abi_tenure_granter_free'/>
+    <var-decl name='abi_tenure_node_issued_leases' type-id='24aa6151' mangled-name='abi_tenure_node_issued_leases' visibility='default' elf-symbol-id='abi_tenure_node_issued_leases'/>
     <var-decl name='abi_tenure_node_open_with_service_abi' type-id='92412e5f' mangled-name='abi_tenure_node_open_with_service_abi' visibility='default' elf-symbol-id='abi_tenure_node_open_with_service_abi'/>
     <var-decl name='abi_tenure_orchestrator_open' type-id='ae4c1f8b' mangled-name='abi_tenure_orchestrator_open' visibility='default' elf-symbol-id='abi_tenure_orchestrator_open'/>
     <var-decl name='abi_tenure_orchestrator_close' type-id='5d757997' mangled-name='abi_tenure_orchestrator_close' visibility='default' elf-symbol-id='abi_tenure_orchestrator_close'/>
     <var-decl name='abi_tenure_orchestrator_free' type-id='23abf5be' mangled-name='abi_tenure_orchestrator_free' visibility='default' elf-symbol-id='abi_tenure_orchestrator_free'/>
     <var-decl name='abi_tenure_orchestrator_schedule' type-id='c3f9df10' mangled-name='abi_tenure_orchestrator_schedule' visibility='default' elf-symbol-id='abi_tenure_orchestrator_schedule'/>
-    <var-decl name='abi_tenure_orchestrator_remove' type-id='a54246a7' mangled-name='abi_tenure_orchestrator_remove' visibility='default' elf-symbol-id='abi_tenure_orchestrator_remove'/>
+    <var-decl name='abi_tenure_orchestrator_remove' type-id='a54246a6' mangled-name='abi_tenure_orchestrator_remove' visibility='default' elf-symbol-id='abi_tenure_orchestrator_remove'/>
     <var-decl name='abi_tenure_orchestrator_pause' type-id='b0691d7a' mangled-name='abi_tenure_orchestrator_pause' visibility='default' elf-symbol-id='abi_tenure_orchestrator_pause'/>
     <var-decl name='abi_tenure_orchestrator_resume' type-id='b6c76fd4' mangled-name='abi_tenure_orchestrator_resume' visibility='default' elf-symbol-id='abi_tenure_orchestrator_resume'/>
     <var-decl name='abi_tenure_orchestrator_reset' type-id='b6c76fd4' mangled-name='abi_tenure_orchestrator_reset' visibility='default' elf-symbol-id='abi_tenure_orchestrator_reset'/>
-    <var-decl name='abi_tenure_orchestrator_set_budget' type-id='a54246a6' mangled-name='abi_tenure_orchestrator_set_budget' visibility='default' elf-symbol-id='abi_tenure_orchestrator_set_budget'/>
     <var-decl name='abi_tenure_orchestrator_run_now' type-id='928644c6' mangled-name='abi_tenure_orchestrator_run_now' visibility='default' elf-symbol-id='abi_tenure_orchestrator_run_now'/>
-    <var-decl name='abi_tenure_orchestrator_backfill' type-id='104d63b4' mangled-name='abi_tenure_orchestrator_backfill' visibility='default' elf-symbol-id='abi_tenure_orchestrator_backfill'/>
     <var-decl name='abi_tenure_orchestrator_cancel' type-id='f2c523ea' mangled-name='abi_tenure_orchestrator_cancel' visibility='default' elf-symbol-id='abi_tenure_orchestrator_cancel'/>
     <var-decl name='abi_tenure_orchestrator_set_distributed_lock' type-id='94dce24b' mangled-name='abi_tenure_orchestrator_set_distributed_lock' visibility='default' elf-symbol-id='abi_tenure_orchestrator_set_distributed_lock'/>
     <var-decl name='abi_tenure_orchestrator_next_fires' type-id='afd716f2' mangled-name='abi_tenure_orchestrator_next_fires' visibility='default' elf-symbol-id='abi_tenure_orchestrator_next_fires'/>
@@ -2604,18 +1606,13 @@
     <var-decl name='abi_tenure_orchestrator_status' type-id='ea27251d' mangled-name='abi_tenure_orchestrator_status' visibility='default' elf-symbol-id='abi_tenure_orchestrator_status'/>
     <var-decl name='abi_tenure_orchestrator_health' type-id='ea27251d' mangled-name='abi_tenure_orchestrator_health' visibility='default' elf-symbol-id='abi_tenure_orchestrator_health'/>
     <var-decl name='abi_tenure_orchestrator_handlers' type-id='ea27251d' mangled-name='abi_tenure_orchestrator_handlers' visibility='default' elf-symbol-id='abi_tenure_orchestrator_handlers'/>
-    <var-decl name='abi_tenure_orchestrator_add_precondition' type-id='fa87ec74' mangled-name='abi_tenure_orchestrator_add_precondition' visibility='default' elf-symbol-id='abi_tenure_orchestrator_add_precondition'/>
-    <var-decl name='abi_tenure_orchestrator_set_topology' type-id='c9d8e244' mangled-name='abi_tenure_orchestrator_set_topology' visibility='default' elf-symbol-id='abi_tenure_orchestrator_set_topology'/>
     <var-decl name='abi_tenure_orchestrator_task' type-id='21e6d074' mangled-name='abi_tenure_orchestrator_task' visibility='default' elf-symbol-id='abi_tenure_orchestrator_task'/>
     <var-decl name='abi_tenure_task_get_info' type-id='598d5cfc' mangled-name='abi_tenure_task_get_info' visibility='default' elf-symbol-id='abi_tenure_task_get_info'/>
     <var-decl name='abi_tenure_task_stop_reason' type-id='630cae89' mangled-name='abi_tenure_task_stop_reason' visibility='default' elf-symbol-id='abi_tenure_task_stop_reason'/>
     <var-decl name='abi_tenure_task_check' type-id='aabd1253' mangled-name='abi_tenure_task_check' visibility='default' elf-symbol-id='abi_tenure_task_check'/>
-    <var-decl name='abi_tenure_task_progress' type-id='17caf478' mangled-name='abi_tenure_task_progress' visibility='default' elf-symbol-id='abi_tenure_task_progress'/>
-    <var-decl name='abi_tenure_task_checkpoint' type-id='004b78e8' mangled-name='abi_tenure_task_checkpoint' visibility='default' elf-symbol-id='abi_tenure_task_checkpoint'/>
-    <var-decl name='abi_tenure_task_save_checkpoint' type-id='82948083' mangled-name='abi_tenure_task_save_checkpoint' visibility='default' elf-symbol-id='abi_tenure_task_save_checkpoint'/>
-    <var-decl name='abi_tenure_task_pace' type-id='630cae89' mangled-name='abi_tenure_task_pace' visibility='default' elf-symbol-id='abi_tenure_task_pace'/>
     <var-decl name='abi_tenure_task_finish' type-id='ae14fc92' mangled-name='abi_tenure_task_finish' visibility='default' elf-symbol-id='abi_tenure_task_finish'/>
     <var-decl name='abi_tenure_task_free' type-id='cf7cf50f' mangled-name='abi_tenure_task_free' visibility='default' elf-symbol-id='abi_tenure_task_free'/>
+    <var-decl name='abi_tenure_groups_watch' type-id='f0caf25c' mangled-name='abi_tenure_groups_watch' visibility='default' elf-symbol-id='abi_tenure_groups_watch'/>
     <var-decl name='abi_tenure_replica_open' type-id='a76ce46c' mangled-name='abi_tenure_replica_open' visibility='default' elf-symbol-id='abi_tenure_replica_open'/>
     <var-decl name='abi_tenure_replica_start' type-id='6bd7ddfd' mangled-name='abi_tenure_replica_start' visibility='default' elf-symbol-id='abi_tenure_replica_start'/>
     <var-decl name='abi_tenure_replica_gate' type-id='ef3b9a3b' mangled-name='abi_tenure_replica_gate' visibility='default' elf-symbol-id='abi_tenure_replica_gate'/>
@@ -2633,105 +1630,28 @@
     <var-decl name='abi_tenure_replica_close' type-id='7ecb9e3c' mangled-name='abi_tenure_replica_close' visibility='default' elf-symbol-id='abi_tenure_replica_close'/>
     <var-decl name='abi_tenure_replica_free' type-id='9d376300' mangled-name='abi_tenure_replica_free' visibility='default' elf-symbol-id='abi_tenure_replica_free'/>
     <var-decl name='abi_tenure_replica_confirmed' type-id='8a3b213f' mangled-name='abi_tenure_replica_confirmed' visibility='default' elf-symbol-id='abi_tenure_replica_confirmed'/>
-    <var-decl name='abi_tenure_route_enter' type-id='ede30151' mangled-name='abi_tenure_route_enter' visibility='default' elf-symbol-id='abi_tenure_route_enter'/>
-    <var-decl name='abi_tenure_route_extend' type-id='ede30151' mangled-name='abi_tenure_route_extend' visibility='default' elf-symbol-id='abi_tenure_route_extend'/>
-    <var-decl name='abi_tenure_route_check' type-id='19e5ebf5' mangled-name='abi_tenure_route_check' visibility='default' elf-symbol-id='abi_tenure_route_check'/>
-    <var-decl name='abi_tenure_shards_open' type-id='23c1a81b' mangled-name='abi_tenure_shards_open' visibility='default' elf-symbol-id='abi_tenure_shards_open'/>
-    <var-decl name='abi_tenure_shards_start' type-id='b8fc5a6a' mangled-name='abi_tenure_shards_start' visibility='default' elf-symbol-id='abi_tenure_shards_start'/>
-    <var-decl name='abi_tenure_shards_report_unhealthy' type-id='ed8466d3' mangled-name='abi_tenure_shards_report_unhealthy' visibility='default' elf-symbol-id='abi_tenure_shards_report_unhealthy'/>
-    <var-decl name='abi_tenure_shards_report_healthy' type-id='b8fc5a6a' mangled-name='abi_tenure_shards_report_healthy' visibility='default' elf-symbol-id='abi_tenure_shards_report_healthy'/>
-    <var-decl name='abi_tenure_shards_report_link' type-id='526cbc27' mangled-name='abi_tenure_shards_report_link' visibility='default' elf-symbol-id='abi_tenure_shards_report_link'/>
-    <var-decl name='abi_tenure_shards_close' type-id='944f80c8' mangled-name='abi_tenure_shards_close' visibility='default' elf-symbol-id='abi_tenure_shards_close'/>
-    <var-decl name='abi_tenure_shards_free' type-id='4e297fdb' mangled-name='abi_tenure_shards_free' visibility='default' elf-symbol-id='abi_tenure_shards_free'/>
-    <var-decl name='abi_tenure_shards_routes' type-id='039754b3' mangled-name='abi_tenure_shards_routes' visibility='default' elf-symbol-id='abi_tenure_shards_routes'/>
-    <var-decl name='abi_tenure_shards_gate' type-id='222579f1' mangled-name='abi_tenure_shards_gate' visibility='default' elf-symbol-id='abi_tenure_shards_gate'/>
-    <var-decl name='abi_tenure_shards_set_persistence' type-id='ed8466d3' mangled-name='abi_tenure_shards_set_persistence' visibility='default' elf-symbol-id='abi_tenure_shards_set_persistence'/>
-    <var-decl name='abi_tenure_shards_resign' type-id='cb20b056' mangled-name='abi_tenure_shards_resign' visibility='default' elf-symbol-id='abi_tenure_shards_resign'/>
-    <var-decl name='abi_tenure_shards_define' type-id='ab9fe727' mangled-name='abi_tenure_shards_define' visibility='default' elf-symbol-id='abi_tenure_shards_define'/>
-    <var-decl name='abi_tenure_shards_migrate' type-id='76a93f67' mangled-name='abi_tenure_shards_migrate' visibility='default' elf-symbol-id='abi_tenure_shards_migrate'/>
-    <var-decl name='abi_tenure_shards_abort' type-id='944f80c8' mangled-name='abi_tenure_shards_abort' visibility='default' elf-symbol-id='abi_tenure_shards_abort'/>
-    <var-decl name='abi_tenure_shards_wait' type-id='76d65242' mangled-name='abi_tenure_shards_wait' visibility='default' elf-symbol-id='abi_tenure_shards_wait'/>
-    <var-decl name='abi_tenure_shards_balance' type-id='9b5f80ff' mangled-name='abi_tenure_shards_balance' visibility='default' elf-symbol-id='abi_tenure_shards_balance'/>
-    <var-decl name='abi_tenure_shards_assign' type-id='6eb2cfc6' mangled-name='abi_tenure_shards_assign' visibility='default' elf-symbol-id='abi_tenure_shards_assign'/>
-    <var-decl name='abi_tenure_shards_plan' type-id='76efc270' mangled-name='abi_tenure_shards_plan' visibility='default' elf-symbol-id='abi_tenure_shards_plan'/>
-    <var-decl name='abi_tenure_shards_explain' type-id='f592caeb' mangled-name='abi_tenure_shards_explain' visibility='default' elf-symbol-id='abi_tenure_shards_explain'/>
-    <var-decl name='abi_tenure_shards_explain_migration' type-id='c587e802' mangled-name='abi_tenure_shards_explain_migration' visibility='default' elf-symbol-id='abi_tenure_shards_explain_migration'/>
-    <var-decl name='abi_tenure_shards_ranges' type-id='3395fc98' mangled-name='abi_tenure_shards_ranges' visibility='default' elf-symbol-id='abi_tenure_shards_ranges'/>
-    <var-decl name='abi_tenure_shards_migrations' type-id='3395fc98' mangled-name='abi_tenure_shards_migrations' visibility='default' elf-symbol-id='abi_tenure_shards_migrations'/>
-    <var-decl name='abi_tenure_shards_confirmed' type-id='3c3a48f9' mangled-name='abi_tenure_shards_confirmed' visibility='default' elf-symbol-id='abi_tenure_shards_confirmed'/>
-    <var-decl name='abi_tenure_shards_enter_all' type-id='afa88393' mangled-name='abi_tenure_shards_enter_all' visibility='default' elf-symbol-id='abi_tenure_shards_enter_all'/>
-    <var-decl name='abi_tenure_shards_enter_copy' type-id='b7973a4d' mangled-name='abi_tenure_shards_enter_copy' visibility='default' elf-symbol-id='abi_tenure_shards_enter_copy'/>
-    <var-decl name='abi_tenure_shards_locate' type-id='a45d72a3' mangled-name='abi_tenure_shards_locate' visibility='default' elf-symbol-id='abi_tenure_shards_locate'/>
-    <var-decl name='abi_tenure_shards_redirect' type-id='a45d72a3' mangled-name='abi_tenure_shards_redirect' visibility='default' elf-symbol-id='abi_tenure_shards_redirect'/>
-    <var-decl name='abi_tenure_shards_routing' type-id='23896aac' mangled-name='abi_tenure_shards_routing' visibility='default' elf-symbol-id='abi_tenure_shards_routing'/>
-    <var-decl name='abi_tenure_shards_routing_version' type-id='43a15163' mangled-name='abi_tenure_shards_routing_version' visibility='default' elf-symbol-id='abi_tenure_shards_routing_version'/>
-    <var-decl name='abi_tenure_shards_wait_routing' type-id='26500a9b' mangled-name='abi_tenure_shards_wait_routing' visibility='default' elf-symbol-id='abi_tenure_shards_wait_routing'/>
-    <var-decl name='abi_tenure_shards_role_of' type-id='6f6c2e7e' mangled-name='abi_tenure_shards_role_of' visibility='default' elf-symbol-id='abi_tenure_shards_role_of'/>
-    <var-decl name='abi_tenure_shards_peers' type-id='67f7acdf' mangled-name='abi_tenure_shards_peers' visibility='default' elf-symbol-id='abi_tenure_shards_peers'/>
-    <var-decl name='abi_tenure_shards_begin_read' type-id='1ecafd3d' mangled-name='abi_tenure_shards_begin_read' visibility='default' elf-symbol-id='abi_tenure_shards_begin_read'/>
-    <var-decl name='abi_tenure_shards_may_read' type-id='df504cdf' mangled-name='abi_tenure_shards_may_read' visibility='default' elf-symbol-id='abi_tenure_shards_may_read'/>
-    <var-decl name='abi_tenure_shards_read_index_request' type-id='f592caeb' mangled-name='abi_tenure_shards_read_index_request' visibility='default' elf-symbol-id='abi_tenure_shards_read_index_request'/>
-    <var-decl name='abi_tenure_shards_read_index_respond' type-id='f592caeb' mangled-name='abi_tenure_shards_read_index_respond' visibility='default' elf-symbol-id='abi_tenure_shards_read_index_respond'/>
-    <var-decl name='abi_tenure_shards_read_index_receive' type-id='ed8466d3' mangled-name='abi_tenure_shards_read_index_receive' visibility='default' elf-symbol-id='abi_tenure_shards_read_index_receive'/>
-    <var-decl name='abi_tenure_shards_closed_time' type-id='3dedf350' mangled-name='abi_tenure_shards_closed_time' visibility='default' elf-symbol-id='abi_tenure_shards_closed_time'/>
-    <var-decl name='abi_tenure_shared_gate_size' type-id='17a94daa' mangled-name='abi_tenure_shared_gate_size' visibility='default' elf-symbol-id='abi_tenure_shared_gate_size'/>
-    <var-decl name='abi_tenure_shared_gate_init' type-id='b66c7013' mangled-name='abi_tenure_shared_gate_init' visibility='default' elf-symbol-id='abi_tenure_shared_gate_init'/>
-    <var-decl name='abi_tenure_gate_share' type-id='6a8b46d6' mangled-name='abi_tenure_gate_share' visibility='default' elf-symbol-id='abi_tenure_gate_share'/>
-    <var-decl name='abi_tenure_shared_gate_reap' type-id='b66c7013' mangled-name='abi_tenure_shared_gate_reap' visibility='default' elf-symbol-id='abi_tenure_shared_gate_reap'/>
-    <var-decl name='abi_tenure_shared_gate_enter' type-id='aafb5f30' mangled-name='abi_tenure_shared_gate_enter' visibility='default' elf-symbol-id='abi_tenure_shared_gate_enter'/>
-    <var-decl name='abi_tenure_shared_gate_check' type-id='c15c3050' mangled-name='abi_tenure_shared_gate_check' visibility='default' elf-symbol-id='abi_tenure_shared_gate_check'/>
-    <var-decl name='abi_tenure_statements_open' type-id='07186f8d' mangled-name='abi_tenure_statements_open' visibility='default' elf-symbol-id='abi_tenure_statements_open'/>
-    <var-decl name='abi_tenure_statements_execute' type-id='c3b53f14' mangled-name='abi_tenure_statements_execute' visibility='default' elf-symbol-id='abi_tenure_statements_execute'/>
-    <var-decl name='abi_tenure_statements_free' type-id='0d9eb078' mangled-name='abi_tenure_statements_free' visibility='default' elf-symbol-id='abi_tenure_statements_free'/>
-    <var-decl name='abi_tenure_themis_put' type-id='2a3d8047' mangled-name='abi_tenure_themis_put' visibility='default' elf-symbol-id='abi_tenure_themis_put'/>
-    <var-decl name='abi_tenure_themis_create' type-id='4c8ea97e' mangled-name='abi_tenure_themis_create' visibility='default' elf-symbol-id='abi_tenure_themis_create'/>
-    <var-decl name='abi_tenure_themis_replace' type-id='4c8ea97e' mangled-name='abi_tenure_themis_replace' visibility='default' elf-symbol-id='abi_tenure_themis_replace'/>
-    <var-decl name='abi_tenure_themis_patch' type-id='4c8ea97e' mangled-name='abi_tenure_themis_patch' visibility='default' elf-symbol-id='abi_tenure_themis_patch'/>
-    <var-decl name='abi_tenure_themis_schedule' type-id='407d3b0e' mangled-name='abi_tenure_themis_schedule' visibility='default' elf-symbol-id='abi_tenure_themis_schedule'/>
-    <var-decl name='abi_tenure_themis_schedules' type-id='407d3b0e' mangled-name='abi_tenure_themis_schedules' visibility='default' elf-symbol-id='abi_tenure_themis_schedules'/>
-    <var-decl name='abi_tenure_themis_job' type-id='9d0f4ce0' mangled-name='abi_tenure_themis_job' visibility='default' elf-symbol-id='abi_tenure_themis_job'/>
-    <var-decl name='abi_tenure_themis_jobs' type-id='39c67aad' mangled-name='abi_tenure_themis_jobs' visibility='default' elf-symbol-id='abi_tenure_themis_jobs'/>
     <var-decl name='abi_type_tenure_bytes' type-id='de1bb7e8' mangled-name='abi_type_tenure_bytes' visibility='default' elf-symbol-id='abi_type_tenure_bytes'/>
     <var-decl name='abi_type_tenure_pair' type-id='044d7d97' mangled-name='abi_type_tenure_pair' visibility='default' elf-symbol-id='abi_type_tenure_pair'/>
     <var-decl name='abi_type_tenure_error' type-id='45eeb267' mangled-name='abi_type_tenure_error' visibility='default' elf-symbol-id='abi_type_tenure_error'/>
+    <var-decl name='abi_type_tenure_permit' type-id='ff86ffda' mangled-name='abi_type_tenure_permit' visibility='default' elf-symbol-id='abi_type_tenure_permit'/>
+    <var-decl name='abi_type_tenure_borrow' type-id='171fbad0' mangled-name='abi_type_tenure_borrow' visibility='default' elf-symbol-id='abi_type_tenure_borrow'/>
     <var-decl name='abi_type_tenure_node_opts' type-id='e29d0794' mangled-name='abi_type_tenure_node_opts' visibility='default' elf-symbol-id='abi_type_tenure_node_opts'/>
     <var-decl name='abi_type_tenure_node' type-id='a48c81f8' mangled-name='abi_type_tenure_node' visibility='default' elf-symbol-id='abi_type_tenure_node'/>
     <var-decl name='abi_type_tenure_event' type-id='b353207d' mangled-name='abi_type_tenure_event' visibility='default' elf-symbol-id='abi_type_tenure_event'/>
-    <var-decl name='abi_type_tenure_catalog_effect' type-id='e1f06930' mangled-name='abi_type_tenure_catalog_effect' visibility='default' elf-symbol-id='abi_type_tenure_catalog_effect'/>
-    <var-decl name='abi_type_tenure_catalog_batch' type-id='472bf5e1' mangled-name='abi_type_tenure_catalog_batch' visibility='default' elf-symbol-id='abi_type_tenure_catalog_batch'/>
-    <var-decl name='abi_type_tenure_catalog_step' type-id='cb29f425' mangled-name='abi_type_tenure_catalog_step' visibility='default' elf-symbol-id='abi_type_tenure_catalog_step'/>
-    <var-decl name='abi_type_tenure_catalog_opts' type-id='b2607595' mangled-name='abi_type_tenure_catalog_opts' visibility='default' elf-symbol-id='abi_type_tenure_catalog_opts'/>
-    <var-decl name='abi_type_tenure_catalog' type-id='deb9c591' mangled-name='abi_type_tenure_catalog' visibility='default' elf-symbol-id='abi_type_tenure_catalog'/>
-    <var-decl name='abi_type_tenure_catalog_change' type-id='8e6e2384' mangled-name='abi_type_tenure_catalog_change' visibility='default' elf-symbol-id='abi_type_tenure_catalog_change'/>
-    <var-decl name='abi_type_tenure_catalog_committed' type-id='a441c4b8' mangled-name='abi_type_tenure_catalog_committed' visibility='default' elf-symbol-id='abi_type_tenure_catalog_committed'/>
-    <var-decl name='abi_type_tenure_catalog_lease' type-id='353217bc' mangled-name='abi_type_tenure_catalog_lease' visibility='default' elf-symbol-id='abi_type_tenure_catalog_lease'/>
-    <var-decl name='abi_type_tenure_catalog_object' type-id='9aad6143' mangled-name='abi_type_tenure_catalog_object' visibility='default' elf-symbol-id='abi_type_tenure_catalog_object'/>
-    <var-decl name='abi_type_tenure_member' type-id='3948b75d' mangled-name='abi_type_tenure_member' visibility='default' elf-symbol-id='abi_type_tenure_member'/>
-    <var-decl name='abi_type_tenure_epoch_record' type-id='b3ab2827' mangled-name='abi_type_tenure_epoch_record' visibility='default' elf-symbol-id='abi_type_tenure_epoch_record'/>
-    <var-decl name='abi_type_tenure_epoch_fence' type-id='d789f159' mangled-name='abi_type_tenure_epoch_fence' visibility='default' elf-symbol-id='abi_type_tenure_epoch_fence'/>
-    <var-decl name='abi_type_tenure_epoch_pass' type-id='01b251f3' mangled-name='abi_type_tenure_epoch_pass' visibility='default' elf-symbol-id='abi_type_tenure_epoch_pass'/>
-    <var-decl name='abi_type_tenure_permit' type-id='ff86ffda' mangled-name='abi_type_tenure_permit' visibility='default' elf-symbol-id='abi_type_tenure_permit'/>
-    <var-decl name='abi_type_tenure_borrow' type-id='171fbad0' mangled-name='abi_type_tenure_borrow' visibility='default' elf-symbol-id='abi_type_tenure_borrow'/>
+    <var-decl name='abi_type_tenure_session' type-id='66d89642' mangled-name='abi_type_tenure_session' visibility='default' elf-symbol-id='abi_type_tenure_session'/>
+    <var-decl name='abi_type_tenure_lock_opts' type-id='ae8f911b' mangled-name='abi_type_tenure_lock_opts' visibility='default' elf-symbol-id='abi_type_tenure_lock_opts'/>
+    <var-decl name='abi_type_tenure_holder' type-id='ba945b9a' mangled-name='abi_type_tenure_holder' visibility='default' elf-symbol-id='abi_type_tenure_holder'/>
+    <var-decl name='abi_type_tenure_contenders' type-id='092e0413' mangled-name='abi_type_tenure_contenders' visibility='default' elf-symbol-id='abi_type_tenure_contenders'/>
+    <var-decl name='abi_type_tenure_lock_info' type-id='40cc7945' mangled-name='abi_type_tenure_lock_info' visibility='default' elf-symbol-id='abi_type_tenure_lock_info'/>
     <var-decl name='abi_type_tenure_gate_opts' type-id='0b2bef0b' mangled-name='abi_type_tenure_gate_opts' visibility='default' elf-symbol-id='abi_type_tenure_gate_opts'/>
     <var-decl name='abi_type_tenure_gate' type-id='0dfd58bf' mangled-name='abi_type_tenure_gate' visibility='default' elf-symbol-id='abi_type_tenure_gate'/>
     <var-decl name='abi_type_tenure_heartbeat' type-id='ff7be975' mangled-name='abi_type_tenure_heartbeat' visibility='default' elf-symbol-id='abi_type_tenure_heartbeat'/>
     <var-decl name='abi_type_tenure_heartbeat_reply' type-id='c36dc4d1' mangled-name='abi_type_tenure_heartbeat_reply' visibility='default' elf-symbol-id='abi_type_tenure_heartbeat_reply'/>
     <var-decl name='abi_type_tenure_gate_status' type-id='129103c8' mangled-name='abi_type_tenure_gate_status' visibility='default' elf-symbol-id='abi_type_tenure_gate_status'/>
-    <var-decl name='abi_type_tenure_peer_change' type-id='d551823e' mangled-name='abi_type_tenure_peer_change' visibility='default' elf-symbol-id='abi_type_tenure_peer_change'/>
-    <var-decl name='abi_type_tenure_peer' type-id='288959d7' mangled-name='abi_type_tenure_peer' visibility='default' elf-symbol-id='abi_type_tenure_peer'/>
+    <var-decl name='abi_type_tenure_epoch_record' type-id='b3ab2827' mangled-name='abi_type_tenure_epoch_record' visibility='default' elf-symbol-id='abi_type_tenure_epoch_record'/>
     <var-decl name='abi_type_tenure_granter' type-id='54cd204b' mangled-name='abi_type_tenure_granter' visibility='default' elf-symbol-id='abi_type_tenure_granter'/>
     <var-decl name='abi_type_tenure_lease_grant' type-id='84dbad09' mangled-name='abi_type_tenure_lease_grant' visibility='default' elf-symbol-id='abi_type_tenure_lease_grant'/>
     <var-decl name='abi_type_tenure_issued_lease' type-id='5c1b782f' mangled-name='abi_type_tenure_issued_lease' visibility='default' elf-symbol-id='abi_type_tenure_issued_lease'/>
-    <var-decl name='abi_type_tenure_group_spec' type-id='630f4f5a' mangled-name='abi_type_tenure_group_spec' visibility='default' elf-symbol-id='abi_type_tenure_group_spec'/>
-    <var-decl name='abi_type_tenure_location' type-id='57774e0e' mangled-name='abi_type_tenure_location' visibility='default' elf-symbol-id='abi_type_tenure_location'/>
-    <var-decl name='abi_type_tenure_replica_peer' type-id='7eed1ddc' mangled-name='abi_type_tenure_replica_peer' visibility='default' elf-symbol-id='abi_type_tenure_replica_peer'/>
-    <var-decl name='abi_type_tenure_group_change' type-id='002f2157' mangled-name='abi_type_tenure_group_change' visibility='default' elf-symbol-id='abi_type_tenure_group_change'/>
-    <var-decl name='abi_type_tenure_session' type-id='66d89642' mangled-name='abi_type_tenure_session' visibility='default' elf-symbol-id='abi_type_tenure_session'/>
-    <var-decl name='abi_type_tenure_grant' type-id='778629df' mangled-name='abi_type_tenure_grant' visibility='default' elf-symbol-id='abi_type_tenure_grant'/>
-    <var-decl name='abi_type_tenure_lock_opts' type-id='ae8f911b' mangled-name='abi_type_tenure_lock_opts' visibility='default' elf-symbol-id='abi_type_tenure_lock_opts'/>
-    <var-decl name='abi_type_tenure_holder' type-id='ba945b9a' mangled-name='abi_type_tenure_holder' visibility='default' elf-symbol-id='abi_type_tenure_holder'/>
-    <var-decl name='abi_type_tenure_contenders' type-id='092e0413' mangled-name='abi_type_tenure_contenders' visibility='default' elf-symbol-id='abi_type_tenure_contenders'/>
-    <var-decl name='abi_type_tenure_lock_info' type-id='40cc7945' mangled-name='abi_type_tenure_lock_info' visibility='default' elf-symbol-id='abi_type_tenure_lock_info'/>
     <var-decl name='abi_type_tenure_lock_holder' type-id='0e9ce628' mangled-name='abi_type_tenure_lock_holder' visibility='default' elf-symbol-id='abi_type_tenure_lock_holder'/>
     <var-decl name='abi_type_tenure_lock_service' type-id='fea87162' mangled-name='abi_type_tenure_lock_service' visibility='default' elf-symbol-id='abi_type_tenure_lock_service'/>
     <var-decl name='abi_type_tenure_orchestrator_opts' type-id='4fe88b8c' mangled-name='abi_type_tenure_orchestrator_opts' visibility='default' elf-symbol-id='abi_type_tenure_orchestrator_opts'/>
@@ -2745,24 +1665,15 @@
     <var-decl name='abi_type_tenure_run_opts' type-id='7178de4b' mangled-name='abi_type_tenure_run_opts' visibility='default' elf-symbol-id='abi_type_tenure_run_opts'/>
     <var-decl name='abi_type_tenure_task' type-id='b16909cc' mangled-name='abi_type_tenure_task' visibility='default' elf-symbol-id='abi_type_tenure_task'/>
     <var-decl name='abi_type_tenure_task_info' type-id='1fac7a28' mangled-name='abi_type_tenure_task_info' visibility='default' elf-symbol-id='abi_type_tenure_task_info'/>
+    <var-decl name='abi_type_tenure_location' type-id='57774e0e' mangled-name='abi_type_tenure_location' visibility='default' elf-symbol-id='abi_type_tenure_location'/>
+    <var-decl name='abi_type_tenure_replica_peer' type-id='7eed1ddc' mangled-name='abi_type_tenure_replica_peer' visibility='default' elf-symbol-id='abi_type_tenure_replica_peer'/>
+    <var-decl name='abi_type_tenure_group_change' type-id='002f2157' mangled-name='abi_type_tenure_group_change' visibility='default' elf-symbol-id='abi_type_tenure_group_change'/>
     <var-decl name='abi_type_tenure_position' type-id='68538a3b' mangled-name='abi_type_tenure_position' visibility='default' elf-symbol-id='abi_type_tenure_position'/>
     <var-decl name='abi_type_tenure_upstream' type-id='899a41a0' mangled-name='abi_type_tenure_upstream' visibility='default' elf-symbol-id='abi_type_tenure_upstream'/>
     <var-decl name='abi_type_tenure_replica_host' type-id='68e3f216' mangled-name='abi_type_tenure_replica_host' visibility='default' elf-symbol-id='abi_type_tenure_replica_host'/>
     <var-decl name='abi_type_tenure_replica_opts' type-id='8f151012' mangled-name='abi_type_tenure_replica_opts' visibility='default' elf-symbol-id='abi_type_tenure_replica_opts'/>
     <var-decl name='abi_type_tenure_replica' type-id='c5d1f99e' mangled-name='abi_type_tenure_replica' visibility='default' elf-symbol-id='abi_type_tenure_replica'/>
     <var-decl name='abi_type_tenure_log_position' type-id='b69aa1c3' mangled-name='abi_type_tenure_log_position' visibility='default' elf-symbol-id='abi_type_tenure_log_position'/>
-    <var-decl name='abi_type_tenure_shard_range' type-id='b3a9cb47' mangled-name='abi_type_tenure_shard_range' visibility='default' elf-symbol-id='abi_type_tenure_shard_range'/>
-    <var-decl name='abi_type_tenure_shard_copy' type-id='440225a7' mangled-name='abi_type_tenure_shard_copy' visibility='default' elf-symbol-id='abi_type_tenure_shard_copy'/>
-    <var-decl name='abi_type_tenure_copy_progress' type-id='4ef0ca9b' mangled-name='abi_type_tenure_copy_progress' visibility='default' elf-symbol-id='abi_type_tenure_copy_progress'/>
-    <var-decl name='abi_type_tenure_node_load' type-id='416c6bcb' mangled-name='abi_type_tenure_node_load' visibility='default' elf-symbol-id='abi_type_tenure_node_load'/>
-    <var-decl name='abi_type_tenure_shard_host' type-id='131368fa' mangled-name='abi_type_tenure_shard_host' visibility='default' elf-symbol-id='abi_type_tenure_shard_host'/>
-    <var-decl name='abi_type_tenure_shards_opts' type-id='6a018729' mangled-name='abi_type_tenure_shards_opts' visibility='default' elf-symbol-id='abi_type_tenure_shards_opts'/>
-    <var-decl name='abi_type_tenure_shards' type-id='d5b7fee5' mangled-name='abi_type_tenure_shards' visibility='default' elf-symbol-id='abi_type_tenure_shards'/>
-    <var-decl name='abi_type_tenure_route_range' type-id='eaac66d4' mangled-name='abi_type_tenure_route_range' visibility='default' elf-symbol-id='abi_type_tenure_route_range'/>
-    <var-decl name='abi_type_tenure_route_group' type-id='876492be' mangled-name='abi_type_tenure_route_group' visibility='default' elf-symbol-id='abi_type_tenure_route_group'/>
-    <var-decl name='abi_type_tenure_routing' type-id='e1adde50' mangled-name='abi_type_tenure_routing' visibility='default' elf-symbol-id='abi_type_tenure_routing'/>
-    <var-decl name='abi_type_tenure_read' type-id='e790e094' mangled-name='abi_type_tenure_read' visibility='default' elf-symbol-id='abi_type_tenure_read'/>
-    <var-decl name='abi_type_tenure_statements' type-id='900c3056' mangled-name='abi_type_tenure_statements' visibility='default' elf-symbol-id='abi_type_tenure_statements'/>
     <function-type size-in-bits='64' id='9478eaeb'>
       <parameter type-id='3ff5601b'/>
       <parameter type-id='8f92235e'/>
@@ -2805,95 +1716,6 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='b3ab2826'/>
       <parameter type-id='d8e6b335'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='0a46595c'>
-      <parameter type-id='bdfde822'/>
-      <parameter type-id='8e6e2383'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='de5e7bd4'>
-      <parameter type-id='bdfde822'/>
-      <parameter type-id='353217bb'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='ce708144'>
-      <parameter type-id='bdfde822'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='95f93ea8'>
-      <parameter type-id='f4185f63'/>
-      <parameter type-id='c034c550'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='e4c58acb'>
-      <parameter type-id='f4185f63'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='a441c4b7'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='4dc59c61'>
-      <parameter type-id='a678535b'/>
-      <parameter type-id='d8e6b335'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='154d1374'>
-      <parameter type-id='a678535b'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9aad6142'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='8ea2ab5e'>
-      <parameter type-id='a678535b'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='b59d7dce'/>
-      <parameter type-id='9aad6142'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='80c249a7'>
-      <parameter type-id='a678535b'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='dbac5df0'>
-      <parameter type-id='c28d352a'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='98a730ca'>
-      <parameter type-id='c28d352a'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='01b251f2'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='d4938921'>
-      <parameter type-id='a991ae0f'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='d124d56d'>
-      <parameter type-id='a991ae0f'/>
-      <parameter type-id='f5c976c3'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -2961,25 +1783,10 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='141ab2d7'>
-      <parameter type-id='a991ae0f'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='5d6479ae'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='5b6ff78f'>
       <parameter type-id='9ffbfe38'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='faadf62c'>
-      <parameter type-id='a991ae0f'/>
-      <parameter type-id='eaa32e2f'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3035,51 +1842,12 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='4b688cd8'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='c69515ff'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='f634668c'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='7d959ad4'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='b59d7dce'/>
       <parameter type-id='a9d32e16'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='ebb63525'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
@@ -3100,14 +1868,6 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='f19a9297'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9241b8a2'/>
-      <parameter type-id='b59d7dce'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='33582412'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='f5c976c3'/>
@@ -3125,51 +1885,12 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='dc2905aa'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='72568f52'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='8f92235e'/>
+      <parameter type-id='b59d7dce'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='72568f53'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='91161751'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='c894953d'/>
-      <parameter type-id='66d89641'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='e8b58474'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='e8b58475'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9c313c2d'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3209,66 +1930,10 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='5e01df77'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='118aea5b'/>
-      <parameter type-id='b59d7dce'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='0f2a04a9'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='725602c4'/>
-      <parameter type-id='deb9c590'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='3eeeed47'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='4e00b21f'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='3089adce'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='faf0ba0c'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='5a04f78f'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='7d11dc6b'/>
       <parameter type-id='f380715f'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='3ed0d628'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='6f166b46'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='27e1029f'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='a42f0ae7'/>
-      <parameter type-id='487aacee'/>
-      <parameter type-id='d5b7fee4'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='5dfc649c'>
-      <parameter type-id='de83407f'/>
-      <parameter type-id='7292109c'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='9d1c3630'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='3ff5601b'/>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='90421557'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3283,28 +1948,8 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='b9053ab9'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='900c3055'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='019a9e8f'>
-      <parameter type-id='de83407f'/>
-      <parameter type-id='b59d7dce'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='293c5493'>
       <parameter type-id='de83407f'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='8658cd3d'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
@@ -3314,22 +1959,6 @@
       <parameter type-id='2e64bb2d'/>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='cf52545f'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='967331b9'/>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='4a1b8ca1'>
-      <parameter type-id='77b400d0'/>
-      <parameter type-id='c894953d'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3348,29 +1977,11 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='248ab3fa'>
-      <parameter type-id='c27b0f57'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9da381c4'/>
-      <parameter type-id='9da381c4'/>
-      <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='43707430'>
       <parameter type-id='c27b0f57'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9da381c4'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='114dfb44'>
-      <parameter type-id='77b400d0'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='5d6479ae'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3419,22 +2030,7 @@
     <function-type size-in-bits='64' id='084dd09c'>
       <parameter type-id='c27b0f57'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='084dd09d'>
-      <parameter type-id='c27b0f57'/>
-      <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='0d2c5b33'>
-      <parameter type-id='77b400d0'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='5d6479ae'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3449,22 +2045,6 @@
       <parameter type-id='425ba0cd'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='5e2b5f2a'>
-      <parameter type-id='c27b0f57'/>
-      <parameter type-id='1de7e6d7'/>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='b7f9d8e6'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='bff3a1e2'>
-      <parameter type-id='c27b0f57'/>
-      <parameter type-id='90e6c21a'/>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='b7f9d8e6'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3704,13 +2284,6 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='a5108fbc'>
-      <parameter type-id='c9d5e909'/>
-      <parameter type-id='b34e0528'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='4b62d2cd'>
       <parameter type-id='c9d5e909'/>
       <parameter type-id='45eeb267'/>
@@ -3719,12 +2292,6 @@
     <function-type size-in-bits='64' id='0901c988'>
       <parameter type-id='f3431fe4'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='4b373baa'>
-      <parameter type-id='c9d5e909'/>
-      <parameter type-id='ae3e8ca6'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3739,236 +2306,6 @@
       <parameter type-id='f3431fe4'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='4aafb922'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='d90a0596'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='c894953d'/>
-      <parameter type-id='118aea5b'/>
-      <parameter type-id='b59d7dce'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='b1514dee'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='720e2873'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='c894953d'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='46ee77ff'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='d549582b'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='713a56f5'/>
-      <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='087e96f4'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='c0773eec'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='e8a820f5'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='1b472ced'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='9894fb2b'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='927511fd'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='bd727ec4'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='4aafb922'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='651bb197'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='455a7d4f'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='ff86ffda'/>
-      <parameter type-id='4aafb922'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='e5a21f89'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='e790e093'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='73291e0e'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='ce88d8a5'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='a4298fcc'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='b2802f03'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='cf46df83'/>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='a4298fcc'/>
-      <parameter type-id='4aafb922'/>
-      <parameter type-id='b69aa1c3'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='10cc4faf'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='13964fc6'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='3e74b31b'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='3ff5601b'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='d95753c0'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='2f30ac4a'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='a9b518ff'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='8a5d0f8f'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='885008f0'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='59e73ef3'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='7e93d956'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='f22d49d7'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='d4d002ac'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='71b9e808'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='cf751df7'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='c3f87231'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='ff86ffda'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='92f09fe2'>
-      <parameter type-id='46f9f495'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='f36166ce'>
-      <parameter type-id='679c6ad6'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='fb33a6f7'>
-      <parameter type-id='679c6ad6'/>
-      <parameter type-id='f5c976c3'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3998,12 +2335,6 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='d9a51376'>
-      <parameter type-id='679c6ad6'/>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='59e20191'>
       <parameter type-id='dd732755'/>
       <parameter type-id='3ff5601b'/>
@@ -4024,18 +2355,6 @@
       <parameter type-id='dd732755'/>
       <parameter type-id='8f92235e'/>
       <parameter type-id='ff86ffda'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='ce36b345'>
-      <parameter type-id='63dae4c8'/>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='ff86ffda'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='3ea68279'>
-      <parameter type-id='63dae4c8'/>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='5d6479ae'/>
       <return type-id='3ff5601b'/>
     </function-type>
     <function-type size-in-bits='64' id='7e87dafe'>
@@ -4073,13 +2392,6 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='7542de59'>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='d789f158'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='baff165b'>
       <parameter type-id='8f92235e'/>
       <parameter type-id='91fdc468'/>
@@ -4095,47 +2407,11 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='437558d5'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='8dbea13c'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='118aea5b'/>
-      <parameter type-id='b59d7dce'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='8eb9d105'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='88f6dfd0'/>
-      <parameter type-id='b59d7dce'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='1c3f7df4'>
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='e8d2f96d'/>
       <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='a1624aed'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='16b72eee'/>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='2116f166'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='f5c976c3'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -4193,78 +2469,6 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='b90a8758'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='559c554e'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='addcfbca'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='c034c550'/>
-      <parameter type-id='b59d7dce'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='7c1d8bb1'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='9c0097d2'/>
-      <parameter type-id='3ff5601b'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='8f906a7d'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='9c0097d2'/>
-      <parameter type-id='4ef0ca9a'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='8fd767d6'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='9c0097d2'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='f325d288'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='9c0097d2'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='cd280be8'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='416c6bca'/>
-      <parameter type-id='73121ece'/>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='cf9d3016'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='5d6479ae'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='9a38d5b7'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='6827bcf6'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='ff86ffda'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='9f19269b'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='8f92235e'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9c313c2d'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='ae2eaa42'>
       <return type-id='8f92235e'/>
     </function-type>
@@ -4276,30 +2480,6 @@
       <parameter type-id='dd732755'/>
       <parameter type-id='9c313c2d'/>
       <return type-id='9c313c2d'/>
-    </function-type>
-    <function-type size-in-bits='64' id='32efe300'>
-      <parameter type-id='8f92235e'/>
-      <return type-id='b59d7dce'/>
-    </function-type>
-    <function-type size-in-bits='64' id='84ec4a2f'>
-      <parameter type-id='bdfde822'/>
-      <return type-id='48b5725f'/>
-    </function-type>
-    <function-type size-in-bits='64' id='0ac03c50'>
-      <parameter type-id='f4185f63'/>
-      <return type-id='48b5725f'/>
-    </function-type>
-    <function-type size-in-bits='64' id='cd273fac'>
-      <parameter type-id='a678535b'/>
-      <return type-id='48b5725f'/>
-    </function-type>
-    <function-type size-in-bits='64' id='ff564fc3'>
-      <parameter type-id='c28d352a'/>
-      <return type-id='48b5725f'/>
-    </function-type>
-    <function-type size-in-bits='64' id='c214e5d1'>
-      <parameter type-id='03d385d4'/>
-      <return type-id='48b5725f'/>
     </function-type>
     <function-type size-in-bits='64' id='61fd5d0d'>
       <parameter type-id='9ffbfe38'/>
@@ -4329,14 +2509,6 @@
       <parameter type-id='f3431fe4'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
-      <return type-id='48b5725f'/>
-    </function-type>
-    <function-type size-in-bits='64' id='981029af'>
-      <parameter type-id='ab04536e'/>
-      <return type-id='48b5725f'/>
-    </function-type>
-    <function-type size-in-bits='64' id='9b9cd0ae'>
-      <parameter type-id='46f9f495'/>
       <return type-id='48b5725f'/>
     </function-type>
     <function-type size-in-bits='64' id='eb60bb0b'>
@@ -4378,11 +2550,6 @@
       <parameter type-id='eaa32e2f'/>
       <parameter type-id='329ca915'/>
       <parameter type-id='b59d7dce'/>
-      <return type-id='48b5725f'/>
-    </function-type>
-    <function-type size-in-bits='64' id='a3f791fc'>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='8e25e4b9'/>
       <return type-id='48b5725f'/>
     </function-type>
     <function-type size-in-bits='64' id='2922fb19'>

@@ -14,9 +14,18 @@
 #include "check.h"
 #include "tenure.h"
 #include "tenure/catalog.h"
+#include "tenure/cluster.h"
+#include "tenure/dispatch.h"
+#include "tenure/fence_file.h"
 #include "tenure/gossip.h"
+#include "tenure/groups.h"
+#include "tenure/handover.h"
+#include "tenure/orchestrator_extensions.h"
 #include "tenure/shards.h"
+#include "tenure/shared_gate.h"
 #include "tenure/statements.h"
+#include "tenure/takeover.h"
+#include "tenure/themis.h"
 
 #define CHECK_STATUS(want, call)                                                            \
   do {                                                                                      \

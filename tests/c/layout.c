@@ -4,9 +4,13 @@
 
 #include "tenure.h"
 #include "tenure/catalog.h"
+#include "tenure/cluster.h"
+#include "tenure/fence_file.h"
 #include "tenure/gossip.h"
+#include "tenure/handover.h"
 #include "tenure/shards.h"
 #include "tenure/statements.h"
+#include "tenure/takeover.h"
 
 #define IS(what, value) _Static_assert((what) == (value), #what " is not " #value)
 

@@ -3,6 +3,7 @@
 //
 // Usage: clean_stop ADDRESS HOLDER STOP
 #include <tenure.hpp>
+#include <tenure/themis.hpp>
 
 #include <unistd.h>
 

@@ -2,6 +2,7 @@
 // schedules, jobs, and the cases of ThemisDB's own tests of the lock. Cases with a
 // real peer are in test_themis.py, with two nodes.
 #include <tenure.hpp>
+#include <tenure/themis.hpp>
 
 #include <atomic>
 #include <cstdio>

@@ -13,6 +13,7 @@
 
 #include "../c/check.h"
 #include "tenure.h"
+#include "tenure/orchestrator_extensions.h"
 
 // Reports the failing line through the exit status, because stderr must stay empty.
 #undef CHECK

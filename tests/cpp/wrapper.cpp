@@ -1,5 +1,7 @@
 // Tests of tenure.hpp in normal use. Compiled with and without exceptions and RTTI.
 #include <tenure.hpp>
+#include <tenure/cluster.hpp>
+#include <tenure/fence_file.hpp>
 
 #include <atomic>
 #include <condition_variable>

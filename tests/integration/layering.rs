@@ -141,7 +141,8 @@ const RESTRICTED: &[(&str, &[&str])] = &[
         "NodePeers",
         &["src/node/core.rs", "src/node/mod.rs", "src/node/peers/", "src/replication/runtime/"],
     ),
-    (".masks(", &["src/replication/runtime/core.rs", "src/replication/runtime/routing.rs"]),
+    (".masks(", &["src/replication/runtime/hints.rs", "src/replication/runtime/routing.rs"]),
+    (".masked_primaries(", &["src/replication/runtime/core.rs"]),
 ];
 
 #[test]

@@ -1,4 +1,5 @@
-//! The watch on the primaries and replicas of groups.
+//! The watch on the primaries and replicas of groups. Any node can watch; it need not store a
+//! replica.
 
 use std::ffi::c_void;
 
@@ -79,6 +80,8 @@ pub type tenure_groups_fn = Option<
 ///
 /// The watch opens even while the cluster is unavailable. It reports nothing then, or while the
 /// client may read no matching group, which is logged. It resumes by itself.
+///
+/// The callbacks of all watches of a node share one thread, so one that blocks delays the others.
 ///
 /// A watch is a hint for routing, and can be stale. Only a gate decides whether a server may write.
 ///

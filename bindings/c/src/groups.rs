@@ -10,6 +10,8 @@
 //!
 //! To omit an optional string, pass `{NULL, 0}`. Any other empty string is rejected, so that a name
 //! that is empty by mistake cannot change the meaning of a call.
+//!
+//! @warning Experimental: this API may change in any release.
 
 use std::ffi::c_char;
 use std::time::Duration;

@@ -7,6 +7,8 @@
 //!
 //! These functions work on a Tenure cluster, a single node and etcd. Call tenure_gate_campaign()
 //! first, or the other functions, except tenure_gate_record(), return #TENURE_ERR_MISUSE.
+//!
+//! @warning Experimental: this API may change in any release.
 
 use std::ffi::c_char;
 use std::time::Duration;

@@ -20,10 +20,12 @@ mod catalog;
 mod catalog_host;
 #[cfg(feature = "cluster")]
 mod cluster;
+mod dispatch;
 mod election;
 mod error;
 mod event;
 mod fence;
+mod fence_file;
 mod foreign;
 mod gate;
 mod granter;
@@ -45,6 +47,8 @@ mod node;
 mod ops;
 #[cfg(feature = "cluster")]
 mod orchestrator;
+#[cfg(feature = "cluster")]
+mod orchestrator_extensions;
 #[cfg(feature = "cluster")]
 mod orchestrator_host;
 mod owned;
@@ -82,9 +86,12 @@ mod shared_gate;
 #[cfg(feature = "cluster")]
 mod statements;
 mod table;
+mod takeover;
 #[cfg(feature = "cluster")]
 mod task;
 #[cfg(feature = "cluster")]
 mod themis;
 #[cfg(not(feature = "cluster"))]
 mod unsupported;
+#[cfg(feature = "cluster")]
+mod upgrade;

@@ -4,6 +4,9 @@
 //! A tick is a scheduled time. A run executes a schedule's tasks for one tick and one target: the
 //! whole cluster (a singleton), one node, or a named unit such as a replica group. A worker is a
 //! node that has task handlers, and the driver is the node that currently assigns runs to workers.
+//!
+//! The fields and values that configure budgets, throttles, topologies and checkpoints keep their
+//! layout. Their meaning is experimental, as in tenure/orchestrator_extensions.h.
 
 use std::ffi::c_char;
 use std::sync::Arc;
@@ -30,7 +33,7 @@ const RUN_OPTS_MIN_SIZE: usize = 64;
 /// Size of `tenure_orchestrator_opts` in its first release.
 const ORCHESTRATOR_OPTS_MIN_SIZE: usize = 48;
 
-const NAME_MAX: usize = 1024;
+pub(crate) const NAME_MAX: usize = 1024;
 
 #[derive(Clone)]
 pub(crate) struct OrchestratorObject(pub(crate) Orchestrator);
@@ -296,28 +299,6 @@ pub unsafe extern "C" fn tenure_orchestrator_reset(
     })
 }
 
-/// Sets the limit of a budget, which is a cluster-wide semaphore. Active runs keep the units that
-/// they already hold.
-///
-/// @param orchestrator Orchestrator handle.
-/// @param name Budget name.
-/// @param limit Number of units, or 0 to remove the budget.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_orchestrator_set_budget(
-    orchestrator: tenure_orchestrator,
-    name: tenure_bytes,
-    limit: u32,
-    err: ErrorOut,
-) -> i32 {
-    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
-        // SAFETY: guaranteed by the caller.
-        o.0.set_budget(unsafe { text(name, "name", NAME_MAX)? }, limit)
-    })
-}
-
 /// Requests an immediate run, from any node.
 ///
 /// @param orchestrator Orchestrator handle.
@@ -343,41 +324,6 @@ pub unsafe extern "C" fn tenure_orchestrator_run_now(
         let run = o.0.run_now(schedule, &request)?;
         // SAFETY: guaranteed by the caller.
         unsafe { out.set(run) };
-        Ok(())
-    })
-}
-
-/// Requests a run for each tick in a range. Ticks that are still in the history do not run twice.
-///
-/// @param orchestrator Orchestrator handle.
-/// @param schedule Schedule ID.
-/// @param target Target of the runs; empty for a singleton.
-/// @param from_ms Start of the range in Unix ms, inclusive.
-/// @param to_ms End of the range in Unix ms, inclusive.
-/// @param out_count Receives the number of runs. May be NULL.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule or more than 10000 ticks. Otherwise
-///   #TENURE_OK or a common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_orchestrator_backfill(
-    orchestrator: tenure_orchestrator,
-    schedule: tenure_bytes,
-    target: tenure_bytes,
-    from_ms: i64,
-    to_ms: i64,
-    out_count: *mut u64,
-    err: ErrorOut,
-) -> i32 {
-    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
-        let out = OutParameter::optional(out_count, "out_count")?;
-        check_may_block()?;
-        // SAFETY: guaranteed by the caller.
-        let (schedule, target) =
-            unsafe { (schedule_id(schedule)?, text(target, "target", NAME_MAX)?) };
-        let runs = o.0.backfill(schedule, target, from_ms, to_ms)?;
-        // SAFETY: guaranteed by the caller.
-        unsafe { out.set(runs.len() as u64) };
         Ok(())
     })
 }

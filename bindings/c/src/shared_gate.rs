@@ -10,6 +10,8 @@
 //! The shared gate closes within `gate.refresh_window_ms` if its owner dies or is paused. The
 //! memory holds no pointers, so each process may map it at a different address. All processes must
 //! be in the same PID and time namespaces.
+//!
+//! @warning Experimental: this API may change in any release.
 
 use std::ffi::c_void;
 

@@ -3,30 +3,26 @@
 //! An attempt is one node's execution of a run, with its own lease and fencing token. A try is one
 //! call of a task's handler within an attempt; a retry after a failure is a new try.
 
-use std::ffi::{c_char, c_void};
+use std::ffi::c_void;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tenure::base::{Error, Result, Status};
 use tenure::orchestrator::{Handler, Stop, TaskContext, TaskResult};
 
-use crate::args::{OutParameter, borrow, bytes, ms_up, text};
+use crate::args::{OutParameter, borrow, ms_up, text};
 use crate::base::{tenure_bytes, tenure_error};
 use crate::callback::HostCallback;
 use crate::error::ErrorOut;
 use crate::guard::{guard_clone, guard_free, guard_on};
-use crate::log::check_may_block;
 use crate::orchestrator::{OrchestratorObject, tenure_orchestrator};
-use crate::owned::TextOut;
 use crate::table;
 use crate::table::HandleObject;
 
 const TEXT_MAX: usize = 4096;
 
-const CHECKPOINT_MAX: usize = 64 << 10;
-
-struct TaskObject {
-    context: TaskContext,
+pub(crate) struct TaskObject {
+    pub(crate) context: TaskContext,
     key: String,
 }
 
@@ -81,7 +77,7 @@ pub enum tenure_stop_reason {
     Halted = 6,
 }
 
-fn stop_to_c(reason: Stop) -> i32 {
+pub(crate) fn stop_to_c(reason: Stop) -> i32 {
     (match reason {
         Stop::No => tenure_stop_reason::None,
         Stop::Cancelled => tenure_stop_reason::Cancelled,
@@ -290,97 +286,6 @@ pub unsafe extern "C" fn tenure_task_check(
     })
 }
 
-/// Reports the run's progress, which is sent with the next lease renewal.
-///
-/// @param task Task handle.
-/// @param per_mille Progress in thousandths, 0 to 1000.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
-/// @note Thread-safe and non-blocking. May be called from a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_task_progress(
-    task: tenure_task,
-    per_mille: u32,
-    err: ErrorOut,
-) -> i32 {
-    guard_on(task.id, err, |t: &TaskObject| {
-        if per_mille > 1000 {
-            return Err(Error::invalid("per_mille", format_args!("{per_mille} exceeds 1000")));
-        }
-        t.context.progress(f64::from(per_mille) / 1000.0);
-        Ok(())
-    })
-}
-
-/// Returns the task's latest checkpoint from any attempt; empty if there is none.
-///
-/// @param task Task handle.
-/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
-/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
-/// @note Thread-safe and non-blocking. May be called from a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_task_checkpoint(
-    task: tenure_task,
-    out_text: *mut *mut c_char,
-    out_len: *mut usize,
-    err: ErrorOut,
-) -> i32 {
-    guard_on(task.id, err, |t: &TaskObject| {
-        let out = TextOut::new(out_text, out_len)?;
-        // SAFETY: guaranteed by the caller.
-        unsafe { out.put(&t.context.checkpoint()) }
-    })
-}
-
-/// Saves a checkpoint for later tries and attempts.
-///
-/// @param task Task handle.
-/// @param data The checkpoint, at most 65536 bytes.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_FENCED if this is no longer the current attempt. Otherwise #TENURE_OK or a
-///   common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_task_save_checkpoint(
-    task: tenure_task,
-    data: tenure_bytes,
-    err: ErrorOut,
-) -> i32 {
-    on_task(task, err, |context| {
-        check_may_block()?;
-        // SAFETY: guaranteed by the caller.
-        context.save_checkpoint(unsafe { bytes(data, "data", CHECKPOINT_MAX)? })
-    })
-}
-
-/// Sleeps for as long as the schedule's throttle requires. Call this function after each unit of
-/// work. Returns early if the handler must stop.
-///
-/// @param task Task handle.
-/// @param byte_count Bytes read and written since the previous call.
-/// @param out_stop Receives a #tenure_stop_reason. May be NULL.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
-/// @note Thread-safe and blocking.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_task_pace(
-    task: tenure_task,
-    byte_count: u64,
-    out_stop: *mut i32,
-    err: ErrorOut,
-) -> i32 {
-    on_task(task, err, |context| {
-        let out = OutParameter::optional(out_stop, "out_stop")?;
-        let may_continue = context.pace(byte_count);
-        let reason = if may_continue { Stop::No } else { context.stop() };
-        // SAFETY: guaranteed by the caller.
-        unsafe { out.set(stop_to_c(reason)) };
-        Ok(())
-    })
-}
-
 /// Finishes a deferred task. Only the first call has an effect. The handle must still be freed.
 ///
 /// @param task Task handle.
@@ -449,7 +354,11 @@ impl HostCallback<TaskFn> {
 
 /// Runs a blocking call on a clone of the task's context, so that the handle can be freed
 /// meanwhile.
-fn on_task(task: tenure_task, err: ErrorOut, body: impl FnOnce(TaskContext) -> Result<()>) -> i32 {
+pub(crate) fn on_task(
+    task: tenure_task,
+    err: ErrorOut,
+    body: impl FnOnce(TaskContext) -> Result<()>,
+) -> i32 {
     let mut context = None;
     let status = guard_on(task.id, err, |t: &TaskObject| {
         context = Some(t.context.clone());

@@ -12,7 +12,7 @@
 /// This header needs RocksDB, so tenure.hpp does not include it. docs/reference/rocksdb.md lists
 /// the write paths that bypass the class.
 ///
-/// @warning Experimental: this API may change in any release.
+/// This API is stable as source code: a program keeps compiling and working within a series.
 #ifndef TENURE_ROCKSDB_GATED_DB_HPP
 #define TENURE_ROCKSDB_GATED_DB_HPP
 

@@ -38,24 +38,26 @@ class NodeOptions(TypedDict, total=False):
     no effect on a node that already belongs to a cluster, or that finds an existing cluster.
     """
     breaker_cooldown: Duration | None
-    """How long an open circuit breaker blocks requests to a member before it allows one trial
-    request, with 25% jitter. Each failed trial doubles the cooldown, up to ten times this
-    value.
+    """Experimental. How long an open circuit breaker blocks requests to a member before it
+    allows one trial request, with 25% jitter. Each failed trial doubles the cooldown, up to
+    ten times this value.
     """
     breaker_cooldown_ms: int | None
     breaker_failures: int | None
-    """A member's circuit breaker opens after this many consecutive requests or connection
-    attempts get no response. The member then receives no requests until it responds again.
-    Raft elections and replication bypass the breaker. The status lists the members with an
-    open breaker in `net.unreachable`.
+    """Experimental. A member's circuit breaker opens after this many consecutive requests or
+    connection attempts get no response. The member then receives no requests until it
+    responds again. Raft elections and replication bypass the breaker. The status lists the
+    members with an open breaker in `net.unreachable`.
     """
     breaker_probe_interval: Duration | None
-    """Interval between pings to members whose circuit breaker is open, so that requests resume
-    soon after they recover.
+    """Experimental. Interval between pings to members whose circuit breaker is open, so that
+    requests resume soon after they recover.
     """
     breaker_probe_interval_ms: int | None
     breaker_probe_peers: int | None
-    """Maximum number of members pinged per `breaker_probe_interval_ms`, in round-robin order."""
+    """Experimental. Maximum number of members pinged per `breaker_probe_interval_ms`, in
+    round-robin order.
+    """
     cluster_id: str | None
     """Name of the cluster. A data directory that belongs to another cluster is rejected."""
     connect: Addresses | None
@@ -72,9 +74,9 @@ class NodeOptions(TypedDict, total=False):
     that has lost only some files is always rejected.
     """
     delivery: Literal["thread", "fd"] | None
-    """Where completion and event callbacks run: on the library's thread (`thread`), or inside
-    the host's dispatch call once the event file descriptor is readable (`fd`). With `fd`,
-    verdict callbacks too run only inside the host's own calls.
+    """Experimental. Where completion and event callbacks run: on the library's thread
+    (`thread`), or inside the host's dispatch call once the event file descriptor is readable
+    (`fd`). With `fd`, verdict callbacks too run only inside the host's own calls.
     """
     election_max: Duration | None
     """Upper bound of the random part of the election timeout. The whole timeout is the sum of
@@ -235,15 +237,21 @@ class NodeOptions(TypedDict, total=False):
     to at least this value plus 192.
     """
     max_locks: int | None
-    """Maximum number of lock keys in use at one time."""
+    """Maximum number of lock keys in use at one time. In an existing cluster, only `tenure
+    member raise-limit` changes it.
+    """
     max_sessions: int | None
-    """Maximum number of concurrent sessions."""
+    """Maximum number of concurrent sessions. In an existing cluster, only `tenure member
+    raise-limit` changes it.
+    """
     max_waiters_per_key: int | None
-    """Maximum length of one lock's wait queue."""
+    """Maximum length of one lock's wait queue. In an existing cluster, only `tenure member
+    raise-limit` changes it.
+    """
     memory_stripes: int | None
-    """Number of stripes (independently locked partitions) in an in-memory node's lock table,
-    rounded up to a power of two. More stripes reduce contention between threads but use more
-    CPU cache. 0 means 512 per CPU.
+    """Experimental. Number of stripes (independently locked partitions) in an in-memory node's
+    lock table, rounded up to a power of two. More stripes reduce contention between threads
+    but use more CPU cache. 0 means 512 per CPU.
     """
     net_bytes: int | None
     """Maximum number of bytes that a member buffers for all clients together: requests,
@@ -311,13 +319,13 @@ class NodeOptions(TypedDict, total=False):
     so does one with many small log entries.
     """
     take_over: Literal["off", "release", "keep"] | None
-    """What a durable node does with the session left by its crashed predecessor, provided that
-    the predecessor also ran with this setting. `off`: the session expires normally.
-    `release`: its locks are lost immediately, and become available after their lock delays.
-    `keep`: the locks are reserved for this process, which gets a new fencing token when it
-    acquires each one. The reservation ends after one minute. After a reboot, or in a copy of
-    the directory, the old process cannot be proven dead, so its gate leases stay unavailable
-    for one TTL.
+    """Experimental. What a durable node does with the session left by its crashed predecessor,
+    provided that the predecessor also ran with this setting. `off`: the session expires
+    normally. `release`: its locks are lost immediately, and become available after their lock
+    delays. `keep`: the locks are reserved for this process, which gets a new fencing token
+    when it acquires each one. The reservation ends after one minute. After a reboot, or in a
+    copy of the directory, the old process cannot be proven dead, so its gate leases stay
+    unavailable for one TTL.
     """
     tls_ca: Path | None
     """PEM file with the cluster's CA certificates. Together with `tls_cert` and `tls_key`, it

@@ -227,6 +227,8 @@ class Locks(GrantOwner):
 
         A successor process needs it for :meth:`Node.take_over`. The secret changes when a lost
         session is reopened.
+
+        Experimental: this API may change in any release.
         """
         return self._core.secret()
 
@@ -235,6 +237,8 @@ class Locks(GrantOwner):
 
         The caller owns the returned grants. Later calls return an empty tuple. A durable node or a
         cluster stops renewing the locks that have not been collected or acquired within a minute.
+
+        Experimental: this API may change in any release.
         """
         return Grants(Grant(self, key, token, DEFAULT_TTL) for key, token in self._core.inherited())
 

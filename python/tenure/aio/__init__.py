@@ -212,6 +212,8 @@ class Node(LocksAndElections):
         """Returns the other processes that participate in gossip.
 
         See :meth:`tenure.Node.peers`.
+
+        Experimental: this API may change in any release.
         """
         return self._sync.peers()
 
@@ -227,6 +229,8 @@ class Node(LocksAndElections):
         """Watches the peers: ``async for change in node.watch_peers(): ...``.
 
         ``on_change`` is called on the running loop. See :meth:`tenure.Node.watch_peers`.
+
+        Experimental: this API may change in any release.
         """
         if on_change is None:
             return PeerWatch(self._sync, self._sync._open.watch_peers())
@@ -298,6 +302,8 @@ class Node(LocksAndElections):
         """Opens a session that replaces an existing one, such as that of a crashed process.
 
         See :meth:`tenure.Node.take_over`.
+
+        Experimental: this API may change in any release.
         """
         open_ = partial(self._sync.take_over, name, secret, ttl=ttl, keep=keep)
         return Session(await open_in_thread(open_, _sync.Session.close))
@@ -354,7 +360,10 @@ class Node(LocksAndElections):
     async def ops(
         self, target: str, method: str = "GET", headers: Mapping[str, str] | None = None
     ) -> OpsResponse:
-        """Handles a health or monitoring request. See :meth:`tenure.Node.ops`."""
+        """Handles a health or monitoring request. See :meth:`tenure.Node.ops`.
+
+        Experimental: this API may change in any release.
+        """
         return await to_thread(self._sync.ops, target, method, headers)
 
     def on_event(self, callback: Callable[[Event], object]) -> Callable[[], None]:
@@ -382,7 +391,10 @@ class Node(LocksAndElections):
 
 
 class Admin(NonCopyable):
-    """Administrative operations of a node. See :class:`tenure.admin.Admin`."""
+    """Administrative operations of a node. See :class:`tenure.admin.Admin`.
+
+    Experimental: except for :meth:`finish_upgrade`, this API may change in any release.
+    """
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -465,7 +477,10 @@ class Admin(NonCopyable):
 
 
 class Statements:
-    """A statement session. See :class:`tenure.statements.Statements`."""
+    """A statement session. See :class:`tenure.statements.Statements`.
+
+    Experimental: this API may change in any release.
+    """
 
     def __init__(self, statements: _SyncStatements) -> None:
         self._sync = statements

@@ -146,41 +146,66 @@ class Gate(NonCopyable):
         """Like :meth:`hold`, but the application accepts or declines each grant.
 
         See :meth:`tenure.Gate.campaign`.
+
+        Experimental: this API may change in any release.
         """
         await to_thread(self._sync.campaign, key, ttl=ttl, metadata=metadata)
 
     async def wait_for_grant(self, *, timeout: Duration | None = None) -> PendingGrant | None:
-        """Waits for :meth:`campaign` to win a grant. See :meth:`tenure.Gate.wait_for_grant`."""
+        """Waits for :meth:`campaign` to win a grant. See :meth:`tenure.Gate.wait_for_grant`.
+
+        Experimental: this API may change in any release.
+        """
         return await _wait_in_slices(self._sync.wait_for_grant, timeout)
 
     async def accept(self, epoch: int, record: Key) -> None:
-        """Stores the handover record, then opens the gate. See :meth:`tenure.Gate.accept`."""
+        """Stores the handover record, then opens the gate. See :meth:`tenure.Gate.accept`.
+
+        Experimental: this API may change in any release.
+        """
         await to_thread(self._sync.accept, epoch, record)
 
     async def decline(self, epoch: int) -> None:
-        """Releases the pending grant ``epoch``. See :meth:`tenure.Gate.decline`."""
+        """Releases the pending grant ``epoch``. See :meth:`tenure.Gate.decline`.
+
+        Experimental: this API may change in any release.
+        """
         await to_thread(self._sync.decline, epoch)
 
     async def record(self) -> bytes:
-        """Returns the lease's handover record. See :meth:`tenure.Gate.record`."""
+        """Returns the lease's handover record. See :meth:`tenure.Gate.record`.
+
+        Experimental: this API may change in any release.
+        """
         return await to_thread(self._sync.record)
 
     async def record_of(self, key: Key) -> bytes:
-        """Returns the handover record of the lease ``key``. See :meth:`tenure.Gate.record_of`."""
+        """Returns the handover record of the lease ``key``. See :meth:`tenure.Gate.record_of`.
+
+        Experimental: this API may change in any release.
+        """
         return await to_thread(self._sync.record_of, key)
 
     async def set_record(self, epoch: int, record: Key) -> None:
-        """Replaces the handover record. See :meth:`tenure.Gate.set_record`."""
+        """Replaces the handover record. See :meth:`tenure.Gate.set_record`.
+
+        Experimental: this API may change in any release.
+        """
         await to_thread(self._sync.set_record, epoch, record)
 
     async def preempt(self, record: Key) -> None:
-        """Deposes the lease's holder. See :meth:`tenure.Gate.preempt`."""
+        """Deposes the lease's holder. See :meth:`tenure.Gate.preempt`.
+
+        Experimental: this API may change in any release.
+        """
         await to_thread(self._sync.preempt, record)
 
     async def share(self, shared: SharedGate) -> None:
         """Makes this process the owner of ``shared``, whose workers then use this gate's lease.
 
         See :meth:`tenure.Gate.share`.
+
+        Experimental: this API may change in any release.
         """
         await to_thread(self._sync.share, shared)
 

@@ -42,6 +42,8 @@ class Groups(NonCopyable):
     """The cluster's replica groups, from ``node.groups``.
 
     Cancelling a call does not cancel its operation. See :mod:`tenure.groups`.
+
+    Experimental: except for :meth:`watch`, this API may change in any release.
     """
 
     def __init__(self, groups: _SyncGroups) -> None:
@@ -185,6 +187,8 @@ class Servers(NonCopyable):
     """The servers that store replicas, from ``node.servers``.
 
     Cancelling a call does not cancel its operation. See :mod:`tenure.groups`.
+
+    Experimental: this API may change in any release.
     """
 
     def __init__(self, servers: _SyncServers) -> None:

@@ -216,6 +216,8 @@ class Locks(NonCopyable):
         """Secret that proves ownership of this session. Keep it confidential.
 
         See :attr:`tenure.Node.secret`.
+
+        Experimental: this API may change in any release.
         """
         return self._sync.secret
 
@@ -223,6 +225,8 @@ class Locks(NonCopyable):
         """Returns the locks that this session inherited through :meth:`Node.take_over`.
 
         See :meth:`tenure.Node.inherited`.
+
+        Experimental: this API may change in any release.
         """
         inherited = await self._run(self._sync._core.inherited)
         return Grants(Grant(self._sync, key, token, DEFAULT_TTL) for key, token in inherited)

@@ -48,6 +48,8 @@ class Task(_SyncTask):
         """Saves a checkpoint of up to 64 KiB for the next attempt.
 
         See :meth:`tenure.orchestrator.Task.save_checkpoint`.
+
+        Experimental: this API may change in any release.
         """
         await to_thread(super().save_checkpoint, data)
 
@@ -63,6 +65,8 @@ class Task(_SyncTask):
         """Sleeps as required by the schedule's throttle, after processing ``byte_count`` bytes.
 
         Returns ``False`` if the handler must stop. See :meth:`tenure.orchestrator.Task.pace`.
+
+        Experimental: this API may change in any release.
         """
         # Even a handler that is not throttled must let the loop's other tasks run.
         await asyncio.sleep(0)
@@ -156,6 +160,8 @@ class Orchestrator(NonCopyable):
         """Adds a precondition for runs on this node. May be used as a decorator.
 
         See :meth:`tenure.orchestrator.Orchestrator.add_precondition`.
+
+        Experimental: this API may change in any release.
         """
         _check_callback(precondition, "schedule_id", "target")
         self._sync.add_precondition(
@@ -167,6 +173,8 @@ class Orchestrator(NonCopyable):
         """Sets the callback that lists the targets, for schedules with the scope ``each_target``.
 
         See :meth:`tenure.orchestrator.Orchestrator.set_topology`.
+
+        Experimental: this API may change in any release.
         """
         if topology is not None:
             _check_callback(topology, "schedule_id")
@@ -195,6 +203,8 @@ class Orchestrator(NonCopyable):
         """Stores a schedule given in ThemisDB's JSON format, and returns its revision.
 
         See :meth:`tenure.orchestrator.Orchestrator.put_themis`.
+
+        Experimental: this API may change in any release.
         """
         return await self._run(self._sync.put_themis, entry, expected)
 
@@ -202,6 +212,8 @@ class Orchestrator(NonCopyable):
         """Returns a schedule in ThemisDB's JSON format.
 
         See :meth:`tenure.orchestrator.Orchestrator.get_themis`.
+
+        Experimental: this API may change in any release.
         """
         return await self._run(self._sync.get_themis, schedule_id)
 
@@ -209,6 +221,8 @@ class Orchestrator(NonCopyable):
         """Updates fields of a schedule by their ThemisDB names, and returns the new revision.
 
         See :meth:`tenure.orchestrator.Orchestrator.patch_themis`.
+
+        Experimental: this API may change in any release.
         """
         return await self._run(lambda: self._sync.patch_themis(schedule_id, **fields))
 
@@ -256,6 +270,8 @@ class Orchestrator(NonCopyable):
         """Requests a run for each tick from ``start`` to ``end`` inclusive. Returns the run IDs.
 
         See :meth:`tenure.orchestrator.Orchestrator.backfill`.
+
+        Experimental: this API may change in any release.
         """
         return await self._run(self._sync.backfill, schedule_id, start, end, target)
 
@@ -327,6 +343,8 @@ class Orchestrator(NonCopyable):
         """Sets the size of a cluster-wide budget. 0 removes the budget.
 
         See :meth:`tenure.orchestrator.Orchestrator.set_budget`.
+
+        Experimental: this API may change in any release.
         """
         await self._run(self._sync.set_budget, name, limit)
 
@@ -341,6 +359,8 @@ class Orchestrator(NonCopyable):
         """Returns a run in ThemisDB's job format, or ``None`` if it is unknown.
 
         See :meth:`tenure.orchestrator.Orchestrator.themis_job`.
+
+        Experimental: this API may change in any release.
         """
         return await self._run(self._sync.themis_job, run)
 

@@ -17,6 +17,8 @@ continue::
         acknowledge()
 
 See ``docs/guides/shards.md`` for a guide.
+
+Experimental: this API may change in any release.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 ``python -m tenure.sql`` prints the output of :func:`script`, which creates the schema
 ``tenure`` with one view per table and a function that executes statements. The views and the
 function call this module through PL/Python. See ``docs/guides/sql.md`` for a guide.
+
+Experimental: this API may change in any release.
 """
 
 from __future__ import annotations

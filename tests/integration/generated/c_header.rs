@@ -7,30 +7,35 @@ use crate::root;
 
 /// Each generated header, the headers it includes, and its modules in `bindings/c`. The first
 /// module's comment becomes the header's introduction.
-const HEADERS: [(&str, &str, &str); 22] = [
+const HEADERS: [(&str, &str, &str); 27] = [
     ("base", "", "base status error owned log inject"),
     ("reason", "", "reason"),
     ("permit", "base reason", "permit"),
-    ("node", "base reason", "node event"),
+    ("node", "base reason", "node event upgrade"),
+    ("dispatch", "node", "dispatch"),
     ("session", "node", "session"),
+    ("takeover", "session", "takeover"),
     ("lock", "session", "lock holders election"),
     ("gate", "node permit", "gate"),
     ("handover", "gate", "handover"),
     ("shared_gate", "gate", "shared_gate"),
     ("fence", "base", "fence"),
+    ("fence_file", "base", "fence_file"),
     ("granter", "gate", "granter"),
     ("lock_service", "node", "lock_service"),
     ("cluster", "node", "cluster ops"),
     ("gossip", "node", "peers"),
     ("statements", "node", "statements"),
-    ("orchestrator", "lock_service", "orchestrator schedule orchestrator_host task"),
+    ("orchestrator", "lock_service", "orchestrator schedule task"),
+    ("orchestrator_extensions", "orchestrator", "orchestrator_extensions orchestrator_host"),
     ("themis", "orchestrator", "themis"),
-    ("groups", "node", "groups group_watch servers"),
-    ("replica", "groups permit", "replica replica_host replica_writes"),
+    ("group_watch", "node", "group_watch"),
+    ("groups", "group_watch", "groups servers"),
+    ("replica", "group_watch permit", "replica replica_host replica_writes"),
     ("route", "permit", "route"),
     (
         "shards",
-        "replica route",
+        "groups replica route",
         "shards shard_commands shard_host shard_writes shard_routing shard_reads",
     ),
     ("catalog", "node", "catalog catalog_host"),
@@ -186,8 +191,8 @@ fn umbrella() -> String {
     format!(
         "/* {GENERATED} */\n/**\n * @file\n * The stable C API. \
          tenure/base.h describes its conventions.\n *\n \
-         * The headers for shards, the catalog, gossip and statements are experimental. Include \
-         them by\n * name.\n \
+         * Every function of these headers is stable. The other C headers are experimental, and \
+         say so\n * at their top. Include them by name.\n \
          */\n#ifndef TENURE_H\n#define TENURE_H\n\n{includes}\n#endif /* TENURE_H */\n"
     )
 }

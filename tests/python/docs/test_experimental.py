@@ -1,20 +1,36 @@
-"""Users are told which settings and commands may change in any release."""
+"""Users are told which functions, settings and commands may change in any release."""
 
 from __future__ import annotations
 
+import pydoc
 import re
 
 import pytest
 
-from paths import ROOT
+import native
+from docpages import examples
+from paths import ROOT, TARGET
 from shell import tenure_command
 
 COMMANDS = ["exec", "gossip", "shard"]
+SETTINGS = ["breaker_", "delivery", "gossip_", "memory_stripes", "take_over"]
+INCLUDE = ROOT / "include"
+WARNING = "@warning Experimental"
+STABLE_FUNCTIONS_MAX = 160
+EXPORTED = set((ROOT / "tests/abi/symbols.txt").read_text().split())
+
+
+def declared(headers):
+    text = "".join(re.sub(r"(?s)/\*.*?\*/", "", header.read_text()) for header in headers)
+    return set(re.findall(r"\b(tenure_\w+)\(", text)) & EXPORTED
+
+
+STABLE = declared(h for h in INCLUDE.glob("tenure/*.h") if WARNING not in h.read_text())
 
 
 @pytest.mark.parametrize(
     ("page", "prefix"),
-    [("configuration", "gossip_"), *(("command", f"tenure {c}") for c in COMMANDS)],
+    [*(("configuration", s) for s in SETTINGS), *(("command", f"tenure {c}") for c in COMMANDS)],
 )
 def test_reference_marks_experimental_features(page, prefix):
     text = (ROOT / f"docs/reference/{page}.md").read_text()
@@ -27,3 +43,89 @@ def test_reference_marks_experimental_features(page, prefix):
 @pytest.mark.parametrize("command", COMMANDS)
 def test_help_marks_experimental_commands(command):
     assert "(experimental)" in tenure_command(command, "--help").stdout
+
+
+@pytest.mark.suite("integration")
+def test_umbrella_header_declares_exactly_the_stable_functions():
+    text = native.run_build(["cc", "-E", "-P", INCLUDE / "tenure.h"]).stdout
+    assert set(re.findall(r"\b(tenure_\w+)\(", text)) & EXPORTED == STABLE
+    assert len(STABLE) <= STABLE_FUNCTIONS_MAX
+
+
+def test_abi_baseline_has_exactly_the_stable_functions():
+    baseline = (ROOT / "tests/abi/baseline.xml").read_text()
+    assert set(re.findall(r"<elf-symbol name='abi_(tenure_\w+)'", baseline)) == STABLE
+
+
+@pytest.mark.parametrize("header", sorted(INCLUDE.rglob("*.hpp")), ids=lambda path: path.name)
+def test_cpp_header_marks_what_calls_an_experimental_function(header):
+    text = header.read_text()
+    if WARNING in text.partition("#ifndef")[0]:
+        assert f"tenure/{header.name}" not in (INCLUDE / "tenure.hpp").read_text()
+        return
+    text = re.sub(r"(?s)@name Experimental.*?@\}", "", text)
+    text = re.sub(rf"(?s)\n/// {WARNING}.*?\n\}};", "", text)
+    assert set(re.findall(r"\btenure_\w+", re.sub("//.*", "", text))) & EXPORTED <= STABLE
+
+
+def used_functions(*arguments):
+    symbols = native.run_build(["nm", "--undefined-only", *arguments]).stdout
+    used = set(symbols.split()) & EXPORTED
+    assert used
+    return used
+
+
+CPP_PROGRAMS = {
+    "readme": examples("four-calls")[0],
+    "replica_guide": "".join(
+        [
+            f'#include "{ROOT}/tests/cpp/guide_database.hpp"\n',
+            *examples("replica-host-cpp"),
+            *examples("group-watch"),
+            "Router* route(const tenure::Node& node) { return new Router(node); }",
+        ]
+    ),
+    "gated_db": f'#include "{ROOT}/examples/cpp/replicated_store/main.cpp"\n',
+}
+
+
+@pytest.mark.suite("variants")
+@pytest.mark.parametrize("name", CPP_PROGRAMS)
+def test_program_needs_only_the_stable_api(tmp_path, name):
+    (tmp_path / "program.cpp").write_text(CPP_PROGRAMS[name])
+    native.run_build(["c++", "-std=c++17", "-c", "-I", INCLUDE, "program.cpp"], cwd=tmp_path)
+    assert used_functions(tmp_path / "program.o") <= STABLE
+
+
+@pytest.mark.suite("integration")
+def test_redis_module_needs_only_the_stable_api():
+    module = native.built(TARGET / "redis/debug/tenure_redis.so", "redis-module")
+    assert used_functions("--dynamic", module) <= STABLE
+
+
+PYTHON_APIS = [
+    *(f"tenure.{name}" for name in ("catalog", "shards", "sql", "statements")),
+    *(f"tenure.{name}" for name in ("EpochFence", "gate.SharedGate", "admin.Admin")),
+    *(f"tenure.groups.{name}" for name in ("Groups", "Servers")),
+    *(
+        f"{node}.Node.{name}"
+        for node in ("tenure", "tenure.aio")
+        for name in ("take_over", "peers")
+    ),
+    *(f"{gate}.Gate.{name}" for gate in ("tenure", "tenure.aio") for name in ("campaign", "share")),
+    *(f"tenure.orchestrator.Task.{name}" for name in ("progress", "save_checkpoint", "pace")),
+    *(f"tenure.orchestrator.Orchestrator.{name}" for name in ("backfill", "set_topology")),
+]
+
+
+@pytest.mark.parametrize("name", PYTHON_APIS)
+def test_docstring_marks_an_experimental_api(name):
+    assert "Experimental: " in pydoc.locate(name).__doc__
+
+
+def test_policy_and_changelog_list_the_same_features():
+    def features(page):
+        text = " ".join((ROOT / page).read_text().split())
+        return re.search(r"- Experimental features: (.*?)\. ", text)[1]
+
+    assert features("docs/reference/versioning.md") == features("CHANGELOG.md")

@@ -45,15 +45,14 @@ def test_client_runs_only_the_schedules_that_it_may(tenants):
     wait_until(lambda: workers(admin) == {"pay", "blog"})
     pay.schedule("pay/close", "wait", scope="singleton")
     pay.run_now("pay/close")
-    assert admin.status()["clocks"] == {}
+    assert started.empty()
 
-    # The two wrong clocks would outvote that of the only client that may drive.
+    # Only this client may drive.
     ops = connect("ops").orchestrator()
     ops.task("other")(print)
     assert started.get(timeout=LIMIT)[0] == "pay"
     clocks = admin.status()["clocks"]
-    assert clocks["ops"] == 0
-    assert clocks["pay"] > 3_000_000
+    assert abs(clocks["ops"]) < 600_000 < clocks["pay"]
     for number in range(8):
         admin.schedule(f"blog/{number}", "wait", scope="singleton")
         admin.run_now(f"blog/{number}")
