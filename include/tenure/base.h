@@ -52,10 +52,10 @@
  * the number is at risk only from an operation that is already in progress. There is no such
  * protection for network connections.
  *
- * Process state. The library's threads are named `tenure-*` and block asynchronous signals. The
- * library installs no signal handlers, never writes to descriptors 0 to 2, keeps its own
- * descriptors at 3 and above with FD_CLOEXEC, and aborts the process only if `gate.on_expiry`
- * requests it.
+ * Process state. The library's threads are named `tenure-*` and block asynchronous signals. A
+ * child process that a callback starts inherits that mask, so clear it in the child. The library
+ * installs no signal handlers, never writes to descriptors 0 to 2, keeps its own descriptors at 3
+ * and above with FD_CLOEXEC, and aborts the process only if `gate.on_expiry` requests it.
  */
 #ifndef TENURE_BASE_H
 #define TENURE_BASE_H

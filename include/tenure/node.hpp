@@ -176,13 +176,6 @@ class [[nodiscard]] Node {
   Result<Session> open_session(std::string_view name, milliseconds ttl) const {
     return detail::get<Session, tenure_session>(tenure_session_open, get(), name, ttl);
   }
-  /// Opens a session that replaces the session whose secret is `secret`. With `keep`, the new
-  /// session inherits the old session's locks. See tenure_node_take_over().
-  Result<Session> take_over(std::string_view name, milliseconds ttl, std::string_view secret,
-                            bool keep) {
-    return detail::get<Session, tenure_session>(tenure_node_take_over, get(), name, ttl, secret,
-                                                keep);
-  }
   /// Opens a gate, with `gate.*` settings that override the node's.
   Result<Gate> gate(std::string_view name, const Settings& settings = {}) {
     const auto pairs = detail::pairs_to_c(settings);
@@ -263,6 +256,27 @@ class [[nodiscard]] Node {
     return detail::call(tenure_node_close, get(), timeout);
   }
   tenure_node get() const noexcept { return handle_.get(); }
+
+  /// @name Experimental
+  /// @warning Experimental: these methods may change in any release.
+  /// @{
+  /// Opens a session that replaces the session whose secret is `secret`. With `keep`, the new
+  /// session inherits the old session's locks. See tenure_node_take_over().
+  Result<Session> take_over(std::string_view name, milliseconds ttl, std::string_view secret,
+                            bool keep) {
+    return detail::get<Session, tenure_session>(tenure_node_take_over, get(), name, ttl, secret,
+                                                keep);
+  }
+  /// Administers the servers of replica groups. Include tenure/groups.hpp.
+  inline Servers servers() const noexcept;
+  /// Returns a file descriptor that is readable while callbacks are pending. Requires the setting
+  /// `delivery = fd`.
+  Result<int> event_fd() const { return detail::get<int>(tenure_node_event_fd, get()); }
+  /// Runs up to `max` pending callbacks, and returns their number.
+  Result<size_t> dispatch(size_t max) {
+    return detail::get<size_t>(tenure_node_dispatch, get(), max);
+  }
+  /// @}
 
  private:
   void close_quietly() noexcept {

@@ -77,6 +77,15 @@ int main(int argc, char** argv) {
   confirm(7);
   WAIT_UNTIL(a.node.dispatch(16) && connection->output == "first second -UNCERTAIN\r\n");
 
+  // The router keeps the last address while the group has no primary.
+  bool is_vacant = false;
+  const auto note_vacancy = [&](const auto& changes) { is_vacant = !changes.at(0).primary; };
+  const auto watch = a.node.groups().watch("shard-1", note_vacancy).value();
+  (void)b.replica->close();
+  (void)a.replica->close(tenure::milliseconds(1000));
+  WAIT_UNTIL(a.node.dispatch(16) && is_vacant);
+  CHECK(router.address_of("shard-1") == "a:1");
+
   a.node.groups().drop("shard-1", true).value();
   WAIT_UNTIL(a.node.dispatch(16) && !router.address_of("shard-1"));
 }

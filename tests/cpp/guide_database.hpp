@@ -2,6 +2,7 @@
 #ifndef TENURE_TEST_GUIDE_DATABASE_HPP
 #define TENURE_TEST_GUIDE_DATABASE_HPP
 
+#include <functional>
 #include <cstdint>
 #include <mutex>
 #include <string_view>
@@ -15,7 +16,7 @@ class Database {
   bool is_empty() { return end_of_log().second == 0; }
   bool is_applying() { return false; }
   void detach() {}
-  void replicate_from(std::string_view, uint64_t) {}
+  void replicate_from(std::string_view, uint64_t, uint64_t) {}
 
   std::pair<uint64_t, uint64_t> end_of_log() {
     const std::lock_guard<std::mutex> lock(mutex_);
@@ -37,6 +38,8 @@ class Database {
     const std::lock_guard<std::mutex> lock(mutex_);
     return writes_;
   }
+
+  std::function<void(bool)> on_link_change;
 
  private:
   std::mutex mutex_;

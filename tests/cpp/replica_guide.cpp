@@ -8,8 +8,8 @@
 int main() {
   Database db;
   const auto node = tenure::Node::open({{"node_id", "a"}, {"session_ttl_ms", "60000"}}).value();
-  tenure::Replica replica = join(node, db);
-  const auto reply = [&] { return std::string_view(write(replica, db, "record")); };
+  const auto replica = join(node, db);
+  const auto reply = [&] { return std::string_view(write(*replica, db, "record")); };
   CHECK(reply() == "not the primary" && db.writes() == 0);
   WAIT_UNTIL(bool(set_up(node, {"a"})));
   WAIT_UNTIL(!db.is_empty());

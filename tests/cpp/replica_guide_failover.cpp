@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include <atomic>
+#include <functional>
 #include <new>
 #include <string_view>
 #include <utility>
@@ -29,7 +30,7 @@ class Database {
   std::pair<uint64_t, uint64_t> end_of_log() { return {epoch_, epoch_}; }
   uint64_t append(std::string_view, uint64_t epoch) { return epoch; }
   void detach() { upstream_ = 0; }
-  void replicate_from(std::string_view, uint64_t) {
+  void replicate_from(std::string_view, uint64_t, uint64_t) {
     upstream_ = network_.primary.load();
     epoch_ = network_.epoch.load();
   }
@@ -38,6 +39,8 @@ class Database {
     network_.primary = getpid();
   }
   bool is_link_up() { return upstream_ != 0 && kill(upstream_, 0) == 0; }
+
+  std::function<void(bool)> on_link_change;
 
  private:
   Network& network_;
@@ -54,10 +57,10 @@ static const char* const HOUR_MS = "3600000";
   Database db(network);
   const auto node =
       tenure::connect(member, {{"node_id", name}, {"session_ttl_ms", HOUR_MS}}).value();
-  const tenure::Replica replica = join(node, db);
+  const auto replica = join(node, db);
   for (;; usleep(10000)) {
-    on_link_change(replica, db.is_link_up());
-    const std::string_view reply = write(replica, db, "record");
+    db.on_link_change(db.is_link_up());
+    const std::string_view reply = write(*replica, db, "record");
     if (reply == "acknowledged") network.last_writer = getpid();
   }
 }

@@ -267,7 +267,8 @@ pub unsafe extern "C" fn tenure_node_drain(
 /// Orchestrators close first. They get all of `timeout_ms` but 5 s, or all but 40 s if the node
 /// stores replicas, and at least half. Next the gates are shut down, and then the sessions close as
 /// in tenure_session_close(). Finally the threads exit and pending callbacks run. No callback runs
-/// after this call returns. With `delivery = fd`, callbacks run inside this call.
+/// after this call returns, so it waits for a running callback even beyond `timeout_ms`. With
+/// `delivery = fd`, callbacks run inside this call.
 ///
 /// @param node Node handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
