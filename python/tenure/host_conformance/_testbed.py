@@ -144,7 +144,10 @@ class Testbed:
 
     def inconclusive(self, reason: str) -> Inconclusive:
         """Returns the exception for a check that cannot continue."""
-        return Inconclusive(self._report(f"cannot complete the check: {reason}"))
+        silent = [self.servers[name] for name in self._processes if not self.is_listening(name)]
+        lines = [f"{s.name} does not listen on {s.host}:{s.port}" for s in silent]
+        headline = "\n".join([f"cannot complete the check: {reason}", *lines])
+        return Inconclusive(self._report(headline))
 
     # Waiting
 

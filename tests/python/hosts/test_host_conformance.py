@@ -240,7 +240,9 @@ def test_program_reports_mistake_evidence_and_remedy(tmp_path, monkeypatch):
 @pytest.mark.suite("slow")
 def test_server_that_exits_is_inconclusive(tmp_path):
     adapter = StoreAdapter("-c", "raise SystemExit('no license key')")
-    with pytest.raises(Inconclusive, match="exited with status 1\nno license key"):
+    with pytest.raises(
+        Inconclusive, match=r"(?s)status 1\nno license key.*not listen on 127\.[\d.]+:\d+"
+    ):
         run(adapter, Check("failover", "sync"), tmp_path, timeout=LIMIT)
 
 
