@@ -56,6 +56,13 @@ redis:
   # Further lines of redis.conf. The image's own modules, such as JSON, need `loadmodule` here.
   config: ""
 
+# The containers that run only scripts: the Jobs, the admin pod and the servers' sidecar.
+scripts:
+  # A ResourceQuota rejects a pod unless each of its containers has what the quota counts.
+  resources:
+    requests: { cpu: 20m, memory: 32Mi }
+    limits: { memory: 1Gi }
+
 certificates:
   # Client certificates to issue. `orders: [orders-0, orders-1]` puts two of them into the Secret
   # RELEASE-client-orders.

@@ -71,10 +71,9 @@ securityContext:
   capabilities: { drop: [ALL] }
 {{- end }}
 
-{{/* For the containers that run only scripts. A ResourceQuota rejects a pod without requests. */}}
+{{/* For the containers that run only scripts. */}}
 {{- define "tenure.smallResources" -}}
-resources:
-  requests: { cpu: 20m, memory: 32Mi }
+resources: {{ toJson .Values.scripts.resources }}
 {{- end }}
 
 {{- define "tenure.environment" -}}

@@ -406,11 +406,13 @@ def test_conventional_values_apply_to_every_pod_under_a_quota(shop, tmp_path):
         "priorityClassName": "db",
         "podAnnotations.team": "db",
         "podSecurityContext.runAsUser": "1234",
+        "members.resources.limits.memory": "512Mi",
+        "redis.resources.limits.memory": "1Gi",
         "redis.image": "registry.example.com/tenure-redis:0.1.0",
     }
     options = " ".join(f"--set '{name}={value}'" for name, value in values.items())
     pool.run("""
-        kubectl create quota team --hard=requests.cpu=8,requests.memory=16Gi
+        kubectl create quota team --hard=requests.cpu=8,requests.memory=16Gi,limits.memory=32Gi
         kubectl create priorityclass db
         for node in node{1,2}; do kubectl label node $node pool=db topology.kubernetes.io/zone=$node
         done
