@@ -69,7 +69,7 @@ function group(g, history, startsOpen, now) {
   return html`<div class="group"><div class="opens" @click=${(event) => toggle(event, id)}>
     <div class="title"><div>${expander(id, g.name, isOpen)}${settings(g)}</div>
       <div>${state(g.level, label)}<span class="sub">${inSync} of ${
-        g.size ?? replicas.length} in sync</span></div></div>
+        Math.max(g.size ?? 0, replicas.length)} in sync</span></div></div>
     <div>${spans.length ? html`${bar(spans, now)}<p class="axis small"><span>${
       clock(spans[0].from_ms, now)}</span><span>${totals(history.counts)}</span><span>now</span>
       </p>` : html`<bdi>${g.primary}</bdi>`}${isOpen ? nothing : lastGap(spans, now)}</div>

@@ -117,7 +117,8 @@ pub fn summary(group: &GroupStatus) -> String {
     if group.paused {
         parts.push("paused".to_owned());
     }
-    parts.push(format!("{} of {} in sync", group.in_sync_count(), group.settings.size));
+    let total = group.replicas.len().max(group.settings.size as usize);
+    parts.push(format!("{} of {total} in sync", group.in_sync_count()));
     if group.settings.mode == ReplicationMode::Sync {
         parts.push(format!("min_in_sync {}", group.settings.min_in_sync));
     } else if group.primary.is_some()
