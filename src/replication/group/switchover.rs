@@ -367,12 +367,16 @@ impl SwitchoverMachine {
                 context.commands.push(DriverCommand::Resume { group: group.name.clone() });
                 attempt.await_writes();
             }
+            let has_long_write =
+                self.pause.is_none() && lag.activity.oldest_permit >= drain_timeout;
+            if has_long_write {
+                attempt.await_writes();
+            }
             if attempt.is_awaiting_writes && attempt.is_leaving && !is_leaving {
                 let withdrawal = PrimaryOp::RequestSwitchover(context.name.to_owned());
                 return self.propose(group, withdrawal, context);
             }
-            if self.pause.is_none() && lag.activity.oldest_permit >= drain_timeout {
-                attempt.await_writes();
+            if has_long_write {
                 return context.wake_at(now + RETRY_DELAY);
             }
         }

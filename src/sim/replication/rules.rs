@@ -620,3 +620,19 @@ fn lower_lag_limit_applies_from_the_next_promotion() {
     c.run_for(5 * SECOND);
     assert_eq!(c.group().rev, rev);
 }
+
+#[test]
+fn switchover_that_is_no_longer_needed_does_not_wait_for_a_long_write() {
+    for lead_us in [0, 100_000, 200_000, 300_000, 400_000] {
+        let mut c = one_group(3, Async);
+        c.execute_write(c.pid(0).unwrap(), "g1".into(), Some(0), 5 * SECOND);
+        c.run_for(lead_us);
+        c.set_draining(0, true);
+        c.run_for(50_000);
+        assert!(c.group().successor.is_some());
+        c.set_draining(0, false);
+        c.run_for(SECOND);
+        assert_eq!(c.group().successor, None);
+        c.assert_stable(6 * SECOND);
+    }
+}
