@@ -67,13 +67,13 @@ with tenure.Node(memory_stripes=1) as node, node.orchestrator() as orchestrator:
     if sys.argv[1] == "run_under_a_lock":
         orchestrator.set_distributed_lock(node)
     samples = []
-    # The first batch fills the bounded tables. The count then doubles, so that a vector must grow.
-    for batch, size in enumerate([1_100, 100, 1_200, 100]):
+    # The first batch fills the bounded tables. The count then triples, so that a vector must grow.
+    for batch, size in enumerate([1_100, 100, 3_000, 100]):
         for number in range(size):
             globals()[sys.argv[1]](f"{batch}-{number:04}")
         samples.append(allocated_bytes())
     # The minimum leaves out what a thread is just using.
-    print((min(samples[2:]) - min(samples[:2])) / 1_300)
+    print((min(samples[2:]) - min(samples[:2])) / 3_100)
 """
 
 
