@@ -353,8 +353,8 @@ def measure_servers() -> None:
     layout = one_per_process(9) + [tuple(range(9 + first, 300, 6)) for first in range(6)]
     with live_fleet("replica", 100, layout, "100 groups on 300 servers") as live:
         live.measure_usage("idle", 0)
-        live.measure_kill(aim=0.1)
-        live.measure_freeze(aim=DEFAULT_TTL_MS / 1000 + 0.1)
+        live.measure_kill(aim=0.04)
+        live.measure_freeze(aim=1.9)
 
 
 def measure_live(sizes: list[int]) -> None:
