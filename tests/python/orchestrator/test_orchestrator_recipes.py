@@ -163,7 +163,6 @@ def test_systemd_lets_a_job_and_its_program_finish(tmp_path):
                 until journalctl -u jobs | grep -q "report started"; do sleep 1; done
                 systemctl stop --no-block jobs
             """)
-            for _ in range(10):
-                machine.run("sleep 9")
-            wait_until(lambda: "succeeded" in machine.run("tenure schedule history report"))
+            history = "tenure schedule history report"
+            wait_until(lambda: "succeeded" in machine.run(history), "the job ends", 95 + LIMIT)
             assert "report finished" in machine.run("journalctl -u jobs")
