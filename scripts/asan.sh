@@ -40,6 +40,11 @@ printf '%s\n' "$target/python" "$(site "$venv")" >"$(site "$target/venv")/asan.p
 
 echo "asan: Python"
 echo "SKIPPED gevent and eventlet: greenlet aborts under the preloaded AddressSanitizer runtime"
+# The runtime of GCC 12 does not take its allocator's locks around fork. This test forks while the
+# node's threads are starting, so a worker can inherit a held lock and hang in malloc.
+# See https://github.com/llvm/llvm-project/pull/75290.
+echo "SKIPPED a shared gate in gunicorn: the AddressSanitizer runtime can deadlock after a fork"
+skipped="gevent or eventlet or test_shared_gate_admits_writes_after_a_reload"
 # The tests that exercise the extension itself, rather than other programs or large clusters.
 tests=(
   backends c_api/test_asan.py catalog cluster/test_client.py gate locks
@@ -52,7 +57,7 @@ options+=":stack_trace_format='    #%n %p %F %L %M':log_path=$target/reports/log
 TENURE_ASAN=1 TENURE_TEST_TIME_SCALE=${TENURE_TEST_TIME_SCALE:-2} RUST_BACKTRACE=0 \
   PYTHONMALLOC=malloc LSAN_OPTIONS=max_leaks=0 ASAN_OPTIONS=$options LD_PRELOAD=$runtime \
   "$target/venv/bin/python" -m pytest --suite asan,unit,integration -q -n 3 -p no:cacheprovider \
-  -k "not gevent and not eventlet" --junitxml "$target/reports/tests.xml" \
+  -k "not ($skipped)" --junitxml "$target/reports/tests.xml" \
   "${tests[@]/#/tests/python/}" ||
   [ -e "$target/reports/tests.xml" ]
 "$venv/bin/python" tests/python/support/asanlog.py "$target/reports" $minimum_tests
