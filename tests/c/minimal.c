@@ -47,6 +47,7 @@ static void check_omitted(const char* directory) {
   CHECK(tenure_node_members(memory, NULL, &needed, &error) == TENURE_ERR_UNSUPPORTED);
   CHECK(strstr(error.message, "tenure_node_members") != NULL);
   CHECK_STATUS(TENURE_ERR_UNSUPPORTED, tenure_node_remove_member(memory, text("a"), 0, err));
+  CHECK_STATUS(TENURE_ERR_UNSUPPORTED, tenure_node_drain(memory, 0, err));
   tenure_shards_free(no_shards);
   for (size_t i = 0; i < sizeof settings / sizeof *settings; i++) {
     CHECK_STATUS(TENURE_ERR_UNSUPPORTED,

@@ -257,9 +257,17 @@ pub unsafe extern "C" fn tenure_node_drain(
     timeout_ms: u64,
     err: ErrorOut,
 ) -> i32 {
-    guard_blocking(node.id, err, |n: NodeObject| {
-        n.node.drain(Duration::from_millis(timeout_ms))?.check_complete()
-    })
+    guard_blocking(node.id, err, |n: NodeObject| drain(&n.node, Duration::from_millis(timeout_ms)))
+}
+
+#[cfg(feature = "cluster")]
+fn drain(node: &Node, timeout: Duration) -> Result<()> {
+    node.drain(timeout)?.check_complete()
+}
+
+#[cfg(not(feature = "cluster"))]
+fn drain(_: &Node, _: Duration) -> Result<()> {
+    Err(Error::not_in_minimal_build("call tenure_node_drain"))
 }
 
 /// Closes a node. Idempotent, and allowed on a poisoned node.
