@@ -42,6 +42,8 @@ fi
 echo "lint: clippy"
 # --workspace adds the benchmark crate, so that an API change cannot break it unnoticed.
 scripts/progress.sh cargo clippy --workspace --all-targets --features tenure-c/inject -- -D warnings
+# Otherwise, a release would be the first to compile the minimal build.
+scripts/progress.sh cargo clippy -p tenure-c --no-default-features -- -D warnings
 
 if ! command -v cargo-deny >/dev/null; then
   echo "SKIPPED license and advisory checks: cargo-deny is not installed"

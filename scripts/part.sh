@@ -116,7 +116,6 @@ case $1 in
   dist)
     setup native etcd valgrind
     make python
-    scripts/progress.sh cargo clippy -p tenure-c --no-default-features -- -D warnings
     scripts/dist-library.sh
     scripts/dist-library.sh minimal
     suite dist
