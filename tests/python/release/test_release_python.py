@@ -124,6 +124,7 @@ def test_sdist_installs(build, description, monkeypatch, tmp_path):
     # The sdist's files have the time of the commit, so cargo could reuse a build of other sources.
     packages = ("tenure", "tenure-cli", "tenure-program", "tenure-python", "tenure-sentinel")
     build(["cargo", "clean", "-q", *(f"--package={name}" for name in packages)], ROOT)
-    build([python, "-m", "pip", "install", "-q", "--no-cache-dir", artifact(SDIST)], tmp_path)
+    # Without -v, pip hides cargo's progress.
+    build([python, "-m", "pip", "install", "-v", "--no-cache-dir", artifact(SDIST)], tmp_path)
     assert run([python.with_name("tenure"), "version"]).stdout.startswith(f"tenure {VERSION} ")
     run_example(python, description)
