@@ -707,6 +707,8 @@ fn silence_of_a_suspended_primary_is_not_its_fault() {
     let mut c = armed_group(3, Async);
     c.host_params.reports_link = true;
     c.kill(2);
+    // The dead replica counts as receiving until `failure_timeout` after its session has expired.
+    c.run_for(20 * SECOND);
     c.machines.iter_mut().for_each(|m| m.ledger_partition_until_us = c.now_us + 20 * SECOND);
     c.run_for(3 * SECOND);
     // The host sends no keep-alives while its gate is closed, so the link seems to be down.
