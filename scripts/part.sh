@@ -136,6 +136,7 @@ case $1 in
     if [ "${names[*]}" = all ]; then names=(); fi
     "$python" scripts/mutants.py "${names[@]}"
     ;;
+  cost) scripts/cost.sh ;;
   models)
     setup
     for model in failsafe failover; do

@@ -6,6 +6,7 @@
 //! the ledger, the wire protocol and snapshots handle all components generically.
 
 use std::sync::Mutex;
+use std::time::Duration;
 
 use crate::base::tagged::Tagged;
 use crate::base::{FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
@@ -106,6 +107,14 @@ pub trait Component: Send {
         Self: Sized,
     {
         Vec::new()
+    }
+
+    /// Estimates how long [`Component::apply`] takes at most; see [`super::Ledger::cost`].
+    fn cost(&self, _op: &Self::Op) -> Duration
+    where
+        Self: Sized,
+    {
+        Duration::from_micros(100)
     }
 
     /// Applies an operation.

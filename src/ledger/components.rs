@@ -5,6 +5,7 @@
 //! and snapshots.
 
 use std::sync::Mutex;
+use std::time::Duration;
 
 use crate::base::sync::lock;
 use crate::base::tagged::{self, Decode, Encode};
@@ -68,6 +69,13 @@ macro_rules! components {
                         ComponentOutcome::$name(runner.run(&self.$field, op)?)
                     })*
                 })
+            }
+
+            /// Dispatches to [`Component::cost`].
+            pub(super) fn cost(&self, op: &ComponentOp) -> Duration {
+                match op {
+                    $(ComponentOp::$name(op) => lock(&self.$field).cost(op),)*
+                }
             }
 
             /// Dispatches a query to its component.

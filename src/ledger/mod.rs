@@ -8,7 +8,7 @@
 mod acl;
 mod admission;
 mod bounds;
-#[cfg(any(test, tenure_fuzz))]
+#[cfg(any(test, tenure_fuzz, tenure_cost))]
 mod bounds_probe;
 pub mod catalog;
 mod claims;
@@ -16,6 +16,7 @@ mod clock;
 mod command;
 mod component;
 mod components;
+mod cost;
 mod decisions;
 mod event;
 mod gates;
@@ -35,6 +36,9 @@ mod reads;
 mod recovery;
 mod rejection;
 pub mod replication;
+#[cfg(any(test, tenure_cost))]
+#[cfg_attr(test, allow(clippy::unwrap_used, dead_code))]
+pub(crate) mod samples;
 pub mod schedules;
 mod snapshot;
 mod state;
@@ -56,7 +60,7 @@ pub use bounds::{
     CRON_MAX, ENTRY_MAX, KEYS_MAX, KINDS_MAX, LABELS_MAX, METADATA_MAX, OPERATION_MAX,
     RETRY_ON_MAX, TEXT_MAX,
 };
-#[cfg(any(test, tenure_fuzz))]
+#[cfg(any(test, tenure_fuzz, tenure_cost))]
 pub(crate) use bounds_probe::{FIELDS, SECRET, SESSION, session_request, setup_requests};
 pub(crate) use claims::check_tick;
 pub use claims::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimPage, ClaimQuery};
@@ -65,6 +69,7 @@ pub use command::{
     LockMode, LogEntry, Op, REVOKE_REASON_MAX, RenewalMode, Request, Spec, WaitLimit,
 };
 pub use components::{ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult};
+pub use cost::ENTRY_BUDGET;
 pub use decisions::{Decision, DecisionDigest};
 pub use event::Event;
 pub use gates::{

@@ -367,7 +367,7 @@ pub enum ReplicationCommand {
     Resume(#[n(0)] String),
 }
 
-#[cfg(any(test, tenure_fuzz))]
+#[cfg(any(test, tenure_fuzz, tenure_cost))]
 impl ReplicationCommand {
     /// Creates a group whose epochs are predictable.
     pub(crate) fn create_group(spec: GroupSpec) -> ReplicationCommand {

@@ -1,7 +1,3 @@
 //! Unit tests of `ledger`.
 
 mod bounds;
-#[allow(clippy::unwrap_used)]
-mod cost;
-
-pub(super) use cost::every_operation;

@@ -201,7 +201,9 @@ fn each_operation_requires_its_permission() {
 #[test]
 fn no_operation_is_admitted_without_a_permission() {
     let (table, ledger) = (table("ops * admin"), empty_ledger());
-    for op in crate::ledger::tests::every_operation() {
+    let mut fixture = crate::ledger::samples::ScaledLedger::new(100);
+    for sample in crate::ledger::samples::operations() {
+        let op = sample.build(&mut fixture);
         let is_for_members = matches!(
             op,
             Op::Client(_)

@@ -1,26 +1,18 @@
-//! Checks that every operation and query costs O(log N) plus the size of its result.
+//! A sample of every operation and query, for the tests of the ACL and for `tests/cost`.
 //!
-//! Each operation and query runs against a small and a large ledger, and the test compares the
-//! element accesses that [`work`] counts. The `rows!` lists below expand to exhaustive matches, so
-//! a new operation or query does not compile until it has a row.
-//!
-//! N is the number of items in the tables that any client can fill. These tables hold the locks,
-//! holders of one lock, queues, sessions, watches, claims of job ticks, and granter-issued leases.
-//! Schedules, shards, gate campaigns and the catalog stay small. Groups and servers have a test of
-//! their own.
+//! The `rows!` lists expand to exhaustive matches, so a new operation or query does not compile
+//! until it has a row.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use crate::base::{Key, SessionId, Token, codec, work};
+use crate::base::{Key, SessionId, Token};
 use crate::ledger::bounds_probe::{self as probe, SESSION};
 use crate::ledger::catalog::{CatalogOp, CatalogQuery};
 use crate::ledger::gossip::GossipQuery;
 use crate::ledger::gossip::{GossipKeyOp, GossipOp, GossipSecret};
 use crate::ledger::replication::{
-    ExitLock, GroupId, GroupSpec, NodeSpec, PrimaryOp, ProcessObservation, ProcessState,
-    ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationQuery, TopologyQuery,
-    TopologyRange,
+    ExitLock, GroupId, NodeSpec, PrimaryOp, ProcessObservation, ProcessState, ReplicationCommand,
+    ReplicationOp, ReplicationQuery, TopologyQuery, TopologyRange,
 };
 use crate::ledger::schedules::{
     AttemptOutcome, ChangeCursor, OrchOp, OrchQuery, WindowStatus, WorkerQuery,
@@ -28,7 +20,6 @@ use crate::ledger::schedules::{
 use crate::ledger::*;
 use crate::ledger::{CommandSource, HistoryOp, HistoryQuery, HistoryRange};
 
-const SIZES: [u64; 2] = [100, 100_000];
 const TTL_MS: u32 = 3_600_000;
 const SHARED: LockMode = LockMode::Shared;
 const SEMAPHORE: LockMode = LockMode::Semaphore { units: 1, limit: 1_000_000 };
@@ -51,19 +42,18 @@ fn open(secret: u64) -> Op {
 
 /// A ledger in which [`SESSION`] holds N exclusive locks, N shared grants of one lock, and N
 /// semaphore units.
-struct ScaledLedger {
-    ledger: Ledger,
+pub(crate) struct ScaledLedger {
+    pub ledger: Ledger,
     size: u64,
-    index: u64,
     last_secret: u64,
     granter: RequiredLock,
 }
 
 impl ScaledLedger {
-    fn new(size: u64) -> ScaledLedger {
-        let ledger = Ledger::new(Params { expiry_batch_size: 16, ..Params::default() });
+    pub fn new(size: u64) -> ScaledLedger {
+        let ledger = Ledger::new(Params::default());
         let granter = RequiredLock { key: key("granter"), token: Token(0) };
-        let mut fixture = ScaledLedger { ledger, size, index: 0, last_secret: 1_000, granter };
+        let mut fixture = ScaledLedger { ledger, size, last_secret: 1_000, granter };
         for request in probe::setup_requests() {
             fixture.apply(request.session, request.op);
         }
@@ -88,11 +78,12 @@ impl ScaledLedger {
         fixture
     }
 
-    fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
-        self.index += 1;
-        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: 0 };
-        let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
-        let (at, mut outcomes) = (LogId { term: 1, index: self.index }, Vec::new());
+    pub fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
+        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ledger.clock_ms() };
+        let ops = vec![Request { session, seq: 0, op }];
+        let entry = LogEntry { unix_ms: self.ledger.last_unix_ms(), stamp, ops };
+        let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
+        let mut outcomes = Vec::new();
         self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
         outcomes[0]
     }
@@ -102,7 +93,7 @@ impl ScaledLedger {
         self.last_secret
     }
 
-    fn new_session(&mut self) -> SessionId {
+    pub fn new_session(&mut self) -> SessionId {
         let op = open(self.next_secret());
         match self.apply(SessionId(0), op) {
             Outcome::Session { id, .. } => id,
@@ -140,22 +131,31 @@ impl ScaledLedger {
     }
 
     /// Returns a prefix that matches the last ten locks, which is the worst case for a scan.
-    fn last_keys(&self) -> Vec<u8> {
+    pub fn last_keys(&self) -> Vec<u8> {
         format!("lock/{:05}", self.size / 10 - 1).into()
     }
 }
 
-struct CostRow<T> {
-    name: &'static str,
+pub(crate) struct Sample<T> {
+    pub name: &'static str,
     build: fn(&mut ScaledLedger) -> T,
     is_match: fn(&T) -> bool,
+}
+
+impl<T> Sample<T> {
+    /// Returns the sample, after creating the state that it refers to.
+    pub fn build(&self, fixture: &mut ScaledLedger) -> T {
+        let value = (self.build)(fixture);
+        assert!((self.is_match)(&value), "the sample is in the wrong row: {}", self.name);
+        value
+    }
 }
 
 /// Builds a list of test rows from `pattern => value, ...;` lines. The patterns must be exhaustive.
 macro_rules! rows {
     ($type:ty, $fixture:ident; $($pattern:pat => $($value:expr),+;)*) => {{
         let _exhaustive = |value: &$type| match value { $($pattern => ()),* };
-        vec![$($(CostRow::<$type> {
+        vec![$($(Sample::<$type> {
             name: stringify!($value),
             build: |#[allow(unused_variables)] $fixture| $value,
             is_match: |value| matches!(value, $pattern),
@@ -163,7 +163,7 @@ macro_rules! rows {
     }};
 }
 
-fn operations() -> Vec<CostRow<Op>> {
+pub(crate) fn operations() -> Vec<Sample<Op>> {
     use {ComponentOp as C, Op::Component};
     fn text() -> String {
         "s".into()
@@ -319,13 +319,7 @@ fn operations() -> Vec<CostRow<Op>> {
     }
 }
 
-/// Returns a sample of every variant of every operation.
-pub(in crate::ledger) fn every_operation() -> Vec<Op> {
-    let mut fixture = ScaledLedger::new(SIZES[0]);
-    operations().iter().map(|row| (row.build)(&mut fixture)).collect()
-}
-
-fn queries() -> Vec<CostRow<Query>> {
+pub(crate) fn queries() -> Vec<Sample<Query>> {
     use {ComponentQuery as C, Query::Component};
     rows! { Query, f;
         Query::Lock(_) => Query::Lock(key("lock/000008")), Query::Lock(key("shared"));
@@ -411,93 +405,4 @@ fn queries() -> Vec<CostRow<Query>> {
         Component(C::Catalog(CatalogQuery::Position)) =>
             Component(C::Catalog(CatalogQuery::Position));
     }
-}
-
-/// The cost of one operation or query. `steps` counts element accesses, and `result_bytes` is the
-/// encoded size of the result.
-struct Cost {
-    name: String,
-    steps: u64,
-    result_bytes: u64,
-}
-
-fn measure_all(size: u64) -> Vec<Cost> {
-    let (mut fixture, mut costs) = (ScaledLedger::new(size), Vec::new());
-    let acl = AclTable::parse("admin * read admin\nguest elsewhere/ read").unwrap();
-    for row in queries() {
-        let query = (row.build)(&mut fixture);
-        assert!((row.is_match)(&query), "{}", row.name);
-        for client in ["admin", "guest"] {
-            let (result, steps) = work::measure(|| {
-                acl.check_query(Some(client), &query).ok()?;
-                Some(fixture.ledger.query_as(&acl, Some(client), &query))
-            });
-            let result_bytes = result.map_or(0, |result| codec::length(&result) as u64);
-            costs.push(Cost { name: format!("{client}: {}", row.name), steps, result_bytes });
-        }
-    }
-    let pattern = KeyPattern::Prefix(fixture.last_keys());
-    let (_, steps) = work::measure(|| fixture.ledger.watch_start(&pattern));
-    costs.push(Cost { name: "watch".into(), steps, result_bytes: 0 });
-    for row in operations() {
-        let op = (row.build)(&mut fixture);
-        assert!((row.is_match)(&op), "{}", row.name);
-        // These operations release all of a session's locks, which takes O(N) for `SESSION`.
-        let releases_all_locks = matches!(op, Op::CloseSession | Op::ReleaseAll);
-        let session = if releases_all_locks { fixture.new_session() } else { SESSION };
-        let (_, steps) = work::measure(|| fixture.apply(session, op));
-        costs.push(Cost { name: row.name.into(), steps, result_bytes: 0 });
-    }
-    costs
-}
-
-#[test]
-#[ignore = "slow"]
-fn every_operation_and_query_costs_log_n_plus_its_result() {
-    let [small, large] = SIZES.map(measure_all);
-    // An O(log N) operation should cost 2.5 times as much on the large ledger, because log(100,000)
-    // / log(100) is 2.5. The factor 4 and the 100 extra steps leave room for the uneven fill of
-    // B-tree nodes.
-    let over_budget =
-        |(small, large): &(&Cost, &Cost)| large.steps > 4 * small.steps + 100 + large.result_bytes;
-    let report = |(small, large): (&Cost, &Cost)| {
-        format!("cost grew from {} to {} accesses: {}", small.steps, large.steps, small.name)
-    };
-    let failures: Vec<String> = small.iter().zip(&large).filter(over_budget).map(report).collect();
-    assert!(failures.is_empty(), "{failures:#?}");
-}
-
-/// Registers three new servers, and creates a group on them. Returns the cost of the creation.
-fn create_group(fixture: &mut ScaledLedger, name: &str) -> u64 {
-    let mut servers = Vec::new();
-    for zone in ["a", "b", "c"] {
-        let session = fixture.new_session();
-        let labels = BTreeMap::from([("zone".to_owned(), zone.to_owned())]);
-        let spec = NodeSpec {
-            labels,
-            max_groups: Some(1),
-            session_ttl: Duration::from_millis(TTL_MS.into()),
-            ..NodeSpec::default()
-        };
-        fixture.apply(session, probe::join_table(spec));
-        servers.push(format!("client-{}", fixture.last_secret));
-    }
-    let op = probe::route_command(ReplicationCommand::create_group(GroupSpec::new(name, servers)));
-    let (outcome, steps) = work::measure(|| fixture.apply(SESSION, op));
-    assert!(
-        matches!(
-            outcome,
-            Outcome::Component(ComponentOutcome::Replication(ReplicationOutcome::Done { .. }))
-        ),
-        "{outcome:?}"
-    );
-    steps
-}
-
-#[test]
-fn creating_a_group_does_not_visit_other_groups_or_servers() {
-    let mut fixture = ScaledLedger::new(SIZES[0]);
-    let costs: Vec<_> = (0..1_000).map(|n| create_group(&mut fixture, &format!("g{n}"))).collect();
-    let (small, large) = (costs[10], costs[999]);
-    assert!(large <= 4 * small + 100, "cost grew from {small} to {large} accesses");
 }

@@ -1,0 +1,32 @@
+//! Estimates of the time that operations take to apply.
+//!
+//! Every member applies an entry whole, on the thread that also sends heartbeats and renews leases.
+//! The leader therefore ends an entry when the estimates of its operations reach [`ENTRY_BUDGET`].
+//! Estimates only decide how operations are batched, so members need not agree on them.
+//! `tests/cost` compares them with the work that is done.
+
+use std::time::Duration;
+
+use super::command::{Op, Request};
+use super::state::Ledger;
+
+/// The estimated cost at which a log entry is full. A costlier operation gets an entry of its own.
+pub const ENTRY_BUDGET: Duration = Duration::from_millis(10);
+
+/// The cost of an operation that touches one lock or one session.
+const SIMPLE: Duration = Duration::from_micros(10);
+
+impl Ledger {
+    /// Returns an upper bound on the time that applying `request` takes in an optimized build.
+    ///
+    /// The operations in flight are applied between the estimate and the request. An operation that
+    /// leaves work for a later one must therefore include that work in its own estimate.
+    pub fn cost(&self, request: &Request) -> Duration {
+        match &request.op {
+            Op::Component(op) => self.common.components.cost(op),
+            Op::Client(client) => self.common.components.cost(&client.op),
+            Op::Audited(audited) => SIMPLE + self.cost(&request.unwrapped(audited)),
+            _ => SIMPLE,
+        }
+    }
+}
