@@ -180,23 +180,22 @@ pub trait Component: Send {
         None
     }
 
-    /// Returns whether the state references a terminated session. A component that overrides
-    /// [`Component::remove_session`] must also override this method, or `remove_session` is never
-    /// called.
-    fn references_dead_session(&self, _is_alive: &dyn Fn(SessionId) -> bool) -> bool {
-        false
-    }
-
-    /// Expires up to `limit` overdue items and removes references to terminated sessions.
+    /// Expires up to `limit` overdue items.
     fn expire(&mut self, _limit: u32, _cx: &mut ComponentContext<'_>) {}
 
-    /// Removes references to a session that the current operation has terminated.
+    /// Removes what a terminated session owns. Called exactly once for every session, so it must
+    /// find the session's rows without a scan.
     ///
-    /// This cannot be deferred to [`Component::expire`]. The timing of the next `expire` call is
-    /// not replicated, so a member that was restored from a snapshot can make that call at a
-    /// different time. Members would remove the references at different log entries, and so
-    /// diverge.
+    /// The operation that closes or supersedes a session makes the call. For a session that has
+    /// expired, the call follows the removal of its locks, which may be several entries later.
     fn remove_session(&mut self, _session: SessionId, _cx: &mut ComponentContext<'_>) {}
+
+    /// Returns an upper bound on the time that [`Component::remove_session`] takes; zero if the
+    /// session owns nothing here. It decides how many expired sessions one entry removes, so it may
+    /// depend only on replicated state, and changing it changes a rule.
+    fn session_cost(&self, _session: SessionId) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// Whether the components allow a session to be granted a lock.
@@ -257,6 +256,9 @@ pub trait LedgerAccess {
 
     /// Returns whether a session is live at `now`.
     fn is_session_alive(&self, session: SessionId, now: u64) -> bool;
+
+    /// Returns whether a session has terminated by expiry, and is not yet removed.
+    fn has_session_expired(&self, session: SessionId) -> bool;
 
     /// Returns a session's name, or an empty string if the session no longer exists.
     fn session_name(&self, session: SessionId) -> String;

@@ -635,15 +635,6 @@ impl Component for CatalogState {
         Some((CATALOG_WATCH_KEY, self.head.rev))
     }
 
-    fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
-        self.hosts.keys().any(|session| !is_alive(*session))
-    }
-
-    fn expire(&mut self, _limit: u32, cx: &mut ComponentContext<'_>) {
-        let (now, ledger) = (cx.now, cx.ledger);
-        self.remove_dead_hosts(&|session| ledger.is_session_alive(session, now), cx);
-    }
-
     fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
         let (now, ledger) = (cx.now, cx.ledger);
         self.remove_dead_hosts(

@@ -1,7 +1,8 @@
 //! [`GateCampaigns`]: the ledger component that stores gate campaigns and handover records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::time::Duration;
 
 use super::super::acl::Item;
 use super::super::bounds::{check_bytes, check_node_name, limit_to_usize};
@@ -16,6 +17,8 @@ use crate::base::{Key, Result, SessionId, Token};
 
 /// Maximum number of registered campaigns.
 pub(in crate::ledger) const CAMPAIGNS_MAX: u64 = 16_384;
+/// The time that it takes to add or remove a campaign or a handover record.
+const ROW_COST: Duration = Duration::from_micros(4);
 /// Maximum number of handover records.
 pub(in crate::ledger) const RECORDS_MAX: u64 = 16_384;
 /// Maximum length of a handover record, in bytes.
@@ -54,6 +57,8 @@ pub enum GateImage {
 pub struct GateCampaigns {
     /// Gate names, by lease key and session.
     campaigns: BTreeMap<(Key, SessionId), String>,
+    /// The lease keys of each session's campaigns. Derived from `campaigns`.
+    by_session: BTreeMap<SessionId, BTreeSet<Key>>,
     /// The handover record of each lease that has one.
     records: BTreeMap<Key, StoredRecord>,
     /// The version at which each campaign last deleted its lease's handover record. A tombstone
@@ -75,8 +80,13 @@ impl GateCampaigns {
             return Err(Rejection::Limit { kind: LimitKind::Leases, max: CAMPAIGNS_MAX });
         }
         cx.charge(Item::Campaign(lease_key.clone(), *session), 1)?;
-        self.campaigns.insert(campaign, gate.to_owned());
+        self.insert_campaign(lease_key.clone(), *session, gate.to_owned());
         Ok(GateOutcome::Done)
+    }
+
+    fn insert_campaign(&mut self, lease_key: Key, session: SessionId, gate: String) {
+        self.by_session.entry(session).or_default().insert(lease_key.clone());
+        self.campaigns.insert((lease_key, session), gate);
     }
 
     fn set_record(
@@ -116,21 +126,12 @@ impl GateCampaigns {
         Ok(GateOutcome::Done)
     }
 
-    /// Removes the campaigns of terminated sessions.
-    fn remove_dead_sessions(
-        &mut self,
-        is_alive: &dyn Fn(SessionId) -> bool,
-        cx: &ComponentContext<'_>,
-    ) {
-        self.campaigns.retain(|(lease_key, session), _| {
-            let is_kept = is_alive(*session);
-            if !is_kept {
-                cx.release_charge(&Item::Campaign(lease_key.clone(), *session));
-            }
-            is_kept
-        });
-        let campaigns = &self.campaigns;
-        self.tombstones.retain(|campaign, _| campaigns.contains_key(campaign));
+    /// Removes a campaign that is no longer in `by_session`.
+    fn remove_campaign(&mut self, lease_key: Key, session: SessionId, cx: &ComponentContext<'_>) {
+        let campaign = (lease_key, session);
+        self.campaigns.remove(&campaign);
+        self.tombstones.remove(&campaign);
+        cx.release_charge(&Item::Campaign(campaign.0, session));
     }
 
     /// Executes [`GateQuery::Leases`] on the leases in `range`.
@@ -200,10 +201,9 @@ impl Component for GateCampaigns {
             }
             GateOp::Deregister { lease_key } => {
                 let (session, _) = cx.requester.as_ref().ok_or(Rejection::NoSession)?;
-                let campaign = (lease_key.clone(), *session);
-                self.campaigns.remove(&campaign);
-                self.tombstones.remove(&campaign);
-                cx.release_charge(&Item::Campaign(lease_key.clone(), *session));
+                if self.by_session.get_mut(session).is_some_and(|keys| keys.remove(lease_key)) {
+                    self.remove_campaign(lease_key.clone(), *session, cx);
+                }
                 GateOutcome::Done
             }
         })
@@ -243,7 +243,7 @@ impl Component for GateCampaigns {
         match image {
             GateImage::Campaigns(part) => {
                 for (session, lease) in part {
-                    self.campaigns.insert((lease.lease_key, session), lease.gate);
+                    self.insert_campaign(lease.lease_key, session, lease.gate);
                 }
             }
             GateImage::Records(part) => self.records.extend(part),
@@ -251,16 +251,13 @@ impl Component for GateCampaigns {
         }
     }
 
-    fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
-        self.campaigns.keys().any(|(_, session)| !is_alive(*session))
-    }
-
-    fn expire(&mut self, _limit: u32, cx: &mut ComponentContext<'_>) {
-        let (now, ledger) = (cx.now, cx.ledger);
-        self.remove_dead_sessions(&|session| ledger.is_session_alive(session, now), cx);
-    }
-
     fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
-        self.remove_dead_sessions(&|other| other != session, cx);
+        for lease_key in self.by_session.remove(&session).unwrap_or_default() {
+            self.remove_campaign(lease_key, session, cx);
+        }
+    }
+
+    fn session_cost(&self, session: SessionId) -> Duration {
+        ROW_COST * self.by_session.get(&session).map_or(0, BTreeSet::len) as u32
     }
 }

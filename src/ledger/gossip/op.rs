@@ -57,7 +57,7 @@ pub enum ParticipantStatus {
     /// The session participates at this address.
     #[n(0)]
     Listed(#[n(0)] String),
-    /// The session was closed, or a new session took it over.
+    /// The session was closed or superseded.
     #[n(1)]
     Closed,
     /// The session expired.

@@ -96,19 +96,8 @@ impl GossipRegistry {
         result
     }
 
-    fn participants(&self) -> impl Iterator<Item = &GossipRow> {
-        self.listed.values().filter_map(|rev| self.rows.get(rev))
-    }
-
-    fn remove_dead_sessions(
-        &mut self,
-        is_alive: &dyn Fn(SessionId) -> bool,
-        status: &ParticipantStatus,
-    ) {
-        let dead: Vec<_> = self.participants().filter(|p| !is_alive(p.session)).cloned().collect();
-        for row in dead {
-            self.append(GossipRow { status: status.clone(), ..row });
-        }
+    fn participant(&self, name: &str) -> Option<&GossipRow> {
+        self.rows.get(self.listed.get(name)?)
     }
 }
 
@@ -145,7 +134,7 @@ impl Component for GossipRegistry {
             }
         };
         let (session, name) = cx.requester.clone().ok_or(Rejection::NoSession)?;
-        let current = self.listed.get(&name).and_then(|rev| self.rows.get(rev));
+        let current = self.participant(&name);
         if current.is_none() && self.listed.len() >= GOSSIP_HOSTS_MAX {
             return Ok(GossipOutcome::Rejected(GossipOpRejection::Full));
         }
@@ -209,16 +198,18 @@ impl Component for GossipRegistry {
         self.keys.deadline()
     }
 
-    fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
-        self.participants().any(|row| !is_alive(row.session))
-    }
-
     fn expire(&mut self, _limit: u32, cx: &mut ComponentContext<'_>) {
-        self.remove_dead_sessions(&|session| cx.is_alive(session), &ParticipantStatus::Expired);
         self.update_keys(|keys| keys.advance(cx.now));
     }
 
-    fn remove_session(&mut self, session: SessionId, _: &mut ComponentContext<'_>) {
-        self.remove_dead_sessions(&|other| other != session, &ParticipantStatus::Closed);
+    fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
+        let name = cx.ledger.session_name(session);
+        if self.participant(&name).is_some_and(|row| row.session == session) {
+            let status = match cx.ledger.has_session_expired(session) {
+                true => ParticipantStatus::Expired,
+                false => ParticipantStatus::Closed,
+            };
+            self.append(GossipRow { name, session, status });
+        }
     }
 }

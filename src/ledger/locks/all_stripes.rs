@@ -7,12 +7,13 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
+use std::time::Duration;
 
 use crate::base::sync::lock;
 use crate::base::{CollectTree, Key, SessionId};
 
 use super::super::command::{Op, Request, Spec, WaitLimit};
-use super::super::component::{Eligibility, LockEffect};
+use super::super::component::{Eligibility, LedgerAccess, LockEffect};
 use super::super::event::Event;
 use super::super::outcome::{Outcome, TerminationReason, WaitAbortReason};
 use super::super::rejection::{InvalidField, LimitKind, Rejection};
@@ -21,6 +22,9 @@ use super::lock_ops::CancelMatch;
 use super::session::{OutcomeLookup, TerminatedSession, termination_reasons};
 use super::slab::{GROUP, GrantTerms, HashedKey, NONE, OUTCOME_CACHED};
 use super::stripe::{RequestOrigin, Requester, Stripe};
+
+/// The time that one item of an expiry batch may take.
+const ITEM_COST: Duration = Duration::from_micros(4);
 
 /// Exclusive access to all stripes of a ledger.
 pub(crate) trait StripeSet {
@@ -530,9 +534,6 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         let common = self.common();
         let mut budget = common.params.expiry_batch_size.max(1);
         let mut heads = self.due_heads(now);
-        // If several threads share the ledger, another thread may have terminated a session at any
-        // time.
-        let mut sessions_ended = common.concurrent;
         while budget > 0 {
             // The previous iteration may have armed a timer that is already due, in any stripe.
             if std::mem::take(&mut self.cx.overdue) {
@@ -543,7 +544,6 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                 (!index.terminated.is_empty(), index.due(&common.sessions, now))
             };
             if has_terminated {
-                sessions_ended = true;
                 self.reap(&mut budget);
                 continue;
             }
@@ -567,7 +567,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                 }
             }
         }
-        self.cx.expire_components(sessions_ended || budget == 0);
+        self.cx.expire_components();
         self.apply_lock_effects();
         self.update_next_deadline() <= now
     }
@@ -641,10 +641,17 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                     (0..self.stripes.count()).all(|n| self.head_of(session, n).is_none()),
                     "no grant or wait outlives its session"
                 );
+                let mut items = 1;
+                // Whatever closes or supersedes a session has already told the components.
+                if self.common().has_session_expired(session) {
+                    let cost = self.common().session_cost(session);
+                    items += (cost.as_micros() / ITEM_COST.as_micros()) as u32;
+                    self.cx.remove_session_from_components(session);
+                }
                 self.common().sessions.clear(session);
                 self.common().sessions.index().terminated.pop_front();
                 self.cx.events.push(Event::SessionEnded { session, reason });
-                *budget -= 1;
+                *budget = budget.saturating_sub(items);
             }
         }
     }

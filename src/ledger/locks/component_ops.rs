@@ -3,6 +3,7 @@
 
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use super::super::command::{Op, Request};
 use crate::base::sync::lock;
@@ -23,7 +24,7 @@ use super::super::rejection::Rejection;
 use super::super::schedules::{OrchestratorState, schedules_watch_key};
 use super::all_stripes::{AllStripes, StripeSet};
 use super::common::{CommonState, OpContext};
-use super::session::SessionLiveness;
+use super::session::{SessionLiveness, SessionSlot};
 
 impl LedgerAccess for CommonState {
     fn params(&self) -> &Params {
@@ -42,6 +43,11 @@ impl LedgerAccess for CommonState {
 
     fn is_session_alive(&self, session: SessionId, now: u64) -> bool {
         self.sessions.find(session).is_some_and(|slot| slot.is_alive(now))
+    }
+
+    fn has_session_expired(&self, session: SessionId) -> bool {
+        let liveness = self.sessions.find(session).map(SessionSlot::liveness);
+        matches!(liveness, Some(SessionLiveness::Expired(_)))
     }
 
     fn session_name(&self, session: SessionId) -> String {
@@ -188,14 +194,12 @@ impl OpContext<'_> {
         self.events.push(Event::Lost { session, key, token, reason });
     }
 
-    /// Notifies the components that the current operation has terminated a session.
+    /// Calls [`Component::remove_session`] on every component.
     pub(super) fn remove_session_from_components(&mut self, session: SessionId) {
         for component in self.common.components.all() {
-            if lock(component).references_dead_session(&|other| other != session) {
-                self.with_component(component, SessionId(0), None, LockReads::NONE, |state, cx| {
-                    state.remove_session(session, cx);
-                });
-            }
+            self.with_component(component, SessionId(0), None, LockReads::NONE, |state, cx| {
+                state.remove_session(session, cx);
+            });
         }
     }
 
@@ -238,21 +242,11 @@ impl OpContext<'_> {
     }
 
     /// Expires up to one batch of overdue items in each component.
-    ///
-    /// If `sessions_ended` is set, also looks for references to terminated sessions. That search is
-    /// optional because it scans each component.
-    pub(super) fn expire_components(&mut self, sessions_ended: bool) {
+    pub(super) fn expire_components(&mut self) {
         let (now, common) = (self.now(), self.common);
         for component in common.components.all() {
-            let due = {
-                let state = lock(component);
-                state.deadline().is_some_and(|at| at <= now)
-                    || (sessions_ended
-                        && state.references_dead_session(&|session| {
-                            common.is_session_alive(session, now)
-                        }))
-            };
-            if due {
+            let deadline = lock(component).deadline();
+            if deadline.is_some_and(|at| at <= now) {
                 let limit = common.params.expiry_batch_size.max(1);
                 self.with_component(component, SessionId(0), None, LockReads::NONE, |state, cx| {
                     state.expire(limit, cx);
@@ -356,6 +350,11 @@ impl<S: StripeSet> ComponentRunner for SessionRunner<'_, '_, '_, S> {
 }
 
 impl CommonState {
+    /// Returns the sum of [`Component::session_cost`].
+    pub(crate) fn session_cost(&self, session: SessionId) -> Duration {
+        self.components.all().map(|component| lock(component).session_cost(session)).sum()
+    }
+
     /// Executes a component query. `now` is the ledger clock, in ms.
     pub(crate) fn query_component(&self, query: &ComponentQuery, now: u64) -> ComponentResult {
         self.components.query(query, &QueryContext { now, ledger: self })

@@ -69,8 +69,10 @@ impl Stripe {
                 self.force_revoke(cx, record, TerminationReason::Revoked, None);
             }
             Some(Revocation::Unconfirmed { .. }) => {
-                if let Some(slot) = self.slot_of(cx, record) {
-                    cx.common.sessions.supersede(slot, cx.now());
+                if let Some(slot) = self.slot_of(cx, record)
+                    && cx.common.sessions.supersede(slot, cx.now())
+                {
+                    cx.remove_session_from_components(slot.id());
                 }
             }
             None => {}

@@ -113,8 +113,9 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
             }
         }
         let max_token = Token(common.last_token());
-        common.sessions.supersede(slot, now);
-        self.cx.remove_session_from_components(predecessor);
+        if common.sessions.supersede(slot, now) {
+            self.cx.remove_session_from_components(predecessor);
+        }
         self.reap_batch();
         Outcome::TakenOver { id, remaining_ms, max_token }
     }
@@ -151,8 +152,7 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
             }
         }
         for session in sessions {
-            if let Some(slot) = common.sessions.find(session) {
-                common.sessions.close(slot);
+            if common.sessions.find(session).is_some_and(|slot| common.sessions.close(slot)) {
                 self.cx.remove_session_from_components(session);
             }
         }
@@ -202,8 +202,8 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
     }
 
     pub(crate) fn close_session(&mut self, session: SessionId) -> Outcome {
-        if let Some(slot) = self.common().sessions.find(session) {
-            self.common().sessions.close(slot);
+        let sessions = &self.common().sessions;
+        if sessions.find(session).is_some_and(|slot| sessions.close(slot)) {
             self.cx.remove_session_from_components(session);
         }
         self.reap_batch();

@@ -937,22 +937,13 @@ impl Component for ReplicationState {
         Some((REPLICATION_WATCH_KEY, self.table.rev))
     }
 
-    fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
-        let sessions = self.table.nodes.values().flat_map(|node| [node.session, node.watcher]);
-        sessions.flatten().any(|id| !is_alive(id))
-    }
-
     fn deadline(&self) -> Option<u64> {
         self.timers.first().map(|(at, _)| at.as_millis())
     }
 
     fn expire(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
         let now = cx.now;
-        let ledger = cx.ledger;
         let ((), effects) = self.change(LedgerTime::from_millis(now), Some(cx.ledger), |change| {
-            change.remove_dead_sessions(&|session| ledger.is_session_alive(session, now));
-            // Read the timers only now, because the removal can end an election and set a new
-            // timer.
             let due = change.replication.timers.iter().take_while(|(at, _)| *at <= change.now);
             let due: Vec<GroupId> = due.take(limit as usize).map(|(_, group)| *group).collect();
             due.into_iter().for_each(|group| change.on_timer(group));

@@ -648,7 +648,6 @@ impl OrchestratorState {
     pub(super) fn expire_leases(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
         self.cluster_time_ms = self.time.at(cx.now);
         let now_ms = self.cluster_time_ms;
-        self.remove_dead_sessions(cx);
         for _ in 0..limit {
             let Some(&(at, run)) = self.leases.first() else { break };
             if at > cx.now {

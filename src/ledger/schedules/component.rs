@@ -69,10 +69,6 @@ impl Component for OrchestratorState {
         self.next_lease_expiry()
     }
 
-    fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
-        self.sessions().any(|session| !is_alive(session))
-    }
-
     fn expire(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
         self.expire_leases(limit, cx);
     }

@@ -36,6 +36,10 @@ impl LedgerAccess for StubLedger {
     fn is_session_alive(&self, session: SessionId, _: u64) -> bool {
         self.1.contains(&Some(session))
     }
+    fn has_session_expired(&self, _: SessionId) -> bool {
+        false
+    }
+
     fn session_name(&self, _: SessionId) -> String {
         String::new()
     }
