@@ -1,4 +1,4 @@
-# Prometheus alerting rules: one for a target that is down, and one per Tenure alert.
+# Prometheus alerting rules: one per Tenure alert, and two for what a process cannot report itself.
 #
 # Before you install this file, replace `docs/operations/monitoring.md` in the first rule with the
 # URL at which you publish that page. All other rules refer to the same `runbook_url`.
@@ -23,6 +23,19 @@ groups:
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}"
           runbook_url: &runbook_url "docs/operations/monitoring.md#{{ $labels.id }}"
+      # A member that crashes forgets the changes that it has seen, but Prometheus does not. The
+      # threshold and the window are those of etcd's alert `etcdHighNumberOfLeaderChanges`.
+      - alert: TenureLeaderFlapping
+        expr: |
+          label_replace(
+            max by (job) (increase(tenure_raft_leader_changes_total[15m])) >= 4,
+            "id", "leader_flapping", "", ""
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The Raft leader changes frequently"
+          runbook_url: *runbook_url
       # This rule keeps `instance`: a member that is partitioned reports it alone.
       - alert: TenureNoQuorum
         expr: tenure_alert_active{id="no_quorum"}
@@ -212,13 +225,6 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.node }} is slow"
-          runbook_url: *runbook_url
-      - alert: TenureLeaderFlapping
-        expr: max by (job, id, node, subject) (tenure_alert_active{id="leader_flapping"})
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "The Raft leader changes frequently"
           runbook_url: *runbook_url
       # Members raise this alert for their clients too, such as the database servers.
       - alert: TenureCertificateExpires

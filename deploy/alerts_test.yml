@@ -147,3 +147,24 @@ tests:
             exp_annotations:
               summary: Prometheus cannot scrape new
               runbook_url: docs/operations/monitoring.md#target_down
+
+  - name: leaders that crash in turn raise an alert, although no member counts more than three
+    interval: 1m
+    input_series:
+      - series: tenure_raft_leader_changes_total{job="orders", instance="a"}
+        values: 1 1 2 3 stale 1 2 3 stale 1x30
+      - series: tenure_raft_leader_changes_total{job="orders", instance="b"}
+        values: 1 1 2 stale 1 2 3 stale 1 2x30
+      - series: tenure_raft_leader_changes_total{job="restarted", instance="c"}
+        values: 7 7 8 9 stale 1x34
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: TenureLeaderFlapping
+        exp_alerts:
+          - exp_labels: {id: leader_flapping, job: orders, severity: warning}
+            exp_annotations:
+              summary: The Raft leader changes frequently
+              runbook_url: docs/operations/monitoring.md#leader_flapping
+      - eval_time: 30m
+        alertname: TenureLeaderFlapping
+        exp_alerts: []

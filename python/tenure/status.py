@@ -126,8 +126,6 @@ class ClusterStatus(TypedDict):
     leader: str | None
     term: int
     leader_changes: int
-    recent_leader_changes: int
-    """Changes of the leader in the last 15 minutes."""
     members: list[MemberStatus]
     log: LogStatus
     pending: dict[str, int]

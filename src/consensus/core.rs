@@ -22,7 +22,6 @@ use super::election::ElectionState;
 use super::errors::{fatal, unavailable};
 use super::log::snapshot::IncomingSnapshot;
 use super::members::addresses::AddressBook;
-use super::members::change_tracker::LeaderChanges;
 use super::members::clocks::MemberClocks;
 use super::members::discovery::Candidates;
 use super::members::health::HealthTracker;
@@ -138,7 +137,8 @@ pub(crate) struct MemberCore {
     pub admission: AdmissionState,
     /// Counter that makes snapshot transfer IDs unique.
     pub next_transfer_id: AtomicU64,
-    pub leader_changes: Mutex<LeaderChanges>,
+    /// Number of leaders that this member has seen since it started.
+    pub leader_changes: AtomicU64,
 }
 
 impl MemberCore {
@@ -190,7 +190,7 @@ impl MemberCore {
             incoming_snapshot: tokio::sync::Mutex::default(),
             admission: AdmissionState::default(),
             next_transfer_id: AtomicU64::new(1),
-            leader_changes: Mutex::default(),
+            leader_changes: AtomicU64::new(0),
             options,
         }
     }

@@ -99,8 +99,6 @@ pub struct ConsensusStatus {
     pub recorded_progress: BTreeMap<String, u64>,
     /// Number of leaders that this member has seen since startup.
     pub leader_changes: u64,
-    /// Number of times that the leader has changed in the last 15 minutes.
-    pub recent_leader_changes: u64,
     /// Why this node has not bootstrapped or joined a cluster yet.
     pub waiting_reason: Option<String>,
     /// Why this member stopped; `None` while it is running.
@@ -313,14 +311,12 @@ async fn monitor(core: Arc<MemberCore>) {
         core.is_bootstrapped();
         let changes = {
             let metrics = metrics.borrow_watched();
-            if let Some(leader) = metrics.current_leader {
-                lock(&core.leader_changes).observe(leader, now());
-            }
             let membership = &metrics.membership_config;
             let term = metrics.vote.leader_id().term;
             core.links.retain(|member| membership.get_node(&member).is_some());
             tracker.changes(metrics.current_leader, term, membership)
         };
+        core.leader_changes.store(tracker.leader_count, std::sync::atomic::Ordering::Relaxed);
         changes.iter().for_each(|change| core.shared.observer.cluster_changed(change));
         if stopped.borrow_and_update().is_some() {
             return;
@@ -827,15 +823,13 @@ pub(super) fn status(core: &MemberCore) -> ConsensusStatus {
     let (applied_end, recorded_progress) =
         (live.state.applied.map_or(0, |p| p.index + 1), live.state.roster.progress());
     drop(live);
-    let (leader_changes, recent_leader_changes) = lock(&core.leader_changes).counts(now());
     let mut status = ConsensusStatus {
         applied_end,
         pending,
         rejections: core.rejection_messages(),
         rejected_messages: core.admission.rejected_messages(),
         recorded_progress,
-        leader_changes,
-        recent_leader_changes,
+        leader_changes: core.leader_changes.load(std::sync::atomic::Ordering::Relaxed),
         waiting_reason: core
             .waiting
             .get()

@@ -60,8 +60,6 @@ pub struct ClusterStatus {
     pub term: u64,
     /// Number of leaders that this member has seen since it was opened; 0 on a client.
     pub leader_changes: u64,
-    /// Number of times that the leader has changed in the last 15 minutes; 0 on a client.
-    pub recent_leader_changes: u64,
     /// The members.
     pub members: Vec<Member>,
     /// Positions in this member's log.
@@ -116,7 +114,6 @@ pub(super) fn cluster(id: &str, engine: &RaftEngine) -> ClusterStatus {
         leader: status.leader,
         term: status.term,
         leader_changes: status.leader_changes,
-        recent_leader_changes: status.recent_leader_changes,
         members,
         log: LogStatus {
             end: status.log_end,
@@ -141,7 +138,6 @@ fn client(engine: &ClientEngine) -> ClusterStatus {
         leader: members.iter().find(|m| m.leader).map(|m| m.name.clone()),
         term,
         leader_changes: 0,
-        recent_leader_changes: 0,
         members,
         log: LogStatus { end: 0, applied_end: 0, purged_end: 0 },
         pending: link.as_ref().map_or(PendingStatus { waiting: 0, in_progress: 0 }, |l| {

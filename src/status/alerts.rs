@@ -24,9 +24,6 @@ use crate::replication::GroupStatus;
 /// Alert when p99 fsync latency exceeds this.
 const SLOW_FSYNC: Duration = Duration::from_millis(50);
 
-/// Alert at this many recent changes of the Raft leader, as etcd does.
-const LEADER_CHANGES_MAX: u64 = 4;
-
 /// Maximum number of alerts of one rule. The last then stands for all the rest.
 const RULE_ALERTS_MAX: usize = 100;
 
@@ -112,7 +109,7 @@ const fn rule(
 }
 
 /// All alert rules, most severe first.
-pub const RULES: [AlertRule; 43] = [
+pub const RULES: [AlertRule; 42] = [
     rule("no_quorum", AlertLevel::Critical, no_quorum),
     rule("node_poisoned", AlertLevel::Critical, node_poisoned),
     rule("member_diverged", AlertLevel::Critical, member_diverged),
@@ -141,7 +138,6 @@ pub const RULES: [AlertRule; 43] = [
     rule("renewal_late", AlertLevel::Warning, renewal_late),
     rule("clock_unreliable", AlertLevel::Warning, clock_unreliable),
     rule("disk_slow", AlertLevel::Warning, disk_slow),
-    rule("leader_flapping", AlertLevel::Warning, leader_flapping),
     rule("certificate_expires", AlertLevel::Warning, certificate_alerts::expires),
     rule("certificate_reload", AlertLevel::Warning, certificate_alerts::reload),
     rule("schedule_failed", AlertLevel::Warning, schedule_failed),
@@ -439,19 +435,6 @@ fn member_diverged(status: &StatusView) -> Vec<Finding> {
         },
     };
     digests_at(index).filter(|(_, digest)| 2 * agreeing(digest) <= compared).map(finding).collect()
-}
-
-fn leader_flapping(status: &StatusView) -> Vec<Finding> {
-    let changes = status.members.iter().map(|member| member.recent_leader_changes).max();
-    let finding = |changes| Finding {
-        title: format!("The Raft leader has changed {changes} times in 15 minutes"),
-        text: "Each change delays locks, renewals and failovers. Unless you are restarting \
-               members, check their disks, their CPU and the network between them."
-            .to_owned(),
-        fix: command(status, "events"),
-        ..Finding::default()
-    };
-    Vec::from_iter(changes.filter(|changes| *changes >= LEADER_CHANGES_MAX).map(finding))
 }
 
 fn entries_skipped(status: &StatusView) -> Vec<Finding> {
@@ -937,8 +920,6 @@ mod tests {
             |s| s.members.iter_mut().for_each(|m| (m.level, m.ledger_level) = (Some(2), Some(1))),
             &["upgrade_unfinished"],
         ),
-        (|s| s.members[1].recent_leader_changes = 3, &[]),
-        (|s| s.members[1].recent_leader_changes = 4, &["leader_flapping"]),
         (|s| s.members[1].disk_full = true, &["disk_full"]),
         (|s| drop(s.members.pop()), &["no_fault_tolerance"]),
         (|s| s.gates[0].renewal_late = true, &["renewal_late"]),
@@ -1015,14 +996,9 @@ mod tests {
                 assert!(!alert.text.is_empty() && alert.fix.is_some(), "{alert:?}");
                 assert_complete(alert.fix.as_ref().unwrap());
                 let names_object = alert.node.is_some() || alert.subject.is_some();
-                let is_global = [
-                    "no_quorum",
-                    "no_fault_tolerance",
-                    "leader_flapping",
-                    "version_skew",
-                    "upgrade_unfinished",
-                ]
-                .contains(&alert.id);
+                let is_global =
+                    ["no_quorum", "no_fault_tolerance", "version_skew", "upgrade_unfinished"]
+                        .contains(&alert.id);
                 assert_ne!(names_object, is_global, "{alert:?}");
             }
         }

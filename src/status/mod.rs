@@ -423,8 +423,6 @@ fn members(
         row.level = status.level;
         row.ledger_level = status.ledger_level.as_ref().map(|(level, _)| *level);
         row.decision_digests = status.decision_digests.clone();
-        row.recent_leader_changes =
-            status.cluster.as_ref().map_or(0, |cluster| cluster.recent_leader_changes);
         let gates = status.gates.iter().filter(|gate| group_of_gate(&gate.name).is_none());
         row.gates = gates.filter(|gate| gate.phase == Some(GatePhase::Open)).count();
         row.poisoned = status.poisoned.clone();

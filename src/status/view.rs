@@ -262,9 +262,6 @@ pub struct MemberRow {
     /// See [`crate::node::NodeStatus::decision_digests`].
     #[serde(skip)]
     pub decision_digests: BTreeMap<u64, String>,
-    /// See [`crate::node::ClusterStatus::recent_leader_changes`].
-    #[serde(skip)]
-    pub recent_leader_changes: u64,
     /// Number of open gates.
     pub gates: usize,
     /// Why the member is poisoned and rejects all calls.

@@ -154,11 +154,16 @@ fn every_alert_has_a_prometheus_rule_and_a_runbook_section() {
     let rows: Vec<&str> = RULES.iter().map(|rule| rule.id).collect();
     let guide = fs::read_to_string(root.join("docs/operations/monitoring.md")).unwrap();
     let sections: Vec<&str> = guide.lines().filter_map(|l| l.strip_prefix("### ")).collect();
-    assert_eq!(sections, [&["target_down"], &rows[..]].concat(), "docs/operations/monitoring.md");
+    let only_in_prometheus = ["target_down", "leader_flapping"];
+    assert_eq!(
+        sections,
+        [&only_in_prometheus, &rows[..]].concat(),
+        "docs/operations/monitoring.md"
+    );
     let alerts = fs::read_to_string(root.join("deploy/alerts.yml")).unwrap();
     let alerted = alerts.lines().filter_map(|l| l.split_once("{id=\"")?.1.split('"').next());
     assert_eq!(alerted.collect::<Vec<_>>(), rows, "deploy/alerts.yml");
-    assert_eq!(alerts.matches("runbook_url: *runbook_url").count(), rows.len());
+    assert_eq!(alerts.matches("runbook_url: ").count(), sections.len());
     promtool(&["check", "rules", "alerts.yml"], "");
     promtool(&["test", "rules", "alerts_test.yml"], "");
     let dashboard = fs::read_to_string(root.join("deploy/grafana.json")).unwrap();

@@ -1,9 +1,6 @@
 //! [`ClusterChangeTracker`]: describes leader and membership changes for operators.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
-
-use tokio::time::Instant;
+use std::collections::BTreeMap;
 
 use crate::base::CollectTree;
 use crate::consensus::log::encoding::RaftPosition;
@@ -14,6 +11,8 @@ use crate::consensus::types::{MemberIdentity, StoredMembership};
 pub(crate) struct ClusterChangeTracker {
     /// Raft ID and term of the last leader.
     leader: Option<(u64, u64)>,
+    /// Number of leaders so far. A member that is elected again counts again.
+    pub leader_count: u64,
     /// Log position of the membership in `members`.
     membership_position: Option<RaftPosition>,
     /// Member names, each mapped to whether the member is a voter.
@@ -54,6 +53,7 @@ impl ClusterChangeTracker {
             && let Some(member) = members.get_node(&leader)
         {
             self.leader = Some((leader, term));
+            self.leader_count += 1;
             changes.push(format!("{} is the leader in term {term}.", member.name));
         }
         changes
@@ -83,35 +83,6 @@ fn moves(
         }
     };
     moved.map(|(_, member)| describe(member)).collect()
-}
-
-/// The leaders that a member has seen since it started.
-#[derive(Default)]
-pub(crate) struct LeaderChanges {
-    leader: Option<u64>,
-    total: u64,
-    /// When one leader replaced another, oldest first.
-    recent: VecDeque<Instant>,
-}
-
-impl LeaderChanges {
-    /// The window of etcd's alert `etcdHighNumberOfLeaderChanges`.
-    const RECENT: Duration = Duration::from_secs(15 * 60);
-
-    pub fn observe(&mut self, leader: u64, now: Instant) {
-        let previous = self.leader.replace(leader);
-        if previous != Some(leader) {
-            self.total += 1;
-            self.recent.retain(|at| now - *at < LeaderChanges::RECENT);
-            self.recent.extend(previous.map(|_| now));
-        }
-    }
-
-    /// Returns the number of leaders, and the number of recent changes.
-    pub fn counts(&self, now: Instant) -> (u64, u64) {
-        let recent = self.recent.iter().filter(|at| now - **at < LeaderChanges::RECENT);
-        (self.total, recent.count() as u64)
-    }
 }
 
 #[cfg(test)]
