@@ -23,6 +23,8 @@ pub mod pending;
 pub mod permissions;
 pub(crate) mod platform;
 pub mod process;
+#[cfg(feature = "cluster")]
+pub(crate) mod rejections;
 pub mod rng;
 pub mod secret_file;
 #[cfg(test)]

@@ -38,6 +38,7 @@ use super::transport::links::Links;
 use super::transport::peer_transport::PeerTransport;
 use super::transport::wire::{SenderIdentity, raft_id_of};
 use super::types::{MemberIdentity, ProposalResponder, TypeConfig};
+use crate::base::rejections::Rejections;
 use crate::base::sync::lock;
 use crate::base::{CollectTree, Error, Result, Status};
 use crate::ledger::{Op, Outcome, Request};
@@ -70,6 +71,7 @@ pub(crate) struct AdmissionState {
     unknown_nodes: Mutex<BTreeMap<(String, u128), VouchState>>,
     pub not_member: AtomicU64,
     pub term: AtomicU64,
+    pub credentials: Rejections<&'static str>,
 }
 
 impl AdmissionState {
@@ -85,6 +87,7 @@ impl AdmissionState {
             .into_iter()
             .map(|(reason, n)| (reason, n.load(Relaxed)))
             .filter(|(_, n)| *n > 0)
+            .chain(self.credentials.counts())
             .collect_tree()
     }
 }

@@ -7,9 +7,10 @@ use ring::digest::{SHA256, digest};
 
 use super::{OpsRequest, OpsResponse, health, page};
 use crate::base::{Config, secret_file};
+use crate::node::Node;
 
 /// The setting for the token that allows every request.
-pub(super) const TOKEN: &str = "ops_token_file";
+const TOKEN: &str = "ops_token_file";
 /// The setting for the token that allows every request except a drain.
 const READ_TOKEN: &str = "ops_read_token_file";
 
@@ -23,7 +24,7 @@ pub(super) enum Audience {
 }
 
 /// Authorizes a request from the built-in listener. `is_restricted` tells whether the cluster
-/// restricts access; see [`crate::node::Node::restricts_access`].
+/// restricts access; see [`Node::restricts_access`]. `record` receives the cause of a rejected token.
 ///
 /// HTTP must not bypass the cluster's own access control. Every route therefore requires the bearer
 /// token, with two exceptions. First, the health checks, the metrics and the files of the status
@@ -38,6 +39,7 @@ pub(super) fn check(
     request: &OpsRequest<'_>,
     is_loopback: bool,
     is_restricted: impl FnOnce() -> bool,
+    record: impl FnOnce(&str),
 ) -> Result<Audience, OpsResponse> {
     // Reject every host name except `localhost`, because a web page could use its own name to reach
     // a loopback listener by DNS rebinding.
@@ -47,9 +49,11 @@ pub(super) fn check(
     let path = request.path();
     if path == "/metrics" || health::READINESS_PATHS.contains(&path) {
         // A wrong token is not an error, because some scrapers send their own token to every
-        // target.
-        let has_token =
-            || request.authorization.is_some() && check_read_token(settings, request).is_none();
+        // target. It is recorded all the same, because the response shows whether a guess is right.
+        let has_token = || {
+            request.authorization.is_some()
+                && check_read_token(settings, request).map_err(|d| d.report(record)).is_ok()
+        };
         return Ok(if !is_restricted() || has_token() {
             Audience::Operator
         } else {
@@ -64,7 +68,8 @@ pub(super) fn check(
     if is_loopback && !is_restricted() {
         return Ok(Audience::Operator);
     }
-    check_read_token(settings, request).map_or(Ok(Audience::Operator), Err)
+    check_read_token(settings, request).map_err(|denial| denial.report(record))?;
+    Ok(Audience::Operator)
 }
 
 /// Returns whether `Host` is `localhost` or an IP address. An attacker cannot use either of those
@@ -77,43 +82,74 @@ fn is_localhost_or_ip(host: &str) -> bool {
     name.is_some_and(|n| n.eq_ignore_ascii_case("localhost") || n.parse::<IpAddr>().is_ok())
 }
 
-/// Returns an error response unless the request carries a token that allows reading.
-fn check_read_token(settings: &Config, request: &OpsRequest<'_>) -> Option<OpsResponse> {
+/// Why a request's token is not accepted.
+struct Denial {
+    response: OpsResponse,
+    /// What to tell the operator; `None` if the request has merely not presented a token, or none
+    /// is configured.
+    cause: Option<String>,
+}
+
+impl Denial {
+    /// Passes the cause to `record`, and returns the response.
+    fn report(self, record: impl FnOnce(&str)) -> OpsResponse {
+        if let Some(cause) = &self.cause {
+            record(cause);
+        }
+        self.response
+    }
+}
+
+/// Counts and logs a rejected token.
+pub(super) fn record_rejection(node: &Node, request: &OpsRequest<'_>, cause: &str) {
+    node.record_rejection("ops_token", request.peer, &format!("rejected an HTTP token: {cause}"));
+}
+
+/// Checks that the request carries the token that allows every request.
+///
+/// # Errors
+/// The response to send if it does not.
+pub(super) fn require_full_access(
+    node: &Node,
+    request: &OpsRequest<'_>,
+) -> Result<(), OpsResponse> {
+    check_token(node.settings(), TOKEN, request)
+        .map_err(|denial| denial.report(|cause| record_rejection(node, request, cause)))
+}
+
+/// Checks that the request carries a token that allows reading.
+fn check_read_token(settings: &Config, request: &OpsRequest<'_>) -> Result<(), Denial> {
     if settings.get(READ_TOKEN).unwrap_or_default().is_empty() {
         return check_token(settings, TOKEN, request);
     }
-    let denial = check_token(settings, READ_TOKEN, request)?;
-    check_token(settings, TOKEN, request).map(|_| denial)
+    check_token(settings, READ_TOKEN, request)
+        .or_else(|denial| check_token(settings, TOKEN, request).map_err(|_| denial))
 }
 
-/// Returns an error response unless the request carries the bearer token in the file that `setting`
-/// names.
-pub(super) fn check_token(
-    settings: &Config,
-    setting: &str,
-    request: &OpsRequest<'_>,
-) -> Option<OpsResponse> {
+/// Checks that the request carries the bearer token in the file that `setting` names.
+fn check_token(settings: &Config, setting: &str, request: &OpsRequest<'_>) -> Result<(), Denial> {
     let path = settings.get(setting).unwrap_or_default();
     if path.is_empty() {
         let text = format!("forbidden: this request requires a token, but {setting} is not set");
-        return Some(OpsResponse::text(403, &text));
+        return Err(Denial { response: OpsResponse::text(403, &text), cause: None });
     }
-    let token = match secret_file::read(Path::new(path)) {
-        Ok(token) => token,
-        Err(error) => {
-            tracing::warn!(%error, "cannot read {setting}; rejecting the request");
-            return Some(OpsResponse::text(403, &format!("cannot read {setting}; see the log")));
-        }
-    };
+    let token = secret_file::read(Path::new(path)).map_err(|error| Denial {
+        response: OpsResponse::text(403, &format!("cannot read {setting}; see the log")),
+        cause: Some(format!("cannot read {setting}: {}", error.message())),
+    })?;
     let presented = request.authorization.and_then(|text| text.split_once(' '));
     let presented = presented.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     // Compare digests, so that the comparison's timing reveals nothing about the token.
     let is_valid = presented.is_some_and(|(_, presented)| {
         digest(&SHA256, presented.trim().as_bytes()).as_ref() == digest(&SHA256, &token).as_ref()
     });
-    (!is_valid).then(|| {
-        let text = format!("expected `Authorization: Bearer` with the token from {setting}");
-        OpsResponse::text(401, &text).with_header("WWW-Authenticate", "Bearer")
+    if is_valid {
+        return Ok(());
+    }
+    let text = format!("expected `Authorization: Bearer` with the token from {setting}");
+    Err(Denial {
+        response: OpsResponse::text(401, &text).with_header("WWW-Authenticate", "Bearer"),
+        cause: request.authorization.map(|_| format!("it does not match {setting}")),
     })
 }
 
@@ -127,7 +163,7 @@ mod tests {
 
     fn status(settings: &Config, lines: &str, target: &str, is_loopback: bool) -> u16 {
         let request = OpsRequest::from_header_lines("GET", target, lines);
-        check(settings, &request, is_loopback, || false)
+        check(settings, &request, is_loopback, || false, |_| {})
             .map_or_else(|denial| denial.status, |_| 200)
     }
 
@@ -180,7 +216,7 @@ mod tests {
         for (target, is_public) in routes {
             for is_loopback in [false, true] {
                 let request = OpsRequest::from_header_lines("GET", target, "");
-                let audience = check(&Config::new(), &request, is_loopback, || true).ok();
+                let audience = check(&Config::new(), &request, is_loopback, || true, |_| {}).ok();
                 assert_eq!(audience, is_public.then_some(Audience::Public), "{target}");
             }
         }

@@ -18,7 +18,7 @@ const TIMEOUT_MAX: u64 = 3_600;
 
 /// Starts or undoes a drain. Always requires the bearer token.
 pub(super) fn handle(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
-    if let Some(rejection) = access::check_token(node.settings(), access::TOKEN, request) {
+    if let Err(rejection) = access::require_full_access(node, request) {
         return rejection;
     }
     if request.method == "DELETE" {

@@ -17,7 +17,8 @@ use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::{Notify, Semaphore, oneshot};
 
-use super::{OpsRequest, OpsResponse, access, dispatch};
+use super::access::{self, Audience};
+use super::{OpsRequest, OpsResponse, dispatch};
 use crate::base::close_on_fork::CloseOnFork;
 use crate::base::pending::{PendingConnection, PendingConnections};
 use crate::base::sync::lock;
@@ -195,7 +196,7 @@ async fn accept(listener: TcpListener, served: &Arc<ServedNode>) {
                 let (evict, evicted) = oneshot::channel();
                 let (pending, victim) = connections.admit(Some(peer.ip()), evict);
                 drop(victim);
-                let serving = serve(served.clone(), stream, pending);
+                let serving = serve(served.clone(), stream, peer, pending);
                 task::spawn(async move {
                     tokio::select! {
                         () = serving => {}
@@ -226,6 +227,7 @@ fn move_above_stdio(stream: tokio::net::TcpStream) -> std::io::Result<tokio::net
 async fn serve(
     served: Arc<ServedNode>,
     stream: tokio::net::TcpStream,
+    peer: SocketAddr,
     pending: PendingConnection<oneshot::Sender<()>>,
 ) {
     let fork_guard = CloseOnFork::new(&stream);
@@ -235,7 +237,7 @@ async fn serve(
         pending.advance();
         let (served, notify) = (served.clone(), notify.clone());
         async move {
-            let response = respond(served, request.into_parts().0).await;
+            let response = respond(served, request.into_parts().0, peer).await;
             notify.notify_one();
             Ok::<_, Infallible>(response)
         }
@@ -253,18 +255,18 @@ async fn serve(
     }
 }
 
-async fn respond(served: Arc<ServedNode>, head: Parts) -> Response<String> {
+async fn respond(served: Arc<ServedNode>, head: Parts, peer: SocketAddr) -> Response<String> {
     let path = head.uri.path();
     let may_block = head.method == "POST" || path.starts_with("/health/replica/");
     let response = if path.starts_with("/health") && !may_block {
-        served.handle(&head)
+        served.handle(&head, peer)
     } else {
         // The other routes may block, so they run on a separate thread: health probes must stay
         // responsive in the meantime.
         let slot = served.handlers.clone().acquire_owned().await;
         let handle = move || {
             let _slot = slot;
-            served.handle(&head)
+            served.handle(&head, peer)
         };
         let result = tokio::task::spawn_blocking(handle).await;
         result.unwrap_or_else(|_| OpsResponse::text(500, "the request handler panicked"))
@@ -280,7 +282,7 @@ async fn respond(served: Arc<ServedNode>, head: Parts) -> Response<String> {
 }
 
 impl ServedNode {
-    fn handle(&self, head: &Parts) -> OpsResponse {
+    fn handle(&self, head: &Parts, peer: SocketAddr) -> OpsResponse {
         // A header value that is not text becomes an empty string, which fails every access check.
         let header = |name| head.headers.get(name).map(|v| v.to_str().unwrap_or_default());
         let request = OpsRequest {
@@ -289,11 +291,16 @@ impl ServedNode {
             host: header(HOST),
             authorization: header(AUTHORIZATION),
             accept: header(ACCEPT),
+            peer: Some(peer),
         };
-        let node = self.node.get().and_then(WeakNode::upgrade);
-        let is_restricted = || node.as_ref().is_some_and(Node::restricts_access);
-        match access::check(&self.settings, &request, self.is_loopback, is_restricted) {
-            Ok(audience) => dispatch(node.as_ref(), &request, audience),
+        // Without a node there is nothing to protect, and nobody would count wrong tokens.
+        let Some(node) = self.node.get().and_then(WeakNode::upgrade) else {
+            return dispatch(None, &request, Audience::Public);
+        };
+        let is_restricted = || node.restricts_access();
+        let record = |cause: &str| access::record_rejection(&node, &request, cause);
+        match access::check(&self.settings, &request, self.is_loopback, is_restricted, record) {
+            Ok(audience) => dispatch(Some(&node), &request, audience),
             Err(denial) => denial,
         }
     }

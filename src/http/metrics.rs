@@ -373,18 +373,19 @@ fn add_raft_metrics(table: &mut MetricTable, raft: RaftMetrics) {
 }
 
 fn add_connection_metrics(table: &mut MetricTable, status: &ReportedStatus, node: &NodeMetrics) {
-    let Some(net) = status.cluster.as_ref().and_then(|cluster| cluster.net.as_ref()) else {
-        return;
-    };
+    let net = status.cluster.as_ref().and_then(|cluster| cluster.net.as_ref());
+    let rejected = net.iter().flat_map(|net| &net.rejected).map(|(why, n)| (snake_case(why), *n));
+    let credentials = node.rejected_credentials.iter().map(|(why, n)| ((*why).to_owned(), *n));
+    table.counters(
+        "connections_rejected",
+        "Number of rejected connections, peer messages, passwords and tokens.",
+        labeled("reason", rejected.chain(credentials)),
+    );
+    let Some(net) = net else { return };
     table.gauge(
         "connections",
         "Number of open connections to members and clients.",
         Some(net.connections as f64),
-    );
-    table.counters(
-        "connections_rejected",
-        "Number of rejected connections and peer messages.",
-        labeled("reason", net.rejected.iter().map(|(reason, n)| (snake_case(reason), *n))),
     );
     let operations = node.rejected_operations.iter();
     table.counters(

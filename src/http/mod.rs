@@ -21,6 +21,7 @@ mod page;
 pub use self::listener::open;
 
 use std::borrow::Cow;
+use std::net::SocketAddr;
 
 use percent_encoding::percent_decode_str;
 
@@ -45,6 +46,8 @@ pub struct OpsRequest<'a> {
     pub authorization: Option<&'a str>,
     /// The `Accept` header.
     pub accept: Option<&'a str>,
+    /// The client's address, for the log.
+    pub peer: Option<SocketAddr>,
 }
 
 impl<'a> OpsRequest<'a> {
@@ -61,6 +64,7 @@ impl<'a> OpsRequest<'a> {
             host: header("host"),
             authorization: header("authorization"),
             accept: header("accept"),
+            peer: None,
         }
     }
 

@@ -10,11 +10,12 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::base::close_on_fork::CloseOnFork;
+use crate::base::rejections::Rejections;
 use crate::base::sync::lock;
 use crate::base::{CollectTree, Error, Result, task};
 
 use super::transport::TransportFuture;
-use super::{LOG_INTERVAL, now, socket};
+use super::{now, socket};
 
 /// Maximum datagram size, in bytes. Small enough to avoid fragmentation on common networks.
 pub const DATAGRAM_MAX: usize = 1_200;
@@ -206,16 +207,13 @@ impl DropReason {
 
 /// Counters of dropped datagrams, by reason.
 #[derive(Debug, Default)]
-pub struct DropCounts(BTreeMap<DropReason, (u64, Option<Instant>)>);
+pub struct DropCounts(Rejections<DropReason>);
 
 impl DropCounts {
     /// Counts a dropped datagram. Each reason is logged at most once every ten seconds.
-    pub fn record(&mut self, reason: DropReason) {
-        let (count, logged) = self.0.entry(reason).or_default();
-        *count += 1;
-        if logged.is_none_or(|logged| now().duration_since(logged) >= LOG_INTERVAL) {
-            *logged = Some(now());
-            let (count, text) = (*count, reason.description());
+    pub fn record(&self, reason: DropReason) {
+        if let Some(count) = self.0.record(reason) {
+            let text = reason.description();
             if reason.is_expected() {
                 tracing::debug!(count, "dropped a datagram: {text}");
             } else {
@@ -226,7 +224,7 @@ impl DropCounts {
 
     /// Returns the cumulative drop count for each reason.
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
-        self.0.iter().map(|(reason, (count, _))| (reason.as_str(), *count)).collect_tree()
+        self.0.counts().into_iter().map(|(reason, count)| (reason.as_str(), count)).collect_tree()
     }
 }
 

@@ -65,6 +65,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::base::code::code_enum;
 use crate::base::pending::PendingConnections;
+use crate::base::rejections::Rejections;
 use crate::base::sync::lock;
 use crate::base::{CollectTree, Error, FeatureLevel, NodeId, Result, Rng, Status, task};
 
@@ -253,7 +254,7 @@ pub(crate) struct NetCore {
     connections: Mutex<BTreeMap<u64, Connection>>,
     connection_closed: Notify,
     peers: Mutex<Vec<Weak<peer::PeerCore>>>,
-    rejected: Mutex<BTreeMap<ConnectionRejectionReason, (u64, Instant)>>,
+    rejected: Rejections<ConnectionRejectionReason>,
     expired_clients: Mutex<peer_certificates::ExpiredClients>,
     closing: watch::Sender<bool>,
 }
@@ -263,9 +264,6 @@ pub(crate) struct NetCore {
 pub(crate) fn now() -> Instant {
     Instant::now()
 }
-
-/// Minimum interval between log messages for the same rejection reason.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 impl NetCore {
     fn tls(&self) -> Option<&Tls> {
@@ -374,14 +372,9 @@ impl NetCore {
     }
 
     fn record_rejection(&self, rejection: &ConnectionRejection, address: &str, action: &str) {
-        let mut rejected = lock(&self.rejected);
-        let now = now();
-        let (count, logged) = rejected.entry(rejection.reason).or_insert((0, now));
-        *count += 1;
-        if *count == 1 || now.duration_since(*logged) >= LOG_INTERVAL {
-            *logged = now;
+        if let Some(count) = self.rejected.record(rejection.reason) {
             let ConnectionRejection { reason, message } = rejection;
-            tracing::warn!(?reason, address, count = *count, "{action}: {message}");
+            tracing::warn!(?reason, address, count, "{action}: {message}");
         }
     }
 
@@ -483,7 +476,7 @@ impl Net {
             connections: Mutex::default(),
             connection_closed: Notify::new(),
             peers: Mutex::default(),
-            rejected: Mutex::default(),
+            rejected: Rejections::default(),
             expired_clients: Mutex::default(),
             closing: watch::Sender::new(false),
         });
@@ -626,9 +619,11 @@ impl Net {
                 .iter()
                 .filter_map(|peer| peer.unreachable_name())
                 .collect(),
-            rejected: lock(&shared.rejected)
-                .iter()
-                .map(|(reason, (count, _))| (format!("{reason:?}"), *count))
+            rejected: shared
+                .rejected
+                .counts()
+                .into_iter()
+                .map(|(reason, count)| (format!("{reason:?}"), count))
                 .collect_tree(),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use super::rpc::{self, NodeCall};
 use super::status::{self, NodeStatus};
 use crate::base::clock::NS_PER_MS;
 use crate::base::histogram::DurationSummary;
+use crate::base::rejections::Rejections;
 use crate::base::sync::lock;
 use crate::base::{Clock, CollectTree, Error, Result, Status, json};
 use crate::client::MemberReport;
@@ -122,6 +124,8 @@ pub struct NodeMetrics {
     pub raft: Option<RaftMetrics>,
     /// Count of client operations that have failed on this member, by status name.
     pub rejected_operations: BTreeMap<&'static str, u64>,
+    /// Count of the calls of [`Node::record_rejection`], by reason.
+    pub rejected_credentials: Vec<(&'static str, u64)>,
 }
 
 /// State cached between operator requests.
@@ -129,6 +133,7 @@ pub struct NodeMetrics {
 pub(crate) struct OperationsState {
     /// Per-node state of the modules that are built on top of `node`, keyed by type.
     attached: Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>,
+    rejected_credentials: Rejections<&'static str>,
 }
 
 fn build_report(core: &NodeCore) -> NodeReport {
@@ -219,10 +224,29 @@ impl Node {
         NodeMetrics {
             raft: member.map(|member| member.consensus().metrics()),
             rejected_operations: member.map(RaftEngine::rejected_operations).unwrap_or_default(),
+            rejected_credentials: self.0.operations.rejected_credentials.counts(),
             syncs: context.storage().map(|s| s.sync_times.summary()),
             acquires: context.acquire_latency.summary(),
             start_lags: context.subsystems.start_lags(),
             lost: context.history.loss_counts(),
+        }
+    }
+
+    /// Records that a service of this process has rejected a password or token from `address`.
+    /// The metrics count it under `reason`, and `message` is logged at a bounded rate.
+    pub fn record_rejection(
+        &self,
+        reason: &'static str,
+        address: Option<SocketAddr>,
+        message: &str,
+    ) {
+        if let Some(count) = self.0.operations.rejected_credentials.record(reason) {
+            tracing::warn!(
+                reason,
+                address = address.map(tracing::field::display),
+                count,
+                "{message}"
+            );
         }
     }
 

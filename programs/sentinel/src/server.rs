@@ -138,7 +138,9 @@ impl Server {
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| format!("cannot start discovery: {error}"))?;
-        let serve = async move { Arc::new(shared).accept(bind(address).await, clients).await };
+        let node = node.clone();
+        let serve =
+            async move { Arc::new(shared).accept(bind(address).await, clients, node).await };
         spawn("sentinel-io", move || runtime.block_on(serve))
     }
 
@@ -207,7 +209,7 @@ fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), String> 
 }
 
 impl Shared {
-    async fn accept(self: Arc<Self>, listener: TcpListener, clients: Clients) {
+    async fn accept(self: Arc<Self>, listener: TcpListener, clients: Clients, node: Node) {
         for id in 1.. {
             let (socket, peer) = match listener.accept().await {
                 Ok(accepted) => accepted,
@@ -219,10 +221,16 @@ impl Shared {
             };
             let (server, evicted) = (Arc::clone(&self), Arc::new(Notify::new()));
             let entry = clients.admit(peer.ip(), Arc::clone(&evicted));
+            let node = node.clone();
+            let record_wrong_password = move || {
+                let message = "rejected a Sentinel client: wrong password";
+                node.record_rejection("sentinel_password", Some(peer), message);
+            };
             tokio::spawn(async move {
+                let serving = server.connection(socket, id, entry, record_wrong_password);
                 tokio::select! {
                     () = evicted.notified() => {}
-                    result = server.connection(socket, id, entry) => if let Err(error) = result {
+                    result = serving => if let Err(error) = result {
                         tracing::debug!("{peer}: {error}");
                     }
                 }
@@ -232,7 +240,13 @@ impl Shared {
         }
     }
 
-    async fn connection(&self, socket: TcpStream, id: i64, entry: ClientEntry) -> io::Result<()> {
+    async fn connection(
+        &self,
+        socket: TcpStream,
+        id: i64,
+        entry: ClientEntry,
+        record_wrong_password: impl Fn(),
+    ) -> io::Result<()> {
         socket.set_nodelay(true)?;
         SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
         let session = Session::new(id, self.passwords.as_ref().map(|p| Arc::clone(&p.borrow())));
@@ -240,9 +254,9 @@ impl Shared {
         match self.tls.as_ref().map(|tls| tls.borrow().acceptor.clone()) {
             Some(tls) => {
                 let stream = timeout_at(deadline, tls.accept(socket)).await??;
-                self.converse(stream, session, entry, deadline).await
+                self.converse(stream, session, entry, deadline, record_wrong_password).await
             }
-            None => self.converse(socket, session, entry, deadline).await,
+            None => self.converse(socket, session, entry, deadline, record_wrong_password).await,
         }
     }
 
@@ -253,6 +267,7 @@ impl Shared {
         mut session: Session,
         mut entry: ClientEntry,
         mut login_deadline: Instant,
+        record_wrong_password: impl Fn(),
     ) -> io::Result<()> {
         let mut input = Vec::new();
         let mut events = self.events.subscribe();
@@ -290,6 +305,9 @@ impl Shared {
                 let view = Arc::clone(&self.view.borrow());
                 session.execute(&request, Discovery { view: &view, sentinels: &self.sentinels })
             };
+            if std::mem::take(&mut session.has_wrong_password) {
+                record_wrong_password();
+            }
             if session.is_authenticated {
                 let is_plain = session.subscriptions.is_empty();
                 entry.touch(if is_plain { Class::LoggedIn } else { Class::Subscriber });

@@ -25,6 +25,8 @@ pub struct Session {
     pub protocol: Protocol,
     pub subscriptions: Subscriptions,
     pub is_authenticated: bool,
+    /// Set by a request with a wrong password. The caller clears it.
+    pub has_wrong_password: bool,
     pub has_quit: bool,
 }
 
@@ -110,6 +112,7 @@ impl Session {
     fn authenticate(&mut self, password: &[u8]) -> Result<(), String> {
         let differs = |expected: &Vec<u8>| expected.as_slice().ct_ne(password).into();
         if self.passwords.as_ref().is_some_and(|passwords| passwords.iter().all(differs)) {
+            self.has_wrong_password = true;
             return Err("WRONGPASS invalid username-password pair or user is disabled.".to_owned());
         }
         self.is_authenticated = true;

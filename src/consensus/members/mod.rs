@@ -432,7 +432,11 @@ async fn check_token(
     token: Option<[u8; 32]>,
 ) -> Result<()> {
     let reject = |reason: &str| {
-        Err(Error::new(Status::Refused, format!("cannot admit node {}: {reason}", member.name)))
+        let message = format!("cannot admit node {}: {reason}", member.name);
+        if let Some(count) = core.admission.credentials.record("join_token") {
+            tracing::warn!(reason = "join_token", address = member.address, count, "{message}");
+        }
+        Err(Error::new(Status::Refused, message))
     };
     if !core.shared.live().state.roster.tokens_required() {
         return Ok(());

@@ -161,6 +161,7 @@ def test_join_token_admits_one_node_once(tmp_path):
         invalid = {"n1": None, "n2": "0" * 64, "n4": token, "n5": expired}
         for node in [joiner(name, join_token=join_token) for name, join_token in invalid.items()]:
             assert "token" in wait_for_rejection(node), node.name
+        assert cluster[0].status()["cluster"]["net"]["rejected"]["join_token"] >= len(invalid)
         admitted = joiner("n3", join_token=token)
         admitted.wait_ready(timeout=LIMIT)
         wait_for_members(admitted, "n0", "n3")

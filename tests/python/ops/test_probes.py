@@ -291,6 +291,22 @@ def test_draining_the_leader_transfers_leadership(tmp_path, token_file):
         wait_until(hands_over, "the drained member follows another leader")
 
 
+def test_wrong_tokens_are_counted_and_logged(tmp_path, token_file, caplog):
+    read_token = tmp_path / "read.token"
+    read_token.write_text(TOKEN[::-1])
+    read_token.chmod(0o600)
+    address, wrong = free_address(), {"Authorization": "Bearer guess"}
+    tokens = {"ops_token_file": token_file, "ops_read_token_file": str(read_token)}
+    with tenure.connect(free_address(), ops_listen=address, secret_file=token_file, **tokens):
+        for headers, expected in (AUTHORIZED, 200), ({}, 401), (wrong, 401):
+            assert http_request(address, "/status", headers=headers).status == expected
+        assert http_request(address, DRAIN, "POST", wrong).status == 401
+        metrics = http_request(address, "/metrics", headers=wrong).body
+        assert 'tenure_connections_rejected_total{reason="ops_token"} 3\n' in metrics
+        wait_until(lambda: "rejected an HTTP token" in caplog.text)
+    assert "guess" not in caplog.text
+
+
 def test_drain_requires_the_ops_token(tmp_path, token_file):
     """Draining is forbidden without ``ops_token_file``, and otherwise requires the token."""
     for settings, headers, expected in (

@@ -6,6 +6,8 @@ import contextlib
 import signal
 import socket
 import ssl
+import time
+import urllib.request
 from pathlib import Path
 
 import pytest
@@ -157,6 +159,24 @@ def test_password(serve, password_file):
     assert ask(server.open(), b"AUTH secret").startswith(b"-WRONGPASS")
     server.program.signal(signal.SIGTERM)
     assert server.program.wait().code == 0
+
+
+def test_wrong_passwords_are_counted_and_logged_at_a_bounded_rate(serve, password_file):
+    ops = free_address()
+    server = serve(sentinel_password_file=password_file, ops_listen=ops)
+    server.wait_usable(password="secret")
+    start = time.monotonic()
+    guesses = b"AUTH guess\nHELLO 3 AUTH default guess\nPING\n" * 100
+    assert server.exchange(guesses + b"AUTH secret\nQUIT\n").count(b"WRONGPASS") == 200
+    elapsed = time.monotonic() - start
+    with urllib.request.urlopen(f"http://{ops}/metrics", timeout=LIMIT) as response:
+        assert b'_rejected_total{reason="sentinel_password"} 200\n' in response.read()
+    server.program.signal(signal.SIGTERM)
+    log = server.program.wait().err
+    lines = [line for line in log.splitlines() if "wrong password" in line]
+    assert 1 <= len(lines) <= 1 + elapsed / 10
+    assert "127.0.0.1:" in lines[0]
+    assert "guess" not in log
 
 
 def test_alternate_password_is_accepted_while_its_file_has_one(serve, password_file):

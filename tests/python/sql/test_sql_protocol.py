@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import shutil
 import socket
 import subprocess
@@ -417,6 +418,7 @@ def test_scram_and_tls(cluster, tmp_path):
         # The file is read for each login.
         users.write_text(users.read_text() + user("late", "viewer"))
         server.connect(user="late").close()
+        assert re.search("password authentication failed.*sql_password.*address", server.stop().err)
     users.chmod(0o644)
     for arguments in (
         ["--users", users],

@@ -95,13 +95,16 @@ impl Clients {
         }
     }
 
-    /// Cancels a connection's running statement if `secret` matches.
-    pub fn cancel(&self, id: i32, secret: &[u8]) {
-        if let Some(client) = lock(&self.state).clients.get(&id)
-            && client.secret.as_deref().is_some_and(|expected| constant_time_eq(expected, secret))
-        {
+    /// Cancels a connection's running statement if `secret` matches. Returns false if the
+    /// connection has another secret.
+    pub fn cancel(&self, id: i32, secret: &[u8]) -> bool {
+        let state = lock(&self.state);
+        let Some(client) = state.clients.get(&id) else { return true };
+        let matches = client.secret.as_deref().is_some_and(|own| constant_time_eq(own, secret));
+        if matches {
             client.running.cancel();
         }
+        matches
     }
 
     /// Returns whether the server is shutting down.

@@ -133,14 +133,15 @@ fn serve(
     socket: TcpStream,
     peer: SocketAddr,
 ) {
-    match startup::handshake(server, entry, pending, socket) {
+    match startup::handshake(server, entry, pending, socket, peer) {
         Ok(Some((channel, login))) => Session::run(server, entry, channel, login),
         // The login was rejected, or the connection was a cancel request.
         Ok(None) => {}
         // Only protocol violations are logged; other errors are usually a disconnect or a login
         // timeout.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            tracing::warn!("{peer}: {error}");
+            let message = format!("rejected an SQL client: {error}");
+            server.node.record_rejection("sql_protocol", Some(peer), &message);
         }
         Err(_) => {}
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
@@ -22,7 +22,7 @@ use tenure::statements::UserClass;
 use super::channel::{Channel, block_on, protocol_violation};
 use super::clients::ClientEntry;
 use super::server::Server;
-use super::users::{Users, Verifier};
+use super::users::Verifier;
 use crate::error::{Result, SqlError, unsupported};
 
 /// Time limit from connecting to being authenticated.
@@ -48,6 +48,7 @@ pub fn handshake(
     entry: &ClientEntry,
     pending: PendingConnection<i32>,
     socket: TcpStream,
+    peer: SocketAddr,
 ) -> io::Result<Option<(Channel, Login)>> {
     let deadline = Instant::now() + LOGIN_TIMEOUT;
     SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
@@ -67,7 +68,10 @@ pub fn handshake(
                 Ok(Some((framed, startup.parameters)))
             }
             Some(PgWireFrontendMessage::CancelRequest(request)) => {
-                server.clients.cancel(request.pid, &request.secret_key.to_bytes());
+                if !server.clients.cancel(request.pid, &request.secret_key.to_bytes()) {
+                    let message = "rejected a cancel request: wrong key";
+                    server.node.record_rejection("sql_cancel_key", Some(peer), message);
+                }
                 Ok(None)
             }
             _ => Ok(None),
@@ -87,7 +91,7 @@ pub fn handshake(
         Err(SqlError::new("28000", "cannot log in: the server requires TLS; use sslmode=require"))
     } else {
         let scram = scram.unwrap_or_default();
-        log_in(server.users.as_ref(), parameters, |verifier| {
+        log_in(server, peer, parameters, |verifier| {
             authenticate(&mut channel, &pending, &scram, verifier, deadline).is_ok()
         })
     };
@@ -109,7 +113,8 @@ pub fn handshake(
 }
 
 fn log_in(
-    users: Option<&Users>,
+    server: &Server,
+    peer: SocketAddr,
     mut parameters: BTreeMap<String, String>,
     verify_password: impl FnOnce(Verifier) -> bool,
 ) -> Result<Login> {
@@ -120,18 +125,19 @@ fn log_in(
         return Err(SqlError::new("28000", "cannot log in: the startup message has no user name"));
     };
     let database = parameters.remove("database").unwrap_or_else(|| user.clone());
-    let Some(users) = users else {
+    let Some(users) = &server.users else {
         return Ok(Login { user, class: UserClass::Viewer, database, parameters });
     };
+    let record = |message: &str| server.node.record_rejection("sql_password", Some(peer), message);
     let (class, verifier) = users.find(&user).map_err(|error| {
-        tracing::warn!("invalid user file: {error}");
+        record(&format!("invalid user file: {error}"));
         SqlError::new("28000", "cannot log in: the user file is unreadable; see the server log")
     })?;
     // The SCRAM exchange also runs for an unknown user, so that the client cannot tell which users
     // exist.
     let (true, Some(class)) = (verify_password(verifier), class) else {
         let message = format!("password authentication failed for user {user:?}");
-        tracing::warn!("{message}");
+        record(&message);
         return Err(SqlError::new("28P01", message));
     };
     Ok(Login { user, class, database, parameters })
