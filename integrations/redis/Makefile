@@ -1,6 +1,9 @@
 # Builds tenure_redis.so against an installed libtenure, which pkg-config must be able to find.
 BUILD ?= build
 CFLAGS ?= -O2 -g -Wall -Wextra -Wno-unused-parameter
+# Not part of CFLAGS, which a packager replaces. A packager's own level of fortification is kept.
+HARDENING := -fstack-protector-strong -Wl,-z,relro,-z,now \
+  $(if $(findstring _FORTIFY_SOURCE,$(CFLAGS)),,-U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=2)
 CARGO_HOME ?= $(HOME)/.cargo
 # Debian does not package redismodule.h, so it is taken from this crate. This is its last version
 # from before Redis left the BSD license.
@@ -21,8 +24,8 @@ SOURCES := $(wildcard *.c)
 .DELETE_ON_ERROR:
 
 $(BUILD)/tenure_redis.so: $(SOURCES) module.h $(BUILD)/redismodule.h $(LIBDIR)/libtenure.so
-	$(CC) -std=gnu11 $(CFLAGS) -shared -fPIC -fvisibility=hidden -pthread -isystem $(BUILD) \
-	  $(SOURCES) -o $@ $(TENURE_FLAGS) $(RPATH:%=-Wl,-rpath,'%') $(LDFLAGS)
+	$(CC) -std=gnu11 $(HARDENING) $(CFLAGS) -shared -fPIC -fvisibility=hidden -pthread \
+	  -isystem $(BUILD) $(SOURCES) -o $@ $(TENURE_FLAGS) $(RPATH:%=-Wl,-rpath,'%') $(LDFLAGS)
 
 # `cargo info` downloads a crate without its dependencies. It runs outside any workspace.
 $(BUILD)/redismodule.h: Makefile

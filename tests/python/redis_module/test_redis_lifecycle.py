@@ -23,6 +23,7 @@ from redis_group import (
 )
 
 from cluster import free_address
+from native import missing_protections
 from waiting import LIMIT
 
 pytestmark = pytest.mark.suite("redis")
@@ -257,3 +258,7 @@ def test_server_does_not_start_with_settings_that_the_module_rejects(
     )
     assert server.returncode == 1
     assert message in server.stdout
+
+
+def test_module_is_hardened():
+    assert missing_protections(MODULE) == []

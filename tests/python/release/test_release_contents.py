@@ -1,4 +1,4 @@
-"""Checksums, notices and build paths of all artifacts, and the workflow that builds them."""
+"""Checksums, notices, build paths and hardening of all artifacts, and their workflow."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from artifacts import ARTIFACTS, BINARY_ARTIFACTS, CPUS, DIST, SLOW, TOOLS
 from docpages import examples
-from native import run
+from native import missing_protections, run
 from paths import ROOT, TARGET
 
 pytestmark = pytest.mark.suite("release")
@@ -72,6 +72,15 @@ def test_no_build_paths(unpacked, name):
         content = path.read_bytes()
         leaks = [p for p in (ROOT, TARGET, cargo_home) if os.fsencode(f"{p}/") in content]
         assert not leaks, path
+
+
+@pytest.mark.parametrize("name", sorted(set(BINARY_ARTIFACTS) - {cpu.symbols for cpu in CPUS}))
+def test_binaries_are_hardened(unpacked, name):
+    binaries = [path for path in files(unpacked(name)) if path.read_bytes().startswith(b"\x7fELF")]
+    # A static library is hardened by the program that links it.
+    assert binaries or name.startswith("libtenure-dev")
+    for path in binaries:
+        assert missing_protections(path) == [], path
 
 
 def test_workflows_are_valid():

@@ -121,3 +121,19 @@ def compile_program(
             run_build([*command, "-o", program])
     shutil.copy(program, out)
     return out
+
+
+def missing_protections(binary: Path) -> list[str]:
+    """Returns the usual mitigations of memory corruption that an ELF file lacks."""
+    options = ["--wide", "--file-header", "--segments", "--dynamic", "--dyn-syms"]
+    text = run(["readelf", *options, binary]).stdout
+    signs = {
+        "position independence": r"Type: +DYN",
+        "non-executable stack": r"GNU_STACK.* RW  ",
+        "RELRO": "GNU_RELRO",
+        "immediate binding": r"\(FLAGS.*NOW",
+    }
+    # Stable Rust has neither of these. A binary that was compiled from Rust names its compiler.
+    if b"rustc" not in binary.read_bytes():
+        signs |= {"stack protector": "__stack_chk_fail", "fortification": r" __\w+_chk@"}
+    return [name for name, sign in signs.items() if not re.search(sign, text)]
