@@ -15,7 +15,7 @@ const TOKEN: &str = "ops_token_file";
 const READ_TOKEN: &str = "ops_read_token_file";
 
 /// Who receives a response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Audience {
     /// Someone who may read everything that the node can.
     Operator,

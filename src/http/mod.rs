@@ -10,6 +10,7 @@
 //! | `health`, `drain` | health probes and node drain |
 //! | `metrics` | Prometheus metrics |
 //! | `page` | status page |
+//! | `sharing` | one computation for concurrent requests |
 
 mod access;
 mod drain;
@@ -17,6 +18,7 @@ mod health;
 mod listener;
 pub mod metrics;
 mod page;
+mod sharing;
 
 pub use self::listener::open;
 
@@ -26,6 +28,7 @@ use std::net::SocketAddr;
 use percent_encoding::percent_decode_str;
 
 use self::access::Audience;
+use self::sharing::{Resource, SharedResponses};
 use crate::node::Node;
 use crate::status;
 use crate::status::view::SCHEMA;
@@ -184,9 +187,21 @@ fn dispatch(node: Option<&Node>, request: &OpsRequest<'_>, audience: Audience) -
     match path {
         _ if health::READINESS_PATHS.contains(&path) => health::ready(node, request, audience),
         "/health/drain" => drain::handle(node, request),
-        "/metrics" => metrics_page(node, request, audience),
-        "/status" => json(&*status::view(node, request.parameter("cluster").is_some())),
-        "/status/locks" => locks(node, request),
+        "/metrics" => {
+            let open_metrics =
+                request.accept.is_some_and(|types| types.contains("application/openmetrics-text"));
+            serve(node, &Resource::Metrics { open_metrics, audience })
+        }
+        "/status" => {
+            serve(node, &Resource::Status { whole_cluster: request.parameter("cluster").is_some() })
+        }
+        "/status/locks" => {
+            let prefix = request.parameter("prefix").unwrap_or_default().into_owned();
+            match request.parameter("limit").map_or(Ok(DEFAULT_LOCK_LIMIT), |text| text.parse()) {
+                Ok(limit) => serve(node, &Resource::Locks { prefix, limit }),
+                Err(_) => OpsResponse::text(400, "limit: expected a number of locks"),
+            }
+        }
         _ => match path.strip_prefix("/health/").and_then(|probe| probe.split_once('/')) {
             Some(("gate", name)) => health::gate(node, &decoded(name)),
             Some(("primary", group)) => health::primary(node, &decoded(group)),
@@ -196,6 +211,14 @@ fn dispatch(node: Option<&Node>, request: &OpsRequest<'_>, audience: Audience) -
     }
 }
 
+fn serve(node: &Node, resource: &Resource) -> OpsResponse {
+    node.attached::<SharedResponses>().get(resource, || match *resource {
+        Resource::Metrics { open_metrics, audience } => metrics_page(node, open_metrics, audience),
+        Resource::Status { whole_cluster } => json(&*status::view(node, whole_cluster)),
+        Resource::Locks { ref prefix, limit } => locks(node, prefix, limit),
+    })
+}
+
 fn json(value: &impl serde::Serialize) -> OpsResponse {
     match serde_json::to_string(value) {
         Ok(text) => OpsResponse::new(200, "application/json", text),
@@ -203,11 +226,8 @@ fn json(value: &impl serde::Serialize) -> OpsResponse {
     }
 }
 
-/// Serves metrics as OpenMetrics if the request accepts it, and in Prometheus text format
-/// otherwise.
-fn metrics_page(node: &Node, request: &OpsRequest<'_>, audience: Audience) -> OpsResponse {
-    let open_metrics =
-        request.accept.is_some_and(|types| types.contains("application/openmetrics-text"));
+/// Serves metrics as OpenMetrics, or in Prometheus text format.
+fn metrics_page(node: &Node, open_metrics: bool, audience: Audience) -> OpsResponse {
     let content_type = if open_metrics {
         "application/openmetrics-text; version=1.0.0; charset=utf-8"
     } else {
@@ -216,15 +236,11 @@ fn metrics_page(node: &Node, request: &OpsRequest<'_>, audience: Audience) -> Op
     OpsResponse::new(200, content_type, metrics::metrics_for(node, open_metrics, audience))
 }
 
-/// Serves up to `limit` locks whose names start with the `prefix` parameter.
-fn locks(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
-    let prefix = request.parameter("prefix").unwrap_or_default();
-    match request.parameter("limit").map_or(Ok(DEFAULT_LOCK_LIMIT), |text| text.parse()) {
-        Ok(limit) => match status::locks(node, &prefix, limit) {
-            Ok(locks) => json(&serde_json::json!({"schema": SCHEMA, "locks": locks})),
-            Err(error) => json(&serde_json::json!({"schema": SCHEMA, "error": error.message()})),
-        },
-        Err(_) => OpsResponse::text(400, "limit: expected a number of locks"),
+/// Serves up to `limit` locks whose names start with `prefix`.
+fn locks(node: &Node, prefix: &str, limit: usize) -> OpsResponse {
+    match status::locks(node, prefix, limit) {
+        Ok(locks) => json(&serde_json::json!({"schema": SCHEMA, "locks": locks})),
+        Err(error) => json(&serde_json::json!({"schema": SCHEMA, "error": error.message()})),
     }
 }
 
