@@ -112,6 +112,18 @@ SUITES = {
         **{mode: cluster(mode) for mode in ("alone", "expire", "full", "idle")},
     },
     "failover": {"all": failover("all", servers=("etcd",)), "switch": failover("switch")},
+    "neighbors": {
+        "all": Benchmark(
+            "tenure-bench",
+            (
+                "neighbors",
+                DATA_DIR,
+                os.environ.get("PERCENT_FULL", "100"),
+                os.environ.get("SECONDS_EACH", "60"),
+            ),
+            needs=("command",),
+        )
+    },
     "envelope": {
         "all": Benchmark("envelope/envelope.py", needs=("extension",), servers=("etcd", "faults"))
     },

@@ -2,12 +2,19 @@
 
 mod cluster;
 mod durable;
+#[allow(dead_code, reason = "the cost test uses more of it")]
+#[path = "../../tests/cost/src/load/mod.rs"]
+mod load;
 mod lock;
 mod plan;
 mod report;
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
+
+// `load` is also compiled in a crate that has these modules itself.
+use tenure::{base, ledger};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 type BenchResult<T> = Result<T, BoxError>;
@@ -17,6 +24,7 @@ const USAGE: &str = "usage:
   tenure-bench durable DIRECTORY ROUNDS
   tenure-bench cluster all|alone|disks|expire|full|idle DIRECTORY ROUNDS SECONDS
   tenure-bench failover all|switch DIRECTORY ROUNDS
+  tenure-bench neighbors DIRECTORY PERCENT SECONDS
   tenure-bench plan
 DIRECTORY must be an empty directory on the disk to be measured.";
 
@@ -29,6 +37,10 @@ fn run(args: &[&str]) -> BenchResult<()> {
         }
         ["failover", mode, dir, rounds] => {
             cluster::run_failover(mode, Path::new(dir), rounds.parse()?)?;
+        }
+        ["neighbors", dir, percent, seconds] => {
+            let duration = Duration::try_from_secs_f64(seconds.parse()?)?;
+            cluster::neighbors::run(Path::new(dir), load::Scale(percent.parse()?), duration)?;
         }
         ["plan"] => plan::run(),
         // The cluster benchmarks start this program again for each member.

@@ -44,7 +44,9 @@ pub enum GossipKeyChange {
 /// Common administration errors: [`Status::Misuse`] if the node is neither a member nor a client of
 /// a cluster, and [`Status::WouldDeadlock`] inside a callback.
 impl Node {
-    pub(super) fn cluster_engine(&self) -> Result<ClusterEngine<'_>> {
+    /// Returns the engine, through which a benchmark sends the requests of a hostile client.
+    #[doc(hidden)]
+    pub fn cluster_engine(&self) -> Result<ClusterEngine<'_>> {
         check_may_block()?;
         let context = &self.0.context;
         context.check()?;

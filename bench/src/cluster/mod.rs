@@ -7,6 +7,7 @@ mod etcd;
 #[path = "../../../src/engine/lock_service/plug/etcd/rpc.rs"]
 mod etcd_rpc;
 pub mod member;
+pub mod neighbors;
 mod ours;
 mod servers;
 mod stats;

@@ -19,14 +19,14 @@ pub trait Servers {
     }
 }
 
-struct Server {
+pub struct Server {
     child: Child,
     command: (String, Vec<String>),
     log: PathBuf,
 }
 
 impl Server {
-    fn start(program: &str, args: Vec<String>, log: PathBuf) -> BenchResult<Server> {
+    pub fn start(program: &str, args: Vec<String>, log: PathBuf) -> BenchResult<Server> {
         let child = Server::spawn(program, &args, &log)?;
         Ok(Server { child, command: (program.to_owned(), args), log })
     }
@@ -41,12 +41,12 @@ impl Server {
             .spawn()?)
     }
 
-    fn kill(&mut self) {
+    pub fn kill(&mut self) {
         drop(self.child.kill());
         drop(self.child.wait());
     }
 
-    fn restart(&mut self) -> BenchResult<()> {
+    pub fn restart(&mut self) -> BenchResult<()> {
         self.child = Server::spawn(&self.command.0, &self.command.1, &self.log)?;
         Ok(())
     }

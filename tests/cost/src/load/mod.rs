@@ -61,7 +61,13 @@ pub struct Attack {
     pub queries: Vec<Query>,
 }
 
+/// Fills the tables of one area.
+pub type Fill = fn(&mut dyn Client, Scale) -> Attack;
+
+pub const AREAS: [(&str, Fill); 3] =
+    [("locks", locks::fill), ("schedules", schedules::fill), ("groups", groups::fill)];
+
 /// Fills every table, and returns one attack for each area.
 pub fn fill(client: &mut dyn Client, scale: Scale) -> Vec<Attack> {
-    [locks::fill, schedules::fill, groups::fill].map(|fill| fill(client, scale)).into()
+    AREAS.map(|(_, fill)| fill(client, scale)).into()
 }
