@@ -10,7 +10,7 @@
 use croner::Weekday;
 use croner::parser::{CronParser, Seconds, Year};
 use jiff::Timestamp;
-use jiff::civil::DateTime;
+use jiff::civil::{Date, DateTime};
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 
 use super::{MINUTES_PER_DAY, REFERENCE_S, dialect};
@@ -21,6 +21,11 @@ use crate::ledger::schedules::{FoldPolicy, GapPolicy};
 const MAX_SPANS: usize = 80;
 /// Years after which dates fall on the same weekdays again.
 const CALENDAR_CYCLE_YEARS: usize = 28;
+/// A common year and a leap year for each weekday on which a year can begin.
+const YEAR_TYPES: [i16; 14] =
+    [2017, 2018, 2019, 2025, 2026, 2021, 2022, 2012, 2024, 2008, 2020, 2004, 2016, 2028];
+/// More than any change of a UTC offset, in seconds.
+const OFFSET_CHANGE_MAX_S: i64 = 2 * 86_400;
 
 #[derive(Debug)]
 pub(super) struct ZonedCron {
@@ -88,21 +93,22 @@ impl ZonedCron {
 
     /// Returns the weekdays on which the expression can match. Sunday is 0.
     ///
-    /// Every date falls on every weekday in some year. It therefore suffices to test each
-    /// combination of date and weekday, in a common year (2027) and in a leap year (2028). The
-    /// alternative, a search for the next match, would scan thousands of years for an impossible
-    /// date such as 30 February. Such a search is too slow, because this function runs on the Raft
-    /// thread.
+    /// The test needs real dates, because `15W` depends on the weekday. A search for the next match
+    /// would scan thousands of years for an impossible date, such as 30 February.
     fn weekdays(&self) -> impl Iterator<Item = u32> {
         let pattern = &self.pattern.pattern;
-        (0..7).filter(move |weekday| {
-            let weekday = Weekday::from_days_from_sunday(*weekday);
-            let matches_in = |year, month| {
-                (1..=31).any(|day| pattern.day_match(year, month, day, weekday).unwrap_or(false))
+        (0..7).filter(move |number| {
+            let weekday = Weekday::from_days_from_sunday(*number);
+            let matches_in = |year: i16, month: u32| {
+                let Ok(first) = Date::new(year, month as i8, 1) else { return false };
+                let first_day =
+                    1 + (number + 7 - first.weekday().to_sunday_zero_offset() as u32) % 7;
+                let mut days = (first_day..=first.days_in_month() as u32).step_by(7);
+                days.any(|day| pattern.day_match(year.into(), month, day, weekday).unwrap_or(false))
             };
             (1..=12)
                 .filter(|month| pattern.month_match(*month).unwrap_or(false))
-                .any(|month| matches_in(2027, month) || matches_in(2028, month))
+                .any(|month| YEAR_TYPES.iter().any(|year| matches_in(*year, month)))
         })
     }
 
@@ -202,7 +208,10 @@ impl ZonedCron {
             if matched < end {
                 return Some(matched - s.offset);
             }
-            at = s.to;
+            // The spans before the match have no tick, unless the next one repeats local times that
+            // precede `at`. Searching each of them again would be quadratic.
+            let may_repeat = s.to - at < OFFSET_CHANGE_MAX_S;
+            at = if may_repeat { s.to } else { s.to.max(matched - OFFSET_CHANGE_MAX_S) };
         }
         None
     }

@@ -235,16 +235,27 @@ impl Calendar {
         &self,
         schedule: &str,
         target: &str,
+        after_ms: i64,
+        upto_ms: i64,
+    ) -> bool {
+        self.has_start_among(&mut |at_ms| self.next(at_ms), [schedule, target], after_ms, upto_ms)
+    }
+
+    /// As [`Calendar::has_start_between`], with `next` in place of [`Calendar::next`].
+    pub(super) fn has_start_among(
+        &self,
+        next: &mut dyn FnMut(i64) -> Option<i64>,
+        job: [&str; 2],
         mut after_ms: i64,
         upto_ms: i64,
     ) -> bool {
         // Each round skips one closed period. A valid schedule has ticks within its windows.
         const MAX_CLOSED_PERIODS: usize = 64;
         for _ in 0..MAX_CLOSED_PERIODS {
-            let Some(tick) = self.next(after_ms).filter(|tick| *tick <= upto_ms) else {
+            let Some(tick) = next(after_ms).filter(|tick| *tick <= upto_ms) else {
                 return false;
             };
-            let start_ms = self.jittered_start(schedule, target, tick);
+            let start_ms = self.add_jitter(next, job, tick);
             match self.window_status(start_ms) {
                 WindowStatus::Open { .. } => return start_ms <= upto_ms,
                 WindowStatus::Outside { until_ms } | WindowStatus::Blackout { until_ms } => {
@@ -263,10 +274,19 @@ impl Calendar {
     /// Returns a tick's start time including jitter. The jitter is deterministic, and depends on
     /// neither the node nor the schedule's revision. The start time is always before the next tick.
     pub fn jittered_start(&self, schedule: &str, target: &str, tick_ms: i64) -> i64 {
+        self.add_jitter(&mut |at_ms| self.next(at_ms), [schedule, target], tick_ms)
+    }
+
+    fn add_jitter(
+        &self,
+        next: &mut dyn FnMut(i64) -> Option<i64>,
+        [schedule, target]: [&str; 2],
+        tick_ms: i64,
+    ) -> i64 {
         if self.jitter_ms == 0 {
             return tick_ms;
         }
-        let interval = self.next(tick_ms).map_or(self.jitter_ms, |next| (next - tick_ms) as u64);
+        let interval = next(tick_ms).map_or(self.jitter_ms, |next| (next - tick_ms) as u64);
         let spread = self.jitter_ms.min(interval);
         tick_ms
             + (hash(&[schedule.as_bytes(), target.as_bytes(), &tick_ms.to_le_bytes()])

@@ -11,15 +11,17 @@ use crate::ledger::schedules::{Schedule, Throttle, TimeWindow, WindowStatus};
 
 const MINUTE: i64 = 60;
 const DAY: i64 = 86_400;
-/// How far ahead to search for a status change, in days: one week plus a margin for daylight saving
-/// time (DST) transitions.
-const HORIZON_DAYS: i64 = 9;
+/// How far ahead to search for a status change, in days. A daylight saving time (DST) transition
+/// can skip a weekly window once.
+const HORIZON_DAYS: i64 = 15;
 
 #[derive(Debug)]
 pub(super) struct ScheduleWindows {
     zone: TimeZone,
     open: Vec<TimeWindow>,
     blackouts: Vec<TimeWindow>,
+    /// The minutes of the week at which the status changes, in ascending order.
+    changes: Vec<i64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,7 +46,7 @@ fn contains(window: &TimeWindow, civil: i64) -> bool {
 }
 
 /// Sets the minutes of the week that `window` covers to `value`.
-fn fill(week: &mut [bool], window: &TimeWindow, value: bool) {
+fn fill(week: &mut [WindowKind], window: &TimeWindow, value: WindowKind) {
     let day_length = MINUTES_PER_DAY as usize;
     let (from, to) = (usize::from(window.from_min), usize::from(window.to_min));
     let to = if from < to { to } else { to + day_length };
@@ -57,22 +59,33 @@ fn fill(week: &mut [bool], window: &TimeWindow, value: bool) {
     }
 }
 
+/// Returns the status in each minute of the week.
+fn week(open: &[TimeWindow], blackouts: &[TimeWindow]) -> Vec<WindowKind> {
+    let default = if open.is_empty() { WindowKind::Open } else { WindowKind::Outside };
+    let mut week = vec![default; MINUTES_PER_WEEK as usize];
+    open.iter().for_each(|window| fill(&mut week, window, WindowKind::Open));
+    blackouts.iter().for_each(|window| fill(&mut week, window, WindowKind::Blackout));
+    week
+}
+
 impl ScheduleWindows {
     pub(super) fn new(schedule: &Schedule, zone: TimeZone) -> ScheduleWindows {
-        ScheduleWindows {
-            zone,
-            open: schedule.windows.clone(),
-            blackouts: schedule.blackouts.clone(),
+        let (open, blackouts) = (schedule.windows.clone(), schedule.blackouts.clone());
+        let mut changes = Vec::new();
+        if !open.is_empty() || !blackouts.is_empty() {
+            let week = week(&open, &blackouts);
+            changes.extend((week.first() != week.last()).then_some(0));
+            let pairs = (1..).zip(week.windows(2));
+            changes.extend(pairs.filter(|(_, pair)| pair[0] != pair[1]).map(|(minute, _)| minute));
         }
+        ScheduleWindows { zone, open, blackouts, changes }
     }
 
     /// Returns the minutes in which a run may start, in ascending order. They are counted from
     /// Sunday, 00:00, local time.
     pub(super) fn open_minutes_of_week(&self) -> Vec<i64> {
-        let mut is_open = vec![self.open.is_empty(); MINUTES_PER_WEEK as usize];
-        self.open.iter().for_each(|window| fill(&mut is_open, window, true));
-        self.blackouts.iter().for_each(|window| fill(&mut is_open, window, false));
-        (0..).zip(is_open).filter_map(|(minute, is_open)| is_open.then_some(minute)).collect()
+        let minutes = (0..).zip(week(&self.open, &self.blackouts));
+        minutes.filter_map(|(minute, kind)| (kind == WindowKind::Open).then_some(minute)).collect()
     }
 
     fn offset(&self, at: i64) -> i64 {
@@ -104,32 +117,23 @@ impl ScheduleWindows {
         }
     }
 
-    /// Returns the first time after `at` at which the status changes. The only candidates are
-    /// window boundaries and DST transitions.
+    /// Returns the first time after `at` at which the status changes.
     fn next_change(&self, at: i64, kind: WindowKind) -> Option<i64> {
-        let mut offsets = vec![self.offset(at)];
-        let mut candidates = Vec::new();
-        if let Ok(from) = Timestamp::from_second(at) {
-            let changes = self.zone.following(from).map(|t| t.timestamp().as_second());
-            for change in changes.take_while(|c| *c <= at + HORIZON_DAYS * DAY) {
-                candidates.push(change);
-                offsets.push(self.offset(change));
-            }
-        }
-        for offset in offsets {
-            let today = (at + offset).div_euclid(DAY);
-            for day in today - 1..=today + HORIZON_DAYS {
-                for window in self.open.iter().chain(&self.blackouts) {
-                    for minute in [window.from_min, window.to_min] {
-                        candidates.push(day * DAY + i64::from(minute) * MINUTE - offset);
-                    }
-                }
-            }
-        }
-        candidates.retain(|c| *c > at);
-        candidates.sort_unstable();
-        candidates.dedup();
-        candidates.into_iter().find(|c| self.kind(*c) != kind)
+        let candidates =
+            std::iter::successors(self.next_candidate(at), |c| self.next_candidate(*c));
+        candidates.take_while(|c| *c <= at + HORIZON_DAYS * DAY).find(|c| self.kind(*c) != kind)
+    }
+
+    /// Returns the first of `changes` or DST transition after `at`.
+    fn next_candidate(&self, at: i64) -> Option<i64> {
+        // Day 0 was a Thursday.
+        let second = (at + self.offset(at) + 4 * DAY).rem_euclid(MINUTES_PER_WEEK * MINUTE);
+        let later = self.changes.get(self.changes.partition_point(|m| m * MINUTE <= second));
+        let minute = later.copied().or(self.changes.first().map(|m| m + MINUTES_PER_WEEK))?;
+        let change = at + minute * MINUTE - second;
+        let transition =
+            Timestamp::from_second(at).ok().and_then(|t| self.zone.following(t).next());
+        Some(transition.map_or(change, |transition| change.min(transition.timestamp().as_second())))
     }
 
     pub(super) fn throttle(&self, at_ms: i64, schedule: &Schedule) -> Throttle {
