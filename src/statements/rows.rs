@@ -222,9 +222,10 @@ fn gates(node: &Node) -> Result<Vec<Row>> {
     let status = status::view(node, true);
     // If the ledger is unreadable, an empty result would wrongly suggest that there are no gates.
     if status.gates.is_empty() && status.is_cluster() && !status.ledger_known {
-        let message = "cannot list the gates: the ledger is not readable; check that the cluster \
-                       has a quorum, and that this client may read all keys";
-        return Err(Error::new(Status::Unavailable, message));
+        let no_leader = || Error::new(Status::Unavailable, "no leader is known");
+        let cause = status.ledger_error.clone().unwrap_or_else(no_leader);
+        let message = format!("cannot list the gates: {}", cause.message());
+        return Err(Error::new(cause.status(), message));
     }
     let row = |gate: &status::view::GateRow| {
         vec![

@@ -149,12 +149,13 @@ fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) ->
     status.command = command(node, &status);
     // Read the ledger only if a leader is known. A client has no local copy of the ledger and must
     // query the cluster, and that query would block without a quorum.
-    if status.leader.is_some()
-        && (queries_members || own.status.engine != EngineKind::Client)
-        && let Ok(overview) = node.ledger_overview(LOCKS_SHOWN)
-    {
+    let is_readable =
+        status.leader.is_some() && (queries_members || own.status.engine != EngineKind::Client);
+    let overview = is_readable.then(|| node.ledger_overview(LOCKS_SHOWN));
+    if let Some(Ok(overview)) = overview {
         add_ledger(&mut status, overview);
     } else {
+        status.ledger_error = overview.and_then(Result::err);
         status.groups = node.own_groups();
         status.groups.iter_mut().for_each(|groups| groups.sort_by_key(group_alerts::condition));
         if own.status.engine == EngineKind::Member {
@@ -436,8 +437,7 @@ fn members(
 
 /// Adds counts, locks, schedules, hosts, groups, shards and events from the ledger.
 fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
-    status.ledger_known =
-        overview.waiting.is_some() && overview.orchestrator.is_some() && overview.table.is_some();
+    (status.ledger_known, status.ledger_error) = (overview.error.is_none(), overview.error);
     status.counts = CountsRow {
         locks: Some(overview.held),
         waiting: overview.waiting,

@@ -11,7 +11,7 @@ use super::timeline::{GroupHistory, read_histories};
 use super::view::GroupTotals;
 use crate::base::clock::NS_PER_MS;
 use crate::base::key::RESERVED;
-use crate::base::{CollectTree, Key, Result};
+use crate::base::{CollectTree, Error, Key, Result};
 use crate::engine::{LedgerReader, LocalLedger};
 use crate::ledger::catalog::CatalogHostRow;
 use crate::ledger::queries::LiveCatalogHosts;
@@ -133,6 +133,8 @@ pub struct LedgerOverview {
     pub events: Vec<LedgerEvent>,
     /// The catalog hosts: the processes that have opened the schema catalog.
     pub hosts: Vec<CatalogHostRow>,
+    /// Why a part of the overview is missing, if one is.
+    pub error: Option<Error>,
 }
 
 impl Node {
@@ -155,10 +157,13 @@ impl Node {
         context.check()?;
         let ledger = LocalLedger(&context.engine);
         let counts = ledger.counts()?;
-        let (waiting, busiest) = busiest(&ledger, b"", locks).ok().unzip();
+        let mut error = None;
+        let (waiting, busiest) = or_note(busiest(&ledger, b"", locks), &mut error).unzip();
         let (own_held, own_waiting) = count_reserved(&ledger).unwrap_or_default();
-        let orchestrator = ledger.orchestrator_status().ok();
+        let orchestrator = or_note(ledger.orchestrator_status(), &mut error);
         let schedules = orchestrator.as_ref().map(|status| schedules(context, &ledger, status));
+        let schedules = schedules.and_then(|schedules| or_note(schedules, &mut error));
+        let events = read_events(&ledger, HistoryRange::latest(EVENTS_SHOWN as u64));
         Ok(LedgerOverview {
             held: counts.locks.saturating_sub(waiting.unwrap_or(0) + own_held),
             waiting: waiting.map(|waiting| waiting.saturating_sub(own_waiting)),
@@ -166,11 +171,10 @@ impl Node {
             busiest: busiest.unwrap_or_default(),
             schedules: schedules.unwrap_or_default(),
             orchestrator,
-            table: self.table(&ledger).ok(),
-            events: read_events(&ledger, HistoryRange::latest(EVENTS_SHOWN as u64))
-                .unwrap_or_default()
-                .events,
-            hosts: ledger.read(LiveCatalogHosts).unwrap_or_default(),
+            table: or_note(self.table(&ledger), &mut error),
+            events: or_note(events, &mut error).unwrap_or_default().events,
+            hosts: or_note(ledger.read(LiveCatalogHosts), &mut error).unwrap_or_default(),
+            error,
         })
     }
 
@@ -224,6 +228,11 @@ impl Node {
     }
 }
 
+/// Returns the value of a read. Keeps its error in `first`, unless that already has one.
+fn or_note<T>(result: Result<T>, first: &mut Option<Error>) -> Option<T> {
+    result.map_err(|error| first.get_or_insert(error)).ok()
+}
+
 /// Drops the optional rows, which come last, beyond [`OVERVIEW_STATUSES_MAX`].
 fn shorten<T>(rows: &mut Vec<T>, is_optional: impl Fn(&T) -> bool) {
     let required = rows.partition_point(|row| !is_optional(row));
@@ -264,19 +273,19 @@ fn schedules(
     context: &NodeContext,
     ledger: &LocalLedger<'_>,
     status: &OrchestratorStatus,
-) -> Vec<ScheduleOverview> {
+) -> Result<Vec<ScheduleOverview>> {
     if status.schedules == 0 {
-        return Vec::new();
+        return Ok(Vec::new());
     }
     let now_ms = (context.clock.realtime_ns() / NS_PER_MS) as i64;
-    let overview = |state: ScheduleInfo| ScheduleOverview {
-        records: ledger
-            .schedule_history(&state.definition.id, OVERVIEW_RECORDS_MAX)
-            .unwrap_or_default(),
-        next_ticks: next_ticks(&state.definition, now_ms),
-        state,
+    let overview = |state: ScheduleInfo| {
+        Ok(ScheduleOverview {
+            records: ledger.schedule_history(&state.definition.id, OVERVIEW_RECORDS_MAX)?,
+            next_ticks: next_ticks(&state.definition, now_ms),
+            state,
+        })
     };
-    ledger.list_schedules("", OVERVIEW_SCHEDULES_MAX).into_iter().flatten().map(overview).collect()
+    ledger.list_schedules("", OVERVIEW_SCHEDULES_MAX)?.into_iter().map(overview).collect()
 }
 
 /// Returns a schedule's next tick, and any others within a day.

@@ -19,10 +19,8 @@ pub(super) fn health(status: &StatusView) -> HealthRow {
         return without_leader(status);
     }
     let (level, headline) = headline(status);
-    let is_unreadable = status.is_cluster() && status.whole_cluster && !status.ledger_known;
-    let unreadable = is_unreadable.then(|| {
-        "Cannot read the ledger; a client needs the read permission on all keys.".to_owned()
-    });
+    let error = status.ledger_error.as_ref().filter(|_| status.is_cluster());
+    let unreadable = error.map(|error| format!("Cannot read the ledger: {}.", error.message()));
     let sentences =
         unreadable.into_iter().chain(describe_groups(status)).chain(describe_gates(status));
     let text = Vec::from_iter(sentences.chain([describe_members(status)])).join(" ");

@@ -53,6 +53,9 @@ pub struct StatusView {
     /// empty because they are unknown, and `gates` may be incomplete. Reading the ledger requires a
     /// quorum and, for a client, the `read` permission on all keys.
     pub ledger_known: bool,
+    /// The error of the read that has failed. No read is tried without a leader.
+    #[serde(skip)]
+    pub ledger_error: Option<crate::base::Error>,
     /// Whether a member withheld its report because this client may not read all keys.
     #[serde(skip)]
     pub reports_forbidden: bool,

@@ -189,11 +189,13 @@ fn all_schedules(orchestrator: &Orchestrator) -> Result<Vec<ScheduleInfo>> {
 fn find(id: &Name, orchestrator: &Orchestrator) -> Result<ScheduleInfo> {
     match orchestrator.query(OrchQuery::Schedule(id.to_str()?.to_owned()))? {
         OrchQueryResult::Schedule(schedule) => Ok(*schedule),
-        _ => Err(unknown_schedule(id, &all_schedules(orchestrator)?)),
+        _ => Err(unknown_schedule(id, orchestrator)),
     }
 }
 
-fn unknown_schedule(id: &Name, known: &[ScheduleInfo]) -> Error {
+fn unknown_schedule(id: &Name, orchestrator: &Orchestrator) -> Error {
+    // A client may read one schedule without being allowed to list them.
+    let known = all_schedules(orchestrator).unwrap_or_default();
     let hint = id.did_you_mean(known.iter().map(|schedule| &schedule.definition.id));
     Error::usage(format!("unknown schedule {id}{hint}"))
 }
@@ -224,7 +226,7 @@ fn show(schedule: &ScheduleInfo, out: &Output) -> Result<()> {
 fn history(id: &Name, limit: u32, orchestrator: &Orchestrator, out: &Output) -> Result<()> {
     match orchestrator.query(OrchQuery::History { schedule: id.to_str()?.to_owned(), limit })? {
         OrchQueryResult::History(runs) => print_runs(&runs, "no finished runs", out),
-        _ => Err(unknown_schedule(id, &all_schedules(orchestrator)?)),
+        _ => Err(unknown_schedule(id, orchestrator)),
     }
 }
 
