@@ -311,7 +311,7 @@ typedef struct tenure_orchestrator_opts {
    */
   int64_t wall_offset_ms;
   /**
-   * Maximum number of concurrent runs on this node; `UINT32_MAX` for no limit. Default: 256.
+   * Maximum number of concurrent runs on this node, of which at most 1024 count. Default: 256.
    */
   uint32_t capacity;
   /**

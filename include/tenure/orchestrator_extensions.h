@@ -79,7 +79,7 @@ int32_t tenure_orchestrator_set_budget(tenure_orchestrator orchestrator,
  * @param to_ms End of the range in Unix ms, inclusive.
  * @param out_count Receives the number of runs. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule or more than 10000 ticks. Otherwise
+ * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule or more than 5000 ticks. Otherwise
  *   #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */

@@ -420,7 +420,7 @@ class Node(LocksAndElections, BaseNode):
         """Creates the node's orchestrator; see :mod:`tenure.orchestrator`.
 
         - ``labels``, ``version``: properties of this node that schedules can require.
-        - ``capacity``: maximum concurrent runs on this node. 0 means no limit.
+        - ``capacity``: maximum concurrent runs on this node. 0 means the limit of 1,024.
         - ``drive``: whether this node is eligible to assign runs to workers.
         - ``lock_only``: an unsafe option that reproduces the scheduler of the ThemisDB database.
           Schedules are kept in this node's memory and only a lock coordinates the nodes, so a tick

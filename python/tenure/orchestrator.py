@@ -507,7 +507,7 @@ class Orchestrator(NonCopyable):
         return self._core.patch_themis(schedule_id, json.dumps(fields))
 
     def get(self, schedule_id: str) -> dict[str, Any] | None:
-        """Returns a schedule with its definition, revision, watermarks and runs.
+        """Returns a schedule with its definition, revision, watermarks and up to 100 runs.
 
         Returns ``None`` if the schedule does not exist.
         """

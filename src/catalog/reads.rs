@@ -313,6 +313,13 @@ pub(super) fn rejection_error(
         CatalogRejection::InvalidSchedule => {
             error(Status::InvalidArgument, format!("the definition of {name} is invalid"))
         }
+        CatalogRejection::SchedulesTooLarge => {
+            let message = format!(
+                "cannot change {name}: the schedules of the batch have too many runs and \
+                 targets; change it in a batch of its own"
+            );
+            error(Status::Limit, message)
+        }
         CatalogRejection::TooManyEffects { max } => {
             let message = format!(
                 "cannot drop {name}: a batch can drop at most {max} objects; \

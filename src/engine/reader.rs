@@ -5,6 +5,7 @@ use crate::base::{Key, Result, SessionId};
 use crate::ledger::queries::{TypedQuery, unexpected};
 use crate::ledger::schedules::{
     HistoryRecord, OrchQuery, OrchQueryResult, OrchestratorStatus, RunInfo, ScheduleInfo,
+    StatusCursor,
 };
 use crate::ledger::{
     ClaimInfo, ClaimQuery, IssuedLeaseInfo, IssuedLeaseQuery, LedgerCounts, LockView, OldestHolder,
@@ -134,10 +135,13 @@ pub trait LedgerReader {
     /// # Errors
     /// Same as [`LedgerReader::query`].
     fn list_schedules(&self, after: &str, limit: u32) -> Result<Vec<ScheduleInfo>> {
-        match self.query_orchestrator(OrchQuery::Schedules { after: after.to_owned(), limit })? {
-            OrchQueryResult::Schedules(schedules) => Ok(schedules),
-            other => Err(unexpected(&other)),
-        }
+        read_pages(limit, |last: Option<&ScheduleInfo>, limit| {
+            let after = last.map_or(after, |last| &last.definition.id).to_owned();
+            match self.query_orchestrator(OrchQuery::Schedules { after, limit })? {
+                OrchQueryResult::Schedules(schedules) => Ok(schedules),
+                other => Err(unexpected(&other)),
+            }
+        })
     }
 
     /// Returns the last `limit` history records of a schedule, oldest first. The result is empty if
@@ -158,21 +162,29 @@ pub trait LedgerReader {
     /// # Errors
     /// Same as [`LedgerReader::query`].
     fn active_runs(&self, limit: u32) -> Result<Vec<RunInfo>> {
-        match self.query_orchestrator(OrchQuery::Runs { limit })? {
-            OrchQueryResult::Runs(runs) => Ok(runs),
-            other => Err(unexpected(&other)),
-        }
+        read_pages(limit, |last: Option<&RunInfo>, limit| {
+            let after = last.map_or(0, |last| last.run);
+            match self.query_orchestrator(OrchQuery::Runs { after, limit })? {
+                OrchQueryResult::Runs(runs) => Ok(runs),
+                other => Err(unexpected(&other)),
+            }
+        })
     }
 
-    /// Returns the cluster-wide status of the orchestrator.
+    /// Returns the cluster-wide status of the orchestrator. Its pages are read one after the other.
     ///
     /// # Errors
     /// Same as [`LedgerReader::query`].
     fn orchestrator_status(&self) -> Result<OrchestratorStatus> {
-        match self.query_orchestrator(OrchQuery::Status)? {
-            OrchQueryResult::Status(status) => Ok(*status),
+        let read = |from| match self.query_orchestrator(OrchQuery::Status(from))? {
+            OrchQueryResult::Status(page) => Ok(*page),
             other => Err(unexpected(&other)),
+        };
+        let mut status = read(StatusCursor::Start)?;
+        while let Some(from) = status.next.take() {
+            status.append(read(from)?);
         }
+        Ok(status)
     }
 
     /// Returns a "did you mean" hint for an unknown schedule ID, or an empty string if none of the
@@ -181,4 +193,17 @@ pub trait LedgerReader {
         let first = self.list_schedules("", 200).unwrap_or_default();
         did_you_mean(id, first.iter().map(|schedule| schedule.definition.id.as_str()))
     }
+}
+
+/// Reads up to `limit` rows. `read` gets the last row so far, and the number that is still wanted.
+fn read_pages<T>(limit: u32, read: impl Fn(Option<&T>, u32) -> Result<Vec<T>>) -> Result<Vec<T>> {
+    let mut rows = Vec::new();
+    while rows.len() < limit as usize {
+        let page = read(rows.last(), limit - rows.len() as u32)?;
+        if page.is_empty() {
+            break;
+        }
+        rows.extend(page);
+    }
+    Ok(rows)
 }

@@ -13,8 +13,7 @@ pub const METADATA_MAX: usize = 1024;
 pub const KEYS_MAX: usize = 256;
 /// Maximum length of a cron expression, in bytes.
 pub const CRON_MAX: usize = 1024;
-/// Maximum number of labels of a worker. It is also the maximum number of labels that a schedule
-/// can require.
+/// Maximum number of labels of a worker.
 pub const LABELS_MAX: usize = 64;
 /// Maximum number of task kinds that one worker can handle.
 pub const KINDS_MAX: usize = 1024;

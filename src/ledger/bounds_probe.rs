@@ -691,7 +691,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "requires",
-        max: LABELS_MAX,
+        max: super::schedules::REQUIRES_MAX,
         op: |n| {
             define_schedule(Schedule {
                 requires: names(n).map(|name| (name, String::new())).collect(),

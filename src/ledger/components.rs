@@ -12,7 +12,7 @@ use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{FeatureLevel, Result};
 
 use super::acl::Acl;
-use super::catalog::CatalogState;
+use super::catalog::{CatalogOp, CatalogState, CatalogStep};
 use super::claims::Claims;
 use super::command::Op;
 use super::component::{Component, QueryContext};
@@ -73,9 +73,10 @@ macro_rules! components {
 
             /// Dispatches to [`Component::cost`].
             pub(super) fn cost(&self, op: &ComponentOp) -> Duration {
-                match op {
+                let own = match op {
                     $(ComponentOp::$name(op) => lock(&self.$field).cost(op),)*
-                }
+                };
+                own + self.cost_of_schedule_steps(op)
             }
 
             /// Dispatches a query to its component.
@@ -231,4 +232,18 @@ components! {
     6 => Gates(gates: GateCampaigns),
     7 => Catalog(catalog: CatalogState),
     8 => Gossip(gossip: GossipRegistry),
+}
+
+impl Components {
+    /// Returns the cost of the schedule changes in a catalog batch, which the catalog cannot know.
+    fn cost_of_schedule_steps(&self, op: &ComponentOp) -> Duration {
+        let ComponentOp::Catalog(CatalogOp::Commit { steps, .. }) = op else {
+            return Duration::ZERO;
+        };
+        let cost = |step: &CatalogStep| match step {
+            CatalogStep::Schedule { op, .. } => lock(&self.schedules).cost(op),
+            _ => Duration::ZERO,
+        };
+        steps.iter().map(cost).sum()
+    }
 }

@@ -15,7 +15,7 @@ use crate::ledger::replication::{
     ReplicationOp, ReplicationQuery, TopologyQuery, TopologyRange,
 };
 use crate::ledger::schedules::{
-    AttemptOutcome, ChangeCursor, OrchOp, OrchQuery, WindowStatus, WorkerQuery,
+    AttemptOutcome, ChangeCursor, OrchOp, OrchQuery, StatusCursor, WindowStatus, WorkerQuery,
 };
 use crate::ledger::*;
 use crate::ledger::{CommandSource, HistoryOp, HistoryQuery, HistoryRange};
@@ -355,8 +355,9 @@ pub(crate) fn queries() -> Vec<Sample<Query>> {
             Component(C::Schedules(OrchQuery::History { schedule: "s".into(), limit: 10 }));
         Component(C::Schedules(OrchQuery::Run(_))) => Component(C::Schedules(OrchQuery::Run(1)));
         Component(C::Schedules(OrchQuery::Runs { .. })) =>
-            Component(C::Schedules(OrchQuery::Runs { limit: 10 }));
-        Component(C::Schedules(OrchQuery::Status)) => Component(C::Schedules(OrchQuery::Status));
+            Component(C::Schedules(OrchQuery::Runs { after: 0, limit: 10 }));
+        Component(C::Schedules(OrchQuery::Status(_))) =>
+            Component(C::Schedules(OrchQuery::Status(StatusCursor::Start)));
         Component(C::Schedules(OrchQuery::Changes(_))) =>
             Component(C::Schedules(OrchQuery::Changes(ChangeCursor::default())));
         Component(C::Schedules(OrchQuery::Worker(_))) => Component(C::Schedules(

@@ -76,7 +76,7 @@ pub struct tenure_orchestrator_opts {
     pub label_count: usize,
     /// Unsafe option: offset added to the wall clock to simulate skew; at most one day.
     pub wall_offset_ms: i64,
-    /// Maximum number of concurrent runs on this node; `UINT32_MAX` for no limit. Default: 256.
+    /// Maximum number of concurrent runs on this node, of which at most 1024 count. Default: 256.
     pub capacity: u32,
     /// Keeps this node from becoming the driver, which assigns runs to workers.
     pub no_drive: bool,

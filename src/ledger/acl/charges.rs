@@ -28,7 +28,9 @@ use super::super::component::ComponentContext;
 use super::super::gates::{CAMPAIGNS_MAX, RECORDS_MAX};
 use super::super::issued_leases::LEASES_MAX;
 use super::super::rejection::Rejection;
-use super::super::schedules::{BUDGET_NAMES_MAX, DEFINITION_BYTES_MAX, SCHEDULES_MAX};
+use super::super::schedules::{
+    BUDGET_NAMES_MAX, DEFINITION_BYTES_MAX, SCHEDULES_MAX, WORKER_BYTES_MAX, WORKERS_MAX,
+};
 use super::op::Caller;
 use super::quotas::quota_of;
 use crate::base::codec;
@@ -72,6 +74,12 @@ pub enum Resource {
     /// The number of catalog hosts.
     #[n(9)]
     CatalogHosts,
+    /// The number of sessions that are workers or report their clocks.
+    #[n(10)]
+    Workers,
+    /// The total size of the workers' task kinds and labels.
+    #[n(11)]
+    WorkerBytes,
 }
 
 impl Resource {
@@ -88,6 +96,8 @@ impl Resource {
             Resource::CatalogBytes => "bytes in the catalog",
             Resource::CatalogKinds => "catalog kinds",
             Resource::CatalogHosts => "catalog hosts",
+            Resource::Workers => "workers",
+            Resource::WorkerBytes => "bytes in the task kinds and labels of workers",
         }
     }
 
@@ -104,6 +114,8 @@ impl Resource {
             Resource::CatalogBytes => CATALOG_MAX,
             Resource::CatalogKinds => HOST_KINDS_MAX as u64,
             Resource::CatalogHosts => HOSTS_MAX as u64,
+            Resource::Workers => WORKERS_MAX as u64,
+            Resource::WorkerBytes => WORKER_BYTES_MAX,
         }
     }
 }
@@ -135,6 +147,10 @@ pub enum Item {
     CatalogHost(#[n(0)] SessionId),
     #[n(11)]
     ScheduleTargets(#[n(0)] String),
+    #[n(12)]
+    Worker(#[n(0)] SessionId),
+    #[n(13)]
+    WorkerSpec(#[n(0)] SessionId),
 }
 
 impl Item {
@@ -152,6 +168,8 @@ impl Item {
             Item::CatalogObject(_) => Resource::CatalogBytes,
             Item::CatalogKind(_) => Resource::CatalogKinds,
             Item::CatalogHost(_) => Resource::CatalogHosts,
+            Item::Worker(_) => Resource::Workers,
+            Item::WorkerSpec(_) => Resource::WorkerBytes,
         }
     }
 }

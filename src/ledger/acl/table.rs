@@ -266,6 +266,11 @@ impl AclTable {
         self.rules.is_empty()
     }
 
+    /// Returns the number of permission rules.
+    pub(in crate::ledger) fn rule_count(&self) -> usize {
+        self.rules.len()
+    }
+
     /// Returns whether a client has `permission` on `name`. `client` is the name in its
     /// certificate, or `None` if it has no certificate. An empty `name` requires the permission on
     /// all names.
@@ -314,10 +319,14 @@ impl AclTable {
 
     /// Returns the prefixes of the schedules that the worker `name` may run. `client` is `None` for
     /// a member.
-    pub(crate) fn schedule_prefixes(&self, name: &str, client: Option<ClientKind>) -> Vec<String> {
-        let Some(kind) = client else { return vec![String::new()] };
-        let certified = (kind == ClientKind::Certified).then_some(name);
-        self.prefixes(certified, Permission::Schedule).map(str::to_owned).collect()
+    pub(crate) fn schedule_prefixes<'a>(
+        &'a self,
+        name: &'a str,
+        client: Option<ClientKind>,
+    ) -> impl Iterator<Item = &'a str> {
+        let certified = (client == Some(ClientKind::Certified)).then_some(name);
+        let of_member = client.is_none().then_some("");
+        of_member.into_iter().chain(self.prefixes(certified, Permission::Schedule))
     }
 
     pub(super) fn client_permissions(&self, client: Option<&str>) -> ServerPermissions {

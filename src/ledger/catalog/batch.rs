@@ -109,6 +109,7 @@ impl<'a> BatchExecutor<'a> {
                         Err(CatalogRejection::VersionMismatch { version: revision })
                     }
                     Err(ScheduleRejection::Full { max }) => Err(CatalogRejection::Full { max }),
+                    Err(ScheduleRejection::TooLarge) => Err(CatalogRejection::SchedulesTooLarge),
                     Err(ScheduleRejection::Invalid) => Err(CatalogRejection::InvalidSchedule),
                 }
             }

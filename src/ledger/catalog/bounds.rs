@@ -2,7 +2,7 @@
 
 use super::super::bounds::{check_bytes, check_count};
 use super::super::component::Component;
-use super::super::schedules::{OrchOp, OrchestratorState};
+use super::super::schedules::{BATCH_CHANGES_MAX, OrchOp, OrchestratorState};
 use super::object::ObjectName;
 use super::op::{CatalogOp, CatalogStep, ObjectEdit};
 use super::{
@@ -84,6 +84,9 @@ pub(super) fn check(op: &CatalogOp) -> Result<()> {
         CatalogOp::Close { .. } => Ok(()),
         CatalogOp::Commit { steps, .. } => {
             check_count("steps", steps.len(), STEPS_MAX)?;
+            let schedules =
+                steps.iter().filter(|step| matches!(step, CatalogStep::Schedule { .. }));
+            check_count("schedules", schedules.count(), BATCH_CHANGES_MAX)?;
             steps.iter().try_for_each(check_step)?;
             match steps.iter().map(CatalogStep::bytes).sum() {
                 0..=BATCH_MAX => Ok(()),

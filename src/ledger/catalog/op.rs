@@ -300,6 +300,9 @@ pub enum CatalogRejection {
     /// The orchestrator rejects the schedule.
     #[n(14)]
     InvalidSchedule,
+    /// The schedules that the batch changes have too many runs and targets.
+    #[n(30)]
+    SchedulesTooLarge,
     /// A cascading drop would exceed the limit on effects.
     #[n(15)]
     TooManyEffects {

@@ -143,6 +143,12 @@ impl OpContext<'_> {
         self.lock_effects.extend(cx.lock_effects);
         cx.history_events.into_iter().for_each(|event| self.add_to_history(event, None));
         let mut to_wake = cx.to_wake;
+        // A catalog batch that changes schedules can give them a deadline too.
+        if !to_wake.is_empty()
+            && let Some(at) = lock(&common.components.schedules).deadline()
+        {
+            self.has_earlier_deadline |= common.register_deadline(at);
+        }
         to_wake.sort_unstable();
         to_wake.dedup();
         for session in to_wake {
@@ -228,7 +234,7 @@ impl OpContext<'_> {
             replication.apply_acl(&acl, cx);
         });
         self.with_component(schedules, SessionId(0), None, LockReads::NONE, |schedules, cx| {
-            schedules.apply_acl(&acl, cx);
+            schedules.apply_acl(cx);
         });
     }
 

@@ -1,17 +1,18 @@
 //! Applies the operations of the orchestrator (the job scheduler). The result is deterministic: it
 //! depends only on the state, the ledger clock and the operation.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::base::text::truncated;
-use crate::base::{CollectTree, Key, SessionId, Token};
+use crate::base::{Key, SessionId, Token};
 use crate::ledger::Decision;
 
 use super::super::acl::Item;
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::ComponentContext;
 use super::super::history::{HistoryEvent, HistoryKind};
+use super::cost::Work;
 use super::listing::TargetListing;
 use super::op::{AttemptOutcome, MESSAGE_MAX, OrchInvalidReason, OrchOp, OrchOutcome};
 use super::schedule::{DEFINITION_BYTES_MAX, OverlapPolicy, Schedule, is_name};
@@ -34,7 +35,9 @@ impl OrchestratorState {
         cx: &mut ComponentContext<'_>,
     ) -> OrchOutcome {
         let before = self.version;
-        self.update_cluster_time(cx);
+        if self.update_cluster_time(cx) {
+            self.start_backlog(cx);
+        }
         let outcome = match op {
             OrchOp::Define { schedule, expected, now_ms } => {
                 self.define(schedule, *expected, *now_ms, cx)
@@ -43,7 +46,7 @@ impl OrchestratorState {
             OrchOp::Join { spec, now_ms } => self.join(spec, *now_ms, cx),
             OrchOp::Leave => {
                 if let Some((session, _)) = cx.requester {
-                    self.remove_sessions(&[session], cx);
+                    self.remove_worker(session, cx);
                 }
                 OrchOutcome::Done
             }
@@ -155,10 +158,6 @@ impl OrchestratorState {
                 }
             }
             None => {
-                // The runs of a removed schedule with this ID may still be stopping. The new runs
-                // must not overlap with them.
-                let assigned = self.leases.iter().filter_map(|(_, run)| self.runs.get(run));
-                let stopping = assigned.filter(|run| run.schedule == schedule.id);
                 let entry = ScheduleEntry {
                     definition,
                     revision,
@@ -167,7 +166,9 @@ impl OrchestratorState {
                     paused: None,
                     watermarks: BTreeMap::new(),
                     buffer: VecDeque::new(),
-                    active: stopping.map(|run| run.id).collect_tree(),
+                    // The runs of a removed schedule with this ID may still be stopping. The new
+                    // runs must not overlap with them.
+                    active: self.stopping.remove(&schedule.id).unwrap_or_default(),
                     history: VecDeque::new(),
                     tick_failures: (0, 0),
                     changed: 0,
@@ -180,20 +181,29 @@ impl OrchestratorState {
                 self.schedules.insert(schedule.id.clone(), entry);
             }
         }
-        for run in self.schedules[&schedule.id].active.clone() {
-            match self.runs.get(&run) {
+        let entry = &self.schedules[&schedule.id];
+        for run in entry.active.iter().filter_map(|id| self.runs.get(id)) {
+            if run.token.0 == 0 {
+                self.backlog.runs.insert(run.id);
+            } else {
                 // Its worker applies the new throttles.
-                Some(run) if run.state != RunState::Due => cx.wake(run.worker),
-                _ => self.update_definition(run, cx),
+                cx.wake(run.worker);
             }
         }
-        let entry = &self.schedules[&schedule.id];
-        let excluded = entry.targets.keys().filter(|node| self.excludes_node(entry, node));
-        for node in Vec::from_iter(excluded.cloned()) {
-            self.forget_node(&schedule.id, &node, cx);
-        }
+        let excluded = self.excluded_nodes(entry, entry.targets.keys());
+        self.forget_nodes(&schedule.id, &excluded);
         self.touch(&schedule.id);
         OrchOutcome::Written { revision }
+    }
+
+    /// Brings an unassigned run up to date with what has happened to its schedule or its node.
+    pub(super) fn review_run(&mut self, id: u64, cx: &mut ComponentContext<'_>) {
+        match self.runs.get(&id).map(|run| run.state) {
+            Some(RunState::Cancelling) => {
+                self.finish_run(id, RunState::Cancelled, "", self.cluster_time_ms, cx);
+            }
+            _ => self.update_definition(id, cx),
+        }
     }
 
     /// Gives a waiting run its schedule's current definition, because no worker may be left that
@@ -236,7 +246,7 @@ impl OrchestratorState {
         expected: Option<u64>,
         cx: &mut ComponentContext<'_>,
     ) -> OrchOutcome {
-        let Some(entry) = self.schedules.get_mut(id) else {
+        let Some(entry) = self.schedules.get(id) else {
             return if expected.unwrap_or(0) == 0 {
                 OrchOutcome::NotFound
             } else {
@@ -246,20 +256,29 @@ impl OrchestratorState {
         if expected.is_some_and(|e| e != entry.revision) {
             return OrchOutcome::StaleRevision { current: entry.revision };
         }
-        // Clear the buffer first, or `finish_run` would create runs for the buffered ticks.
-        entry.buffer.clear();
-        for run in entry.active.clone() {
-            if let Some(run) = self.runs.get_mut(&run) {
-                run.is_cancelled_by_operator = true;
-            }
-            // An assigned run outlives its schedule until its handlers have stopped.
-            self.cancel(run, "the schedule was removed", self.cluster_time_ms, cx);
-        }
         self.clear_listing(id, cx);
         self.early.remove(id);
-        if let Some(entry) = self.schedules.remove(id) {
-            self.changes.remove(&entry.changed);
-            self.definition_bytes -= encoded_size(&entry.definition);
+        let Some(entry) = self.schedules.remove(id) else { return OrchOutcome::NotFound };
+        self.changes.remove(&entry.changed);
+        self.definition_bytes -= encoded_size(&entry.definition);
+        for record in &entry.history {
+            self.finished.remove(&record.run);
+        }
+        let mut stopping = entry.active;
+        stopping.retain(|run| {
+            let Some(run) = self.runs.get_mut(run) else { return false };
+            run.withdraw("the schedule was removed");
+            // An assigned run outlives its schedule until its handlers have stopped.
+            let is_assigned = run.token.0 != 0;
+            if is_assigned {
+                cx.wake(run.worker);
+            } else {
+                self.backlog.runs.insert(run.id);
+            }
+            is_assigned
+        });
+        if !stopping.is_empty() {
+            self.stopping.insert(id.to_owned(), stopping);
         }
         self.version += 1;
         self.removed.insert(self.version, id.to_owned());
@@ -274,9 +293,7 @@ impl OrchestratorState {
         let end_of = |old: Option<Pause>| old.map(|old| old.until_ms.min(now_ms));
         let Some(id) = schedule else {
             let resumed_ms = end_of(std::mem::replace(&mut self.paused, pause));
-            for entry in self.schedules.values_mut() {
-                entry.resumed_ms = entry.resumed_ms.max(resumed_ms);
-            }
+            self.resumed_ms = self.resumed_ms.max(resumed_ms);
             self.touch_common();
             return OrchOutcome::Done;
         };
@@ -425,7 +442,7 @@ impl OrchestratorState {
         cx: &mut ComponentContext<'_>,
     ) -> OrchOutcome {
         let Some(r) = self.runs.get_mut(&run) else { return OrchOutcome::NotFound };
-        if r.state == RunState::Due {
+        if r.token.0 == 0 {
             let now_ms = self.correct_skew(now_ms);
             self.finish_run(run, RunState::Cancelled, reason, now_ms, cx);
             return OrchOutcome::Done;
@@ -501,9 +518,9 @@ impl OrchestratorState {
         self.update_history_digest(&schedule, &target, words);
         self.touch(&schedule);
         if self.schedules.get(&schedule).is_some_and(|entry| self.excludes_node(entry, &target)) {
-            self.forget_node(&schedule, &target, cx);
+            self.forget_nodes(&schedule, &BTreeSet::from([target]));
         }
-        self.update_definition(run, cx);
+        self.review_run(run, cx);
     }
 
     /// Finishes a run: moves it to the history and creates a run for the next buffered tick.
@@ -518,6 +535,13 @@ impl OrchestratorState {
         let Some(token) = self.runs.get(&run).map(|r| r.token) else { return };
         self.detach(run);
         let Some(r) = self.runs.remove(&run) else { return };
+        self.backlog.runs.remove(&run);
+        if let Some(stopping) = self.stopping.get_mut(&r.schedule) {
+            stopping.remove(&run);
+            if stopping.is_empty() {
+                self.stopping.remove(&r.schedule);
+            }
+        }
         cx.ledger.decide(Decision::Finished(run, state as u8));
         self.definition_bytes -= r.definition_bytes();
         cx.release_charge(&Item::Run(run));
@@ -557,6 +581,12 @@ impl OrchestratorState {
             ended_ms: now_ms,
             tasks,
         };
+        // A waiting run of a removed schedule is no part of a later schedule with the same ID.
+        if !self.schedules.get(&r.schedule).is_some_and(|entry| entry.active.contains(&run)) {
+            self.count_result(&r.schedule, &record);
+            self.version += 1;
+            return;
+        }
         if !is_excused {
             self.record_result(&r.schedule, &record);
         }
@@ -644,26 +674,24 @@ impl OrchestratorState {
         }
     }
 
-    /// Expires up to `limit` overdue run leases.
+    /// Expires up to `limit` overdue run leases, or fewer if they take more than a batch.
     pub(super) fn expire_leases(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
-        self.cluster_time_ms = self.time.at(cx.now);
-        let now_ms = self.cluster_time_ms;
+        let mut spent = Work::ZERO;
         for _ in 0..limit {
             let Some(&(at, run)) = self.leases.first() else { break };
-            if at > cx.now {
+            if at > cx.now || spent >= Work::BATCH {
                 break;
             }
+            spent += self.work_to_end(run);
             self.leases.pop_first();
-            self.lose_attempt(run, "worker lost", now_ms, cx);
+            self.lose_attempt(run, "worker lost", self.cluster_time_ms, cx);
         }
     }
 
     /// Returns the number of a target's active runs, and the ID of one such run.
     pub(super) fn active_runs(&self, entry: &ScheduleEntry, target: &str) -> (u32, u64) {
         let mut active = (0, 0);
-        for run in
-            entry.active.iter().filter_map(|id| self.runs.get(id)).filter(|r| r.target == target)
-        {
+        for run in self.runs_in(entry).filter(|r| r.target == target) {
             active = (active.0 + 1, run.id);
         }
         active

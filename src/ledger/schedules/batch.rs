@@ -3,9 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use super::cost::Work;
 use super::op::OrchOp;
 use super::schedule::DEFINITION_BYTES_MAX;
 use super::state::{OrchestratorState, SCHEDULES_MAX, encoded_size};
+
+/// Maximum number of schedule changes in one batch.
+pub const BATCH_CHANGES_MAX: usize = 16;
+/// Maximum work on the existing runs and targets of the schedules in a batch with several changes.
+const BATCH_WORK_MAX: Work = Work::micros(3_000);
 
 /// Why a schedule change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +24,8 @@ pub(in crate::ledger) enum ScheduleRejection {
     Changed { revision: u64 },
     /// The change would exceed a limit.
     Full { max: u64 },
+    /// The schedules of the batch have too many runs and targets.
+    TooLarge,
     /// The operation is not allowed in a batch, or its schedule is invalid.
     Invalid,
 }
@@ -29,12 +37,13 @@ pub(in crate::ledger) struct ScheduleValidator<'a> {
     changed: BTreeMap<&'a str, Option<u64>>,
     schedules: u64,
     bytes: u64,
+    work: Work,
 }
 
 impl<'a> ScheduleValidator<'a> {
     pub(in crate::ledger) fn new(state: &'a OrchestratorState) -> ScheduleValidator<'a> {
         let (schedules, bytes) = (state.schedules.len() as u64, state.definition_bytes);
-        ScheduleValidator { state, changed: BTreeMap::new(), schedules, bytes }
+        ScheduleValidator { state, changed: BTreeMap::new(), schedules, bytes, work: Work::ZERO }
     }
 
     /// Validates the next operation. The operation's schedule must exist if `exists` is true, and
@@ -83,7 +92,11 @@ impl<'a> ScheduleValidator<'a> {
         if schedules > SCHEDULES_MAX {
             return Err(ScheduleRejection::Full { max: SCHEDULES_MAX });
         }
-        (self.bytes, self.schedules) = (bytes, schedules);
+        let work = self.work + self.state.work_on_rows(op);
+        if work > BATCH_WORK_MAX && !self.changed.is_empty() {
+            return Err(ScheduleRejection::TooLarge);
+        }
+        (self.bytes, self.schedules, self.work) = (bytes, schedules, work);
         self.changed.insert(id, after);
         Ok(())
     }

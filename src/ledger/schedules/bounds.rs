@@ -5,6 +5,7 @@ use crate::base::Result;
 use super::super::bounds::{
     CRON_MAX, KINDS_MAX, LABELS_MAX, RETRY_ON_MAX, TEXT_MAX, check_bytes, check_count,
 };
+use super::listing::LISTED_NODES_MAX;
 use super::op::{CHECKPOINT_MAX, OrchOp};
 use super::schedule::{NAME_MAX, PARAMS_MAX, Schedule, TASKS_MAX};
 use super::targets::TARGET_RECORDS_MAX;
@@ -77,6 +78,7 @@ pub(super) fn check(op: &OrchOp) -> Result<()> {
             names("schedule", [schedule])?;
             check_count("targets", targets.len(), TARGET_RECORDS_MAX)?;
             names("targets", targets.keys())?;
+            check_count("nodes", targets.values().map(Vec::len).sum(), LISTED_NODES_MAX)?;
             names("nodes", targets.values().flatten())
         }
         OrchOp::FailListing { schedule, reason } => {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
-use crate::base::SessionId;
 use crate::base::tagged::{self, Decode, Encode};
+use crate::base::{CollectTree, SessionId};
 
 use super::listing::TargetListing;
 use super::query::take_page;
@@ -13,23 +13,33 @@ use super::schedule::Schedule;
 use super::state::{
     OrchestratorState, Pause, Run, RunBudget, RunState, ScheduleEntry, TOMBSTONES_MAX, Worker,
 };
-use super::targets::TargetRecord;
+
+/// Maximum number of [`RunSummary::tried_workers`] in the summary of one schedule.
+const TRIED_WORKERS_MAX: usize = 65_536;
 
 /// How much a copy of the schedules knows. The default is an empty copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ChangeCursor {
-    /// The state version up to which the copy has the removals and the [`Registrations`].
+    /// The state version up to which the copy has the removals.
     #[n(0)]
     version: u64,
     /// The state version up to which it has the changed schedules. Lower between two pages.
     #[n(1)]
     schedules: u64,
+    /// The same for the changed workers.
+    #[n(2)]
+    workers: u64,
 }
 
 impl ChangeCursor {
     /// Returns whether a further page follows.
     pub fn has_more(self) -> bool {
-        self.schedules < self.version
+        !self.covers(self)
+    }
+
+    /// Returns whether the copy has all changes that had happened when `earlier` was issued.
+    pub fn covers(self, earlier: ChangeCursor) -> bool {
+        self.schedules.min(self.workers) >= earlier.version.min(self.version)
     }
 }
 
@@ -45,12 +55,12 @@ pub struct ScheduleChanges {
     /// Latest wall time at which a driver dispatched work, in Unix ms.
     #[n(2)]
     pub nominal_ms: i64,
-    /// `None` if they are unchanged.
-    #[cbor(n(3), decode_with = "tagged::optional")]
-    pub registrations: Option<Registrations>,
-    /// The number of runs of each worker, in the order of [`Registrations::workers`].
+    /// The workers whose registrations have changed.
+    #[n(3)]
+    pub workers: Vec<Worker>,
+    /// The session of every worker and its number of runs, ordered by session.
     #[n(4)]
-    pub loads: Vec<u32>,
+    pub loads: Vec<(SessionId, u32)>,
     /// All budgets.
     #[n(5)]
     pub budgets: BTreeMap<String, RunBudget>,
@@ -61,17 +71,12 @@ pub struct ScheduleChanges {
     /// The schedules that have changed.
     #[n(7)]
     pub schedules: Vec<ScheduleSummary>,
-}
-
-/// The state that concerns every schedule, and seldom changes.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Registrations {
     /// The global pause, if any.
-    #[cbor(n(0), decode_with = "tagged::optional")]
+    #[cbor(n(8), decode_with = "tagged::optional")]
     pub paused: Option<Pause>,
-    /// All workers.
-    #[n(1)]
-    pub workers: Vec<Worker>,
+    /// Whether a worker has left, or cluster time has been adjusted.
+    #[n(9)]
+    pub has_common_change: bool,
 }
 
 /// The parts of a schedule that planning needs. Undocumented fields are those of [`ScheduleEntry`].
@@ -92,8 +97,9 @@ pub struct ScheduleSummary {
     /// back, by target.
     #[n(5)]
     pub early: BTreeMap<String, BTreeSet<i64>>,
+    /// The ID of each target's latest run.
     #[n(6)]
-    pub targets: BTreeMap<String, TargetRecord>,
+    pub last_runs: BTreeMap<String, u64>,
     /// The active runs, ordered by ID.
     #[n(7)]
     pub runs: Vec<RunSummary>,
@@ -123,7 +129,8 @@ pub struct RunSummary {
 }
 
 impl RunSummary {
-    fn of(run: &Run) -> RunSummary {
+    fn of(run: &Run, tried_max: usize) -> RunSummary {
+        let first_tried = run.tried_workers.len().saturating_sub(tried_max);
         RunSummary {
             id: run.id,
             target: run.target.clone(),
@@ -131,7 +138,7 @@ impl RunSummary {
             manual: run.manual,
             force: run.force,
             since: run.since,
-            tried_workers: run.tried_workers.clone(),
+            tried_workers: run.tried_workers[first_tried..].to_vec(),
         }
     }
 }
@@ -143,18 +150,22 @@ impl OrchestratorState {
         let cursor = if removed.is_some() { cursor } else { ChangeCursor::default() };
         let schedules = take_page(self.changed_since(cursor.schedules).map(|e| self.summary(e)));
         let unread = self.changed_since(cursor.schedules).nth(schedules.len());
+        let mut changed =
+            Vec::from_iter(self.workers.values().filter(|w| w.changed > cursor.workers));
+        changed.sort_unstable_by_key(|worker| worker.changed);
+        let workers = take_page(changed.iter().copied().cloned());
         ScheduleChanges {
             cursor: ChangeCursor {
                 version: self.version,
                 schedules: unread.map_or(self.version, |entry| entry.changed - 1),
+                workers: changed.get(workers.len()).map_or(self.version, |w| w.changed - 1),
             },
             clock_ms,
             nominal_ms: self.nominal_ms,
-            registrations: (removed.is_none() || self.common_version > cursor.version).then(|| {
-                let workers = self.workers.values().cloned().collect();
-                Registrations { paused: self.paused.clone(), workers }
-            }),
-            loads: self.workers.values().map(|worker| worker.running).collect(),
+            workers,
+            paused: self.paused.clone(),
+            has_common_change: self.common_version > cursor.version,
+            loads: self.workers.values().map(|worker| (worker.session, worker.running)).collect(),
             budgets: self.budgets.clone(),
             removed,
             schedules,
@@ -176,7 +187,14 @@ impl OrchestratorState {
     }
 
     fn summary(&self, entry: &ScheduleEntry) -> ScheduleSummary {
-        let runs = entry.active.iter().filter_map(|id| self.runs.get(id));
+        let mut tried_max = TRIED_WORKERS_MAX;
+        let runs = self.runs_in(entry).map(|run| {
+            let summary = RunSummary::of(run, tried_max.max(1));
+            tried_max = tried_max.saturating_sub(summary.tried_workers.len());
+            summary
+        });
+        let last_runs =
+            entry.targets.iter().filter_map(|(name, t)| Some((name.clone(), t.last_run?)));
         ScheduleSummary {
             definition: entry.definition.clone(),
             revision: entry.revision,
@@ -184,8 +202,8 @@ impl OrchestratorState {
             paused: entry.paused.clone(),
             watermarks: entry.watermarks.clone(),
             early: self.early.get(&entry.definition.id).cloned().unwrap_or_default(),
-            targets: entry.targets.clone(),
-            runs: runs.map(RunSummary::of).collect(),
+            last_runs: last_runs.collect_tree(),
+            runs: runs.collect(),
             listing: entry.listing.clone(),
         }
     }

@@ -32,6 +32,9 @@ impl OrchestratorState {
         if entry.revision != claim.revision {
             return OrchOutcome::StaleRevision { current: entry.revision };
         }
+        if self.backlog.may_move_watermark(id, &claim.target) {
+            return OrchOutcome::Busy { run: 0, due: true };
+        }
         if claim.tick_ms > now_ms {
             return OrchOutcome::Invalid(OrchInvalidReason::Future);
         }
@@ -73,7 +76,8 @@ impl OrchestratorState {
         if active_count >= Self::max_active_runs(&definition) {
             return self.apply_overlap(claim, other, now_ms, cx);
         }
-        if let Some(rejection) = self.check_parallelism(entry) {
+        let nodes = || count_eligible_nodes(self.workers.values(), &entry.definition);
+        if let Some(rejection) = self.check_parallelism(entry, nodes) {
             return rejection;
         }
         if entry.active.len() as u64 >= ACTIVE_MAX {
@@ -107,6 +111,9 @@ impl OrchestratorState {
         cx: &mut ComponentContext<'_>,
     ) -> OrchOutcome {
         let now_ms = self.advance_time(now_ms);
+        if self.backlog.runs.remove(&run) {
+            self.review_run(run, cx);
+        }
         let Some(r) = self.runs.get(&run) else { return OrchOutcome::NotFound };
         if r.state != RunState::Due || (r.until > cx.now && r.tried_workers.contains(&worker)) {
             return OrchOutcome::AlreadyClaimed {
@@ -130,10 +137,11 @@ impl OrchestratorState {
             self.finish_run(run, RunState::Missed, &reason, now_ms, cx);
             return OrchOutcome::Done;
         }
-        if let Some(rejection) = self.check_parallelism(entry) {
+        let nodes = || count_eligible_nodes(self.workers.values(), &entry.definition);
+        if let Some(rejection) = self.check_parallelism(entry, nodes) {
             return rejection;
         }
-        let others = entry.active.iter().filter_map(|id| self.runs.get(id));
+        let others = self.runs_in(entry);
         let running = others.filter(|o| o.id != run && o.target == r.target && o.token.0 != 0);
         let (count, other) = running.fold((0, 0), |(n, _), o| (n + 1, o.id));
         if count >= Self::max_active_runs(&r.definition) {
@@ -175,7 +183,11 @@ impl OrchestratorState {
 
     /// Returns a rejection if the schedule has reached its parallelism limit. Waiting runs do not
     /// count, so a run that waits for a failed node does not block other targets.
-    pub(super) fn check_parallelism(&self, entry: &ScheduleEntry) -> Option<OrchOutcome> {
+    pub(super) fn check_parallelism(
+        &self,
+        entry: &ScheduleEntry,
+        eligible_nodes: impl FnOnce() -> usize,
+    ) -> Option<OrchOutcome> {
         let (parallel, percent) = match entry.definition.scope {
             Some(RunScope::EachNode { max_parallel, max_parallel_percent, .. }) => {
                 (max_parallel, max_parallel_percent)
@@ -188,11 +200,10 @@ impl OrchestratorState {
         }
         let mut limit = if parallel == 0 { u32::MAX } else { parallel };
         if percent != 0 {
-            let eligible = count_eligible_nodes(self.workers.values(), &entry.definition) as u32;
+            let eligible = eligible_nodes() as u32;
             limit = limit.min((eligible.saturating_mul(percent) / 100).max(1));
         }
-        let running =
-            entry.active.iter().filter_map(|id| self.runs.get(id)).filter(|r| r.token.0 != 0);
+        let running = self.runs_in(entry).filter(|r| r.token.0 != 0);
         let (count, blocking_run) = running.fold((0u32, 0), |(n, _), r| (n + 1, r.id));
         (count >= limit).then_some(OrchOutcome::Busy { run: blocking_run, due: true })
     }
@@ -206,9 +217,10 @@ impl OrchestratorState {
     ) -> Option<OrchOutcome> {
         if !cx.is_alive(worker) {
             // Remove the dead worker so that the driver chooses another one.
-            self.remove_sessions(&[worker], cx);
+            self.remove_worker(worker, cx);
             return Some(OrchOutcome::NoEligibleNode);
         }
+        self.ensure_permissions(worker, cx);
         let is_exhausted = |(name, amount): (&String, &u32)| {
             self.budgets.get(name).is_none_or(|b| b.limit.saturating_sub(b.used) < *amount)
         };
@@ -243,7 +255,11 @@ impl OrchestratorState {
                     .position(|(t, _)| t == target)
                     .and_then(|at| entry.buffer.remove(at))
                     .map(|(_, tick)| tick);
-                entry.buffer.push_back((target.to_owned(), claim.tick_ms));
+                if (entry.buffer.len() as u64) < ACTIVE_MAX {
+                    entry.buffer.push_back((target.to_owned(), claim.tick_ms));
+                } else {
+                    skipped = Some(claim.tick_ms);
+                }
             }
             OverlapPolicy::Buffer(n)
                 if (entry.buffer.iter().filter(|(t, _)| t == target).count() as u64)
@@ -313,8 +329,9 @@ impl OrchestratorState {
         let (until, attempt, definition) = (r.until, r.attempt, r.definition.clone());
         let (schedule, target, tick_ms) = (r.schedule.clone(), r.target.clone(), r.tick_ms);
         self.leases.insert((until, run));
-        if let Some(entry) = self.schedules.get_mut(&schedule) {
-            entry.target_mut(&target).last_run = Some(run);
+        if let Some(record) = self.schedules.get_mut(&schedule).and_then(|e| e.target_mut(&target))
+        {
+            record.last_run = Some(run);
         }
         for (name, amount) in &definition.budgets {
             if let Some(budget) = self.budgets.get_mut(name) {
@@ -340,7 +357,7 @@ impl OrchestratorState {
         let none =
             OrchOutcome::AlreadyClaimed { run: 0, token: Token(0), by: SessionId(0), since_ms: 0 };
         let Some(entry) = self.schedules.get(schedule) else { return none };
-        let mut runs = entry.active.iter().filter_map(|id| self.runs.get(id));
+        let mut runs = self.runs_in(entry);
         if let Some(r) = runs.find(|r| r.target == target && r.tick_ms == tick_ms) {
             return OrchOutcome::AlreadyClaimed {
                 run: r.id,
@@ -382,6 +399,9 @@ impl OrchestratorState {
         };
         if entry.revision != *revision {
             return OrchOutcome::StaleRevision { current: entry.revision };
+        }
+        if self.backlog.may_move_watermark(schedule, target) {
+            return OrchOutcome::Busy { run: 0, due: true };
         }
         if *upto_ms > now_ms {
             return OrchOutcome::Invalid(OrchInvalidReason::Future);
@@ -462,7 +482,7 @@ impl OrchestratorState {
         if key.is_empty() {
             return None;
         }
-        let mut active = entry.active.iter().filter_map(|id| self.runs.get(id));
+        let mut active = self.runs_in(entry);
         let active = active.find(|r| r.key == key && r.target == target);
         let finished = entry.history.iter().rev().find(|h| h.key == key && h.target == target);
         active.map(|r| r.id).or(finished.map(|h| h.run))

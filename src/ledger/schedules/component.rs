@@ -1,5 +1,7 @@
 //! Implements the ledger's [`Component`] interface for the orchestrator (the job scheduler).
 
+use std::time::Duration;
+
 use crate::base::{Key, Result, SessionId};
 
 use super::super::component::{Component, ComponentContext, LockChange, QueryContext};
@@ -7,6 +9,7 @@ use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::op::{OrchOp, OrchOutcome};
 use super::query::{OrchQuery, OrchQueryResult};
+use super::quotas::session_amounts;
 use super::snapshot::OrchImage;
 use super::state::OrchestratorState;
 use super::{DRIVER_KEY, SCHEDULES_WATCH_KEY, bounds};
@@ -30,6 +33,10 @@ impl Component for OrchestratorState {
         op.grows_state()
     }
 
+    fn cost(&self, op: &OrchOp) -> Duration {
+        self.estimate(op).into()
+    }
+
     fn apply(
         &mut self,
         op: &OrchOp,
@@ -40,11 +47,15 @@ impl Component for OrchestratorState {
         if cx.session.0 != 0 && cx.requester.is_none() {
             return Err(Rejection::NoSession);
         }
-        let amounts = self.amounts(op);
+        let mut amounts = self.amounts(op);
+        amounts.extend(session_amounts(op, cx.session));
         cx.check_quota(&amounts)?;
         let outcome = self.execute(op, cx);
         if outcome.took_effect() {
             cx.record_charges(amounts);
+        }
+        if op.may_leave_backlog() {
+            self.start_backlog(cx);
         }
         Ok(outcome)
     }
@@ -66,16 +77,21 @@ impl Component for OrchestratorState {
     }
 
     fn deadline(&self) -> Option<u64> {
-        self.next_lease_expiry()
+        if self.backlog.is_empty() { self.leases.first().map(|(at, _)| *at) } else { Some(0) }
     }
 
     fn expire(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
+        self.cluster_time_ms = self.time.at(cx.now);
         self.expire_leases(limit, cx);
+        self.continue_backlog(cx);
     }
 
     fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
-        self.cluster_time_ms = self.time.at(cx.now);
-        self.remove_sessions(&[session], cx);
+        self.remove_worker(session, cx);
+    }
+
+    fn session_cost(&self, session: SessionId) -> Duration {
+        self.work_to_remove(session).into()
     }
 
     fn tracks(&self, lock: &Key) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! Only queries evaluate the rule, so it may depend on this member's time zone data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::Serialize;
@@ -10,8 +10,12 @@ use serde::Serialize;
 use crate::base::CollectTree;
 use crate::base::tagged::{Decode, Encode};
 
-use super::schedule::{RunScope, Schedule};
+#[cfg(feature = "cluster")]
+use super::calendar::Calendar;
+use super::cost::Work;
+use super::schedule::{RunScope, Schedule, Task};
 use super::state::{OrchestratorState, Run, RunState, ScheduleEntry, Worker};
+use super::status::STATUS_ITEMS_MAX;
 use super::time::MAX_SKEW_MS;
 use super::workers::DriverLock;
 
@@ -65,39 +69,129 @@ impl fmt::Display for ScheduleProblem {
 }
 
 /// Why a due job has no worker.
+#[derive(Clone)]
 enum Obstacle {
     /// A budget, the workers' capacity or a limit on parallelism, which other runs will free.
     Queue,
     Fault(String),
 }
 
+/// The result of the search for a worker that can execute a schedule.
+pub(super) struct WorkerSearch {
+    /// No worker with a lower session is eligible.
+    first: u64,
+    /// Why none is eligible; `None` if one is, or if no worker is registered.
+    pub(super) obstacle: Option<String>,
+}
+
+/// What matters of a set of eligible workers.
+#[derive(Clone, Copy, Default)]
+struct Staff {
+    workers: usize,
+    /// The number that are not draining. The other counts are part of this one.
+    in_service: usize,
+    with_capacity: usize,
+    recently_started: usize,
+}
+
+impl Staff {
+    fn of(worker: &Worker, clock: u64) -> Staff {
+        let is_recent = worker.last_assigned.is_some_and(|at| clock < at + OVERDUE_MS as u64);
+        Staff {
+            workers: 1,
+            in_service: (!worker.is_draining).into(),
+            with_capacity: worker.has_capacity().into(),
+            recently_started: (is_recent && !worker.is_draining).into(),
+        }
+    }
+
+    fn plus(self, other: &Staff) -> Staff {
+        Staff {
+            workers: self.workers + other.workers,
+            in_service: self.in_service + other.in_service,
+            with_capacity: self.with_capacity + other.with_capacity,
+            recently_started: self.recently_started + other.recently_started,
+        }
+    }
+}
+
+/// What the obstacles of all of a schedule's targets derive from.
+struct Resources<'a> {
+    /// The eligible workers of each node that has some.
+    nodes: BTreeMap<&'a str, Staff>,
+    /// The targets that have an assigned run.
+    running: BTreeSet<&'a str>,
+    /// What the budgets and the limit on parallelism hold against any target.
+    shared: Option<Obstacle>,
+}
+
 /// One schedule at one time.
 struct Inspection<'a> {
     state: &'a OrchestratorState,
     entry: &'a ScheduleEntry,
+    search: WorkerSearch,
     /// The ledger clock, in ms.
     clock: u64,
     /// Cluster time, in Unix ms.
     now_ms: i64,
+    /// Computed on demand, because most schedules have nothing overdue.
+    resources: Option<Resources<'a>>,
+    spent: &'a mut Work,
 }
 
 impl OrchestratorState {
-    /// Returns the problems of a schedule, at most one per target. `clock` is the ledger clock.
-    pub(super) fn problems(&self, entry: &ScheduleEntry, clock: u64) -> Vec<ScheduleProblem> {
+    /// Searches for a worker that can execute a schedule.
+    pub(super) fn search_worker(&self, schedule: &Schedule, spent: &mut Work) -> WorkerSearch {
+        // The handlers of other tenants' workers must not show in the reason.
+        let mut permitted = Vec::new();
+        let work = schedule.work_to_match();
+        for worker in self.workers.values() {
+            *spent += work;
+            if worker.is_eligible(schedule) {
+                return WorkerSearch { first: worker.session.0, obstacle: None };
+            }
+            permitted.extend(worker.may_run(&schedule.id).then_some(worker));
+        }
+        *spent += work * permitted.len();
+        let is_unknown = |task: &&Task| !permitted.iter().any(|worker| worker.handles(task));
+        let obstacle = match schedule.tasks.iter().find(is_unknown) {
+            Some(task) if !permitted.is_empty() => {
+                format!("no worker has a handler for {}", task.kind)
+            }
+            _ => {
+                "no worker has all the required handlers, labels, version and permission".to_owned()
+            }
+        };
+        WorkerSearch { first: u64::MAX, obstacle: (!self.workers.is_empty()).then_some(obstacle) }
+    }
+
+    /// Returns the problems of a schedule, at most one per target and 1,000 in all. `clock` is the
+    /// ledger clock.
+    pub(super) fn problems(
+        &self,
+        entry: &ScheduleEntry,
+        search: WorkerSearch,
+        clock: u64,
+        spent: &mut Work,
+    ) -> Vec<ScheduleProblem> {
         let now_ms = self.time.at(clock);
         let mut pauses = [&self.paused, &entry.paused].into_iter().flatten();
         if !entry.definition.enabled || pauses.any(|pause| pause.until_ms > now_ms) {
             return Vec::new();
         }
-        Inspection { state: self, entry, clock, now_ms }.problems()
+        *spent += (entry.work_on_runs() + entry.work_on_targets()) * 4;
+        Inspection { state: self, entry, search, clock, now_ms, resources: None, spent }.problems()
     }
 }
 
-impl Inspection<'_> {
-    fn problems(&self) -> Vec<ScheduleProblem> {
+impl<'a> Inspection<'a> {
+    fn problems(&mut self) -> Vec<ScheduleProblem> {
         let mut problems = Vec::new();
         let succeeded_ms = self.entry.targets.values().filter_map(|t| t.last_success_ms).max();
         for (name, target) in &self.entry.targets {
+            if problems.len() >= STATUS_ITEMS_MAX {
+                break;
+            }
             if target.earlier_lock_skip_ms > succeeded_ms {
                 let reason = "its ticks keep being skipped, because a peer holds the run lock";
                 problems.push(ScheduleProblem::new(name, ProblemKind::Missed, reason.to_owned()));
@@ -116,15 +210,15 @@ impl Inspection<'_> {
             problems.push(ScheduleProblem::new("", ProblemKind::Missed, reason));
         } else {
             problems.extend(self.overdue_ticks());
-            problems.extend(self.runs().filter_map(|run| self.problem_of_run(run)));
+            problems.extend(self.problems_of_runs());
         }
         // What is wrong now replaces what went wrong before.
         let latest = problems.into_iter().map(|problem| (problem.target.clone(), problem));
-        latest.collect_tree::<BTreeMap<_, _>>().into_values().collect()
+        latest.collect_tree::<BTreeMap<_, _>>().into_values().take(STATUS_ITEMS_MAX).collect()
     }
 
-    fn runs(&self) -> impl Iterator<Item = &Run> {
-        self.entry.active.iter().filter_map(|id| self.state.runs.get(id))
+    fn runs(&self) -> impl Iterator<Item = &'a Run> + use<'a> {
+        self.state.runs_in(self.entry)
     }
 
     /// Returns why no target can run, whether or not a tick is due.
@@ -146,143 +240,148 @@ impl Inspection<'_> {
                 upto_ms.saturating_sub(self.now_ms) / 1_000
             ));
         }
-        self.state.unschedulable_reason(&self.entry.definition)
+        self.search.obstacle.clone()
     }
 
-    fn problem_of_run(&self, run: &Run) -> Option<ScheduleProblem> {
-        let (id, target) = (run.id, &run.target);
-        let is_waiting = run.state == RunState::Due || run.declined_since.is_some();
-        let waited_ms = self.clock.saturating_sub(run.declined_since.unwrap_or(run.until));
-        let is_overdue = waited_ms >= OVERDUE_MS as u64 && (run.force || self.is_window_open());
-        let has_displaced = run.skipped_ticks >= 2;
-        if is_waiting
-            && (is_overdue || has_displaced)
-            && let Some(cause) = self.cause_of_wait(run)
-        {
-            let reason = format!("run {id} cannot start: {cause}");
-            return Some(ScheduleProblem::new(target, ProblemKind::Missed, reason));
-        }
-        has_displaced.then(|| {
-            let reason =
-                format!("run {id} has not ended, so {} ticks were skipped", run.skipped_ticks);
-            ScheduleProblem::new(target, ProblemKind::Stuck, reason)
-        })
+    fn problems_of_runs(&mut self) -> Vec<ScheduleProblem> {
+        let (mut is_open, mut obstacles) = (None, BTreeMap::new());
+        let runs = self.runs();
+        let problem = |run: &'a Run| {
+            let (id, target) = (run.id, run.target.as_str());
+            let is_waiting = run.state == RunState::Due || run.declined_since.is_some();
+            let waited_ms = self.clock.saturating_sub(run.declined_since.unwrap_or(run.until));
+            let is_overdue = waited_ms >= OVERDUE_MS as u64
+                && (run.force || *is_open.get_or_insert_with(|| self.is_window_open()));
+            let has_displaced = run.skipped_ticks >= 2;
+            if is_waiting && (is_overdue || has_displaced) {
+                let obstacle = obstacles.entry(target).or_insert_with(|| self.obstacle(target));
+                if let Some(cause) = self.cause_of_wait(run, obstacle) {
+                    let reason = format!("run {id} cannot start: {cause}");
+                    return Some(ScheduleProblem::new(target, ProblemKind::Missed, reason));
+                }
+            }
+            has_displaced.then(|| {
+                let reason =
+                    format!("run {id} has not ended, so {} ticks were skipped", run.skipped_ticks);
+                ScheduleProblem::new(target, ProblemKind::Stuck, reason)
+            })
+        };
+        runs.filter_map(problem).take(STATUS_ITEMS_MAX).collect()
     }
 
-    fn cause_of_wait(&self, run: &Run) -> Option<String> {
-        let is_unassigned = run.state == RunState::Due;
-        match self.obstacle(&run.definition, &run.target).filter(|_| is_unassigned) {
+    fn cause_of_wait(
+        &self,
+        run: &Run,
+        (obstacle, staff): &(Option<Obstacle>, Staff),
+    ) -> Option<String> {
+        match obstacle.as_ref().filter(|_| run.state == RunState::Due) {
             // Runs that keep being declined take turns in a slot, which must not hide their cause.
             Some(Obstacle::Queue) => {
-                let workers = self.workers(&run.definition, &run.target);
-                let has_tried_all = workers.iter().all(|w| run.tried_workers.contains(&w.session));
+                let has_tried_all = run.tried_workers.len() >= staff.workers;
                 (run.declined_since.is_some() && has_tried_all).then(|| run.reason.clone())
             }
-            Some(Obstacle::Fault(cause)) => Some(cause),
+            Some(Obstacle::Fault(cause)) => Some(cause.clone()),
             None if run.declined_since.is_some() => Some(run.reason.clone()),
             None => self.idle_driver(),
         }
     }
 
-    fn overdue_ticks(&self) -> Vec<ScheduleProblem> {
+    fn overdue_ticks(&mut self) -> Vec<ScheduleProblem> {
+        let definition = &self.entry.definition;
+        if definition.cron.is_empty() && definition.every_ms == 0 {
+            return Vec::new();
+        }
         let mut processed = self.targets();
         // The tick of a target with an active run waits for that run, or is skipped.
         for run in self.runs() {
             processed.remove(run.target.as_str());
         }
-        for (target, upto_ms) in &mut processed {
-            let watermark = self.entry.watermarks.get(*target).copied();
-            *upto_ms = self.entry.created_ms.max(*upto_ms).max(watermark.unwrap_or(i64::MIN));
+        let due_ms = self.now_ms.saturating_sub(OVERDUE_MS);
+        let mut behind = Vec::new();
+        for (target, since_ms) in processed {
+            let upto_ms = self.entry.watermark(target).max(self.entry.created_ms).max(since_ms);
+            behind.extend((upto_ms < due_ms).then_some((upto_ms, target)));
         }
-        let problem = |target: &str| {
-            let cause = match self.obstacle(&self.entry.definition, target) {
-                Some(Obstacle::Queue) => return None,
-                Some(Obstacle::Fault(cause)) => cause,
-                None => self.idle_driver()?,
-            };
-            let reason = format!("a due tick cannot start: {cause}");
-            Some(ScheduleProblem::new(target, ProblemKind::Missed, reason))
-        };
-        self.overdue_targets(processed).into_iter().filter_map(problem).collect()
+        behind.sort_unstable_by_key(|(upto_ms, _)| *upto_ms);
+        if behind.is_empty() { Vec::new() } else { self.overdue_targets(behind) }
     }
 
     /// Returns the targets, each with the time since which it has had ticks, in Unix ms.
-    fn targets(&self) -> BTreeMap<&str, i64> {
-        let (definition, created_ms) = (&self.entry.definition, self.entry.created_ms);
-        let known = self.entry.targets.iter();
-        let targets: BTreeMap<&str, i64> = match definition.scope {
+    fn targets(&mut self) -> BTreeMap<&'a str, i64> {
+        let (state, created_ms) = (self.state, self.entry.created_ms);
+        let known = self.entry.targets.keys().map(|name| (name.as_str(), created_ms));
+        let targets: BTreeMap<&str, i64> = match self.entry.definition.scope {
             Some(RunScope::EachNode { .. }) => {
-                let workers = || self.state.workers.values();
-                let absent = known.filter(|(name, _)| workers().all(|w| w.name != **name));
-                let eligible = workers().filter(|worker| worker.is_eligible(definition));
-                let eligible = eligible.map(|worker| (worker.name.as_str(), worker.since_ms));
-                absent.map(|(name, _)| (name.as_str(), created_ms)).chain(eligible).collect_tree()
+                let absent = known.filter(|(name, _)| !state.nodes.contains_key(*name));
+                let since = |name: &&'a str| Some((*name, *state.first_seen.get(*name)?));
+                absent.chain(self.resources().nodes.keys().filter_map(since)).collect_tree()
             }
             Some(RunScope::EachTarget { .. }) => {
-                let listed = known.filter(|(name, _)| self.entry.listing.nodes(name).is_some());
-                listed.map(|(name, _)| (name.as_str(), created_ms)).collect_tree()
+                known.filter(|(name, _)| self.entry.listing.nodes(name).is_some()).collect_tree()
             }
             Some(RunScope::Singleton) | None => BTreeMap::new(),
         };
         if targets.is_empty() { BTreeMap::from([("", created_ms)]) } else { targets }
     }
 
-    /// Returns the eligible workers that the scope permits for a target.
-    fn workers(&self, definition: &Schedule, target: &str) -> Vec<&Worker> {
-        let listed = self.entry.listing.nodes(target);
-        let is_permitted = |worker: &&Worker| match definition.scope {
-            Some(RunScope::EachNode { .. }) => worker.name == target,
-            Some(RunScope::EachTarget { .. }) => listed.is_some_and(|n| n.contains(&worker.name)),
-            Some(RunScope::Singleton) | None => true,
-        };
-        let permitted = self.state.workers.values().filter(is_permitted);
-        permitted.filter(|worker| worker.is_eligible(definition)).collect()
+    fn resources(&mut self) -> &Resources<'a> {
+        let (state, entry, definition) = (self.state, self.entry, &self.entry.definition);
+        self.resources.get_or_insert_with(|| {
+            *self.spent += state.work_to_choose_worker(definition);
+            *self.spent += Work::rows(2 * state.workers.len() + entry.listing.names as usize);
+            let mut nodes: BTreeMap<&str, Staff> = BTreeMap::new();
+            let workers = state.workers.range(self.search.first..).map(|(_, worker)| worker);
+            for worker in workers.filter(|worker| worker.is_eligible(definition)) {
+                let staff = nodes.entry(&worker.name).or_default();
+                *staff = staff.plus(&Staff::of(worker, self.clock));
+            }
+            let running = state.runs_in(entry).filter(|run| run.state != RunState::Due);
+            let running = running.map(|run| run.target.as_str()).collect_tree();
+            let lacking_budget = definition.budgets.iter().find_map(|(name, amount)| {
+                let limit = state.budgets.get(name).map_or(0, |budget| budget.limit);
+                (limit < *amount).then(|| {
+                    format!("it needs {amount} of the budget {name}, whose limit is {limit}")
+                })
+            });
+            // Even free units can be reserved, for a job that waits for any other run.
+            let is_queued = !definition.budgets.is_empty() && !state.leases.is_empty()
+                || state.check_parallelism(entry, || nodes.len()).is_some();
+            let shared =
+                lacking_budget.map(Obstacle::Fault).or(is_queued.then_some(Obstacle::Queue));
+            Resources { nodes, running, shared }
+        })
     }
 
-    fn obstacle(&self, definition: &Schedule, target: &str) -> Option<Obstacle> {
-        let state = self.state;
-        let listed = self.entry.listing.nodes(target);
-        let mut workers = self.workers(definition, target);
-        if workers.is_empty() {
-            let cause = match (definition.scope, listed) {
-                (Some(RunScope::EachNode { .. }), _) => "that node is not an eligible worker",
-                (Some(RunScope::EachTarget { .. }), None) => {
-                    "the topology has listed no target for it"
-                }
-                _ => "no eligible worker is running",
-            };
-            return Some(Obstacle::Fault(cause.to_owned()));
-        }
-        workers.retain(|worker| !worker.is_draining);
-        if workers.is_empty() {
-            return Some(Obstacle::Fault("every eligible worker is drained".to_owned()));
-        }
-        let has_started_recently = |worker: &Worker| {
-            worker.last_assigned.is_some_and(|at| self.clock < at + OVERDUE_MS as u64)
-        };
-        let waits_for_own_run =
-            self.runs().any(|run| run.target == target && run.state != RunState::Due);
-        if !waits_for_own_run
-            && workers.iter().all(|w| !w.has_capacity() && !has_started_recently(w))
-        {
-            let cause = "long runs occupy the whole capacity of every eligible worker";
-            return Some(Obstacle::Fault(cause.to_owned()));
-        }
-        for (name, amount) in &definition.budgets {
-            let limit = state.budgets.get(name).map_or(0, |budget| budget.limit);
-            if limit < *amount {
-                let cause =
-                    format!("it needs {amount} of the budget {name}, whose limit is {limit}");
-                return Some(Obstacle::Fault(cause));
+    /// Returns a target's obstacle, and the eligible workers that the scope permits for it.
+    fn obstacle(&mut self, target: &str) -> (Option<Obstacle>, Staff) {
+        let (scope, listed) = (self.entry.definition.scope, self.entry.listing.nodes(target));
+        let Resources { nodes, running, shared } = self.resources();
+        let staff = match scope {
+            Some(RunScope::EachNode { .. }) => nodes.get(target).copied().unwrap_or_default(),
+            Some(RunScope::EachTarget { .. }) => {
+                let listed =
+                    listed.into_iter().flatten().filter_map(|name| nodes.get(name.as_str()));
+                listed.fold(Staff::default(), Staff::plus)
             }
-        }
-        // Even free units can be reserved, for a job that waits for any other run.
-        let may_lack_budget = !definition.budgets.is_empty() && !state.leases.is_empty();
-        let is_queued = may_lack_budget
-            || !workers.iter().any(|worker| worker.has_capacity())
-            || state.check_parallelism(self.entry).is_some()
-            || waits_for_own_run;
-        is_queued.then_some(Obstacle::Queue)
+            Some(RunScope::Singleton) | None => nodes.values().fold(Staff::default(), Staff::plus),
+        };
+        let waits_for_own_run = running.contains(target);
+        let cause = match (staff.workers, scope, listed) {
+            (0, Some(RunScope::EachNode { .. }), _) => "that node is not an eligible worker",
+            (0, Some(RunScope::EachTarget { .. }), None) => {
+                "the topology has listed no target for it"
+            }
+            (0, ..) => "no eligible worker is running",
+            _ if staff.in_service == 0 => "every eligible worker is drained",
+            _ if !waits_for_own_run && staff.with_capacity + staff.recently_started == 0 => {
+                "long runs occupy the whole capacity of every eligible worker"
+            }
+            _ => {
+                let is_queued = staff.with_capacity == 0 || waits_for_own_run;
+                return (shared.clone().or(is_queued.then_some(Obstacle::Queue)), staff);
+            }
+        };
+        (Some(Obstacle::Fault(cause.to_owned())), staff)
     }
 
     /// Explains an overdue job without an obstacle, unless that obstacle may just have gone.
@@ -293,39 +392,98 @@ impl Inspection<'_> {
     }
 }
 
+/// The work to parse a cron expression, or to search for its next tick on the same day.
+#[cfg(feature = "cluster")]
+const CRON_STEP: Work = Work::micros(20);
+
+/// Finds ticks. Most targets have the same ones, so it makes each search once.
+#[cfg(feature = "cluster")]
+struct TickSearch<'a> {
+    calendar: &'a Calendar,
+    definition: &'a Schedule,
+    /// The first tick after each time; `i64::MAX` for none.
+    known: BTreeMap<i64, i64>,
+    spent: Work,
+}
+
+#[cfg(feature = "cluster")]
+impl TickSearch<'_> {
+    fn next(&mut self, after_ms: i64) -> i64 {
+        // The caller evaluates the windows at each tick.
+        let windows = self.definition.windows.len() + self.definition.blackouts.len();
+        self.spent += Work::rows(2 + windows / 8);
+        let earlier = self.known.range(..=after_ms).next_back();
+        if let Some((_, tick)) = earlier.filter(|(_, tick)| **tick > after_ms) {
+            return *tick;
+        }
+        let tick = self.calendar.next(after_ms).unwrap_or(i64::MAX);
+        if !self.definition.cron.is_empty() {
+            let days = (tick.saturating_sub(after_ms) / 86_400_000).clamp(0, 10_000);
+            self.spent += CRON_STEP + Work::rows(days as usize);
+        }
+        self.known.insert(after_ms, tick);
+        tick
+    }
+}
+
 #[cfg(feature = "cluster")]
 impl Inspection<'_> {
-    /// Returns whether a window is open, and was open when an overdue job became due.
-    fn is_window_open(&self) -> bool {
-        let Ok(calendar) = super::calendar::Calendar::new(&self.entry.definition) else {
-            return true;
-        };
-        calendar.is_open(self.now_ms) && calendar.is_open(self.now_ms.saturating_sub(OVERDUE_MS))
+    fn calendar(&mut self) -> Option<Calendar> {
+        let definition = &self.entry.definition;
+        let windows = definition.windows.len() + definition.blackouts.len();
+        *self.spent += Work::rows(if windows == 0 { 10 } else { 200 + 10 * windows });
+        if !definition.cron.is_empty() {
+            *self.spent += CRON_STEP + Work::rows(3 * definition.cron.len());
+        }
+        Calendar::new(definition).ok()
     }
 
-    /// Returns the targets with an overdue tick after the given time.
-    fn overdue_targets<'t>(&self, mut processed: BTreeMap<&'t str, i64>) -> Vec<&'t str> {
+    /// Returns whether a window is open, and was open when an overdue job became due.
+    fn is_window_open(&mut self) -> bool {
+        let earlier_ms = self.now_ms.saturating_sub(OVERDUE_MS);
+        self.calendar().is_none_or(|c| c.is_open(self.now_ms) && c.is_open(earlier_ms))
+    }
+
+    /// Returns the problems of the targets that have an overdue tick. `behind` has the time up to
+    /// which each target's ticks are processed, in ascending order. A search that takes too much
+    /// work omits the targets that are least behind.
+    fn overdue_targets(&mut self, behind: Vec<(i64, &str)>) -> Vec<ScheduleProblem> {
         let (definition, due_ms) = (&self.entry.definition, self.now_ms.saturating_sub(OVERDUE_MS));
-        processed.retain(|_, upto_ms| *upto_ms < due_ms);
-        if processed.is_empty() {
-            return Vec::new();
+        let mut problems = Vec::new();
+        let Some(calendar) = &self.calendar() else { return problems };
+        let mut ticks =
+            TickSearch { calendar, definition, known: BTreeMap::new(), spent: Work::ZERO };
+        for (upto_ms, target) in behind {
+            let is_full = ticks.spent >= Work::PAGE || problems.len() == STATUS_ITEMS_MAX;
+            if is_full || ticks.next(upto_ms) > due_ms {
+                break;
+            }
+            let cause = match self.obstacle(target).0 {
+                Some(Obstacle::Queue) => None,
+                Some(Obstacle::Fault(cause)) => Some(cause),
+                None => self.idle_driver(),
+            };
+            let next = &mut |after_ms| Some(ticks.next(after_ms));
+            if let Some(cause) = cause
+                && calendar.has_start_among(next, [&definition.id, target], upto_ms, due_ms)
+            {
+                let reason = format!("a due tick cannot start: {cause}");
+                problems.push(ScheduleProblem::new(target, ProblemKind::Missed, reason));
+            }
         }
-        let Ok(calendar) = super::calendar::Calendar::new(definition) else { return Vec::new() };
-        processed.retain(|target, upto_ms| {
-            calendar.has_start_between(&definition.id, target, *upto_ms, due_ms)
-        });
-        processed.into_keys().collect()
+        *self.spent += ticks.spent;
+        problems
     }
 }
 
 /// The minimal library has no calendar, and no orchestrator that could define a schedule.
 #[cfg(not(feature = "cluster"))]
 impl Inspection<'_> {
-    fn is_window_open(&self) -> bool {
+    fn is_window_open(&mut self) -> bool {
         true
     }
 
-    fn overdue_targets<'t>(&self, _: BTreeMap<&'t str, i64>) -> Vec<&'t str> {
+    fn overdue_targets(&mut self, _: Vec<(i64, &str)>) -> Vec<ScheduleProblem> {
         Vec::new()
     }
 }

@@ -20,6 +20,8 @@ use super::state::{OrchestratorState, ScheduleEntry, Worker};
 
 /// Maximum encoded size of a schedule's targets, in bytes. They must fit into one operation.
 pub const LISTING_BYTES_MAX: usize = 900_000;
+/// Maximum number of node names in a schedule's targets, counting each occurrence.
+pub const LISTED_NODES_MAX: usize = 20_480;
 
 /// The names of the nodes that hold each target.
 pub type TargetNodes = BTreeMap<String, Vec<String>>;
@@ -42,6 +44,9 @@ pub struct TargetListing {
     /// Whether that worker has yet to answer.
     #[n(4)]
     is_pending: bool,
+    /// The number of names in `targets`, of targets and of nodes.
+    #[n(5)]
+    pub(super) names: u64,
 }
 
 /// The result of the latest listing of a schedule's targets.
@@ -78,6 +83,10 @@ impl TargetListing {
     }
 }
 
+pub(super) fn count_names(targets: &TargetNodes) -> usize {
+    targets.values().map(|nodes| 1 + nodes.len()).sum()
+}
+
 impl ScheduleEntry {
     fn can_be_listed_by(&self, worker: &Worker) -> bool {
         matches!(self.definition.scope, Some(RunScope::EachTarget { .. }))
@@ -108,7 +117,9 @@ impl OrchestratorState {
         };
         if let Some(silent) = entry.listing.pending_worker() {
             self.listing_requests.remove(&(silent, id.to_owned()));
-            entry.listing.failure = Some("the topology callback timed out".to_owned());
+            if !self.backlog.listers.contains(&silent) {
+                entry.listing.failure = Some("the topology callback timed out".to_owned());
+            }
         }
         (entry.listing.worker, entry.listing.is_pending) = (Some(next), true);
         self.listing_requests.insert((next, id.to_owned()));
@@ -117,15 +128,18 @@ impl OrchestratorState {
         OrchOutcome::Done
     }
 
-    /// Passes on the requests that a worker has left unanswered as it departed.
-    pub(super) fn reassign_listings(&mut self, departed: SessionId, cx: &mut ComponentContext<'_>) {
-        for id in Vec::from_iter(self.listings_asked_of(departed).map(|s| s.id.clone())) {
-            self.listing_requests.remove(&(departed, id.clone()));
-            if let Some(entry) = self.schedules.get_mut(&id) {
-                entry.listing.is_pending = false;
-            }
-            self.request_targets(&id, cx);
+    /// Passes on a request that a worker has left unanswered as it departed.
+    pub(super) fn reassign_listing(
+        &mut self,
+        departed: SessionId,
+        id: &str,
+        cx: &mut ComponentContext<'_>,
+    ) {
+        self.listing_requests.remove(&(departed, id.to_owned()));
+        if let Some(entry) = self.schedules.get_mut(id) {
+            entry.listing.is_pending = false;
         }
+        self.request_targets(id, cx);
     }
 
     /// Records a worker's answer. While the listings fail, it need not be the worker that was asked
@@ -135,8 +149,9 @@ impl OrchestratorState {
         &mut self,
         id: &str,
         result: Result<&TargetNodes, &str>,
-        cx: &ComponentContext<'_>,
+        cx: &mut ComponentContext<'_>,
     ) -> OrchOutcome {
+        self.ensure_permissions(cx.session, cx);
         let Some(worker) = cx.requester.as_ref().and_then(|(own, _)| self.workers.get(&own.0))
         else {
             return OrchOutcome::Invalid(OrchInvalidReason::Worker);
@@ -156,8 +171,9 @@ impl OrchestratorState {
             self.definition_bytes = total;
             entry.targets.retain(|name, _| targets.contains_key(name));
             for name in targets.keys() {
-                entry.target_mut(name);
+                entry.targets.entry(name.clone()).or_default();
             }
+            entry.listing.names = count_names(targets) as u64;
             entry.listing.targets = Some(targets.clone());
         }
         if let Some(asked) = entry.listing.pending_worker() {

@@ -51,6 +51,7 @@ pub mod calendar;
 mod changes;
 mod claim;
 mod component;
+mod cost;
 mod health;
 mod listing;
 mod op;
@@ -60,8 +61,13 @@ mod recovery;
 mod schedule;
 mod snapshot;
 mod state;
+mod status;
+mod sweep;
 mod targets;
 mod tasks;
+#[cfg(test)]
+#[allow(clippy::unwrap_used, clippy::panic)]
+mod tests;
 mod time;
 mod worker_view;
 mod workers;
@@ -69,33 +75,35 @@ mod workers;
 use crate::base::{Key, SessionId};
 
 pub use apply::truncate_message;
+pub use batch::BATCH_CHANGES_MAX;
 pub(in crate::ledger) use batch::{ScheduleRejection, ScheduleValidator};
-pub use changes::{ChangeCursor, Registrations, RunSummary, ScheduleChanges, ScheduleSummary};
+pub use changes::{ChangeCursor, RunSummary, ScheduleChanges, ScheduleSummary};
 pub use health::{ProblemKind, ScheduleProblem};
-pub use listing::{LISTING_BYTES_MAX, ListingStatus, TargetListing, TargetNodes};
+pub use listing::{LISTED_NODES_MAX, LISTING_BYTES_MAX, ListingStatus, TargetListing, TargetNodes};
 pub use op::{
     AttemptOutcome, CHECKPOINT_MAX, Claim, MESSAGE_MAX, OrchInvalidReason, OrchOp, OrchOutcome,
     SkipReason, WindowStatus,
 };
-pub use query::{OrchQuery, OrchQueryResult, OrchestratorStatus, RunInfo, ScheduleInfo, TaskInfo};
+pub use query::{OrchQuery, OrchQueryResult, RunInfo, ScheduleInfo, TaskInfo};
 pub use schedule::{
-    DEFINITION_BYTES_MAX, FoldPolicy, GapPolicy, LEASE_MAX_MS, LEASE_MIN_MS, MisfirePolicy,
-    NAME_MAX, OverlapPolicy, PARAMS_MAX, PlacementPolicy, RetryPolicy, RunScope, Schedule,
-    TASKS_MAX, Task, TaskDependency, Throttle, ThrottleWindow, TimeWindow, WINDOWS_MAX,
-    WindowClosePolicy, check_labels, is_name,
+    DEFINITION_BYTES_MAX, FoldPolicy, GapPolicy, LEASE_MAX_MS, LEASE_MIN_MS, LIST_ITEMS_MAX,
+    MisfirePolicy, NAME_MAX, OverlapPolicy, PARAMS_MAX, PlacementPolicy, REQUIRES_MAX, RetryPolicy,
+    RunScope, Schedule, TASKS_MAX, THROTTLE_WINDOWS_MAX, Task, TaskDependency, Throttle,
+    ThrottleWindow, TimeWindow, WINDOWS_MAX, WindowClosePolicy, check_labels, is_name,
 };
-pub(super) use state::{BUDGET_NAMES_MAX, SCHEDULES_MAX};
 pub use state::{
-    HISTORY_MAX, HistoryRecord, OrchCounts, OrchestratorState, Pause, Run, RunBudget, RunState,
-    ScheduleEntry, SkipCounts, Worker,
+    ACTIVE_MAX, ATTEMPTS_MAX, BUDGET_NAMES_MAX, HISTORY_MAX, HistoryRecord, OrchCounts,
+    OrchestratorState, Pause, Run, RunBudget, RunState, SCHEDULES_MAX, ScheduleEntry, SkipCounts,
+    TARGETS_MAX, Worker,
 };
+pub use status::{OrchestratorStatus, StatusCursor};
 pub use targets::{TARGET_RECORDS_MAX, TargetRecord};
 pub use tasks::{TaskRecord, TaskState};
 pub(crate) use time::count_early;
 pub use time::{ClusterTime, MAX_SKEW_MS};
 pub use worker_view::{AssignedAttempt, WorkerQuery, WorkerView};
 pub(crate) use workers::count_eligible_nodes;
-pub use workers::{DriverLock, WorkerSpec};
+pub use workers::{DriverLock, WORKER_BYTES_MAX, WORKERS_MAX, WorkerSpec};
 
 /// The lock whose holder is the driver.
 pub const DRIVER_KEY: &[u8] = b"tenure/orchestrator/driver";

@@ -455,6 +455,18 @@ impl OrchOp {
         )
     }
 
+    /// Returns whether the operation can concern more runs or schedules than it may visit.
+    pub(super) fn may_leave_backlog(&self) -> bool {
+        matches!(
+            self,
+            OrchOp::Define { .. }
+                | OrchOp::Remove { .. }
+                | OrchOp::Join { .. }
+                | OrchOp::Leave
+                | OrchOp::Reset { .. }
+        )
+    }
+
     /// Returns whether the operation is idempotent: a retry leaves the same state and returns a
     /// valid outcome. `Join` and `Leave` are not, because a late copy of one would undo the other.
     pub(crate) fn is_idempotent(&self) -> bool {
@@ -543,7 +555,7 @@ pub enum OrchOutcome {
     /// limit.
     #[n(2)]
     Busy {
-        /// One of the blocking runs.
+        /// One of the blocking runs; 0 if the ledger has yet to correct the target's watermark.
         #[n(0)]
         run: u64,
         /// True if the tick stays due; false if the overlap policy has buffered or skipped it.
@@ -693,8 +705,8 @@ impl From<OrchOutcome> for Error {
             OrchOutcome::Limit { max } => Error::new(
                 Status::Limit,
                 format!(
-                    "cannot add a schedule, run, budget or task kind: limit of {max} reached; \
-                     remove unused ones, or wait for active runs to finish"
+                    "cannot add a schedule, run, worker, budget or task kind: limit of {max} \
+                     reached; remove unused ones, or wait for active runs to finish"
                 ),
             ),
             other => Error::new(Status::Internal, format!("unexpected response: {other:?}")),

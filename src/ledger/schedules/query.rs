@@ -2,29 +2,30 @@
 //!
 //! The C and Python APIs return these results as JSON, so the field names are public API.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
 
 use serde::{Serialize, Serializer};
 
-use crate::base::suggestions::did_you_mean;
+use crate::base::Token;
 use crate::base::tagged::{self, Decode, Encode};
-use crate::base::{CollectTree, Token};
 
 use super::changes::{ChangeCursor, ScheduleChanges};
+use super::cost::Work;
 use super::health::ScheduleProblem;
-use super::listing::ListingStatus;
 use super::schedule::Schedule;
 use super::state::{
     HistoryRecord, OrchCounts, OrchestratorState, Pause, Run, RunBudget, RunState, ScheduleEntry,
     Worker,
 };
+use super::status::{OrchestratorStatus, StatusCursor};
 use super::tasks::{TaskState, states};
 use super::worker_view::{WorkerQuery, WorkerView};
 
-/// Maximum number of problems, and of times of success, in an [`OrchestratorStatus`].
-const STATUS_ITEMS_MAX: usize = 1_000;
-/// Size at which a page ends, in bytes.
-const PAGE_BYTES: usize = 128 << 10;
+/// Size at which a page ends, in bytes. Each byte may be a string that must be copied.
+const PAGE_BYTES: usize = 64 << 10;
+/// Maximum number of runs in a [`ScheduleInfo`].
+const SCHEDULE_RUNS_MAX: usize = 100;
 /// Number of runs that [`OrchQuery::LongestRuns`] considers in each schedule.
 const RECENT_RUNS: usize = 10;
 
@@ -40,13 +41,24 @@ pub(super) fn take_page<T: Encode<()>>(mut items: impl Iterator<Item = T>) -> Ve
     page
 }
 
+/// Converts rows until they fill a page, or have taken the work that a page may.
+fn convert_page<R, T: Encode<()>>(
+    mut rows: impl Iterator<Item = R>,
+    mut convert: impl FnMut(R, &mut Work) -> T,
+) -> Vec<T> {
+    let mut spent = Work::ZERO;
+    take_page(std::iter::from_fn(|| {
+        if spent < Work::PAGE { rows.next().map(|row| convert(row, &mut spent)) } else { None }
+    }))
+}
+
 /// A query of the orchestrator state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum OrchQuery {
     /// One schedule.
     #[n(0)]
     Schedule(#[n(0)] String),
-    /// A page of schedules, ordered by ID.
+    /// A page of schedules, ordered by ID. Only an empty page means that there are no more.
     #[n(1)]
     Schedules {
         /// Exclusive lower bound on the ID.
@@ -69,16 +81,19 @@ pub enum OrchQuery {
     /// An active run, or the history record of a finished run.
     #[n(3)]
     Run(#[n(0)] u64),
-    /// Active runs, ordered by ID.
+    /// A page of active runs, ordered by ID. Only an empty page means that there are no more.
     #[n(4)]
     Runs {
+        /// Exclusive lower bound on the ID.
+        #[n(1)]
+        after: u64,
         /// Maximum number of runs to return.
         #[n(0)]
         limit: u32,
     },
-    /// The [`OrchestratorStatus`].
+    /// A page of the [`OrchestratorStatus`].
     #[n(5)]
-    Status,
+    Status(#[n(0)] StatusCursor),
     /// The driver's next page of changes.
     #[n(6)]
     Changes(#[n(0)] ChangeCursor),
@@ -147,10 +162,16 @@ pub enum OrchQueryResult {
     /// Result of [`OrchQuery::Unschedulable`]; `NotFound` if there is no such reason.
     #[n(10)]
     Unschedulable(#[n(0)] String),
-    /// Result of [`OrchQuery::LongestRuns`]: each schedule, with the duration of the longest of its
-    /// recent runs in ms. Empty after the last page.
+    /// Result of [`OrchQuery::LongestRuns`].
     #[n(11)]
-    LongestRuns(#[n(0)] Vec<(Schedule, i64)>),
+    LongestRuns {
+        /// Each schedule, with the duration of the longest of its recent runs in ms.
+        #[n(0)]
+        schedules: Vec<(Schedule, i64)>,
+        /// The last ID that was considered; `None` after the last page.
+        #[n(1)]
+        last: Option<String>,
+    },
 }
 
 /// A schedule and its current state.
@@ -177,7 +198,7 @@ pub struct ScheduleInfo {
     /// Number of ticks that are buffered until an active run finishes.
     #[n(6)]
     pub waiting: u64,
-    /// Active runs.
+    /// Up to 100 active runs, ordered by ID. Assigned runs take precedence over waiting ones.
     #[n(7)]
     pub runs: Vec<RunInfo>,
     /// Most recent history record.
@@ -253,85 +274,46 @@ pub struct TaskInfo {
     pub state: TaskState,
 }
 
-/// Cluster-wide status of the orchestrator.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
-pub struct OrchestratorStatus {
-    /// Number of schedules.
-    #[n(0)]
-    pub schedules: u64,
-    /// Number of active runs.
-    #[n(1)]
-    pub runs: u64,
-    /// Number of active runs that are waiting for a worker.
-    #[n(2)]
-    pub due: u64,
-    /// Registered workers.
-    #[n(3)]
-    pub workers: Vec<Worker>,
-    /// Budgets by name.
-    #[n(4)]
-    pub budgets: BTreeMap<String, RunBudget>,
-    /// Set if all schedules are paused.
-    #[cbor(n(5), decode_with = "tagged::optional")]
-    pub paused: Option<Pause>,
-    /// Counters since the ledger was created.
-    #[n(6)]
-    pub counts: OrchCounts,
-    /// The problems of each unhealthy schedule, up to a total of 1,000.
-    #[n(7)]
-    pub problems: BTreeMap<String, Vec<ScheduleProblem>>,
-    /// Wall time of the latest assignment of work, in Unix ms.
-    #[n(8)]
-    pub nominal_ms: i64,
-    /// Offset of each node's wall clock from the cluster time, in ms.
-    #[n(9)]
-    pub clocks: BTreeMap<String, i64>,
-    /// Watermarks that are far in the future, in Unix ms, by schedule ID.
-    #[n(10)]
-    pub future_watermarks: BTreeMap<String, i64>,
-    /// Order-sensitive digest of all run starts and outcomes, in hexadecimal.
-    #[n(11)]
-    pub history_digest: String,
-    /// [`ScheduleInfo::last_success_ms`] of the first 1,000 schedules.
-    #[n(12)]
-    pub last_success_ms: BTreeMap<String, Option<i64>>,
-    /// The latest listings of up to 1,000 `each_target` schedules, preferably the failed ones.
-    #[n(13)]
-    pub targets: BTreeMap<String, ListingStatus>,
-}
-
 impl OrchestratorState {
     /// Executes a query. `now` is the ledger clock, in ms.
     pub fn execute_query(&self, query: &OrchQuery, now: u64) -> OrchQueryResult {
+        let spent = &mut { Work::ZERO };
         let result = match query {
             OrchQuery::Schedule(id) => {
-                let info = self.schedules.get(id).map(|entry| self.schedule_info(entry, now));
+                let info =
+                    self.schedules.get(id).map(|entry| self.schedule_info(entry, now, spent));
                 info.map(Box::new).map(OrchQueryResult::Schedule)
             }
             OrchQuery::Schedules { after, limit } => {
                 let page = self.schedules_after(after).take(*limit as usize);
-                let page = page.map(|entry| self.schedule_info(entry, now));
-                Some(OrchQueryResult::Schedules(page.collect()))
+                let page = convert_page(page, |entry, spent| self.schedule_info(entry, now, spent));
+                Some(OrchQueryResult::Schedules(page))
             }
             OrchQuery::History { schedule, limit } => self.schedules.get(schedule).map(|entry| {
                 let from = entry.history.len().saturating_sub(*limit as usize);
                 OrchQueryResult::History(entry.history.range(from..).cloned().collect())
             }),
-            // No run has ID 0. The history records of skipped ticks use that ID, and this query
-            // must not return them.
-            OrchQuery::Run(0) => None,
             OrchQuery::Run(id) => match self.runs.get(id) {
-                Some(run) => Some(OrchQueryResult::ActiveRun(Box::new(self.run_info(run, now)))),
-                None => self.schedules.iter().find_map(|(schedule, entry)| {
-                    let record = Box::new(entry.history.iter().find(|r| r.run == *id)?.clone());
+                Some(run) => {
+                    let info = self.run_info(run, now, &mut BTreeMap::new(), spent);
+                    Some(OrchQueryResult::ActiveRun(Box::new(info)))
+                }
+                None => self.finished.get(id).and_then(|schedule| {
+                    let history = &self.schedules.get(schedule)?.history;
+                    let record = Box::new(history.iter().find(|r| r.run == *id)?.clone());
                     Some(OrchQueryResult::FinishedRun { schedule: schedule.clone(), record })
                 }),
             },
-            OrchQuery::Runs { limit } => {
-                let runs = self.runs.values().take(*limit as usize);
-                Some(OrchQueryResult::Runs(runs.map(|run| self.run_info(run, now)).collect()))
+            OrchQuery::Runs { after, limit } => {
+                let runs = self.runs.range((Excluded(after), Unbounded)).take(*limit as usize);
+                let reasons = &mut BTreeMap::new();
+                let page =
+                    convert_page(runs, |(_, run), spent| self.run_info(run, now, reasons, spent));
+                Some(OrchQueryResult::Runs(page))
             }
-            OrchQuery::Status => Some(OrchQueryResult::Status(Box::new(self.status(now)))),
+            OrchQuery::Status(from) => {
+                Some(OrchQueryResult::Status(Box::new(self.status(from, now))))
+            }
             OrchQuery::Changes(cursor) => {
                 Some(OrchQueryResult::Changes(Box::new(self.changes_after(*cursor, now))))
             }
@@ -339,32 +321,49 @@ impl OrchestratorState {
                 Some(OrchQueryResult::Worker(Box::new(self.worker_view(*query))))
             }
             OrchQuery::Unschedulable(id) => self.schedules.get(id).and_then(|entry| {
-                self.unschedulable_reason(&entry.definition).map(OrchQueryResult::Unschedulable)
+                self.search_worker(&entry.definition, spent)
+                    .obstacle
+                    .map(OrchQueryResult::Unschedulable)
             }),
             OrchQuery::LongestRuns { attribute, after } => {
-                Some(OrchQueryResult::LongestRuns(self.longest_runs(attribute, after)))
+                Some(self.longest_runs(attribute, after))
             }
         };
         result.unwrap_or(OrchQueryResult::NotFound)
     }
 
-    fn schedules_after(&self, id: &str) -> impl Iterator<Item = &ScheduleEntry> {
-        let range = (std::ops::Bound::Excluded(id), std::ops::Bound::Unbounded);
-        self.schedules.range::<str, _>(range).map(|(_, entry)| entry)
+    pub(super) fn schedules_after(
+        &self,
+        id: &str,
+    ) -> impl Iterator<Item = &ScheduleEntry> + use<'_> {
+        self.schedules.range::<str, _>((Excluded(id), Unbounded)).map(|(_, entry)| entry)
     }
 
-    fn longest_runs(&self, attribute: &str, after: &str) -> Vec<(Schedule, i64)> {
-        take_page(self.schedules_after(after).filter_map(|entry| {
+    fn longest_runs(&self, attribute: &str, after: &str) -> OrchQueryResult {
+        let mut last = None;
+        let page = convert_page(self.schedules_after(after), |entry, spent| {
+            last = Some(&entry.definition.id);
+            *spent += Work::rows(5);
             entry.definition.attributes.get(attribute)?;
             let started = entry.history.iter().rev().filter(|record| record.started_ms != 0);
             let durations = started.map(|record| record.ended_ms - record.started_ms);
             let longest_ms = durations.take(RECENT_RUNS).max()?;
             Some((Schedule::clone(&entry.definition), longest_ms))
-        }))
+        });
+        let schedules = page.into_iter().flatten().collect();
+        OrchQueryResult::LongestRuns { schedules, last: last.cloned() }
     }
 
-    fn schedule_info(&self, entry: &ScheduleEntry, now: u64) -> ScheduleInfo {
-        let runs = entry.active.iter().filter_map(|id| self.runs.get(id));
+    fn schedule_info(&self, entry: &ScheduleEntry, now: u64, spent: &mut Work) -> ScheduleInfo {
+        *spent += entry.definition.work() + entry.work_on_runs() + entry.work_on_targets();
+        let (mut runs, waiting): (Vec<_>, Vec<_>) =
+            self.runs_in(entry).partition(|r| r.token.0 != 0);
+        runs.extend(waiting);
+        runs.truncate(SCHEDULE_RUNS_MAX);
+        runs.sort_unstable_by_key(|run| run.id);
+        let search = self.search_worker(&entry.definition, spent);
+        let reasons = &mut BTreeMap::from([(&*entry.definition.id, search.obstacle.clone())]);
+        let runs = runs.into_iter().map(|run| self.run_info(run, now, reasons, spent)).collect();
         ScheduleInfo {
             definition: Schedule::clone(&entry.definition),
             revision: entry.revision,
@@ -373,70 +372,27 @@ impl OrchestratorState {
             paused: entry.paused.clone(),
             watermarks: entry.watermarks.clone(),
             waiting: entry.buffer.len() as u64,
-            runs: runs.map(|run| self.run_info(run, now)).collect(),
+            runs,
             last: entry.history.back().cloned(),
-            problems: self.problems(entry, now),
+            problems: self.problems(entry, search, now, spent),
             last_success_ms: entry.last_success_ms(),
         }
     }
 
-    fn status(&self, now: u64) -> OrchestratorStatus {
-        let schedules = || self.schedules.iter();
-        let all =
-            schedules().flat_map(|(id, e)| self.problems(e, now).into_iter().map(move |p| (id, p)));
-        let mut problems: BTreeMap<String, Vec<ScheduleProblem>> = BTreeMap::new();
-        for (id, problem) in all.take(STATUS_ITEMS_MAX) {
-            problems.entry(id.clone()).or_default().push(problem);
-        }
-        let future_watermarks = schedules()
-            .filter_map(|(id, e)| self.future_watermark(e, now).map(|ms| (id.clone(), ms)));
-        let successes = schedules().map(|(id, entry)| (id.clone(), entry.last_success_ms()));
-        let listings = schedules().filter_map(|(id, e)| Some((id.clone(), e.listing.status()?)));
-        let (failed, listed): (Vec<_>, Vec<_>) = listings.partition(|(_, l)| l.failure.is_some());
-        OrchestratorStatus {
-            targets: failed.into_iter().chain(listed).take(STATUS_ITEMS_MAX).collect_tree(),
-            schedules: self.schedules.len() as u64,
-            runs: self.runs.len() as u64,
-            due: self.runs.values().filter(|run| run.state == RunState::Due).count() as u64,
-            workers: self.workers.values().cloned().collect(),
-            budgets: self.budgets.clone(),
-            paused: self.paused.clone(),
-            counts: self.counts,
-            problems,
-            nominal_ms: self.nominal_ms,
-            clocks: self.time.all_offsets(),
-            future_watermarks: future_watermarks.collect_tree(),
-            last_success_ms: successes.take(STATUS_ITEMS_MAX).collect_tree(),
-            history_digest: format!("{:016x}", self.history_digest),
-        }
-    }
-
-    /// Explains, in human-readable form, why no worker can execute a schedule. Returns `None` if an
-    /// eligible worker exists or no worker is registered.
-    pub(super) fn unschedulable_reason(&self, schedule: &Schedule) -> Option<String> {
-        if self.workers.is_empty() || self.workers.values().any(|w| w.is_eligible(schedule)) {
-            return None;
-        }
-        let known: BTreeSet<&str> =
-            self.workers.values().flat_map(|w| &w.kinds).map(String::as_str).collect_tree();
-        Some(match schedule.tasks.iter().find(|t| !known.contains(t.kind.as_str())) {
-            Some(task) => {
-                format!(
-                    "no worker has a handler for {}{}",
-                    task.kind,
-                    did_you_mean(&task.kind, known)
-                )
-            }
-            None => {
-                "no worker has all the required handlers, labels, version and permission".to_owned()
-            }
-        })
-    }
-
-    fn run_info(&self, run: &Run, now: u64) -> RunInfo {
-        let unschedulable = (run.state == RunState::Due)
-            .then(|| self.unschedulable_reason(&run.definition))
-            .flatten();
+    /// `reasons` remembers why no worker can execute each schedule.
+    fn run_info<'a>(
+        &self,
+        run: &'a Run,
+        now: u64,
+        reasons: &mut BTreeMap<&'a str, Option<String>>,
+        spent: &mut Work,
+    ) -> RunInfo {
+        *spent += Work::rows(10) + run.definition.work();
+        let entry = self.schedules.get(&run.schedule).filter(|_| run.state == RunState::Due);
+        let unschedulable = entry.and_then(|entry| {
+            let reason = || self.search_worker(&entry.definition, spent).obstacle;
+            reasons.entry(&run.schedule).or_insert_with(reason).clone()
+        });
         let tasks = run.definition.tasks.iter().zip(&run.tasks);
         let tasks =
             tasks.zip(states(&run.definition, &run.tasks)).map(|((task, record), state)| {

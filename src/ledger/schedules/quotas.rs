@@ -4,7 +4,8 @@
 use super::super::acl::{Amounts, Item};
 use super::op::{OrchOp, OrchOutcome};
 use super::state::{OrchestratorState, encoded_size};
-use crate::base::{CollectTree, tagged};
+use super::workers::worker_bytes;
+use crate::base::{CollectTree, SessionId, tagged};
 
 impl OrchestratorState {
     /// Returns the amounts that an operation charges or releases if it takes effect.
@@ -31,9 +32,8 @@ impl OrchestratorState {
             OrchOp::Budget { name, limit } => {
                 Amounts::from([(Item::Budget(name.clone()), u64::from(*limit != 0))])
             }
-            // Workers and clock reports belong to sessions, which have their own quota. The driver
-            // starts the scheduled runs on behalf of all clients, so those runs are not charged to
-            // the driver.
+            // The driver starts the scheduled runs on behalf of all clients, so those runs are not
+            // charged to the driver. See also `session_amounts`.
             OrchOp::Join { .. }
             | OrchOp::Leave
             | OrchOp::Claim(_)
@@ -54,13 +54,28 @@ impl OrchestratorState {
     }
 }
 
+/// Returns the amounts that an operation charges for its session's registration.
+pub(super) fn session_amounts(op: &OrchOp, session: SessionId) -> Amounts {
+    match op {
+        OrchOp::Join { spec, .. } => Amounts::from([
+            (Item::Worker(session), 1),
+            (Item::WorkerSpec(session), worker_bytes(&spec.kinds, &spec.labels)),
+        ]),
+        OrchOp::Time { .. } => Amounts::from([(Item::Worker(session), 1)]),
+        _ => Amounts::new(),
+    }
+}
+
 impl OrchOutcome {
     /// Returns whether the operation took effect. The result is meaningful only for operations for
-    /// which [`OrchestratorState::amounts`] returns a charge.
+    /// which there is a charge.
     pub(super) fn took_effect(self) -> bool {
         matches!(
             self,
-            OrchOutcome::Written { .. } | OrchOutcome::Triggered { .. } | OrchOutcome::Done
+            OrchOutcome::Written { .. }
+                | OrchOutcome::Triggered { .. }
+                | OrchOutcome::Time { .. }
+                | OrchOutcome::Done
         )
     }
 }

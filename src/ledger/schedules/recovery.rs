@@ -21,6 +21,10 @@ impl OrchestratorState {
             self.skip_ticks_upto(floor_ms);
             self.abandon_waiting_runs(floor_ms, cx);
         }
+        // Neither may lower the watermarks that the recovery has raised.
+        for sweep in &mut self.backlog.sweeps {
+            (sweep.rewinds, sweep.resets) = (false, false);
+        }
         self.driver = DriverLock::Free { since: cx.now };
         self.touch_common();
     }

@@ -14,8 +14,11 @@ use crate::ledger::bounds::{LABELS_MAX, check_bytes, check_count};
 pub const NAME_MAX: usize = 128;
 /// Maximum number of tasks per schedule.
 pub const TASKS_MAX: usize = 64;
+const _: () = assert!(TASKS_MAX <= u64::BITS as usize, "a set of tasks is a bit mask");
 /// Maximum number of windows per schedule. The same limit applies separately to blackouts.
 pub const WINDOWS_MAX: usize = 64;
+/// Maximum number of throttle windows per schedule.
+pub const THROTTLE_WINDOWS_MAX: usize = 16;
 /// Maximum size of the parameters of a schedule or task, in bytes.
 pub const PARAMS_MAX: usize = 16 << 10;
 /// Maximum total encoded size of all schedule definitions, in bytes. Each run holds a copy of its
@@ -26,6 +29,12 @@ pub const DEFINITION_BYTES_MAX: u64 = 128 << 20;
 pub const LEASE_MAX_MS: u32 = 3_600_000;
 /// Minimum run lease TTL, in ms.
 pub const LEASE_MIN_MS: u32 = 100;
+
+/// Maximum number of labels that a schedule requires.
+pub const REQUIRES_MAX: usize = 16;
+/// Maximum number of a schedule's attributes, of the dependencies of all its tasks, and of their
+/// `retry_on` prefixes.
+pub const LIST_ITEMS_MAX: usize = 256;
 
 /// Maximum number of budgets per schedule.
 const BUDGETS_MAX: usize = 16;
@@ -546,6 +555,7 @@ impl Schedule {
         self.check_policies()?;
         check_windows("windows", self.windows.iter())?;
         check_windows("blackouts", self.blackouts.iter())?;
+        check_count("throttle_windows", self.throttle_windows.len(), THROTTLE_WINDOWS_MAX)?;
         check_windows("throttle_windows", self.throttle_windows.iter().map(|t| &t.window))?;
         check_throttle("throttle", &self.throttle)?;
         for window in &self.throttle_windows {
@@ -554,7 +564,9 @@ impl Schedule {
         self.check_budgets()?;
         // No worker can have an invalid label, so a schedule that requires such a label would never
         // run.
+        check_count("requires", self.requires.len(), REQUIRES_MAX)?;
         check_label_map("requires", &self.requires)?;
+        check_count("attributes", self.attributes.len(), LIST_ITEMS_MAX)?;
         check_bytes("params", &self.params, PARAMS_MAX)?;
         if self.attributes.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>() > PARAMS_MAX {
             let cause = format_args!("exceeds the limit of {PARAMS_MAX} bytes");
@@ -628,6 +640,8 @@ impl Schedule {
                 format_args!("expected 1 to {TASKS_MAX} tasks, got {}", self.tasks.len()),
             ));
         }
+        check_count("after", self.tasks.iter().map(|t| t.after.len()).sum(), LIST_ITEMS_MAX)?;
+        check_count("retry_on", self.tasks.iter().map(|t| t.retry_on.len()).sum(), LIST_ITEMS_MAX)?;
         let mut names: BTreeMap<&str, usize> = BTreeMap::new();
         for (at, task) in self.tasks.iter().enumerate() {
             name("tasks", &task.kind)?;
@@ -651,39 +665,32 @@ impl Schedule {
                 ));
             }
         }
-        // Kahn's algorithm: a task remains unvisited only if there is a cycle.
-        let mut in_degree: Vec<usize> = self.tasks.iter().map(|t| t.after.len()).collect();
-        for task in &self.tasks {
-            if let Some(unknown) = task.after.iter().find(|a| !names.contains_key(a.task.as_str()))
-            {
-                return Err(Error::invalid(
-                    "tasks",
-                    format_args!("task {} depends on unknown task {}", task.name(), unknown.task),
-                ));
+        // Each mask has a bit for every task that one task depends on.
+        let mut upstream = vec![0u64; self.tasks.len()];
+        for (task, mask) in self.tasks.iter().zip(&mut upstream) {
+            for edge in &task.after {
+                let Some(at) = names.get(edge.task.as_str()) else {
+                    return Err(Error::invalid(
+                        "tasks",
+                        format_args!("task {} depends on unknown task {}", task.name(), edge.task),
+                    ));
+                };
+                *mask |= 1 << at;
             }
         }
-        let mut ready: Vec<usize> = (0..in_degree.len()).filter(|t| in_degree[*t] == 0).collect();
-        let mut visited = 0;
-        while let Some(at) = ready.pop() {
-            visited += 1;
-            for (other, task) in self.tasks.iter().enumerate() {
-                let edges = task.after.iter().filter(|a| a.task == self.tasks[at].name()).count();
-                if edges > 0 {
-                    in_degree[other] -= edges;
-                    if in_degree[other] == 0 {
-                        ready.push(other);
-                    }
-                }
-            }
+        // A task remains unvisited only if there is a cycle.
+        let mut visited = 0u64;
+        while let Some(at) =
+            (0..upstream.len()).find(|at| visited >> at & 1 == 0 && upstream[*at] & !visited == 0)
+        {
+            visited |= 1 << at;
         }
-        if visited != self.tasks.len() {
-            let stuck =
-                in_degree.iter().position(|w| *w > 0).map_or("", |at| self.tasks[at].name());
-            return Err(Error::invalid(
+        match self.tasks.get(visited.trailing_ones() as usize).map(Task::name) {
+            Some(stuck) => Err(Error::invalid(
                 "tasks",
                 format_args!("task {stuck} can never start, because of a dependency cycle"),
-            ));
+            )),
+            None => Ok(()),
         }
-        Ok(())
     }
 }

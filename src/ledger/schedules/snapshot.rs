@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::Result;
 use crate::base::tagged::{self, Decode, Encode};
+use crate::base::{Result, SessionId};
 
 use super::super::parts::split;
 use super::state::{
     OrchCounts, OrchestratorState, Pause, Run, RunBudget, ScheduleEntry, Worker, encoded_size,
 };
+use super::sweep::Sweep;
 use super::time::ClusterTime;
 use super::workers::DriverLock;
 
@@ -40,6 +41,9 @@ pub enum OrchImage {
         /// The state of the driver's lock.
         #[n(5)]
         driver: DriverLock,
+        /// When the global pause was last lifted, in Unix ms.
+        #[n(6)]
+        resumed_ms: Option<i64>,
     },
     /// Schedules, ordered by ID.
     #[n(1)]
@@ -72,6 +76,15 @@ pub enum OrchestratorItem {
     /// The state version at which a schedule was removed, and the schedule's ID.
     #[n(3)]
     Removed(#[n(0)] u64, #[n(1)] String),
+    /// The remaining variants are the fields of [`super::sweep::Backlog`].
+    #[n(4)]
+    OutdatedRun(#[n(0)] u64),
+    #[n(5)]
+    DepartedLister(#[n(0)] SessionId),
+    #[n(6)]
+    Sweep(#[n(0)] Sweep),
+    #[n(7)]
+    UncheckedFrom(#[n(0)] SessionId),
 }
 
 impl OrchestratorState {
@@ -106,8 +119,13 @@ impl OrchestratorState {
             paused: self.paused.clone(),
             freed_ms: self.freed_ms,
             driver: self.driver,
+            resumed_ms: self.resumed_ms,
         })?;
-        let items = workers.chain(names).chain(budgets).chain(removed);
+        let backlog = (self.backlog.runs.iter().copied().map(OrchestratorItem::OutdatedRun))
+            .chain(self.backlog.listers.iter().copied().map(OrchestratorItem::DepartedLister))
+            .chain(self.backlog.unchecked_from.map(OrchestratorItem::UncheckedFrom))
+            .chain(self.backlog.sweeps.iter().cloned().map(OrchestratorItem::Sweep));
+        let items = workers.chain(names).chain(budgets).chain(removed).chain(backlog);
         split(items, usize::MAX, |part| out(OrchImage::Items(part)))?;
         split(self.schedules.values().cloned(), PART_ITEMS, |part| {
             out(OrchImage::Schedules(part))
@@ -129,17 +147,29 @@ impl OrchestratorState {
 
     fn load_item(&mut self, item: OrchestratorItem) {
         match item {
-            OrchestratorItem::Worker(worker) => _ = self.workers.insert(worker.session.0, worker),
+            OrchestratorItem::Worker(worker) => self.insert_worker(worker),
             OrchestratorItem::Name(name, since) => _ = self.first_seen.insert(name, since),
             OrchestratorItem::Budget(name, budget) => _ = self.budgets.insert(name, budget),
             OrchestratorItem::Removed(version, id) => _ = self.removed.insert(version, id),
+            OrchestratorItem::OutdatedRun(run) => _ = self.backlog.runs.insert(run),
+            OrchestratorItem::DepartedLister(session) => _ = self.backlog.listers.insert(session),
+            OrchestratorItem::UncheckedFrom(from) => self.backlog.unchecked_from = Some(from),
+            OrchestratorItem::Sweep(sweep) => self.backlog.sweeps.push_back(sweep),
         }
     }
 
     /// Loads one snapshot part and rebuilds the derived fields.
     pub(super) fn read_part(&mut self, part: OrchImage) {
         match part {
-            OrchImage::Common { numbers, nominal_ms, counts, paused, freed_ms, driver } => {
+            OrchImage::Common {
+                numbers,
+                nominal_ms,
+                counts,
+                paused,
+                freed_ms,
+                driver,
+                resumed_ms,
+            } => {
                 [
                     self.version,
                     self.last_revision,
@@ -148,7 +178,7 @@ impl OrchestratorState {
                     self.common_version,
                 ] = numbers;
                 (self.nominal_ms, self.counts, self.paused) = (nominal_ms, *counts, paused);
-                (self.freed_ms, self.driver) = (freed_ms, driver);
+                (self.freed_ms, self.driver, self.resumed_ms) = (freed_ms, driver, resumed_ms);
             }
             OrchImage::Items(items) => items.into_iter().for_each(|item| self.load_item(item)),
             OrchImage::Schedules(entries) => {
@@ -158,6 +188,9 @@ impl OrchestratorState {
                         encoded_size(&entry.definition) + entry.listing.bytes();
                     if let Some(worker) = entry.listing.pending_worker() {
                         self.listing_requests.insert((worker, entry.definition.id.clone()));
+                    }
+                    for record in entry.history.iter().filter(|record| record.run != 0) {
+                        self.finished.insert(record.run, entry.definition.id.clone());
                     }
                     self.schedules.insert(entry.definition.id.clone(), entry);
                 }
@@ -173,6 +206,9 @@ impl OrchestratorState {
                     if run.token.0 != 0 {
                         self.leases.insert((run.until, run.id));
                         self.assignments.insert((run.worker, run.token), run.id);
+                        if !self.schedules.contains_key(&run.schedule) {
+                            self.stopping.entry(run.schedule.clone()).or_default().insert(run.id);
+                        }
                     }
                     self.definition_bytes += run.definition_bytes();
                     self.runs.insert(run.id, run);

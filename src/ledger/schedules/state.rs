@@ -12,7 +12,8 @@ use crate::base::{SessionId, Token};
 use super::super::acl::{Caller, ClientKind};
 use super::listing::TargetListing;
 use super::op::{AttemptOutcome, SkipReason};
-use super::schedule::{DEFINITION_BYTES_MAX, Schedule};
+use super::schedule::{DEFINITION_BYTES_MAX, Schedule, Task};
+use super::sweep::Backlog;
 use super::targets::TargetRecord;
 use super::tasks::{TaskRecord, TaskState};
 use super::time::{ClusterTime, EarlyTicks};
@@ -23,11 +24,13 @@ pub const HISTORY_MAX: usize = 100;
 /// Maximum number of schedules.
 pub const SCHEDULES_MAX: u64 = 100_000;
 /// Maximum number of budgets.
-pub const BUDGET_NAMES_MAX: u64 = 16_384;
-/// Maximum number of active runs per schedule.
-pub const ACTIVE_MAX: u64 = 10_000;
+pub const BUDGET_NAMES_MAX: u64 = 2_048;
+/// Maximum number of active runs per schedule, and of its buffered ticks.
+pub const ACTIVE_MAX: u64 = 5_000;
+/// Maximum number of runs that are assigned to one worker, whatever its capacity.
+pub const ATTEMPTS_MAX: u32 = 1_024;
 /// Maximum number of per-target watermarks in a schedule.
-pub const TARGETS_MAX: usize = 65_536;
+pub const TARGETS_MAX: usize = 8_192;
 /// Number of removed schedules that the state remembers. A cache that has missed more is reloaded.
 pub(super) const TOMBSTONES_MAX: usize = 1_024;
 
@@ -41,7 +44,8 @@ pub enum RunState {
     /// The run is assigned to a worker.
     #[n(1)]
     Running,
-    /// Cancellation was requested, and the worker has not stopped yet.
+    /// Cancellation was requested, and the worker has not stopped yet. A waiting run is briefly in
+    /// this state if it is cancelled together with many others.
     #[n(2)]
     Cancelling,
     /// All tasks succeeded.
@@ -309,19 +313,31 @@ pub struct Worker {
     #[serde(skip)]
     #[n(13)]
     pub is_superseded: bool,
+    /// State version at which the registration last changed. No two workers have the same.
+    #[serde(skip)]
+    #[n(14)]
+    pub changed: u64,
 }
 
 impl Worker {
     /// Returns whether the worker is eligible for a schedule: it has the required handlers, labels,
     /// version and permission.
     pub fn is_eligible(&self, schedule: &Schedule) -> bool {
-        !self.is_excluded(schedule)
-            && schedule.tasks.iter().all(|task| self.kinds.binary_search(&task.kind).is_ok())
+        !self.is_excluded(schedule) && schedule.tasks.iter().all(|task| self.handles(task))
+    }
+
+    pub(super) fn handles(&self, task: &Task) -> bool {
+        self.kinds.binary_search(&task.kind).is_ok()
+    }
+
+    /// Returns whether the ACL lets the worker run the schedule with this ID.
+    pub(super) fn may_run(&self, id: &str) -> bool {
+        self.prefixes.iter().any(|prefix| id.starts_with(prefix))
     }
 
     /// Returns whether the worker lacks the labels, the version or the permission for a schedule.
     pub(super) fn is_excluded(&self, schedule: &Schedule) -> bool {
-        !self.prefixes.iter().any(|prefix| schedule.id.starts_with(prefix))
+        !self.may_run(&schedule.id)
             || self.version < schedule.min_version
             || schedule.tasks.iter().any(|task| self.version < task.min_version)
             || schedule.requires.iter().any(|(label, value)| self.labels.get(label) != Some(value))
@@ -329,7 +345,12 @@ impl Worker {
 
     /// Returns whether the worker can take another run.
     pub fn has_capacity(&self) -> bool {
-        !self.is_draining && (self.capacity == 0 || self.running < self.capacity)
+        !self.is_draining && self.running < self.slots()
+    }
+
+    /// Returns the number of runs that the worker can have.
+    pub fn slots(&self) -> u32 {
+        if self.capacity == 0 { ATTEMPTS_MAX } else { self.capacity.min(ATTEMPTS_MAX) }
     }
 }
 
@@ -515,21 +536,16 @@ impl ScheduleEntry {
     }
 
     /// Sets a target's watermark. If a new target would exceed [`TARGETS_MAX`], first evicts the
-    /// target with the lowest watermark.
+    /// targets with the lowest watermarks: many at once, so that few calls search for them.
     pub(super) fn set_watermark(&mut self, target: &str, upto_ms: i64) {
         if self.watermarks.len() >= TARGETS_MAX && !self.watermarks.contains_key(target) {
-            let oldest = self
-                .watermarks
-                .iter()
-                .min_by_key(|(_, at)| **at)
-                .map(|(target, at)| (target.clone(), *at));
-            if let Some((oldest, at)) = oldest {
-                // Raise `created_ms`, which applies to all targets, so that the evicted target's
-                // ticks cannot become due again. The remaining watermarks are at least as high as
-                // the evicted watermark, so their targets lose no ticks.
-                self.watermarks.remove(&oldest);
-                self.created_ms = self.created_ms.max(at);
-            }
+            let mut times = Vec::from_iter(self.watermarks.values().copied());
+            let (_, &mut floor_ms, _) = times.select_nth_unstable(TARGETS_MAX / 16);
+            // Raise `created_ms`, which applies to all targets, so that the evicted targets' ticks
+            // cannot become due again. The remaining watermarks are higher, so their targets lose
+            // no ticks.
+            self.watermarks.retain(|_, at_ms| *at_ms > floor_ms);
+            self.created_ms = self.created_ms.max(floor_ms);
         }
         self.watermarks.insert(target.to_owned(), upto_ms);
     }
@@ -555,6 +571,9 @@ pub struct OrchestratorState {
     pub(super) history_digest: u64,
     pub(super) counts: OrchCounts,
     pub(super) paused: Option<Pause>,
+    /// When the global pause was last lifted, in Unix ms.
+    pub(super) resumed_ms: Option<i64>,
+    pub(super) backlog: Backlog,
     pub(super) schedules: BTreeMap<String, ScheduleEntry>,
     pub(super) runs: BTreeMap<u64, Run>,
     pub(super) workers: BTreeMap<u64, Worker>,
@@ -564,7 +583,7 @@ pub struct OrchestratorState {
     /// IDs of removed schedules, by the state version of the removal. Nodes use these tombstones to
     /// remove the schedules from their caches.
     pub(super) removed: BTreeMap<u64, String>,
-    /// Version at which the workers' registrations, cluster time or global pause last changed.
+    /// Version at which cluster time or the global pause last changed, or a worker left.
     pub(super) common_version: u64,
     /// Expiry index: (lease expiry, run ID). Derived from `runs`.
     pub(super) leases: BTreeSet<(u64, u64)>,
@@ -577,6 +596,14 @@ pub struct OrchestratorState {
     pub(super) definition_bytes: u64,
     /// Schedule IDs by the version of their last change. Derived from `schedules`.
     pub(super) changes: BTreeMap<u64, String>,
+    /// The sessions of the workers with each name. Derived from `workers`.
+    pub(super) nodes: BTreeMap<String, BTreeSet<u64>>,
+    /// Bytes counted against [`super::WORKER_BYTES_MAX`]. Derived from `workers`.
+    pub(super) worker_bytes: u64,
+    /// The schedule of each run in a history. Derived from `schedules`.
+    pub(super) finished: BTreeMap<u64, String>,
+    /// The assigned runs of schedules that do not exist, by schedule ID. Derived from `runs`.
+    pub(super) stopping: BTreeMap<String, BTreeSet<u64>>,
 }
 
 impl Run {
@@ -584,6 +611,12 @@ impl Run {
     pub(super) fn belongs_to(&self, caller: &Caller) -> bool {
         self.client == Some(caller.kind())
             && caller.name.as_ref().is_none_or(|name| *name == self.node)
+    }
+
+    /// Marks the run as cancelled for a reason that is no problem of its schedule.
+    pub(super) fn withdraw(&mut self, reason: &str) {
+        (self.state, self.is_cancelled_by_operator) = (RunState::Cancelling, true);
+        reason.clone_into(&mut self.reason);
     }
 
     /// Returns whether workers have declined a tick until it is too late to start it.
@@ -644,9 +677,9 @@ impl OrchestratorState {
         self.common_version = self.version;
     }
 
-    /// Returns the earliest lease expiry, on the ledger clock.
-    pub(crate) fn next_lease_expiry(&self) -> Option<u64> {
-        self.leases.first().map(|(at, _)| *at)
+    /// Returns the active runs of a schedule, ordered by ID.
+    pub(super) fn runs_in<'a>(&'a self, entry: &'a ScheduleEntry) -> impl Iterator<Item = &'a Run> {
+        entry.active.iter().filter_map(|id| self.runs.get(id))
     }
 
     /// Mixes an event into the history digest.
@@ -668,7 +701,8 @@ impl OrchestratorState {
         words.into_iter().for_each(mix);
     }
 
-    pub(super) fn add_to_history(&mut self, schedule: &str, record: HistoryRecord) {
+    /// Adds a record to the counters and the history digest.
+    pub(super) fn count_result(&mut self, schedule: &str, record: &HistoryRecord) {
         match record.state {
             RunState::Succeeded => self.counts.succeeded += 1,
             RunState::Cancelled => self.counts.cancelled += 1,
@@ -692,13 +726,21 @@ impl OrchestratorState {
             record.state as u64,
         ];
         self.update_history_digest(schedule, &record.target, words);
-        if let Some(entry) = self.schedules.get_mut(schedule) {
-            if entry.history.len() == HISTORY_MAX {
-                entry.history.pop_front();
-                entry.is_history_truncated = true;
-            }
-            entry.history.push_back(record);
+    }
+
+    pub(super) fn add_to_history(&mut self, schedule: &str, record: HistoryRecord) {
+        self.count_result(schedule, &record);
+        let Some(entry) = self.schedules.get_mut(schedule) else { return };
+        if entry.history.len() == HISTORY_MAX
+            && let Some(evicted) = entry.history.pop_front()
+        {
+            self.finished.remove(&evicted.run);
+            entry.is_history_truncated = true;
         }
+        if record.run != 0 {
+            self.finished.insert(record.run, schedule.to_owned());
+        }
+        entry.history.push_back(record);
     }
 
     /// Adds a history record for ticks that were skipped without a run.

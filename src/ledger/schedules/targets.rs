@@ -1,9 +1,11 @@
 //! What the ledger remembers of each target of a schedule. The history cannot serve, because the
 //! records of other targets displace those of one that no longer runs.
 
+use std::collections::BTreeSet;
+
+use crate::base::CollectTree;
 use crate::base::tagged::{self, Decode, Encode};
 
-use super::super::component::ComponentContext;
 use super::schedule::RunScope;
 use super::state::{HistoryRecord, OrchestratorState, RunState, ScheduleEntry};
 
@@ -31,20 +33,22 @@ pub struct TargetRecord {
 }
 
 impl ScheduleEntry {
-    fn is_per_node(&self) -> bool {
+    pub(super) fn is_per_node(&self) -> bool {
         matches!(self.definition.scope, Some(RunScope::EachNode { .. }))
     }
 
-    /// Returns the record of a target. At the limit, a new one displaces the least recently run.
-    pub(super) fn target_mut(&mut self, target: &str) -> &mut TargetRecord {
+    /// Returns the record of a target. At the limit, a new one displaces the least recently run,
+    /// except that a target which is not listed displaces none.
+    pub(super) fn target_mut(&mut self, target: &str) -> Option<&mut TargetRecord> {
         if self.targets.len() >= TARGET_RECORDS_MAX && !self.targets.contains_key(target) {
-            let is_listed = |name: &str| self.listing.nodes(name).is_some();
-            let oldest = self.targets.iter().min_by_key(|(name, t)| (is_listed(name), t.last_run));
-            if let Some(oldest) = oldest.map(|(name, _)| name.clone()) {
-                self.targets.remove(&oldest);
+            // Every listed target has a record.
+            if self.listing.targets.is_some() {
+                return None;
             }
+            let oldest = self.targets.iter().min_by_key(|(_, record)| record.last_run)?.0.clone();
+            self.targets.remove(&oldest);
         }
-        self.targets.entry(target.to_owned()).or_default()
+        Some(self.targets.entry(target.to_owned()).or_default())
     }
 
     /// Returns the time since which every target has succeeded, in Unix ms.
@@ -59,26 +63,27 @@ impl OrchestratorState {
     pub(super) fn record_result(&mut self, schedule: &str, record: &HistoryRecord) {
         let paused_until = self.schedules.get(schedule).and_then(|entry| self.paused_until(entry));
         let Some(entry) = self.schedules.get_mut(schedule) else { return };
+        let is_paused = paused_until.is_some_and(|until_ms| record.tick_ms <= until_ms);
+        // Repeated skips for an overlap or a peer's lock are counted where they occur.
+        if record.state == RunState::Skipped || (record.state == RunState::Missed && is_paused) {
+            return;
+        }
+        let Some(target) = entry.target_mut(&record.target) else { return };
         let failure = (record.state, record.reason.clone());
         match record.state {
             RunState::Succeeded => {
-                let target = entry.target_mut(&record.target);
                 (target.last_success_ms, target.failure) = (Some(record.ended_ms), None);
             }
-            // Repeated skips for an overlap or a peer's lock are counted where they occur.
-            RunState::Skipped => {}
-            RunState::Missed if paused_until.is_some_and(|until_ms| record.tick_ms <= until_ms) => {
-            }
             // An earlier failure says more than the tick that was missed after it.
-            RunState::Missed => _ = entry.target_mut(&record.target).failure.get_or_insert(failure),
-            _ => entry.target_mut(&record.target).failure = Some(failure),
+            RunState::Missed => _ = target.failure.get_or_insert(failure),
+            _ => target.failure = Some(failure),
         }
     }
 
     pub(super) fn record_lock_skip(&mut self, run: u64, now_ms: i64) {
         let Some(run) = self.runs.get(&run) else { return };
         let Some(entry) = self.schedules.get_mut(&run.schedule) else { return };
-        let target = entry.target_mut(&run.target);
+        let Some(target) = entry.target_mut(&run.target) else { return };
         target.earlier_lock_skip_ms = target.last_lock_skip_ms.replace(now_ms);
     }
 
@@ -88,7 +93,7 @@ impl OrchestratorState {
         if !entry.is_per_node() {
             return false;
         }
-        let mut workers = self.workers.values().filter(|worker| worker.name == node).peekable();
+        let mut workers = self.workers_named(node).peekable();
         !self.first_seen.contains_key(node)
             || (workers.peek().is_some() && workers.all(|w| w.is_excluded(&entry.definition)))
     }
@@ -99,38 +104,42 @@ impl OrchestratorState {
         entry.is_per_node() && self.first_seen.get(node).is_none_or(|since| tick_ms <= *since)
     }
 
-    /// Forgets each of `nodes` in the schedules that exclude it.
-    pub(super) fn forget_excluded(&mut self, nodes: &[String], cx: &mut ComponentContext<'_>) {
-        if nodes.is_empty() {
-            return;
+    /// Returns those of `nodes` that a schedule excludes.
+    pub(super) fn excluded_nodes<'a>(
+        &self,
+        entry: &ScheduleEntry,
+        nodes: impl Iterator<Item = &'a String>,
+    ) -> BTreeSet<String> {
+        if !entry.is_per_node() {
+            return BTreeSet::new();
         }
-        let mut excluded = Vec::new();
-        for (id, entry) in self.schedules.iter().filter(|(_, entry)| entry.is_per_node()) {
-            let nodes = nodes.iter().filter(|node| self.excludes_node(entry, node));
-            excluded.extend(nodes.map(|node| (id.clone(), node)));
-        }
-        for (id, node) in excluded {
-            self.forget_node(&id, node, cx);
-        }
+        nodes.filter(|node| self.excludes_node(entry, node)).cloned().collect_tree()
     }
 
-    /// Forgets a node that a per-node schedule excludes, with the ticks that wait for it.
-    pub(super) fn forget_node(&mut self, id: &str, node: &str, cx: &mut ComponentContext<'_>) {
-        let Some(entry) = self.schedules.get_mut(id) else { return };
-        entry.targets.remove(node);
-        if !self.first_seen.contains_key(node) {
-            let watermark = entry.watermarks.remove(node);
-            let early = self.early.get_mut(id).and_then(|targets| targets.remove(node));
-            self.early.retain(|_, targets| !targets.is_empty());
-            let last_early = early.and_then(|ticks| ticks.last().copied());
-            entry.forgotten_ms = entry.forgotten_ms.max(watermark).max(last_early);
+    /// Forgets nodes that a per-node schedule excludes, and cancels the ticks that wait for them.
+    pub(super) fn forget_nodes(&mut self, id: &str, nodes: &BTreeSet<String>) {
+        let Some(entry) = self.schedules.get_mut(id).filter(|_| !nodes.is_empty()) else { return };
+        for node in nodes {
+            entry.targets.remove(node);
+            if !self.first_seen.contains_key(node) {
+                let watermark = entry.watermarks.remove(node);
+                let early = self.early.get_mut(id).and_then(|targets| targets.remove(node));
+                let last_early = early.and_then(|ticks| ticks.last().copied());
+                entry.forgotten_ms = entry.forgotten_ms.max(watermark).max(last_early);
+            }
         }
-        entry.buffer.retain(|(target, _)| target != node);
-        let runs = entry.active.iter().filter_map(|run| self.runs.get(run));
-        let waiting = runs.filter(|run| run.target == node && run.state == RunState::Due);
-        for run in Vec::from_iter(waiting.map(|run| run.id)) {
-            let reason = "the schedule no longer applies to this node";
-            self.finish_run(run, RunState::Cancelled, reason, self.cluster_time_ms, cx);
+        if self.early.get(id).is_some_and(|targets| targets.is_empty()) {
+            self.early.remove(id);
+        }
+        entry.buffer.retain(|(target, _)| !nodes.contains(target));
+        for run in &entry.active {
+            if let Some(run) = self.runs.get_mut(run)
+                && run.state == RunState::Due
+                && nodes.contains(&run.target)
+            {
+                run.withdraw("the schedule no longer applies to this node");
+                self.backlog.runs.insert(run.id);
+            }
         }
         self.touch(id);
     }
@@ -138,7 +147,7 @@ impl OrchestratorState {
     /// Returns the end of the latest pause, past or present, in Unix ms.
     pub(super) fn paused_until(&self, entry: &ScheduleEntry) -> Option<i64> {
         let pauses = [&self.paused, &entry.paused].into_iter().flatten();
-        pauses.map(|pause| pause.until_ms).chain(entry.resumed_ms).max()
+        pauses.map(|pause| pause.until_ms).max().max(entry.resumed_ms).max(self.resumed_ms)
     }
 
     /// Forgets the failures of a schedule, and the nodes that are no longer workers.
@@ -147,7 +156,7 @@ impl OrchestratorState {
         entry.targets.retain(|name, target| {
             target.failure = None;
             (target.last_lock_skip_ms, target.earlier_lock_skip_ms) = (None, None);
-            let is_worker = self.workers.values().any(|worker| worker.name == *name);
+            let is_worker = self.nodes.contains_key(name);
             name.is_empty() || entry.listing.nodes(name).is_some() || is_worker
         });
     }

@@ -52,25 +52,28 @@ pub(super) fn states(definition: &Schedule, records: &[TaskRecord]) -> Vec<TaskS
     if !states.contains(&TaskState::Failed) {
         return states;
     }
-    let indexes: BTreeMap<&str, usize> =
-        definition.tasks.iter().enumerate().map(|(at, task)| (task.name(), at)).collect_tree();
-    // `UpstreamFailed` is not stored. Derive it by marking the dependents of failed tasks, until no
-    // state changes.
-    loop {
-        let has_failed = |at: &usize| {
-            matches!(states.get(*at), Some(TaskState::Failed | TaskState::UpstreamFailed))
-        };
-        let is_blocked = |at: &usize| {
-            let needs = definition.tasks[*at].after.iter().filter(|edge| !edge.allow_failure);
-            needs.filter_map(|edge| indexes.get(edge.task.as_str())).any(has_failed)
-        };
-        let next = (0..states.len().min(definition.tasks.len()))
-            .find(|at| states[*at] == TaskState::Pending && is_blocked(at));
-        match next {
-            Some(at) => states[at] = TaskState::UpstreamFailed,
-            None => return states,
+    let indexes = indexes(definition);
+    let required = |task: &Task| {
+        let edges = task.after.iter().filter(|edge| !edge.allow_failure);
+        edges.filter_map(|edge| indexes.get(edge.task.as_str())).fold(0u64, |all, at| all | 1 << at)
+    };
+    let required = Vec::from_iter(definition.tasks.iter().map(required));
+    // `UpstreamFailed` is not stored. Derive it by marking the dependents of failed tasks.
+    let mut failed =
+        Vec::from_iter((0..states.len()).filter(|at| states[*at] == TaskState::Failed));
+    while let Some(upstream) = failed.pop() {
+        for (at, (state, required)) in states.iter_mut().zip(&required).enumerate() {
+            if *state == TaskState::Pending && required >> upstream & 1 == 1 {
+                *state = TaskState::UpstreamFailed;
+                failed.push(at);
+            }
         }
     }
+    states
+}
+
+fn indexes(definition: &Schedule) -> BTreeMap<&str, usize> {
+    definition.tasks.iter().enumerate().map(|(at, task)| (task.name(), at)).collect_tree()
 }
 
 /// Returns a run's records for the tasks of a new definition. A task keeps its result and its
@@ -82,12 +85,13 @@ pub(super) fn carry_over(
     new: &Schedule,
 ) -> Option<Vec<TaskRecord>> {
     let mut carried = vec![TaskRecord::default(); new.tasks.len()];
+    let indexes = indexes(new);
     for (task, record) in old.tasks.iter().zip(records) {
-        let is_same = |other: &Task| {
-            (other.name(), &other.kind, new.params_of(other))
-                == (task.name(), &task.kind, old.params_of(task))
+        let is_same = |at: &usize| {
+            let other = &new.tasks[*at];
+            (&other.kind, new.params_of(other)) == (&task.kind, old.params_of(task))
         };
-        match new.tasks.iter().position(is_same) {
+        match indexes.get(task.name()).copied().filter(is_same) {
             Some(at) => carried[at] = record.clone(),
             None if record.ended == Some(true) => return None,
             None => {}

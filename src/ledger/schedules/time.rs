@@ -28,10 +28,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{CollectTree, SessionId};
 
-use super::super::acl::{AclTable, ClientKind};
+use super::super::acl::ClientKind;
 use super::super::component::ComponentContext;
 use super::op::{OrchInvalidReason, OrchOutcome};
 use super::state::{OrchestratorState, ScheduleEntry};
+use super::workers::max_workers;
 
 /// Maximum accepted skew between a proposer's clock and cluster time, in ms.
 pub const MAX_SKEW_MS: i64 = 5_000;
@@ -46,16 +47,16 @@ const LATEST_MS: i64 = 221_845_392_000_000;
 pub struct ClockReport {
     /// The session's name.
     #[n(0)]
-    name: String,
+    pub(super) name: String,
     /// How far the node's wall clock is ahead of cluster time, in ms.
     #[n(1)]
     ahead_ms: i64,
     /// How the ACL identifies the node; `None` for a member.
     #[cbor(n(2), decode_with = "tagged::optional")]
-    client: Option<ClientKind>,
+    pub(super) client: Option<ClientKind>,
     /// Whether the ACL lets the node drive.
     #[n(3)]
-    may_drive: bool,
+    pub(super) may_drive: bool,
 }
 
 /// Cluster time, and the nodes' clock reports.
@@ -79,7 +80,7 @@ pub(crate) fn count_early(ticks: Option<&BTreeSet<i64>>, from_ms: i64, upto_ms: 
     later.take_while(|tick_ms| **tick_ms <= upto_ms).count() as u64
 }
 
-fn covers_all(prefixes: &[String]) -> bool {
+pub(super) fn covers_all(prefixes: &[String]) -> bool {
     prefixes.iter().any(String::is_empty)
 }
 
@@ -105,33 +106,23 @@ impl ClusterTime {
         }
         offsets
     }
-
-    /// Returns the sessions that gain or lose the permission to drive under a new ACL.
-    pub(super) fn apply_acl(&mut self, acl: &AclTable) -> Vec<SessionId> {
-        let mut changed = Vec::new();
-        for (session, report) in &mut self.reports {
-            let may_drive = covers_all(&acl.schedule_prefixes(&report.name, report.client));
-            if report.may_drive != may_drive {
-                report.may_drive = may_drive;
-                changed.push(SessionId(*session));
-            }
-        }
-        changed
-    }
 }
 
 impl OrchestratorState {
-    /// Takes cluster time from the log entry that is being applied.
-    pub(super) fn update_cluster_time(&mut self, cx: &ComponentContext<'_>) {
+    /// Takes cluster time from the log entry that is being applied. Returns whether it has stepped
+    /// back.
+    pub(super) fn update_cluster_time(&mut self, cx: &ComponentContext<'_>) -> bool {
         let current_ms = cx.ledger.unix_ms(cx.now).min(LATEST_MS as u64) as i64;
         let step_ms = current_ms - self.time.at(cx.now);
         self.time.offset_ms += step_ms;
         self.cluster_time_ms = current_ms;
-        if step_ms < -MAX_SKEW_MS || self.nominal_ms > current_ms + MAX_SKEW_MS {
+        let has_stepped_back = step_ms < -MAX_SKEW_MS || self.nominal_ms > current_ms + MAX_SKEW_MS;
+        if has_stepped_back {
             self.rewind_all(current_ms);
         } else if step_ms.abs() > MINOR_ADJUSTMENT_MS && !self.schedules.is_empty() {
             self.touch_common();
         }
+        has_stepped_back
     }
 
     /// Records a node's clock report.
@@ -143,6 +134,10 @@ impl OrchestratorState {
         let Some((session, name)) = cx.requester.clone() else {
             return OrchOutcome::Invalid(OrchInvalidReason::Worker);
         };
+        let max = max_workers(cx);
+        if self.time.reports.len() >= max && !self.time.reports.contains_key(&session.0) {
+            return OrchOutcome::Limit { max: max as u64 };
+        }
         let ahead_ms = now_ms.clamp(0, LATEST_MS) - self.cluster_time_ms;
         let (client, prefixes) = cx.schedule_permissions(&name);
         let report = ClockReport { name, ahead_ms, client, may_drive: covers_all(&prefixes) };
@@ -229,32 +224,35 @@ impl OrchestratorState {
         for name in &new_workers {
             self.first_seen.insert(name.clone(), current_ms);
         }
-        self.workers
-            .values_mut()
-            .filter(|w| w.since_ms > latest)
-            .for_each(|w| w.since_ms = current_ms);
-        let ids: Vec<String> = self.schedules.keys().cloned().collect();
-        for id in ids {
-            self.rewind_schedule(&id, current_ms, &new_workers);
+        for worker in self.workers.values_mut().filter(|worker| worker.since_ms > latest) {
+            self.version += 1;
+            (worker.since_ms, worker.changed) = (current_ms, self.version);
         }
+        let sweep = self.backlog.next_sweep();
+        sweep.rewinds = true;
+        sweep.rejoined.extend(new_workers);
         self.touch_common();
     }
 
-    /// Gives a generated name that was forgotten watermarks above all ticks that it has started.
-    /// Its join time would not do, because cluster time may have stepped back since, or may yet.
-    pub(super) fn restore_watermarks(&mut self, node: &str) {
-        let restored = self.schedules.iter().filter_map(|(id, entry)| {
+    /// Gives generated names that were forgotten watermarks above all ticks that they have started.
+    /// Their join times would not do, because cluster time may have stepped back since, or may yet.
+    pub(super) fn restore_watermarks(&mut self, id: &str, nodes: &BTreeSet<String>) {
+        let mut ahead = BTreeSet::new();
+        for node in nodes {
+            let Some(entry) = self.schedules.get(id) else { return };
             // The name has kept a watermark if it left while the schedule had another scope.
-            let watermark = entry.forgotten_ms.max(entry.watermarks.get(node).copied())?;
-            Some((id.clone(), watermark))
-        });
-        for (id, watermark) in Vec::from_iter(restored) {
-            self.advance_watermark(&id, node, watermark);
-            self.touch(&id);
-            let current_ms = self.cluster_time_ms;
-            if watermark > current_ms.saturating_add(MAX_SKEW_MS) {
-                self.rewind_schedule(&id, current_ms, &BTreeSet::from([node.to_owned()]));
+            let Some(watermark) = entry.forgotten_ms.max(entry.watermarks.get(node).copied())
+            else {
+                continue;
+            };
+            self.advance_watermark(id, node, watermark);
+            self.touch(id);
+            if watermark > self.cluster_time_ms.saturating_add(MAX_SKEW_MS) {
+                ahead.insert(node.clone());
             }
+        }
+        if !ahead.is_empty() {
+            self.rewind_schedule(id, &ahead);
         }
     }
 
@@ -264,7 +262,8 @@ impl OrchestratorState {
     /// A rewind is *full* if the schedule's creation time or the target's join time was in the
     /// future. All of the target's ticks were then processed under the wrong time, so its watermark
     /// is removed instead of lowered.
-    fn rewind_schedule(&mut self, id: &str, current_ms: i64, new_workers: &BTreeSet<String>) {
+    pub(super) fn rewind_schedule(&mut self, id: &str, new_workers: &BTreeSet<String>) {
+        let current_ms = self.cluster_time_ms;
         let latest = current_ms.saturating_add(MAX_SKEW_MS);
         let Some(entry) = self.schedules.get_mut(id) else { return };
         let is_full_rewind = entry.created_ms > latest;
@@ -275,12 +274,21 @@ impl OrchestratorState {
             **watermark > latest || is_full_rewind || new_workers.contains(*target)
         });
         let targets: Vec<String> = ahead.map(|(target, _)| target.clone()).collect();
+        let mut ticks = self.known_ticks(id, &targets, latest);
         for target in &targets {
             let is_full_rewind = is_full_rewind || new_workers.contains(target);
-            let Some(resume) = self.find_resume_point(id, target, latest, is_full_rewind) else {
+            let ticks = ticks.remove(target.as_str()).unwrap_or_default();
+            let has_records = ticks.has_records;
+            let Some(resume) = self.find_resume_point(id, target, ticks, is_full_rewind) else {
                 continue;
             };
-            self.remove_skip_records(id, target, resume.watermark);
+            if has_records {
+                self.remove_skip_records(id, target, resume.watermark);
+            }
+            // 98 is an arbitrary tag that marks this event as a rewind in the history digest, a
+            // running hash of run events.
+            let words = [resume.watermark.unwrap_or(i64::MIN) as u64, 0, 0, 0, 98];
+            self.update_history_digest(id, target, words);
             let Some(entry) = self.schedules.get_mut(id) else { return };
             match resume.watermark {
                 Some(watermark) => entry.watermarks.insert(target.clone(), watermark),
@@ -300,8 +308,7 @@ impl OrchestratorState {
         }
     }
 
-    /// Finds the watermark to rewind a target to. Ticks after `latest` count as being in the
-    /// future.
+    /// Finds the watermark to rewind a target to.
     ///
     /// Returns `None` if the watermark must stay. That is the case if the history is too short to
     /// rewind safely. A partial rewind (`is_full_rewind` is false) also returns `None` if no future
@@ -310,29 +317,19 @@ impl OrchestratorState {
         &self,
         id: &str,
         target: &str,
-        latest: i64,
+        ticks: KnownTicks,
         is_full_rewind: bool,
     ) -> Option<ResumePoint> {
         let entry = self.schedules.get(id)?;
-        let records = || entry.history.iter().filter(|record| record.target == target);
-        // A history record with run ID 0 stands for skipped ticks, which never had a run.
-        let skipped = records()
-            .filter(|record| record.run == 0 && record.tick_ms > latest)
-            .map(|record| record.tick_ms)
-            .min();
-        let first = if is_full_rewind { i64::MIN } else { skipped? };
-        let mut processed: BTreeSet<i64> = records()
-            .filter(|record| record.run != 0 || record.tick_ms <= latest)
-            .map(|record| record.tick_ms)
-            .collect_tree();
-        processed.extend(self.claimed(entry, target));
+        let first = if is_full_rewind { i64::MIN } else { ticks.first_future_skip? };
+        let mut processed = ticks.processed;
         processed.extend(
             self.early.get(id).and_then(|targets| targets.get(target)).into_iter().flatten(),
         );
         let watermark = processed.range(..first).next_back().copied();
         // The history may have evicted the records of started ticks. Those would run a second time
         // without a watermark, or below the one that stands for a generated name's early ticks.
-        let is_generated = self.workers.values().any(|w| w.name == target && w.has_generated_name);
+        let is_generated = self.workers_named(target).any(|worker| worker.has_generated_name);
         let is_too_low = watermark.is_none() || is_generated && watermark < entry.forgotten_ms;
         if is_too_low && entry.is_history_truncated {
             return None;
@@ -344,19 +341,37 @@ impl OrchestratorState {
         Some(ResumePoint { watermark, started })
     }
 
-    /// Returns the ticks of a target that are buffered or have an active, non-manual run.
-    fn claimed(&self, entry: &ScheduleEntry, target: &str) -> Vec<i64> {
-        let runs = entry
-            .active
-            .iter()
-            .filter_map(|run| self.runs.get(run))
-            .filter(|run| run.target == target && !run.manual);
-        let waiting = entry
-            .buffer
-            .iter()
-            .filter(|(buffered_target, _)| buffered_target == target)
-            .map(|(_, tick)| *tick);
-        runs.map(|run| run.tick_ms).chain(waiting).collect()
+    /// Returns what a schedule's history, runs and buffer show about each of `targets`. Ticks after
+    /// `latest` count as being in the future.
+    fn known_ticks<'t>(
+        &self,
+        id: &str,
+        targets: &'t [String],
+        latest: i64,
+    ) -> BTreeMap<&'t str, KnownTicks> {
+        let mut known: BTreeMap<&str, KnownTicks> =
+            targets.iter().map(|target| (target.as_str(), KnownTicks::default())).collect_tree();
+        let Some(entry) = self.schedules.get(id).filter(|_| !known.is_empty()) else {
+            return known;
+        };
+        for record in &entry.history {
+            let Some(ticks) = known.get_mut(record.target.as_str()) else { continue };
+            ticks.has_records = true;
+            // A history record with run ID 0 stands for skipped ticks, which never had a run.
+            if record.run != 0 || record.tick_ms <= latest {
+                ticks.processed.insert(record.tick_ms);
+            } else if ticks.first_future_skip.is_none_or(|first| record.tick_ms < first) {
+                ticks.first_future_skip = Some(record.tick_ms);
+            }
+        }
+        let runs = self.runs_in(entry).filter(|run| !run.manual);
+        let buffered = entry.buffer.iter().map(|(target, tick_ms)| (target, *tick_ms));
+        for (target, tick_ms) in runs.map(|run| (&run.target, run.tick_ms)).chain(buffered) {
+            if let Some(ticks) = known.get_mut(target.as_str()) {
+                ticks.processed.insert(tick_ms);
+            }
+        }
+        known
     }
 
     /// Removes the history records and counts of a target's skipped ticks after `watermark`.
@@ -372,38 +387,29 @@ impl OrchestratorState {
             }
             !undone
         });
-        // 98 is an arbitrary tag that marks this event as a rewind in the history digest, a running
-        // hash of run events.
-        self.update_history_digest(id, target, [watermark.unwrap_or(i64::MIN) as u64, 0, 0, 0, 98]);
     }
 
     /// Lowers every future watermark to the current time, in one schedule or in all schedules. This
     /// also forgets the early ticks, so a tick that has already started can then run a second time.
     pub(super) fn reset(&mut self, schedule: Option<&str>) -> OrchOutcome {
-        if schedule.is_some_and(|id| !self.schedules.contains_key(id)) {
-            return OrchOutcome::NotFound;
-        }
-        let current_ms = self.cluster_time_ms;
-        let ids: Vec<String> = self
-            .schedules
-            .keys()
-            .filter(|id| schedule.is_none_or(|only| only == *id))
-            .cloned()
-            .collect();
-        for id in ids {
-            self.early.remove(&id);
-            self.reset_targets(&id);
-            if let Some(entry) = self.schedules.get_mut(&id) {
-                entry.created_ms = entry.created_ms.min(current_ms);
-                entry.forgotten_ms = entry.forgotten_ms.map(|ms| ms.min(current_ms));
-                entry
-                    .watermarks
-                    .values_mut()
-                    .for_each(|watermark| *watermark = (*watermark).min(current_ms));
-            }
-            self.touch(&id);
+        match schedule {
+            Some(id) if !self.schedules.contains_key(id) => return OrchOutcome::NotFound,
+            Some(id) => self.reset_schedule(id),
+            None => self.backlog.next_sweep().resets = true,
         }
         OrchOutcome::Done
+    }
+
+    pub(super) fn reset_schedule(&mut self, id: &str) {
+        let current_ms = self.cluster_time_ms;
+        self.early.remove(id);
+        self.reset_targets(id);
+        if let Some(entry) = self.schedules.get_mut(id) {
+            entry.created_ms = entry.created_ms.min(current_ms);
+            entry.forgotten_ms = entry.forgotten_ms.map(|ms| ms.min(current_ms));
+            entry.watermarks.values_mut().for_each(|at_ms| *at_ms = current_ms.min(*at_ms));
+        }
+        self.touch(id);
     }
 
     /// Returns the highest watermark of a schedule, if it is far ahead of cluster time.
@@ -411,6 +417,15 @@ impl OrchestratorState {
         let latest_ms = self.time.at(clock).saturating_add(2 * MAX_SKEW_MS);
         entry.watermarks.values().copied().max().filter(|watermark| *watermark > latest_ms)
     }
+}
+
+#[derive(Default)]
+struct KnownTicks {
+    /// The ticks that have started, are buffered, or were skipped in the past.
+    processed: BTreeSet<i64>,
+    first_future_skip: Option<i64>,
+    /// Whether the history has a record of the target.
+    has_records: bool,
 }
 
 struct ResumePoint {

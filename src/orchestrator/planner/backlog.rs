@@ -42,7 +42,7 @@ type BacklogRank = (Rank, String, u32);
 #[derive(Debug, Default)]
 pub(crate) struct AvailableCapacity {
     pub workers: Vec<Worker>,
-    /// Free run slots per worker; `u32::MAX` for unlimited.
+    /// Free run slots per worker.
     free_slots: Vec<u32>,
     /// Assigned runs per worker.
     load: Vec<u32>,
@@ -57,10 +57,8 @@ impl AvailableCapacity {
         budgets: BTreeMap<String, RunBudget>,
         proposals: usize,
     ) -> AvailableCapacity {
-        let free_slots = |worker: &Worker| match worker.capacity {
-            _ if worker.is_draining => 0,
-            0 => u32::MAX,
-            capacity => capacity.saturating_sub(worker.running),
+        let free_slots = |worker: &Worker| {
+            if worker.is_draining { 0 } else { worker.slots().saturating_sub(worker.running) }
         };
         let free_slots = workers.iter().map(free_slots).collect();
         let load = workers.iter().map(|w| w.running).collect();
@@ -70,7 +68,7 @@ impl AvailableCapacity {
     /// Deducts a run's worker slot and budgets.
     pub fn deduct(&mut self, definition: &Schedule, worker: SessionId) {
         if let Some(index) = self.workers.iter().position(|w| w.session == worker) {
-            self.free_slots[index] = decrement_slots(self.free_slots[index]);
+            self.free_slots[index] = self.free_slots[index].saturating_sub(1);
             self.load[index] += 1;
         }
         for (name, amount) in &definition.budgets {
@@ -100,10 +98,6 @@ impl AvailableCapacity {
     fn limit(&self, name: &str) -> u32 {
         self.budgets.get(name).map_or(0, |b| b.limit)
     }
-}
-
-fn decrement_slots(free_slots: u32) -> u32 {
-    if free_slots == u32::MAX { free_slots } else { free_slots.saturating_sub(1) }
 }
 
 /// Blocked proposals, indexed by the resource that they wait for.
@@ -276,7 +270,7 @@ impl ProposalBacklog {
                             break;
                         }
                         if let Some(index) = capacity.place(proposal, &free_slots) {
-                            free_slots[index] = decrement_slots(free_slots[index]);
+                            free_slots[index] = free_slots[index].saturating_sub(1);
                             ready.push(rank);
                         }
                     }

@@ -109,10 +109,10 @@ impl Planner {
         if std::mem::replace(&mut self.cursor, changes.cursor) == changes.cursor {
             return;
         }
-        if let Some(registrations) = changes.registrations {
-            // The workers determine the targets of a schedule, and its limit on parallelism.
-            let has_same_pause = registrations.paused == self.paused;
-            (self.paused, self.workers) = (registrations.paused, registrations.workers);
+        let has_same_pause = changes.paused == self.paused;
+        self.paused = changes.paused;
+        // The workers determine the targets of a schedule, and its limit on parallelism.
+        if changes.has_common_change || !changes.workers.is_empty() {
             let affected = self
                 .schedules
                 .iter()
@@ -121,9 +121,7 @@ impl Planner {
                 self.set_timer(&id, i64::MIN);
             }
         }
-        for (worker, running) in self.workers.iter_mut().zip(changes.loads) {
-            worker.running = running;
-        }
+        self.update_workers(changes.workers, &changes.loads);
         self.budgets = changes.budgets;
         for id in changes.removed.unwrap_or_else(|| self.schedules.keys().cloned().collect()) {
             self.remove_schedule(&id);
@@ -156,6 +154,20 @@ impl Planner {
                 self.set_timer(&id, i64::MIN);
             }
         }
+    }
+
+    /// Keeps the workers ordered by session, as `loads` is.
+    fn update_workers(&mut self, changed: Vec<Worker>, loads: &[(SessionId, u32)]) {
+        for worker in changed {
+            match self.workers.binary_search_by_key(&worker.session, |known| known.session) {
+                Ok(at) => self.workers[at] = worker,
+                Err(at) => self.workers.insert(at, worker),
+            }
+        }
+        self.workers.retain_mut(|worker| {
+            let at = loads.binary_search_by_key(&worker.session, |(session, _)| *session);
+            at.map(|at| worker.running = loads[at].1).is_ok()
+        });
     }
 
     fn unindex_runs(&mut self, cached: Option<&CachedSchedule>) {

@@ -98,6 +98,7 @@ mod tests {
             client: None,
             prefixes: vec![String::new()],
             is_superseded: false,
+            changed: 0,
         };
         let all: Vec<Worker> = (1..=5).map(worker).collect();
         let schedule = |n: u32| Schedule {

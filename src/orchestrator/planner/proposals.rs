@@ -10,8 +10,7 @@ use crate::base::SessionId;
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
     Claim, OrchOp, OverlapPolicy, Pause, RunScope, RunSummary, Schedule, ScheduleSummary,
-    SkipReason, TargetListing, TargetRecord, WindowStatus, Worker, count_early,
-    count_eligible_nodes,
+    SkipReason, TargetListing, WindowStatus, Worker, count_early, count_eligible_nodes,
 };
 
 use super::listing::ListingTimer;
@@ -45,7 +44,7 @@ pub(crate) struct CachedSchedule {
     /// Ticks that were started before their time because a clock ran ahead, by target. They must
     /// not start again when their time comes.
     early: BTreeMap<String, BTreeSet<i64>>,
-    targets: BTreeMap<String, TargetRecord>,
+    last_runs: BTreeMap<String, u64>,
     listing: TargetListing,
     pub listing_timer: ListingTimer,
     /// The active runs, sorted by target and ID.
@@ -81,7 +80,7 @@ impl CachedSchedule {
             paused: summary.paused,
             watermarks: summary.watermarks,
             early: summary.early,
-            targets: summary.targets,
+            last_runs: summary.last_runs,
             listing_timer: ListingTimer::new(&summary.listing),
             listing: summary.listing,
             runs,
@@ -94,7 +93,7 @@ impl CachedSchedule {
     fn rank(&self, target: &str, at_ms: i64) -> Rank {
         Rank {
             at_ms: at_ms.saturating_sub(i64::from(self.definition.priority) * 1_000),
-            last_run: self.targets.get(target).and_then(|target| target.last_run),
+            last_run: self.last_runs.get(target).copied(),
         }
     }
 
@@ -315,7 +314,8 @@ fn propose_assignments(
             continue;
         }
         // A run bound to a target must wait until that target is available again.
-        let target = targets.iter().find(|t| t.name == run.target);
+        let target =
+            targets.binary_search_by(|t| t.name.cmp(&run.target)).ok().map(|at| &targets[at]);
         if target.is_none() && !run.target.is_empty() {
             proposals.lacks_target = true;
             continue;
@@ -468,6 +468,7 @@ struct ScheduleTarget {
     since_ms: i64,
 }
 
+/// Returns the targets, ordered by name.
 fn targets(cached: &CachedSchedule, workers: &[Worker]) -> Vec<ScheduleTarget> {
     let definition = &cached.definition;
     match definition.scope {

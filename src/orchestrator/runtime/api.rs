@@ -9,8 +9,8 @@ use super::{Handler, Orchestrator, OrchestratorCore};
 use crate::base::{Error, Result, Status};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
-    self, OrchInvalidReason, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, Schedule,
-    ScheduleInfo, is_name,
+    self, OrchInvalidReason, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, OrchestratorStatus,
+    Schedule, ScheduleInfo, is_name,
 };
 use crate::orchestrator::planner::{parse, themis};
 
@@ -200,6 +200,14 @@ impl Orchestrator {
         self.core()?.engine().query_orchestrator(query)
     }
 
+    /// Returns the cluster-wide part of [`Orchestrator::status`].
+    ///
+    /// # Errors
+    /// The common errors.
+    pub fn cluster_status(&self) -> Result<OrchestratorStatus> {
+        self.core()?.engine().orchestrator_status()
+    }
+
     /// Triggers a manual run and returns its ID. Can be called on any node.
     ///
     /// # Errors
@@ -235,14 +243,18 @@ impl Orchestrator {
     /// Repeating the call does not duplicate a run that is active or still in the history.
     ///
     /// # Errors
-    /// As [`Orchestrator::run_now`]; [`Status::InvalidArgument`] for more than 10 000 ticks.
+    /// As [`Orchestrator::run_now`]; [`Status::InvalidArgument`] for more ticks than a schedule may
+    /// have active runs.
     pub fn backfill(&self, id: &str, target: &str, from_ms: i64, to_ms: i64) -> Result<Vec<u64>> {
         let calendar = Calendar::new(&self.schedule(id)?.definition)?;
         let mut ticks = Vec::new();
         let mut at = from_ms.saturating_sub(1);
         while let Some(tick) = calendar.next(at).filter(|t| *t <= to_ms) {
-            if ticks.len() == 10_000 {
-                return Err(Error::invalid("range", "more than 10000 ticks"));
+            if ticks.len() as u64 == schedules::ACTIVE_MAX {
+                return Err(Error::invalid(
+                    "range",
+                    format_args!("more than {} ticks", ticks.len()),
+                ));
             }
             ticks.push(tick);
             at = tick;
@@ -372,11 +384,13 @@ impl Orchestrator {
         loop {
             let attribute = themis::WINDOW_ATTRIBUTE.to_owned();
             let page = match self.query(OrchQuery::LongestRuns { attribute, after })? {
-                OrchQueryResult::LongestRuns(page) => page,
+                OrchQueryResult::LongestRuns { last: None, .. } => return Ok(warnings),
+                OrchQueryResult::LongestRuns { schedules, last: Some(last) } => {
+                    after = last;
+                    schedules
+                }
                 other => return Err(unexpected(&other)),
             };
-            let Some((last, _)) = page.last() else { return Ok(warnings) };
-            after = last.id.clone();
             warnings.extend(page.iter().filter_map(|(s, ms)| themis::short_ttl_warning(s, *ms)));
         }
     }

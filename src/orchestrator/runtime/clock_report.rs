@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::OrchestratorCore;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
-use crate::base::{Result, SessionId};
+use crate::base::{Error, Result, SessionId, Status};
 use crate::ledger::schedules::{MAX_SKEW_MS, OrchOp, OrchOutcome};
 
 /// A step of the wall clock by more than this triggers a new report, in ms.
@@ -111,11 +111,13 @@ impl OrchestratorCore {
         let Ok(OrchOutcome::Time { cluster_ms }) = response else {
             last.retry_ms = now_ms + RETRY_INTERVAL_MS;
             drop(last);
-            if let Err(error) = &response {
-                self.session.context.log_denial(error);
+            let (node, error) = (self.session.name(), response.map_or_else(|e| e, Error::from));
+            self.session.context.log_denial(&error);
+            // Without a report, the node never becomes a worker.
+            if error.status() == Status::Limit {
+                return tracing::warn!(node, %error, "cannot register as a worker");
             }
-            let node = self.session.name();
-            return tracing::debug!(node, ?response, "cannot report this node's clock");
+            return tracing::debug!(node, %error, "cannot report this node's clock");
         };
         // The ledger has read cluster time at some moment between the report and the response.
         let least_ms = report.wall_ms.saturating_sub(cluster_ms);

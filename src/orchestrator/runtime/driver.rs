@@ -16,7 +16,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Result, Token};
 use crate::ledger::schedules::{
-    DRIVER_KEY, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, schedules_watch_key,
+    ChangeCursor, DRIVER_KEY, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, schedules_watch_key,
 };
 use crate::ledger::{ComponentOutcome, Outcome, queries};
 use crate::node::convert::unexpected;
@@ -31,6 +31,8 @@ pub(super) struct ScheduleDriver {
     planner: Planner,
     /// Reads the changes for `planner`, and is replaced with it. `None` before the first read.
     changes: Option<WatchedQuery>,
+    /// The cursor of the first page that has been read since the last plan.
+    first_page: Option<ChangeCursor>,
     /// Latest time for which the driver has planned, in Unix ms.
     planned_ms: i64,
 }
@@ -70,7 +72,7 @@ impl ElectedPlanner for ScheduleDriver {
     type Owner = OrchestratorCore;
 
     fn new(_: u64, _: Token) -> ScheduleDriver {
-        ScheduleDriver { planner: Planner::new(), changes: None, planned_ms: 0 }
+        ScheduleDriver { planner: Planner::new(), changes: None, first_page: None, planned_ms: 0 }
     }
 
     fn plan(&mut self, core: &OrchestratorCore) -> Result<(Vec<OrchOp>, Option<u64>)> {
@@ -86,19 +88,24 @@ impl ElectedPlanner for ScheduleDriver {
                 }
                 QueryProgress::Ready(other) => return Err(queries::unexpected(&other)),
             }
+            let cursor = self.planner.cursor();
+            if cursor.has_more() {
+                changes.invalidate();
+            }
             // Plan even if the ledger has changed again, or a busy ledger would prevent all plans.
-            if !self.planner.cursor().has_more() {
+            if cursor.covers(*self.first_page.get_or_insert(cursor)) {
                 break;
             }
-            changes.invalidate();
         }
+        self.first_page = None;
         let local_ms = core.local_ms();
         let wall_ms = core.cluster_time_ms();
         self.planned_ms = self.planned_ms.max(wall_ms);
         let plan = self.planner.plan(wall_ms, local_ms);
         let now_ms = self.planner.now_ms(wall_ms);
         let until_ns = |at_ms: i64| ((at_ms - now_ms).max(0) as u64).saturating_mul(NS_PER_MS);
-        Ok((plan.ops, plan.next_ms.map(until_ns)))
+        let has_more = self.planner.cursor().has_more();
+        Ok((plan.ops, if has_more { Some(0) } else { plan.next_ms.map(until_ns) }))
     }
 
     fn handle_responses(

@@ -18,8 +18,8 @@ use super::{HostTopology, Orchestrator, OrchestratorCore, Precondition};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status, tagged};
 use crate::ledger::schedules::{
-    AttemptOutcome, LISTING_BYTES_MAX, NAME_MAX, OrchOp, OrchOutcome, Schedule, TARGET_RECORDS_MAX,
-    TargetNodes, truncate_message,
+    AttemptOutcome, LISTED_NODES_MAX, LISTING_BYTES_MAX, NAME_MAX, OrchOp, OrchOutcome, Schedule,
+    TARGET_RECORDS_MAX, TargetNodes, truncate_message,
 };
 
 /// Maximum number of concurrent precondition checks. A hung check keeps counting against this
@@ -75,6 +75,13 @@ fn validate_targets(list: TargetList) -> std::result::Result<TargetNodes, String
         // No worker can have such a name.
         nodes.retain(|node| node.len() <= NAME_MAX);
         targets.insert(name, nodes);
+    }
+    let nodes: usize = targets.values().map(Vec::len).sum();
+    if nodes > LISTED_NODES_MAX {
+        return Err(format!(
+            "the topology callback returned {nodes} nodes for all targets together; the limit is \
+             {LISTED_NODES_MAX}"
+        ));
     }
     let bytes = tagged::length(&targets);
     if bytes > LISTING_BYTES_MAX {

@@ -69,10 +69,10 @@ impl Orchestrator {
         let limit = u32::try_from(number).unwrap_or(u32::MAX);
         let query = match kind {
             "schedule" => OrchQuery::Schedule(name.to_owned()),
-            "schedules" => OrchQuery::Schedules { after: name.to_owned(), limit },
+            "schedules" => return Ok(json!(self.core()?.engine().list_schedules(name, limit)?)),
             "history" => OrchQuery::History { schedule: name.to_owned(), limit },
             "run" => OrchQuery::Run(number),
-            "runs" => OrchQuery::Runs { limit },
+            "runs" => return Ok(json!(self.core()?.engine().active_runs(limit)?)),
             "next" => return Ok(json!(self.next_fires(name, None, limit as usize)?)),
             "themis" => return Ok(json!(self.export_themis(&self.schedule(name)?)?)),
             "themis_list" => return Ok(json!(self.list_themis(name)?)),

@@ -103,8 +103,8 @@ pub struct OrchestratorOptions {
     pub labels: BTreeMap<String, String>,
     /// Version of this node, compared with a schedule's `min_version`.
     pub version: u32,
-    /// Maximum number of concurrent runs on this node; 0 for no limit. Each run needs a thread and
-    /// renews a lease, so the default is finite.
+    /// Maximum number of concurrent runs on this node; 0 for as many as the ledger allows. Each run
+    /// needs a thread and renews a lease, so the default is lower.
     pub capacity: u32,
     /// Allows this node to become the driver, which dispatches work.
     pub drive: bool,
@@ -559,11 +559,10 @@ impl OrchestratorCore {
                     self.deregister();
                 }
             }
-            Ok(other) => tracing::warn!(
-                node = self.session.name(),
-                ?other,
-                "the ledger rejected the worker registration"
-            ),
+            Ok(other) => {
+                let (node, error) = (self.session.name(), Error::from(other));
+                tracing::warn!(node, %error, "cannot register as a worker");
+            }
             Err(error) => {
                 let node = self.session.name();
                 if error.status() == Status::Forbidden {

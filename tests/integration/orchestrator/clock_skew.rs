@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tenure::base::{Clock, SessionId};
 use tenure::ledger::schedules::{
-    AttemptOutcome, Claim, OrchOp, OrchOutcome, OrchQuery, Schedule, SkipReason, WindowStatus,
-    WorkerSpec,
+    AttemptOutcome, Claim, OrchOp, OrchOutcome, OrchQuery, Schedule, SkipReason, StatusCursor,
+    WindowStatus, WorkerSpec,
 };
 use tenure::ledger::{
     ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore, Stamp,
@@ -139,7 +139,7 @@ fn workers_cannot_outvote_the_members_clocks() {
             let tick_ms = line["tick_ms"].as_i64().unwrap();
             assert!((now_ms - 31_000..=now_ms).contains(&tick_ms), "{offset}: {line}");
         }
-        let clocks = || json!(workers.all[1].query(OrchQuery::Status).unwrap())["clocks"].clone();
+        let clocks = || workers.all[1].status().unwrap()["clocks"].clone();
         assert_eq!(clocks(), json!({"w0": offset, "w1": offset}));
         workers.all[0].close(Duration::ZERO).unwrap();
         assert_eq!(clocks(), json!({"w1": offset}));
@@ -334,7 +334,10 @@ impl BareLedger {
 
     fn status(&self) -> Value {
         self.ledger.with_orchestrator(|state| {
-            json!(state.execute_query(&OrchQuery::Status, self.ledger.clock_ms()))
+            json!(state.execute_query(
+                &OrchQuery::Status(StatusCursor::Schedule(String::new())),
+                self.ledger.clock_ms()
+            ))
         })
     }
 }

@@ -7,6 +7,7 @@ mod fault_injection;
 mod features;
 mod fleet;
 mod health;
+mod limits;
 mod lost_runs;
 mod placement;
 mod progress;

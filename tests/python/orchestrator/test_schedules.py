@@ -121,7 +121,7 @@ def test_schedule_without_a_handler_is_reported_in_log_and_health(caplog):
             orch.put_themis({"id": "themis", "name": "T", "tasks": ["vacum"], "frequency": "daily"})
             wait_until(lambda: all(word in caplog.text for word in ("vacuumm", "vacum;")))
         run = orch.run_now("s", force=True)
-        expected = 'no worker has a handler for vacuumm; did you mean "vacuum"?'
+        expected = "no worker has a handler for vacuumm"
         assert (orch.run(run)["state"], orch.run(run)["reason"]) == ("due", expected)
         health = orch.health()
         assert health["status"] == "degraded"

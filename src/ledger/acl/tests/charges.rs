@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use crate::base::{Key, SessionId, Token};
 use crate::ledger::acl::{Caller, ClientOp, Resource};
-use crate::ledger::bounds_probe::{SESSION, schedule, session_request, setup_requests, trigger};
+use crate::ledger::bounds_probe::{
+    SESSION, join, schedule, session_request, setup_requests, trigger,
+};
 use crate::ledger::catalog::{CatalogOp, CatalogStep, ObjectName, PAYLOAD_MAX};
 use crate::ledger::schedules::{OrchOp, PARAMS_MAX};
 use crate::ledger::{
@@ -12,7 +14,7 @@ use crate::ledger::{
     Request, RequiredLock, Restore, Spec, Stamp,
 };
 
-const RESOURCES: [Resource; 10] = [
+const RESOURCES: [Resource; 12] = [
     Resource::Jobs,
     Resource::IssuedLeases,
     Resource::Campaigns,
@@ -23,6 +25,8 @@ const RESOURCES: [Resource; 10] = [
     Resource::CatalogBytes,
     Resource::CatalogKinds,
     Resource::CatalogHosts,
+    Resource::Workers,
+    Resource::WorkerBytes,
 ];
 
 fn key(number: u64) -> Key {
@@ -108,6 +112,11 @@ impl Fixture {
                 OrchOp::Define { schedule, expected: None, now_ms: 1 }.into()
             }
             Resource::ScheduleBytes => trigger("s", "", "", Some("p".repeat(PARAMS_MAX))).into(),
+            Resource::Workers => return (self.open_session(n), OrchOp::Time { now_ms: 1 }.into()),
+            Resource::WorkerBytes => {
+                let kinds = (0..64).map(|n| format!("{n:x<128}")).collect();
+                return (self.open_session(n), join(kinds, Default::default()));
+            }
             Resource::Budgets => OrchOp::Budget { name: n.to_string(), limit: 1 }.into(),
             Resource::CatalogBytes | Resource::CatalogKinds => {
                 commit(n, create(object(resource, n), PAYLOAD_MAX))
@@ -143,7 +152,11 @@ impl Fixture {
     fn remove_first(&mut self, resource: Resource) -> bool {
         let op = match resource {
             Resource::IssuedLeases => return false,
-            Resource::Jobs | Resource::Campaigns | Resource::CatalogHosts => {
+            Resource::Jobs
+            | Resource::Campaigns
+            | Resource::CatalogHosts
+            | Resource::Workers
+            | Resource::WorkerBytes => {
                 self.ticks_ms += 31 * 86_400_000;
                 Op::Tick
             }

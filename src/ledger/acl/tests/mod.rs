@@ -7,7 +7,7 @@ use super::super::bounds_probe::{FIELDS, session_request, setup_requests};
 use super::super::catalog::{CatalogOp, CatalogStep, ObjectEdit, ObjectName};
 use super::super::gossip::{GossipKeyOp, GossipOp, GossipSecret};
 use super::super::replication::ReplicationOp;
-use super::super::schedules::{OrchOp, OrchQuery};
+use super::super::schedules::{OrchOp, OrchQuery, StatusCursor};
 use super::super::{
     ClaimOp, ClaimQuery, ComponentOp, ComponentQuery, ComponentResult, GateOp, HISTORY_WATCH_KEY,
     IssuedLeaseOp, IssuedLeaseQuery, KeyPattern, Ledger, Op, Query, QueryResult, Request,
@@ -325,7 +325,7 @@ fn queries_are_filtered_by_read_permission() {
     assert!(check(Query::Holder(key("x1"))) && !check(Query::Holder(key("y"))));
     assert!(check(schedules(OrchQuery::Schedule("x".into()))));
     assert!(!check(schedules(OrchQuery::Schedule("y".into()))));
-    assert!(!check(schedules(OrchQuery::Status)));
+    assert!(!check(schedules(OrchQuery::Status(StatusCursor::Start))));
     assert!(!check(Query::Component(ComponentQuery::Acl(AclQuery::Text))));
     let watch = |prefix: &[u8]| table.check_watch(Some("web"), &KeyPattern::Prefix(prefix.into()));
     assert!(watch(b"x/").is_ok() && watch(b"").is_err());

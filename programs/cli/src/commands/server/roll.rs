@@ -15,7 +15,6 @@ use rustix::fs::{Access, access};
 use serde_json::json;
 use tenure::Node;
 use tenure::base::{self, Status};
-use tenure::ledger::schedules::{OrchQuery, OrchQueryResult};
 use tenure::orchestrator::OrchestratorOptions;
 use tenure::replication::{GroupStatus, NodeState, ServerStatus};
 
@@ -232,9 +231,7 @@ fn degraded(groups: &[GroupStatus]) -> Vec<String> {
 /// Describes the jobs that a restart of the node would interrupt.
 fn running_jobs(node: &str, client: &Node) -> Result<Vec<String>> {
     let orchestrator = client.orchestrator(OrchestratorOptions::default())?;
-    let OrchQueryResult::Status(status) = orchestrator.query(OrchQuery::Status)? else {
-        return Err(base::Error::from(Status::Internal).into());
-    };
+    let status = orchestrator.cluster_status()?;
     let mut jobs = Vec::new();
     for worker in status.workers.iter().filter(|worker| worker.name == node) {
         if worker.running > 0 {

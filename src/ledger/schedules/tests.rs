@@ -1,0 +1,189 @@
+//! Tests of the limits on workers and catalog batches, and of the backlog.
+
+use super::*;
+use crate::base::SessionId;
+use crate::ledger::bounds_probe::{schedule, trigger};
+use crate::ledger::catalog::{CatalogOp, CatalogOutcome, CatalogRejection, CatalogStep};
+use crate::ledger::{
+    AclOp, Caller, ClientOp, ComponentOp, ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome,
+    Params, Request, Restore, Stamp,
+};
+
+const NOW_MS: i64 = 1_800_000_000_000;
+const OPEN: WindowStatus = WindowStatus::Open { until_ms: i64::MAX };
+const EACH_NODE: RunScope =
+    RunScope::EachNode { max_parallel: 0, max_parallel_percent: 0, halt_after_failures: 0 };
+
+struct Fixture {
+    ledger: Ledger,
+    sessions: u128,
+}
+
+fn apply_to(ledger: &mut Ledger, session: SessionId, op: Op) -> Outcome {
+    let at = LogId { term: 1, index: ledger.applied().index + 1 };
+    let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: 1 };
+    let ops = vec![Request { session, seq: 0, op }];
+    let mut outcomes = Vec::new();
+    let entry = LogEntry { unix_ms: NOW_MS as u64, stamp, ops };
+    ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
+    outcomes[0]
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture { ledger: Ledger::new(Params::default()), sessions: 0 }
+    }
+
+    fn apply(&mut self, op: impl Into<Op>) -> Outcome {
+        apply_to(&mut self.ledger, SessionId(0), op.into())
+    }
+
+    fn execute(&mut self, session: SessionId, op: impl Into<Op>) -> OrchOutcome {
+        match apply_to(&mut self.ledger, session, op.into()) {
+            Outcome::Component(ComponentOutcome::Schedules(outcome)) => outcome,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn define(&mut self, schedule: Schedule) {
+        self.apply(OrchOp::Define { schedule: Box::new(schedule), expected: None, now_ms: NOW_MS });
+    }
+
+    /// Registers a new session as a worker of a client without a certificate, or of a member.
+    fn join(&mut self, name: &str, is_client: bool, spec: WorkerSpec) -> (SessionId, OrchOutcome) {
+        self.sessions += 1;
+        let open = Op::OpenSession { secret: self.sessions, name: name.into(), ttl_ms: 60_000 };
+        let Outcome::Session { id, .. } = self.apply(open) else { panic!() };
+        let op = ComponentOp::Schedules(OrchOp::Join { spec, now_ms: NOW_MS });
+        let caller = Caller { name: None, quota_percent: 100, ddl_prefixes: Vec::new() };
+        let op = if is_client {
+            Op::Client(Box::new(ClientOp { caller, op }))
+        } else {
+            Op::Component(op)
+        };
+        (id, self.execute(id, op))
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.ledger.with_orchestrator(|state| !state.backlog.is_empty())
+    }
+
+    /// Works off the backlog. After each entry, a member that was restored just before agrees.
+    fn settle(&mut self) {
+        assert!(self.has_backlog());
+        for _ in 0..1_000 {
+            let mut restore = Restore::new();
+            self.ledger.snapshot(&mut |part| restore.push(part)).unwrap();
+            let mut restored = restore.finish().unwrap();
+            apply_to(&mut restored, SessionId(0), Op::Tick);
+            self.apply(Op::Tick);
+            assert_eq!(restored.state_hash().unwrap(), self.ledger.state_hash().unwrap());
+            if !self.has_backlog() {
+                return;
+            }
+        }
+        panic!("the backlog does not end");
+    }
+}
+
+fn spec() -> WorkerSpec {
+    WorkerSpec { kinds: vec![schedule("s").tasks[0].kind.clone()], ..WorkerSpec::default() }
+}
+
+fn commit(fixture: &mut Fixture, id: u128, steps: Vec<CatalogStep>) -> CatalogOutcome {
+    match fixture.apply(CatalogOp::Commit { id, steps, seed: 1 }) {
+        Outcome::Component(ComponentOutcome::Catalog(outcome)) => outcome,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn clients_leave_workers_to_the_members() {
+    let mut fixture = Fixture::new();
+    let mut join = |is_client| fixture.join("w", is_client, spec()).1 == OrchOutcome::Done;
+    assert_eq!((0..WORKERS_MAX).take_while(|_| join(true)).count(), WORKERS_MAX - 32);
+    assert_eq!((0..WORKERS_MAX).take_while(|_| join(false)).count(), 32);
+}
+
+#[test]
+fn departed_worker_frees_its_bytes() {
+    let mut fixture = Fixture::new();
+    let fat = WorkerSpec { kinds: (0..1_024).map(|n| format!("{n:x>128}")).collect(), ..spec() };
+    let joins = Vec::from_iter((0..26).map(|_| fixture.join("w", true, fat.clone())));
+    assert_eq!(joins[24].1, OrchOutcome::Done);
+    assert_eq!(joins[25].1, OrchOutcome::Limit { max: WORKER_BYTES_MAX });
+    apply_to(&mut fixture.ledger, joins[0].0, Op::CloseSession);
+    assert_eq!(fixture.join("w", true, fat).1, OrchOutcome::Done);
+}
+
+#[test]
+fn catalog_removes_one_large_schedule_at_a_time() {
+    let mut fixture = Fixture::new();
+    for id in ["a", "b"] {
+        fixture.define(schedule(id));
+    }
+    (0..ACTIVE_MAX).for_each(|_| _ = fixture.apply(trigger("a", "", "", None)));
+    let drop = |id| CatalogStep::drop_schedule(id, false);
+    let outcome = format!("{:?}", commit(&mut fixture, 1, vec![drop("b"), drop("a")]));
+    assert!(outcome.contains(&format!("{:?}", CatalogRejection::SchedulesTooLarge)), "{outcome}");
+    (400..=ACTIVE_MAX).for_each(|run| {
+        fixture.apply(OrchOp::Cancel { run, reason: String::new(), now_ms: NOW_MS });
+    });
+    commit(&mut fixture, 2, vec![drop("b"), drop("a")]);
+    fixture.settle();
+    assert!(fixture.ledger.with_orchestrator(|state| state.runs.is_empty()));
+}
+
+#[test]
+fn new_acl_applies_to_an_assignment_at_once() {
+    let mut fixture = Fixture::new();
+    fixture.define(schedule("s"));
+    fixture.apply(trigger("s", "", "", None));
+    let workers = Vec::from_iter((0..600).map(|n| fixture.join(&format!("w{n}"), true, spec()).0));
+    fixture.apply(AclOp::Set("* other* schedule\nroot * admin".into()));
+    let worker = workers.into_iter().max().unwrap();
+    let assign = OrchOp::Assign { run: 1, revision: 1, worker, now_ms: NOW_MS, window: OPEN };
+    assert_eq!(fixture.execute(SessionId(0), assign), OrchOutcome::NoEligibleNode);
+    fixture.settle();
+    assert!(fixture.ledger.with_orchestrator(|state| state.workers().all(|w| !w.may_run("s"))));
+}
+
+#[test]
+fn departed_node_is_forgotten_by_every_schedule() {
+    let mut fixture = Fixture::new();
+    let (worker, _) = fixture.join("w", true, WorkerSpec { has_generated_name: true, ..spec() });
+    for id in (0..500).map(|n| format!("s{n}")) {
+        fixture.define(Schedule { scope: Some(EACH_NODE), ..schedule(&id) });
+        fixture.apply(trigger(&id, "w", "", None));
+    }
+    apply_to(&mut fixture.ledger, worker, Op::CloseSession);
+    fixture.settle();
+    let counts =
+        fixture.ledger.with_orchestrator(|state| (state.runs.len(), state.counts.cancelled));
+    assert_eq!(counts, (0, 500));
+}
+
+// The reset would lower the watermark below that tick, which would then start again.
+#[test]
+fn no_tick_starts_before_a_reset_has_reached_its_schedule() {
+    let mut fixture = Fixture::new();
+    let (worker, _) = fixture.join("w", false, spec());
+    fixture.define(schedule("z"));
+    (0..2_000).for_each(|n| fixture.define(schedule(&format!("s{n}"))));
+    let (from_ms, tick_ms) = (NOW_MS, NOW_MS + 1_000);
+    let claim = OrchOp::Claim(Box::new(Claim {
+        schedule: "z".into(),
+        target: String::new(),
+        revision: 1,
+        from_ms,
+        tick_ms,
+        now_ms: tick_ms,
+        window: OPEN,
+        worker,
+    }));
+    fixture.apply(OrchOp::Reset { schedule: None });
+    let outcome = fixture.execute(SessionId(0), claim.clone());
+    assert_eq!(outcome, OrchOutcome::Busy { run: 0, due: true });
+    fixture.settle();
+    assert!(matches!(fixture.execute(SessionId(0), claim), OrchOutcome::Claimed { .. }));
+}
