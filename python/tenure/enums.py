@@ -52,8 +52,8 @@ class LossReason(_StrEnum):
     - ``RESTORED``: the virtual machine was restored or cloned.
     - ``REVOKED``: the holder did not release the lock in time after a revocation request.
     - ``FORCED``: the lock was released by ``force_release()``.
-    - ``SUPERSEDED``: another process took over the session, or the session did not release a
-      revoked gate lease in time.
+    - ``SUPERSEDED``: an operator ended the session, another process took it over, or it did not
+      release a revoked gate lease in time.
     - ``CLOSED``: the session or its node was closed.
     - ``POISONED``: an earlier failure disabled the node.
     - ``FORKED``: the grant belongs to the parent process.

@@ -113,9 +113,9 @@ impl Request {
     /// [`Status::InvalidArgument`], naming the field and its limit.
     pub fn check(&self) -> Result<()> {
         match &self.op {
-            Op::OpenSession { name, .. } | Op::TakeOver { name, .. } => {
-                check_node_name("name", name)
-            }
+            Op::OpenSession { name, .. }
+            | Op::TakeOver { name, .. }
+            | Op::EndSessions { name, .. } => check_node_name("name", name),
             Op::Acquire { spec: s, .. } => spec(s),
             Op::AcquireAll { keys: k, spec: s, .. } => keys(k).and_then(|()| spec(s)),
             Op::Cancel { keys: k, .. } => keys(k),

@@ -300,6 +300,11 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         op: |n| Op::Revoke { key: key(0), token: None, reason: text(n), force_after_ms: None },
     },
     BoundedField {
+        name: "name",
+        max: NODE_ID_MAX,
+        op: |n| Op::EndSessions { name: text(n), from: SessionId(0) },
+    },
+    BoundedField {
         name: "to",
         max: NODE_ID_MAX,
         op: |n| Op::HandOver { key: key(0), token: LOCK, to: text(n) },

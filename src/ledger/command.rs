@@ -251,4 +251,12 @@ pub enum Op {
     /// An administrative operation that the history records with its sender. The node that admits
     /// the operation converts it to this form; see [`Request::audited`].
     Audited(Box<AuditedOp>),
+    /// Supersedes one batch of the sessions that have a name, and removes their registrations.
+    /// Needs no session.
+    EndSessions {
+        /// The session name: a client's node ID.
+        name: String,
+        /// The lowest session ID to end: 0, or the `next` of the previous batch's outcome.
+        from: SessionId,
+    },
 }

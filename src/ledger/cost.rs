@@ -25,6 +25,8 @@ impl Ledger {
         match &request.op {
             Op::Component(op) => self.common.components.cost(op),
             Op::Client(client) => self.common.components.cost(&client.op),
+            // A batch may be a single session, with the most registrations that one can have.
+            Op::EndSessions { .. } => Duration::from_millis(15),
             Op::Audited(audited) => SIMPLE + self.cost(&request.unwrapped(audited)),
             _ => SIMPLE,
         }

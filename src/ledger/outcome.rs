@@ -64,8 +64,8 @@ pub enum TerminationReason {
     /// The lock was revoked, and the holder did not release it within the grace period.
     #[n(4)]
     Revoked,
-    /// The session was superseded: a new process of the same owner took it over, or the owner
-    /// failed to confirm the revocation of a gate lease in time.
+    /// The session was superseded: a new process of the same owner took it over, an operator ended
+    /// it, or the owner failed to confirm the revocation of a gate lease in time.
     #[n(5)]
     Superseded,
 }
@@ -154,6 +154,13 @@ pub enum Outcome {
     NoSuccessor,
     /// The outcome of an operation on a component of the ledger, such as the replication table.
     Component(ComponentOutcome),
+    /// `EndSessions` has ended a batch of sessions.
+    SessionsEnded {
+        /// Number of sessions ended.
+        count: u64,
+        /// The first session of the next batch; `None` if there are no more.
+        next: Option<SessionId>,
+    },
 }
 
 impl Outcome {

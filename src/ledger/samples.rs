@@ -204,6 +204,7 @@ pub(crate) fn operations() -> Vec<Sample<Op>> {
             Op::HandOver {
                 key: key("own"), token: f.hold("own", LockMode::Exclusive), to: text(),
             };
+        Op::EndSessions { .. } => Op::EndSessions { name: "absent".into(), from: SessionId(0) };
         Op::Tick => Op::Tick;
 
         Component(C::IssuedLeases(IssuedLeaseOp::Promote { .. })) => f.promote("new");

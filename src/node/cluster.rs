@@ -12,7 +12,7 @@ use crate::ledger::gossip::{
     GOSSIP_KEYS_MAX, GossipKeyOp, GossipOp, GossipOpRejection, GossipOutcome,
 };
 use crate::ledger::queries::{AclText, AclUsage};
-use crate::ledger::{AclOp, AclOutcome, AclTable, ClientUsage, ComponentOutcome, Outcome};
+use crate::ledger::{AclOp, AclOutcome, AclTable, ClientUsage, ComponentOutcome, Op, Outcome};
 use crate::net::AdminCommand;
 
 /// Minimum TTL of a join token.
@@ -189,6 +189,25 @@ impl Node {
             Outcome::Component(ComponentOutcome::Acl(AclOutcome::Set)) => Ok(()),
             other => Err(super::convert::unexpected(other)),
         }
+    }
+
+    /// Ends every session with the name `client`, and returns their number. Their locks are lost,
+    /// and their registrations are removed. A gate's lease becomes free only when it has expired.
+    ///
+    /// # Errors
+    /// [`Status::Forbidden`] if a client lacks `admin`; the common administration errors. Some
+    /// sessions may have ended despite an error.
+    pub fn end_sessions(&self, client: &str) -> Result<u64> {
+        self.cluster_engine()?;
+        let (mut total, mut cursor) = (0, Some(SessionId(0)));
+        while let Some(from) = cursor {
+            let op = Op::EndSessions { name: client.to_owned(), from };
+            match self.0.context.engine.execute_op(SessionId(0), op)? {
+                Outcome::SessionsEnded { count, next } => (total, cursor) = (total + count, next),
+                other => return Err(super::convert::unexpected(other)),
+            }
+        }
+        Ok(total)
     }
 
     /// Changes the gossip encryption keys and returns the ID of the affected key. The cluster keeps

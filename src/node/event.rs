@@ -22,7 +22,8 @@ pub enum LossReason {
     /// The holder did not release the lock before a revocation deadline.
     Revoked,
     /// Another process presented the session's secret and took over the session. Also reported if
-    /// the ledger terminated the session for failing to release a revoked gate lease in time.
+    /// an operator ended the session, or the ledger terminated it for failing to release a revoked
+    /// gate lease in time.
     Superseded,
     /// Renewals received no response: the quorum or the disk was unavailable for too long.
     NodeLost,

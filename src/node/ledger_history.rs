@@ -69,8 +69,8 @@ fn describe_termination(reason: TerminationReason) -> (EventLevel, &'static str)
         TerminationReason::Revoked => (EventLevel::Busy, "it was revoked and not released in time"),
         TerminationReason::Superseded => (
             EventLevel::Busy,
-            "another process took over the session, or the session did not release a revoked gate \
-             lease in time",
+            "an operator ended the session, another process took it over, or it did not release a \
+             revoked gate lease in time",
         ),
     }
 }

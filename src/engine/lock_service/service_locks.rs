@@ -316,7 +316,7 @@ impl ServiceLocks {
             }
             Op::Component(ComponentOp::Claims(_)) => effects.fail(done, unsupported("once")),
             Op::Component(ComponentOp::Acl(_)) => effects.fail(done, unsupported("set_acl")),
-            Op::Component(_) | Op::Client(_) | Op::Audited(_) => {
+            Op::Component(_) | Op::Client(_) | Op::Audited(_) | Op::EndSessions { .. } => {
                 effects.fail(done, unsupported("cluster administration"))
             }
             Op::Revoke { .. } => effects.fail(done, unsupported("revoke")),

@@ -102,7 +102,9 @@ impl AclTable {
                 self.require(client, Permission::Revoke, key.as_bytes())
             }
             Op::Component(ComponentOp::Schedules(op)) => self.check_orchestrator_op(sender, op),
-            Op::Component(ComponentOp::Acl(_)) => self.require(client, Permission::Admin, ALL),
+            Op::Component(ComponentOp::Acl(_)) | Op::EndSessions { .. } => {
+                self.require(client, Permission::Admin, ALL)
+            }
             Op::Component(ComponentOp::Replication(op)) => self.check_route_op(sender, op),
             Op::Component(ComponentOp::Claims(ClaimOp::Claim { job, .. })) => require_lock(job),
             Op::Component(ComponentOp::Gossip(op)) => match op {

@@ -16,7 +16,7 @@ use super::super::schedules::OrchOutcome;
 use super::command_line::{acl_changes, command_event};
 use super::entry::HistoryEvent;
 use crate::base::ids::NODE_ID_MAX;
-use crate::base::{Key, Result, Token, codec, tagged};
+use crate::base::{Key, Result, SessionId, Token, codec, tagged};
 
 /// Maximum length of [`CommandSource::address`], in bytes.
 const ADDRESS_MAX: usize = 512;
@@ -57,6 +57,7 @@ enum AdministrativeOp {
     Revoke { key: Key, token: Option<Token>, reason: String, force_after_ms: Option<u32> },
     Component(ComponentOp),
     Client(Box<ClientOp>),
+    EndSessions { name: String, from: SessionId },
 }
 
 /// An administrative operation and its sender.
@@ -77,6 +78,7 @@ impl AuditedOp {
             }
             AdministrativeOp::Component(op) => Op::Component(op),
             AdministrativeOp::Client(op) => Op::Client(op),
+            AdministrativeOp::EndSessions { name, from } => Op::EndSessions { name, from },
         }
     }
 
@@ -109,6 +111,7 @@ impl Request {
             }
             Op::Component(op) => AdministrativeOp::Component(op),
             Op::Client(op) => AdministrativeOp::Client(op),
+            Op::EndSessions { name, from } => AdministrativeOp::EndSessions { name, from },
             _ => return None,
         };
         Some(Request { op: Op::Audited(Box::new(AuditedOp { source: source(), op })), ..*self })
@@ -123,6 +126,7 @@ pub(in crate::ledger) fn has_succeeded(outcome: Outcome) -> bool {
             OrchOutcome::Written { .. } | OrchOutcome::Triggered { .. } | OrchOutcome::Done
         ),
         Outcome::Rejected(_)
+        | Outcome::SessionsEnded { count: 0, .. }
         | Outcome::Component(
             ComponentOutcome::Replication(ReplicationOutcome::Rejected(_))
             | ComponentOutcome::Gates(GateOutcome::NotHolder)

@@ -33,6 +33,7 @@ pub(super) fn command_event(op: &Op) -> Option<HistoryEvent> {
         Op::Revoke { key, reason, .. } => {
             Some(event(Some(key.clone()), format!("locks revoke {key}{}", remark(reason))))
         }
+        Op::EndSessions { name, .. } => Some(event(None, format!("acl end-sessions {name}"))),
         Op::Component(op) => component_event(op),
         Op::Client(client) => component_event(&client.op),
         Op::Audited(_)

@@ -84,6 +84,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                 self.execute_component(request.session, Some(&client.caller), &client.op)
             }
             Op::OpenSession { secret, name, ttl_ms } => self.open_session(*secret, name, *ttl_ms),
+            Op::EndSessions { name, from } => self.end_sessions(name, *from),
             Op::ForceRelease { key, token, delay_ms } => {
                 let (stripe_index, hashed) = self.locate(key);
                 self.stripes.stripe(stripe_index).force_release(
@@ -251,6 +252,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             | Op::TakeOver { .. }
             | Op::ForceRelease { .. }
             | Op::Revoke { .. }
+            | Op::EndSessions { .. }
             | Op::Audited(_)
             | Op::Tick => Outcome::Ticked,
         }

@@ -25,6 +25,7 @@
 pub(crate) mod all_stripes;
 pub(crate) mod common;
 mod component_ops;
+mod end_sessions;
 mod index;
 mod key_table;
 pub(crate) mod lock_ops;

@@ -65,6 +65,11 @@ impl SessionNames {
         names.flat_map(|(_, sessions)| sessions).copied().collect_tree()
     }
 
+    /// Returns the first session with this name whose ID is at least `from`.
+    pub(crate) fn first_session(&self, name: &str, from: SessionId) -> Option<SessionId> {
+        self.by_name.get(name.as_bytes())?.1.range(from..).next().copied()
+    }
+
     /// Returns the index of a name; `None` if no session has it.
     pub(crate) fn index_of(&self, name: &str) -> Option<u32> {
         self.by_name.get(name.as_bytes()).map(|(at, _)| *at)

@@ -67,6 +67,10 @@ fn revoke() -> Op {
     Op::Revoke { key: key(LEASE), token: None, reason: String::new(), force_after_ms: Some(500) }
 }
 
+fn end_sessions(name: &str, from: SessionId) -> Op {
+    Op::EndSessions { name: name.into(), from }
+}
+
 fn take_over(keep: bool, predecessor_exited: bool) -> Op {
     let name = "successor".to_owned();
     Op::TakeOver {
@@ -81,7 +85,8 @@ fn take_over(keep: bool, predecessor_exited: bool) -> Op {
 
 #[test]
 fn partitioned_primary_keeps_its_lease_until_it_expires() {
-    for op in [force_release(), revoke(), take_over(true, false), take_over(false, false)] {
+    let end = end_sessions("s1", SessionId(0));
+    for op in [force_release(), revoke(), take_over(true, false), take_over(false, false), end] {
         let mut pair = Pair::new();
         pair.harness.request(SessionId(0), op.clone());
         let (elapsed, _) = pair.wait_for_failover(false);
@@ -158,4 +163,24 @@ fn takeover_does_not_cancel_a_revocation() {
     pair.harness.request(SessionId(0), revoke());
     pair.harness.request(SessionId(0), take_over(true, true));
     assert_eq!(pair.harness.holders(LEASE), [pair.replica]);
+}
+
+#[test]
+fn sessions_of_a_client_end_in_batches_that_survive_a_restart() {
+    let mut pair = Pair::new();
+    let open = |secret| Op::OpenSession { secret, name: "s1".into(), ttl_ms: 3_600_000 };
+    (10..4_509).for_each(|secret| _ = pair.harness.request(SessionId(0), open(secret)));
+    let (mut counts, mut cursor) = (Vec::new(), Some(SessionId(0)));
+    while let Some(from) = cursor {
+        let outcome = pair.harness.request(SessionId(0), end_sessions("s1", from));
+        let Outcome::SessionsEnded { count, next } = outcome else { panic!("{outcome:?}") };
+        counts.push(count);
+        cursor = next;
+        pair.harness.restart();
+    }
+    assert_eq!(counts, [2_000, 2_000, 500]);
+    let (elapsed, last_renewal) = pair.wait_for_failover(true);
+    assert_eq!(last_renewal, 0, "an ended session cannot be renewed");
+    assert!((TTL_MS..TTL_MS + 500).contains(&elapsed), "{elapsed} ms");
+    assert_eq!(pair.harness.ledger.counts().sessions, 1, "only the replica's session is left");
 }

@@ -1,10 +1,12 @@
-//! `tenure acl`: shows and changes the permissions and quotas of clients.
+//! `tenure acl`: shows and changes the permissions and quotas of clients, and ends their sessions.
 
-use serde_json::Value;
+use serde_json::{Value, json};
+use tenure::base::Status;
 
 use crate::context::Context;
 use crate::error::{Error, Exit, Result};
 use crate::files::InputFile;
+use crate::name::Name;
 use crate::output::notice;
 
 const NO_ACL: &str = "no ACL is set: every client has all permissions, unless the member that it \
@@ -25,6 +27,14 @@ pub enum Action {
     },
     /// Remove the ACL, including all quotas
     Remove,
+    /// End all sessions of a client, with its locks and registrations
+    ///
+    /// A gate's lease passes on only after it has expired. A running client opens new sessions, so
+    /// first take away its permissions. Exit status 1: the client has no sessions.
+    EndSessions {
+        /// The client's name, as in `tenure status --clients`
+        client: Name,
+    },
 }
 
 pub fn run(action: Action, context: &Context) -> Result<Exit> {
@@ -35,6 +45,7 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
             context.connect()?.set_acl("")?;
             context.out.value(&Value::Null, NO_ACL)?;
         }
+        Action::EndSessions { client } => end_sessions(&client, context)?,
     }
     Ok(Exit::SUCCESS)
 }
@@ -64,4 +75,16 @@ fn set(file: &InputFile, context: &Context) -> Result<()> {
     }
     context.connect()?.set_acl(&acl)?;
     context.out.value(&acl, "ACL replaced")
+}
+
+fn end_sessions(client: &Name, context: &Context) -> Result<()> {
+    let count = context.connect()?.end_sessions(client.to_str()?)?;
+    if count == 0 {
+        let message = format!(
+            "cannot end the sessions of {client}: it has none; see `tenure status --clients`"
+        );
+        return Err(tenure::base::Error::new(Status::NotFound, message).into());
+    }
+    let value = json!({ "client": client, "sessions": count });
+    context.out.value(&value, format_args!("{client}: sessions ended: {count}"))
 }

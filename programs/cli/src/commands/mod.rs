@@ -60,7 +60,7 @@ pub enum Command {
     /// List gate leases
     #[command(subcommand)]
     Gate(gate::Action),
-    /// Show and change the ACL (client permissions and quotas)
+    /// Show and change the ACL (client permissions and quotas), and end a client's sessions
     #[command(subcommand)]
     Acl(acl::Action),
     /// Create TLS certificates, and show when they expire

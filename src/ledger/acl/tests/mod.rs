@@ -158,6 +158,7 @@ fn protected() -> Vec<(Permission, Op)> {
         orch(OrchOp::Remove { schedule: "x".into(), expected: None }),
         orch(OrchOp::Unpause { schedule: Some("x".into()) }),
         (Permission::Admin, Op::Component(ComponentOp::Acl(AclOp::Set(String::new())))),
+        (Permission::Admin, Op::EndSessions { name: "x".into(), from: Default::default() }),
         (Permission::Ddl, rename("x", "x1")),
     ]
 }

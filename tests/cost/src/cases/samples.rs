@@ -4,16 +4,17 @@ use std::mem::swap;
 use std::time::Duration;
 
 use super::{Case, repeat};
-use crate::base::codec;
+use crate::base::{SessionId, codec};
 use crate::counter::measure;
 use crate::ledger::samples::{ScaledLedger, operations, queries};
-use crate::ledger::{AclTable, KeyPattern, Op, SESSION};
+use crate::ledger::{AclTable, KeyPattern, Op, Outcome, SESSION};
 use crate::load::{self, Client, Scale, request};
 use crate::member::Member;
 
 pub const CASES: &[Case] = &[
     ("samples::cost_is_logarithmic_in_the_locks", cost_is_logarithmic_in_the_locks),
     ("samples::every_table_is_full", every_table_is_full),
+    ("samples::a_client_with_every_session_is_removed", a_client_with_every_session_is_removed),
 ];
 
 struct Cost {
@@ -84,4 +85,17 @@ fn every_table_is_full(member: &mut Member) {
     }
     // Every session expires, with all that it owns.
     member.advance(Duration::from_millis(load::TTL_MS.into()) + Duration::from_secs(60));
+}
+
+fn a_client_with_every_session_is_removed(member: &mut Member) {
+    let name = "n".repeat(crate::base::ids::NODE_ID_MAX);
+    let open = |secret| Op::OpenSession { secret, name: name.clone(), ttl_ms: load::TTL_MS };
+    member.run((1..60_000).map(|secret| request(SessionId(0), open(secret))).collect());
+    let mut cursor = Some(SessionId(0));
+    while let Some(from) = cursor {
+        let outcome = member.apply(SessionId(0), Op::EndSessions { name: name.clone(), from });
+        let Outcome::SessionsEnded { next, .. } = outcome else { panic!("{outcome:?}") };
+        cursor = next;
+    }
+    member.advance(Duration::ZERO);
 }

@@ -302,6 +302,7 @@ impl Model {
             | Op::TakeOver { .. }
             | Op::ForceRelease { .. }
             | Op::Revoke { .. }
+            | Op::EndSessions { .. }
             | Op::Tick => {
                 unreachable!()
             }

@@ -1,0 +1,42 @@
+//! Ends the sessions of a client at an administrator's request.
+//!
+//! The client may be cut off, and still rely on its leases. Its sessions are therefore superseded,
+//! not closed: a gate's lease stays unavailable until it has certainly expired (see `revocation`).
+//! Expiry then removes the sessions' locks, in batches.
+
+use std::time::Duration;
+
+use super::super::outcome::Outcome;
+use super::all_stripes::{AllStripes, StripeSet};
+use crate::base::SessionId;
+
+/// The work after which an operation leaves the remaining sessions to the next one.
+const BATCH_COST: Duration = Duration::from_millis(8);
+/// The cost of a session that has no registrations.
+const SESSION_COST: Duration = Duration::from_micros(4);
+
+impl<S: StripeSet> AllStripes<'_, '_, S> {
+    pub(super) fn end_sessions(&mut self, name: &str, from: SessionId) -> Outcome {
+        let (now, common) = (self.cx.now(), self.common());
+        let (mut count, mut spent) = (0, Duration::ZERO);
+        let first_from = |from| common.sessions.names().first_session(name, from);
+        let mut next = first_from(from);
+        while let Some(session) = next {
+            let cost = SESSION_COST + common.session_cost(session);
+            if !spent.is_zero() && spent + cost > BATCH_COST {
+                break;
+            }
+            spent += cost;
+            let slot = common.sessions.find_alive(session, now);
+            if slot.is_some_and(|slot| common.sessions.supersede(slot, now)) {
+                self.cx.remove_session_from_components(session);
+                count += 1;
+            }
+            next = first_from(SessionId(session.0 + 1));
+        }
+        if count > 0 {
+            self.cx.has_earlier_deadline |= common.register_deadline(0);
+        }
+        Outcome::SessionsEnded { count, next }
+    }
+}
