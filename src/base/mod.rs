@@ -1,6 +1,8 @@
 //! The lowest layer: IDs, errors, configuration, clocks, randomness and serialization. It depends
 //! on no other layer.
 
+#[cfg(test)]
+pub(crate) mod captured_log;
 pub mod change_feed;
 pub mod clock;
 pub mod close_on_fork;

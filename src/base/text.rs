@@ -1,5 +1,6 @@
 //! Text for operators: durations, counts and truncation.
 
+use std::fmt::{self, Debug, Write};
 use std::time::Duration;
 
 const SECOND: u64 = 1_000;
@@ -32,9 +33,35 @@ pub fn truncated(text: &str, max: usize) -> &str {
     &text[..end.unwrap_or(0)]
 }
 
+/// Names an operation or a query by its nested enum variants, such as `Schedules Define`. The
+/// result contains none of its fields.
+pub fn variant_names(value: &impl Debug) -> String {
+    /// Stops the formatter early, because a value can have a megabyte.
+    struct Head(String);
+    impl Write for Head {
+        fn write_str(&mut self, text: &str) -> fmt::Result {
+            self.0 += text;
+            if self.0.len() > 200 { Err(fmt::Error) } else { Ok(()) }
+        }
+    }
+    let mut head = Head(String::new());
+    // The error only means that the rest was skipped.
+    let _ = write!(head, "{value:?}");
+    let variants = head.0.split(|c: char| !c.is_ascii_alphabetic() && c != '(').next();
+    let names = variants.unwrap_or_default().split('(');
+    let is_variant = |name: &&str| name.starts_with(char::is_uppercase) && *name != "Component";
+    Vec::from_iter(names.filter(is_variant)).join(" ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn variant_names_omit_the_fields() {
+        assert_eq!(variant_names(&Some(Ok::<_, ()>("Secret"))), "Some Ok");
+        assert_eq!(variant_names(&Some(vec![7; 1 << 20])), "Some");
+    }
 
     #[test]
     fn values_are_formatted_compactly() {

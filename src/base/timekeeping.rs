@@ -27,6 +27,11 @@ impl Drop for TimingCriticalGuard {
     }
 }
 
+/// Returns whether the current thread is timing-critical.
+pub(crate) fn is_timing_critical() -> bool {
+    TIMING_CRITICAL.get()
+}
+
 /// Asserts in debug builds that the current thread is allowed to block on disk I/O.
 pub(crate) fn assert_may_sync() {
     debug_assert!(!TIMING_CRITICAL.get(), "a timing-critical thread must not call fsync");

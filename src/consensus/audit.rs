@@ -11,7 +11,6 @@ use tokio::sync::oneshot;
 use super::core::MemberCore;
 use super::log::snapshot_file;
 use super::members;
-use super::proposals::queue::Forwarding;
 use crate::base::{Result, SessionId};
 use crate::ledger::{CommandSource, HistoryOp, Outcome, Request};
 use crate::net::AdminCommand;
@@ -77,6 +76,6 @@ fn record(core: &MemberCore, op: HistoryOp) -> oneshot::Receiver<()> {
         }
         drop(sender);
     };
-    core.queue.submit(request, core.options.timeout, Forwarding::Plain, Box::new(done));
+    core.submit(request, Box::new(done));
     receiver
 }

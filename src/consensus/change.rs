@@ -153,6 +153,20 @@ impl ReplicatedState {
         Ok(decoded.is_some())
     }
 
+    /// Describes an applied command for the log.
+    pub fn describe(&self, command: &[u8]) -> String {
+        let entry = match command.split_first() {
+            Some((&OPERATIONS_TAG, body)) => {
+                codec::decode(EnvelopeKind::Entry, body, ENTRY_CAP).ok()
+            }
+            _ => None,
+        };
+        match entry {
+            Some(entry) => super::steps::describe_entry(&self.ledger, &entry),
+            None => "entry without operations".to_owned(),
+        }
+    }
+
     fn apply_roster_change(&mut self, index: u64, change: RosterChange) -> Result<()> {
         // The bootstrap command initializes a new cluster. Its parameters override the local
         // configuration, so that all members start from the same state.

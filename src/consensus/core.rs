@@ -14,7 +14,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::ClientWriteResult;
 use openraft::{ChangeMembers, ServerState};
-use tokio::sync::{Notify, OwnedMutexGuard, watch};
+use tokio::sync::{Notify, OwnedMutexGuard, Semaphore, watch};
 use tokio::time::Instant;
 
 use super::change::RaftProposal;
@@ -28,9 +28,10 @@ use super::members::health::HealthTracker;
 use super::members::roster::{NodeInstance, RosterChange};
 use super::members::seeds::WaitingReason;
 use super::options::ConsensusOptions;
+use super::proposals::batch::{ClientName, Forwarding, OutcomeCallback, Submitter};
 use super::proposals::commit_demand::CommitDemand;
-use super::proposals::early_releases::{EarlyRelease, EarlyReleases};
-use super::proposals::queue::{Forwarding, OutcomeCallback, ProposalQueue};
+use super::proposals::early_releases::EarlyReleases;
+use super::proposals::queue::ProposalQueue;
 use super::proposals::stamper::Stamper;
 use super::runtime::now;
 use super::state_machine::{Raft, StateMachineContext};
@@ -42,6 +43,9 @@ use crate::base::rejections::Rejections;
 use crate::base::sync::lock;
 use crate::base::{CollectTree, Error, Result, Status};
 use crate::ledger::{Op, Outcome, Request};
+
+/// Read-index requests may fill half of the connection to the leader. Forwarded renewals use it too.
+const READ_INDEX_REQUESTS: usize = 2_048;
 
 /// This node's view of its own role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,8 +102,12 @@ pub(crate) struct MemberCore {
     pub raft_id: u64,
     pub shared: StateMachineContext,
     pub queue: ProposalQueue,
+    /// The name under which this process's own operations take their turns.
+    own_name: ClientName,
     pub early_releases: Arc<EarlyReleases>,
     pub commit_demand: CommitDemand,
+    /// On a follower: limits the read-index requests in flight.
+    pub read_index_requests: Semaphore,
     pub transport: Arc<dyn PeerTransport>,
     pub clocks: MemberClocks,
     pub stamper: Mutex<Stamper>,
@@ -161,8 +169,10 @@ impl MemberCore {
         MemberCore {
             raft_id: raft_id_of(options.disk_id),
             queue: ProposalQueue::new(options.bounds),
+            own_name: options.name.as_str().into(),
             early_releases: Arc::default(),
             commit_demand: CommitDemand::default(),
+            read_index_requests: Semaphore::new(READ_INDEX_REQUESTS),
             me,
             shared,
             transport,
@@ -245,44 +255,52 @@ impl MemberCore {
         metrics.last_quorum_acked.map(|at| at.elapsed())
     }
 
+    /// Describes this process as the sender of an operation.
+    pub fn submitter(&self, forwarding: Forwarding) -> Submitter {
+        Submitter { client: self.own_name.clone(), timeout: self.options.timeout, forwarding }
+    }
+
+    /// Submits an operation of this process.
+    pub fn submit(&self, request: Request, done: OutcomeCallback) {
+        self.queue.submit(&self.submitter(Forwarding::Plain), request, done);
+    }
+
     /// Submits an operation, allowing early acknowledgement; see
     /// [`super::proposals::early_releases`].
     ///
-    /// On the leader, a release that frees its lock is acknowledged as soon as it is queued. The
-    /// caller must retry the release if it is lost.
-    pub fn submit_early(
-        &self,
-        request: Request,
-        timeout: Duration,
-        forwarding: Forwarding,
-        done: OutcomeCallback,
-    ) {
-        let Some(release) = self.begin_release(&request) else {
-            return self.queue.submit(request, timeout, forwarding, done);
-        };
-        // Queue before acknowledging, so that the caller's next operation is ordered after the
-        // release.
-        self.queue.submit(request, timeout, Forwarding::Plain, Box::new(move |_| drop(release)));
-        done(Ok(Outcome::Released));
+    /// On the leader, a release that frees its lock is acknowledged as soon as no later operation
+    /// can overtake it. The caller must retry the release if it is lost.
+    pub fn submit_early(&self, from: &Submitter, request: Request, done: OutcomeCallback) {
+        if self.order_release(from, &request) {
+            done(Ok(Outcome::Released));
+        } else {
+            self.queue.submit(from, request, done);
+        }
     }
 
-    /// Registers a release that qualifies for early acknowledgement. Returns `None` otherwise.
-    fn begin_release(&self, request: &Request) -> Option<EarlyRelease> {
-        let Op::Release { key, token } = &request.op else { return None };
+    /// Queues a release that qualifies for early acknowledgement. Returns false for any other
+    /// request.
+    fn order_release(&self, from: &Submitter, request: &Request) -> bool {
+        let Op::Release { key, token } = &request.op else { return false };
         if !self.is_leader_with_quorum() {
-            return None;
+            return false;
         }
         // Register before reading the ledger. A release is unregistered only after it is applied,
         // so a second release of the same grant either fails to register or fails the ledger check
         // below.
-        let release = self.early_releases.register(*token)?;
+        let Some(release) = self.early_releases.register(*token) else { return false };
         let live = self.shared.live();
         let ledger = &live.state.ledger;
         // A request that repeats one of its session's sequence numbers is a duplicate and is not
         // applied, so it frees nothing.
-        let frees = ledger.owns_grant(key, request.session, *token)
-            && !ledger.has_seen_seq(request.session, request.seq);
-        frees.then_some(release)
+        if !ledger.owns_grant(key, request.session, *token)
+            || ledger.has_seen_seq(request.session, request.seq)
+        {
+            return false;
+        }
+        let from = Submitter { forwarding: Forwarding::Plain, ..from.clone() };
+        let done = Box::new(move |_| drop(release));
+        self.queue.submit_ordered(&from, request, &|request| ledger.cost(request), done)
     }
 
     /// On the leader: records that a heartbeat was sent, and returns when the next one is due.

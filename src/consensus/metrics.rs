@@ -38,6 +38,8 @@ pub struct RaftMetrics {
     /// Durations of the consensus thread's *turns*, each of which lasts from a wakeup until the
     /// thread is idle again.
     pub turns: DurationSummary,
+    /// Durations of the steps; see [`super::steps`].
+    pub steps: DurationSummary,
 }
 
 /// Counts of the operations in a member's proposal queue. On a follower, these are the operations
@@ -78,5 +80,6 @@ pub(super) fn collect(core: &MemberCore, turns: &TimeHistogram) -> RaftMetrics {
             .map(|peer| (peer.name, core.links.round_trips(raft_id_of(peer.disk_id))))
             .collect_tree(),
         turns: turns.summary(),
+        steps: core.shared.steps.durations(),
     }
 }

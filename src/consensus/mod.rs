@@ -25,6 +25,7 @@ mod simulated;
 #[cfg(test)]
 mod simulated_watch;
 mod state_machine;
+mod steps;
 #[cfg(test)]
 mod tests;
 mod transport;
@@ -54,9 +55,11 @@ pub use members::roster::token_digest;
 pub use metrics::{ProposalCounts, RaftMetrics};
 pub use node::{Consensus, ConsensusHandle, ConsensusParts, ConsensusStatus, MemberStatus};
 pub use options::{ConsensusOptions, ElectionTiming};
+pub use proposals::batch::ClientName;
 pub use proposals::queue::QueueBounds;
 pub(crate) use runtime::now;
 pub use state_machine::ConsensusObserver;
+pub(crate) use steps::SLICE;
 pub use transport::calls::MemberResponse;
 #[cfg(any(test, tenure_fuzz))]
 pub(crate) use transport::peer_network::MESSAGE;

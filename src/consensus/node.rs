@@ -10,6 +10,7 @@ use openraft::SnapshotPolicy;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::audit;
 use super::change::DecisionCheckpoint;
@@ -23,12 +24,13 @@ use super::members::roster::NodeInstance;
 use super::members::{addresses, discovery, health, levels, limits, seeds};
 use super::metrics::{self, RaftMetrics};
 use super::options::ConsensusOptions;
-use super::proposals::queue::{Forwarding, OutcomeCallback};
+use super::proposals::batch::{ClientName, Forwarding, OutcomeCallback, Submitter};
 use super::proposals::stamper::Stamper;
 use super::runtime::{now, spawn, spawn_on};
 use super::state_machine::{
     AppliedState, ConsensusObserver, LedgerStateMachine, Raft, StateMachineContext,
 };
+use super::steps::Steps;
 use super::transport::calls::{MemberResponse, call_members};
 use super::transport::peer_client::PeerClientFactory;
 use super::transport::peer_transport::PeerTransport;
@@ -39,11 +41,12 @@ use super::{election, members};
 use crate::base::histogram::TimeHistogram;
 use crate::base::interrupt::receive;
 use crate::base::sync::lock;
-use crate::base::thread::JoinHandle;
-use crate::base::timekeeping::TimingCriticalGuard;
+use crate::base::text::variant_names;
+use crate::base::thread::{self, JoinHandle};
+use crate::base::timekeeping::{self, TimingCriticalGuard};
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Error, Result, Status as Code, process};
-use crate::ledger::{CommandSource, Ledger, Request};
+use crate::ledger::{CommandSource, Ledger, Query, QueryResult, Request};
 use crate::net::{AdminCommand, MemberHealth};
 use crate::store::{ClockMarkFile, LogStore, StateStore};
 
@@ -113,6 +116,8 @@ pub struct Consensus {
     stop: Mutex<Option<oneshot::Sender<()>>>,
     thread: Mutex<Option<JoinHandle>>,
     turns: Arc<TimeHistogram>,
+    /// Held during a local query, so that the consensus thread competes with one at most.
+    local_reader: Mutex<()>,
 }
 
 impl std::fmt::Debug for Consensus {
@@ -413,6 +418,7 @@ impl Consensus {
             stop: Mutex::new(Some(stop)),
             thread: Mutex::new(Some(thread)),
             turns,
+            local_reader: Mutex::default(),
         })
     }
 
@@ -425,6 +431,7 @@ impl Consensus {
             stop: Mutex::default(),
             thread: Mutex::default(),
             turns: Arc::default(),
+            local_reader: Mutex::default(),
         }
     }
 
@@ -434,18 +441,17 @@ impl Consensus {
     /// An acquisition that has to wait completes when it enters the lock's wait queue. The result
     /// of the wait is delivered as an event.
     pub fn submit(&self, request: Request, done: OutcomeCallback) {
-        self.core.queue.submit(request, self.core.options.timeout, Forwarding::Plain, done);
+        self.core.submit(request, done);
     }
 
-    /// Like [`Consensus::submit`], but a release that frees its lock is acknowledged as soon as the
+    /// Like [`Consensus::submit`], but a release that frees its lock may be acknowledged once the
     /// leader has queued it. On the leader, `done` then runs on the calling thread. The release is
     /// ordered before all later operations except session renewals.
     ///
     /// The release is lost if the leader fails before a quorum has persisted it. The caller must
     /// therefore check later that the lock was freed, and otherwise release it again.
     pub fn submit_early(&self, request: Request, done: OutcomeCallback) {
-        let timeout = self.core.options.timeout;
-        self.core.submit_early(request, timeout, Forwarding::EarlyRelease, done);
+        self.core.submit_early(&self.core.submitter(Forwarding::EarlyRelease), request, done);
     }
 
     /// Runs `body` on the consensus thread after `delay`, unless the member closes first.
@@ -456,45 +462,51 @@ impl Consensus {
         }));
     }
 
-    /// Performs a linearizable read: `body` observes every operation that any member acknowledged
+    /// Performs a linearizable query, which observes every operation that any member acknowledged
     /// before this call. Blocks.
     ///
     /// # Errors
     /// [`Code::Unavailable`] without a quorum, or the error that stopped the member.
-    pub fn read<T: Send + 'static>(
-        &self,
-        body: impl FnOnce(&Ledger) -> T + Send + 'static,
-    ) -> Result<T> {
-        let core = self.core.clone();
-        self.run(async move {
-            linearize(&core).await?;
-            Ok(body(&core.shared.live().state.ledger))
-        })
+    pub fn query(&self, query: Query) -> Result<QueryResult> {
+        let (result, pause_end) = self.run(query_in_turn(self.core.clone(), query))?;
+        pause_until(pause_end);
+        Ok(result)
     }
 
-    /// Like [`Consensus::read`], but passes the result to `done`, on the consensus thread.
-    pub fn read_later<T>(
+    /// Like [`Consensus::query`], but passes the result to `done`, on the consensus thread.
+    pub fn query_later(
         &self,
-        body: impl FnOnce(&Ledger) -> T + Send + 'static,
-        done: impl FnOnce(Result<T>) + Send + 'static,
+        query: Query,
+        done: impl FnOnce(Result<QueryResult>) + Send + 'static,
     ) {
         let core = self.core.clone();
         drop(spawn_on(&self.runtime, async move {
-            let result = linearize(&core).await.map(|_| body(&core.shared.live().state.ledger));
-            done(result);
+            let result = query_in_turn(core, query).await;
+            done(result.map(|(result, _)| result));
         }));
+    }
+
+    /// Queries the locally applied ledger, which may be stale. Also returns the index of the last
+    /// entry that the result reflects.
+    pub fn query_local(&self, query: &Query) -> (QueryResult, u64) {
+        let reader = lock(&self.local_reader);
+        let (result, applied, pause_end) = execute_query(&self.core, query);
+        drop(reader);
+        pause_until(pause_end);
+        (result, applied)
     }
 
     /// Returns the parts of a snapshot that contains every operation acknowledged before this call.
     /// Blocks.
     ///
     /// # Errors
-    /// See [`Consensus::read`]. Also any storage error.
+    /// See [`Consensus::query`]. Also any storage error.
     pub fn export_snapshot(&self) -> Result<Vec<Vec<u8>>> {
         self.run(audit::export_snapshot(self.core.clone(), self.own_source()))
     }
 
-    /// Reads the locally applied ledger, which may be stale.
+    /// Reads the locally applied ledger, which may be stale. `body` must be brief, because entries
+    /// are not applied meanwhile.
     pub fn read_local<T>(&self, body: impl FnOnce(&Ledger) -> T) -> T {
         body(&self.core.shared.live().state.ledger)
     }
@@ -650,26 +662,37 @@ impl ConsensusHandle {
         }
     }
 
-    /// Like [`Consensus::submit_early`], but times out after `limit` if that is shorter than the
-    /// request timeout.
-    pub fn submit_early(&self, request: Request, limit: Duration, done: OutcomeCallback) {
+    /// Like [`Consensus::submit_early`], but for a client. Times out after `limit` if that is
+    /// shorter than the request timeout.
+    pub fn submit_early(
+        &self,
+        client: ClientName,
+        request: Request,
+        limit: Duration,
+        done: OutcomeCallback,
+    ) {
         match self.core() {
             Ok(core) => {
-                let limit = limit.min(core.options.timeout);
-                core.submit_early(request, limit, Forwarding::EarlyRelease, done)
+                let timeout = limit.min(core.options.timeout);
+                let from = Submitter { client, timeout, forwarding: Forwarding::EarlyRelease };
+                core.submit_early(&from, request, done)
             }
             Err(error) => done(Err(error)),
         }
     }
 
-    /// Async version of [`Consensus::read`].
+    /// Waits until this member has applied everything that any member acknowledged before this
+    /// call. A local read is then linearizable.
     ///
     /// # Errors
-    /// See [`Consensus::read`].
-    pub async fn read<T>(&self, body: impl FnOnce(&Ledger) -> T) -> Result<T> {
-        let core = self.core()?;
-        linearize(&core).await?;
-        Ok(body(&core.shared.live().state.ledger))
+    /// See [`Consensus::query`].
+    pub async fn linearize(&self) -> Result<()> {
+        linearize(&self.core()?).await
+    }
+
+    /// Returns the member's record of its steps.
+    pub(crate) fn steps(&self) -> Result<Arc<Steps>> {
+        Ok(self.core()?.shared.steps.clone())
     }
 
     /// Async version of [`Consensus::export_snapshot`].
@@ -745,6 +768,36 @@ impl Drop for Consensus {
     }
 }
 
+/// Executes a query of this process. Returns its result, the index of the last applied entry, and
+/// the time until which the caller should pause.
+fn execute_query(core: &MemberCore, query: &Query) -> (QueryResult, u64, Option<Instant>) {
+    let live = core.shared.live();
+    let start = now();
+    let (result, applied) = (live.state.ledger.query(query), live.state.ledger.applied().index);
+    drop(live);
+    let describe = || format!("query {} of {}", variant_names(query), core.me.name);
+    (result, applied, core.shared.steps.record_query(start.elapsed(), describe))
+}
+
+async fn query_in_turn(
+    core: Arc<MemberCore>,
+    query: Query,
+) -> Result<(QueryResult, Option<Instant>)> {
+    linearize(&core).await?;
+    core.shared.steps.query_turn().await;
+    let (result, _, pause_end) = execute_query(&core, &query);
+    Ok((result, pause_end))
+}
+
+/// Keeps a thread that reads one page after another, as for a scrape, from occupying the ledger.
+fn pause_until(end: Option<Instant>) {
+    if let Some(end) = end
+        && !timekeeping::is_timing_critical()
+    {
+        thread::sleep(end.saturating_duration_since(now()));
+    }
+}
+
 /// On a follower: sends a read-index request only for its side effect. The leader then sends this
 /// follower commit index updates immediately instead of deferring them; see
 /// [`super::proposals::commit_demand`].
@@ -807,6 +860,7 @@ async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
     };
     let leader = leader.ok_or_else(|| unavailable("the leader is unknown"))?;
     let timeout = core.options.timeout;
+    let _permit = core.read_index_requests.acquire().await;
     match core
         .send_request(&leader, MessageLane::Client, &PeerRequest::ReadIndex, &[], timeout)
         .await?

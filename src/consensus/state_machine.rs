@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
+use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
@@ -20,6 +21,7 @@ use super::log::snapshot::{
     self, ClusterSnapshotHeader, RaftSnapshot, SnapshotContent, SnapshotWorkers,
 };
 use super::runtime::now;
+use super::steps::{SLICE, Steps};
 use super::types::{RaftEntryId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
@@ -30,9 +32,8 @@ use crate::store::StateStore;
 /// addition to its command, so a limit on bytes alone is a poor bound for small commands.
 pub(super) const SNAPSHOT_ENTRIES: u64 = 32_768;
 
-/// Number of events after which the state machine yields to the other Raft tasks. During a mass
-/// expiry every entry expires many grants, and openraft applies entries in batches. One batch could
-/// otherwise block the thread for a long time.
+/// openraft applies entries in batches. The state machine yields to the other tasks after one
+/// [`SLICE`], and after this many events, because those tasks have yet to send the events.
 const EVENTS_PER_YIELD: usize = 512;
 
 /// Callbacks for a member's events. They run on the consensus thread and must not block.
@@ -84,7 +85,7 @@ pub trait ConsensusObserver: Send + Sync {
 pub(crate) struct AppliedState {
     pub state: ReplicatedState,
     pub membership: StoredMembership,
-    /// Time at which the last entry was applied.
+    /// Time at which the member began to apply the last entry.
     pub applied_at: Instant,
 }
 
@@ -92,6 +93,10 @@ pub(crate) struct AppliedState {
 #[derive(Clone)]
 pub(crate) struct StateMachineContext {
     live: Arc<Mutex<AppliedState>>,
+    /// Held while a thread waits for `live`. A mutex is not fair, so a reader that takes one page
+    /// after another could otherwise keep the consensus thread waiting for all of them.
+    turnstile: Arc<Mutex<()>>,
+    pub steps: Arc<Steps>,
     pub store: Arc<dyn StateStore>,
     pub observer: Arc<dyn ConsensusObserver>,
     pub log: RaftLog,
@@ -126,6 +131,8 @@ impl StateMachineContext {
         let live = Arc::new(Mutex::new(live));
         StateMachineContext {
             live,
+            turnstile: Arc::default(),
+            steps: Arc::default(),
             store,
             observer,
             log,
@@ -161,6 +168,7 @@ impl StateMachineContext {
     }
 
     pub fn live(&self) -> MutexGuard<'_, AppliedState> {
+        let _waiting = lock(&self.turnstile);
         // Mutex poisoning can be ignored: a panic while an entry is applied stops the member before
         // a partial update can be observed.
         lock(&self.live)
@@ -188,7 +196,7 @@ impl LedgerStateMachine {
         let at = RaftPosition::from(entry.log_id);
         #[cfg(test)]
         super::simulated::on_apply(&entry);
-        let mut outcomes = Vec::new();
+        let (start, mut outcomes, mut bytes) = (now(), Vec::new(), Bytes::new());
         {
             let mut live = self.shared.live();
             let last = live.state.applied;
@@ -221,6 +229,7 @@ impl LedgerStateMachine {
                             "cannot decode a log entry; all members skip it"
                         );
                     }
+                    bytes = command.bytes;
                 }
                 EntryPayload::Membership(m) => {
                     live.state.applied = Some(at);
@@ -238,6 +247,7 @@ impl LedgerStateMachine {
             self.shared.observer.events(&mut self.events);
             self.events.clear();
         }
+        self.shared.steps.record(start.elapsed(), || self.shared.live().state.describe(&bytes));
         Ok(events)
     }
 }
@@ -255,15 +265,15 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut events = 0;
+        let (mut events, mut slice_start) = (0, now());
         while let Some(next) = entries.try_next().await? {
             events += self.apply_one(next).map_err(|error| {
                 tracing::error!(%error, "cannot apply a log entry; stopping the member");
                 to_io_error(self.shared.apply_failure.get_or_init(|| error))
             })?;
-            if events >= EVENTS_PER_YIELD {
-                events = 0;
+            if events >= EVENTS_PER_YIELD || slice_start.elapsed() >= SLICE {
                 tokio::task::yield_now().await;
+                (events, slice_start) = (0, now());
             }
         }
         Ok(())
@@ -302,14 +312,19 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         #[cfg(test)]
         super::simulated::on_install(&state);
         let mut state = *state;
-        let mut live = self.shared.live();
-        debug_assert!(
-            state.applied.map(|at| at.index) >= live.state.applied.map(|at| at.index),
-            "a snapshot never rewinds the state"
-        );
-        state.ledger.inherit_watches(&live.state.ledger);
-        *live = AppliedState { state, membership, applied_at: now() };
-        drop(live);
+        let replaced = {
+            let mut live = self.shared.live();
+            debug_assert!(
+                state.applied.map(|at| at.index) >= live.state.applied.map(|at| at.index),
+                "a snapshot never rewinds the state"
+            );
+            state.ledger.inherit_watches(&live.state.ledger);
+            std::mem::replace(&mut *live, AppliedState { state, membership, applied_at: now() })
+        };
+        if let Some(workers) = &self.shared.workers {
+            // Freeing a full ledger takes long. If no thread can start, it is freed here.
+            drop(workers.submit(Box::new(move || drop(replaced))));
+        }
         self.shared.snapshot_bytes.store(bytes, Relaxed);
         self.shared.reset_log_growth();
         self.shared

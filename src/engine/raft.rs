@@ -282,9 +282,7 @@ impl LedgerReader for RaftEngine {
             // A local read, so that counts are available without a quorum.
             Query::Counts => Ok(self.consensus.read_local(|ledger| ledger.query(&query))),
             // Read in pages, because a long read would keep log entries from being applied.
-            _ => {
-                read_in_pages(query, |page| self.consensus.read(move |ledger| ledger.query(&page)))
-            }
+            _ => read_in_pages(query, |page| self.consensus.query(page)),
         }
     }
 }
@@ -633,7 +631,7 @@ impl Backend for RaftEngine {
     }
 
     fn query_linearizable_async(&self, query: Query, done: super::QueryCompletion) {
-        self.consensus.read_later(move |ledger| ledger.query(&query), done);
+        self.consensus.query_later(query, done);
     }
 
     fn execute(&self, request: &Request) -> Result<Outcome> {
@@ -675,8 +673,7 @@ impl Backend for RaftEngine {
     }
 
     fn query_local(&self, query: &Query) -> Result<LocalRead<QueryResult>> {
-        let (applied, value) =
-            self.consensus.read_local(|ledger| (ledger.applied().index, ledger.query(query)));
+        let (value, applied) = self.consensus.query_local(query);
         Ok(LocalRead { value, applied, age: self.age() })
     }
 

@@ -370,6 +370,11 @@ fn add_raft_metrics(table: &mut MetricTable, raft: RaftMetrics) {
         "Time for which the Raft thread works between waking up and becoming idle again.",
         Some(raft.turns),
     );
+    table.histogram(
+        "ledger_step_duration_seconds",
+        "Time that the member takes to apply one entry, answer one query or admit one request.",
+        Some(raft.steps),
+    );
 }
 
 fn add_connection_metrics(table: &mut MetricTable, status: &ReportedStatus, node: &NodeMetrics) {

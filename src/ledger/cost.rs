@@ -7,7 +7,10 @@
 
 use std::time::Duration;
 
+use crate::base::text::variant_names;
+
 use super::command::{Op, Request};
+use super::component::LedgerAccess;
 use super::state::Ledger;
 
 /// The estimated cost at which a log entry is full. A costlier operation gets an entry of its own.
@@ -16,7 +19,29 @@ pub const ENTRY_BUDGET: Duration = Duration::from_millis(10);
 /// The cost of an operation that touches one lock or one session.
 const SIMPLE: Duration = Duration::from_micros(10);
 
+impl Op {
+    /// Returns the kind of the operation for the log, such as `Schedules Define`.
+    pub fn kind(&self) -> String {
+        match self {
+            Op::Client(client) => variant_names(&client.op),
+            Op::Audited(audited) => audited.to_op().kind(),
+            op => variant_names(op),
+        }
+    }
+}
+
 impl Ledger {
+    /// Returns the name of the client that has sent a request, if the ledger can tell.
+    pub fn sender_of(&self, request: &Request) -> Option<String> {
+        let name = match &request.op {
+            Op::OpenSession { name, .. } | Op::TakeOver { name, .. } => Some(name.clone()),
+            Op::Client(client) => client.caller.name.clone(),
+            Op::Audited(audited) => Some(audited.source.name.clone()),
+            _ => None,
+        };
+        name.or_else(|| Some(self.common.session_name(request.session)).filter(|n| !n.is_empty()))
+    }
+
     /// Returns an upper bound on the time that applying `request` takes in an optimized build.
     ///
     /// The operations in flight are applied between the estimate and the request. An operation that

@@ -70,6 +70,9 @@ impl Default for ConnectionLimits {
 /// [`CallOptions::response_cap`].
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes>> + Send>>;
 
+/// A future that resolves when a connection may process more input.
+pub type InputTurn = Pin<Box<dyn Future<Output = ()> + Send>>;
+
 /// Handles incoming requests and events. Its methods run on the connection's task and must not
 /// block.
 pub trait ConnectionHandler: Send + Sync + 'static {
@@ -87,6 +90,18 @@ pub trait ConnectionHandler: Send + Sync + 'static {
     /// Handles an event. Events on one connection are delivered in order.
     fn event(&self, from: &Connection, method: Method, body: Bytes) {
         let _ = (from, method, body);
+    }
+
+    /// Returns a future if the connection must wait before it processes more input. It keeps
+    /// sending meanwhile.
+    fn input_turn(&self, connection: &Connection) -> Option<InputTurn> {
+        let _ = connection;
+        None
+    }
+
+    /// Reports the time spent on receiving data, or on handling one frame.
+    fn input_processed(&self, connection: &Connection, elapsed: Duration) {
+        let _ = (connection, elapsed);
     }
 
     /// Decides whether a client that presented a certificate may open another connection. Called

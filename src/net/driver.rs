@@ -17,7 +17,7 @@ use crate::base::codec::EnvelopeKind;
 use crate::base::{Error, Result, Status, task};
 
 use super::connection::{
-    Connection, ConnectionCore, ConnectionSide, IncomingRequest, OutstandingCall,
+    Connection, ConnectionCore, ConnectionSide, IncomingRequest, InputTurn, OutstandingCall,
 };
 use super::frame::{self, Frame, Method};
 use super::now;
@@ -40,6 +40,8 @@ pub(super) struct ConnectionDriver {
     core: Arc<ConnectionCore>,
     stream: Box<dyn Duplex>,
     input: BytesMut,
+    /// Set while the handler makes the input wait.
+    input_turn: Option<InputTurn>,
     writing: Vec<u8>,
     /// Maximum capacity that an empty buffer retains, in bytes.
     retained_capacity: usize,
@@ -72,6 +74,7 @@ impl ConnectionDriver {
             core,
             stream,
             input,
+            input_turn: None,
             writing: Vec::new(),
             retained_capacity,
             written: 0,
@@ -124,9 +127,26 @@ impl ConnectionDriver {
         }
     }
 
-    fn dispatch_frames(&mut self) -> Result<()> {
+    fn poll_input_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.input_turn.is_none() {
+            self.input_turn = self.core.handler.input_turn(&Connection(self.core.clone()));
+        }
+        if let Some(turn) = &mut self.input_turn {
+            std::task::ready!(turn.as_mut().poll(cx));
+            self.input_turn = None;
+        }
+        Poll::Ready(())
+    }
+
+    fn record_input(&self, start: Instant) {
+        self.core.handler.input_processed(&Connection(self.core.clone()), start.elapsed());
+    }
+
+    /// Dispatches the complete frames in the buffer. Is pending while the handler makes them wait.
+    fn poll_dispatch(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         loop {
-            let core = &self.core;
+            std::task::ready!(self.poll_input_turn(cx));
+            let (core, start) = (&self.core, now());
             let frame =
                 frame::decode(&mut self.input, |kind, id, method| cap(core, kind, id, method))
                     .map_err(|e| {
@@ -139,16 +159,18 @@ impl ConnectionDriver {
                             ),
                         )
                     })?;
-            match frame {
-                Some(frame) => dispatch_frame(core, frame)?,
-                None => return Ok(()),
-            }
+            let Some(frame) = frame else { return Poll::Ready(Ok(())) };
+            dispatch_frame(core, frame)?;
+            self.record_input(start);
         }
     }
 
     /// Reads and dispatches frames until no input is available or [`READS_PER_POLL`] is reached.
     /// Pauses if handlers hold too many request bytes.
     fn read(&mut self, cx: &mut Context<'_>) -> Result<()> {
+        if self.poll_dispatch(cx)?.is_pending() {
+            return Ok(());
+        }
         // Clients get fewer reads per poll, so that they cannot delay traffic between members.
         for _ in 0..if self.core.is_budgeted() { 2 } else { READS_PER_POLL } {
             {
@@ -160,6 +182,7 @@ impl ConnectionDriver {
             }
             // Grow the buffer with the data actually received, not with a frame's declared length.
             self.input.reserve(self.input.len().clamp(READ_MIN, READ_MAX));
+            let start = now();
             let Poll::Ready(read) = pin!(self.stream.read_buf(&mut self.input)).poll(cx) else {
                 return Ok(());
             };
@@ -177,7 +200,10 @@ impl ConnectionDriver {
                         .breaker
                         .iter()
                         .for_each(|breaker| breaker.record_received(self.last_received));
-                    self.dispatch_frames()?;
+                    self.record_input(start);
+                    if self.poll_dispatch(cx)?.is_pending() {
+                        return Ok(());
+                    }
                 }
                 Err(e) => {
                     return Err(Error::new(
@@ -196,7 +222,7 @@ impl ConnectionDriver {
         while self.timer.as_mut().poll(cx).is_ready() {
             let idle = self.last_received.elapsed();
             let limits = &self.core.limits;
-            if self.core.state().is_read_paused {
+            if self.core.state().is_read_paused || self.input_turn.is_some() {
                 // This side has paused reading, so the lack of input is not the peer's fault.
                 self.last_received = now();
             } else if idle >= limits.dead_after {
@@ -242,12 +268,7 @@ impl ConnectionDriver {
 
     /// Runs until the connection closes.
     pub async fn run(mut self) {
-        let first = self.dispatch_frames();
-        let result = match first {
-            Ok(()) => std::future::poll_fn(|cx| self.poll_io(cx)).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = result {
+        if let Err(error) = std::future::poll_fn(|cx| self.poll_io(cx)).await {
             self.core.state().close_reason.get_or_insert(error);
         }
     }

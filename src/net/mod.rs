@@ -75,7 +75,7 @@ use breaker::CircuitBreaker;
 use budget::MemoryBudget;
 pub use connection::{
     CallOptions, Connection, ConnectionHandler, ConnectionLimits, ConnectionSide, IncomingRequest,
-    RemoteIdentity, ResponseFuture,
+    InputTurn, RemoteIdentity, ResponseFuture,
 };
 pub use datagram::{DATAGRAM_MAX, Datagrams, DropCounts, DropReason, UdpDatagrams};
 pub use frame::Method;

@@ -1,50 +1,97 @@
-//! Fair scheduling of client reads on a member's consensus thread.
+//! Fair scheduling of the clients' requests on a member's consensus thread.
 //!
-//! Building a response takes time and memory in proportion to its size. If all pending reads ran at
-//! once, a single client could delay heartbeats and renewals, and exhaust the member's memory.
-//! Responses are therefore built one at a time, round-robin across connections, and each build is
-//! one *turn*. The thread runs its other tasks between turns. For backpressure, a connection gets
-//! its next turn only after nearly all of its earlier responses have been sent.
+//! If all pending requests ran at once, a single client could delay heartbeats and renewals, and
+//! exhaust the member's memory. Clients therefore take *turns*, and the thread runs its other tasks
+//! between turns. A client gains no turns by opening more connections.
+//!
+//! - Responses are built one at a time. After a long one, its client pauses. For backpressure, a
+//!   connection gets its next turn only after nearly all of its earlier responses have been sent.
+//! - A client's requests are read, decoded and admitted for one [`SLICE`] at a time.
 
 use std::collections::HashMap;
+use std::fmt::Display;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::sync::{Mutex as FifoMutex, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::base::sync::lock;
 use crate::base::{Result, Status};
-use crate::net::Connection;
+use crate::consensus::{ClientName, ConsensusHandle, SLICE, error_for_peers, now};
+use crate::net::{Connection, InputTurn, Party};
 
 /// Maximum number of in-flight linearizable reads per connection.
 const READS_IN_FLIGHT: usize = 32;
+/// Maximum number of a client's requests that wait for the leader's read index.
+const READ_BARRIERS: usize = 256;
+/// Maximum time for which a client's requests stay unread. Its renewals are among them.
+const INPUT_PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// What the connections of one client share.
+struct ClientTurns {
+    name: ClientName,
+    barriers: Semaphore,
+    /// Held while the client waits for its next response to be built.
+    response_turn: FifoMutex<()>,
+    /// The end of the pause after the client's last long response.
+    paused_until: Mutex<Option<Instant>>,
+    /// Held while one of the client's connections waits for the next slice.
+    input_turn: FifoMutex<()>,
+    /// The time spent on the client's input in its current slice.
+    input_time: Mutex<Duration>,
+}
 
 struct ConnectionQueue {
+    client: Arc<ClientTurns>,
     reads: Arc<Semaphore>,
     turn: FifoMutex<()>,
 }
 
 #[derive(Default)]
-pub(super) struct ReadScheduler {
-    /// This mutex is held during a turn. Each connection has at most one task waiting for this
-    /// mutex, so the mutex's FIFO order serves the connections round-robin.
-    turn: FifoMutex<()>,
-    connections: Mutex<HashMap<u64, Arc<ConnectionQueue>>>,
+struct Registry {
+    connections: HashMap<u64, Arc<ConnectionQueue>>,
+    clients: HashMap<ClientName, Arc<ClientTurns>>,
 }
 
-impl ReadScheduler {
+#[derive(Default)]
+pub(super) struct ClientScheduler(Mutex<Registry>);
+
+impl ClientScheduler {
     pub fn opened(&self, connection: &Connection) {
+        let Party::Client(name) = &connection.remote().hello.party else { return };
+        let mut registry = lock(&self.0);
+        // A client is kept until its pause ends, so that reconnecting does not shorten the pause.
+        registry.clients.retain(|_, client| {
+            Arc::strong_count(client) > 1 || lock(&client.paused_until).is_some_and(|at| at > now())
+        });
+        let client = registry.clients.entry(name.as_str().into()).or_insert_with_key(|name| {
+            Arc::new(ClientTurns {
+                name: name.clone(),
+                barriers: Semaphore::new(READ_BARRIERS),
+                response_turn: FifoMutex::default(),
+                paused_until: Mutex::default(),
+                input_turn: FifoMutex::default(),
+                input_time: Mutex::default(),
+            })
+        });
         let reads = Arc::new(Semaphore::new(READS_IN_FLIGHT));
-        let queue = ConnectionQueue { reads, turn: FifoMutex::default() };
-        lock(&self.connections).insert(connection.id(), Arc::new(queue));
+        let queue = ConnectionQueue { client: client.clone(), reads, turn: FifoMutex::default() };
+        registry.connections.insert(connection.id(), Arc::new(queue));
     }
 
     pub fn closed(&self, connection: &Connection) {
-        lock(&self.connections).remove(&connection.id());
+        lock(&self.0).connections.remove(&connection.id());
     }
 
     fn queue(&self, connection: &Connection) -> Result<Arc<ConnectionQueue>> {
-        let queue = lock(&self.connections).get(&connection.id()).cloned();
+        let queue = lock(&self.0).connections.get(&connection.id()).cloned();
         queue.ok_or_else(|| Status::Closed.into())
+    }
+
+    /// Returns the name under which the connection's client takes its turns.
+    pub fn client(&self, connection: &Connection) -> Result<ClientName> {
+        Ok(self.queue(connection)?.client.name.clone())
     }
 
     /// Waits until the connection may start another linearizable read.
@@ -53,22 +100,73 @@ impl ReadScheduler {
         reads.acquire_owned().await.map_err(|_| Status::Closed.into())
     }
 
-    /// Runs `build` in the connection's next turn. Calls for one connection run in order.
-    pub async fn run<R>(
+    /// Waits until the local ledger has everything that was acknowledged before this call. Any
+    /// later read of it is then linearizable.
+    pub async fn catch_up(&self, member: &ConsensusHandle, connection: &Connection) -> Result<()> {
+        let queue = self.queue(connection)?;
+        let _barrier = queue.client.barriers.acquire().await.map_err(|_| Status::Closed)?;
+        member.linearize().await.map_err(error_for_peers)
+    }
+
+    /// Runs `build` in the connection's next turn. Calls for one connection run in order. `kind`
+    /// names the request in the log, if it is slow.
+    pub async fn run<R, D: Display>(
         &self,
+        member: &ConsensusHandle,
         connection: &Connection,
+        kind: impl FnOnce() -> D,
         build: impl FnOnce() -> Result<R>,
     ) -> Result<R> {
-        let queue = self.queue(connection)?;
+        let (queue, steps) = (self.queue(connection)?, member.steps()?);
+        let client = &queue.client;
         let _connection_turn = queue.turn.lock().await;
         connection.responses_sent().await?;
-        let _turn = self.turn.lock().await;
-        // Yield, so that the runtime can poll sockets and timers. Yielding also lets the network
-        // layer close connections if its memory budget is exceeded.
-        tokio::task::yield_now().await;
+        let _client_turn = client.response_turn.lock().await;
+        let paused_until = *lock(&client.paused_until);
+        if let Some(end) = paused_until {
+            sleep_until(end).await;
+        }
+        // Meanwhile, the network layer closes connections if its memory budget is exceeded.
+        steps.query_turn().await;
         if !connection.is_open() {
             return Err(Status::Closed.into());
         }
-        build()
+        let start = now();
+        let result = build();
+        let describe = || format!("{} of {}", kind(), client.name);
+        *lock(&client.paused_until) = steps.record_query(start.elapsed(), describe);
+        result
+    }
+
+    /// See [`crate::net::ConnectionHandler::input_processed`].
+    pub fn input_processed(
+        &self,
+        member: &ConsensusHandle,
+        connection: &Connection,
+        elapsed: Duration,
+    ) {
+        if let (Ok(queue), Ok(steps)) = (self.queue(connection), member.steps()) {
+            *lock(&queue.client.input_time) += elapsed;
+            steps.record(elapsed, || format!("request of {}", queue.client.name));
+        }
+    }
+
+    /// See [`crate::net::ConnectionHandler::input_turn`].
+    pub fn input_turn(&self, connection: &Connection) -> Option<InputTurn> {
+        let client = self.queue(connection).ok()?.client.clone();
+        if *lock(&client.input_time) < SLICE {
+            return None;
+        }
+        Some(Box::pin(async move {
+            let _turn = client.input_turn.lock().await;
+            let Some(excess) = lock(&client.input_time).checked_sub(SLICE) else { return };
+            if excess < SLICE {
+                // A timer would leave the thread idle, although the client is merely busy.
+                tokio::task::yield_now().await;
+            } else {
+                sleep(excess.min(INPUT_PAUSE_MAX)).await;
+            }
+            *lock(&client.input_time) = Duration::ZERO;
+        }))
     }
 }

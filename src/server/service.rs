@@ -7,7 +7,7 @@
 //! - Ownership. A connection may use a session only if it opened the session or presented the
 //!   session's secret in an `Attach` request.
 //! - Admission. Permissions and quotas are checked against the local ledger before an operation is
-//!   proposed. Admitted operations are submitted in arrival order.
+//!   proposed. A client's operations are submitted in arrival order.
 //! - Stale state. The local ledger may lag, so an unknown session or an exceeded quota is not yet a
 //!   reason to reject a request. The member first catches up with a linearizable read, and then
 //!   repeats the check. After startup, most requests also wait until one such read has completed,
@@ -28,19 +28,20 @@ use tokio::task::JoinError;
 use super::access::{
     AdmittedRequest, CALLS_MAX, ClientAccess, Denial, certified_name, command_source,
 };
-use super::scheduler::ReadScheduler;
+use super::scheduler::ClientScheduler;
 use super::sessions::{ClientSessions, check_names, hash_secrets, stored_secret};
 use super::snapshots::ClientSnapshots;
 use super::watches::ClientWatches;
 use super::{CallOrigin, ClientObserver};
 use crate::base::key::KEY_MAX;
 use crate::base::sync::lock;
+use crate::base::text::variant_names;
 use crate::base::{Error, Result, SessionId, Status};
 use crate::client::{
     self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, EVENTS, Member,
     OPERATIONS_MAX,
 };
-use crate::consensus::{ConsensusHandle, error_for_peers, undecodable};
+use crate::consensus::{ClientName, ConsensusHandle, error_for_peers, undecodable};
 use crate::ledger::schedules::OrchQuery;
 use crate::ledger::watch::KeyWatches;
 use crate::ledger::{
@@ -61,7 +62,7 @@ pub(crate) struct ClientService {
     watches: ClientWatches,
     snapshots: ClientSnapshots,
     calls: Arc<Semaphore>,
-    scheduler: ReadScheduler,
+    scheduler: ClientScheduler,
     member: OnceLock<(ConsensusHandle, Arc<KeyWatches>)>,
     /// Set once this process has completed a linearizable read on behalf of a client. Until then, a
     /// member that has just joined or restarted may have an outdated ACL.
@@ -93,7 +94,7 @@ impl ClientService {
             watches: ClientWatches::default(),
             snapshots: ClientSnapshots::default(),
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
-            scheduler: ReadScheduler::default(),
+            scheduler: ClientScheduler::default(),
             member: OnceLock::new(),
             caught_up: AtomicBool::new(false),
             default_acl_update: Arc::new(Semaphore::new(1)),
@@ -217,7 +218,7 @@ impl ClientService {
             ClientRequest::Watch(pattern) => {
                 let service = self.clone();
                 Box::pin(async move {
-                    service.scheduler.run(&from, || service.watch(&from, pattern)).await
+                    service.in_turn(&from, || "watch", || service.watch(&from, pattern)).await
                 })
             }
             ClientRequest::Unwatch(pattern) => {
@@ -227,7 +228,7 @@ impl ClientService {
                         service.watches.cancel(&from, &pattern);
                         acknowledge(None)
                     };
-                    service.scheduler.run(&from, unwatch).await
+                    service.in_turn(&from, || "end of a watch", unwatch).await
                 })
             }
             ClientRequest::Admin(command) => self.admin(&from, command),
@@ -247,6 +248,16 @@ impl ClientService {
         }
     }
 
+    /// See [`ClientScheduler::run`].
+    async fn in_turn<D: std::fmt::Display>(
+        &self,
+        from: &Connection,
+        kind: impl FnOnce() -> D,
+        build: impl FnOnce() -> Result<Bytes>,
+    ) -> Result<Bytes> {
+        self.scheduler.run(self.member()?, from, kind, build).await
+    }
+
     /// Attaches the listed sessions to the connection. Skips each session whose secret is not
     /// valid.
     fn attach(
@@ -258,27 +269,26 @@ impl ClientService {
             Ok(member) => member.clone(),
             Err(error) => return reject(error),
         };
+        // A stopped member delivers no events, so the client must use another member.
+        if let Err(error) = member.check_running() {
+            return reject(error_for_peers(error));
+        }
+        // Outside the future, this work counts as the client's input.
+        let hashed = |(session, secret)| (session, stored_secret(&from, secret));
+        let proofs: Vec<(SessionId, u128)> = proofs.into_iter().map(hashed).collect();
         let service = self.clone();
         Box::pin(async move {
-            // A stopped member delivers no events, so the client must use another member.
-            member.check_running().map_err(error_for_peers)?;
-            let proofs: Vec<(SessionId, u128)> = proofs
-                .into_iter()
-                .map(|(session, secret)| (session, stored_secret(&from, secret)))
-                .collect();
-            let classify = |ledger: &Ledger, (session, secret): (SessionId, u128)| {
-                (session, ledger.authenticate(session, Some(secret)))
+            let classify = |ledger: &Ledger| -> Vec<_> {
+                let status =
+                    |&(session, secret)| (session, ledger.authenticate(session, Some(secret)));
+                proofs.iter().map(status).collect()
             };
-            let mut statuses: Vec<_> = member.read_local(|ledger| {
-                proofs.iter().map(|proof| classify(ledger, *proof)).collect()
-            })?;
+            let mut statuses = member.read_local(classify)?;
             if statuses.iter().any(|(_, status)| *status == SessionAuth::Unknown) {
                 // Either the local ledger lags or the session never existed. A linearizable read
                 // distinguishes the two cases.
-                statuses = member
-                    .read(|ledger| proofs.iter().map(|proof| classify(ledger, *proof)).collect())
-                    .await
-                    .map_err(error_for_peers)?;
+                service.scheduler.catch_up(&member, &from).await?;
+                statuses = member.read_local(classify)?;
             }
             for (session, _) in
                 statuses.into_iter().filter(|(_, status)| *status == SessionAuth::Authenticated)
@@ -296,9 +306,9 @@ impl ClientService {
         mut ops: Vec<Request>,
         timeout: Duration,
     ) -> ResponseFuture {
-        let member = match self.member() {
-            Ok(member) => member.clone(),
-            Err(error) => return reject(error),
+        let (member, name) = match (self.member(), self.scheduler.client(&from)) {
+            (Ok(member), Ok(name)) => (member.clone(), name),
+            (Err(error), _) | (_, Err(error)) => return reject(error),
         };
         if ops.len() > OPERATIONS_MAX {
             let reason =
@@ -317,7 +327,7 @@ impl ClientService {
             Ok(admitted) => admitted,
             Err(error) => return reject(error),
         };
-        self.update_default_acl(&member, default_acl.as_ref());
+        self.update_default_acl(&member, &name, default_acl.as_ref());
         // Submit before creating the future, so that requests execute in arrival order.
         let submit = |((request, may_run), admitted): ((Request, bool), _)| {
             if !may_run {
@@ -328,7 +338,10 @@ impl ClientService {
             }
             match admitted {
                 Ok(admitted) => {
-                    ClientOperation::Submitted(submit(&member, &from, request, timeout, admitted))
+                    let name = name.clone();
+                    ClientOperation::Submitted(submit(
+                        &member, &from, name, request, timeout, admitted,
+                    ))
                 }
                 Err(Denial::OverQuota(_)) => ClientOperation::OverQuota(request),
                 Err(Denial::Rejected(error)) => ClientOperation::Rejected(error),
@@ -345,7 +358,9 @@ impl ClientService {
                     ClientOperation::OverQuota(request) => {
                         service.recheck_quota_and_run(&member, &from, request, timeout).await
                     }
-                    ClientOperation::NotOwned(session) => not_owned_result(&member, session).await,
+                    ClientOperation::NotOwned(session) => {
+                        service.not_owned_result(&member, &from, session).await
+                    }
                     ClientOperation::Rejected(error) => Err(error),
                 };
                 results.push(match result {
@@ -367,16 +382,22 @@ impl ClientService {
         })
     }
 
-    /// Records this member's `acl_file` in the ledger, ahead of the client operations that depend
-    /// on it. After a failure, the next operation tries again.
-    fn update_default_acl(&self, member: &ConsensusHandle, recorded: Option<&Arc<AclTable>>) {
+    /// Records this member's `acl_file` in the ledger, in the client's turn and so ahead of its
+    /// operations. After a failure, the next operation tries again.
+    fn update_default_acl(
+        &self,
+        member: &ConsensusHandle,
+        client: &ClientName,
+        recorded: Option<&Arc<AclTable>>,
+    ) {
         if let Some(op) = self.access.default_acl_update(recorded, || member.is_leader())
             && let Ok(source) = member.own_source()
             && let Ok(permit) = self.default_acl_update.clone().try_acquire_owned()
         {
             let request = Request { session: SessionId::default(), seq: 0, op: op.into() };
             let request = request.audited(|| source).unwrap_or(request);
-            member.submit_early(request, DEFAULT_ACL_TIMEOUT, Box::new(move |_| drop(permit)));
+            let done = Box::new(move |_| drop(permit));
+            member.submit_early(client.clone(), request, DEFAULT_ACL_TIMEOUT, done);
         }
     }
 
@@ -384,19 +405,36 @@ impl ClientService {
     /// passes. The first check may have run before this member applied the client's recent
     /// releases.
     async fn recheck_quota_and_run(
-        self: &Arc<ClientService>,
+        &self,
         member: &ConsensusHandle,
         from: &Connection,
         request: Request,
         timeout: Duration,
     ) -> Result<Outcome> {
-        let (service, client) = (self.clone(), certified_name(from).map(str::to_owned));
-        let admit = move |ledger: &Ledger| {
-            let admitted = service.access.admit(ledger, client.as_deref(), &request);
-            admitted.map(|admitted| (request, admitted))
-        };
-        let (request, admitted) = member.read(admit).await.map_err(error_for_peers)??;
-        wait_for_result(submit(member, from, request, timeout, admitted)).await
+        self.scheduler.catch_up(member, from).await?;
+        let admit = |ledger: &Ledger| self.access.admit(ledger, certified_name(from), &request);
+        let (admitted, name) = (member.read_local(admit)??, self.scheduler.client(from)?);
+        wait_for_result(submit(member, from, name, request, timeout, admitted)).await
+    }
+
+    /// Builds the response to an operation on a session that the connection does not own.
+    async fn not_owned_result(
+        &self,
+        member: &ConsensusHandle,
+        from: &Connection,
+        session: SessionId,
+    ) -> Result<Outcome> {
+        let authenticate = |ledger: &Ledger| ledger.authenticate(session, None);
+        if member.read_local(authenticate)? == SessionAuth::Unknown {
+            self.scheduler.catch_up(member, from).await?;
+        }
+        match member.read_local(authenticate)? {
+            SessionAuth::WrongSecret => Err(Error::new(
+                Status::Refused,
+                format!("session {} belongs to another client", session.0),
+            )),
+            _ => Ok(Outcome::Rejected(Rejection::NoSession)),
+        }
     }
 
     async fn query(
@@ -412,7 +450,9 @@ impl ClientService {
         };
         let age_ms = || member.applied_age().map(|age| age.as_millis() as u64);
         match query {
-            ClientQuery::Members => self.scheduler.run(&from, || respond(members(member)?)).await,
+            ClientQuery::Members => {
+                self.in_turn(&from, || "query Members", || respond(members(member)?)).await
+            }
             ClientQuery::Local(key) => {
                 let read = |ledger: &Ledger, age_ms| {
                     self.access.effective_acl(ledger).require(
@@ -427,7 +467,7 @@ impl ClientService {
                     let age_ms = age_ms()?;
                     respond(member.read_local(|ledger| read(ledger, age_ms))??)
                 };
-                self.scheduler.run(&from, build).await
+                self.in_turn(&from, || "query Lock", build).await
             }
             ClientQuery::LocalLedger(query) => {
                 let build = || {
@@ -437,7 +477,7 @@ impl ClientService {
                     })?;
                     respond(ClientQueryResult::LocalLedger(result?, applied, age_ms))
                 };
-                self.scheduler.run(&from, build).await
+                self.in_turn(&from, || format!("query {}", variant_names(&query)), build).await
             }
             ClientQuery::Call(payload) => {
                 let _admitted = self.scheduler.admit_read(&from).await?;
@@ -462,13 +502,13 @@ impl ClientService {
                 // Wait until the local ledger has caught up with the leader. The scheduler builds
                 // the response later. The read is still linearizable, because any later state of
                 // the local ledger is recent enough.
-                member.read(|_| ()).await.map_err(error_for_peers)?;
+                self.scheduler.catch_up(member, &from).await?;
                 let build = || {
                     let result =
                         member.read_local(|ledger| self.read_ledger(ledger, &from, &query));
                     respond(ClientQueryResult::Ledger(result??))
                 };
-                self.scheduler.run(&from, build).await
+                self.in_turn(&from, || format!("query {}", variant_names(&query)), build).await
             }
         }
     }
@@ -538,7 +578,7 @@ impl ClientService {
             let chunk = ClientQueryResult::SnapshotChunk(self.snapshots.next_chunk(&from));
             reply(&ClientResponse { leader: None, results: Vec::new(), query_result: Some(chunk) })
         };
-        self.scheduler.run(&from, respond).await
+        self.in_turn(&from, || "snapshot download", respond).await
     }
 
     fn admin(&self, from: &Connection, command: AdminCommand) -> ResponseFuture {
@@ -563,6 +603,7 @@ impl ClientService {
 fn submit(
     member: &ConsensusHandle,
     from: &Connection,
+    client: ClientName,
     request: Request,
     timeout: Duration,
     admitted: AdmittedRequest,
@@ -575,30 +616,12 @@ fn submit(
     };
     // A release may be acknowledged before it commits. The client later verifies that the lock was
     // freed.
-    member.submit_early(request, timeout, Box::new(done));
+    member.submit_early(client, request, timeout, Box::new(done));
     receiver
 }
 
 async fn wait_for_result(receiver: oneshot::Receiver<Result<Outcome>>) -> Result<Outcome> {
     receiver.await.unwrap_or_else(|_| Err(Status::Closed.into())).map_err(error_for_peers)
-}
-
-/// Builds the response to an operation on a session that the connection does not own.
-async fn not_owned_result(member: &ConsensusHandle, session: SessionId) -> Result<Outcome> {
-    let mut status = member.read_local(|ledger| ledger.authenticate(session, None))?;
-    if status == SessionAuth::Unknown {
-        status = member
-            .read(|ledger| ledger.authenticate(session, None))
-            .await
-            .map_err(error_for_peers)?;
-    }
-    match status {
-        SessionAuth::WrongSecret => Err(Error::new(
-            Status::Refused,
-            format!("session {} belongs to another client", session.0),
-        )),
-        _ => Ok(Outcome::Rejected(Rejection::NoSession)),
-    }
 }
 
 fn members(member: &ConsensusHandle) -> Result<ClientQueryResult> {
@@ -643,12 +666,22 @@ impl ConnectionHandler for Arc<ClientService> {
         Box::pin(async move {
             let admitted = service.scheduler.admit_read(&from).await?;
             if !service.caught_up.load(SeqCst) {
-                service.member()?.read(|_| ()).await.map_err(error_for_peers)?;
+                service.scheduler.catch_up(service.member()?, &from).await?;
             }
             drop(admitted);
             service.caught_up.store(true, SeqCst);
             service.serve(from, request).await
         })
+    }
+
+    fn input_turn(&self, connection: &Connection) -> Option<net::InputTurn> {
+        self.scheduler.input_turn(connection)
+    }
+
+    fn input_processed(&self, connection: &Connection, elapsed: Duration) {
+        if let Ok(member) = self.member() {
+            self.scheduler.input_processed(member, connection, elapsed);
+        }
     }
 
     fn admit_client(&self, client: &str) -> std::result::Result<(), ConnectionRejection> {

@@ -275,6 +275,7 @@ impl Client {
         let request = Request { session: self.session, seq, op: op.clone() };
         process.machine.enter(|| {
             process.consensus.submit_early(
+                format!("session-{}", request.session.0).into(),
                 request,
                 REQUEST_TIMEOUT,
                 Box::new(move |r| drop(sender.send(r))),
@@ -397,9 +398,9 @@ impl Client {
         });
         let consensus = process.consensus.clone();
         let reading = process.machine.run(async move {
+            consensus.linearize().await?;
             consensus
-                .read(|l| l.lock(&key).and_then(|l| l.holders.first().map(|h| h.token.0)))
-                .await
+                .read_local(|l| l.lock(&key).and_then(|l| l.holders.first().map(|h| h.token.0)))
         });
         match timeout(2 * REQUEST_TIMEOUT, reading).await {
             Ok(Ok(token)) => {

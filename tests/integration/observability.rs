@@ -217,6 +217,7 @@ fn check_standard_metrics(text: &str) {
         "tenure_raft_log_size_bytes",
         "tenure_raft_peer_round_trip_seconds_count",
         "tenure_raft_turn_seconds_count",
+        "tenure_ledger_step_duration_seconds_count",
         "process_resident_memory_bytes",
     ] {
         assert!(value(name) > 0.0, "{name} is missing or 0 in\n{text}");

@@ -18,7 +18,7 @@ use super::roster::RosterChange;
 use crate::base::{Error, FeatureLevel, Result, Status};
 use crate::consensus::core::MemberCore;
 use crate::consensus::errors::{fatal, unavailable};
-use crate::consensus::proposals::queue::OperationBatch;
+use crate::consensus::proposals::batch::OperationBatch;
 use crate::consensus::types::MemberIdentity;
 
 /// Checks that a node at this feature level can read the ledger.

@@ -3,12 +3,13 @@
 //! Waiting for a release to commit would add a quorum round trip and a disk sync to every unlock.
 //! So the leader acknowledges a release as soon as it is queued, under two conditions: the session
 //! holds the lock according to the entries applied so far, and a quorum has responded recently.
+//! While other operations are waiting for their turn, a release waits for its commit instead.
 //! [`EarlyReleases`] tracks each such release until it is applied or lost.
 //!
 //! - Mutual exclusion holds, because the lock is granted again only after the release is applied. A
 //!   release is *lost* if the leader fails before the release commits. The lock then stays held,
 //!   and the caller must retry the release.
-//! - The release is queued before it is acknowledged, so later acquisitions are ordered after it.
+//! - The release's order is fixed before it is acknowledged, so later acquisitions follow it.
 //! - A linearizable read waits for the releases that were pending when it started, so it observes
 //!   every acknowledged release that was not lost. See
 //!   [`crate::consensus::transport::serve::read_index`].

@@ -1,5 +1,7 @@
 //! The path of an operation into the log: queueing, forwarding, timestamps and acknowledgement.
 
+mod backlogs;
+pub(super) mod batch;
 pub(super) mod commit_demand;
 pub(super) mod early_releases;
 pub(super) mod proposer;

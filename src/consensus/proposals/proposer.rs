@@ -16,7 +16,8 @@ use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use tokio::time::Instant;
 
-use super::queue::{OperationBatch, ProposalQueue};
+use super::batch::OperationBatch;
+use super::queue::ProposalQueue;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status};
 use crate::consensus::change::RaftProposal;
@@ -25,16 +26,13 @@ use crate::consensus::errors::{fatal, unavailable};
 use crate::consensus::members::clocks;
 use crate::consensus::members::levels;
 use crate::consensus::runtime::{now, spawn};
+use crate::consensus::steps::SLICE;
 use crate::consensus::transport::wire::{MessageLane, PeerRequest, PeerResponse};
 use crate::consensus::types::{ProposalResponder, TypeConfig};
 use crate::ledger::{LogEntry, Op, Request};
 
-/// Normal number of entries in flight. Further operations accumulate for the next entry.
-const PROPOSE_DEPTH: usize = 2;
 /// Maximum number of times that the proposer yields to other tasks so that a batch can fill.
 const MAX_BATCHING_YIELDS: usize = 100;
-/// Normal number of forwarded batches in flight.
-const FORWARD_DEPTH: usize = 4;
 /// Bounds on the ledger clock's tick interval, in ms. Within these bounds, the interval is a
 /// quarter of the time to the next expiry. The interval must be short: if the leader changes, the
 /// ledger clock never counts the time since the last tick, and every expiry is delayed by that
@@ -130,13 +128,16 @@ pub(crate) async fn run(core: Arc<MemberCore>) {
             RaftRole::Leader { term } => {
                 if let Some(until) = renewals.hold_until(&core) {
                     wake = wake.min(until);
-                } else if may_start_batch(&core.queue, PROPOSE_DEPTH, &mut wake) {
+                } else if may_start_entry(&core.queue, &mut wake) {
                     fill_batch(&core.queue).await;
-                    if let Some(batch) = core.queue.take() {
+                    // Read first: a pause that ends after the batch is taken must wake this task.
+                    let pause_end = core.queue.pause_end();
+                    if let Some(batch) = take_entry(&core) {
                         renewals.record_proposed(&batch.requests);
                         propose(&core, batch, term).await;
                         continue;
                     }
+                    wake = pause_end.map_or(wake, |end| wake.min(end));
                 }
                 if let Some(after) = tick_due(&core, term) {
                     if after.is_zero() && core.queue.in_flight() == 0 {
@@ -149,12 +150,12 @@ pub(crate) async fn run(core: Arc<MemberCore>) {
                 }
             }
             RaftRole::Follower { leader } => {
-                if may_start_batch(&core.queue, FORWARD_DEPTH, &mut wake)
-                    && let Some(batches) = core.queue.take_to_forward()
-                {
+                let (batches, next) = core.queue.take_to_forward();
+                if !batches.is_empty() {
                     batches.into_iter().for_each(|batch| start_forwarding(&core, leader, batch));
                     continue;
                 }
+                wake = next.map_or(wake, |next| wake.min(next));
             }
             RaftRole::Leaderless => {}
         }
@@ -170,18 +171,30 @@ pub(crate) async fn run(core: Arc<MemberCore>) {
 
 fn start_forwarding(core: &Arc<MemberCore>, leader: u64, mut batch: OperationBatch) {
     levels::reject_unsupported(core, &mut batch, || core.member(leader).into_iter().collect());
-    if batch.requests.is_empty() {
-        return;
+    let Some(client) = batch.client() else { return };
+    if has_foreground_op(&batch.requests) {
+        core.commit_demand.record_use();
     }
-    let (requests, early) = (batch.requests.clone(), batch.early());
+    let request = PeerRequest::Operations {
+        client: client.to_string(),
+        ops: batch.requests.clone(),
+        early: batch.early(),
+        timeout_ms: core.options.timeout.as_millis() as u64,
+    };
     let batch_id = core.queue.track_in_flight(batch);
-    drop(spawn(forward(core.clone(), leader, batch_id, requests, early)));
+    drop(spawn(forward(core.clone(), leader, batch_id, request)));
 }
 
-/// Returns whether another batch may start now. If the batch may start at a known later time,
+/// Dequeues the operations of the next entry.
+pub(crate) fn take_entry(core: &MemberCore) -> Option<OperationBatch> {
+    let live = core.shared.live();
+    core.queue.take(&|request| live.state.ledger.cost(request))
+}
+
+/// Returns whether another entry may start now. If the entry may start at a known later time,
 /// ensures that `wake` is no later than that time.
-fn may_start_batch(queue: &ProposalQueue, depth: usize, wake: &mut Instant) -> bool {
-    match queue.next_batch_at(depth) {
+fn may_start_entry(queue: &ProposalQueue, wake: &mut Instant) -> bool {
+    match queue.next_entry_at() {
         Some(at) if at > now() => {
             *wake = at.min(*wake);
             false
@@ -195,10 +208,10 @@ fn may_start_batch(queue: &ProposalQueue, depth: usize, wake: &mut Instant) -> b
 /// Waiting for them pays off, because the fixed cost of an entry equals the cost of dozens of
 /// operations.
 async fn fill_batch(queue: &ProposalQueue) {
-    let mut before = 0;
+    let (start, mut before) = (now(), 0);
     for _ in 0..MAX_BATCHING_YIELDS {
         let (waiting, _) = queue.counts();
-        if waiting == before {
+        if waiting == before || start.elapsed() >= SLICE {
             return;
         }
         before = waiting;
@@ -318,7 +331,11 @@ pub(crate) async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, t
     let reply = ProposalResponder::new(move |result: ClientWriteResult<TypeConfig>| {
         let Some(batch) = responder_core.queue.take_in_flight(batch_id) else { return };
         match result {
-            Ok(response) => batch.complete(response.data.into_iter().map(Ok)),
+            Ok(response) => {
+                let elapsed = responder_core.shared.live().applied_at.elapsed();
+                responder_core.queue.record_applied(&batch, elapsed);
+                batch.complete(response.data.into_iter().map(Ok));
+            }
             // Nothing was appended, so every operation can be retried: this node has lost its
             // leadership or its quorum.
             Err(ClientWriteError::ForwardToLeader(_)) => responder_core.queue.requeue(batch, false),
@@ -338,17 +355,11 @@ pub(crate) async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, t
     }
 }
 
-async fn forward(
-    core: Arc<MemberCore>,
-    leader: u64,
-    batch_id: u64,
-    requests: Vec<Request>,
-    early: Vec<bool>,
-) {
+async fn forward(core: Arc<MemberCore>, leader: u64, batch_id: u64, request: PeerRequest) {
     let sent_at = now();
     let response = tokio::select! {
         biased;
-        response = send(&core, leader, requests, early) => response,
+        response = send(&core, leader, &request) => response,
         // A paused or partitioned leader never responds, so stop waiting once another leader is
         // elected.
         () = leader_replaced(&core, leader) => Err(unavailable("another leader has been elected")),
@@ -401,25 +412,9 @@ pub(crate) fn has_foreground_op(ops: &[Request]) -> bool {
     ops.iter().any(|request| !matches!(request.op, Op::RenewSession | Op::Tick))
 }
 
-async fn send(
-    core: &Arc<MemberCore>,
-    leader: u64,
-    ops: Vec<Request>,
-    early: Vec<bool>,
-) -> Result<PeerResponse> {
+async fn send(core: &Arc<MemberCore>, leader: u64, request: &PeerRequest) -> Result<PeerResponse> {
     let Some(member) = core.member(leader) else { return Ok(PeerResponse::NotLeader(None)) };
-    if has_foreground_op(&ops) {
-        core.commit_demand.record_use();
-    }
-    let timeout = core.options.timeout;
-    core.send_request(
-        &member,
-        MessageLane::Client,
-        &PeerRequest::Operations { ops, early, timeout_ms: timeout.as_millis() as u64 },
-        &[],
-        timeout,
-    )
-    .await
+    core.send_request(&member, MessageLane::Client, request, &[], core.options.timeout).await
 }
 
 #[cfg(test)]

@@ -57,8 +57,12 @@ async fn non_member_requests_are_rejected() {
                 rejection(send_as(&rig, at, &non_member, &PeerRequest::Admin(command)).await);
             assert_eq!(rejected.status(), Status::Refused, "{rejected}");
         }
-        let operations =
-            PeerRequest::Operations { ops: Vec::new(), early: Vec::new(), timeout_ms: 1 };
+        let operations = PeerRequest::Operations {
+            client: "c".into(),
+            ops: Vec::new(),
+            early: Vec::new(),
+            timeout_ms: 1,
+        };
         assert_eq!(
             rejection(send_as(&rig, at, &non_member, &operations).await).status(),
             Status::Refused

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::super::MessageLane;
 use super::rig::{ClusterRig, key};
 use crate::base::{Key, Result, SessionId, Status, Token};
-use crate::consensus::proposals::queue::Forwarding;
+use crate::consensus::proposals::batch::Forwarding;
 use crate::ledger::{Op, Outcome, Request};
 
 /// Submits a release that may be acknowledged early, and returns its result.
@@ -22,7 +22,7 @@ async fn release_early(
     let core = rig.core(i);
     let request = Request { session, seq: 0, op: Op::Release { key: name, token } };
     let done = Box::new(move |r| drop(tx.send(r)));
-    core.submit_early(request, core.options.timeout, Forwarding::EarlyRelease, done);
+    core.submit_early(&core.submitter(Forwarding::EarlyRelease), request, done);
     rx.await.unwrap()
 }
 

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::rig::{ClusterRig, acquire};
 use crate::consensus::DiskSpace;
 use crate::consensus::core::RaftRole;
-use crate::consensus::proposals::proposer::propose;
+use crate::consensus::proposals::proposer::{propose, take_entry};
 use crate::ledger::Outcome;
 use crate::store::crash_disk::CrashDisk;
 
@@ -34,7 +34,7 @@ async fn batch_that_fills_during_the_transfer_goes_to_the_successor() {
 
     // The proposer reads its role before it yields to fill a batch.
     let response = rig.submit(old, session, 100, acquire("second", None, 100));
-    propose(core, core.queue.take().unwrap(), term).await;
+    propose(core, take_entry(core).unwrap(), term).await;
     let outcome = response.await.unwrap();
     assert!(matches!(outcome, Ok(Outcome::Granted { .. })), "{outcome:?}");
 }

@@ -24,7 +24,6 @@ use crate::base::{
 };
 use crate::consensus::log::disk_space::DiskSpace;
 use crate::consensus::log::memory::MemoryLog;
-use crate::consensus::proposals::queue::Forwarding;
 use crate::ledger::{Event, KeyPattern, Op, Outcome, Params, Request, Spec, WatchStart};
 use crate::net::AdminCommand;
 use crate::store::crash_disk::CrashDisk;
@@ -577,13 +576,7 @@ impl ClusterRig {
         op: Op,
     ) -> oneshot::Receiver<Result<Outcome>> {
         let (tx, rx) = oneshot::channel();
-        let core = self.core(i);
-        core.queue.submit(
-            Request { session, seq, op },
-            core.options.timeout,
-            Forwarding::Plain,
-            Box::new(move |r| drop(tx.send(r))),
-        );
+        self.core(i).submit(Request { session, seq, op }, Box::new(move |r| drop(tx.send(r))));
         rx
     }
 

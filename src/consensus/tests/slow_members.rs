@@ -9,7 +9,6 @@ use super::rig::ClusterRig;
 use super::snapshots::{purge_more, short_logs};
 use crate::base::Status;
 use crate::consensus::members::roster::RosterChange;
-use crate::consensus::proposals::queue::Forwarding;
 use crate::consensus::transport::wire::MessageLane;
 use crate::ledger::{Op, Outcome, Request};
 use crate::net::AdminCommand;
@@ -200,7 +199,7 @@ async fn renewals_of_idle_sessions_share_log_entries() {
     for &session in sessions.iter().cycle().take(4 * sessions.len()) {
         let request = Request { session, seq: 0, op: Op::RenewSession };
         let check = |result| assert!(matches!(result, Ok(Outcome::Renewed { .. })), "{result:?}");
-        rig.core(leader).queue.submit(request, PERIOD, Forwarding::Plain, Box::new(check));
+        rig.core(leader).submit(request, Box::new(check));
         sleep(PERIOD / SESSIONS).await;
     }
     sleep(Duration::from_secs(1)).await;

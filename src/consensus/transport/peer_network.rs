@@ -76,6 +76,14 @@ impl net::ConnectionHandler for InboundRouter {
         }
     }
 
+    fn input_turn(&self, connection: &Connection) -> Option<net::InputTurn> {
+        self.clients.input_turn(connection)
+    }
+
+    fn input_processed(&self, connection: &Connection, elapsed: Duration) {
+        self.clients.input_processed(connection, elapsed);
+    }
+
     fn admit_client(&self, client: &str) -> std::result::Result<(), ConnectionRejection> {
         self.clients.admit_client(client)
     }

@@ -24,8 +24,8 @@ use crate::consensus::log::snapshot::{ClusterSnapshotHeader, IncomingSnapshot, S
 use crate::consensus::members;
 use crate::consensus::members::roster::NodeRejection;
 use crate::consensus::members::{admission, discovery, health, levels};
+use crate::consensus::proposals::batch::{Forwarding, Submitter};
 use crate::consensus::proposals::proposer::has_foreground_op;
-use crate::consensus::proposals::queue::Forwarding;
 use crate::consensus::types::{RaftEntryId, Vote};
 use crate::ledger::Request;
 
@@ -256,17 +256,14 @@ async fn handle_request(
                 raft.install_full_snapshot(ballot.into(), snapshot).await.map_err(fatal)?;
             PeerResponse::Installed((&installed.vote).into())
         }
-        PeerRequest::Operations { ops, early, timeout_ms } => {
+        PeerRequest::Operations { client, ops, early, timeout_ms } => {
             if has_foreground_op(&ops) {
                 core.commit_demand.record_request(wire::raft_id_of(sender.instance.disk_id));
             }
-            operations(
-                core,
-                ops,
-                &early,
-                Duration::from_millis(timeout_ms).min(core.options.timeout),
-            )
-            .await?
+            let timeout = Duration::from_millis(timeout_ms).min(core.options.timeout);
+            let from =
+                Submitter { client: client.into(), timeout, forwarding: Forwarding::Dropped };
+            operations(core, &from, ops, &early).await?
         }
         PeerRequest::HasSpace => {
             let snapshot_bytes = core.shared.snapshot_bytes.load(Relaxed);
@@ -330,9 +327,9 @@ fn not_leader(core: &MemberCore) -> PeerResponse {
 
 async fn operations(
     core: &Arc<MemberCore>,
+    from: &Submitter,
     ops: Vec<Request>,
     early: &[bool],
-    timeout: Duration,
 ) -> Result<PeerResponse> {
     // Never forward twice: two nodes that each believe the other is the leader would bounce the
     // operations back and forth.
@@ -346,9 +343,9 @@ async fn operations(
             let (tx, rx) = oneshot::channel();
             let callback = Box::new(move |result| drop(tx.send(result)));
             if early.get(i).copied().unwrap_or(false) {
-                core.submit_early(request, timeout, Forwarding::Dropped, callback);
+                core.submit_early(from, request, callback);
             } else {
-                core.queue.submit(request, timeout, Forwarding::Dropped, callback);
+                core.queue.submit(from, request, callback);
             }
             rx
         })

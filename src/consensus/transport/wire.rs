@@ -96,6 +96,8 @@ pub(crate) enum PeerRequest {
         ballot: StoredVote,
     },
     Operations {
+        /// The client whose turn the operations take.
+        client: String,
         ops: Vec<Request>,
         /// For each operation, whether the leader may acknowledge it before it is durable. This
         /// applies only to lock releases.
@@ -342,7 +344,12 @@ pub(crate) fn sample_messages() -> Vec<Vec<u8>> {
         PeerRequest::Append { ballot, prev: Some(RaftPosition::default()), commit: None },
         PeerRequest::Vote { ballot, last: None, transfer_from: Some(ballot) },
         PeerRequest::SnapshotPart { id: 1, number: 2, bytes: vec![1, 2, 3] },
-        PeerRequest::Operations { ops: vec![operation], timeout_ms: 500, early: vec![false] },
+        PeerRequest::Operations {
+            client: "c".into(),
+            ops: vec![operation],
+            timeout_ms: 500,
+            early: vec![false],
+        },
         PeerRequest::Admin(AdminCommand::TransferLeader(Some("b".into()))),
         PeerRequest::Call(vec![1, 2, 3]),
     ];

@@ -29,6 +29,7 @@ pub const SECOND: Duration = Duration::from_secs(1);
 /// What a [`ProbedHandler`] has observed.
 #[derive(Default)]
 pub struct HandlerProbe {
+    pub input_pause: Mutex<Option<Duration>>,
     pub running: AtomicUsize,
     pub dropped: AtomicUsize,
     pub events: Mutex<Vec<Vec<u8>>>,
@@ -80,6 +81,13 @@ impl ConnectionHandler for ProbedHandler {
 
     fn event(&self, _: &Connection, _: Method, body: Bytes) {
         self.0.events.lock().unwrap().push(body.to_vec());
+    }
+
+    fn input_turn(&self, _: &Connection) -> Option<InputTurn> {
+        // The pause starts after the first request, with the later ones in the buffer.
+        let has_started = self.0.running.load(SeqCst) > 0;
+        let pause = self.0.input_pause.lock().unwrap().take_if(|_| has_started)?;
+        Some(Box::pin(sleep(pause)))
     }
 
     fn opened(&self, connection: &Connection) {

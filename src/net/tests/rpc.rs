@@ -122,6 +122,23 @@ fn cancellation_and_timeout_abort_the_handler() {
 }
 
 #[test]
+fn buffered_requests_are_served_after_a_pause_of_the_input() {
+    simulate(async {
+        let ConnectedPair { network: _network, a: _a, b, peer } = two_hosts();
+        let connection = peer.connection(ConnectionClass::Client, SECOND).await.unwrap();
+        *b.probe.input_pause.lock().unwrap() = Some(SECOND);
+        let start = tokio::time::Instant::now();
+        let call = async || {
+            connection.call(CallOptions::new(ECHO, 5 * SECOND), b"x").await.unwrap();
+            start.elapsed()
+        };
+        let (first, second) = tokio::join!(call(), call());
+        assert!(first < SECOND, "responses are sent during the pause");
+        assert!((SECOND..SECOND * 3 / 2).contains(&second), "{second:?}");
+    });
+}
+
+#[test]
 fn events_reach_the_other_side_in_order() {
     run(async {
         let (a, b, peer) = pair().await;

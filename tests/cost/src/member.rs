@@ -1,10 +1,10 @@
 //! [`Member`]: a ledger that is driven as a member drives it, and that measures every step.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
 use crate::base::codec::{self, EnvelopeKind};
+use crate::base::text::variant_names;
 use crate::base::{Result, SessionId};
 use crate::counter;
 use crate::ledger::{
@@ -40,25 +40,6 @@ pub struct Member {
     failures: BTreeMap<String, String>,
 }
 
-/// Returns the names of the nested variants with which a value starts.
-fn kind(value: &impl Debug) -> String {
-    use std::fmt::Write;
-    /// Stops the formatter early, because a value can have a megabyte.
-    struct Head(String);
-    impl Write for Head {
-        fn write_str(&mut self, text: &str) -> std::fmt::Result {
-            self.0 += text;
-            if self.0.len() > 600 { Err(std::fmt::Error) } else { Ok(()) }
-        }
-    }
-    let mut head = Head(String::new());
-    let _ = write!(head, "{value:?}");
-    let inner = head.0.split_once(" op: ").map_or(head.0.as_str(), |(_, op)| op);
-    let inner = inner.split_once(" command: ").map_or(inner, |(_, command)| command);
-    let name = inner.split(|c: char| !c.is_ascii_alphabetic() && c != '(').next().unwrap();
-    name.trim_start_matches("Component(").replace('(', " ").trim().to_owned()
-}
-
 impl Member {
     pub fn new() -> Member {
         let ledger = Ledger::new(Params::default());
@@ -86,7 +67,7 @@ impl Member {
     }
 
     fn apply_entry(&mut self, ops: Vec<Request>, estimate: Duration, step_ms: u64) -> Vec<Outcome> {
-        let kind = kind(&ops[0].op);
+        let kind = ops[0].op.kind();
         let ticks_ms = self.ledger.clock_ms() + step_ms;
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms };
         let entry = LogEntry { stamp, unix_ms: START_UNIX_MS + ticks_ms, ops };
@@ -125,7 +106,7 @@ impl Member {
 
     /// Answers the query of a client, under the ledger's ACL.
     pub fn query_as(&mut self, client: Option<&str>, query: &Query) -> Result<QueryResult> {
-        let name = format!("query {}", kind(query));
+        let name = format!("query {}", variant_names(query));
         let (answer, _) = self.step(&name, |ledger| -> Result<_> {
             query.check_page_size()?;
             let acl = ledger.acl();
@@ -164,7 +145,7 @@ impl Client for Member {
         let mut outcomes = Vec::new();
         let (mut ops, mut estimate, mut bytes) = (Vec::new(), Duration::ZERO, 0);
         for request in requests {
-            let name = format!("admit {}", kind(&request.op));
+            let name = format!("admit {}", request.op.kind());
             let size = match self.step(&name, |_| request.admit()).0 {
                 Ok(size) => size,
                 Err(error) => {

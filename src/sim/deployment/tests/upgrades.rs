@@ -1,13 +1,13 @@
 //! Rolling upgrades to a release that changes a rule; see [`SimulatedRelease`].
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use tokio::time::sleep;
-use tracing::span;
 
 use super::super::machine::Process;
 use super::super::{Deployment, OPERATOR, SECOND, faults, run, run_release};
 use super::{ASYNC, SYNC};
+use crate::base::captured_log::CapturedLog;
 use crate::base::simulated_machine::SimulatedRelease;
 use crate::base::sync::lock;
 use crate::base::{FeatureLevel, Result, Status};
@@ -151,30 +151,10 @@ fn finished_upgrade_lets_the_next_release_delete_the_old_rule() {
     });
 }
 
-/// Collects the errors that are logged.
-#[derive(Clone, Default)]
-struct ErrorLog(Arc<Mutex<Vec<String>>>);
-
-impl tracing::Subscriber for ErrorLog {
-    fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
-        *metadata.level() == tracing::Level::ERROR
-    }
-    fn event(&self, event: &tracing::Event<'_>) {
-        lock(&self.0).push(format!("{event:?}"));
-    }
-    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
-        span::Id::from_u64(1)
-    }
-    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
-    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
-    fn enter(&self, _: &span::Id) {}
-    fn exit(&self, _: &span::Id) {}
-}
-
 #[test]
 fn rule_without_a_level_raises_an_alert_that_names_the_member() {
     run_release(ASYNC, SimulatedRelease::Old, async |deployment| {
-        let errors = ErrorLog::default();
+        let errors = CapturedLog::new(tracing::Level::ERROR);
         let _log = tracing::subscriber::set_default(errors.clone());
         let leader = deployment.leader().unwrap().name;
         let upgraded = deployment.members.into_iter().find(|name| *name != leader).unwrap();
@@ -186,6 +166,6 @@ fn rule_without_a_level_raises_an_alert_that_names_the_member() {
         sleep(30 * SECOND).await;
         assert_eq!(deployment.alerted("member_diverged").await, [upgraded]);
         sleep(30 * SECOND).await;
-        assert_eq!(lock(&errors.0).iter().filter(|e| e.contains("member_diverged")).count(), 1);
+        assert_eq!(errors.lines().iter().filter(|e| e.contains("member_diverged")).count(), 1);
     });
 }
