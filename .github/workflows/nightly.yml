@@ -31,7 +31,7 @@ jobs:
           # These have builds of their own, and most of them also need the development build.
           - build: others
             runs: |
-              PARTS="asan tsan portable dist fuzz mutants" FUZZ_SECONDS=60 MUTANTS=all
+              PARTS="cost asan tsan portable dist fuzz mutants" FUZZ_SECONDS=60 MUTANTS=all
     runs-on: ubuntu-latest
     container:
       image: rust:1.95-bookworm

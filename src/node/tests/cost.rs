@@ -1,4 +1,4 @@
-//! The cost of the node's calls. `ledger::tests::cost` covers the ledger's operations.
+//! The cost of the node's calls. `tests/cost` covers the ledger's operations.
 
 #![allow(clippy::unwrap_used)]
 
