@@ -288,7 +288,9 @@ impl<'a> Inspection<'a> {
 
     fn overdue_ticks(&mut self) -> Vec<ScheduleProblem> {
         let definition = &self.entry.definition;
-        if definition.cron.is_empty() && definition.every_ms == 0 {
+        // The targets of a per-node schedule take a search of all workers.
+        let is_idle = definition.cron.is_empty() && definition.every_ms == 0;
+        if is_idle || (self.entry.is_per_node() && !self.has_had_tick()) {
             return Vec::new();
         }
         let mut processed = self.targets();
@@ -407,7 +409,11 @@ struct TickSearch<'a> {
 }
 
 #[cfg(feature = "cluster")]
-impl TickSearch<'_> {
+impl<'a> TickSearch<'a> {
+    fn new(calendar: &'a Calendar, definition: &'a Schedule) -> TickSearch<'a> {
+        TickSearch { calendar, definition, known: BTreeMap::new(), spent: Work::ZERO }
+    }
+
     fn next(&mut self, after_ms: i64) -> i64 {
         // The caller evaluates the windows at each tick.
         let windows = self.definition.windows.len() + self.definition.blackouts.len();
@@ -438,6 +444,16 @@ impl Inspection<'_> {
         Calendar::new(definition).ok()
     }
 
+    /// Returns whether the schedule has existed long enough for a tick to be overdue.
+    fn has_had_tick(&mut self) -> bool {
+        let definition = &self.entry.definition;
+        let Some(calendar) = &self.calendar() else { return false };
+        let mut ticks = TickSearch::new(calendar, definition);
+        let first_ms = ticks.next(self.entry.created_ms);
+        *self.spent += ticks.spent;
+        first_ms <= self.now_ms.saturating_sub(OVERDUE_MS)
+    }
+
     /// Returns whether a window is open, and was open when an overdue job became due.
     fn is_window_open(&mut self) -> bool {
         let earlier_ms = self.now_ms.saturating_sub(OVERDUE_MS);
@@ -451,8 +467,7 @@ impl Inspection<'_> {
         let (definition, due_ms) = (&self.entry.definition, self.now_ms.saturating_sub(OVERDUE_MS));
         let mut problems = Vec::new();
         let Some(calendar) = &self.calendar() else { return problems };
-        let mut ticks =
-            TickSearch { calendar, definition, known: BTreeMap::new(), spent: Work::ZERO };
+        let mut ticks = TickSearch::new(calendar, definition);
         for (upto_ms, target) in behind {
             let is_full = ticks.spent >= Work::PAGE || problems.len() == STATUS_ITEMS_MAX;
             if is_full || ticks.next(upto_ms) > due_ms {
@@ -479,6 +494,10 @@ impl Inspection<'_> {
 /// The minimal library has no calendar, and no orchestrator that could define a schedule.
 #[cfg(not(feature = "cluster"))]
 impl Inspection<'_> {
+    fn has_had_tick(&mut self) -> bool {
+        false
+    }
+
     fn is_window_open(&mut self) -> bool {
         true
     }

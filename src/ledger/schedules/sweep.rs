@@ -168,8 +168,7 @@ impl OrchestratorState {
                     .sum(),
                 _ => self.workers.len(),
             };
-            loop {
-                let Some(entry) = self.schedules_after(&sweep.after).next() else { break };
+            while let Some(entry) = self.next_in(&sweep) {
                 if !allowance.take(self.work_to_visit(entry, &sweep, processes)) {
                     return self.backlog.sweeps.push_front(sweep);
                 }
@@ -177,6 +176,10 @@ impl OrchestratorState {
                 self.visit(&sweep);
             }
         }
+    }
+
+    fn next_in(&self, sweep: &Sweep) -> Option<&ScheduleEntry> {
+        self.schedules_after(&sweep.after).next()
     }
 
     /// `processes` is the number of workers whose names are in [`Sweep::nodes`].

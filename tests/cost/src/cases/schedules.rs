@@ -7,7 +7,8 @@ use crate::base::{SessionId, Token};
 use crate::ledger::catalog::{CatalogOp, CatalogStep};
 use crate::ledger::schedules::*;
 use crate::ledger::{
-    AclOp, ComponentOutcome, ComponentResult, KINDS_MAX, LABELS_MAX, Op, Outcome, QueryResult,
+    AclOp, ComponentOutcome, ComponentResult, KINDS_MAX, LABELS_MAX, LogEntry, LogId, Op, Outcome,
+    QueryResult, Stamp,
 };
 use crate::load::schedules::*;
 use crate::load::{self, Client, Scale, TTL_MS, request};
@@ -99,6 +100,18 @@ fn list(member: &mut Member, id: &str, worker: SessionId) {
     member.apply(worker, listing(id, Scale(100)).into());
 }
 
+/// Lets cluster time step back by years, which rewinds every watermark.
+fn step_back(member: &mut Member) {
+    member.step("step back", |ledger| {
+        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: ledger.clock_ms() };
+        let ops = vec![anonymous(OrchOp::Unpause { schedule: None })];
+        let at = LogId { term: 1, index: ledger.applied().index + 1 };
+        let entry = LogEntry { stamp, unix_ms: 1_700_000_000_000, ops };
+        ledger.apply(at, &entry, &mut Vec::new(), &mut Vec::new());
+    });
+    member.advance(Duration::ZERO);
+}
+
 fn fat_spec() -> WorkerSpec {
     let long = |n| format!("{n:x>128}");
     let labels = (0..LABELS_MAX).map(|n| (long(n), long(n))).collect();
@@ -113,6 +126,8 @@ fn windows() -> Vec<TimeWindow> {
 fn full_tables(member: &mut Member) {
     let attack = load::schedules::fill(member, Scale(100));
     repeat(member, &attack);
+    let driver = member.open("driver", 1);
+    drive(member, driver);
     member.advance(OVERDUE);
     read_all(member, "job/big");
     remove(member, "job/big");
@@ -158,6 +173,8 @@ fn backlog(member: &mut Member) {
     run_all(member, [define(job(EACH_TARGET))].into_iter().chain(runs()));
     member.advance(OVERDUE);
     assign(member, "job", 100, |n| workers[n]);
+    read_all(member, "job");
+    step_back(member);
     read_all(member, "job");
     run_all(member, (0..16).map(|_| OrchOp::Reset { schedule: Some("job".into()) }));
     run_all(member, [OrchOp::Reset { schedule: None }]);
