@@ -4,8 +4,8 @@ use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result, Status};
 use crate::engine::{Engine, LedgerReader, LocalLedger};
 use crate::ledger::catalog::{
-    CatalogBatches, CatalogPosition, CatalogRejection, CatalogStep, CatalogTable, ObjectEdit,
-    ObjectName,
+    CatalogBatches, CatalogPosition, CatalogRejection, CatalogStep, CatalogTable, EFFECTS_MAX,
+    ObjectEdit, ObjectName,
 };
 use crate::ledger::queries::{
     BatchesAfter, LatestCatalogPosition, LiveCatalogHosts, ObjectKinds, ObjectsAfter, PendingHosts,
@@ -260,6 +260,7 @@ pub(super) fn rejection_error(
             let listed = match count.saturating_sub(names.len() as u64) {
                 _ if names.is_empty() => String::new(),
                 0 => format!(": {}", names.join(", ")),
+                _ if count >= EFFECTS_MAX as u64 => format!(": {} and many more", names.join(", ")),
                 more => format!(": {} and {more} more", names.join(", ")),
             };
             let message = format!("cannot drop {name} without CASCADE: it has children{listed}");

@@ -32,8 +32,12 @@ impl<'a> KeyRange<'a> {
     }
 
     pub(crate) fn contains(&self, key: &Key) -> bool {
-        self.after.is_none_or(|after| key > after)
-            && self.prefixes.iter().any(|prefix| key.as_bytes().starts_with(prefix))
+        self.after.is_none_or(|after| key > after) && self.has_prefix_of(key.as_bytes())
+    }
+
+    pub(crate) fn has_prefix_of(&self, name: &[u8]) -> bool {
+        let earlier = &self.prefixes[..self.prefixes.partition_point(|prefix| *prefix <= name)];
+        earlier.last().is_some_and(|prefix| name.starts_with(prefix))
     }
 
     /// Iterates over the entries of `map` that are in this range, in key order.

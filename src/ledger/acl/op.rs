@@ -1,6 +1,7 @@
 //! Operations and queries for the ACL.
 
 use super::super::components::ComponentOp;
+use super::super::key_range::KeyRange;
 use crate::base::tagged::{self, Decode, Encode};
 
 /// The client on whose behalf a member proposes an operation, with the limits that the member's ACL
@@ -36,9 +37,9 @@ impl Caller {
         if self.name.is_some() { ClientKind::Certified } else { ClientKind::Anonymous }
     }
 
-    /// Returns whether the client may change the catalog objects with this name.
-    pub(in crate::ledger) fn may_change(&self, name: &str) -> bool {
-        self.ddl_prefixes.iter().any(|prefix| name.starts_with(prefix))
+    /// Returns the names of the catalog objects that the client may change.
+    pub(in crate::ledger) fn ddl_names(&self) -> KeyRange<'_> {
+        KeyRange::prefixes(self.ddl_prefixes.iter().map(String::as_bytes).collect())
     }
 }
 

@@ -2,16 +2,19 @@
 //! validated and applied to the table of catalog objects in turn. If a step is rejected, an undo
 //! log rolls back the earlier steps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::super::acl::{Amounts, Caller, Item};
+use super::super::acl::{Amounts, Item};
+use super::super::key_range::KeyRange;
 use super::super::schedules::{ScheduleRejection, ScheduleValidator};
-use super::host::{CatalogHost, UnconvergedChanges};
+use super::convergence::Convergence;
+use super::host::CatalogHost;
 use super::object::{CatalogEffect, CatalogObject, FamilyVersion, ObjectName};
 use super::op::{CatalogRejection, CatalogStep, ObjectEdit};
 use super::table::CatalogTable;
 use super::{EFFECTS_MAX, HOST_KINDS_MAX};
+use crate::base::SessionId;
 
 type StepResult = Result<(), CatalogRejection>;
 
@@ -19,13 +22,16 @@ type StepResult = Result<(), CatalogRejection>;
 pub(super) struct BatchExecutor<'a> {
     pub(super) table: &'a mut CatalogTable,
     /// The changes that had not converged before this batch.
-    pub(super) unconverged: &'a UnconvergedChanges,
-    /// The live hosts.
-    pub(super) hosts: &'a [&'a CatalogHost],
-    /// The client whose permissions limit the batch, if any.
-    pub(super) caller: Option<&'a Caller>,
+    pub(super) unconverged: &'a Convergence,
+    pub(super) hosts: &'a BTreeMap<SessionId, CatalogHost>,
+    /// The number of open hosts that support each kind.
+    pub(super) supporters: &'a BTreeMap<String, usize>,
+    /// The names that the caller may change; `None` if no permissions apply.
+    pub(super) permitted: Option<KeyRange<'a>>,
     /// Schema version that the batch creates if it has any effect.
     pub(super) version: u64,
+    /// The ID of the first object that the batch creates.
+    pub(super) first_id: u64,
     /// Highest object ID issued so far.
     pub(super) last_id: u64,
     pub(super) effects: BatchEffects,
@@ -41,9 +47,11 @@ pub(super) struct BatchEffects {
     /// New version of each changed family, by family ID.
     families: BTreeMap<u64, u64>,
     /// Names freed by a drop or rename, each with the ID of the object's family.
-    pub(super) former_names: Vec<(ObjectName, u64)>,
+    pub(super) former_names: BTreeMap<ObjectName, u64>,
+    /// The IDs of the objects whose payload this batch has set.
+    defined: BTreeSet<u64>,
     /// Object kinds whose first object was created by this batch.
-    new_kinds: Vec<Box<str>>,
+    new_kinds: BTreeSet<Box<str>>,
     /// Indexes of the steps that change schedules. The undo log does not cover schedules, so these
     /// steps run only after all steps have been validated.
     pub(super) schedules: Vec<u32>,
@@ -85,8 +93,8 @@ impl<'a> BatchExecutor<'a> {
                 let Some(object) = self.table.find(name).cloned() else {
                     return ignore_if(*if_exists, CatalogRejection::NotFound);
                 };
-                let count = self.table.children(object.id).count() as u64;
-                if count > 0 && !cascade {
+                if !cascade && self.table.children(object.id).next().is_some() {
+                    let count = self.table.children(object.id).take(EFFECTS_MAX).count() as u64;
                     return Err(CatalogRejection::HasChildren { count });
                 }
                 self.drop_object(&object)
@@ -123,9 +131,9 @@ impl<'a> BatchExecutor<'a> {
         for effect in &self.effects.objects {
             let (id, kind) = (effect.id(), &effect.name().kind);
             amounts.insert(Item::CatalogObject(id), self.table.get(id).map_or(0, |o| o.bytes()));
-            if self.table.kinds().all(|used| *used != **kind) {
+            if !self.table.has_kind(kind) {
                 amounts.insert(Item::CatalogKind(kind.clone()), 0);
-            } else if self.hosts.is_empty() && self.effects.new_kinds.contains(kind) {
+            } else if !self.unconverged.has_hosts() && self.effects.new_kinds.contains(kind) {
                 // A new kind counts against the quota only if no host is live. While a host is
                 // live, a batch can use only the kinds that the hosts support. Those kinds fit
                 // within `HOST_KINDS_MAX`, so a client cannot exhaust that limit.
@@ -151,10 +159,12 @@ impl<'a> BatchExecutor<'a> {
         parent: Option<&ObjectName>,
         payload: &Arc<[u8]>,
     ) -> StepResult {
-        if let Some(host) = self.hosts.iter().find(|host| !host.supports(&name.kind)) {
+        if self.supporters.get(&*name.kind).copied().unwrap_or(0) < self.unconverged.host_count()
+            && let Some(host) = self.hosts.values().find(|h| h.is_open && !h.supports(&name.kind))
+        {
             return Err(CatalogRejection::UnknownKind { host: host.session });
         }
-        let is_new_kind = self.table.kinds().all(|kind| *kind != *name.kind);
+        let is_new_kind = !self.table.has_kind(&name.kind);
         if is_new_kind && self.table.kinds().count() >= HOST_KINDS_MAX {
             return Err(CatalogRejection::Full { max: HOST_KINDS_MAX as u64 });
         }
@@ -172,6 +182,7 @@ impl<'a> BatchExecutor<'a> {
         let (name, payload) = (name.clone(), payload.clone());
         let object = CatalogObject { id, name, parent, version: 1, changed, payload };
         let object = Arc::new(object);
+        self.effects.defined.insert(id);
         self.effects.objects.push(CatalogEffect::Create(object.clone()));
         self.replace(object);
         self.bump_version(if parent == 0 { id } else { parent });
@@ -201,10 +212,11 @@ impl<'a> BatchExecutor<'a> {
         let family = object.family();
         if new_payload.is_some() {
             self.check_first_definition(object)?;
+            self.effects.defined.insert(object.id);
         }
         self.check_converged(family)?;
         if former_name.is_some() {
-            self.effects.former_names.push((object.name.clone(), family));
+            self.effects.former_names.insert(object.name.clone(), family);
         }
         self.effects.objects.push(CatalogEffect::Alter {
             id: next.id,
@@ -220,7 +232,7 @@ impl<'a> BatchExecutor<'a> {
 
     fn drop_object(&mut self, object: &CatalogObject) -> StepResult {
         let family = object.family();
-        let children: Vec<_> = self.table.children(object.id).cloned().collect();
+        let children: Vec<_> = self.table.children(object.id).take(EFFECTS_MAX).cloned().collect();
         self.check_permission(children.iter().chain(self.table.get(object.parent)))?;
         self.check_converged(family)?;
         if self.effects.objects.len() + children.len() >= EFFECTS_MAX {
@@ -228,7 +240,7 @@ impl<'a> BatchExecutor<'a> {
         }
         for dropped in children.iter().map(|child| &**child).chain([object]) {
             let (id, name) = (dropped.id, dropped.name.clone());
-            self.effects.former_names.push((name.clone(), family));
+            self.effects.former_names.insert(name.clone(), family);
             self.effects.objects.push(CatalogEffect::Drop { id, name });
             let before = self.table.remove(id);
             self.undo.push((id, before));
@@ -246,9 +258,10 @@ impl<'a> BatchExecutor<'a> {
         &self,
         objects: impl IntoIterator<Item = &'o Arc<CatalogObject>>,
     ) -> StepResult {
-        let may_change_all =
-            |caller: &Caller| objects.into_iter().all(|o| caller.may_change(&o.name.name));
-        if self.caller.is_none_or(may_change_all) {
+        let has_all = |names: &KeyRange<'_>| {
+            objects.into_iter().all(|object| names.has_prefix_of(object.name.name.as_bytes()))
+        };
+        if self.permitted.as_ref().is_none_or(has_all) {
             Ok(())
         } else {
             Err(CatalogRejection::Forbidden)
@@ -278,8 +291,8 @@ impl<'a> BatchExecutor<'a> {
     /// may still use the name for the old object. For the same reason, a name that this batch has
     /// freed is rejected while any host is live.
     fn check_name_available(&self, name: &ObjectName) -> StepResult {
-        let is_freed = self.effects.former_names.iter().any(|(former, _)| former == name);
-        if is_freed && !self.hosts.is_empty() {
+        let is_freed = self.effects.former_names.contains_key(name);
+        if is_freed && self.unconverged.has_hosts() {
             return Err(CatalogRejection::NameFreedInBatch);
         }
         match self.unconverged.reserved_by(name) {
@@ -294,20 +307,9 @@ impl<'a> BatchExecutor<'a> {
     /// safe only if they are at most one stage apart. A family that this batch has created is
     /// exempt, because no transaction uses it yet.
     fn check_first_definition(&self, object: &CatalogObject) -> StepResult {
-        let (mut is_defined, mut is_new_family) = (false, false);
-        for effect in &self.effects.objects {
-            match effect {
-                CatalogEffect::Create(created) => {
-                    is_defined |= created.id == object.id;
-                    is_new_family |= created.id == object.family();
-                }
-                CatalogEffect::Alter { id, payload, .. } => {
-                    is_defined |= *id == object.id && payload.is_some();
-                }
-                CatalogEffect::Drop { .. } => {}
-            }
-        }
-        if is_defined && !is_new_family && !self.hosts.is_empty() {
+        let is_defined = self.effects.defined.contains(&object.id);
+        let is_new_family = object.family() >= self.first_id;
+        if is_defined && !is_new_family && self.unconverged.has_hosts() {
             return Err(CatalogRejection::DefinedTwiceInBatch);
         }
         Ok(())

@@ -22,7 +22,8 @@ const EFFECT_BYTES: usize = 256;
 pub(super) struct CatalogHistory {
     /// The history contains every batch after this schema version.
     floor: u64,
-    records: VecDeque<Arc<CatalogRecord>>,
+    /// The batches, each with its size.
+    records: VecDeque<(Arc<CatalogRecord>, usize)>,
     bytes: usize,
 }
 
@@ -33,13 +34,14 @@ fn record_size(record: &CatalogRecord) -> usize {
 impl CatalogHistory {
     /// Appends a batch and evicts the oldest batches that exceed the limits.
     pub(super) fn push(&mut self, record: Arc<CatalogRecord>) {
-        self.bytes += record_size(&record);
-        self.records.push_back(record);
+        let size = record_size(&record);
+        self.bytes += size;
+        self.records.push_back((record, size));
         while self.bytes > BYTES_MAX
             || (self.records.len() > RETAINED_BATCHES && self.bytes > RETAINED_BYTES)
         {
-            let Some(oldest) = self.records.pop_front() else { return };
-            self.bytes -= record_size(&oldest);
+            let Some((oldest, size)) = self.records.pop_front() else { return };
+            self.bytes -= size;
             self.floor = oldest.version;
         }
     }
@@ -81,12 +83,12 @@ impl CatalogHistory {
 
     /// Returns the batches, oldest first.
     pub(super) fn records(&self) -> impl DoubleEndedIterator<Item = &Arc<CatalogRecord>> {
-        self.records.iter()
+        self.records.iter().map(|(record, _)| record)
     }
 
     /// Returns the batches after a schema version; `None` if any of them has been evicted.
     pub(super) fn after(&self, version: u64) -> Option<impl Iterator<Item = &Arc<CatalogRecord>>> {
-        let first = self.records.partition_point(|record| record.version <= version);
-        (version >= self.floor).then(|| self.records.range(first..))
+        let first = self.records.partition_point(|(record, _)| record.version <= version);
+        (version >= self.floor).then(|| self.records.range(first..).map(|(record, _)| record))
     }
 }

@@ -44,6 +44,7 @@
 
 mod batch;
 mod bounds;
+mod convergence;
 mod history;
 mod host;
 mod object;
@@ -89,7 +90,7 @@ pub const EFFECTS_MAX: usize = 2_000;
 pub const HOSTS_MAX: usize = 2_048;
 /// Maximum number of superseded family versions in a host's report. If a host uses more versions
 /// than this, it postpones its report.
-pub const OLD_VERSIONS_MAX: usize = 16_384;
+pub const OLD_VERSIONS_MAX: usize = 2_048;
 /// Maximum length of the error message in a host's report, in bytes.
 pub const HOST_ERROR_MAX: usize = 256;
 /// Maximum total size of all objects, in bytes, including [`OBJECT_BYTES`] per object.

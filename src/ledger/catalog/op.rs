@@ -270,7 +270,7 @@ pub enum CatalogRejection {
     /// The object has children, and `cascade` is not set.
     #[n(8)]
     HasChildren {
-        /// Number of children.
+        /// Number of children, counted up to [`super::EFFECTS_MAX`].
         #[n(0)]
         count: u64,
     },

@@ -3,10 +3,11 @@
 //! The *incarnation* is a random ID of the catalog. A forced recovery replaces it, which tells
 //! hosts that they must reload their cached schema.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::super::acl::{Amounts, Item};
+use super::super::acl::{Amounts, Caller, Item};
 use super::super::bounds::limit_to_usize;
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::parts::{split, split_by};
@@ -14,15 +15,16 @@ use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::super::schedules::{OrchestratorState, ScheduleValidator};
 use super::batch::{BatchEffects, BatchExecutor};
+use super::convergence::{ChangeId, Convergence, FamilyChange};
 use super::history::CatalogHistory;
-use super::host::{CatalogHost, FamilyChange, UnconvergedChanges};
-use super::object::{CatalogObject, CatalogPosition, CatalogRecord, ObjectName};
+use super::host::CatalogHost;
+use super::object::{CatalogObject, CatalogPosition, CatalogRecord};
 use super::op::{
     CatalogBatches, CatalogChangeRow, CatalogObjects, CatalogOp, CatalogOutcome, CatalogQuery,
     CatalogQueryResult, CatalogRejection, CatalogStep,
 };
 use super::table::CatalogTable;
-use super::{CATALOG_MAX, CATALOG_WATCH_KEY, HOSTS_MAX, bounds};
+use super::{CATALOG_MAX, CATALOG_WATCH_KEY, EFFECTS_MAX, HOSTS_MAX, bounds};
 use crate::base::sync::lock;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{CollectTree, Result, SessionId};
@@ -40,6 +42,21 @@ const ANCESTORS_MAX: usize = 64;
 const NAMES_MAX: usize = 256;
 /// Maximum number of names in one response row.
 const ROW_NAMES_MAX: usize = 16;
+/// Number of converged changes and names that an operation removes itself.
+const REMOVALS_PER_OPERATION: usize = 16;
+/// The same for the expiry of one entry, which removes the rest.
+const REMOVALS_PER_ENTRY: usize = 512;
+
+/// The cost of an operation, without its steps, kinds and pins.
+const OPERATION_COST: Duration = Duration::from_micros(40);
+/// What a batch costs in addition, mostly to evict a large batch from the history.
+const BATCH_COST: Duration = Duration::from_micros(500);
+/// The cost of a step, with its effect.
+const STEP_COST: Duration = Duration::from_micros(12);
+/// The cost of each child that a step drops.
+const CHILD_COST: Duration = Duration::from_micros(5);
+/// The cost of adding or removing one of a host's kinds or pins.
+const INDEX_COST: Duration = Duration::from_nanos(750);
 
 /// The catalog, its hosts and its recent batches.
 #[derive(Clone, Debug, Default)]
@@ -47,7 +64,9 @@ pub struct CatalogState {
     pub(super) table: CatalogTable,
     pub(super) head: CatalogHead,
     pub(super) hosts: BTreeMap<SessionId, CatalogHost>,
-    unconverged: UnconvergedChanges,
+    /// The number of open hosts that support each kind.
+    supporters: BTreeMap<String, usize>,
+    unconverged: Convergence,
     history: CatalogHistory,
     /// Deduplication window: the ID of each recent batch, and the schema version that its commit
     /// returned.
@@ -87,12 +106,9 @@ pub enum CatalogImage {
     /// Hosts, in session order.
     #[n(2)]
     Hosts(#[n(0)] Vec<CatalogHost>),
-    /// Changes that have not converged, by family ID.
+    /// Changes to families, oldest first. They precede the hosts, which refer to them.
     #[n(3)]
-    Families(#[n(0)] Vec<(u64, FamilyChange)>),
-    /// Freed names that are still reserved.
-    #[n(4)]
-    Names(#[n(0)] Vec<(ObjectName, u64)>),
+    Changes(#[n(0)] Vec<(ChangeId, FamilyChange)>),
     /// Recent batches, oldest first.
     #[n(5)]
     Records(#[n(0)] Vec<CatalogRecord>),
@@ -109,14 +125,6 @@ enum BatchFailure {
     Step(u32, CatalogRejection),
     /// The batch as a whole exceeds the caller's quota.
     Quota(Rejection),
-}
-
-/// Returns the hosts that are open and have a live session.
-fn live_hosts<'a>(
-    hosts: &'a BTreeMap<SessionId, CatalogHost>,
-    is_alive: &dyn Fn(SessionId) -> bool,
-) -> Vec<&'a CatalogHost> {
-    hosts.values().filter(|host| host.is_open && is_alive(host.session)).collect()
 }
 
 impl CatalogState {
@@ -136,24 +144,38 @@ impl CatalogState {
         }
     }
 
-    /// Removes the changes that have converged on all live hosts.
-    fn remove_converged(&mut self, is_alive: &dyn Fn(SessionId) -> bool) {
-        let hosts = live_hosts(&self.hosts, is_alive);
-        if !self.unconverged.families.is_empty() && self.unconverged.remove_converged(&hosts) {
+    fn open_hosts(&self) -> impl Iterator<Item = &CatalogHost> {
+        self.hosts.values().filter(|host| host.is_open)
+    }
+
+    /// Notifies the watches if changes have converged, and removes up to `limit` of them.
+    fn remove_converged(&mut self, limit: usize) {
+        if self.unconverged.next_converged().is_some() {
+            self.unconverged.remove_converged(limit);
             self.head.rev += 1;
         }
     }
 
-    /// Removes the hosts whose sessions have ended.
-    fn remove_dead_hosts(
-        &mut self,
-        is_alive: &dyn Fn(SessionId) -> bool,
-        cx: &ComponentContext<'_>,
-    ) {
-        let dead = self.hosts.keys().filter(|session| !is_alive(**session));
-        dead.for_each(|session| cx.release_charge(&Item::CatalogHost(*session)));
-        self.hosts.retain(|session, _| is_alive(*session));
-        self.remove_converged(is_alive);
+    /// Adds or replaces a host.
+    fn put_host(&mut self, host: CatalogHost) {
+        self.remove_host(host.session);
+        if host.is_open {
+            self.unconverged.add_host(&host);
+        }
+        host.kinds.iter().for_each(|kind| *self.supporters.entry(kind.clone()).or_default() += 1);
+        self.hosts.insert(host.session, host);
+    }
+
+    fn remove_host(&mut self, session: SessionId) -> Option<CatalogHost> {
+        let host = self.hosts.remove(&session)?;
+        self.unconverged.remove_host(&host);
+        for kind in &host.kinds {
+            match self.supporters.get_mut(kind) {
+                Some(count @ 2..) => *count -= 1,
+                _ => drop(self.supporters.remove(kind)),
+            }
+        }
+        Some(host)
     }
 
     /// Returns whether a host whose stored schema is at `position` must discard its schema and
@@ -189,7 +211,8 @@ impl CatalogState {
                 Err(CatalogRejection::NotOpen)
             };
         }
-        if self.table.kinds().any(|kind| kinds.iter().all(|known| known != kind)) {
+        let kinds: BTreeSet<String> = kinds.iter().cloned().collect_tree();
+        if self.table.kinds().any(|kind| !kinds.contains(kind)) {
             return Err(CatalogRejection::MissingKind);
         }
         if self.hosts.len() >= HOSTS_MAX && !self.hosts.contains_key(&session) {
@@ -201,7 +224,7 @@ impl CatalogState {
         let host = CatalogHost {
             session,
             name,
-            kinds: kinds.to_vec(),
+            kinds: Vec::from_iter(kinds),
             registration: seq,
             is_open: true,
             start_version: version,
@@ -209,31 +232,19 @@ impl CatalogState {
             checks,
             ..CatalogHost::default()
         };
-        self.hosts.insert(session, host);
+        self.put_host(host);
         Ok(CatalogOutcome::Opened { version, reset })
-    }
-
-    /// Returns the session's host if it is open and `registration` is its current registration.
-    fn host(
-        &mut self,
-        session: SessionId,
-        registration: u64,
-    ) -> std::result::Result<&mut CatalogHost, CatalogRejection> {
-        let host = self.hosts.get_mut(&session);
-        let is_current =
-            |host: &&mut CatalogHost| host.registration == registration && host.is_open;
-        host.filter(is_current).ok_or(CatalogRejection::NotOpen)
     }
 
     /// Deregisters a host. Leaves a tombstone with the registration number, so that a delayed
     /// `Open` has no effect.
     fn close(&mut self, (session, name): (SessionId, String), registration: u64) {
-        let has_capacity = self.hosts.len() < HOSTS_MAX;
-        if self.hosts.contains_key(&session) || has_capacity {
-            let host = self.hosts.entry(session).or_default();
-            if host.registration <= registration {
-                *host = CatalogHost { session, name, registration, ..CatalogHost::default() };
-            }
+        let is_due = match self.hosts.get(&session) {
+            Some(host) => host.registration <= registration,
+            None => self.hosts.len() < HOSTS_MAX,
+        };
+        if is_due {
+            self.put_host(CatalogHost { session, name, registration, ..CatalogHost::default() });
         }
     }
 
@@ -251,13 +262,17 @@ impl CatalogState {
                 return self.open(requester, *seq, kinds, *position, *checks);
             }
             CatalogOp::Report { registration, seq, applied, old_versions, error } => {
-                let host = self.host(requester.0, *registration)?;
+                let host = self.hosts.get_mut(&requester.0);
+                let host = host.filter(|host| host.registration == *registration && host.is_open);
+                let host = host.ok_or(CatalogRejection::NotOpen)?;
                 if *seq > host.last_report_seq {
                     host.last_report_seq = *seq;
-                    let had_old = !host.old_versions.is_empty();
+                    let had_old = host.old_leases != 0;
+                    self.unconverged.remove_host(host);
                     host.applied = (*applied).min(version);
-                    host.old_versions =
-                        old_versions.iter().map(|used| (used.family, used.version)).collect_tree();
+                    host.old_leases = old_versions.len() as u64;
+                    host.pinned = self.unconverged.pinned_by(old_versions);
+                    self.unconverged.add_host(host);
                     host.error.clone_from(error);
                     if !had_old {
                         host.old_since = now;
@@ -280,17 +295,14 @@ impl CatalogState {
         &mut self,
         (id, steps): (u128, &[CatalogStep]),
         cx: &mut ComponentContext<'_>,
-        is_alive: &dyn Fn(SessionId) -> bool,
     ) -> std::result::Result<CatalogOutcome, Rejection> {
         if let Some(version) = self.committed_version(id) {
             return Ok(CatalogOutcome::Committed { version });
         }
-        self.remove_converged(is_alive);
         let has_schedules = steps.iter().any(|step| matches!(step, CatalogStep::Schedule { .. }));
         let ledger = cx.ledger;
         let mut schedules = has_schedules.then(|| lock(ledger.schedules()));
-        let (effects, last_id) = match self.execute_steps(steps, schedules.as_deref(), cx, is_alive)
-        {
+        let (effects, last_id) = match self.execute_steps(steps, schedules.as_deref(), cx) {
             Ok(result) => result,
             Err(BatchFailure::Step(step, reason)) => {
                 return Ok(CatalogOutcome::Rejected { step, reason });
@@ -308,7 +320,6 @@ impl CatalogState {
         if !effects.objects.is_empty() {
             let by = cx.requester.as_ref().map_or("", |(_, name)| name);
             self.record((id, by, cx.now), effects, last_id);
-            self.remove_converged(is_alive);
         }
         // Record the ID of a no-op batch too. Otherwise a retried `DROP IF EXISTS` could drop an
         // object that was created after the first attempt.
@@ -329,15 +340,16 @@ impl CatalogState {
         steps: &[CatalogStep],
         schedules: Option<&OrchestratorState>,
         cx: &ComponentContext<'_>,
-        is_alive: &dyn Fn(SessionId) -> bool,
     ) -> std::result::Result<(BatchEffects, u64), BatchFailure> {
-        let (hosts, before) = (live_hosts(&self.hosts, is_alive), self.table.bytes());
+        let before = self.table.bytes();
         let mut executor = BatchExecutor {
             table: &mut self.table,
             unconverged: &self.unconverged,
-            hosts: &hosts,
-            caller: cx.caller,
+            hosts: &self.hosts,
+            supporters: &self.supporters,
+            permitted: cx.caller.map(Caller::ddl_names),
             version: self.head.version + 1,
+            first_id: self.head.last_id + 1,
             last_id: self.head.last_id,
             effects: BatchEffects::default(),
             schedules: schedules.map(ScheduleValidator::new),
@@ -398,16 +410,21 @@ impl CatalogState {
         }));
     }
 
-    fn pending_hosts(
-        &self,
-        version: u64,
-        family: u64,
-        limit: usize,
-        is_alive: &dyn Fn(SessionId) -> bool,
-    ) -> Vec<String> {
-        let hosts = live_hosts(&self.hosts, is_alive).into_iter();
-        let delaying = hosts.filter(|host| self.unconverged.are_delayed_by(host, version, family));
-        delaying.take(limit).map(|host| host.name.clone()).collect()
+    fn pending_hosts(&self, version: u64, family: u64, limit: usize) -> Vec<String> {
+        let name = |host: &CatalogHost| host.name.clone();
+        if version != 0 && family == 0 {
+            let sessions = self.unconverged.delaying_batch(version, limit);
+            return sessions
+                .iter()
+                .filter_map(|session| self.hosts.get(session))
+                .map(name)
+                .collect();
+        }
+        let delaying = self.open_hosts().filter(|host| match family {
+            0 => self.unconverged.is_delayed_by(host),
+            _ => self.unconverged.is_family_delayed_by(host, version, family),
+        });
+        delaying.take(limit).map(name).collect()
     }
 
     fn batches(&self, after: u64) -> CatalogQueryResult {
@@ -419,13 +436,8 @@ impl CatalogState {
         CatalogQueryResult::Batches(CatalogBatches { incarnation, version, records })
     }
 
-    fn change_row(
-        &self,
-        record: &CatalogRecord,
-        now: u64,
-        is_alive: &dyn Fn(SessionId) -> bool,
-    ) -> CatalogChangeRow {
-        let pending_hosts = self.pending_hosts(record.version, 0, ROW_NAMES_MAX, is_alive);
+    fn change_row(&self, record: &CatalogRecord, now: u64) -> CatalogChangeRow {
+        let pending_hosts = self.pending_hosts(record.version, 0, ROW_NAMES_MAX);
         CatalogChangeRow {
             version: record.version,
             id: format!("{:032x}", record.id),
@@ -496,16 +508,30 @@ impl Component for CatalogState {
         matches!(op, CatalogOp::Commit { steps, .. } if steps.iter().any(grows))
     }
 
+    // Each kind and pin pays for its later removal, which a report or a `Close` does not show.
+    fn cost(&self, op: &CatalogOp) -> Duration {
+        let indexed = |entries: usize| 3 * INDEX_COST * entries as u32;
+        OPERATION_COST
+            + match op {
+                CatalogOp::Open { kinds, .. } => indexed(kinds.len()),
+                CatalogOp::Report { old_versions, .. } => indexed(old_versions.len()),
+                CatalogOp::Close { .. } => Duration::ZERO,
+                CatalogOp::Commit { steps, .. } => {
+                    let cascades = |step| matches!(step, &CatalogStep::Drop { cascade: true, .. });
+                    let children = if steps.iter().any(cascades) { EFFECTS_MAX } else { 0 };
+                    BATCH_COST + STEP_COST * steps.len() as u32 + CHILD_COST * children as u32
+                }
+            }
+    }
+
     fn apply(
         &mut self,
         op: &CatalogOp,
         cx: &mut ComponentContext<'_>,
     ) -> std::result::Result<CatalogOutcome, Rejection> {
-        let (now, ledger) = (cx.now, cx.ledger);
-        let is_alive = |session: SessionId| ledger.is_session_alive(session, now);
         if let CatalogOp::Commit { id, steps, seed } = op {
             self.ensure_incarnation(*seed);
-            return self.commit((*id, steps), cx, &is_alive);
+            return self.commit((*id, steps), cx);
         }
         let requester = cx.requester.clone().ok_or(Rejection::NoSession)?;
         // Like an `Open`, a `Close` can add a row to `hosts` (a tombstone), so both count against
@@ -515,16 +541,17 @@ impl Component for CatalogState {
         if is_new {
             cx.charge(Item::CatalogHost(session), 1)?;
         }
-        let result = self.apply_host_op(op, requester, now);
+        let result = self.apply_host_op(op, requester, cx.now);
         if !self.hosts.contains_key(&session) {
             cx.release_charge(&Item::CatalogHost(session));
         }
-        self.remove_converged(&is_alive);
+        self.remove_converged(REMOVALS_PER_OPERATION);
         Ok(result.unwrap_or_else(|reason| CatalogOutcome::Rejected { step: 0, reason }))
     }
 
     fn query(&self, query: &CatalogQuery, cx: &QueryContext<'_>) -> CatalogQueryResult {
-        let is_alive = |session: SessionId| cx.ledger.is_session_alive(session, cx.now);
+        let live_hosts =
+            || self.open_hosts().filter(|h| cx.ledger.is_session_alive(h.session, cx.now));
         match query {
             CatalogQuery::Batches(after) => self.batches(*after),
             CatalogQuery::Objects(after) => {
@@ -537,22 +564,20 @@ impl Component for CatalogState {
                 CatalogQueryResult::Names(self.table.kinds().map(str::to_owned).collect())
             }
             CatalogQuery::PendingHosts { version, family } => {
-                let hosts = self.pending_hosts(*version, *family, NAMES_MAX, &is_alive);
+                let hosts = self.pending_hosts(*version, *family, NAMES_MAX);
                 CatalogQueryResult::Names(hosts)
             }
             CatalogQuery::Hosts => {
-                let hosts = live_hosts(&self.hosts, &is_alive).into_iter();
-                CatalogQueryResult::Hosts(hosts.map(|host| host.row(cx.now)).collect())
+                CatalogQueryResult::Hosts(live_hosts().map(|host| host.row(cx.now)).collect())
             }
             CatalogQuery::Checkers => {
-                let hosts =
-                    live_hosts(&self.hosts, &is_alive).into_iter().filter(|host| host.checks);
+                let hosts = live_hosts().filter(|host| host.checks);
                 CatalogQueryResult::Names(hosts.map(|host| host.name.clone()).collect())
             }
             CatalogQuery::Changes(limit) => {
                 let latest =
                     self.history.records().rev().take(limit_to_usize(*limit).min(NAMES_MAX));
-                let rows = latest.map(|record| self.change_row(record, cx.now, &is_alive));
+                let rows = latest.map(|record| self.change_row(record, cx.now));
                 CatalogQueryResult::Changes(rows.collect())
             }
             CatalogQuery::Position => {
@@ -583,7 +608,8 @@ impl Component for CatalogState {
         self.history.reset_to(head.version);
         self.table.map_versions(|version| recovery.advance(version));
         self.hosts.clear();
-        self.unconverged = UnconvergedChanges::default();
+        self.supporters.clear();
+        self.unconverged = Convergence::default();
     }
 
     fn write_snapshot(&self, out: &mut dyn FnMut(CatalogImage) -> Result<()>) -> Result<()> {
@@ -597,11 +623,8 @@ impl Component for CatalogState {
         split_by(length, self.table.after(0).cloned(), PART_ITEMS, |part| {
             out(CatalogImage::Objects(part))
         })?;
+        split(self.unconverged.changes(), PART_ITEMS, |part| out(CatalogImage::Changes(part)))?;
         split(self.hosts.values().cloned(), PART_ITEMS, |part| out(CatalogImage::Hosts(part)))?;
-        let families = self.unconverged.families.iter().map(|(family, change)| (*family, *change));
-        split(families, PART_ITEMS, |part| out(CatalogImage::Families(part)))?;
-        let names = self.unconverged.names.iter().cloned();
-        split(names, PART_ITEMS, |part| out(CatalogImage::Names(part)))?;
         let records = self.history.records().map(|record| (**record).clone());
         split(records, PART_ITEMS, |part| out(CatalogImage::Records(part)))?;
         let committed = Vec::from_iter(self.committed.iter().copied());
@@ -619,11 +642,10 @@ impl Component for CatalogState {
             CatalogImage::Objects(objects) => {
                 objects.into_iter().for_each(|object| _ = self.table.put(object));
             }
-            CatalogImage::Hosts(hosts) => {
-                self.hosts.extend(hosts.into_iter().map(|host| (host.session, host)));
+            CatalogImage::Changes(changes) => {
+                changes.into_iter().for_each(|(id, change)| self.unconverged.insert(id, change));
             }
-            CatalogImage::Families(families) => self.unconverged.families.extend(families),
-            CatalogImage::Names(names) => self.unconverged.names.extend(names),
+            CatalogImage::Hosts(hosts) => hosts.into_iter().for_each(|host| self.put_host(host)),
             CatalogImage::Records(records) => {
                 records.into_iter().for_each(|record| self.history.load(record, &self.table));
             }
@@ -635,11 +657,24 @@ impl Component for CatalogState {
         Some((CATALOG_WATCH_KEY, self.head.rev))
     }
 
+    fn deadline(&self) -> Option<u64> {
+        self.unconverged.next_converged().map(|_| 0)
+    }
+
+    fn expire(&mut self, _limit: u32, _: &mut ComponentContext<'_>) {
+        self.remove_converged(REMOVALS_PER_ENTRY);
+    }
+
     fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
-        let (now, ledger) = (cx.now, cx.ledger);
-        self.remove_dead_hosts(
-            &|other| other != session && ledger.is_session_alive(other, now),
-            cx,
-        );
+        if self.remove_host(session).is_some() {
+            cx.release_charge(&Item::CatalogHost(session));
+            self.remove_converged(REMOVALS_PER_OPERATION);
+        }
+    }
+
+    fn session_cost(&self, session: SessionId) -> Duration {
+        self.hosts.get(&session).map_or(Duration::ZERO, |host| {
+            OPERATION_COST + INDEX_COST * (host.kinds.len() + host.pinned.len()) as u32
+        })
     }
 }

@@ -10,8 +10,7 @@ use std::hash::BuildHasher;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
-use hashbrown::hash_table::Entry;
-use hashbrown::{DefaultHashBuilder, HashTable};
+use hashbrown::DefaultHashBuilder;
 
 use super::object::{CatalogEffect, CatalogObject, CatalogRecord, ObjectName};
 
@@ -19,10 +18,12 @@ use super::object::{CatalogEffect, CatalogObject, CatalogRecord, ObjectName};
 #[derive(Clone, Debug, Default)]
 pub struct CatalogTable {
     objects: BTreeMap<u64, Arc<CatalogObject>>,
-    /// Name index, with one hash table per kind. It points to the objects, so names are not
-    /// duplicated.
-    names: BTreeMap<Box<str>, HashTable<Arc<CatalogObject>>>,
-    /// Randomly seeded per table, so no result may depend on hash table iteration order.
+    /// Name index, by (hash of the name, hash of the kind, ID). Unlike a hash table, a tree never
+    /// moves all of its entries in one step.
+    names: BTreeMap<(u64, u64, u64), Arc<CatalogObject>>,
+    /// The number of entries in `names` for each kind.
+    kinds: BTreeMap<Box<str>, usize>,
+    /// Randomly seeded per table, so no result may depend on the order of the hashes.
     hasher: DefaultHashBuilder,
     /// Child index: (parent ID, child ID).
     children: BTreeSet<(u64, u64)>,
@@ -43,23 +44,24 @@ impl CatalogTable {
 
     /// Returns the object with this name.
     pub fn find(&self, name: &ObjectName) -> Option<&Arc<CatalogObject>> {
-        self.find_in_kind(self.names.get(&name.kind)?, &name.name)
+        let (name_hash, kind_hash) = self.hash(name);
+        let candidates = self.names.range((name_hash, kind_hash, 0)..);
+        let candidates = candidates.take_while(|(key, _)| (key.0, key.1) == (name_hash, kind_hash));
+        candidates.map(|(_, object)| object).find(|object| object.name == *name)
     }
 
-    /// Returns the objects of any kind that have this name.
+    /// Returns the objects of any kind that have this name, in no particular order.
     pub fn find_in_all_kinds<'a>(
         &'a self,
         name: &'a str,
     ) -> impl Iterator<Item = &'a Arc<CatalogObject>> {
-        self.names.values().filter_map(move |names| self.find_in_kind(names, name))
+        let hash = self.hasher.hash_one(name);
+        let candidates = self.names.range((hash, 0, 0)..).take_while(move |(key, _)| key.0 == hash);
+        candidates.map(|(_, object)| object).filter(move |object| object.name.name == name)
     }
 
-    fn find_in_kind<'a>(
-        &self,
-        names: &'a HashTable<Arc<CatalogObject>>,
-        name: &str,
-    ) -> Option<&'a Arc<CatalogObject>> {
-        names.find(self.hasher.hash_one(name), |object| object.name.name == name)
+    fn hash(&self, name: &ObjectName) -> (u64, u64) {
+        (self.hasher.hash_one(name.name.as_str()), self.hasher.hash_one(&*name.kind))
     }
 
     /// Returns the children of an object, in ID order.
@@ -75,7 +77,11 @@ impl CatalogTable {
 
     /// Returns the kinds that have at least one object.
     pub fn kinds(&self) -> impl Iterator<Item = &str> {
-        self.names.keys().map(|kind| &**kind)
+        self.kinds.keys().map(|kind| &**kind)
+    }
+
+    pub(super) fn has_kind(&self, kind: &str) -> bool {
+        self.kinds.contains_key(kind)
     }
 
     /// Returns the number of objects.
@@ -95,41 +101,47 @@ impl CatalogTable {
 
     /// Inserts or replaces an object. Returns the previous object with the same ID.
     pub fn put(&mut self, object: Arc<CatalogObject>) -> Option<Arc<CatalogObject>> {
-        let before = self.remove(object.id);
-        let ObjectName { kind, name } = &object.name;
-        let hash = |name: &str| self.hasher.hash_one(name);
-        let names = self.names.entry(kind.clone()).or_default();
-        match names.entry(hash(name), |o| o.name.name == *name, |o| hash(&o.name.name)) {
-            // A copy that is being loaded page by page may still hold an object that had this name
-            // earlier.
-            Entry::Occupied(mut former) => former.get_mut().clone_from(&object),
-            Entry::Vacant(free) => drop(free.insert(object.clone())),
+        let before = self.objects.insert(object.id, object.clone());
+        if let Some(before) = &before {
+            self.unindex(before);
+        }
+        let (name_hash, kind_hash) = self.hash(&object.name);
+        // A copy that is being loaded page by page may still hold an object that had this name
+        // earlier.
+        if let Some(former) = self.find(&object.name).map(|former| former.id) {
+            self.names.remove(&(name_hash, kind_hash, former));
+        } else if let Some(count) = self.kinds.get_mut(&object.name.kind) {
+            *count += 1;
+        } else {
+            self.kinds.insert(object.name.kind.clone(), 1);
         }
         if object.parent != 0 {
             self.children.insert((object.parent, object.id));
         }
         self.bytes += object.bytes();
-        self.objects.insert(object.id, object);
+        self.names.insert((name_hash, kind_hash, object.id), object);
         before
     }
 
     /// Removes and returns an object.
     pub fn remove(&mut self, id: u64) -> Option<Arc<CatalogObject>> {
         let object = self.objects.remove(&id)?;
-        let ObjectName { kind, name } = &object.name;
+        self.unindex(&object);
+        Some(object)
+    }
+
+    fn unindex(&mut self, object: &CatalogObject) {
+        let (name_hash, kind_hash) = self.hash(&object.name);
         // In a copy that is being loaded page by page, the name may already belong to another
         // object.
-        if let Some(names) = self.names.get_mut(kind)
-            && let Ok(entry) = names.find_entry(self.hasher.hash_one(name.as_str()), |o| o.id == id)
-        {
-            drop(entry.remove());
-            if names.is_empty() {
-                self.names.remove(kind);
+        if self.names.remove(&(name_hash, kind_hash, object.id)).is_some() {
+            match self.kinds.get_mut(&object.name.kind) {
+                Some(count @ 2..) => *count -= 1,
+                _ => drop(self.kinds.remove(&object.name.kind)),
             }
         }
-        self.children.remove(&(object.parent, id));
+        self.children.remove(&(object.parent, object.id));
         self.bytes -= object.bytes();
-        Some(object)
     }
 
     /// Applies the effects of a committed batch.

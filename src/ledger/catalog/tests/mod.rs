@@ -302,6 +302,40 @@ fn dropped_name_is_reserved_until_converged() {
 }
 
 #[test]
+fn changes_converge_at_once_when_a_stalled_host_leaves() {
+    let mut c = CatalogLedger::new();
+    let names = Vec::from_iter((0..2 * STEPS_MAX).map(|number| number.to_string()));
+    let commit_all = |c: &mut CatalogLedger, step: fn(&str) -> CatalogStep| {
+        for names in names.chunks(STEPS_MAX) {
+            c.commit(&Vec::from_iter(names.iter().map(|name| step(name)))).unwrap();
+        }
+    };
+    commit_all(&mut c, |name| create("table", name, b""));
+    c.start("stalled", &["table"]);
+    c.start("quick", &["table"]);
+    commit_all(&mut c, |name| drop_step("table", name));
+    c.report("quick", 4, &[(1, 1)]);
+    assert_eq!(c.pending_hosts(3), ["stalled", "quick"]);
+    assert_eq!(c.pending_hosts(4), ["stalled"]);
+    c.apply(c.sessions["stalled"], Op::CloseSession);
+
+    // The old change that has freed this name is the last to be removed.
+    let last = names.last().unwrap();
+    c.commit(&[create("table", last, b"")]).unwrap();
+    c.report("quick", 5, &[(1, 1)]);
+    c.commit(&[drop_step("table", last)]).unwrap();
+    assert_eq!(c.ledger.next_deadline(), Some(0), "the removal must take several entries");
+    c.restore();
+    (0..10).for_each(|_| _ = c.apply(SessionId(0), Op::Tick));
+    assert_ne!(c.ledger.next_deadline(), Some(0));
+    for (name, family) in [("0", 1), (last, names.len() as u64 + 1)] {
+        let reserved = CatalogRejection::NameReserved { family };
+        assert_eq!(c.commit(&[create("table", name, b"")]), Err(reserved));
+    }
+    c.commit(&[create("table", "1", b"")]).unwrap();
+}
+
+#[test]
 fn rules_between_batches_also_apply_within_one() {
     use CatalogRejection::{DefinedTwiceInBatch, NameFreedInBatch};
     let name = ObjectName::new("t", "a");

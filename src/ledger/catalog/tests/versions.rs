@@ -104,6 +104,19 @@ struct ModelState {
 
 impl ModelState {
     fn apply(&mut self, host: usize, op: CatalogOp) -> CatalogOutcome {
+        self.change(host, |catalog, cx| catalog.apply(&op, cx).unwrap())
+    }
+
+    fn end_session(&mut self, host: usize) {
+        let session = self.sessions[host].take().unwrap();
+        self.change(host, |catalog, cx| catalog.remove_session(session, cx));
+    }
+
+    fn change<R>(
+        &mut self,
+        host: usize,
+        change: impl FnOnce(&mut CatalogState, &mut ComponentContext<'_>) -> R,
+    ) -> R {
         let ledger =
             StubLedger(Params::default(), self.sessions, Mutex::default(), Mutex::default());
         let mut catalog = (*self.catalog).clone();
@@ -120,7 +133,7 @@ impl ModelState {
             changed_topics: Vec::new(),
             history_events: Vec::new(),
         };
-        let outcome = catalog.apply(&op, &mut cx).unwrap();
+        let outcome = change(&mut catalog, &mut cx);
         self.catalog = Rc::new(catalog);
         outcome
     }
@@ -156,8 +169,7 @@ impl ModelState {
     fn key(&self) -> impl Eq + std::hash::Hash + use<> {
         let known = self.sessions.map(|session| {
             let host = self.catalog.hosts.get(&session?)?;
-            let old: Vec<_> = host.old_versions.values().copied().collect();
-            Some((host.applied.max(host.start_version), old))
+            Some((host.progress(), host.pinned.len()))
         });
         (self.catalog.head.version, known, self.hosts.clone())
     }
@@ -219,7 +231,7 @@ impl ModelState {
                     state.hosts[at].reports.clear();
                 });
             } else if self.sessions[at].is_some() {
-                explore(&|state| state.sessions[at] = None);
+                explore(&|state| state.end_session(at));
             } else {
                 explore(&|state| state.open(at));
             }
