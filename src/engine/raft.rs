@@ -25,6 +25,7 @@ use crate::consensus::{
     ElectionTiming, LocalIdentity, NodeAddresses, PeerNetwork, PeerServer, PeerTransport,
     QueueBounds, Unconnected,
 };
+use crate::ledger::replication::GroupId;
 use crate::ledger::{
     AclTable, Event, KeyPattern, Ledger, LockView, OldestHolder, Op, Outcome, Params, Query,
     QueryResult, Request, WatchStart,
@@ -563,7 +564,12 @@ impl RaftEngine {
 
     /// Checks that the serving groups could continue under the ACL `text`.
     pub fn check_new_acl(&self, text: &str) -> Result<()> {
-        self.consensus.read_local(|ledger| self.core.clients.check_new_acl(ledger, text))
+        let acl = self.core.clients.permissions_under(text)?;
+        let mut next = Some(GroupId::default());
+        while let Some(after) = next {
+            next = self.consensus.read_local(|ledger| acl.check_keeps_groups(ledger, after))?;
+        }
+        Ok(())
     }
 
     /// Returns the number of client operations that have failed on this member, by status name.

@@ -275,9 +275,9 @@ pub(crate) fn operations() -> Vec<Sample<Op>> {
         Component(C::Replication(ReplicationOp::Dropped { .. })) =>
             probe::replication(ReplicationOp::Dropped { group: text(), rev: 1 });
         Component(C::Replication(ReplicationOp::Observe(_))) =>
-            probe::replication(ReplicationOp::Observe(vec![ProcessObservation {
+            probe::replication(ReplicationOp::Observe(ProcessObservation {
                 node: text(), lock: ExitLock::default(), state: ProcessState::Exited,
-            }]));
+            }));
         Component(C::Replication(ReplicationOp::Leave(_))) =>
             probe::replication(ReplicationOp::Leave(0));
         Component(C::Replication(ReplicationOp::Command { .. })) =>

@@ -13,9 +13,7 @@ use crate::base::sync::lock;
 use crate::base::thread::{self, JoinHandle};
 use crate::base::{Result, SessionId, process};
 use crate::consensus::ConsensusHandle;
-use crate::ledger::replication::{
-    ExitLock, ProcessObservation, ProcessState, REPORTS_MAX, ReplicationOp,
-};
+use crate::ledger::replication::{ExitLock, ProcessObservation, ProcessState, ReplicationOp};
 
 /// Interval between tests of an exit lock.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -143,8 +141,7 @@ impl Watcher {
                 });
             }
         }
-        for batch in news.chunks(REPORTS_MAX) {
-            let op = ReplicationOp::Observe(batch.to_vec());
+        for op in news.into_iter().map(ReplicationOp::Observe) {
             self.session.context.engine.submit_op(session, op, Box::new(drop));
         }
     }

@@ -52,8 +52,8 @@ pub struct ReplicationOptions {
     pub priority: u32,
     /// Relative capacity of this node; an ordinary node has 1000.
     pub weight: u32,
-    /// Maximum number of groups with a replica on this node; `None` for no limit. The default of 1
-    /// suits a host with a single log.
+    /// Maximum number of groups with a replica on this node; `None` for the cluster's limit. The
+    /// default of 1 suits a host with a single log.
     pub max_groups: Option<u32>,
     /// Maximum number of shard ranges in a migration from or to this node; `None` selects the
     /// built-in limit of 64.

@@ -8,7 +8,7 @@
 //! this member.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, Once};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::Semaphore;
 
@@ -16,6 +16,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, Result};
 use crate::consensus::QueueBounds;
+use crate::ledger::replication::GroupId;
 use crate::ledger::{
     AclOp, AclTable, Caller, ClaimOp, ClientOp, CommandSource, ComponentOp, Demand, Ledger, Op,
     Outcome, Rejection, Request, check_quota_of, check_tick, quota_of,
@@ -116,7 +117,8 @@ pub(crate) struct ClientAccess {
     combined: AclCache<Arc<AclTable>>,
     /// Whether the ledger's default ACL is `configured`.
     is_recorded: AclCache<bool>,
-    file_review: Once,
+    /// The group after which [`ClientAccess::review_acl_file`] continues; `None` once it is done.
+    file_review: Mutex<Option<GroupId>>,
     /// Connection limit of the member, across all clients.
     connections_max: usize,
     clock: Arc<dyn Clock>,
@@ -246,7 +248,7 @@ impl ClientAccess {
             configured,
             combined: AclCache::default(),
             is_recorded: AclCache::default(),
-            file_review: Once::new(),
+            file_review: Mutex::new(Some(GroupId::default())),
             connections_max,
             clock,
             loads: Arc::default(),
@@ -266,27 +268,29 @@ impl ClientAccess {
         self.combined.get(&cluster, || Arc::new(self.configured.with_quotas_of(&cluster)))
     }
 
-    /// Checks that the serving groups could continue if `text` became the cluster's ACL.
-    pub fn check_new_acl(&self, ledger: &Ledger, text: &str) -> Result<()> {
+    /// Returns the permissions that would apply if `text` became the cluster's ACL.
+    pub fn permissions_under(&self, text: &str) -> Result<Arc<AclTable>> {
         let new = AclTable::parse(text)?;
-        let effective = if new.allows_all() { &*self.configured } else { &new };
-        effective.check_keeps_groups(ledger)
+        Ok(if new.allows_all() { self.configured.clone() } else { Arc::new(new) })
     }
 
-    /// On the first call, logs an error if `acl_file` excludes servers that a group needs. The file
-    /// still applies, because ignoring it would grant permissions that it revokes.
+    /// Logs an error if `acl_file` excludes servers that a group needs. Each call checks one page
+    /// of groups, until all have been checked once. The file still applies, because ignoring it
+    /// would grant permissions that it revokes.
     pub fn review_acl_file(&self, ledger: &Ledger) {
-        self.file_review.call_once(|| {
-            if !self.configured.allows_all()
-                && ledger.acl().allows_all()
-                && let Err(error) = self.configured.check_keeps_groups(ledger)
-            {
-                tracing::error!(
+        let mut cursor = lock(&self.file_review);
+        if let Some(after) = cursor.take()
+            && !self.configured.allows_all()
+            && ledger.acl().allows_all()
+        {
+            match self.configured.check_keeps_groups(ledger, after) {
+                Ok(next) => *cursor = next,
+                Err(error) => tracing::error!(
                     "correct acl_file, or override it with `tenure acl set FILE`: {}",
                     error.message()
-                );
+                ),
             }
-        });
+        }
     }
 
     /// Returns the operation that records this member's configured ACL, if the ledger needs it.
@@ -310,8 +314,7 @@ impl ClientAccess {
     ///
     /// # Errors
     /// A denial if a permission is missing, a quota is exceeded, the session name differs from the
-    /// certificate name, the request claims a job's tick that is too far in the future, or it sets
-    /// an ACL that would stop a group.
+    /// certificate name, or the request claims a job's tick that is too far in the future.
     pub fn admit(
         &self,
         ledger: &Ledger,
@@ -322,9 +325,6 @@ impl ClientAccess {
         acl.check_request(ledger, client, request).map_err(Denial::Rejected)?;
         check_session_name(client, &request.op).map_err(Denial::Rejected)?;
         self.check_claim(&request.op).map_err(Denial::Rejected)?;
-        if let Op::Component(ComponentOp::Acl(AclOp::Set(text))) = &request.op {
-            self.check_new_acl(ledger, text).map_err(Denial::Rejected)?;
-        }
         let is_free = client.is_none() && Demand::of(request).is_none();
         let reservation = (!is_free).then(|| self.reserve(ledger, &acl, client, request));
         Ok(AdmittedRequest {

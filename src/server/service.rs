@@ -42,11 +42,12 @@ use crate::client::{
     OPERATIONS_MAX,
 };
 use crate::consensus::{ClientName, ConsensusHandle, error_for_peers, undecodable};
+use crate::ledger::replication::GroupId;
 use crate::ledger::schedules::OrchQuery;
 use crate::ledger::watch::KeyWatches;
 use crate::ledger::{
-    AclTable, ComponentQuery, Event, KeyPattern, Ledger, Outcome, Permission, Query, QueryResult,
-    Rejection, Request, SessionAuth,
+    AclOp, AclTable, ComponentOp, ComponentQuery, Event, KeyPattern, Ledger, Op, Outcome,
+    Permission, Query, QueryResult, Rejection, Request, SessionAuth,
 };
 use crate::net::{
     self, AdminCommand, Connection, ConnectionHandler, ConnectionRejection, Party, ResponseFuture,
@@ -79,9 +80,19 @@ enum ClientOperation {
     /// Over quota according to the local ledger, which may be stale. The quota is checked again
     /// after a linearizable read.
     OverQuota(Request),
+    /// Sets an ACL, if the groups can continue under it. That check takes many steps.
+    NewAcl(Request, AdmittedRequest),
     /// The operation names a session that the connection does not own.
     NotOwned(SessionId),
     Rejected(Error),
+}
+
+/// Returns the text of the ACL that a request sets.
+fn new_acl(request: &Request) -> Option<&str> {
+    match &request.op {
+        Op::Component(ComponentOp::Acl(AclOp::Set(text))) => Some(text),
+        _ => None,
+    }
 }
 
 impl ClientService {
@@ -107,9 +118,9 @@ impl ClientService {
         drop(self.member.set((member, watches)));
     }
 
-    /// See [`ClientAccess::check_new_acl`].
-    pub fn check_new_acl(&self, ledger: &Ledger, text: &str) -> Result<()> {
-        self.access.check_new_acl(ledger, text)
+    /// See [`ClientAccess::permissions_under`].
+    pub fn permissions_under(&self, text: &str) -> Result<Arc<AclTable>> {
+        self.access.permissions_under(text)
     }
 
     /// Returns the effective ACL for this member's clients.
@@ -337,6 +348,9 @@ impl ClientService {
                 return ClientOperation::Rejected(error);
             }
             match admitted {
+                Ok(admitted) if new_acl(&request).is_some() => {
+                    ClientOperation::NewAcl(request, admitted)
+                }
                 Ok(admitted) => {
                     let name = name.clone();
                     ClientOperation::Submitted(submit(
@@ -357,6 +371,9 @@ impl ClientService {
                     ClientOperation::Submitted(receiver) => wait_for_result(receiver).await,
                     ClientOperation::OverQuota(request) => {
                         service.recheck_quota_and_run(&member, &from, request, timeout).await
+                    }
+                    ClientOperation::NewAcl(request, admitted) => {
+                        service.check_acl_and_run(&member, &from, request, timeout, admitted).await
                     }
                     ClientOperation::NotOwned(session) => {
                         service.not_owned_result(&member, &from, session).await
@@ -399,6 +416,25 @@ impl ClientService {
             let done = Box::new(move |_| drop(permit));
             member.submit_early(client.clone(), request, DEFAULT_ACL_TIMEOUT, done);
         }
+    }
+
+    /// Executes an operation that sets an ACL, unless that would stop a serving group.
+    async fn check_acl_and_run(
+        &self,
+        member: &ConsensusHandle,
+        from: &Connection,
+        request: Request,
+        timeout: Duration,
+        admitted: AdmittedRequest,
+    ) -> Result<Outcome> {
+        let acl = self.permissions_under(new_acl(&request).unwrap_or_default())?;
+        let mut next = Some(GroupId::default());
+        while let Some(after) = next {
+            let check = || member.read_local(|ledger| acl.check_keeps_groups(ledger, after))?;
+            next = self.scheduler.run(member, from, || "check of an ACL", check).await?;
+        }
+        let name = self.scheduler.client(from)?;
+        wait_for_result(submit(member, from, name, request, timeout, admitted)).await
     }
 
     /// Repeats the quota check after a linearizable read, and executes the operation if the check

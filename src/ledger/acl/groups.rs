@@ -6,6 +6,8 @@
 //! ledger then ignores the rest; see `replication::permissions`.
 #![deny(clippy::wildcard_enum_match_arm)]
 
+use std::ops::Bound::{Excluded, Unbounded};
+
 use super::check::{ALL, RequestSender, forbidden, missing_permission};
 use super::table::{AclTable, Permission};
 use crate::base::sync::lock;
@@ -13,10 +15,14 @@ use crate::base::{Error, Key, Result};
 use crate::ledger::Ledger;
 use crate::ledger::component::LedgerAccess;
 use crate::ledger::replication::{
-    BALANCER_KEY, FinishedMigration, GROUP_LOCK_PREFIX, GroupId, GroupSet, LOAD_LOCK_PREFIX,
-    NodeRow, REPLICATION_WATCH_KEY, ReplicationOp, ReplicationQuery, ReplicationQueryResult,
-    ReplicationTable, TableRow, group_of, groups_watched_by, scope_watch_key,
+    BALANCER_KEY, FinishedMigration, GROUP_LOCK_PREFIX, GroupId, GroupRow, GroupSet,
+    LOAD_LOCK_PREFIX, MEMBERSHIPS_MAX, NodeRow, REPLICATION_WATCH_KEY, ReplicationOp,
+    ReplicationQuery, ReplicationQueryResult, ReplicationTable, TableRow, group_of,
+    groups_watched_by, scope_watch_key,
 };
+
+/// Number of replicas after which a call of [`AclTable::check_keeps_groups`] returns.
+const CHECKED_REPLICAS: usize = 256;
 
 fn acl_name(group: &str) -> Vec<u8> {
     [GROUP_LOCK_PREFIX, group.as_bytes()].concat()
@@ -37,10 +43,16 @@ impl RequestSender<'_> {
 }
 
 impl AclTable {
-    /// Checks that this ACL would leave every serving group the servers that it needs.
-    pub(crate) fn check_keeps_groups(&self, ledger: &Ledger) -> Result<()> {
+    /// Checks that this ACL would leave each serving group the servers that it needs, for one page
+    /// of the groups after `after`. Returns the `after` of the next page, if there is one.
+    pub(crate) fn check_keeps_groups(
+        &self,
+        ledger: &Ledger,
+        after: GroupId,
+    ) -> Result<Option<GroupId>> {
         let replication = lock(&ledger.common.components.replication);
-        for group in replication.table().groups.values() {
+        let mut replicas = 0;
+        for (id, group) in replication.table().groups.range((Excluded(after), Unbounded)) {
             if let Some(servers) = replication.table().needed_servers_excluded_by(self, group) {
                 let (name, servers) = (&group.name, servers.join(", "));
                 let reason = format_args!(
@@ -50,8 +62,12 @@ impl AclTable {
                 );
                 return Err(Error::invalid("acl", reason));
             }
+            replicas += group.replicas.len();
+            if replicas >= CHECKED_REPLICAS {
+                return Ok(Some(*id));
+            }
         }
-        Ok(())
+        Ok(None)
     }
 
     pub(super) fn check_route_op(
@@ -139,12 +155,12 @@ impl AclTable {
         client: Option<&str>,
         groups: impl IntoIterator<Item = &'a str>,
     ) -> Result<()> {
-        let mut permitted = self.groups(client, Permission::Serve);
-        permitted.0.extend(self.groups(client, Permission::Lock).0);
+        let permitted = [Permission::Serve, Permission::Lock].map(|p| self.groups(client, p));
         let groups = Vec::from_iter(groups);
-        if groups.is_empty() && !permitted.is_empty()
-            || groups.iter().any(|group| permitted.contains(group))
-        {
+        if permitted.iter().any(|permitted| {
+            groups.is_empty() && !permitted.is_empty()
+                || groups.iter().any(|group| permitted.contains(group))
+        }) {
             return Ok(());
         }
         Err(missing_serve(client, groups.first().copied()))
@@ -195,7 +211,7 @@ impl AclTable {
         if self.readable_groups(client).overlaps(watched) {
             return Ok(());
         }
-        let patterns = Vec::from_iter(watched.0.iter().map(String::as_str)).join(", ");
+        let patterns = Vec::from_iter(watched.patterns()).join(", ");
         Err(missing_permission(client, Permission::Read, &acl_name(&patterns)))
     }
 
@@ -230,6 +246,13 @@ impl VisibleRows<'_> {
             {
                 *result = ReplicationQueryResult::Compacted;
             }
+            // A page is already short enough.
+            ReplicationQueryResult::Rows(page)
+                if !matches!(query, ReplicationQuery::Page(_))
+                    && self.memberships_to_examine(&page.rows) > MEMBERSHIPS_MAX =>
+            {
+                *result = ReplicationQueryResult::Compacted;
+            }
             ReplicationQueryResult::Rows(page) => page.rows.retain_mut(|row| self.filter_row(row)),
             ReplicationQueryResult::Progress(page) => {
                 page.groups.retain(|row| self.has_id(row.group))
@@ -240,23 +263,37 @@ impl VisibleRows<'_> {
     }
 
     /// A replica that has lost its permission still sees the group, and so learns of its deposal.
+    fn has_row(&self, group: &GroupRow) -> bool {
+        self.readable.contains(&group.name)
+            || self.client.is_some_and(|client| group.replica(client).is_some())
+    }
+
     fn has_group(&self, name: &str) -> bool {
-        self.readable.contains(name)
-            || self.client.and_then(|client| self.table.group(name)?.replica(client)).is_some()
+        self.readable.contains(name) || self.table.group(name).is_some_and(|row| self.has_row(row))
     }
 
     fn has_id(&self, id: GroupId) -> bool {
-        self.table.groups.get(&id).is_some_and(|group| self.has_group(&group.name))
+        self.table.groups.get(&id).is_some_and(|group| self.has_row(group))
     }
 
     /// A server is visible as soon as it could join a visible group. Its row does not change when
     /// it joins, so an incremental reader would otherwise miss it.
+    fn could_join(&self, node: &NodeRow) -> bool {
+        let mut permitted = node.permissions.iter().flat_map(|p| [&p.serve, &p.lock]);
+        permitted.any(|groups| groups.overlaps(&self.readable))
+    }
+
     fn has_node(&self, node: &NodeRow) -> bool {
-        node.permissions
-            .iter()
-            .flat_map(|p| [&p.serve, &p.lock])
-            .any(|groups| groups.overlaps(&self.readable))
-            || self.table.groups_of(&node.name).any(|group| self.has_group(&group.name))
+        self.could_join(node) || self.table.groups_of(&node.name).any(|group| self.has_row(group))
+    }
+
+    /// Returns how many groups [`VisibleRows::has_node`] may examine for these rows.
+    fn memberships_to_examine(&self, rows: &[TableRow]) -> usize {
+        let count = |row: &TableRow| {
+            let TableRow::Node(node) = row else { return 0 };
+            if self.could_join(node) { 0 } else { self.table.replica_count(&node.name) }
+        };
+        rows.iter().map(count).sum()
     }
 
     /// Removes the invisible parts of a row. Returns false if nothing is left.

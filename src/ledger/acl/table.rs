@@ -2,7 +2,7 @@
 
 use crate::base::key::KEY_MAX;
 use crate::base::suggestions::did_you_mean;
-use crate::base::{CollectTree, Error, Result};
+use crate::base::{Error, Result};
 
 use super::super::key_range::KeyRange;
 use super::super::replication::{GROUP_LOCK_PREFIX, GroupSet, ServerPermissions};
@@ -299,9 +299,7 @@ impl AclTable {
         if self.allows_all() {
             return GroupSet::all();
         }
-        GroupSet(
-            self.granting(client, permission).filter_map(AclRule::group_pattern).collect_tree(),
-        )
+        self.granting(client, permission).filter_map(AclRule::group_pattern).collect()
     }
 
     /// Returns the permissions to record in the row of the server `name`.
@@ -338,7 +336,7 @@ impl AclTable {
 
     fn permissions_on(&self, serve: GroupSet, lock: GroupSet) -> ServerPermissions {
         let mut digest = SnapshotDigest::new();
-        serve.0.iter().for_each(|pattern| digest.add(pattern.as_bytes()));
+        serve.patterns().for_each(|pattern| digest.add(pattern.as_bytes()));
         // A client keeps its locks when it loses a permission. The ID depends on the rules, so that
         // the remaining servers then move to another lock.
         for rule in self.rules.iter().filter(|rule| rule.includes(Permission::Serve)) {

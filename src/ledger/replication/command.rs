@@ -1,10 +1,11 @@
 //! Dispatches the commands of operators and of the rebalancer, and the proposals of primaries.
 
+use super::backlog::Sweep;
 use super::op::ChangeResult;
 use super::state::TableChange;
 use super::{
-    FailureKind, GroupRow, Migration, MigrationStep, NodeState, PrimaryOp, ReplicationCommand,
-    ReplicationRejection, group_of,
+    FailureKind, GroupId, GroupRow, Migration, MigrationStep, NodeState, PrimaryOp,
+    ReplicationCommand, ReplicationRejection, group_of,
 };
 use crate::base::SessionId;
 use crate::ledger::history::HistoryKind;
@@ -86,10 +87,8 @@ impl TableChange<'_> {
             ReplicationCommand::Assign { ranges, to } => self.assign(ranges, to),
             ReplicationCommand::Confirm => {
                 self.unfreeze();
-                // The replicas may have reported already. Timers spread the elections over several
-                // entries.
-                let groups: Vec<_> = self.table().groups.keys().copied().collect();
-                groups.into_iter().for_each(|id| self.set_timer(id, Some(self.now)));
+                // The replicas may have reported already.
+                self.replication.backlog.sweep = Some(Sweep::Groups(GroupId::default()));
                 Ok(self.done())
             }
         }

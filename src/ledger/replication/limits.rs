@@ -28,10 +28,7 @@ pub(super) fn check_op(op: &ReplicationOp) -> Result<()> {
                 check_count("confirmation_times", report.confirmation_times.len(), REPLICAS_MAX)
             })
         }
-        ReplicationOp::Observe(observations) => {
-            check_count("observations", observations.len(), REPORTS_MAX)?;
-            observations.iter().try_for_each(|seen| check_bytes("node", &seen.node, NODE_ID_MAX))
-        }
+        ReplicationOp::Observe(seen) => check_bytes("node", &seen.node, NODE_ID_MAX),
         ReplicationOp::Leave(_) | ReplicationOp::OpenElection { .. } => Ok(()),
         ReplicationOp::Command { command, .. } => check_command(command),
         ReplicationOp::Primary { step, .. } => check_primary_op(step),

@@ -23,12 +23,15 @@
 //!   across a failover.
 //! - A group that owns shards cannot be deleted, nor can a node that has replicas.
 
+mod backlog;
 mod command;
+mod cost;
 mod group;
 mod limits;
 mod migration;
 mod op;
 mod permissions;
+mod read;
 mod row;
 mod scope;
 mod shard;
@@ -76,6 +79,7 @@ pub use op::{
     ReplicationRejection, SlowWrites, TablePage,
 };
 pub use permissions::{GroupSet, ServerPermissions};
+pub(super) use read::MEMBERSHIPS_MAX;
 pub use row::{PageCursor, TableRow, TableSettings};
 pub use scope::TableScope;
 pub use shard::range::{ShardOwner, ShardRange, format_ranges, parse_ranges};
@@ -92,12 +96,15 @@ use crate::base::ids::NODE_ID_MAX;
 /// Maximum number of shards.
 pub const SHARDS_MAX: u32 = 1 << 20;
 /// Maximum number of groups.
-pub const GROUPS_MAX: usize = 65_536;
+pub const GROUPS_MAX: usize = 16_384;
 /// Maximum number of tokens that the first group skips. A group remembers 32 epochs, so it mistakes
 /// another cluster's epoch for one of them once in a million.
 pub const TOKEN_JUMP_MAX: u64 = 32_000_000;
 /// Maximum number of registered nodes.
-pub const NODES_MAX: usize = 65_536;
+pub const NODES_MAX: usize = 4_096;
+/// Maximum number of groups that have a replica on one node. A restart of the node must change all
+/// of them in one operation.
+pub const SERVER_GROUPS_MAX: usize = 1_024;
 /// Number of migrations in progress at which no shard migration can start. A group can always start
 /// its one replica migration, so that other groups cannot block its repair.
 pub const MIGRATIONS_MAX: usize = 4_096;
@@ -112,6 +119,10 @@ pub const REPLICA_HOSTS_MAX: usize = 256;
 pub const RANGES_MAX: usize = 64;
 /// Maximum number of shard ranges in the declaration of the owners.
 pub const DECLARED_RANGES_MAX: usize = 1_024;
+/// Maximum number of single-owner shard ranges that one `Assign` command replaces.
+pub const REASSIGNED_RANGES_MAX: usize = 4_096;
+/// Maximum number of migrations that one `Assign` command aborts.
+pub const ABORTED_MIGRATIONS_MAX: usize = 32;
 /// Maximum number of nodes in one command.
 pub const COMMAND_NODES_MAX: usize = 1_024;
 /// Maximum number of pending deletions per node. A deletion is pending from when the node leaves a

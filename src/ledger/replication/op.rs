@@ -202,9 +202,9 @@ pub enum ReplicationOp {
         #[n(2)]
         expected: u64,
     },
-    /// Records what a member has found out about the servers on its machine. No client may send it.
+    /// Records what a member has found out about a server on its machine. No client may send it.
     #[n(8)]
-    Observe(#[n(0)] Vec<ProcessObservation>),
+    Observe(#[n(0)] ProcessObservation),
 }
 
 /// Definition of a new group.
@@ -665,7 +665,8 @@ pub enum ReplicationRejection {
     /// The group would have fewer than `min_in_sync` in-sync replicas.
     #[n(25)]
     TooFewInSync,
-    /// Too few nodes would remain to place the replicas of some groups.
+    /// Too few nodes would remain to place the replicas of some groups. Only
+    /// [`super::ReplicationTable::check_decommission`] finds that.
     #[n(26)]
     TooFewNodes,
     /// Other nodes are being decommissioned.
@@ -722,6 +723,12 @@ pub enum ReplicationRejection {
     /// The ledger is too slow for the lease of a successor, and the command is not forced.
     #[n(44)]
     LeaseTooShort,
+    /// The ledger is still applying a new ACL to the servers. The command can be repeated shortly.
+    #[n(45)]
+    ApplyingAcl,
+    /// The shards to assign have too many owners or migrations for one command.
+    #[n(46)]
+    AssignmentTooLarge,
 }
 
 /// Result of an operation on the replication table.

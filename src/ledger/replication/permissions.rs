@@ -2,29 +2,55 @@
 //!
 //! A member checks the sender of a request, but placements and elections also choose servers that
 //! have sent nothing. Each server's row therefore holds its permissions. The ledger derives them
-//! when the server registers, and again in the log entry that changes the ACL, so no decision uses
-//! outdated permissions.
+//! when the server registers, and again when the ACL changes. In a large fleet that takes several
+//! entries, during which no command is accepted; see `backlog`.
 //!
 //! Servers that may serve the same groups elect one rebalancer, under a lock that no other client
 //! can acquire. A tenant thus neither depends on another tenant's rebalancer nor can block it.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
 
 use super::state::TableChange;
 use super::{
-    BALANCER_KEY, GroupId, GroupReplica, GroupRow, NodeRow, ReplicationCommand,
-    ReplicationRejection, ReplicationTable,
+    BALANCER_KEY, ClientKind, GroupReplica, GroupRow, NodeRow, ReplicationCommand,
+    ReplicationRejection, ReplicationTable, cost, group_lock_key,
 };
 use crate::base::tagged::{Decode, Encode};
-use crate::ledger::AclTable;
+use crate::ledger::{AclTable, Permission};
 
 /// Why a replica without a permission on its group cannot serve.
 pub(super) const NOT_PERMITTED: &str = "the server lacks the `serve` permission on this group";
 
-/// A set of groups. Each pattern is an exact name, or a prefix followed by `*`.
+/// A set of groups, collected from *patterns*. Each is an exact name, or a prefix followed by `*`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
-pub struct GroupSet(#[n(0)] pub(crate) BTreeSet<String>);
+pub struct GroupSet(
+    /// Each pattern without its `*`, and whether it is a prefix. No pattern covers another, so only
+    /// the last one that does not sort after a name can match it.
+    #[n(0)]
+    BTreeMap<String, bool>,
+);
+
+impl FromIterator<String> for GroupSet {
+    fn from_iter<I: IntoIterator<Item = String>>(patterns: I) -> GroupSet {
+        let mut stems = BTreeMap::new();
+        for mut pattern in patterns {
+            let is_prefix = pattern.ends_with('*');
+            pattern.truncate(pattern.len() - usize::from(is_prefix));
+            *stems.entry(pattern).or_default() |= is_prefix;
+        }
+        let mut last_prefix: Option<String> = None;
+        stems.retain(|stem, is_prefix| {
+            let is_covered = last_prefix.as_ref().is_some_and(|prefix| stem.starts_with(prefix));
+            if *is_prefix && !is_covered {
+                last_prefix = Some(stem.clone());
+            }
+            !is_covered
+        });
+        GroupSet(stems)
+    }
+}
 
 impl GroupSet {
     /// Returns the set of all groups.
@@ -33,33 +59,48 @@ impl GroupSet {
     }
 
     pub(crate) fn with_prefix(prefix: &str) -> GroupSet {
-        GroupSet(BTreeSet::from([format!("{prefix}*")]))
+        GroupSet(BTreeMap::from([(prefix.to_owned(), true)]))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
+    /// Returns the number of patterns.
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn patterns(&self) -> impl Iterator<Item = String> {
+        self.0
+            .iter()
+            .map(|(stem, is_prefix)| [stem.as_str(), if *is_prefix { "*" } else { "" }].concat())
+    }
+
     pub(crate) fn contains(&self, group: &str) -> bool {
-        self.0.contains(group) || self.contains_prefix(group)
+        self.covers(group, false)
     }
 
-    fn contains_prefix(&self, prefix: &str) -> bool {
-        self.0.iter().filter_map(|own| own.strip_suffix('*')).any(|own| prefix.starts_with(own))
-    }
-
-    fn contains_pattern(&self, pattern: &str) -> bool {
-        self.0.contains(pattern)
-            || self.contains_prefix(pattern.strip_suffix('*').unwrap_or(pattern))
+    /// Returns whether the set has every group that a pattern matches.
+    fn covers(&self, stem: &str, is_prefix: bool) -> bool {
+        let last = self.0.range::<str, _>((Unbounded, Included(stem))).next_back();
+        last.is_some_and(|(own, is_own_prefix)| match is_own_prefix {
+            true => stem.starts_with(own),
+            false => !is_prefix && stem == own,
+        })
     }
 
     pub(crate) fn is_superset(&self, other: &GroupSet) -> bool {
-        other.0.iter().all(|pattern| self.contains_pattern(pattern))
+        other.0.iter().all(|(stem, is_prefix)| self.covers(stem, *is_prefix))
     }
 
     pub(crate) fn overlaps(&self, other: &GroupSet) -> bool {
-        other.0.iter().any(|pattern| self.contains_pattern(pattern))
-            || self.0.iter().any(|pattern| other.contains_pattern(pattern))
+        let (small, large) = if self.len() < other.len() { (self, other) } else { (other, self) };
+        small.0.iter().any(|(stem, is_prefix)| {
+            let mut later = large.0.range::<String, _>(stem..);
+            large.contains(stem)
+                || *is_prefix && later.next().is_some_and(|(own, _)| own.starts_with(stem))
+        })
     }
 }
 
@@ -125,15 +166,16 @@ impl ReplicationTable {
         acl: &AclTable,
         group: &'a GroupRow,
     ) -> Option<Vec<&'a str>> {
-        let primary = &group.serving()?.node;
+        let (primary, key) = (&group.serving()?.node, group_lock_key(&group.name)?);
         let (lost, kept): (Vec<_>, Vec<_>) = group
             .replicas
             .iter()
             .filter(|replica| replica.session.is_some() && !self.is_forbidden(group, &replica.node))
             .partition(|replica| {
-                let node = self.nodes.get(&replica.node);
-                node.and_then(|node| acl.server_permissions(&node.name, node.client))
-                    .is_some_and(|permissions| !permissions.may_replicate(&group.name))
+                let kind = self.nodes.get(&replica.node).and_then(|node| node.client);
+                let client = (kind == Some(ClientKind::Certified)).then_some(replica.node.as_str());
+                let allows = |permission| acl.allows(client, permission, key.as_bytes());
+                kind.is_some() && !allows(Permission::Serve) && !allows(Permission::Lock)
             });
         let in_sync = |replicas: &[&GroupReplica]| replicas.iter().filter(|r| r.in_sync).count();
         let candidates = |replicas: &[&GroupReplica]| {
@@ -163,7 +205,8 @@ impl ReplicationTable {
         let is_permitted = match command {
             ReplicationCommand::Migrate { ranges, to, .. } => {
                 let to = self.group(to).ok_or(ReplicationRejection::NoGroup)?;
-                self.parts(ranges).all(|(_, owner)| {
+                // The command itself fails unless all shards have the owner of the first.
+                self.parts(ranges).next().is_none_or(|(_, owner)| {
                     let from = owner.and_then(|id| self.groups.get(&id));
                     from.is_some_and(|from| {
                         allows_migration(groups, from, to) && self.may_migrate(from, to)
@@ -189,20 +232,14 @@ fn allows_migration(groups: &GroupSet, from: &GroupRow, to: &GroupRow) -> bool {
 }
 
 impl TableChange<'_> {
-    /// Records the servers' permissions under a new ACL.
-    pub(super) fn update_permissions(&mut self, acl: &AclTable) {
-        let mut affected: BTreeSet<GroupId> = BTreeSet::new();
-        for node in Vec::from_iter(self.table().nodes.values().cloned()) {
-            let permissions = acl.server_permissions(&node.name, node.client);
-            if permissions != node.permissions {
-                affected.extend(self.table().groups_of(&node.name).map(|group| group.id));
-                self.put_node(NodeRow { permissions, ..node });
-            }
-        }
-        for id in affected {
-            self.discard_forbidden_choice(id);
-            self.depose_forbidden_primary(id);
-            self.evaluate_election(id);
+    /// Records a server's permissions under a new ACL.
+    pub(super) fn update_permissions(&mut self, name: &str, acl: &AclTable) {
+        let Some(node) = self.table().nodes.get(name) else { return };
+        let permissions = acl.server_permissions(name, node.client);
+        let has_changed = permissions != node.permissions;
+        self.spend(cost::permissions(acl, permissions.as_ref()));
+        if has_changed && let Some(node) = self.edit_node(name) {
+            node.permissions = permissions;
         }
     }
 }

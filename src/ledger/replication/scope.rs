@@ -5,7 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{GroupId, NodeRow, REPLICA_HOSTS_MAX, ReplicationTable, TableRow, TableSettings};
+use super::{
+    GroupId, HostSpec, MEMBERSHIPS_MAX, NodeRow, NodeSpec, REPLICA_HOSTS_MAX, ReplicationTable,
+    TableRow, TableSettings,
+};
 use crate::base::tagged::{Decode, Encode};
 
 /// A node's groups, and what it already knows about them.
@@ -25,19 +28,33 @@ pub struct TableScope {
 impl TableScope {
     /// Returns a row without the hosts that do not concern the reader.
     fn restrict(&self, node: &NodeRow) -> TableRow {
-        let mut node = node.clone();
-        if node.name != self.node {
-            node.spec.hosts.retain(|host| {
-                host.group.as_ref().is_none_or(|group| self.groups.contains_key(group))
-            });
-        }
-        TableRow::Node(node)
+        let is_relevant = |host: &&HostSpec| {
+            node.name == self.node
+                || host.group.as_ref().is_none_or(|group| self.groups.contains_key(group))
+        };
+        // Cloning the whole row would also copy the hundreds of hosts that are left out.
+        let spec = NodeSpec {
+            hosts: node.spec.hosts.iter().filter(is_relevant).cloned().collect(),
+            labels: node.spec.labels.clone(),
+            errors: node.spec.errors.clone(),
+            failsafe: node.spec.failsafe.clone(),
+            ..node.spec
+        };
+        let (name, drops) = (node.name.clone(), node.drops.clone());
+        TableRow::Node(NodeRow {
+            name,
+            spec,
+            drops,
+            permissions: node.permissions.clone(),
+            ..*node
+        })
     }
 }
 
 impl ReplicationTable {
-    /// Returns the rows in a scope that the reader lacks, and all of the scope's migrations.
-    pub(super) fn rows_in(&self, scope: &TableScope) -> Vec<TableRow> {
+    /// Returns the rows in a scope that the reader lacks, and all of the scope's migrations; `None`
+    /// if its servers have too many hosts for one query.
+    pub(super) fn rows_in(&self, scope: &TableScope) -> Option<impl Iterator<Item = TableRow>> {
         let TableSettings { frozen, level, .. } = self.settings;
         let settings = TableSettings { frozen, level, ..TableSettings::default() };
         let mut rows = vec![TableRow::Settings(settings)];
@@ -66,15 +83,25 @@ impl ReplicationTable {
                 }
             }
         }
-        rows.extend(nodes.into_values().map(|node| scope.restrict(node)));
-        let migrations = self.migrations.values().filter(|row| ids.contains(&row.group()));
-        rows.extend(migrations.cloned().map(TableRow::Migration));
-        rows
+        if nodes.values().map(|node| node.spec.hosts.len()).sum::<usize>() > MEMBERSHIPS_MAX {
+            return None;
+        }
+        let mut migrations =
+            Vec::from_iter(ids.iter().filter_map(|id| self.replica_migration(*id)));
+        migrations.extend(self.shard_migrations().filter(|row| ids.contains(&row.group())));
+        let nodes = nodes.into_values().map(|node| scope.restrict(node));
+        Some(
+            rows.into_iter()
+                .chain(nodes)
+                .chain(migrations.into_iter().cloned().map(TableRow::Migration)),
+        )
     }
 
     /// Applies the answer to a scope, and discards the rows outside it.
     pub fn put_scope(&mut self, scope: &TableScope, rows: Vec<TableRow>) {
-        self.migrations.clear();
+        for id in Vec::from_iter(self.migrations.keys().copied()) {
+            self.remove_migration(id);
+        }
         rows.into_iter().for_each(|row| self.put(row));
         let groups = self.groups.values().filter(|group| !scope.groups.contains_key(&group.name));
         for id in Vec::from_iter(groups.map(|group| group.id)) {

@@ -1,8 +1,7 @@
 //! [`ReplicationState`]: the replication table's state machine, a component of the ledger.
 
-use std::collections::VecDeque;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Unbounded};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use super::super::acl::{AclTable, Caller, Permission};
 use super::super::component::{
@@ -13,39 +12,38 @@ use super::super::issued_leases::RequiredLock;
 use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
+use super::backlog::{Backlog, Sweep, Task, UnsettledGroup};
 use super::topology::{ALL_GROUPS_TOPIC, topics_of};
 use super::{
-    FinishedMigration, GroupId, GroupPhase, GroupProgress, GroupRow, GroupSet, GroupTopology,
-    Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow, PageCursor,
-    ProcessIdentity, ProgressPage, PromiseUse, REPLICATION_WATCH_KEY, REPORTS_MAX, ReplicaId,
-    ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationQuery,
-    ReplicationQueryResult, ReplicationRejection, ReplicationTable, ShardRange, TablePage,
-    TableRow, TableSettings, TopologyQuery, TopologyRange, group_lock_key, group_of, limits,
+    FinishedMigration, GroupId, GroupPhase, GroupProgress, GroupRow, GroupSet, Migration,
+    MigrationKind, MigrationOutcome, MigrationStep, NodeRow, ProcessIdentity, ProgressPage,
+    PromiseUse, REPLICAS_MAX, REPLICATION_WATCH_KEY, REPORTS_MAX, ReplicaId, ReplicationCommand,
+    ReplicationOp, ReplicationOutcome, ReplicationQuery, ReplicationQueryResult,
+    ReplicationRejection, ReplicationTable, ShardRange, TableRow, TableSettings, cost,
+    group_lock_key, group_of, limits,
 };
 #[cfg(test)]
 use crate::base::simulated_machine::SimulatedRelease;
 use crate::base::sync::lock;
-use crate::base::tagged::{self, Decode, Encode};
-use crate::base::{CollectTree, FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
+use crate::base::tagged::{Decode, Encode};
+use crate::base::{FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
 use crate::ledger::Decision;
 
 /// Maximum number of entries in the change log.
 const CHANGE_LOG_MAX: usize = 4_096;
-/// Target size of a page, in bytes. The last row may take the page past this size, but the page
-/// still fits within a client's message size limit.
-pub(super) const PAGE_BYTES: usize = 256 << 10;
-/// Maximum size of a response to `ReplicationQuery::Changes`, in bytes.
-const CHANGES_BYTES: usize = 512 << 10;
+/// Number of a group's replica hosts that are notified even if they are spares. Any further spares
+/// poll the table.
+const NOTIFIED_HOSTS_MAX: usize = 2 * REPLICAS_MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum RowKey {
+pub(super) enum RowKey {
     Settings,
     Node(String),
     Group(GroupId),
     Migration(u64),
     Finished(u64),
     Shards(ShardRange),
-    /// The [`GroupTopology`] of the group with this name, which other rows determine.
+    /// The [`super::GroupTopology`] of the group with this name, which other rows determine.
     Topology(String),
 }
 
@@ -55,12 +53,11 @@ pub struct ReplicationState {
     pub(super) table: ReplicationTable,
     /// Reported positions, by group ID.
     pub(super) progress: BTreeMap<GroupId, GroupProgress>,
-    /// Index of [`GroupProgress::timer`], as (ledger time, group ID).
-    timers: BTreeSet<(LedgerTime, GroupId)>,
+    pub(super) backlog: Backlog,
     /// Change log for incremental reads: the revision and key of each changed row, oldest first.
-    changes: VecDeque<(u64, RowKey)>,
+    pub(super) changes: VecDeque<(u64, RowKey)>,
     /// `changes` contains every change after this revision.
-    compacted_rev: u64,
+    pub(super) compacted_rev: u64,
 }
 
 /// One snapshot part of [`ReplicationState`].
@@ -72,6 +69,15 @@ pub enum ReplicationImage {
     /// Reported positions.
     #[n(1)]
     Progress(#[n(0)] Vec<GroupProgress>),
+    /// Timers and postponed work, each with the time at which it is due.
+    #[n(2)]
+    Tasks(#[n(0)] Vec<(LedgerTime, Task)>),
+    /// The groups that have yet to be settled.
+    #[n(3)]
+    Unsettled(#[n(0)] Vec<(GroupId, UnsettledGroup)>),
+    /// The pass over the table that is in progress.
+    #[n(4)]
+    Sweep(#[n(0)] Sweep),
 }
 
 /// The effects of an operation on other parts of the ledger.
@@ -80,7 +86,7 @@ pub(super) struct TableEffects {
     /// Group locks that the ledger may now be able to grant to a waiting replica.
     group_locks: BTreeSet<Key>,
     /// Group locks whose holder must give them up.
-    pub(super) revoked_locks: Vec<Key>,
+    revoked_locks: Vec<Key>,
     /// Group locks, each with a session whose process has exited.
     pub(super) released_locks: Vec<(Key, SessionId)>,
     pub(super) events: Vec<HistoryEvent>,
@@ -123,10 +129,14 @@ pub(super) struct TableChange<'a> {
     /// True if an operator has forced the command.
     pub(super) is_forced: bool,
     changed: bool,
-    /// The groups whose row or reports may have changed.
+    /// The groups whose invariants to check, because their row or reports may have changed.
     touched: BTreeSet<GroupId>,
-    /// The topologies that may have changed, as they were before the operation.
-    old_topologies: BTreeMap<String, Option<GroupTopology>>,
+    /// The groups that the operation has unsettled, and has not tried to settle yet.
+    pub(super) unsettled: Vec<GroupId>,
+    /// The weight at which the operation postpones what it can; see `cost`.
+    pub(super) budget: Duration,
+    /// The weight of the work so far.
+    spent: Duration,
     pub(super) effects: TableEffects,
 }
 
@@ -138,6 +148,14 @@ impl TableChange<'_> {
     /// Returns the feature level whose rules apply.
     pub(super) fn level(&self) -> FeatureLevel {
         self.ledger.map_or(self.table().settings.level, LedgerAccess::level)
+    }
+
+    pub(super) fn spend(&mut self, weight: Duration) {
+        self.spent += weight;
+    }
+
+    pub(super) fn has_budget(&self) -> bool {
+        self.spent < self.budget
     }
 
     fn decide(&self, decision: Decision) {
@@ -170,7 +188,7 @@ impl TableChange<'_> {
 
     /// Returns the reported positions of an existing group.
     pub(super) fn progress(&mut self, group: GroupId) -> &mut GroupProgress {
-        self.touched.insert(group);
+        self.touch(group);
         let new = || GroupProgress { group, ..GroupProgress::default() };
         self.replication.progress.entry(group).or_insert_with(new)
     }
@@ -178,9 +196,9 @@ impl TableChange<'_> {
     /// Sets or clears the time at which [`TableChange::on_timer`] is called for a group.
     pub(super) fn set_timer(&mut self, group: GroupId, timer: Option<LedgerTime>) {
         if let Some(old) = std::mem::replace(&mut self.progress(group).timer, timer) {
-            self.replication.timers.remove(&(old, group));
+            self.replication.backlog.tasks.remove(&(old, Task::Timer(group)));
         }
-        self.replication.timers.extend(timer.map(|at| (at, group)));
+        self.replication.backlog.tasks.extend(timer.map(|at| (at, Task::Timer(group))));
     }
 
     fn log_change(&mut self, key: RowKey) {
@@ -194,40 +212,60 @@ impl TableChange<'_> {
     }
 
     /// Notifies the replica hosts of a group.
-    fn notify_hosts(&mut self, id: GroupId) {
-        let table = &self.replication.table;
-        if let Some(group) = table.groups.get(&id) {
-            self.effects.changed_topics.extend(table.replica_hosts(&group.name).cloned());
+    pub(super) fn notify_hosts(&mut self, id: GroupId) {
+        // Only a new revision notifies anyone.
+        self.changed = true;
+        let (table, topics) = (&self.replication.table, &mut self.effects.changed_topics);
+        let Some(group) = table.groups.get(&id) else { return };
+        let mut hosts = table.replica_hosts(&group.name);
+        topics.extend(hosts.by_ref().take(NOTIFIED_HOSTS_MAX).cloned());
+        if hosts.next().is_some() {
+            topics.extend(group.members());
         }
     }
 
-    /// Must precede every change that can affect a group's topology.
-    fn save_topology(&mut self, group: String) {
-        let table = &self.replication.table;
-        let topology = |name: &String| table.group(name).map(|group| table.topology(group));
-        self.old_topologies.entry(group).or_insert_with_key(topology);
-    }
-
-    /// Notifies the watches of the groups whose topology has changed.
-    fn notify_group_watches(&mut self) {
-        for (name, old) in std::mem::take(&mut self.old_topologies) {
-            if self.table().group(&name).map(|group| self.table().topology(group)) != old {
-                self.effects.changed_topics.extend(topics_of(&name));
-                self.log_change(RowKey::Topology(name));
+    /// Notifies the watches of a group whose topology has changed.
+    pub(super) fn notify_watches(&mut self, group: &str) {
+        for topic in topics_of(group) {
+            // A topic comes with those of all shorter prefixes.
+            if !self.effects.changed_topics.insert(topic) {
+                break;
             }
         }
+        self.log_change(RowKey::Topology(group.to_owned()));
+    }
+
+    pub(super) fn notify_all_hosts(&mut self) {
+        let nodes = self.replication.table.nodes.values().filter(|node| !node.spec.stores_shards());
+        self.effects.changed_topics.extend(nodes.map(|node| node.name.clone()));
+    }
+
+    /// Makes all clients read the table again, because they may now see other rows.
+    pub(super) fn invalidate_copies(&mut self) {
+        self.changed = true;
+        self.notify_all_hosts();
+        self.effects.changed_topics.insert(ALL_GROUPS_TOPIC.to_owned());
+        self.replication.changes.clear();
+        self.replication.compacted_rev = self.rev;
     }
 
     /// Ends a freeze.
     pub(super) fn unfreeze(&mut self) {
         self.settings().frozen = false;
-        self.effects.changed_topics.extend(self.replication.table.nodes.keys().cloned());
+        self.notify_all_hosts();
     }
 
     /// Grants a group's lock after the operation, if a session that waits for it has become
     /// eligible.
     pub(super) fn recheck_lock(&mut self, group: &GroupRow) {
+        self.spend(cost::lock_effect(group));
         self.effects.group_locks.extend(group_lock_key(&group.name));
+    }
+
+    /// Revokes a group's lease after the operation.
+    pub(super) fn revoke_lock(&mut self, group: &GroupRow) {
+        self.spend(cost::lock_effect(group));
+        self.effects.revoked_locks.extend(group_lock_key(&group.name));
     }
 
     pub(super) fn settings(&mut self) -> &mut TableSettings {
@@ -247,24 +285,63 @@ impl TableChange<'_> {
 
     /// Like [`TableChange::put_node`], but keeps the row's own revision.
     pub(super) fn put_node_unversioned(&mut self, row: NodeRow) {
-        self.log_change(RowKey::Node(row.name.clone()));
-        let table = self.table();
-        let old = table.nodes.get(&row.name);
-        let groups = table
-            .groups_of(&row.name)
-            .filter(|group| old.is_none_or(|old| old.differs_for(&row, &group.name)));
-        for id in Vec::from_iter(groups.map(|group| group.id)) {
-            self.save_topology(self.table().group_name(id).to_owned());
-            self.notify_hosts(id);
+        let name = row.name.clone();
+        self.spend(cost::server(&row));
+        self.log_node_change(&name);
+        let row = NodeRow { changed_rev: self.rev, ..row };
+        if let Some(old) = self.replication.table.put_node(row) {
+            self.update_replicas(&old);
         }
-        self.effects.changed_topics.insert(row.name.clone());
-        self.replication.table.put(TableRow::Node(NodeRow { changed_rev: self.rev, ..row }));
     }
 
-    pub(super) fn remove_node(&mut self, name: String) {
-        self.replication.table.put(TableRow::NodeDeleted(name.clone()));
-        self.effects.changed_topics.insert(name.clone());
-        self.log_change(RowKey::Node(name));
+    fn log_node_change(&mut self, name: &str) {
+        self.log_change(RowKey::Node(name.to_owned()));
+        self.effects.changed_topics.insert(name.to_owned());
+    }
+
+    /// Returns a node's row for a change in place, of which its groups are not told. Its sessions
+    /// and the groups of its hosts are indexed, and must not change.
+    pub(super) fn edit_node(&mut self, name: &str) -> Option<&mut NodeRow> {
+        self.log_node_change(name);
+        let node = self.replication.table.nodes.get_mut(name)?;
+        (node.rev, node.changed_rev) = (self.rev, self.rev);
+        Some(node)
+    }
+
+    pub(super) fn remove_node(&mut self, name: &str) {
+        if let Some(node) = self.replication.table.remove_node(name) {
+            self.spend(cost::server(&node));
+            self.log_node_change(name);
+        }
+    }
+
+    /// Changes a group's row in place, and leaves the events and the notifications until the group
+    /// is settled. `edit` must keep the members, and must not make any session eligible.
+    pub(super) fn edit_group(
+        &mut self,
+        id: GroupId,
+        edit: impl FnOnce(&mut GroupRow, &mut GroupProgress),
+    ) {
+        let ReplicationState { table, progress, backlog, .. } = &mut *self.replication;
+        let Some(group) = table.groups.get_mut(&id) else { return };
+        let recorded = &mut backlog.unsettle(id, self.now).recorded;
+        recorded.get_or_insert_with(|| Box::new(group.clone()));
+        let new = || GroupProgress { group: id, ..GroupProgress::default() };
+        edit(group, progress.entry(id).or_insert_with(new));
+        let is_logged = group.changed_rev == self.rev;
+        (group.rev, group.changed_rev) = (self.rev, self.rev);
+        self.spent += cost::edit(group);
+        self.unsettled.push(id);
+        self.touch(id);
+        if !is_logged {
+            self.log_change(RowKey::Group(id));
+        }
+    }
+
+    fn touch(&mut self, id: GroupId) {
+        if cfg!(debug_assertions) {
+            self.touched.insert(id);
+        }
     }
 
     pub(super) fn put_group(&mut self, mut row: GroupRow) {
@@ -294,19 +371,28 @@ impl TableChange<'_> {
     pub(super) fn put_group_unversioned(&mut self, row: GroupRow) {
         let id = row.id;
         self.log_change(RowKey::Group(id));
-        self.touched.insert(id);
-        self.save_topology(row.name.clone());
-        let old = self.table().groups.get(&id).cloned();
-        self.replication
-            .table
-            .put(TableRow::Group(GroupRow { changed_rev: self.rev, ..row.clone() }));
-        if old.as_ref().map(roles) != Some(roles(&row)) {
-            self.decide(roles(&row));
+        self.touch(id);
+        self.spend(cost::group(&row));
+        let old =
+            self.replication.table.put_group(GroupRow { changed_rev: self.rev, ..row.clone() });
+        let unsettled = self.replication.backlog.unsettled.get_mut(&id);
+        let recorded = unsettled.and_then(|unsettled| unsettled.recorded.take());
+        if recorded.is_some() || old.as_ref().is_none_or(|old| !old.has_topology_of(&row)) {
+            self.notify_watches(&row.name);
+        }
+        self.record_group(recorded.as_deref().or(old.as_ref()), &row);
+        self.notify_hosts(id);
+    }
+
+    /// Records the decision and the events by which a group's row has changed.
+    pub(super) fn record_group(&mut self, old: Option<&GroupRow>, new: &GroupRow) {
+        let decision = roles(new);
+        if old.map(roles).as_ref() != Some(&decision) {
+            self.decide(decision);
         }
         if let Some(old) = old {
-            self.record_row_change(&old, &row);
+            self.record_row_change(old, new);
         }
-        self.notify_hosts(id);
     }
 
     /// Records that a migration moves `ranges` into or out of a group. The row's revision does not
@@ -327,9 +413,11 @@ impl TableChange<'_> {
     pub(super) fn remove_group(&mut self, id: GroupId) {
         debug_assert!(self.table().owned(id) == 0, "a deleted group must own no shards");
         self.log_change(RowKey::Group(id));
-        self.save_topology(self.table().group_name(id).to_owned());
+        let name = self.table().group_name(id).to_owned();
+        self.notify_watches(&name);
         self.notify_hosts(id);
         self.set_timer(id, None);
+        self.replication.backlog.remove(id);
         self.replication.progress.remove(&id);
         self.replication.table.put(TableRow::GroupDeleted(id));
     }
@@ -363,7 +451,7 @@ impl TableChange<'_> {
         self.log_change(RowKey::Finished(row.id));
         self.notify_hosts(row.group());
         self.record_migration(&row, end);
-        self.replication.table.migrations.remove(&row.id);
+        self.replication.table.remove_migration(row.id);
         let row = Migration { rev: self.rev, ..row };
         self.replication.table.add_to_history(FinishedMigration { row, end, ended_at: self.now });
     }
@@ -403,15 +491,24 @@ impl ReplicationState {
             return;
         }
         let update = |change: &mut TableChange<'_>| {
-            change.update_permissions(acl);
-            change.changed = true;
-            change.effects.changed_topics.extend(change.replication.table.nodes.keys().cloned());
-            change.effects.changed_topics.insert(ALL_GROUPS_TOPIC.to_owned());
+            change.budget = cost::EXPIRY_BUDGET;
+            change.replication.backlog.sweep = Some(Sweep::Servers(String::new()));
+            change.sweep(acl);
+            // Otherwise the sweep has just done this.
+            if change.replication.backlog.has_outdated_permissions() {
+                change.invalidate_copies();
+            }
         };
         self.change(LedgerTime::from_millis(cx.now), Some(cx.ledger), update).1.apply(cx);
-        // Clients may now see other rows, so they must read the table again.
-        self.changes.clear();
-        self.compacted_rev = self.table.rev;
+    }
+
+    fn work_off_backlog(&mut self, budget: Duration, cx: &mut ComponentContext<'_>) {
+        let acl = lock(cx.ledger.acl()).server_table();
+        let work = |change: &mut TableChange<'_>| {
+            change.budget = budget;
+            change.work_off_backlog(&acl);
+        };
+        self.change(LedgerTime::from_millis(cx.now), Some(cx.ledger), work).1.apply(cx);
     }
 
     /// Freezes the table after a forced recovery. The recovered table may lack changes that hosts
@@ -424,7 +521,7 @@ impl ReplicationState {
             // In the lost changes, the node may have deleted data or rejoined a former group. Its
             // pending deletions may thus be wrong, so discard them.
             node.spec.process = ProcessIdentity::default();
-            node.watcher = None;
+            debug_assert!(node.watcher.is_none(), "all sessions have ended");
             node.drops.clear();
             node.changed_rev = rev;
             for host in &mut node.spec.hosts {
@@ -467,7 +564,7 @@ impl ReplicationState {
             // history is void.
             *progress = GroupProgress { group, floor, events, ..Default::default() };
         }
-        self.timers.clear();
+        self.backlog = Backlog::default();
         // The nodes' cached copies of the table may contain the lost changes. Force the nodes to
         // read the whole table again.
         self.changes.clear();
@@ -508,16 +605,18 @@ impl ReplicationState {
             is_forced: false,
             changed: false,
             touched: BTreeSet::new(),
-            old_topologies: BTreeMap::new(),
+            unsettled: Vec::new(),
+            budget: cost::OPERATION_BUDGET,
+            spent: Duration::ZERO,
             effects,
         };
         let result = action(&mut change);
+        change.settle_own_groups();
         // An unused table has no rows, so it gets its level with its first change.
         let level = change.level();
         if change.changed && change.table().settings.level != level {
             change.settings().level = level;
         }
-        change.notify_group_watches();
         let TableChange { changed, touched, effects, .. } = change;
         if changed {
             self.table.rev = rev;
@@ -529,173 +628,6 @@ impl ReplicationState {
             }
         }
         (result, effects)
-    }
-
-    /// Returns what has changed after revision `since`; `None` if the log does not reach it.
-    fn keys_after(&self, since: u64) -> Option<impl Iterator<Item = &RowKey>> {
-        let later = self.changes.iter().rev().take_while(move |(rev, _)| *rev > since);
-        (self.compacted_rev..=self.table.rev).contains(&since).then(|| later.map(|(_, key)| key))
-    }
-
-    /// Returns the current state of each row that changed after revision `since`.
-    fn changes_after(&self, since: u64, clock: LedgerTime) -> ReplicationQueryResult {
-        let Some(keys) = self.keys_after(since) else { return ReplicationQueryResult::Compacted };
-        let keys: BTreeSet<&RowKey> = keys.collect_tree();
-        self.changed_rows(keys.into_iter().flat_map(|key| self.rows_of(key)), clock)
-    }
-
-    /// Answers a group watch that may read the groups in `readable`.
-    pub(in crate::ledger) fn topologies(
-        &self,
-        TopologyQuery { prefix, range }: &TopologyQuery,
-        readable: &GroupSet,
-    ) -> ReplicationQueryResult {
-        let is_readable = |name: &&str| readable.contains(name);
-        ReplicationQueryResult::Topologies(match range {
-            TopologyRange::Page(after) => {
-                let names = self.table.group_names(prefix, after.as_deref());
-                self.table.topologies(names.filter(is_readable))
-            }
-            TopologyRange::Changes(since) => {
-                let Some(keys) = self.keys_after(*since) else {
-                    return ReplicationQueryResult::Compacted;
-                };
-                let names = keys.filter_map(|key| match key {
-                    RowKey::Topology(name) if name.starts_with(prefix) => Some(name.as_str()),
-                    _ => None,
-                });
-                let names: BTreeSet<&str> = names.filter(is_readable).collect_tree();
-                self.table.topologies(names.into_iter())
-            }
-        })
-    }
-
-    fn changed_rows(
-        &self,
-        changed: impl IntoIterator<Item = TableRow>,
-        clock: LedgerTime,
-    ) -> ReplicationQueryResult {
-        let mut rows = Vec::new();
-        let mut length = 0;
-        for row in changed {
-            length += tagged::length(&row);
-            if length > CHANGES_BYTES {
-                return ReplicationQueryResult::Compacted;
-            }
-            rows.push(row);
-        }
-        ReplicationQueryResult::Rows(TablePage { rev: self.table.rev, clock, rows, next: None })
-    }
-
-    fn rows_of(&self, key: &RowKey) -> Vec<TableRow> {
-        let table = &self.table;
-        vec![match key {
-            RowKey::Settings => TableRow::Settings(table.settings),
-            RowKey::Node(name) => table.nodes.get(name).map_or_else(
-                || TableRow::NodeDeleted(name.clone()),
-                |row| TableRow::Node(row.clone()),
-            ),
-            RowKey::Group(id) => table
-                .groups
-                .get(id)
-                .map_or(TableRow::GroupDeleted(*id), |row| TableRow::Group(row.clone())),
-            RowKey::Migration(id) => table
-                .migrations
-                .get(id)
-                .map_or(TableRow::MigrationDeleted(*id), |row| TableRow::Migration(row.clone())),
-            RowKey::Finished(id) => {
-                let finished = table.history.iter().filter(|record| record.row.id == *id);
-                return finished.cloned().map(TableRow::Finished).collect();
-            }
-            RowKey::Shards(range) => {
-                let parts = table.parts(std::slice::from_ref(range));
-                return parts
-                    .filter_map(|(part, group)| Some(TableRow::Shards(part, group?)))
-                    .collect();
-            }
-            RowKey::Topology(_) => return Vec::new(),
-        }]
-    }
-
-    /// Returns all rows after the cursor, in a fixed order, each with its own cursor.
-    fn rows_after(
-        &self,
-        after: Option<&PageCursor>,
-    ) -> impl Iterator<Item = (TableRow, PageCursor)> {
-        let table = &self.table;
-        let section = |cursor: &PageCursor| match cursor {
-            PageCursor::Settings | PageCursor::Node(_) => 1,
-            PageCursor::Group(_) => 2,
-            PageCursor::Migration(_) => 3,
-            PageCursor::Finished(_) => 4,
-            PageCursor::Shard(_) => 5,
-        };
-        let at = after.map_or(0, section);
-        let settings =
-            (at == 0).then_some((TableRow::Settings(table.settings), PageCursor::Settings));
-        let node = match after {
-            Some(PageCursor::Node(name)) => Excluded(name.as_str()),
-            _ => Unbounded,
-        };
-        let nodes = (at <= 1).then(|| {
-            let rows = table.nodes.range::<str, _>((node, Unbounded));
-            rows.map(|(name, row)| (TableRow::Node(row.clone()), PageCursor::Node(name.clone())))
-        });
-        let group = match after {
-            Some(PageCursor::Group(id)) => Excluded(*id),
-            _ => Unbounded,
-        };
-        let groups = (at <= 2).then(|| {
-            let rows = table.groups.range((group, Unbounded));
-            rows.map(|(id, row)| (TableRow::Group(row.clone()), PageCursor::Group(*id)))
-        });
-        let first_migration = match after {
-            Some(PageCursor::Migration(id)) => Excluded(*id),
-            _ => Unbounded,
-        };
-        let migrations = (at <= 3).then(|| {
-            let rows = table.migrations.range((first_migration, Unbounded));
-            rows.map(|(id, row)| (TableRow::Migration(row.clone()), PageCursor::Migration(*id)))
-        });
-        // The history is ordered by finish time, not by ID.
-        let finished = match after {
-            Some(PageCursor::Finished(id)) => {
-                table.history.iter().position(|r| r.row.id == *id).map_or(0, |at| at + 1)
-            }
-            _ => 0,
-        };
-        let history = (at <= 4).then(|| {
-            let rows = table.history.iter().skip(finished);
-            rows.map(|row| (TableRow::Finished(row.clone()), PageCursor::Finished(row.row.id)))
-        });
-        let shard = match after {
-            Some(PageCursor::Shard(shard)) => shard.saturating_add(1),
-            _ => 0,
-        };
-        let shards = table.ranges(shard).filter_map(|(range, group)| Some((range, group?)));
-        let shards = shards
-            .map(|(range, group)| (TableRow::Shards(range, group), PageCursor::Shard(range.last)));
-        settings
-            .into_iter()
-            .chain(nodes.into_iter().flatten())
-            .chain(groups.into_iter().flatten())
-            .chain(migrations.into_iter().flatten())
-            .chain(history.into_iter().flatten())
-            .chain(shards)
-    }
-
-    fn page(&self, after: Option<&PageCursor>, clock: LedgerTime) -> TablePage {
-        let mut page = TablePage { rev: self.table.rev, clock, ..TablePage::default() };
-        let mut length = 0;
-        for (row, cursor) in self.rows_after(after) {
-            length += tagged::length(&row);
-            page.rows.push(row);
-            if length >= PAGE_BYTES {
-                page.next = Some(cursor);
-                break;
-            }
-        }
-        page
     }
 }
 
@@ -780,6 +712,10 @@ impl Component for ReplicationState {
         group.and_then(group_lock_key).into_iter().collect()
     }
 
+    fn cost(&self, op: &ReplicationOp) -> Duration {
+        self.estimate(op)
+    }
+
     fn apply(
         &mut self,
         op: &ReplicationOp,
@@ -787,6 +723,11 @@ impl Component for ReplicationState {
     ) -> std::result::Result<ReplicationOutcome, Rejection> {
         if self.is_frozen_for(op) {
             return Ok(ReplicationOutcome::Rejected(ReplicationRejection::Frozen));
+        }
+        if matches!(op, ReplicationOp::Command { .. } | ReplicationOp::Rebalance { .. })
+            && self.backlog.has_outdated_permissions()
+        {
+            return Ok(ReplicationOutcome::Rejected(ReplicationRejection::ApplyingAcl));
         }
         let now = cx.now;
         let rev = self.table.rev;
@@ -809,8 +750,8 @@ impl Component for ReplicationState {
                         let kind = cx.caller.map(Caller::kind);
                         change.join(requester?, (kind, &acl()), spec, *exited, &is_alive)
                     }
-                    ReplicationOp::Observe(observations) => {
-                        change.observe(requester.ok().map(|(session, _)| session), observations)
+                    ReplicationOp::Observe(observation) => {
+                        change.observe(requester.ok().map(|(session, _)| session), observation)
                     }
                     ReplicationOp::Leave(process) => change.leave(requester?.1, *process),
                     ReplicationOp::Dropped { group, rev } => {
@@ -856,7 +797,10 @@ impl Component for ReplicationState {
             }
             ReplicationQuery::Changes(since) => self.changes_after(*since, clock),
             ReplicationQuery::Revision => self.changes_after(self.table.rev, clock),
-            ReplicationQuery::Scope(scope) => self.changed_rows(self.table.rows_in(scope), clock),
+            ReplicationQuery::Scope(scope) => match self.table.rows_in(scope) {
+                Some(rows) => self.changed_rows(rows, clock),
+                None => ReplicationQueryResult::Compacted,
+            },
             ReplicationQuery::Topologies(query) => self.topologies(query, &GroupSet::all()),
             ReplicationQuery::Progress(groups) => {
                 let groups = groups.iter().take(REPORTS_MAX).filter_map(|g| self.progress.get(g));
@@ -869,6 +813,7 @@ impl Component for ReplicationState {
     }
 
     fn recover(&mut self, recovery: Recovery, cx: &mut ComponentContext<'_>) {
+        self.work_off_backlog(Duration::MAX, cx);
         for group in self.table.groups.values() {
             let mut event =
                 group.event(HistoryKind::Recovered, Some(recovery.description().into()));
@@ -885,6 +830,7 @@ impl Component for ReplicationState {
         split(self.progress.values().cloned(), REPORTS_MAX, |part| {
             out(ReplicationImage::Progress(part))
         })?;
+        self.backlog.write_snapshot(out)?;
         let mut after = None;
         loop {
             let page = self.page(after.as_ref(), LedgerTime::default());
@@ -902,11 +848,11 @@ impl Component for ReplicationState {
         match image {
             ReplicationImage::Rows(rows) => rows.into_iter().for_each(|row| self.table.put(row)),
             ReplicationImage::Progress(groups) => {
-                for progress in groups {
-                    self.timers.extend(progress.timer.map(|at| (at, progress.group)));
-                    self.progress.insert(progress.group, progress);
-                }
+                self.progress.extend(groups.into_iter().map(|progress| (progress.group, progress)));
             }
+            ReplicationImage::Tasks(tasks) => self.backlog.tasks.extend(tasks),
+            ReplicationImage::Unsettled(groups) => self.backlog.unsettled.extend(groups),
+            ReplicationImage::Sweep(sweep) => self.backlog.sweep = Some(sweep),
         }
         // Snapshots omit the change log, so lagging readers must read the whole table.
         self.compacted_rev = self.table.rev;
@@ -938,22 +884,21 @@ impl Component for ReplicationState {
     }
 
     fn deadline(&self) -> Option<u64> {
-        self.timers.first().map(|(at, _)| at.as_millis())
+        self.backlog.deadline().map(LedgerTime::as_millis)
     }
 
-    fn expire(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
-        let now = cx.now;
-        let ((), effects) = self.change(LedgerTime::from_millis(now), Some(cx.ledger), |change| {
-            let due = change.replication.timers.iter().take_while(|(at, _)| *at <= change.now);
-            let due: Vec<GroupId> = due.take(limit as usize).map(|(_, group)| *group).collect();
-            due.into_iter().for_each(|group| change.on_timer(group));
-        });
-        effects.apply(cx);
+    fn expire(&mut self, _limit: u32, cx: &mut ComponentContext<'_>) {
+        self.work_off_backlog(cost::EXPIRY_BUDGET, cx);
     }
 
     fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
-        let remove = |change: &mut TableChange<'_>| change.remove_dead_sessions(&|s| s != session);
-        self.change(LedgerTime::from_millis(cx.now), Some(cx.ledger), remove).1.apply(cx);
+        if self.table.node_of(session).is_some() {
+            self.backlog.tasks.insert((LedgerTime::from_millis(cx.now), Task::Session(session)));
+        }
+    }
+
+    fn session_cost(&self, session: SessionId) -> Duration {
+        self.table.node_of(session).map_or(Duration::ZERO, |_| cost::VISIT)
     }
 }
 
@@ -962,12 +907,16 @@ impl ReplicationTable {
     /// own rules. The target group of a shard migration is assumed to have a primary.
     ///
     /// # Errors
-    /// The reason for which the ledger would reject the command.
+    /// The reason for which the ledger, or [`ReplicationTable::check_decommission`], would reject
+    /// the command.
     pub fn dry_run(
         &self,
         command: &ReplicationCommand,
         now: LedgerTime,
     ) -> std::result::Result<ReplicationTable, ReplicationRejection> {
+        if let ReplicationCommand::Decommission(nodes) = command {
+            self.check_decommission(nodes)?;
+        }
         let mut replication =
             ReplicationState { table: self.clone(), ..ReplicationState::default() };
         let next_id = || self.last_migration_id().map_or(1, |last| last + 1);

@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use super::permissions::NOT_PERMITTED;
+use super::shard::range::share_a_shard;
 use super::{
     FinishedMigration, GroupId, GroupReplica, GroupRow, HISTORY_MAX, HostSpec, HostStage,
-    Migration, MigrationKind, NodeRow, NodeState, Persistence, RANGES_MAX, SHARDS_MAX, ShardRange,
-    TableRow, TableSettings,
+    Migration, MigrationKind, NodeRow, NodeState, Persistence, RANGES_MAX, ShardRange, TableRow,
+    TableSettings,
 };
+use crate::base::SessionId;
 
 /// The replication table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,8 +34,17 @@ pub struct ReplicationTable {
     memberships: BTreeMap<String, BTreeSet<GroupId>>,
     /// The nodes that have a replica host for each group name.
     replica_hosts: BTreeMap<String, BTreeSet<String>>,
-    /// Owning group ID of each shard; `None` if unassigned.
-    owners: Vec<Option<GroupId>>,
+    /// The nodes in `memberships`, as (number of groups, name).
+    by_load: BTreeSet<(usize, String)>,
+    /// The nodes that each session has registered or watches.
+    sessions: BTreeSet<(SessionId, String)>,
+    /// The IDs of the shard migrations.
+    shard_migrations: BTreeSet<u64>,
+    /// The replica migrations, as (group ID, migration ID).
+    replica_migrations: BTreeSet<(GroupId, u64)>,
+    /// The assigned shards, as first shard to (last shard, owner). Adjacent ranges have different
+    /// owners.
+    owners: BTreeMap<u32, (u32, GroupId)>,
     /// Shard count of each group that owns at least one shard.
     owned: BTreeMap<GroupId, u32>,
 }
@@ -51,7 +62,12 @@ impl ReplicationTable {
     /// Returns the ID of the group that owns a shard; `None` if the shard is unassigned or does not
     /// exist.
     pub fn owner(&self, shard: u32) -> Option<GroupId> {
-        self.owners.get(shard as usize).copied().flatten()
+        self.range_at(shard).map(|(_, owner)| owner)
+    }
+
+    fn range_at(&self, shard: u32) -> Option<(ShardRange, GroupId)> {
+        let (&first, &(last, owner)) = self.owners.range(..=shard).next_back()?;
+        (shard <= last).then_some((ShardRange { first, last }, owner))
     }
 
     /// Returns the number of shards that a group owns.
@@ -87,13 +103,18 @@ impl ReplicationTable {
     }
 
     fn parts_of(&self, range: ShardRange) -> impl Iterator<Item = (ShardRange, Option<GroupId>)> {
-        let owners = &self.owners[..self.owners.len().min(range.last as usize + 1)];
-        let mut first = range.first as usize;
+        let end = self.settings.shards.min(range.last.saturating_add(1));
+        let mut first = range.first;
         std::iter::from_fn(move || {
-            let owner = *owners.get(first)?;
-            let length = owners[first..].iter().take_while(|o| **o == owner).count();
-            let part = ShardRange { first: first as u32, last: (first + length - 1) as u32 };
-            first += length;
+            if first >= end {
+                return None;
+            }
+            let (next, owner) = match self.range_at(first) {
+                Some((owned, owner)) => (owned.last + 1, Some(owner)),
+                None => (self.owners.range(first..).next().map_or(end, |(next, _)| *next), None),
+            };
+            let part = ShardRange { first, last: next.min(end) - 1 };
+            first = next;
             Some((part, owner))
         })
     }
@@ -113,34 +134,58 @@ impl ReplicationTable {
 
     /// Assigns shards to a group.
     pub fn set_owner(&mut self, range: ShardRange, group: GroupId) {
-        for shard in range.shards() {
-            let Some(owner) = self.owners.get_mut(shard as usize) else { return };
-            if let Some(before) = owner.replace(group)
-                && let Some(count) = self.owned.get_mut(&before)
-            {
-                *count -= 1;
-                if *count == 0 {
-                    self.owned.remove(&before);
-                }
+        let ShardRange { mut first, last } = range;
+        if first > last || first >= self.settings.shards {
+            return;
+        }
+        let mut last = last.min(self.settings.shards - 1);
+        // Also remove the two adjacent ranges, in order to merge those of the same group.
+        let (before, after) = (first.saturating_sub(1), last + 1);
+        let mut remains = Vec::new();
+        while let Some((&start, &(end, owner))) = self.owners.range(..=after).next_back()
+            && end >= before
+        {
+            self.owners.remove(&start);
+            self.count_shards(owner, |count| count - (end - start + 1));
+            if owner == group {
+                (first, last) = (first.min(start), last.max(end));
+            } else {
+                remains.extend((start < first).then(|| (start, first - 1, owner)));
+                remains.extend((end > last).then(|| (last + 1, end, owner)));
             }
-            *self.owned.entry(group).or_default() += 1;
+        }
+        for (first, last, owner) in remains.into_iter().chain([(first, last, group)]) {
+            self.owners.insert(first, (last, owner));
+            self.count_shards(owner, |count| count + (last - first + 1));
         }
     }
 
-    /// Returns a migration that includes any of these shards and has not cut over.
-    pub fn shard_migration(&self, ranges: &[ShardRange]) -> Option<&Migration> {
-        let overlaps = |row: &&Migration| {
-            row.is_abortable() && row.ranges().iter().any(|a| ranges.iter().any(|b| a.overlaps(*b)))
+    fn count_shards(&mut self, group: GroupId, change: impl FnOnce(u32) -> u32) {
+        match change(self.owned(group)) {
+            0 => self.owned.remove(&group),
+            count => self.owned.insert(group, count),
         };
-        self.migrations.values().find(overlaps)
+    }
+
+    pub(super) fn shard_migrations(&self) -> impl Iterator<Item = &Migration> {
+        self.shard_migrations.iter().filter_map(|id| self.migrations.get(id))
+    }
+
+    pub(super) fn shard_migration_count(&self) -> usize {
+        self.shard_migrations.len()
+    }
+
+    /// Returns a migration that includes any of these shards and has not cut over. The ranges must
+    /// be ascending and disjoint.
+    pub fn shard_migration(&self, ranges: &[ShardRange]) -> Option<&Migration> {
+        self.shard_migrations()
+            .find(|row| row.is_abortable() && share_a_shard(row.ranges(), ranges))
     }
 
     /// Returns the group's replica migration, if one is in progress.
     pub fn replica_migration(&self, group: GroupId) -> Option<&Migration> {
-        let is_for_group = |row: &&Migration| {
-            matches!(row.kind, MigrationKind::Replica { .. }) && row.group() == group
-        };
-        self.migrations.values().find(is_for_group)
+        let (_, id) = self.replica_migrations.range((group, 0)..=(group, u64::MAX)).next()?;
+        self.migrations.get(id)
     }
 
     /// Returns the highest migration ID in the table, including its history.
@@ -162,6 +207,26 @@ impl ReplicationTable {
     /// Returns the number of groups that have a replica on `node`.
     pub fn replica_count(&self, node: &str) -> usize {
         self.memberships.get(node).map_or(0, BTreeSet::len)
+    }
+
+    /// Returns the highest [`ReplicationTable::replica_count`] of any node.
+    pub(super) fn most_replicas(&self) -> usize {
+        self.by_load.last().map_or(0, |(count, _)| *count)
+    }
+
+    /// Returns a node that `session` has registered or watches.
+    pub(super) fn node_of(&self, session: SessionId) -> Option<&NodeRow> {
+        let (found, name) = self.sessions.range((session, String::new())..).next()?;
+        self.nodes.get(name).filter(|_| *found == session)
+    }
+
+    /// Returns the sorted IDs of the groups that fail [`ReplicationTable::can_own_shards`].
+    pub(super) fn groups_with_replica_hosts(&self) -> Vec<GroupId> {
+        let nodes = self.nodes.values().filter(|node| !node.spec.stores_shards());
+        let groups = nodes.filter_map(|node| self.memberships.get(&node.name)).flatten();
+        let mut groups = Vec::from_iter(groups.copied());
+        groups.sort_unstable();
+        groups
     }
 
     /// Returns the nodes that have a replica host for `group`, whether or not they belong to it.
@@ -263,10 +328,7 @@ impl ReplicationTable {
 
     /// Returns the shard migrations into a group that have not cut over.
     pub fn imports(&self, group: GroupId) -> impl Iterator<Item = &Migration> {
-        let is_import = move |row: &&Migration| {
-            row.target() == group && row.is_abortable() && !row.ranges().is_empty()
-        };
-        self.migrations.values().filter(is_import)
+        self.shard_migrations().filter(move |row| row.target() == group && row.is_abortable())
     }
 
     /// Returns a human-readable description of the problem if a migration's row is inconsistent
@@ -301,51 +363,126 @@ impl ReplicationTable {
     pub fn put(&mut self, row: TableRow) {
         match row {
             TableRow::Settings(settings) => {
+                // A copy forgets the shards when it is reduced to a scope.
+                if settings.shards < self.settings.shards {
+                    self.owners.clear();
+                    self.owned.clear();
+                }
                 self.settings = settings;
-                self.owners.resize(settings.shards.min(SHARDS_MAX) as usize, None);
             }
-            TableRow::Node(node) => {
-                self.remove_node(&node.name);
-                for group in node.spec.hosted_groups() {
-                    self.replica_hosts
-                        .entry(group.to_owned())
-                        .or_default()
-                        .insert(node.name.clone());
-                }
-                self.nodes.insert(node.name.clone(), node);
+            TableRow::Node(node) => drop(self.put_node(node)),
+            TableRow::Group(group) => drop(self.put_group(group)),
+            TableRow::Migration(row) => {
+                self.remove_migration(row.id);
+                match row.kind {
+                    MigrationKind::Shards { .. } => self.shard_migrations.insert(row.id),
+                    MigrationKind::Replica { group, .. } => {
+                        self.replica_migrations.insert((group, row.id))
+                    }
+                };
+                self.migrations.insert(row.id, row);
             }
-            TableRow::Group(group) => {
-                self.remove_group(group.id);
-                for replica in &group.replicas {
-                    self.memberships.entry(replica.node.clone()).or_default().insert(group.id);
-                }
-                self.names.insert(group.name.clone(), group.id);
-                self.groups.insert(group.id, group);
-            }
-            TableRow::Migration(row) => drop(self.migrations.insert(row.id, row)),
             TableRow::Finished(record) => self.add_to_history(record),
             TableRow::Shards(range, group) => self.set_owner(range, group),
-            TableRow::NodeDeleted(name) => self.remove_node(&name),
-            TableRow::GroupDeleted(id) => self.remove_group(id),
-            TableRow::MigrationDeleted(id) => drop(self.migrations.remove(&id)),
+            TableRow::NodeDeleted(name) => drop(self.remove_node(&name)),
+            TableRow::GroupDeleted(id) => drop(self.remove_group(id)),
+            TableRow::MigrationDeleted(id) => self.remove_migration(id),
             TableRow::Revision(rev) => self.rev = rev,
         }
     }
 
-    fn remove_node(&mut self, name: &str) {
-        let Some(node) = self.nodes.remove(name) else { return };
-        for group in node.spec.hosted_groups() {
-            unindex(&mut self.replica_hosts, group, &node.name);
+    /// Stores a node's row, and returns the previous one.
+    pub(super) fn put_node(&mut self, node: NodeRow) -> Option<NodeRow> {
+        let old = self.nodes.remove(&node.name);
+        if let Some(old) = &old {
+            self.unindex_sessions(old);
+        }
+        let sessions = node.session.into_iter().chain(node.watcher);
+        self.sessions.extend(sessions.map(|session| (session, node.name.clone())));
+        let old_groups = || old.iter().flat_map(|old| old.spec.hosted_groups());
+        if old_groups().ne(node.spec.hosted_groups()) {
+            old_groups().for_each(|group| unindex(&mut self.replica_hosts, group, &node.name));
+            for group in node.spec.hosted_groups() {
+                self.replica_hosts.entry(group.to_owned()).or_default().insert(node.name.clone());
+            }
+        }
+        self.nodes.insert(node.name.clone(), node);
+        old
+    }
+
+    fn unindex_sessions(&mut self, node: &NodeRow) {
+        for session in node.session.into_iter().chain(node.watcher) {
+            self.sessions.remove(&(session, node.name.clone()));
         }
     }
 
-    fn remove_group(&mut self, id: GroupId) {
-        let Some(group) = self.groups.remove(&id) else { return };
+    pub(super) fn remove_node(&mut self, name: &str) -> Option<NodeRow> {
+        let node = self.nodes.remove(name)?;
+        self.unindex_sessions(&node);
+        for group in node.spec.hosted_groups() {
+            unindex(&mut self.replica_hosts, group, &node.name);
+        }
+        Some(node)
+    }
+
+    /// Removes the host at `index` from a node's row.
+    pub(super) fn remove_host(&mut self, name: &str, index: usize) {
+        if let Some(node) = self.nodes.get_mut(name)
+            && let Some(group) = node.spec.hosts.remove(index).group
+        {
+            unindex(&mut self.replica_hosts, &group, &node.name);
+        }
+    }
+
+    /// Stores a group's row, and returns the previous one.
+    pub(super) fn put_group(&mut self, group: GroupRow) -> Option<GroupRow> {
+        if let Some(old) = self.groups.get_mut(&group.id)
+            && self.names.get(&group.name) == Some(&group.id)
+            && old.replicas.iter().map(|r| &r.node).eq(group.replicas.iter().map(|r| &r.node))
+        {
+            return Some(std::mem::replace(old, group));
+        }
+        let old = self.remove_group(group.id);
+        for replica in &group.replicas {
+            self.change_memberships(&replica.node, |groups| groups.insert(group.id));
+        }
+        self.names.insert(group.name.clone(), group.id);
+        self.groups.insert(group.id, group);
+        old
+    }
+
+    fn remove_group(&mut self, id: GroupId) -> Option<GroupRow> {
+        let group = self.groups.remove(&id)?;
         if self.names.get(&group.name) == Some(&id) {
             self.names.remove(&group.name);
         }
         for replica in &group.replicas {
-            unindex(&mut self.memberships, &replica.node, &id);
+            self.change_memberships(&replica.node, |groups| groups.remove(&id));
+        }
+        Some(group)
+    }
+
+    fn change_memberships(
+        &mut self,
+        node: &str,
+        change: impl FnOnce(&mut BTreeSet<GroupId>) -> bool,
+    ) {
+        let groups = self.memberships.entry(node.to_owned()).or_default();
+        let mut load = (groups.len(), node.to_owned());
+        self.by_load.remove(&load);
+        change(groups);
+        load.0 = groups.len();
+        if groups.is_empty() {
+            self.memberships.remove(node);
+        } else {
+            self.by_load.insert(load);
+        }
+    }
+
+    pub(super) fn remove_migration(&mut self, id: u64) {
+        if let Some(row) = self.migrations.remove(&id) {
+            self.shard_migrations.remove(&id);
+            self.replica_migrations.remove(&(row.group(), id));
         }
     }
 

@@ -3,8 +3,8 @@
 //! A *group watch* follows the topologies of the groups whose names have a prefix. The ledger
 //! notifies it only when one of those changes, and the watch then reads the changes.
 
-use super::state::PAGE_BYTES;
-use super::{GroupReplica, GroupRow, GroupSet, REPLICATION_WATCH_KEY, ReplicationTable};
+use super::read::{PAGE_BYTES, ROW_BYTES_MIN};
+use super::{GroupRow, GroupSet, REPLICATION_WATCH_KEY, ReplicationTable};
 use crate::base::Token;
 use crate::base::tagged::{self, Decode, Encode};
 
@@ -101,26 +101,46 @@ pub(in crate::ledger) fn groups_watched_by(key: &[u8]) -> Option<GroupSet> {
     topic.strip_prefix(PREFIX_TOPIC).map(GroupSet::with_prefix)
 }
 
-/// Returns the topics of the group watches that match a group.
+/// Returns the topics of the group watches that match a group, longest prefix first.
 pub(super) fn topics_of(group: &str) -> impl Iterator<Item = String> {
-    let prefixes = (0..=group.len()).filter_map(|length| group.get(..length));
-    prefixes.map(|prefix| format!("{PREFIX_TOPIC}{prefix}"))
+    let prefixes = (0..=group.len()).rev().filter_map(|length| group.get(..length));
+    prefixes.map(|prefix| [PREFIX_TOPIC, prefix].concat())
+}
+
+impl GroupRow {
+    /// Returns the node and the epoch of the primary.
+    fn routed_primary(&self) -> Option<(&str, Token)> {
+        self.primary().map(|primary| (primary.node.as_str(), primary.epoch))
+    }
+
+    /// Returns the fields of each [`RouteReplica`], except for the address.
+    fn routes(&self) -> impl Iterator<Item = (&str, bool, bool)> {
+        let primary = self.primary();
+        self.replicas.iter().map(move |replica| {
+            let is_reachable = replica.session.is_some()
+                || primary.is_some_and(|p| replica.is_promising || p.node == replica.node);
+            (replica.node.as_str(), replica.is_settled(), is_reachable)
+        })
+    }
+
+    /// Returns whether two versions of a row give the same topology.
+    pub(super) fn has_topology_of(&self, other: &GroupRow) -> bool {
+        self.routed_primary() == other.routed_primary() && self.routes().eq(other.routes())
+    }
 }
 
 impl ReplicationTable {
     pub(crate) fn topology(&self, group: &GroupRow) -> GroupTopology {
-        let primary = group.primary();
-        let replica = |replica: &GroupReplica| RouteReplica {
-            node: replica.node.clone(),
-            address: self.address(group, &replica.node).to_owned(),
-            in_sync: replica.is_settled(),
-            is_reachable: replica.session.is_some()
-                || primary.is_some_and(|p| replica.is_promising || p.node == replica.node),
+        let replica = |(node, in_sync, is_reachable): (&str, bool, bool)| RouteReplica {
+            node: node.to_owned(),
+            address: self.address(group, node).to_owned(),
+            in_sync,
+            is_reachable,
         };
         GroupTopology {
             name: group.name.clone(),
-            primary: primary.map(|primary| (primary.node.clone(), primary.epoch)),
-            replicas: group.replicas.iter().map(replica).collect(),
+            primary: group.routed_primary().map(|(node, epoch)| (node.to_owned(), epoch)),
+            replicas: group.routes().map(replica).collect(),
         }
     }
 
@@ -135,7 +155,7 @@ impl ReplicationTable {
             }
             if let Some(group) = self.group(name) {
                 let topology = self.topology(group);
-                length += tagged::length(&topology);
+                length += tagged::length(&topology).max(ROW_BYTES_MIN * group.replicas.len());
                 page.groups.push(topology);
             } else {
                 length += name.len();

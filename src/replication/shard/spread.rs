@@ -373,9 +373,7 @@ impl LoadSpreader {
         let mut chosen = Vec::new();
         let choose = |bins: &LoadBins<'_>, from: usize, min_gap: f64| {
             let candidates = bins.targets().take_while(|to| bins.gap(from, *to) > min_gap);
-            let has_capacity = |to: &usize| {
-                rows[*to].spec.max_groups.is_none_or(|max| hosted[*to].len() < max as usize)
-            };
+            let has_capacity = |to: &usize| hosted[*to].len() < rows[*to].spec.capacity();
             let (index, to) = candidates.filter(has_capacity).find_map(|to| {
                 let is_other_zone =
                     |replica: &usize| *replica == from || zones[*replica] != zones[to];

@@ -157,7 +157,8 @@ impl BalanceModel {
             group.successor = None;
         }
         self.table.nodes.values_mut().for_each(|node| node.drops.clear());
-        for row in std::mem::take(&mut self.table.migrations).into_values() {
+        for row in self.table.migrations.clone().into_values() {
+            self.table.put(TableRow::MigrationDeleted(row.id));
             self.finish(row);
         }
         self.elect();
@@ -176,7 +177,7 @@ impl BalanceModel {
                 let is_alive = |node: &str| self.table.nodes[node].session.is_some();
                 if !self.primaries.contains_key(&name) || !change.added().is_none_or(is_alive) {
                     // The migration is stuck: it has no primary, or its new node is down.
-                    return drop(self.table.migrations.insert(row.id, row));
+                    return self.table.put(TableRow::Migration(row));
                 }
                 group.replicas.retain(|replica| change.removed() != Some(&replica.node));
                 for replica in &mut group.replicas {
@@ -325,7 +326,7 @@ fn planner_is_deterministic_and_does_not_oscillate() {
 
 #[test]
 fn plans_stay_within_each_tenant() {
-    let set = |groups: [&str; 2]| GroupSet(groups.map(str::to_owned).into());
+    let set = |groups: [&str; 2]| GroupSet::from_iter(groups.map(str::to_owned));
     let tenants = [set(["g1", "g3"]), set(["g2", "g4"])];
     let mut model = BalanceModel::new(70);
     for (number, shards) in (1..).zip([0..48, 0..0, 0..0, 48..64]) {
@@ -698,7 +699,7 @@ fn rebalancer_leaves_only_load_to_one_with_more_permissions() {
     model.group(2, &[2], 0..0);
     let plan = |model: &BalanceModel| {
         let BalanceModel { table, primaries, loads, now, .. } = model;
-        let permitted = GroupSet(["g*".to_owned()].into());
+        let permitted = GroupSet::with_prefix("g");
         model.balancer.clone().plan_for(&permitted, table, primaries, loads, *now).commands
     };
     assert_eq!(plan(&model), []);

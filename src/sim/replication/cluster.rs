@@ -312,6 +312,9 @@ impl Cluster {
         command: ReplicationCommand,
         force: bool,
     ) -> Result<u64, ReplicationRejection> {
+        if let ReplicationCommand::Decommission(nodes) = &command {
+            self.ledger.with_table(|table| table.check_decommission(nodes))?;
+        }
         match self
             .apply_route_op(SessionId(0), ReplicationOp::Command { command, expected: None, force })
         {

@@ -426,7 +426,7 @@ impl Cluster {
         assert!(self.process(pid).is_none());
         let node = self.machines[pid.machine].name.clone();
         let seen = ProcessObservation { node, lock: pid.exit_lock(), state: ProcessState::Exited };
-        self.apply_route_op(SessionId(0), ReplicationOp::Observe(vec![seen]));
+        self.apply_route_op(SessionId(0), ReplicationOp::Observe(seen));
     }
 
     /// Starts or ends the drain of a node. A draining node hands its primary roles to other nodes.

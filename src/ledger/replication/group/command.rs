@@ -1,15 +1,13 @@
 //! The commands of `tenure group` and `tenure server`.
 
-use std::collections::BTreeSet;
-
-use crate::base::{CollectTree, Token};
+use crate::base::Token;
 use crate::ledger::history::HistoryKind;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     GROUPS_MAX, GroupConfig, GroupId, GroupPhase, GroupProgress, GroupReplica, GroupRow,
     GroupSettings, GroupSpec, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow,
-    NodeState, OperatorChoice, Placement, PromiseUse, REPLICAS_MAX, ReplicaChange, ReplicationMode,
+    NodeState, OperatorChoice, PromiseUse, REPLICAS_MAX, ReplicaChange, ReplicationMode,
     ReplicationOutcome, ReplicationRejection,
 };
 
@@ -102,7 +100,7 @@ impl TableChange<'_> {
         }
         node.spec.check_supports(&group.name, &group.settings)?;
         let load = self.table().replica_count(name) + node.drops.len();
-        let has_capacity = node.spec.max_groups.is_none_or(|max| load < max as usize);
+        let has_capacity = load < node.spec.capacity();
         if node.is_dropping(&group.name) || !has_capacity && !node.drops.is_empty() {
             return Err(ReplicationRejection::StillDropping);
         }
@@ -155,9 +153,10 @@ impl TableChange<'_> {
     pub(crate) fn drop_group(&mut self, name: &str) -> ChangeResult {
         let Some(group) = self.table().group(name).cloned() else { return Ok(self.done()) };
         let id = group.id;
-        let uses_group = |row: &Migration| row.group() == id || row.target() == id;
-        let in_use =
-            self.table().owned(id) != 0 || self.table().migrations.values().any(uses_group);
+        let table = self.table();
+        let in_use = table.owned(id) != 0
+            || table.replica_migration(id).is_some()
+            || table.shard_migrations().any(|row| row.groups().contains(&id));
         if in_use {
             return Err(ReplicationRejection::InUse);
         }
@@ -314,7 +313,7 @@ impl TableChange<'_> {
         {
             // The node is not running and has no replicas, so remove its row. The node will
             // register again, as active, when it starts.
-            self.remove_node(node.name);
+            self.remove_node(name);
         } else {
             self.put_node(NodeRow { state, ..node });
         }
@@ -322,36 +321,24 @@ impl TableChange<'_> {
     }
 
     pub(crate) fn decommission(&mut self, names: &[String]) -> ChangeResult {
-        let removed: BTreeSet<&str> = names.iter().map(String::as_str).collect_tree();
-        let mut nodes = Vec::new();
-        for name in &removed {
-            nodes.push(self.table().nodes.get(*name).cloned().ok_or(ReplicationRejection::NoNode)?);
-        }
-        let is_decommissioning = |node: &NodeRow| node.state == NodeState::Decommissioning;
-        if self
-            .table()
-            .nodes
-            .values()
-            .any(|n| is_decommissioning(n) && !removed.contains(n.name.as_str()))
-        {
-            return Err(ReplicationRejection::DecommissionInProgress);
-        }
-        let (replacements, unplaceable) =
-            Placement::new(self.table(), removed.iter().copied()).plan_replacements();
-        if !unplaceable.is_empty() {
-            return Err(ReplicationRejection::TooFewNodes);
-        }
-        if !replacements.iter().all(|planned| self.table().has_balancer(&planned.group))
-            && nodes.iter().any(|node| node.permissions.is_some())
-        {
-            return Err(ReplicationRejection::NotPermitted);
-        }
-        for node in nodes {
-            let empty = self.table().groups_of(&node.name).next().is_none();
-            let state = if empty { NodeState::Decommissioned } else { NodeState::Decommissioning };
-            if node.state != state && node.state != NodeState::Decommissioned {
-                self.put_node(NodeRow { state, ..node });
+        self.table().may_decommission(names)?;
+        let mut has_changed = false;
+        for name in names {
+            let is_empty = self.table().replica_count(name) == 0;
+            let state =
+                if is_empty { NodeState::Decommissioned } else { NodeState::Decommissioning };
+            let is_due =
+                |node: &NodeRow| node.state != state && node.state != NodeState::Decommissioned;
+            if self.table().nodes.get(name).is_some_and(is_due)
+                && let Some(node) = self.edit_node(name)
+            {
+                node.state = state;
+                has_changed = true;
             }
+        }
+        // That costs less than to find the servers of these nodes' groups.
+        if has_changed {
+            self.notify_all_hosts();
         }
         Ok(self.done())
     }

@@ -13,7 +13,7 @@ use crate::ledger::replication::permissions::NOT_PERMITTED;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     FailureKind, GroupId, GroupPhase, GroupProgress, GroupRow, OperatorChoice,
-    ReplicationRejection, group_lock_key,
+    ReplicationRejection, cost,
 };
 
 impl TableChange<'_> {
@@ -51,12 +51,16 @@ impl TableChange<'_> {
     /// Deposes a primary that has lost its permission, if another replica can take over. An ACL
     /// that excludes all of a group's servers by mistake thus leaves the primary in place.
     pub(crate) fn depose_forbidden_primary(&mut self, id: GroupId) {
+        if self.replication.backlog.has_outdated_permissions() {
+            return;
+        }
         let table = self.table();
         let is_due = |group: &&GroupRow| {
             !group.is_paused
                 && group.incumbent().is_some_and(|primary| table.is_forbidden(group, &primary.node))
         };
         let Some(mut group) = table.groups.get(&id).filter(is_due).cloned() else { return };
+        self.spend(cost::tally(&group));
         let progress = self.progress(id).clone();
         if self.survivors(&group, &progress).count_regular().is_ok() {
             group.primary_fault = Some(NOT_PERMITTED.to_owned());
@@ -127,7 +131,7 @@ impl TableChange<'_> {
     pub(super) fn depose(&mut self, mut group: GroupRow) -> ChangeResult {
         let id = group.id;
         group.revoke();
-        self.effects.revoked_locks.extend(group_lock_key(&group.name));
+        self.revoke_lock(&group);
         self.put_group(group);
         self.evaluate_election(id);
         Ok(self.done())

@@ -33,7 +33,7 @@ use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     ElectionResult, ElectionRule, FailureKind, GroupId, GroupPhase, GroupReplica, GroupRow,
     NodeRow, PositionHistory, PrimaryElect, PromiseUse, Promotion, PromotionCause, ReplicaPosition,
-    ReplicationMode, ReplicationRejection, TOKEN_JUMP_MAX, UnboundedLoss, group_lock_key,
+    ReplicationMode, ReplicationRejection, TOKEN_JUMP_MAX, UnboundedLoss, cost,
 };
 
 /// How long an election waits for enough reports before `unclean_election` takes effect. The wait
@@ -128,7 +128,7 @@ impl TableChange<'_> {
         };
         // The lease may also be held by a primary that has handed over and then hung. The replicas
         // open the next election once the lease is free.
-        self.effects.revoked_locks.extend(group_lock_key(&group.name));
+        self.revoke_lock(&group);
         group.void_election_of(&elect.node);
         self.put_group(group);
     }
@@ -146,6 +146,7 @@ impl TableChange<'_> {
         if table.settings.frozen {
             return;
         }
+        self.spend(cost::tally(&group));
         let old = group.clone();
         group.replicas.iter_mut().for_each(|r| r.failure = old.ranked_failure(r, now));
         if group != old {
@@ -276,6 +277,7 @@ impl TableChange<'_> {
             let replica = &mut group.replicas[index];
             let report = progress.replicas.entry(replica.node.clone()).or_default();
             let has_reported = std::mem::take(&mut report.is_detached);
+            report.confirmation_times.clear();
             replica.is_link_down = false;
             if replica.node == elect.node {
                 replica.admit();

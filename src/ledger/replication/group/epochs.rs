@@ -125,7 +125,7 @@ impl EpochHistory {
     }
 
     fn promotion(&self, epoch: u64) -> Option<&PromotedEpoch> {
-        self.promoted.iter().find(|entry| entry.epoch.0 == epoch)
+        self.promoted.get(self.promoted.binary_search_by_key(&epoch, |entry| entry.epoch.0).ok()?)
     }
 
     /// Records that a new group starts above `last_token`, from logs with epochs up to `adopted`.
@@ -244,9 +244,10 @@ impl EpochHistory {
             return LogRank::Shares(log);
         };
         let whole_log = LogPosition { epoch: newest.epoch.0, offset: u64::MAX };
-        let primary: Vec<LogPosition> = self.ancestry(whole_log).collect();
+        let mut primary = self.ancestry(whole_log).peekable();
         for own in self.ancestry(log) {
-            if let Some(shared) = primary.iter().find(|end| end.epoch == own.epoch) {
+            while primary.next_if(|end| end.epoch > own.epoch).is_some() {}
+            if let Some(shared) = primary.peek().filter(|end| end.epoch == own.epoch) {
                 return LogRank::Shares(own.min(*shared));
             }
         }

@@ -18,7 +18,7 @@ use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     AbortReason, ElectionBlocker, FailureKind, GroupPhase, GroupReplica, GroupRow, HostStage,
-    Migration, MigrationOutcome, NodeRow, NodeState, PrimaryElect, Promotion, PromotionCause,
+    Migration, MigrationOutcome, NodeState, PrimaryElect, Promotion, PromotionCause,
     ReplicaPosition, ReplicationState, ReplicationTable, format_ranges, group_lock_key,
 };
 
@@ -372,11 +372,10 @@ impl TableChange<'_> {
     }
 
     /// Records that a replica's host has become unhealthy or healthy.
-    pub(super) fn record_health(&mut self, group: &GroupRow, old: &NodeRow, new: &NodeRow) {
-        let reason = |node: &NodeRow| node.spec.host(&group.name)?.unhealthy.clone();
-        let note = match (reason(old), reason(new)) {
-            (None, Some(reason)) => format!("{} is unhealthy: {reason}", new.name),
-            (Some(_), None) => format!("{} is healthy again", new.name),
+    pub(crate) fn record_health(&mut self, group: &GroupRow, node: &str, was_healthy: bool) {
+        let note = match self.table().host(group, node).map(|host| &host.unhealthy) {
+            Some(Some(reason)) if was_healthy => format!("{node} is unhealthy: {reason}"),
+            Some(None) if !was_healthy => format!("{node} is healthy again"),
             _ => return,
         };
         self.record_note(group, HistoryKind::GroupChanged, note);

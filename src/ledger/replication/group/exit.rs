@@ -26,7 +26,7 @@ use crate::base::tagged::{Decode, Encode};
 use crate::base::{LedgerTime, SessionId};
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
-use crate::ledger::replication::{GroupRow, HostStage, NodeRow, ReplicationMode, group_lock_key};
+use crate::ledger::replication::{GroupRow, HostStage, NodeRow, REPLICAS_MAX, ReplicationMode};
 
 /// A file that a process keeps locked until it exits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -106,25 +106,23 @@ impl GroupRow {
 }
 
 impl TableChange<'_> {
-    /// Records the observations of the member that has `session`.
+    /// Records an observation of the member that has `session`.
     pub(crate) fn observe(
         &mut self,
         session: Option<SessionId>,
-        observations: &[ProcessObservation],
+        ProcessObservation { node, lock, state }: &ProcessObservation,
     ) -> ChangeResult {
-        for ProcessObservation { node, lock, state } in observations {
-            let Some(row) = self.holder_of(node, *lock) else { continue };
-            let watcher = match state {
-                ProcessState::Running => row.watcher.or(session),
-                ProcessState::Unknown => row.watcher.filter(|other| Some(*other) != session),
-                ProcessState::Exited => {
-                    self.record_exit(row);
-                    continue;
-                }
-            };
-            if watcher != row.watcher {
-                self.put_node_unversioned(NodeRow { watcher, ..row });
+        let Some(row) = self.holder_of(node, *lock) else { return Ok(self.done()) };
+        let watcher = match state {
+            ProcessState::Running => row.watcher.or(session),
+            ProcessState::Unknown => row.watcher.filter(|other| Some(*other) != session),
+            ProcessState::Exited => {
+                self.record_exit(row);
+                return Ok(self.done());
             }
+        };
+        if watcher != row.watcher {
+            self.put_node_unversioned(NodeRow { watcher, ..row });
         }
         Ok(self.done())
     }
@@ -136,24 +134,33 @@ impl TableChange<'_> {
 
     /// Ends the registration and the group leases of a process that has exited.
     pub(super) fn record_exit(&mut self, mut node: NodeRow) {
-        for mut group in Vec::from_iter(self.table().groups_of(&node.name).cloned()) {
-            self.effects.released_locks.extend(group_lock_key(&group.name).zip(node.session));
-            let deadline = self.lease_end(&group, node.session);
-            let is_leased = group.lease.is_some() && group.serving().is_some();
-            let Some(promotion) = &mut group.last_promotion else { continue };
+        for id in Vec::from_iter(self.table().groups_of(&node.name).map(|group| group.id)) {
+            let exited = &mut self.unsettle(id).exited;
+            // A lease that is left out expires as usual.
+            if exited.len() < REPLICAS_MAX {
+                exited.extend(node.session);
+            }
+            let Some(group) = self.table().groups.get(&id) else { continue };
+            let Some(promotion) = &group.last_promotion else { continue };
             // A later process that does not host the group has not revoked the promotion.
             let is_host = node.spec.host(&group.name).is_some_and(|h| h.stage != HostStage::Closed);
             let is_primary = promotion.node == node.name && is_host;
-            if is_primary && !promotion.is_revoked {
-                promotion.exit_deadline = Some(deadline);
-                group.revoke();
-                group.end_promises();
-                self.put_group(group);
-            } else if is_primary && is_leased {
-                // A deposed primary had yet to give up its lease.
-                promotion.exit_deadline = Some(deadline);
-                self.put_group(group);
+            // A deposed primary may have yet to give up its lease.
+            let is_leased = group.lease.is_some() && group.serving().is_some();
+            let is_revoked = promotion.is_revoked;
+            if !is_primary || is_revoked && !is_leased {
+                continue;
             }
+            let deadline = self.lease_end(group, node.session);
+            self.edit_group(id, |group, _| {
+                if let Some(promotion) = &mut group.last_promotion {
+                    promotion.exit_deadline = Some(deadline);
+                }
+                if !is_revoked {
+                    group.revoke();
+                    group.end_promises();
+                }
+            });
         }
         // Otherwise a primary would take the last promise of this process for a sign of life.
         node.spec.hosts.iter_mut().for_each(|host| host.stage = HostStage::Closed);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::CollectTree;
 use crate::base::work;
 use crate::ledger::replication::{
-    GroupRow, HostStage, NodeRow, NodeState, ReplicaChange, ReplicationTable,
+    GroupRow, HostStage, NodeRow, NodeState, ReplicaChange, ReplicationRejection, ReplicationTable,
 };
 
 /// Replacement of one replica of a group.
@@ -66,7 +66,7 @@ impl<'a> Placement<'a> {
 
     /// Returns whether a node can take one more replica.
     pub fn has_capacity(&self, node: &NodeRow) -> bool {
-        node.spec.max_groups.is_none_or(|max| self.load(node) < max)
+        (self.load(node) as usize) < node.spec.capacity()
     }
 
     /// Returns whether a node may receive a replica of `group` without an operator's command. A new
@@ -163,5 +163,44 @@ impl<'a> Placement<'a> {
             }
         }
         (changes, unplaceable)
+    }
+}
+
+impl ReplicationTable {
+    /// Checks that the ledger would decommission some nodes, and that their replicas can move
+    /// elsewhere. That takes a plan of every replacement, so the ledger leaves it to the sender of
+    /// the command, which has a copy of the table.
+    ///
+    /// # Errors
+    /// The ledger's own reasons; [`ReplicationRejection::TooFewNodes`];
+    /// [`ReplicationRejection::NotPermitted`] if no running server may rebalance one of the groups.
+    pub fn check_decommission(&self, names: &[String]) -> Result<(), ReplicationRejection> {
+        self.may_decommission(names)?;
+        let (replacements, unplaceable) =
+            Placement::new(self, names.iter().map(String::as_str)).plan_replacements();
+        if !unplaceable.is_empty() {
+            return Err(ReplicationRejection::TooFewNodes);
+        }
+        let mut nodes = names.iter().filter_map(|name| self.nodes.get(name));
+        if !replacements.iter().all(|planned| self.has_balancer(&planned.group))
+            && nodes.any(|node| node.permissions.is_some())
+        {
+            return Err(ReplicationRejection::NotPermitted);
+        }
+        Ok(())
+    }
+
+    /// The ledger's part of [`ReplicationTable::check_decommission`].
+    pub(super) fn may_decommission(&self, names: &[String]) -> Result<(), ReplicationRejection> {
+        if !names.iter().all(|name| self.nodes.contains_key(name)) {
+            return Err(ReplicationRejection::NoNode);
+        }
+        let removed: BTreeSet<&String> = names.iter().collect_tree();
+        let mut others =
+            self.nodes.values().filter(|node| node.state == NodeState::Decommissioning);
+        if others.any(|node| !removed.contains(&node.name)) {
+            return Err(ReplicationRejection::DecommissionInProgress);
+        }
+        Ok(())
     }
 }

@@ -55,7 +55,7 @@ pub struct ReplicaProgress {
     /// See [`PositionReport::failed_in`].
     #[n(9)]
     pub(crate) failed_in: Option<Token>,
-    /// See [`PositionReport::confirmation_times`].
+    /// See [`PositionReport::confirmation_times`]. Kept only for the last primary.
     #[n(10)]
     pub(crate) confirmation_times: BTreeMap<ReplicaId, Duration>,
     /// See [`PositionReport::is_clock_slow`].
@@ -270,7 +270,10 @@ impl TableChange<'_> {
             return Err(ReplicationRejection::NoNode);
         }
         for report in reports {
-            self.depose_forbidden_primary(report.group);
+            // A later report makes up for a check that is left out.
+            if self.has_budget() {
+                self.depose_forbidden_primary(report.group);
+            }
             let group = self.table().groups.get(&report.group);
             let Some(mut group) = group.filter(|group| group.replica(name).is_some()).cloned()
             else {
@@ -293,7 +296,9 @@ impl TableChange<'_> {
             replica.seen_rev = seen_rev;
             replica.position = Some(report.position);
             replica.is_final = report.is_final;
-            replica.confirmation_times.clone_from(&report.confirmation_times);
+            if group.is_last_primary(name) {
+                replica.confirmation_times.clone_from(&report.confirmation_times);
+            }
             replica.is_ledger_slow = report.is_ledger_slow;
             replica.is_clock_slow = report.is_clock_slow;
             replica.is_failsafe_in_use = report.is_failsafe_in_use;
@@ -361,7 +366,11 @@ impl TableChange<'_> {
                 self.put_group(group.clone());
             }
             self.raise_floor(&group);
-            self.evaluate_election(group.id);
+            if self.has_budget() {
+                self.evaluate_election(group.id);
+            } else if group.phase == GroupPhase::Electing || group.is_dropping {
+                self.unsettle(group.id);
+            }
         }
         Ok(self.done())
     }
@@ -381,12 +390,19 @@ impl TableChange<'_> {
             progress.history.forget_up_to(slowest);
         }
     }
+}
 
+impl GroupRow {
     /// Discards the reports of a replica whose process has restarted, and marks it as unproven.
-    pub(crate) fn record_restart(&mut self, group: &mut GroupRow, name: &str) {
-        let was_proven = group.replica(name).is_some_and(|replica| replica.is_proven());
-        let rev = self.rev;
-        let report = self.progress(group.id).replicas.entry(name.to_owned()).or_default();
+    pub(super) fn record_restart(
+        &mut self,
+        progress: &mut GroupProgress,
+        name: &str,
+        rev: u64,
+        now: LedgerTime,
+    ) {
+        let was_proven = self.replica(name).is_some_and(|replica| replica.is_proven());
+        let report = progress.replicas.entry(name.to_owned()).or_default();
         let is_clean = report.is_final;
         *report = ReplicaProgress {
             last_known: report.last_known,
@@ -394,22 +410,22 @@ impl TableChange<'_> {
             reported_at: report.reported_at,
             ..ReplicaProgress::default()
         };
-        let is_winner = matches!(&group.phase, GroupPhase::Elected(elect) if elect.node == name);
+        let is_winner = matches!(&self.phase, GroupPhase::Elected(elect) if elect.node == name);
         if !is_clean
-            && (is_winner || group.is_last_primary(name))
-            && group.failure_kind(name).is_none()
+            && (is_winner || self.is_last_primary(name))
+            && self.failure_kind(name).is_none()
         {
-            group.record_failure(name, FailureKind::Interrupted, self.now);
+            self.record_failure(name, FailureKind::Interrupted, now);
         }
-        if group.is_last_primary(name) {
-            group.revoke();
+        if self.is_last_primary(name) {
+            self.revoke();
         }
-        let is_serving = group.serving().is_some();
-        if let Some(replica) = group.replica_mut(name) {
+        let is_serving = self.serving().is_some();
+        if let Some(replica) = self.replica_mut(name) {
             replica.is_promising = false;
             // The new process may well be quicker.
             replica.failure.take_if(|failure| is_serving && !failure.kind.loses_ties());
         }
-        group.mark_unproven(name, self.rev);
+        self.mark_unproven(name, rev);
     }
 }

@@ -7,12 +7,26 @@
 
 use crate::base::SessionId;
 use crate::ledger::AclTable;
+use crate::ledger::replication::cost;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
-    ClientKind, ExitLock, GroupRow, HostSpec, HostStage, NODES_MAX, NodeRow, NodeSpec, NodeState,
-    ReplicationRejection,
+    ClientKind, DROPS_MAX, ExitLock, GroupId, GroupRow, HostSpec, HostStage, NODES_MAX, NodeRow,
+    NodeSpec, NodeState, Persistence, REPLICA_HOSTS_MAX, ReplicationRejection,
 };
+
+/// What the change of a node's row means for one of its replicas.
+struct ReplicaUpdate {
+    group: GroupId,
+    /// The replica's session, if it has changed or the host has restarted.
+    session: Option<Option<SessionId>>,
+    is_restart: bool,
+    /// The group's `persistence`, if it has changed.
+    persistence: Option<Persistence>,
+    has_moved: bool,
+    /// The host's former health, if it has changed.
+    was_healthy: Option<bool>,
+}
 
 impl TableChange<'_> {
     /// Registers the node `name` under `session`, or updates its row. `exited` is the lock of an
@@ -40,14 +54,21 @@ impl TableChange<'_> {
         if is_restart && is_running && exited.is_none() {
             return Err(ReplicationRejection::NameInUse);
         }
+        let mut closed_hosts = 0;
         for group in self.table().groups_of(name) {
-            let mode = group.settings.mode;
-            if spec.host(&group.name).is_some_and(|host| !host.modes.contains(&mode)) {
+            let (mode, host) = (group.settings.mode, spec.host(&group.name));
+            if host.is_some_and(|host| !host.modes.contains(&mode)) {
                 return Err(ReplicationRejection::UnsupportedMode(mode));
             }
+            closed_hosts += usize::from(host.is_none());
+        }
+        // The row keeps a host for each group, and must fit into a page.
+        if closed_hosts > REPLICA_HOSTS_MAX {
+            return Err(ReplicationRejection::Full);
         }
         if let Some(row) = exited {
             self.record_exit(row);
+            self.settle_own_groups();
             old = self.table().nodes.get(name).cloned().unwrap_or_default();
         }
         let mut hosts = spec.hosts.clone();
@@ -68,7 +89,7 @@ impl TableChange<'_> {
         let name = name.to_owned();
         let node = NodeRow { name, session, spec, client, permissions, watcher, ..old.clone() };
         if !is_same_session || !only_errors {
-            self.replace_node(&old, node);
+            self.put_node(node);
         } else if node != old {
             // Only the callback errors have changed, so keep the row's revision. With a new
             // revision, the ledger would reject the commands that expect the old revision. The
@@ -84,54 +105,84 @@ impl TableChange<'_> {
         groups.peek().is_some() && groups.all(|group| self.in_contact_until(group, name).is_none())
     }
 
-    /// Stores a node's row, and updates the replicas whose host or session has changed.
-    fn replace_node(&mut self, old: &NodeRow, new: NodeRow) {
-        let name = &new.name;
-        self.put_node(new.clone());
-        let groups =
-            self.table().groups_of(name).filter(|group| old.differs_for(&new, &group.name));
-        for mut group in Vec::from_iter(groups.cloned()) {
-            let id = group.id;
-            self.record_health(&group, old, &new);
-            let session = new.session_in(&group.name);
-            let host_id = |node: &NodeRow| node.spec.host(&group.name).map(|host| host.id);
-            let is_restart = host_id(old) != host_id(&new);
-            if let Some(replica) = group.replica_mut(name)
-                && (replica.session != session || is_restart)
+    /// Updates the replicas of a node whose row was `old` until just now.
+    pub(crate) fn update_replicas(&mut self, old: &NodeRow) {
+        let (name, rev, now) = (old.name.as_str(), self.rev, self.now);
+        for update in self.replica_updates(old) {
+            let unsettled = self.unsettle(update.group);
+            unsettled.has_moved |= update.has_moved;
+            if let Some(was_healthy) = update.was_healthy
+                && unsettled.health.iter().all(|(node, _)| node != name)
             {
-                replica.session = session;
-                if is_restart {
-                    self.record_restart(&mut group, name);
-                }
-                group.void_election_of(name);
-                self.put_group(group);
-            } else if self.table().persistence(&group) != group.settings.persistence {
-                self.put_group(group);
+                unsettled.health.push((name.to_owned(), was_healthy));
             }
-            // The host may also have become eligible.
-            self.evaluate_election(id);
+            if update.session.is_none() && update.persistence.is_none() {
+                self.spend(cost::VISIT);
+                continue;
+            }
+            self.edit_group(update.group, |group, progress| {
+                if let Some((replica, session)) = group.replica_mut(name).zip(update.session) {
+                    replica.session = session;
+                    if update.is_restart {
+                        group.record_restart(progress, name, rev, now);
+                    }
+                    group.void_election_of(name);
+                }
+                group.settings.persistence =
+                    update.persistence.unwrap_or(group.settings.persistence);
+            });
         }
     }
 
-    /// Clears the registrations and the watchers whose session has ended.
-    pub(crate) fn remove_dead_sessions(&mut self, is_alive: &dyn Fn(SessionId) -> bool) {
-        let is_unwatched = |node: &&NodeRow| node.watcher.is_some_and(|id| !is_alive(id));
-        for node in Vec::from_iter(self.table().nodes.values().filter(is_unwatched).cloned()) {
-            self.put_node_unversioned(NodeRow { watcher: None, ..node });
-        }
-        let is_dead = |node: &&NodeRow| node.session.is_some_and(|id| !is_alive(id));
-        let dead = self.table().nodes.values().filter(is_dead).map(|node| node.name.clone());
-        for name in Vec::from_iter(dead) {
-            // Unregistering a node can drop a group, and so change the rows of the other nodes.
-            if let Some(node) = self.table().nodes.get(&name).cloned() {
-                self.unregister(node);
+    /// Returns an update for each group whose other servers must learn of a node's new row.
+    fn replica_updates(&self, old: &NodeRow) -> Vec<ReplicaUpdate> {
+        let table = self.table();
+        let Some(new) = table.nodes.get(&old.name) else { return Vec::new() };
+        let differs_for_all = old.differs_for_all(new);
+        let has_new_errors = old.spec.errors != new.spec.errors;
+        let update = |group: &GroupRow| {
+            let (before, after) = (old.spec.host(&group.name)?, new.spec.host(&group.name)?);
+            let is_news = differs_for_all
+                || before != after
+                || has_new_errors && old.has_other_errors(new, &group.name);
+            if !is_news {
+                return None;
             }
+            let is_restart = before.id != after.id;
+            let session = new.session.filter(|_| after.stage != HostStage::Closed);
+            let has_new_session = group.replica(&new.name)?.session != session;
+            let persistence = (before.persistence != after.persistence)
+                .then(|| table.persistence(group))
+                .filter(|persistence| *persistence != group.settings.persistence);
+            let was_healthy = before.unhealthy.is_none();
+            Some(ReplicaUpdate {
+                group: group.id,
+                session: (has_new_session || is_restart).then_some(session),
+                is_restart,
+                persistence,
+                has_moved: before.address != after.address,
+                was_healthy: (was_healthy != after.unhealthy.is_none()).then_some(was_healthy),
+            })
+        };
+        table.groups_of(&old.name).filter_map(update).collect()
+    }
+
+    /// Clears one registration or watcher of a session that has ended. Returns false if it has none
+    /// left.
+    pub(crate) fn clear_session(&mut self, session: SessionId) -> bool {
+        let Some(node) = self.table().node_of(session).cloned() else { return false };
+        if node.watcher == Some(session) {
+            self.put_node_unversioned(NodeRow { watcher: None, ..node });
+        } else {
+            self.unregister(node);
         }
+        true
     }
 
     pub(super) fn unregister(&mut self, node: NodeRow) {
-        self.replace_node(&node, NodeRow { session: None, ..node.clone() });
-        self.remove_node_if_unused(&node.name);
+        let name = node.name.clone();
+        self.put_node(NodeRow { session: None, ..node });
+        self.remove_node_if_unused(&name);
     }
 
     /// Clears the registration of a process that is closing, so that the next process with this
@@ -148,10 +199,11 @@ impl TableChange<'_> {
 
     /// Records that a node has deleted its data for a group that it left at the revision `rev`.
     pub(crate) fn record_drop(&mut self, name: &str, group: &str, rev: u64) -> ChangeResult {
-        let mut node = self.table().nodes.get(name).cloned().ok_or(ReplicationRejection::NoNode)?;
-        if node.drops.get(group) == Some(&rev) {
+        let node = self.table().nodes.get(name).ok_or(ReplicationRejection::NoNode)?;
+        if node.drops.get(group) == Some(&rev)
+            && let Some(node) = self.edit_node(name)
+        {
             node.drops.remove(group);
-            self.put_node(node);
         }
         Ok(self.done())
     }
@@ -160,26 +212,25 @@ impl TableChange<'_> {
     /// instructs the node to delete the group's data. If the node is being decommissioned and has
     /// no replica left, completes the decommission.
     pub(crate) fn release_replica(&mut self, name: &str, group: &GroupRow) {
-        let Some(mut node) = self.table().nodes.get(name).cloned() else { return };
+        let (rev, is_empty) = (self.rev, self.table().replica_count(name) == 0);
+        let Some(node) = self.edit_node(name) else { return };
         // Before the group's first promotion, any data on the node predates the group, so keep it.
         let has_group_data = group.last_promotion.is_some() && node.spec.stores_shards();
-        if has_group_data && node.drops.len() < crate::ledger::replication::DROPS_MAX {
-            node.drops.insert(group.name.clone(), self.rev);
+        if has_group_data && node.drops.len() < DROPS_MAX {
+            node.drops.insert(group.name.clone(), rev);
         }
-        let is_empty = self.table().groups_of(name).next().is_none();
+        if is_empty && node.state == NodeState::Decommissioning {
+            node.state = NodeState::Decommissioned;
+        }
         if let Some(index) = node.spec.host_index(&group.name) {
             // If the host has no replica left and no deletion is pending, nothing will delete its
             // old data. Assume that the host has data until it reports otherwise.
             let host = &mut node.spec.hosts[index];
             host.has_data |= host.group.is_some() || is_empty && node.drops.is_empty();
             if host.stage == HostStage::Closed && node.spec.hosts.len() > 1 {
-                node.spec.hosts.remove(index);
+                self.replication.table.remove_host(name, index);
             }
         }
-        if is_empty && node.state == NodeState::Decommissioning {
-            node.state = NodeState::Decommissioned;
-        }
-        self.put_node(node);
         self.remove_node_if_unused(name);
     }
 
@@ -190,7 +241,7 @@ impl TableChange<'_> {
         };
         let table = self.table();
         if table.nodes.get(name).is_some_and(is_unused) && table.groups_of(name).next().is_none() {
-            self.remove_node(name.to_owned());
+            self.remove_node(name);
         }
     }
 }

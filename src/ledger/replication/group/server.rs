@@ -9,7 +9,7 @@ use crate::base::SessionId;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::ledger::replication::{
     ClientKind, ExitLock, GroupSettings, Persistence, ReplicaPosition, ReplicationMode,
-    ReplicationRejection, ServerPermissions,
+    ReplicationRejection, SERVER_GROUPS_MAX, ServerPermissions,
 };
 
 /// The priority of a server that sets none.
@@ -187,6 +187,11 @@ impl NodeSpec {
         self.hosts.first().is_some_and(|host| host.group.is_none())
     }
 
+    /// Returns how many groups can have a replica on the node.
+    pub fn capacity(&self) -> usize {
+        self.max_groups.map_or(SERVER_GROUPS_MAX, |max| SERVER_GROUPS_MAX.min(max as usize))
+    }
+
     pub(super) fn host_index(&self, group: &str) -> Option<usize> {
         self.hosts.binary_search_by(|host| host.group.as_deref().unwrap_or(group).cmp(group)).ok()
     }
@@ -265,21 +270,22 @@ impl NodeRow {
         if self.spec.host(group)?.stage == HostStage::Closed { None } else { self.session }
     }
 
-    /// Returns whether the other servers of `group` must learn that this row has become `new`.
-    pub(crate) fn differs_for(&self, new: &NodeRow, group: &str) -> bool {
-        let concerns_group =
-            |error: &&CallbackError| error.group.as_ref().is_none_or(|name| name == group);
+    /// Returns whether the servers of all of this node's groups must learn that its row has become
+    /// `new`.
+    pub(super) fn differs_for_all(&self, new: &NodeRow) -> bool {
         self.state != new.state
             || self.session != new.session
             || self.watcher != new.watcher
             || self.permissions != new.permissions
             || self.spec.process != new.spec.process
-            || self.spec.host(group) != new.spec.host(group)
-            || self.spec.errors.iter().filter(concerns_group).ne(new
-                .spec
-                .errors
-                .iter()
-                .filter(concerns_group))
+    }
+
+    /// Returns whether the callback errors that concern `group` differ from those in `new`.
+    pub(super) fn has_other_errors(&self, new: &NodeRow, group: &str) -> bool {
+        let concerns_group =
+            |error: &&CallbackError| error.group.as_ref().is_none_or(|name| name == group);
+        let [old, new] = [self, new].map(|node| node.spec.errors.iter().filter(concerns_group));
+        old.ne(new)
     }
 
     /// Returns the node's zone.

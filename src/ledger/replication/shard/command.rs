@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use crate::ledger::replication::op::ChangeResult;
+use crate::ledger::replication::shard::range::share_a_shard;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
-    AbortReason, GroupId, GroupReplica, GroupRow, Migration, MigrationKind, MigrationOutcome,
-    MigrationStep, NodeState, ReplicationOutcome, ReplicationRejection, ShardOwner, ShardRange,
+    ABORTED_MIGRATIONS_MAX, AbortReason, GroupId, GroupReplica, GroupRow, Migration, MigrationKind,
+    MigrationOutcome, MigrationStep, NodeState, REASSIGNED_RANGES_MAX, ReplicationOutcome,
+    ReplicationRejection, ShardOwner, ShardRange,
 };
 
 impl TableChange<'_> {
@@ -26,8 +28,11 @@ impl TableChange<'_> {
                 Err(ReplicationRejection::AlreadyDefined)
             };
         }
-        let mut groups =
-            table.groups.values().filter(|group| table.can_own_shards(group) && !group.is_dropping);
+        let without_shards = table.groups_with_replica_hosts();
+        let is_candidate = |group: &&GroupRow| {
+            !group.is_dropping && without_shards.binary_search(&group.id).is_err()
+        };
+        let mut groups = table.groups.values().filter(is_candidate);
         if declared.is_empty()
             && let Some(first) = groups.next()
         {
@@ -76,10 +81,16 @@ impl TableChange<'_> {
         }
         // Also abort migrations that are past cutover. The cleanup step of such a migration would
         // delete the data at the source group, which may be the group that now receives the shards.
-        let overlaps =
-            |row: &&Migration| row.ranges().iter().any(|a| ranges.iter().any(|b| a.overlaps(*b)));
+        let table = self.table();
+        let overlapping =
+            table.shard_migrations().filter(|row| share_a_shard(row.ranges(), ranges));
         let overlapping: Vec<Migration> =
-            self.table().migrations.values().filter(overlaps).cloned().collect();
+            overlapping.take(ABORTED_MIGRATIONS_MAX + 1).cloned().collect();
+        if overlapping.len() > ABORTED_MIGRATIONS_MAX
+            || table.parts(ranges).nth(REASSIGNED_RANGES_MAX).is_some()
+        {
+            return Err(ReplicationRejection::AssignmentTooLarge);
+        }
         for row in overlapping {
             self.finish_migration(row, MigrationOutcome::Aborted(AbortReason::Requested));
         }

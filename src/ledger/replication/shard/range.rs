@@ -28,6 +28,20 @@ impl ShardRange {
     }
 }
 
+/// Returns whether two ascending lists of disjoint ranges have a shard in common.
+pub(crate) fn share_a_shard(mut a: &[ShardRange], mut b: &[ShardRange]) -> bool {
+    while let ([x, after_x @ ..], [y, after_y @ ..]) = (a, b) {
+        if x.last < y.first {
+            a = after_x;
+        } else if y.last < x.first {
+            b = after_y;
+        } else {
+            return true;
+        }
+    }
+    false
+}
+
 /// Formats shards as `0-4095,5000`.
 pub fn format_ranges(ranges: &[ShardRange]) -> String {
     let format = |range: &ShardRange| match range.first == range.last {

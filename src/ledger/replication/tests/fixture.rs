@@ -157,6 +157,7 @@ impl TableFixture {
     pub(super) fn stop(&mut self, name: &str) {
         let session = self.sessions[name];
         assert_eq!(self.apply(session, Op::CloseSession), Outcome::Closed);
+        self.apply(SessionId(0), Op::Tick);
     }
 
     pub(super) fn replication(&mut self, by: &str, op: ReplicationOp) -> ReplicationOutcome {

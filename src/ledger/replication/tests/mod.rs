@@ -1,5 +1,6 @@
 //! Unit tests of `ledger::replication`.
 
+mod backlog;
 mod commands;
 mod election;
 mod fixture;

@@ -151,7 +151,7 @@ fn no_client_reports_an_exit() {
     let seen = ProcessObservation { node: "n1".into(), lock, state: ProcessState::Exited };
     for acl in [ACL, "* * admin", ""] {
         c.set_acl(acl);
-        let op = ReplicationOp::Observe(vec![seen.clone()]).into();
+        let op = ReplicationOp::Observe(seen.clone()).into();
         assert_eq!(c.as_client("n1", op), Err(Status::InvalidArgument), "{acl}");
     }
 }
@@ -231,7 +231,7 @@ fn acl_may_exclude_only_servers_that_a_group_can_spare() {
     let accepts = |c: &TableFixture, kept: &[&str]| {
         let rules = Vec::from_iter(kept.iter().map(|name| format!("{name} tenure/group/g1 serve")));
         let acl = AclTable::parse(&format!("ops * admin\n{}", rules.join("\n"))).unwrap();
-        acl.check_keeps_groups(&c.ledger).is_ok()
+        acl.check_keeps_groups(&c.ledger, GroupId(0)).is_ok()
     };
     for &mode in ReplicationMode::ALL {
         let mut c = TableFixture::clients();

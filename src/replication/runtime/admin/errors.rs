@@ -5,7 +5,8 @@ use crate::base::{Error, Status};
 use crate::ledger::missing_serve;
 use crate::ledger::replication::{
     AbortReason, GroupRow, NodeRow, NodeSpec, Placement, ProgressPage, ReplicaChange,
-    ReplicationCommand, ReplicationRejection, ReplicationTable, SettingsConflict, SpecDifference,
+    ReplicationCommand, ReplicationRejection, ReplicationTable, SERVER_GROUPS_MAX,
+    SettingsConflict, SpecDifference,
 };
 use crate::replication::explain::describe_positions;
 
@@ -321,8 +322,8 @@ pub(crate) fn rejection_error(
         ReplicationRejection::NodeFull => error(
             Status::Limit,
             format!(
-                "{node} has reached its `max_groups` limit (1 by default); raise it, or choose \
-                 another node"
+                "{node} has reached its `max_groups` limit (1 by default, at most \
+                 {SERVER_GROUPS_MAX}); raise it, or choose another node"
             ),
         ),
         ReplicationRejection::Decommissioned => error(
@@ -500,7 +501,15 @@ pub(crate) fn rejection_error(
         }
         ReplicationRejection::Full => error(
             Status::Limit,
-            "the replication table has reached its limit of groups, nodes or migrations".to_owned(),
+            "the replication table has reached its limit of groups, nodes, hosts or migrations".to_owned(),
+        ),
+        ReplicationRejection::ApplyingAcl => error(
+            Status::Unavailable,
+            "cannot execute the command: a new ACL is still being applied to the servers; retry".to_owned(),
+        ),
+        ReplicationRejection::AssignmentTooLarge => error(
+            Status::Limit,
+            "cannot assign the shards: they have too many owners or migrations; split the command".to_owned(),
         ),
         ReplicationRejection::Frozen => error(
             Status::Unsafe,

@@ -17,7 +17,8 @@ use super::snapshot::{RoutingSnapshot, refresh_table};
 use crate::base::{Error, Result, SessionId, Status, interrupt, thread};
 use crate::engine::Engine;
 use crate::ledger::replication::{
-    MigrationOutcome, ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationTable,
+    MigrationOutcome, ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationRejection,
+    ReplicationTable,
 };
 use crate::node::Node;
 use crate::node::delivery::check_may_block;
@@ -28,6 +29,8 @@ use crate::replication::{ExplainSubject, Explanation, TableView};
 /// First interval between the reads of a wait. The interval doubles up to [`MAX_POLL_INTERVAL`].
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a command waits while the ledger applies a new ACL.
+const ACL_WAIT: Duration = Duration::from_secs(10);
 
 /// Executes commands and reads the replication table, without a thread or a watch.
 #[derive(Clone, Debug)]
@@ -116,9 +119,19 @@ pub(super) fn submit(
     expected: Option<u64>,
     force: bool,
 ) -> Result<ReplicationOutcome> {
-    // A command belongs to no session.
     let op = ReplicationOp::Command { command: command.clone(), expected, force };
-    outcome(engine.execute_op(SessionId::default(), op))
+    let deadline = Deadline::after(ACL_WAIT);
+    loop {
+        // A command belongs to no session.
+        let outcome = outcome(engine.execute_op(SessionId::default(), op.clone()))?;
+        if outcome != ReplicationOutcome::Rejected(ReplicationRejection::ApplyingAcl)
+            || deadline.remaining().is_zero()
+        {
+            return Ok(outcome);
+        }
+        thread::sleep(MAX_POLL_INTERVAL);
+        interrupt::check()?;
+    }
 }
 
 pub(super) fn timeout_error(subject: ExplainSubject<'_>, reasons: Vec<Explanation>) -> Error {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use super::Administrator;
+use super::errors::rejection_error;
+use super::{Administrator, refresh_table};
 use crate::base::Result;
-use crate::ledger::replication::{GroupPhase, NodeState, ReplicationCommand};
+use crate::ledger::replication::{GroupPhase, NodeState, ReplicationCommand, ReplicationRejection};
 use crate::node::Node;
 use crate::replication::{ExplainSubject, ServerStatus, TableView};
 
@@ -43,8 +44,17 @@ impl Servers {
     /// [`crate::Status::Unsafe`] if too few servers would remain, or if others are being
     /// decommissioned.
     pub fn decommission(&self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Result<()> {
-        let nodes = nodes.into_iter().map(Into::into).collect();
-        self.0.execute(ReplicationCommand::Decommission(nodes)).map(drop)
+        let nodes = Vec::from_iter(nodes.into_iter().map(Into::into));
+        let command = ReplicationCommand::Decommission(nodes.clone());
+        let (table, _) = refresh_table(&self.0.0, self.0.engine()?)?;
+        // The ledger rejects the other mistakes itself, and sees the servers that the ACL hides.
+        if let Err(
+            reason @ (ReplicationRejection::TooFewNodes | ReplicationRejection::NotPermitted),
+        ) = table.check_decommission(&nodes)
+        {
+            return Err(rejection_error(reason, Some(&command), &table));
+        }
+        self.0.execute(command).map(drop)
     }
 
     /// Waits until a server's evacuation or decommission is complete.
