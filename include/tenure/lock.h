@@ -30,7 +30,7 @@ enum tenure_lock_mode
    */
   TENURE_LOCK_MODE_EXCLUSIVE = 0,
   /**
-   * Any number of shared holders, which exclude an exclusive holder.
+   * Up to 1024 shared holders, which exclude an exclusive holder.
    */
   TENURE_LOCK_MODE_SHARED = 1,
   /**

@@ -33,7 +33,7 @@ class LockMode(_StrEnum):
     """How a lock is shared.
 
     - ``EXCLUSIVE``: one holder.
-    - ``SHARED``: any number of shared holders, and no exclusive holder.
+    - ``SHARED``: up to 1024 shared holders, and no exclusive holder.
     - ``SEMAPHORE``: holders whose ``units`` add up to at most ``limit``.
     """
 

@@ -383,7 +383,7 @@ class Node(LocksAndElections, BaseNode):
         the locks are lost and become available after their lock-delays.
 
         Raises ``ExpiredError`` if the old session no longer exists, and ``LimitError`` if it holds
-        more than 4096 locks.
+        more than 2048 locks.
 
         Experimental: this API may change in any release.
         """

@@ -444,7 +444,7 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "max_waiters_per_key",
-        value_type: SettingType::Number(1, 1 << 20),
+        value_type: SettingType::Number(1, 12_288),
         default: "1024",
         description: "Maximum length of one lock's wait queue. In an existing cluster, only \
                       `tenure member raise-limit` changes it.",

@@ -11,6 +11,8 @@ pub const ENTRY_MAX: usize = 2 << 20;
 pub const METADATA_MAX: usize = 1024;
 /// Maximum number of keys in one request.
 pub const KEYS_MAX: usize = 256;
+/// Maximum number of holders of a shared lock or a semaphore.
+pub const HOLDERS_MAX: u32 = 1_024;
 /// Maximum length of a cron expression, in bytes.
 pub const CRON_MAX: usize = 1024;
 /// Maximum number of labels of a worker.

@@ -46,7 +46,7 @@ pub enum LockMode {
     /// A single holder.
     #[default]
     Exclusive,
-    /// Any number of shared holders. Conflicts with an exclusive holder.
+    /// Up to [`super::HOLDERS_MAX`] shared holders. Conflicts with an exclusive holder.
     Shared,
     /// A counting semaphore: the grant takes `units` of its `limit` units. All users of the key
     /// must specify the same limit.

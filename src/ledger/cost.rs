@@ -9,15 +9,34 @@ use std::time::Duration;
 
 use crate::base::text::variant_names;
 
-use super::command::{Op, Request};
+use super::bounds::{HOLDERS_MAX, KEYS_MAX};
+use super::command::{Op, Request, WaitLimit};
 use super::component::LedgerAccess;
+use super::locks::budget::{INSPECTIONS_PER_ITEM, ITEM_COST, TRACKED_CHANGE_ITEMS, items_for_key};
+use super::locks::short_grants::EXPIRIES_PER_RENEWAL;
 use super::state::Ledger;
+use crate::base::key::KEY_MAX;
+use crate::base::{Key, SessionId};
 
 /// The estimated cost at which a log entry is full. A costlier operation gets an entry of its own.
 pub const ENTRY_BUDGET: Duration = Duration::from_millis(10);
 
 /// The cost of an operation that touches one lock or one session.
 const SIMPLE: Duration = Duration::from_micros(10);
+/// The cost of stepping from one waiter to the next.
+const QUEUE_STEP: Duration = Duration::from_nanos(40);
+/// The cost of finding that a multi-key request must keep waiting.
+const GROUP_CHECK: Duration = ITEM_COST.saturating_mul(KEYS_MAX as u32 / INSPECTIONS_PER_ITEM);
+/// The cost of moving one timer.
+const TIMER: Duration = Duration::from_micros(1);
+/// The number of a session's records that an estimate inspects. Beyond that, it assumes the worst.
+const INSPECTED_RECORDS: usize = 16;
+
+/// Returns the cost of creating or removing one grant or waiter of `key`.
+fn record_cost(key: &Key) -> Duration {
+    let tracking = if key.is_reserved() { TRACKED_CHANGE_ITEMS } else { 0 };
+    ITEM_COST * (items_for_key(key.as_bytes().len()) + tracking)
+}
 
 impl Op {
     /// Returns the kind of the operation for the log, such as `Schedules Define`.
@@ -53,7 +72,84 @@ impl Ledger {
             // A batch may be a single session, with the most registrations that one can have.
             Op::EndSessions { .. } => Duration::from_millis(15),
             Op::Audited(audited) => SIMPLE + self.cost(&request.unwrapped(audited)),
-            _ => SIMPLE,
+            Op::OpenSession { .. } | Op::Tick => SIMPLE,
+            Op::RenewSession => self.renewal_cost(request.session),
+            Op::CloseSession | Op::ReleaseAll => {
+                self.ending_cost(request.session, self.batch_cost())
+            }
+            Op::TakeOver { old_secret, .. } => {
+                let predecessor = self.common.sessions.with_secret(*old_secret);
+                SIMPLE + 2 * self.ending_cost(predecessor.unwrap_or_default(), ENTRY_BUDGET / 2)
+            }
+            Op::Acquire { key, wait_ms, .. } => self.acquisition_cost(key, *wait_ms),
+            Op::AcquireAll { keys, wait_ms, .. } => {
+                keys.iter().fold(SIMPLE, |sum, key| sum + self.acquisition_cost(key, *wait_ms))
+            }
+            Op::Renew { key, .. } | Op::Annotate { key, .. } => 2 * record_cost(key),
+            Op::Release { key, .. } => 2 * record_cost(key) + self.queue_cost(key),
+            Op::Cancel { keys, .. } => {
+                let own: Duration = keys.iter().map(record_cost).sum();
+                let queues: Duration = keys.iter().map(|key| self.queue_cost(key)).sum();
+                2 * own + queues.min(self.batch_cost()) + GROUP_CHECK
+            }
+            // These can be repeated at full cost, and the operations in flight may add holders and
+            // waiters. They are rare, so assume that the lock has as many as it can have.
+            Op::HandOver { key, .. } => {
+                let search = QUEUE_STEP * self.params().max_waiters_per_key;
+                4 * record_cost(key) + search + self.queue_cost(key)
+            }
+            Op::ForceRelease { key, token, .. } | Op::Revoke { key, token, .. } => {
+                let holders = if token.is_some() { 1 } else { HOLDERS_MAX };
+                ITEM_COST * holders + record_cost(key) + self.queue_cost(key) + GROUP_CHECK
+            }
         }
+    }
+
+    /// A request that may wait pays for its later grant.
+    fn acquisition_cost(&self, key: &Key, wait: WaitLimit) -> Duration {
+        let records = if wait.is_some_and(|ms| ms != 0) { 3 } else { 2 };
+        record_cost(key) * records + QUEUE_STEP * self.queue_length(key) as u32
+    }
+
+    /// Returns the cost of serving the wait queue of `key`, and the queues that this unblocks.
+    fn queue_cost(&self, key: &Key) -> Duration {
+        let (stripe, hashed) = self.locate(key);
+        let Some(details) = stripe.find(&hashed).and_then(|entry| stripe.key_details(entry)) else {
+            return Duration::ZERO;
+        };
+        let waiters = match details.groups {
+            0 => details.waiting.into(),
+            _ => self.stripes.iter().map(|stripe| stripe.index.waiting).sum::<u64>(),
+        };
+        let all = record_cost(key) * u32::try_from(waiters).unwrap_or(u32::MAX);
+        all.min(self.batch_cost())
+    }
+
+    /// Returns the cost of a whole budget. A multi-key request is atomic, and so can exceed it.
+    fn batch_cost(&self) -> Duration {
+        let has_groups = !self.common.groups().is_empty();
+        let excess = if has_groups { KEYS_MAX as u32 * items_for_key(KEY_MAX) } else { 0 };
+        ITEM_COST * self.params().expiry_batch_size.saturating_add(excess)
+    }
+
+    fn renewal_cost(&self, session: SessionId) -> Duration {
+        let classes = self.stripes.iter().flat_map(|stripe| stripe.classes_of(session));
+        let (timers, grants) = classes.fold((0, 0), |(n, sum), (_, size)| (n + 1, sum + size));
+        SIMPLE + TIMER * timers + ITEM_COST * grants.min(EXPIRIES_PER_RENEWAL as usize) as u32
+    }
+
+    /// Returns the cost of ending a session. `many` is the cost of its records if it has many.
+    fn ending_cost(&self, session: SessionId, many: Duration) -> Duration {
+        let keys = self.stripes.iter().flat_map(|stripe| {
+            stripe.records_of(session).filter_map(|r| stripe.entries[r.entry].name.key())
+        });
+        let keys = Vec::from_iter(keys.take(INSPECTED_RECORDS + 1));
+        let records = match keys.len() {
+            0..=INSPECTED_RECORDS => {
+                keys.iter().map(|key| record_cost(key) + self.queue_cost(key)).sum()
+            }
+            _ => many,
+        };
+        2 * SIMPLE + records.min(many) + self.common.session_cost(session)
     }
 }

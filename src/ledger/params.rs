@@ -13,8 +13,8 @@ pub struct Params {
     /// only this much. Lease holders thus have time to renew their leases after the process
     /// resumes.
     pub max_step_ms: u64,
-    /// Maximum number of grants, waiters and sessions that one log entry expires. Later entries
-    /// process the remainder.
+    /// Maximum number of grants, waiters and sessions that one log entry expires, and of waiters
+    /// that one operation serves. Later entries process the remainder.
     pub expiry_batch_size: u32,
     /// Maximum number of outcomes that a session caches to deduplicate retries.
     pub dedup_window: u32,

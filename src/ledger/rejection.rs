@@ -24,6 +24,10 @@ pub enum LimitKind {
     LocksPerTakeOver,
     /// The number of periodic jobs for which a tick has been claimed.
     Jobs,
+    /// The number of holders of a shared lock or a semaphore.
+    HoldersPerKey,
+    /// The number of leases for which one session campaigns.
+    CampaignsPerSession,
 }
 
 /// Why a request is invalid.
@@ -78,6 +82,8 @@ pub enum Rejection {
         /// How much of the resource the client is using.
         used: u64,
     },
+    /// The session cannot be renewed until the ledger has removed its expired grants.
+    ExpiryPending,
 }
 
 impl From<Rejection> for Error {
@@ -96,6 +102,8 @@ impl From<Rejection> for Error {
                     LimitKind::Leases => "leases",
                     LimitKind::LocksPerTakeOver => "locks per session takeover",
                     LimitKind::Jobs => "jobs",
+                    LimitKind::HoldersPerKey => "holders per lock",
+                    LimitKind::CampaignsPerSession => "gates per session",
                 };
                 let status = match kind {
                     LimitKind::MetadataBytes | LimitKind::KeysPerRequest => Status::InvalidArgument,
@@ -136,6 +144,10 @@ impl From<Rejection> for Error {
                 Error::new(Status::Limit, format!("{}: quota exceeded", resource.as_str()))
             }
             Rejection::Cancelled => Error::from(Status::Cancelled),
+            Rejection::ExpiryPending => Error::new(
+                Status::Unavailable,
+                "cannot renew the session: the ledger is still removing its expired locks; retry",
+            ),
             Rejection::OutcomeEvicted => {
                 let text = "outcome unknown: the retry arrived after the result was discarded";
                 Error::new(Status::Unavailable, text)

@@ -243,7 +243,7 @@ impl Ledger {
     pub(crate) fn waiters_named(&self, key: &Key, name: &str) -> u64 {
         let (stripe, hashed) = self.locate(key);
         let name_index = self.common.sessions.names().index_of(name);
-        name_index.map_or(0, |name_index| stripe.count_waiters(&self.cx(), &hashed, name_index))
+        name_index.map_or(0, |name_index| stripe.count_waiters(&hashed, name_index))
     }
 
     /// Returns the registry of the watches on this copy of the ledger.
@@ -383,7 +383,7 @@ impl Ledger {
     }
 
     /// Hashes `key` and returns its stripe together with the hashed key.
-    fn locate<'k>(&self, key: &'k Key) -> (&Stripe, HashedKey<'k>) {
+    pub(super) fn locate<'k>(&self, key: &'k Key) -> (&Stripe, HashedKey<'k>) {
         let hashed = self.common.hash_key(key.borrowed());
         (&self.stripes[stripe_of(hashed.hash, self.stripes.len())], hashed)
     }
@@ -422,7 +422,7 @@ impl Ledger {
     pub(crate) fn is_retry(&self, request: &Request) -> bool {
         match &request.op {
             Op::OpenSession { secret, .. } | Op::TakeOver { secret, .. } => {
-                self.common.sessions.contains_secret(*secret)
+                self.common.sessions.with_secret(*secret).is_some()
             }
             _ => self.has_seen_seq(request.session, request.seq),
         }

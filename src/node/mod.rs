@@ -534,7 +534,7 @@ impl Node {
     ///
     /// # Errors
     /// See [`Node::open_session`]. Also [`Status::Expired`] if the old session no longer exists,
-    /// and [`Status::Limit`] if `keep` is set and the old session holds more than 4096 locks, the
+    /// and [`Status::Limit`] if `keep` is set and the old session holds more than 2048 locks, the
     /// maximum that can be transferred atomically.
     pub fn take_over(
         &self,

@@ -38,7 +38,7 @@ struct CompletionCallback {
 pub enum tenure_lock_mode {
     /// One holder.
     Exclusive = 0,
-    /// Any number of shared holders, which exclude an exclusive holder.
+    /// Up to 1024 shared holders, which exclude an exclusive holder.
     Shared = 1,
     /// Each grant takes `units` out of `limit`. All users of a key must specify the same limit.
     Semaphore = 2,

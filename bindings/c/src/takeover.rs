@@ -69,7 +69,7 @@ pub unsafe extern "C" fn tenure_session_secret(
 /// @param out_session Receives the handle. Free it with tenure_session_free().
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_EXPIRED if the old session no longer exists; #TENURE_ERR_LIMIT if the old
-///   session holds more than 4096 locks. Otherwise #TENURE_OK or a common error.
+///   session holds more than 2048 locks. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_take_over(

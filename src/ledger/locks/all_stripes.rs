@@ -7,7 +7,6 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
-use std::time::Duration;
 
 use crate::base::sync::lock;
 use crate::base::{CollectTree, Key, SessionId};
@@ -17,14 +16,13 @@ use super::super::component::{Eligibility, LedgerAccess, LockEffect};
 use super::super::event::Event;
 use super::super::outcome::{Outcome, TerminationReason, WaitAbortReason};
 use super::super::rejection::{InvalidField, LimitKind, Rejection};
+use super::budget::{INSPECTIONS_PER_ITEM, items_for_key};
 use super::common::{CommonState, KeyGroup, NEVER, OpContext, granted};
 use super::lock_ops::CancelMatch;
 use super::session::{OutcomeLookup, TerminatedSession, termination_reasons};
 use super::slab::{GROUP, GrantTerms, HashedKey, NONE, OUTCOME_CACHED};
 use super::stripe::{RequestOrigin, Requester, Stripe};
-
-/// The time that one item of an expiry batch may take.
-const ITEM_COST: Duration = Duration::from_micros(4);
+use super::timer::LockTimer;
 
 /// Exclusive access to all stripes of a ledger.
 pub(crate) trait StripeSet {
@@ -71,6 +69,12 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
     pub(crate) fn execute(&mut self, request: &Request) -> Outcome {
         let now = self.cx.now();
         let common = self.common();
+        self.cx.reset_budget();
+        // An acquisition removes an expired holder that is in its way, and does nothing else for
+        // other requests. Its cost thus does not depend on the queue.
+        if !common.concurrent && matches!(request.op, Op::Acquire { .. } | Op::AcquireAll { .. }) {
+            self.cx.budget = 1;
+        }
         let outcome = match &request.op {
             Op::Tick => Outcome::Ticked,
             Op::Audited(audited) => return self.execute_audited(request, audited),
@@ -432,10 +436,25 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
     /// aborted or left waiting.
     pub(crate) fn process_groups(&mut self) {
         while let Some(first) = self.cx.ready.iter().copied().min() {
-            self.process_group(first);
+            match self.cx.budget {
+                0 => self.defer_group(first),
+                _ => self.process_group(first),
+            }
             // `process_group` may have added this request to `ready` again. All keys of the request
             // have just been checked, so remove those duplicates too.
             self.cx.ready.retain(|other| *other != first);
+        }
+    }
+
+    /// Leaves a multi-key request to a later entry. It can be granted only if it leads each of its
+    /// queues, so deferring any one of them suffices.
+    fn defer_group(&mut self, first: u64) {
+        let groups = self.common().groups();
+        let Some(key) = groups.get(&first).and_then(|group| group.keys.first()) else { return };
+        let (stripe_index, hashed) = self.locate(key);
+        let stripe = self.stripes.stripe(stripe_index);
+        if let Some(entry) = stripe.find(&hashed) {
+            stripe.defer_queue(&mut self.cx, entry);
         }
     }
 
@@ -452,6 +471,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         };
         let locations: Vec<(usize, HashedKey<'_>)> =
             group.keys.iter().map(|k| self.locate(k)).collect();
+        let items: u32 = group.keys.iter().map(|key| items_for_key(key.as_bytes().len())).sum();
+        self.cx.spend(items.div_ceil(INSPECTIONS_PER_ITEM));
         let mut queue_heads = Vec::with_capacity(locations.len());
         for ((stripe_index, hashed), ticket) in locations.iter().zip(first..) {
             let stripe = self.stripes.stripe(*stripe_index);
@@ -472,6 +493,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             queue_heads.push((*stripe_index, entry, head));
         }
         common.groups().remove(&first);
+        self.cx.spend(items);
         let token = common.allocate_tokens(queue_heads.len() as u64);
         let mut result = granted(token, 0);
         let mut is_cached = false;
@@ -505,17 +527,14 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             let (stripe_index, hashed) = self.locate(key);
             let stripe = self.stripes.stripe(stripe_index);
             let Some(entry) = stripe.find(&hashed) else { continue };
-            let mut record = stripe.key_details(entry).map_or(NONE, |x| x.first_waiter);
-            while record != NONE && stripe.records[record].id != ticket {
-                record = stripe.records[record].next();
-            }
-            if record != NONE {
+            if let Some(record) = stripe.find_part(entry, &group, ticket) {
                 if stripe.records[record].is(OUTCOME_CACHED)
                     && let Some(slot) = stripe.slot_of(&self.cx, record)
                 {
                     slot.record_outcome(group.req, Outcome::WaitEnded(reason));
                 }
-                stripe.remove_waiter(&self.cx, record);
+                stripe.remove_waiter(&mut self.cx, record);
+                self.cx.spend(stripe.items(entry));
                 entries.push((stripe_index, entry));
             }
         }
@@ -529,49 +548,74 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
 
     // ---- expiry --------------------------------------------------------------------------------
 
-    /// Expires up to [`super::super::Params::expiry_batch_size`] overdue items, in deadline order.
-    /// Returns whether more work remains.
+    /// Expires one budget of overdue items, in deadline order. Returns whether more work remains.
     pub(crate) fn expire(&mut self) -> bool {
         let now = self.cx.now();
+        self.expire_locks(now, true);
+        if self.cx.budget == 0 {
+            self.expire_beside_backlog(now);
+        }
+        self.cx.reset_budget();
+        self.cx.expire_components();
+        self.apply_lock_effects();
+        self.process_groups();
+        self.update_next_deadline() <= now
+    }
+
+    /// Removing a million locks takes thousands of entries. Sessions and timers that are due
+    /// meanwhile must not wait for that, because a failover may depend on them.
+    fn expire_beside_backlog(&mut self, now: u64) {
         let common = self.common();
-        let mut budget = common.params.expiry_batch_size.max(1);
+        let is_reaping = !common.sessions.index().terminated.is_empty();
+        for _ in 0..common.params.expiry_batch_size {
+            let Some((_, id)) = common.sessions.index().due(now) else { break };
+            common.sessions.find_alive(id, now);
+        }
+        if is_reaping {
+            self.expire_locks(now, false);
+        }
+    }
+
+    fn expire_locks(&mut self, now: u64, may_reap: bool) {
+        let common = self.common();
+        self.cx.reset_budget();
+        if !may_reap {
+            self.cx.budget = self.cx.budget.div_ceil(4);
+        }
         let mut heads = self.due_heads(now);
-        while budget > 0 {
+        while self.cx.budget > 0 {
             // The previous iteration may have armed a timer that is already due, in any stripe.
             if std::mem::take(&mut self.cx.overdue) {
                 heads = self.due_heads(now);
             }
             let (has_terminated, session) = {
-                let mut index = common.sessions.index();
-                (!index.terminated.is_empty(), index.due(&common.sessions, now))
+                let index = common.sessions.index();
+                (!index.terminated.is_empty(), index.due(now).filter(|_| may_reap))
             };
-            if has_terminated {
-                self.reap(&mut budget);
+            if has_terminated && may_reap {
+                self.reap();
                 continue;
             }
             match heads.peek() {
-                Some(&Reverse((at, id, stripe_index)))
-                    if session.is_none_or(|(expires_at, _)| at < expires_at) =>
+                Some(&Reverse((timer, stripe_index)))
+                    if session.is_none_or(|(expires_at, _)| timer.at < expires_at) =>
                 {
                     heads.pop();
+                    let stripe = self.stripes.stripe(stripe_index);
                     // An earlier iteration may already have removed this record.
-                    if self.stripes.stripe(stripe_index).due(&mut self.cx, now) == Some((at, id)) {
+                    if stripe.due(&mut self.cx, now) == Some(timer) {
+                        let items = stripe.timer_items(timer);
                         self.fire(stripe_index, now);
-                        budget -= 1;
+                        self.cx.spend(items);
                     }
                     heads.extend(self.due_head(stripe_index, now));
                 }
                 _ => {
                     let Some((_, id)) = session else { break };
-                    if let Some(slot) = common.sessions.find(id) {
-                        common.sessions.check_expiry(slot, now);
-                    }
+                    common.sessions.find_alive(id, now);
                 }
             }
         }
-        self.cx.expire_components();
-        self.apply_lock_effects();
-        self.update_next_deadline() <= now
     }
 
     fn fire(&mut self, stripe_index: usize, now: u64) {
@@ -586,76 +630,74 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         self.process_groups();
     }
 
-    fn due_head(&mut self, stripe_index: usize, now: u64) -> Option<Reverse<(u64, u64, usize)>> {
-        self.stripes
-            .stripe(stripe_index)
-            .due(&mut self.cx, now)
-            .map(|(at, id)| Reverse((at, id, stripe_index)))
+    fn due_head(&mut self, stripe_index: usize, now: u64) -> Option<Reverse<(LockTimer, usize)>> {
+        let timer = self.stripes.stripe(stripe_index).due(&mut self.cx, now)?;
+        Some(Reverse((timer, stripe_index)))
     }
 
-    fn due_heads(&mut self, now: u64) -> BinaryHeap<Reverse<(u64, u64, usize)>> {
+    fn due_heads(&mut self, now: u64) -> BinaryHeap<Reverse<(LockTimer, usize)>> {
         (0..self.stripes.count())
             .filter_map(|stripe_index| self.due_head(stripe_index, now))
             .collect()
     }
 
-    /// Removes the grants and waiters of terminated sessions, in record ID order within each
-    /// session. Each removal decrements `budget`, and the function stops when `budget` reaches 0.
-    pub(crate) fn reap(&mut self, budget: &mut u32) {
-        while *budget > 0 {
-            let Some(TerminatedSession(session)) =
-                self.common().sessions.index().terminated.front().copied()
-            else {
+    /// Removes terminated sessions until the budget is spent. A session that outlasts the budget
+    /// goes to the end of the line, so that a large session does not hold up the others.
+    pub(crate) fn reap(&mut self) {
+        let sessions = &self.common().sessions;
+        while self.cx.budget > 0 {
+            let Some(&TerminatedSession(session)) = sessions.index().terminated.front() else {
                 return;
             };
-            let Some(slot) = self.common().sessions.find(session) else {
-                self.common().sessions.index().terminated.pop_front();
-                continue;
-            };
-            let mut heads: BinaryHeap<Reverse<(u64, usize)>> = BinaryHeap::new();
-            for stripe_index in (0..self.stripes.count()).filter(|n| slot.may_use_stripe(*n)) {
-                heads.extend(self.head_of(session, stripe_index));
+            if self.reap_session(session) {
+                sessions.index().terminated.pop_front();
+            } else {
+                sessions.index().terminated.rotate_left(1);
             }
-            while *budget > 0 {
-                let Some(Reverse((id, stripe_index))) = heads.pop() else { break };
-                match self.head_of(session, stripe_index) {
-                    // The record was already removed as part of a multi-key request.
-                    Some(head) if head.0.0 != id => heads.push(head),
-                    None => {}
-                    Some(_) => {
-                        if let Some(first) = self
-                            .stripes
-                            .stripe(stripe_index)
-                            .reap_first(&mut self.cx, session)
-                            .and_then(|t| self.common().group_of(t))
-                        {
-                            self.abort_group(first, termination_reasons(slot.liveness()).1);
-                        }
-                        self.process_groups();
-                        *budget -= 1;
-                        heads.extend(self.head_of(session, stripe_index));
-                    }
-                }
-            }
-            if heads.is_empty() && *budget > 0 {
-                let (reason, _) = termination_reasons(slot.liveness());
+        }
+    }
+
+    /// Removes a terminated session's grants and waiters in record ID order, and then the session.
+    /// Returns false if the budget was spent first.
+    pub(super) fn reap_session(&mut self, session: SessionId) -> bool {
+        let common = self.common();
+        let Some(slot) = common.sessions.find(session) else { return true };
+        let (reason, wait_reason) = termination_reasons(slot.liveness());
+        let mut heads: BinaryHeap<Reverse<(u64, usize)>> = BinaryHeap::new();
+        for stripe_index in (0..self.stripes.count()).filter(|n| slot.may_use_stripe(*n)) {
+            heads.extend(self.head_of(session, stripe_index));
+        }
+        while self.cx.budget > 0 {
+            let Some(Reverse((id, stripe_index))) = heads.pop() else {
                 debug_assert!(
                     (0..self.stripes.count()).all(|n| self.head_of(session, n).is_none()),
                     "no grant or wait outlives its session"
                 );
-                let mut items = 1;
                 // Whatever closes or supersedes a session has already told the components.
-                if self.common().has_session_expired(session) {
-                    let cost = self.common().session_cost(session);
-                    items += (cost.as_micros() / ITEM_COST.as_micros()) as u32;
+                if common.has_session_expired(session) {
                     self.cx.remove_session_from_components(session);
                 }
-                self.common().sessions.clear(session);
-                self.common().sessions.index().terminated.pop_front();
+                common.sessions.clear(session);
                 self.cx.events.push(Event::SessionEnded { session, reason });
-                *budget = budget.saturating_sub(items);
+                self.cx.spend(1);
+                return true;
+            };
+            let stripe = self.stripes.stripe(stripe_index);
+            // The record may already have been removed as part of a multi-key request.
+            if let Some(record) = stripe.first_record_of(session)
+                && stripe.records[record].id == id
+            {
+                let items = stripe.items(stripe.records[record].entry);
+                let ticket = stripe.reap_first(&mut self.cx, session);
+                if let Some(first) = ticket.and_then(|ticket| common.group_of(ticket)) {
+                    self.abort_group(first, wait_reason);
+                }
+                self.process_groups();
+                self.cx.spend(items);
             }
+            heads.extend(self.head_of(session, stripe_index));
         }
+        false
     }
 
     fn head_of(
@@ -683,10 +725,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         let components: Vec<_> = self.common().components.all().map(lock).collect();
         let deadlines = components.iter().filter_map(|component| component.deadline());
         next_deadline = deadlines.fold(next_deadline, u64::min);
-        let mut index = self.common().sessions.index();
-        // Reschedule the timers of renewed sessions now. Otherwise each outdated timer would cause
-        // a needless `Op::Tick` at the session's old deadline.
-        index.due(&self.common().sessions, NEVER);
+        let index = self.common().sessions.index();
         next_deadline = next_deadline.min(index.next_deadline().unwrap_or(NEVER));
         self.common().set_next_deadline(next_deadline);
         next_deadline

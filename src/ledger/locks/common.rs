@@ -22,7 +22,6 @@ use super::super::outcome::Outcome;
 use super::super::params::Params;
 use super::super::recovery::RecoveryFloors;
 use super::super::rejection::{InvalidField, LimitKind, Rejection};
-use super::super::view::SessionInfo;
 use super::session::Sessions;
 use super::slab::{AMOUNT_MAX, HashedKey, PackedKey};
 use super::watch_registry::WatchRegistry;
@@ -228,10 +227,6 @@ impl CommonState {
         key.is_reserved() && self.eligibility(key, session) == Eligibility::Excluded
     }
 
-    pub(crate) fn session_infos(&self, now: u64) -> Vec<SessionInfo> {
-        self.sessions.infos(now)
-    }
-
     /// Returns the number of open sessions and the last token.
     pub(crate) fn totals(&self) -> (u64, u64) {
         (self.sessions.index().open, self.last_token())
@@ -283,6 +278,9 @@ pub(crate) struct OpContext<'a> {
     pub(crate) ready: Vec<u64>,
     /// Changes to locks that components have requested.
     pub(crate) lock_effects: Vec<LockEffect>,
+    /// How many more grants and waiters the operation may create or remove on behalf of other
+    /// requests. See the `budget` module.
+    pub(crate) budget: u32,
     /// Set if the operation registered a new earliest deadline.
     pub(crate) has_earlier_deadline: bool,
     /// Set if the operation registered a deadline that has already passed.
@@ -306,6 +304,7 @@ impl<'a> OpContext<'a> {
             events: Vec::new(),
             ready: Vec::new(),
             lock_effects: Vec::new(),
+            budget: u32::MAX,
             has_earlier_deadline: false,
             overdue: false,
             escalated: false,

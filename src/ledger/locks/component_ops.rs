@@ -23,6 +23,7 @@ use super::super::recovery::{Recovery, RecoveryFloors};
 use super::super::rejection::Rejection;
 use super::super::schedules::{OrchestratorState, schedules_watch_key};
 use super::all_stripes::{AllStripes, StripeSet};
+use super::budget::{ITEM_COST, TRACKED_CHANGE_ITEMS};
 use super::common::{CommonState, OpContext};
 use super::session::{SessionLiveness, SessionSlot};
 
@@ -202,6 +203,8 @@ impl OpContext<'_> {
 
     /// Calls [`Component::remove_session`] on every component.
     pub(super) fn remove_session_from_components(&mut self, session: SessionId) {
+        let cost = self.common.session_cost(session);
+        self.spend((cost.as_micros() / ITEM_COST.as_micros()) as u32);
         for component in self.common.components.all() {
             self.with_component(component, SessionId(0), None, LockReads::NONE, |state, cx| {
                 state.remove_session(session, cx);
@@ -215,6 +218,7 @@ impl OpContext<'_> {
         let mut has_changed = false;
         for component in self.common.components.all() {
             if lock(component).tracks(key) {
+                self.spend(TRACKED_CHANGE_ITEMS);
                 self.with_component(component, SessionId(0), None, LockReads::NONE, |state, cx| {
                     let before = state.watch_revision();
                     state.lock_changed(key, change, cx);

@@ -2,7 +2,7 @@
 //! Snapshots omit the indexes, because they can be rebuilt from the records.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::Key;
 
@@ -19,15 +19,34 @@ pub(crate) struct StripeIndex {
     /// Keys that have waiters, grouped by queue length, longest first.
     pub(super) queues: BTreeMap<Reverse<u32>, BTreeMap<Key, ()>>,
     /// Total length of all queues.
-    pub(super) waiting: u64,
+    pub(in crate::ledger) waiting: u64,
     /// Grants that were added to a key that already had a holder, by token.
     by_token: BTreeMap<u64, u32>,
     /// A second index of the grants in `by_token`. The map key is (entry, list, request ID, token).
     /// `list` identifies the session: it is the index of the session's record list.
     by_request: BTreeMap<(u32, u32, u64, u64), u32>,
+    /// The waiters, with the same map key as `by_request`.
+    pub(super) waiters: BTreeMap<(u32, u32, u64, u64), u32>,
+    /// The number of waiters, by entry and by the index of their session's name.
+    pub(super) waiters_by_name: BTreeMap<(u32, u32), u32>,
+    /// The classes of short grants, by list and TTL. A member is (start of the TTL, token, record).
+    pub(super) classes: BTreeMap<(u32, u32), BTreeSet<(u64, u64, u32)>>,
 }
 
 impl StripeIndex {
+    pub(super) fn add_waiter(&mut self, record: u32, r: &LockRecord, name: u32) {
+        self.waiters.insert((r.entry, r.list, r.req, r.id), record);
+        *self.waiters_by_name.entry((r.entry, name)).or_default() += 1;
+    }
+
+    pub(super) fn remove_waiter(&mut self, r: &LockRecord, name: u32) {
+        self.waiters.remove(&(r.entry, r.list, r.req, r.id));
+        match self.waiters_by_name.get_mut(&(r.entry, name)) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = self.waiters_by_name.remove(&(r.entry, name)),
+        }
+    }
+
     pub(super) fn add_co_holder(&mut self, record: u32, r: &LockRecord) {
         self.by_token.insert(r.id, record);
         self.by_request.insert((r.entry, r.list, r.req, r.id), record);

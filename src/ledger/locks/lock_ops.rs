@@ -7,13 +7,14 @@ use hashbrown::hash_table::Entry as Bucket;
 
 use crate::base::{SessionId, Token};
 
+use super::super::bounds::HOLDERS_MAX;
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::command::{REVOKE_REASON_MAX, Spec, WaitLimit};
 use super::super::component::Eligibility;
 use super::super::event::Event;
 use super::super::outcome::{LockConflict, Outcome, TerminationReason, WaitAbortReason};
 use super::super::rejection::{InvalidField, LimitKind, Rejection};
-use super::common::{OpContext, reject};
+use super::common::{KeyGroup, OpContext, reject};
 use super::session::{SessionLiveness, SessionSlot, Sessions, termination_reasons};
 use super::slab::{
     GATE, GROUP, GrantTerms, HashedKey, KeyEntry, LockRecord, MANUAL, NONE, PackedKey, Revocation,
@@ -140,6 +141,8 @@ impl Stripe {
                     position: self.enqueue(cx, requester, entry, ticket, wait, terms),
                 }
             }
+        } else if kind != 0 && self.is_full(entry) {
+            reject(Rejection::Limit { kind: LimitKind::HoldersPerKey, max: HOLDERS_MAX.into() })
         } else {
             Outcome::Held(self.conflict(cx, entry))
         };
@@ -339,6 +342,9 @@ impl Stripe {
         else {
             return self.not_holder(entry);
         };
+        if !common.concurrent {
+            self.untrack(cx, record);
+        }
         let r = &mut self.records[record];
         r.ttl = ttl;
         r.set_ttl_start_or_deadline(now);
@@ -589,16 +595,15 @@ impl Stripe {
     pub(super) fn find_request(&self, entry: u32, session: SessionId, req: u64) -> Option<u32> {
         let list = self.records[self.first_record_of(session)?].list;
         self.find_holder_by_request(entry, list, req).or_else(|| {
-            let mut waiter = self.key_details(entry)?.first_waiter;
-            while waiter != NONE {
-                let r = &self.records[waiter];
-                if (r.list, r.req) == (list, req) {
-                    return Some(waiter);
-                }
-                waiter = r.next();
-            }
-            None
+            let tickets = (entry, list, req, 0)..=(entry, list, req, u64::MAX);
+            self.index.waiters.range(tickets).next().map(|(_, &record)| record)
         })
+    }
+
+    /// Returns the waiter on this key that has this ticket and belongs to `group`.
+    pub(super) fn find_part(&self, entry: u32, group: &KeyGroup, ticket: u64) -> Option<u32> {
+        let list = self.records[self.first_record_of(group.session)?].list;
+        self.index.waiters.get(&(entry, list, group.req, ticket)).copied()
     }
 
     /// Removes a terminated session's first record in this stripe. If the record belongs to a

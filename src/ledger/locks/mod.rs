@@ -23,6 +23,7 @@
 //! results do not depend on the number of stripes.
 
 pub(crate) mod all_stripes;
+pub(super) mod budget;
 pub(crate) mod common;
 mod component_ops;
 mod end_sessions;
@@ -35,6 +36,7 @@ mod revocation;
 pub(crate) mod session;
 pub(crate) mod session_names;
 pub(crate) mod session_ops;
+pub(super) mod short_grants;
 pub(crate) mod slab;
 pub(crate) mod stripe;
 pub(crate) mod timer;

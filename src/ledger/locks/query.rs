@@ -192,19 +192,19 @@ impl Stripe {
 
     /// Counts a key's waiters that have a given session name. `name_index` is the index of that
     /// name in `SessionNames`.
-    pub(crate) fn count_waiters(
+    pub(crate) fn count_waiters(&self, hashed: &HashedKey<'_>, name_index: u32) -> u64 {
+        let count = |entry| self.index.waiters_by_name.get(&(entry, name_index));
+        self.find(hashed).and_then(count).map_or(0, |count| u64::from(*count))
+    }
+
+    /// Iterates over a session's grants and waiters in this stripe, ordered by ID.
+    pub(in crate::ledger) fn records_of(
         &self,
-        cx: &OpContext<'_>,
-        hashed: &HashedKey<'_>,
-        name_index: u32,
-    ) -> u64 {
-        let details = self.find(hashed).and_then(|entry| self.key_details(entry));
-        let (mut count, mut at) = (0, details.map_or(NONE, |x| x.first_waiter));
-        while at != NONE {
-            count += u64::from(self.slot_of(cx, at).is_some_and(|s| s.name_index() == name_index));
-            at = self.records[at].next();
-        }
-        count
+        session: SessionId,
+    ) -> impl Iterator<Item = &LockRecord> {
+        let next =
+            |r: &&LockRecord| (r.next_in_list != NONE).then(|| &self.records[r.next_in_list]);
+        std::iter::successors(self.first_record_of(session).map(|at| &self.records[at]), next)
     }
 
     /// Iterates over the keys in a range, with their entries. If the stripe has a key index, the

@@ -4,10 +4,12 @@
 
 use crate::base::{LedgerTime, Token};
 
+use super::super::bounds::HOLDERS_MAX;
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::{Eligibility, LockChange};
 use super::super::event::Event;
 use super::super::outcome::{Outcome, TerminationReason, WaitAbortReason};
+use super::budget::INSPECTIONS_PER_ITEM;
 use super::common::{NEVER, OpContext, granted};
 use super::session::{SessionSlot, termination_reasons};
 use super::slab::{
@@ -24,12 +26,18 @@ impl Stripe {
             return true;
         }
         match (self.records[first].kind(), kind) {
+            _ if self.is_full(entry) => false,
             (SHARED, SHARED) => true,
             (SEMAPHORE, SEMAPHORE) => self
                 .key_details(entry)
                 .is_some_and(|x| u64::from(x.used) + u64::from(amount) <= u64::from(x.limit)),
             _ => false,
         }
+    }
+
+    /// Returns whether a key has [`HOLDERS_MAX`] holders.
+    pub(super) fn is_full(&self, entry: u32) -> bool {
+        self.key_details(entry).is_some_and(|x| x.holders >= HOLDERS_MAX)
     }
 
     /// Checks that the counters of a key agree with its lists of holders and waiters.
@@ -128,7 +136,9 @@ impl Stripe {
         self.notify(cx, entry);
     }
 
-    pub(crate) fn join_queue(&mut self, entry: u32, record: u32) {
+    pub(crate) fn join_queue(&mut self, cx: &OpContext<'_>, entry: u32, record: u32) {
+        let name = self.slot_of(cx, record).map_or(NONE, SessionSlot::name_index);
+        self.index.add_waiter(record, &self.records[record], name);
         let group = u32::from(self.records[record].is(GROUP));
         let details = self.key_details_mut(entry);
         let last = std::mem::replace(&mut details.last_waiter, record);
@@ -144,8 +154,10 @@ impl Stripe {
         self.index_queue(entry, waiting - 1, waiting);
     }
 
-    fn leave_queue(&mut self, record: u32) {
+    fn leave_queue(&mut self, cx: &OpContext<'_>, record: u32) {
+        let name = self.slot_of(cx, record).map_or(NONE, SessionSlot::name_index);
         let r = &self.records[record];
+        self.index.remove_waiter(r, name);
         let (entry, next, prev) = (r.entry, r.next(), r.prev());
         debug_assert!(r.is(WAITING), "only a waiter leaves a queue");
         let group = u32::from(self.records[record].is(GROUP));
@@ -236,7 +248,7 @@ impl Stripe {
                 .is_none_or(|x| x.last_waiter == NONE || self.records[x.last_waiter].id < ticket),
             "a queue is in ticket order"
         );
-        self.join_queue(entry, record);
+        self.join_queue(cx, entry, record);
         if until != NEVER {
             self.arm(cx, ExpiryTarget::Record(record), until);
         }
@@ -253,7 +265,8 @@ impl Stripe {
             "only a live session receives a grant"
         );
         debug_assert!(token > self.records[record].id, "tokens strictly increase");
-        self.leave_queue(record);
+        self.leave_queue(cx, record);
+        self.disarm(cx, ExpiryTarget::Record(record));
         let r = &mut self.records[record];
         r.id = token;
         r.restart(now);
@@ -286,8 +299,8 @@ impl Stripe {
     }
 
     /// Dequeues a waiter without notifying its session.
-    pub(crate) fn remove_waiter(&mut self, cx: &OpContext<'_>, record: u32) {
-        self.leave_queue(record);
+    pub(crate) fn remove_waiter(&mut self, cx: &mut OpContext<'_>, record: u32) {
+        self.leave_queue(cx, record);
         if self.records[record].kind() == SEMAPHORE {
             let entry = self.records[record].entry;
             self.key_details_mut(entry).semaphore_users -= 1;
@@ -342,10 +355,11 @@ impl Stripe {
             return;
         }
         let until = at + u64::from(delay);
-        let details = self.key_details_mut(entry);
-        if until > details.delay_until {
-            (details.delay_until, details.delay_id) = (until, token);
+        if until > self.key_details_mut(entry).delay_until {
             let target = ExpiryTarget::Delay(self.entries[entry].details);
+            self.disarm(cx, target);
+            let details = self.key_details_mut(entry);
+            (details.delay_until, details.delay_id) = (until, token);
             self.arm(cx, target, until);
             self.notify_components(cx, entry, LockChange::Delayed(LedgerTime::from_millis(until)));
         }
@@ -354,8 +368,17 @@ impl Stripe {
     /// Removes a voluntarily released grant and processes the wait queue.
     pub(crate) fn release_grant(&mut self, cx: &mut OpContext<'_>, record: u32) {
         let entry = self.records[record].entry;
+        // A multi-key request that the holders do not block is waiting for another key. Checking
+        // all of its keys again would make each release of a shared lock expensive.
+        let first = self.key_details(entry).map_or(NONE, |x| x.first_waiter);
+        let is_blocked_elsewhere = first != NONE && {
+            let r = &self.records[first];
+            r.is(GROUP) && self.is_compatible(entry, r.kind(), r.amount())
+        };
         self.remove_holder(cx, record);
-        self.grant_waiters(cx, entry);
+        if !is_blocked_elsewhere {
+            self.grant_waiters(cx, entry);
+        }
         self.remove_if_unused(cx, entry);
     }
 
@@ -379,14 +402,17 @@ impl Stripe {
             let Some(slot) = self.slot_of(cx, first) else { return };
             let alive = slot.is_alive(now) || cx.common.sessions.check_expiry(slot, now);
             let r = &self.records[first];
-            let (group, timed_out) = (r.is(GROUP), r.ttl_start_or_deadline <= now);
-            // A multi-key request can have keys in other stripes, so defer the request to
+            let timed_out = r.ttl_start_or_deadline <= now;
+            let is_free = delay_until <= now && self.is_compatible(entry, r.kind(), r.amount());
+            if alive && !timed_out && !is_free {
+                return;
+            }
+            if cx.budget == 0 {
+                return self.defer_queue(cx, entry);
+            }
+            // A multi-key request can have keys in other stripes, so leave the request to
             // `process_groups`.
-            if group
-                && (!alive
-                    || timed_out
-                    || (delay_until <= now && self.is_compatible(entry, r.kind(), r.amount())))
-            {
+            if r.is(GROUP) {
                 cx.ready.extend(cx.common.group_of(r.id));
                 return;
             }
@@ -394,11 +420,10 @@ impl Stripe {
                 self.abort_wait(cx, first, termination_reasons(slot.liveness()).1);
             } else if timed_out {
                 self.abort_wait(cx, first, WaitAbortReason::Timeout);
-            } else if delay_until > now || !self.is_compatible(entry, r.kind(), r.amount()) {
-                return;
             } else {
                 self.grant_to_waiter(cx, first, slot);
             }
+            cx.spend(self.items(entry));
         }
     }
 
@@ -410,7 +435,13 @@ impl Stripe {
         let now = cx.now();
         let mut waiter = self.key_details(entry).map_or(NONE, |x| x.first_waiter);
         let mut chosen: Option<(u32, &SessionSlot)> = None;
+        let mut inspected = 0;
         while waiter != NONE {
+            if cx.budget == 0 {
+                self.defer_queue(cx, entry);
+                return true;
+            }
+            inspected += 1;
             let (next, timed_out) =
                 (self.records[waiter].next(), self.records[waiter].ttl_start_or_deadline <= now);
             let Some(slot) = self.slot_of(cx, waiter) else { return true };
@@ -422,8 +453,12 @@ impl Stripe {
                 Eligibility::Chosen => chosen = chosen.or(Some((waiter, slot))),
                 Eligibility::Excluded => {}
             }
+            if !alive || timed_out {
+                cx.spend(self.items(entry));
+            }
             waiter = next;
         }
+        cx.spend(inspected / INSPECTIONS_PER_ITEM);
         let delay_until = self.key_details(entry).map_or(0, |x| x.delay_until);
         if let Some((waiter, slot)) = chosen {
             let r = &self.records[waiter];
@@ -450,16 +485,16 @@ impl Stripe {
         cx.events.push(Event::Granted { session, req, token: Token(token), remaining_ms });
     }
 
-    /// Removes a key's expired grants, and clears its lock-delay if the delay has elapsed. Checks
-    /// every grant if `all` is set, and otherwise stops at the first unexpired grant.
+    /// Removes a key's expired grants, as far as the budget allows, and clears its lock-delay if
+    /// the delay has elapsed. Stops at the first unexpired grant, unless `all` is set.
     pub(crate) fn expire_holders(&mut self, cx: &mut OpContext<'_>, entry: u32, all: bool) {
         let now = cx.now();
         // Nothing expires before the ledger's earliest deadline, so the full scan can be skipped
-        // until then.
-        let all = all && cx.common.next_deadline() <= now;
+        // until then. A replicated ledger never needs the scan: each entry starts with expiry.
+        let all = all && cx.common.concurrent && cx.common.next_deadline() <= now;
         let mut changed = false;
         let mut record = self.entries[entry].first_holder;
-        while record != NONE {
+        while record != NONE && cx.budget > 0 {
             let next = self.records[record].next();
             match self.termination(cx, record, now) {
                 Some((at, reason)) => {
@@ -467,6 +502,7 @@ impl Stripe {
                         cx.common.sessions.check_expiry(slot, now);
                     }
                     self.terminate_grant(cx, record, at, reason, None);
+                    cx.spend(self.items(entry));
                     changed = true;
                 }
                 None if !all => break,
@@ -478,7 +514,9 @@ impl Stripe {
             && details.delay_until != 0
             && details.delay_until <= now
         {
+            self.disarm(cx, ExpiryTarget::Delay(self.entries[entry].details));
             self.key_details_mut(entry).delay_until = 0;
+            cx.spend(1);
             changed = true;
         }
         if changed {

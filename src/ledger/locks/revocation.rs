@@ -73,6 +73,8 @@ impl Stripe {
                     && cx.common.sessions.supersede(slot, cx.now())
                 {
                     cx.remove_session_from_components(slot.id());
+                    // A member that restores a snapshot would have this timer too.
+                    self.arm_grant_timer(cx, record, slot);
                 }
             }
             None => {}

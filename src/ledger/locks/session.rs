@@ -1,8 +1,8 @@
 //! The session table. Every acquisition checks its session, so lookups are lock-free.
 //!
 //! A session's liveness is a single atomic word. It holds either the time of the last renewal, or
-//! the reason and time of termination. Renewal and termination both update the word by
-//! compare-and-swap. A racing renewal therefore either precedes the termination or fails, and all
+//! the reason and time of termination. Renewal and termination both update the word under
+//! the index's mutex. A racing renewal therefore either precedes the termination or fails, and all
 //! threads observe the same order.
 //!
 //! A terminated session keeps its slot until all its records have been removed, which may take
@@ -14,7 +14,7 @@
 //! of a gate's lease.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::*};
 use std::sync::{Mutex, MutexGuard, OnceLock};
@@ -109,6 +109,8 @@ pub(crate) struct SessionDetails {
     pub(crate) name: String,
     pub(crate) outcomes: OutcomeCache,
     pub(crate) cancelled: Vec<u64>,
+    /// When a terminated session was last renewed. The timers of its grants depend on it.
+    last_renewal: u64,
 }
 
 /// A session's bounded cache of outcomes, used to deduplicate retries.
@@ -203,6 +205,14 @@ impl SessionSlot {
         self.ttl.load(Relaxed)
     }
 
+    /// Returns when the session was opened or last renewed.
+    pub(super) fn last_renewal(&self) -> u64 {
+        let SessionLiveness::Renewed(at) = self.liveness() else {
+            return self.details().last_renewal;
+        };
+        at
+    }
+
     /// Returns when the session expires unless it is renewed; 0 if it has terminated.
     #[inline]
     pub(crate) fn deadline(&self) -> u64 {
@@ -289,13 +299,13 @@ pub(crate) struct SessionIndex {
     free: BinaryHeap<Reverse<u32>>,
     /// Sorted ranges of slots that were unused in the restored snapshot.
     gaps: VecDeque<Range<u32>>,
-    next_slot: u32,
+    /// The first slot that has never been used.
+    pub(super) next_slot: u32,
     pub(crate) serial: u64,
     pub(crate) open: u64,
-    by_secret: HashMap<u128, SessionId>,
-    /// Min-heap of (deadline, session ID). Renewals do not update it, so each deadline is a lower
-    /// bound that is rechecked against the slot when it is due.
-    timers: BinaryHeap<Reverse<(u64, u64)>>,
+    by_secret: BTreeMap<u128, SessionId>,
+    /// The deadlines of the sessions that have not terminated.
+    timers: BTreeSet<(u64, SessionId)>,
     pub(crate) terminated: VecDeque<TerminatedSession>,
 }
 
@@ -430,8 +440,11 @@ impl Sessions {
         // Lock first, so that a thread that holds the `SessionIndex` mutex never sees a terminated
         // session that is missing from `terminated`.
         let mut index = self.index();
+        let deadline = slot.deadline();
         let succeeded = slot.liveness.compare_exchange(from, to, AcqRel, Acquire).is_ok();
         if succeeded {
+            slot.details().last_renewal = from;
+            index.timers.remove(&(deadline, slot.id()));
             index.terminated.push_back(TerminatedSession(slot.id()));
         }
         succeeded
@@ -440,23 +453,16 @@ impl Sessions {
     /// Renews a session for one TTL from `now`. Returns its remaining TTL in ms, or `None` if it
     /// has terminated.
     pub(crate) fn renew(&self, id: SessionId, now: u64) -> Option<u64> {
-        let slot = self.find(id)?;
-        loop {
-            if !slot.is_alive(now) && !self.check_expiry(slot, now) {
-                return None;
-            }
-            let word = slot.liveness.load(Acquire);
-            let SessionLiveness::Renewed(at) = SessionLiveness::from_word(word) else {
-                return None;
-            };
-            // A concurrent renewal may have stored a later time. Never move the deadline backwards.
-            let next = now.max(at);
-            if slot.liveness.compare_exchange(word, next, AcqRel, Acquire).is_ok() {
-                // Check the ID again: since `find`, another thread may have freed the slot and
-                // reused it for a new session.
-                return (slot.id() == id).then(|| next + u64::from(slot.ttl()) - now);
-            }
-        }
+        let slot = self.find_alive(id, now)?;
+        let mut index = self.index();
+        // Another thread may since have terminated the session, and even have reused its slot.
+        let SessionLiveness::Renewed(at) = self.find(id)?.liveness() else { return None };
+        // A concurrent renewal may have stored a later time. Never move the deadline backwards.
+        let next = now.max(at);
+        index.timers.remove(&(slot.deadline(), id));
+        slot.liveness.store(next, Release);
+        index.timers.insert((slot.deadline(), id));
+        Some(next + u64::from(slot.ttl()) - now)
     }
 
     /// Returns whether this session was ever opened, even if it has since terminated.
@@ -474,14 +480,14 @@ impl Sessions {
         }
     }
 
-    /// Returns whether a session with this secret is live or awaits cleanup.
-    pub(crate) fn contains_secret(&self, secret: u128) -> bool {
-        self.index().by_secret.contains_key(&secret)
+    /// Returns the session with this secret, if it is live or awaits cleanup.
+    pub(crate) fn with_secret(&self, secret: u128) -> Option<SessionId> {
+        self.index().by_secret.get(&secret).copied()
     }
 
     /// Returns the session with this secret, if it is live at `now`.
     pub(crate) fn by_secret(&self, secret: u128, now: u64) -> Option<SessionId> {
-        let id = self.index().by_secret.get(&secret).copied()?;
+        let id = self.with_secret(secret)?;
         self.find_alive(id, now).map(|_| id)
     }
 
@@ -525,7 +531,7 @@ impl Sessions {
         slot.id.store(id.0, Release);
         let deadline = slot.deadline();
         if deadline != 0 {
-            index.timers.push(Reverse((deadline, id.0)));
+            index.timers.insert((deadline, id));
         }
         deadline
     }
@@ -575,10 +581,6 @@ impl Sessions {
             }
             index.open -= 1;
             index.free.push(Reverse(slot_index));
-            // The timer of a closed session would otherwise stay for its whole TTL.
-            if index.timers.len() as u64 > 2 * index.open {
-                index.timers.retain(|Reverse((_, id))| self.find(SessionId(*id)).is_some());
-            }
         }
     }
 
@@ -620,34 +622,17 @@ impl SessionIndex {
         }
     }
 
-    /// Returns a lower bound on the next session expiry; 0 while a terminated session awaits
-    /// cleanup.
+    /// Returns the next session expiry; 0 while a terminated session awaits cleanup.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         if !self.terminated.is_empty() {
             return Some(0);
         }
-        self.timers.peek().map(|Reverse((at, _))| *at)
+        self.timers.first().map(|(at, _)| *at)
     }
 
     /// Returns the session with the earliest deadline, if that deadline is at or before `now`.
-    /// Reschedules the timers of sessions that have been renewed.
-    pub(crate) fn due(&mut self, sessions: &Sessions, now: u64) -> Option<(u64, SessionId)> {
-        while let Some(&Reverse((at, id))) = self.timers.peek() {
-            if at > now {
-                return None;
-            }
-            let id = SessionId(id);
-            match sessions.find(id).map_or(0, SessionSlot::deadline) {
-                // The timer is stale: termination has already queued the session in `terminated`.
-                0 => drop(self.timers.pop()),
-                deadline if deadline > at => {
-                    self.timers.pop();
-                    self.timers.push(Reverse((deadline, id.0)));
-                }
-                _ => return Some((at, id)),
-            }
-        }
-        None
+    pub(crate) fn due(&self, now: u64) -> Option<(u64, SessionId)> {
+        self.timers.first().copied().filter(|(at, _)| *at <= now)
     }
 }
 

@@ -10,12 +10,14 @@ use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::outcome::{Outcome, TerminationReason};
 use super::super::rejection::{InvalidField, LimitKind, Rejection};
 use super::all_stripes::{AllStripes, StripeSet};
-use super::session::Sessions;
+use super::session::{SessionSlot, Sessions, TerminatedSession};
+use super::short_grants::EXPIRIES_PER_RENEWAL;
 use super::slab::{GATE, MANUAL, NONE, WAITING};
 use super::stripe::Requester;
+use super::timer::ExpiryTarget;
 
 /// Maximum number of locks that a session takeover transfers. It bounds the work of one log entry.
-const TAKE_OVER_MAX: u64 = 4_096;
+const TAKE_OVER_MAX: u64 = 2_048;
 
 impl<S: StripeSet> AllStripes<'_, '_, S> {
     pub(crate) fn open_session(&mut self, secret: u128, name: &str, ttl: u32) -> Outcome {
@@ -116,14 +118,18 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         if common.sessions.supersede(slot, now) {
             self.cx.remove_session_from_components(predecessor);
         }
-        self.reap_batch();
+        self.reap_batch(predecessor);
         Outcome::TakenOver { id, remaining_ms, max_token }
     }
 
-    /// Removes up to one batch of records that belong to terminated sessions.
-    fn reap_batch(&mut self) {
-        let mut budget = self.common().params.expiry_batch_size.max(1);
-        self.reap(&mut budget);
+    /// Removes as much of a session that has just terminated as the budget allows.
+    fn reap_batch(&mut self, session: SessionId) {
+        if self.reap_session(session) {
+            let terminated = &mut self.common().sessions.index().terminated;
+            if let Some(at) = terminated.iter().rposition(|t| *t == TerminatedSession(session)) {
+                terminated.remove(at);
+            }
+        }
         if self.common().sessions.index().next_deadline() == Some(0) {
             // The batch was not enough. Request an immediate `Op::Tick` to continue the cleanup.
             self.cx.has_earlier_deadline |= self.common().register_deadline(0);
@@ -157,8 +163,8 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
             }
         }
         while !common.sessions.index().terminated.is_empty() {
-            let mut budget = u32::MAX;
-            self.reap(&mut budget);
+            self.cx.budget = u32::MAX;
+            self.reap();
         }
         common.register_deadline(now);
     }
@@ -169,35 +175,62 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         let Some(slot) = common.sessions.find(session) else {
             return Outcome::Rejected(Rejection::NoSession);
         };
-        if common.next_deadline() <= now
+        // A grant has expired if its TTL is shorter than the time since the last renewal. This
+        // renewal must not revive such grants. Normally their timers have already removed them.
+        if common.concurrent {
+            self.remove_expired_grants(slot, now);
+        } else if !self.remove_first_expired_grants(slot, now) {
+            return Outcome::Rejected(Rejection::ExpiryPending);
+        }
+        let Some(remaining_ms) = common.sessions.renew(session, now) else {
+            return Outcome::Rejected(Rejection::NoSession);
+        };
+        for stripe_index in 0..self.stripes.count() {
+            self.stripes.stripe(stripe_index).reschedule_classes(&mut self.cx, slot);
+        }
+        Outcome::Renewed { remaining_ms, clock_ms: now }
+    }
+
+    /// Removes a few of a session's expired short grants. Returns whether none is left.
+    fn remove_first_expired_grants(&mut self, slot: &SessionSlot, now: u64) -> bool {
+        // Renewals go ahead of all other operations, so they leave the wait queues to expiry.
+        self.cx.budget = 0;
+        for _ in 0..EXPIRIES_PER_RENEWAL {
+            let Some((stripe_index, record)) = self.first_expired(slot, now) else { return true };
+            self.remove_if_expired(stripe_index, record, now);
+        }
+        self.first_expired(slot, now).is_none()
+    }
+
+    fn first_expired(&mut self, slot: &SessionSlot, now: u64) -> Option<(usize, u32)> {
+        let expiries = (0..self.stripes.count())
+            .filter_map(|n| Some((self.stripes.stripe(n).first_expiry(slot)?, n)));
+        let (timer, stripe_index) = expiries.min().filter(|(timer, _)| timer.at <= now)?;
+        let ExpiryTarget::Record(record) = timer.target else { return None };
+        Some((stripe_index, record))
+    }
+
+    /// Removes all of a session's expired short grants, in a ledger that does not index them.
+    fn remove_expired_grants(&mut self, slot: &SessionSlot, now: u64) {
+        if self.common().next_deadline() <= now
             && Sessions::time_since_renewal(slot, now) > u64::from(slot.min_ttl())
         {
-            // A grant has expired if its TTL is shorter than the time since the last renewal. This
-            // renewal must not revive such grants. Normally their timers have already removed them,
-            // so this scan is needed only while some timer is overdue.
-            //
-            // This block must do nothing but remove those grants, because not every member enters
-            // it. `min_ttl()` is the shortest TTL of any grant that is renewed with the session,
-            // including grants that have since been released. A member that restores a snapshot
-            // does not see released grants, so its `min_ttl()` can be higher, and it can skip the
-            // block. Any other effect would therefore make the members diverge.
-            for (_, stripe_index, record) in self.records_of(session) {
-                let stripe = self.stripes.stripe(stripe_index);
-                let (entry, renewed) =
-                    (stripe.records[record].entry, !stripe.records[record].is(WAITING | MANUAL));
-                if renewed
-                    && let Some((at, reason @ TerminationReason::Expired)) =
-                        stripe.termination(&self.cx, record, now)
-                {
-                    stripe.terminate_grant(&mut self.cx, record, at, reason, None);
-                    stripe.grant_waiters(&mut self.cx, entry);
-                    stripe.remove_if_unused(&self.cx, entry);
+            for (id, stripe_index, record) in self.records_of(slot.id()) {
+                let r = &self.stripes.stripe(stripe_index).records[record];
+                if r.id == id && !r.is(WAITING | MANUAL) {
+                    self.remove_if_expired(stripe_index, record, now);
                 }
             }
         }
-        match common.sessions.renew(session, now) {
-            Some(remaining_ms) => Outcome::Renewed { remaining_ms, clock_ms: now },
-            None => Outcome::Rejected(Rejection::NoSession),
+    }
+
+    fn remove_if_expired(&mut self, stripe_index: usize, record: u32, now: u64) {
+        let stripe = self.stripes.stripe(stripe_index);
+        if let Some((at, reason)) = stripe.termination(&self.cx, record, now) {
+            let entry = stripe.records[record].entry;
+            stripe.terminate_grant(&mut self.cx, record, at, reason, None);
+            stripe.grant_waiters(&mut self.cx, entry);
+            stripe.remove_if_unused(&self.cx, entry);
         }
     }
 
@@ -206,7 +239,7 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         if sessions.find(session).is_some_and(|slot| sessions.close(slot)) {
             self.cx.remove_session_from_components(session);
         }
-        self.reap_batch();
+        self.reap_batch(session);
         Outcome::Closed
     }
 

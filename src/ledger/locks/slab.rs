@@ -190,8 +190,8 @@ pub(crate) struct LockRecord {
     pub(crate) ttl_start_or_deadline: u64,
     pub(crate) req: u64,
     /// When this slab slot's timer fires; 0 if there is no timer. The timer belongs to the slot,
-    /// not to the record. When the record is freed, the timer stays in the stripe's timer heap, and
-    /// the slot's next record can reuse it.
+    /// not to the record. When the record is freed, the timer may stay armed, and the slot's next
+    /// record can reuse it.
     pub(crate) timer_at: u64,
     details: Option<Box<LockRecordDetails>>,
     pub(crate) ttl: u32,

@@ -9,8 +9,7 @@
 //!
 //! A *session list* links one session's records in this stripe.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::BTreeSet;
 
 use hashbrown::HashTable;
 
@@ -74,8 +73,8 @@ pub(crate) struct Stripe {
     /// Maps session slots to indexes in `lists`.
     by_slot: HashTable<u32>,
     pub(crate) key_details: Slab<KeyDetails>,
-    pub(crate) timers: BinaryHeap<Reverse<LockTimer>>,
-    pub(super) index: StripeIndex,
+    pub(crate) timers: BTreeSet<LockTimer>,
+    pub(in crate::ledger) index: StripeIndex,
 }
 
 fn slot_hash(slot: u32) -> u64 {
@@ -118,7 +117,7 @@ impl Stripe {
         if at == NONE {
             at = self.key_details.allocate();
             let first = self.entries[entry].first_holder;
-            // The slab slot's timer may still be in the `timers` heap, so `timer_at` must survive
+            // The slab slot's timer may still be in `timers`, so `timer_at` must survive
             // slot reuse.
             let timer_at = self.key_details[at].timer_at;
             let holders = u32::from(first != NONE);
@@ -347,11 +346,12 @@ impl Stripe {
 
     /// Frees a record that is already unlinked from its key, and releases its budget unit.
     #[inline(always)]
-    pub(crate) fn discard(&mut self, cx: &OpContext<'_>, record: u32) {
+    pub(crate) fn discard(&mut self, cx: &mut OpContext<'_>, record: u32) {
         if !cx.common.concurrent
             && let Some(slot) = self.slot_of(cx, record)
         {
             cx.common.sessions.names().remove_record(slot.name_index());
+            self.untrack(cx, record);
         }
         debug_assert!(self.records[record].id != 0, "a record is freed once");
         self.unlink_from_session(record);
@@ -427,6 +427,9 @@ impl Stripe {
         record: u32,
         slot: &SessionSlot,
     ) {
+        if !cx.common.concurrent {
+            return self.track_grant(cx, record, slot);
+        }
         let r = &self.records[record];
         if !r.is(MANUAL) {
             if r.ttl >= slot.ttl() {
@@ -448,12 +451,9 @@ impl Stripe {
     }
 
     fn set_timer(&mut self, cx: &mut OpContext<'_>, target: ExpiryTarget, at: u64) {
-        let id = match target {
-            ExpiryTarget::Record(r) => self.records[r].id,
-            ExpiryTarget::Delay(x) => self.key_details[x].delay_id,
-        };
+        self.disarm(cx, target);
         *self.timer_at(target) = at;
-        self.timers.push(Reverse(LockTimer { at, id, target }));
+        self.timers.insert(self.timer(target, at));
         cx.has_earlier_deadline |= cx.common.register_deadline(at);
         cx.overdue |= cx.cached_now().is_some_and(|now| at <= now);
     }
@@ -475,7 +475,7 @@ impl Stripe {
         if terms.flags & WAITING == 0 {
             self.add_holder(entry, record)
         } else {
-            self.join_queue(entry, record)
+            self.join_queue(cx, entry, record)
         }
         record
     }

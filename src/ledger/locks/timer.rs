@@ -1,21 +1,20 @@
-//! A stripe's timers: a lazily updated min-heap with at most a few timers per slab slot.
+//! A stripe's timers. A timer's *target* is the record or lock-delay that the timer expires.
 //!
-//! A timer's *target* is the record or lock-delay that the timer expires. The timer's time is only
-//! a lower bound on the target's deadline. When the timer is due, it is checked against the record,
-//! and rescheduled if the record has been renewed or replaced. Renewals and releases therefore
-//! never need to remove or move a timer.
+//! In a replicated ledger, timers are exact: whatever changes a deadline moves the timer. Expiry
+//! thus visits only what has expired, and its batches are the same on all members.
 //!
-//! Records are stored in reusable slab slots. A timer is *stale* if its slot has since been given a
+//! In a ledger that threads share, renewals and releases leave the timers alone, which is faster. A
+//! timer's time is then only a lower bound on the target's deadline. When the timer is due, it is
+//! checked against the record, and rescheduled if the record has been renewed or replaced. Records
+//! are stored in reusable slab slots. A timer is *stale* if its slot has since been given a
 //! different timer.
-
-use std::cmp::Reverse;
 
 use super::super::outcome::WaitAbortReason;
 use super::common::OpContext;
 use super::slab::{GROUP, WAITING};
 use super::stripe::Stripe;
 
-/// Minimum number of timers in the heap before stale timers are pruned.
+/// Minimum number of timers before stale timers are pruned.
 const STALE_MIN: usize = 1 << 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,33 +25,53 @@ pub(crate) enum ExpiryTarget {
     Delay(u32),
 }
 
-/// Timers are ordered by time, then by token or ticket, so that the firing order does not depend on
-/// the memory layout.
+/// The order of the fields makes the firing order independent of the memory layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LockTimer {
     pub(crate) at: u64,
+    /// The start of a grant's TTL, or the deadline of any other target.
+    since: u64,
+    /// The token or ticket.
     pub(crate) id: u64,
     pub(crate) target: ExpiryTarget,
 }
 
 impl Stripe {
-    /// Returns the current deadline and ID of a timer's target, or `None` if the target is gone.
-    fn actual_deadline(&self, cx: &OpContext<'_>, target: ExpiryTarget) -> Option<(u64, u64)> {
+    /// Returns the timer that would expire `target` at time `at`.
+    pub(super) fn timer(&self, target: ExpiryTarget, at: u64) -> LockTimer {
+        let (since, id) = match target {
+            ExpiryTarget::Record(r) => (self.records[r].ttl_start_or_deadline, self.records[r].id),
+            ExpiryTarget::Delay(x) => (at, self.key_details[x].delay_id),
+        };
+        LockTimer { at, since, id, target }
+    }
+
+    /// Removes an exact timer. Call this before the target changes.
+    pub(super) fn disarm(&mut self, cx: &OpContext<'_>, target: ExpiryTarget) {
+        if !cx.common.concurrent && *self.timer_at(target) != 0 {
+            let at = std::mem::take(self.timer_at(target));
+            let was_armed = self.timers.remove(&self.timer(target, at));
+            debug_assert!(was_armed, "a target does not change while it has a timer");
+        }
+    }
+
+    /// Returns the current deadline of a timer's target, or `None` if the target is gone.
+    fn actual_deadline(&self, cx: &OpContext<'_>, target: ExpiryTarget) -> Option<u64> {
         match target {
             ExpiryTarget::Record(record) => {
                 let r = &self.records[record];
                 if r.id == 0 {
                     None
                 } else if r.is(WAITING) {
-                    Some((r.ttl_start_or_deadline, r.id))
+                    Some(r.ttl_start_or_deadline)
                 } else {
                     let expiry = Stripe::deadline(r, self.slot_of(cx, record)?).0;
-                    Some((r.revocation().map_or(expiry, |step| step.due().min(expiry)), r.id))
+                    // A closed session has the deadline 0, which no timer can have.
+                    Some(r.revocation().map_or(expiry, |step| step.due().min(expiry)).max(1))
                 }
             }
             ExpiryTarget::Delay(details) => {
-                let x = &self.key_details[details];
-                (x.delay_until != 0).then_some((x.delay_until, x.delay_id))
+                Some(self.key_details[details].delay_until).filter(|until| *until != 0)
             }
         }
     }
@@ -66,41 +85,46 @@ impl Stripe {
         }
     }
 
-    /// Returns the time and ID of the earliest timer, if it is due at `now`. Discards stale timers
-    /// along the way, and reschedules timers whose target now has a different deadline.
-    pub(crate) fn due(&mut self, cx: &mut OpContext<'_>, now: u64) -> Option<(u64, u64)> {
-        while let Some(&Reverse(timer)) = self.timers.peek() {
-            if timer.at > now {
-                return None;
+    /// Returns the earliest timer, if it is due at `now`. Discards stale timers along the way, and
+    /// reschedules timers whose target now has a different deadline.
+    pub(crate) fn due(&mut self, cx: &mut OpContext<'_>, now: u64) -> Option<LockTimer> {
+        loop {
+            let timer = *self.timers.first().filter(|timer| timer.at <= now)?;
+            if !cx.common.concurrent {
+                return Some(timer);
             }
             if *self.timer_at(timer.target) != timer.at {
-                self.timers.pop();
+                self.timers.pop_first();
                 continue;
             }
-            match self.actual_deadline(cx, timer.target) {
-                Some((at, id)) if (at, id) == (timer.at, timer.id) => return Some((at, id)),
-                Some((at, _)) => {
-                    self.timers.pop();
-                    *self.timer_at(timer.target) = 0;
-                    // The new deadline may also have passed. Reinsert the timer anyway, so that it
-                    // fires in the correct order.
-                    self.arm(cx, timer.target, at);
-                }
-                None => {
-                    self.timers.pop();
-                    *self.timer_at(timer.target) = 0;
-                }
+            let actual = self.actual_deadline(cx, timer.target);
+            if actual.is_some_and(|at| self.timer(timer.target, at) == timer) {
+                return Some(timer);
+            }
+            self.timers.pop_first();
+            *self.timer_at(timer.target) = 0;
+            // The new deadline may also have passed. Reinsert the timer anyway, so that it fires in
+            // the correct order.
+            if let Some(at) = actual {
+                self.arm(cx, timer.target, at);
             }
         }
-        None
+    }
+
+    /// Returns the items of the budget that a timer spends when it fires.
+    pub(super) fn timer_items(&self, timer: LockTimer) -> u32 {
+        self.items(match timer.target {
+            ExpiryTarget::Record(record) => self.records[record].entry,
+            ExpiryTarget::Delay(details) => self.key_details[details].entry,
+        })
     }
 
     /// Fires the earliest timer, which must be due. If the target is a waiter of a multi-key
     /// request, returns the waiter's ID (its ticket). The caller must then abort the request.
     pub(crate) fn fire(&mut self, cx: &mut OpContext<'_>, now: u64) -> Option<u64> {
-        let Reverse(timer) = self.timers.pop()?;
+        let timer = self.timers.pop_first()?;
         *self.timer_at(timer.target) = 0;
-        match timer.target {
+        let entry = match timer.target {
             ExpiryTarget::Record(record) if self.records[record].is(GROUP) => {
                 return Some(timer.id);
             }
@@ -113,25 +137,24 @@ impl Stripe {
                 } else {
                     self.continue_revocation(cx, record);
                 }
-                self.grant_waiters(cx, entry);
-                self.remove_if_unused(cx, entry);
+                entry
             }
             ExpiryTarget::Delay(details) => {
-                let entry = self.key_details[details].entry;
                 self.key_details[details].delay_until = 0;
-                self.grant_waiters(cx, entry);
-                self.remove_if_unused(cx, entry);
+                self.key_details[details].entry
             }
-        }
+        };
+        self.grant_waiters(cx, entry);
+        self.remove_if_unused(cx, entry);
         None
     }
 
     /// Returns a lower bound on the stripe's next deadline.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        self.timers.peek().map(|Reverse(t)| t.at)
+        self.timers.first().map(|timer| timer.at)
     }
 
-    /// Removes stale timers once the heap is large. Stale timers accumulate when TTLs vary widely.
+    /// Removes stale timers once there are many. Stale timers accumulate when TTLs vary widely.
     pub(crate) fn prune(&mut self) {
         // A vacant slot keeps its timer for the next record, so pruning can leave one timer per
         // slot. The threshold therefore depends on the number of slots, not on the number of
@@ -141,7 +164,7 @@ impl Stripe {
             return;
         }
         let (records, key_details) = (&self.records, &self.key_details);
-        self.timers.retain(|Reverse(t)| match t.target {
+        self.timers.retain(|t| match t.target {
             ExpiryTarget::Record(r) => records[r].timer_at == t.at,
             ExpiryTarget::Delay(x) => key_details[x].timer_at == t.at,
         });

@@ -794,6 +794,10 @@ impl SessionState {
         if self.id() != id || sent.boottime_ns < self.grants.last_renewal().boottime_ns {
             return;
         }
+        let outcome = outcome.and_then(|outcome| match outcome {
+            Outcome::Rejected(retry @ ledger::Rejection::ExpiryPending) => Err(retry.into()),
+            outcome => Ok(outcome),
+        });
         self.renewals_failing.store(outcome.is_err(), SeqCst);
         let error = outcome.as_ref().err().cloned();
         let was_failing = std::mem::replace(&mut *lock(&self.renewal_error), error).is_some();

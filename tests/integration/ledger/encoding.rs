@@ -126,7 +126,7 @@ fn golden_digest_of_a_snapshot() {
     assert!(b.ledger.lock(&key("s")).unwrap().delay_ms > 0 && b.holders("k") == [c]);
     assert_eq!(
         b.ledger.state_hash().unwrap(),
-        2_156_942_427_729_641_883,
+        13_078_307_674_835_984_042,
         "version {} of the codec must not change",
         codec::VERSION
     );

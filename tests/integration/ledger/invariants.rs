@@ -47,6 +47,8 @@ fn grant_is_decided_at_apply_time() {
     b.wait(c, "k", 6);
     b.stamp.ticks_ms += 1_001;
     assert_eq!(b.release(a, "k", held), Outcome::Released);
+    // Removing the dead waiter has spent the budget of the release.
+    b.advance(0);
     assert_eq!(b.holders("k"), [c]);
 }
 

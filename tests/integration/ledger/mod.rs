@@ -1,5 +1,6 @@
 //! The replicated state machine, driven directly with log entries.
 
+mod budget;
 mod encoding;
 mod harness;
 mod invariants;

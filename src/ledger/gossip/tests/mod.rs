@@ -92,7 +92,7 @@ fn participant_is_listed_until_its_session_ends() {
 
     let rev = c.page(0).rev;
     c.advance(2 * u64::from(TTL_MS));
-    let expired = [(restarted, ParticipantStatus::Expired), (b, ParticipantStatus::Expired)];
+    let expired = [(b, ParticipantStatus::Expired), (restarted, ParticipantStatus::Expired)];
     assert_eq!(c.statuses(rev), expired);
 }
 

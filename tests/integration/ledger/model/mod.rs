@@ -147,20 +147,25 @@ impl Model {
         self.grant_expiry(h).0.saturating_sub(self.now + 1)
     }
 
-    fn next_due(&self) -> Option<(u64, u8, u64, Timer)> {
+    fn next_due(&self) -> Option<(u64, u8, (u64, u64), Timer)> {
         let mut all = Vec::new();
         for (id, _) in self.sessions.iter().filter(|s| s.1.terminated.is_none()) {
-            all.push((self.session_expiry(*id), 0, *id, Timer::Session(*id)));
+            all.push((self.session_expiry(*id), 0, (0, *id), Timer::Session(*id)));
         }
         for (key, lock) in &self.locks {
             for h in &lock.grants {
-                all.push((self.grant_expiry(h).0, 1, h.id, Timer::Grant(key.clone(), h.id)));
+                all.push((
+                    self.grant_expiry(h).0,
+                    1,
+                    (h.renewed_at, h.id),
+                    Timer::Grant(key.clone(), h.id),
+                ));
             }
             for p in &lock.queue {
-                all.push((p.deadline, 1, p.id, Timer::Waiter(key.clone(), p.id)));
+                all.push((p.deadline, 1, (p.deadline, p.id), Timer::Waiter(key.clone(), p.id)));
             }
             if let Some((until, id)) = lock.delay {
-                all.push((until, 1, id, Timer::Delay(key.clone())));
+                all.push((until, 1, (until, id), Timer::Delay(key.clone())));
             }
         }
         all.into_iter().filter(|d| d.0 <= self.now).min_by_key(|d| (d.0, d.1, d.2))
