@@ -266,8 +266,8 @@ fn single_lock(result: &ClientQueryResult) -> Option<&LockView> {
         ClientQueryResult::Local(lock, ..)
         | ClientQueryResult::Ledger(QueryResult::Lock(lock))
         | ClientQueryResult::LocalLedger(QueryResult::Lock(lock), ..) => lock.as_ref(),
-        ClientQueryResult::Ledger(QueryResult::Locks(locks))
-        | ClientQueryResult::LocalLedger(QueryResult::Locks(locks), ..) => {
+        ClientQueryResult::Ledger(QueryResult::Locks(locks, _))
+        | ClientQueryResult::LocalLedger(QueryResult::Locks(locks, _), ..) => {
             locks.first().filter(|_| locks.len() == 1)
         }
         _ => None,
@@ -438,7 +438,7 @@ mod tests {
         let response = |locks| ClientResponse {
             leader: None,
             results: Vec::new(),
-            query_result: Some(ClientQueryResult::Ledger(QueryResult::Locks(locks))),
+            query_result: Some(ClientQueryResult::Ledger(QueryResult::Locks(locks, None))),
         };
         let long = response(vec![lock(2_000)]);
         assert_eq!(encode_response(&long).unwrap_err().status(), Status::Limit);

@@ -501,6 +501,20 @@ impl Backend for MemoryEngine {
 
 /// Stripes are read one at a time, so a multi-key result is not a consistent snapshot.
 impl LedgerReader for MemoryEngine {
+    /// Reads one page of any size, because each page scans all keys.
+    fn locks(&self, prefix: &[u8], after: Option<&Key>, limit: usize) -> Result<Vec<LockView>> {
+        self.check_open()?;
+        let keys = |last: Option<&Key>, limit: usize| {
+            let range = KeyRange::prefix(prefix).after(last.or(after));
+            let mut keys = Vec::new();
+            for cell in &self.cells {
+                keys.extend(self.lock_stripe(cell)?.keys(&range, limit));
+            }
+            Ok(page(keys, limit))
+        };
+        first_locks(limit, keys, |key| self.lock_view(key))
+    }
+
     fn query(&self, query: Query) -> Result<QueryResult> {
         self.check_open()?;
         Ok(match query {
@@ -512,19 +526,13 @@ impl LedgerReader for MemoryEngine {
                 QueryResult::Holder(stripe.oldest_holder(&mut cx, &hashed_key))
             }
             Query::Locks { prefix, after, limit } => {
-                let keys = |last: Option<&Key>, limit: usize| {
-                    let range = KeyRange::prefix(&prefix).after(last.or(after.as_ref()));
-                    let mut keys = Vec::new();
-                    for cell in &self.cells {
-                        keys.extend(self.lock_stripe(cell)?.keys(&range, limit));
-                    }
-                    Ok(page(keys, limit))
-                };
-                QueryResult::Locks(first_locks(limit_to_usize(limit), keys, |key| {
-                    self.lock_view(key)
-                })?)
+                let limit = limit_to_usize(limit);
+                let locks = self.locks(&prefix, after.as_ref(), limit)?;
+                let next = locks.last().filter(|_| locks.len() == limit);
+                let next = next.map(|lock| lock.key.clone());
+                QueryResult::Locks(locks, next)
             }
-            Query::Sessions => QueryResult::Sessions(self.common.session_infos(self.now())),
+            Query::Sessions { start } => self.common.sessions.page(start, self.now()),
             Query::Counts => {
                 let (sessions, last_token) = self.common.totals();
                 let mut counts = LedgerCounts { sessions, last_token, ..LedgerCounts::default() };

@@ -35,7 +35,6 @@ use crate::store::disk::Disk;
 use crate::store::{ClockMarkFile, DataDir, RedbState, StateStore, SyncTimes, Wal};
 
 use super::delivery::OutcomeDelivery;
-use super::remote::read_in_pages;
 use super::{
     Backend, ClusterEngine, Completion, EngineKind, EventSink, KeyWatch, LedgerReader, LocalRead,
     SessionRequestId, StorageStatus,
@@ -282,8 +281,7 @@ impl LedgerReader for RaftEngine {
         match query {
             // A local read, so that counts are available without a quorum.
             Query::Counts => Ok(self.consensus.read_local(|ledger| ledger.query(&query))),
-            // Read in pages, because a long read would keep log entries from being applied.
-            _ => read_in_pages(query, |page| self.consensus.query(page)),
+            _ => self.consensus.query(query),
         }
     }
 }

@@ -2,14 +2,14 @@
 
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Key, Result, SessionId};
-use crate::ledger::queries::{TypedQuery, unexpected};
+use crate::ledger::queries::{GateLeases, TypedQuery, unexpected};
 use crate::ledger::schedules::{
     HistoryRecord, OrchQuery, OrchQueryResult, OrchestratorStatus, RunInfo, ScheduleInfo,
     StatusCursor,
 };
 use crate::ledger::{
-    ClaimInfo, ClaimQuery, IssuedLeaseInfo, IssuedLeaseQuery, LedgerCounts, LockView, OldestHolder,
-    PAGE_MAX, Query, QueryResult, SessionGrant, SessionInfo,
+    CampaignedLease, ClaimInfo, ClaimQuery, IssuedLeaseInfo, IssuedLeaseQuery, LedgerCounts,
+    LockView, OldestHolder, PAGE_MAX, Query, QueryResult, SessionGrant, SessionInfo,
 };
 
 /// Read access to a ledger. An engine implements [`LedgerReader::query`], and the other methods
@@ -57,16 +57,27 @@ pub trait LedgerReader {
     }
 
     /// Returns up to `limit` locks whose names start with `prefix` and sort after `after`, in byte
-    /// order. Fewer than `limit` results means that there are no more.
+    /// order. Fewer than `limit` results means that there are no more. Like the other lists, the
+    /// result is read in pages, and so is not a consistent snapshot.
     ///
     /// # Errors
     /// Same as [`LedgerReader::query`].
     fn locks(&self, prefix: &[u8], after: Option<&Key>, limit: usize) -> Result<Vec<LockView>> {
-        let (prefix, after) = (prefix.to_vec(), after.cloned());
-        match self.query(Query::Locks { prefix, after, limit: limit as u64 })? {
-            QueryResult::Locks(locks) => Ok(locks),
-            other => Err(unexpected(&other)),
+        let (mut locks, mut after) = (Vec::new(), after.cloned());
+        while locks.len() < limit {
+            let limit = PAGE_MAX.min((limit - locks.len()) as u64);
+            match self.query(Query::Locks { prefix: prefix.to_vec(), after, limit })? {
+                QueryResult::Locks(page, next) => {
+                    locks.extend(page);
+                    after = next;
+                }
+                other => return Err(unexpected(&other)),
+            }
+            if after.is_none() {
+                break;
+            }
         }
+        Ok(locks)
     }
 
     /// Returns up to `limit` issued leases whose lease keys start with `prefix`, ordered by key.
@@ -74,8 +85,15 @@ pub trait LedgerReader {
     /// # Errors
     /// Same as [`LedgerReader::query`].
     fn issued_leases(&self, prefix: &[u8], limit: usize) -> Result<Vec<IssuedLeaseInfo>> {
-        let query = IssuedLeaseQuery { prefix: prefix.to_vec(), limit: limit as u64 };
-        Ok(query.execute(|query| self.query(query))?.leases)
+        read_pages(
+            u32::try_from(limit).unwrap_or(u32::MAX),
+            |last: Option<&IssuedLeaseInfo>, limit| {
+                let after = last.map(|lease| lease.lease_key.clone());
+                let query =
+                    IssuedLeaseQuery { prefix: prefix.to_vec(), limit: limit.into(), after };
+                Ok(query.execute(|query| self.query(query))?.leases)
+            },
+        )
     }
 
     /// Returns the latest claim of each job whose name starts with `prefix`. The result has at most
@@ -84,8 +102,25 @@ pub trait LedgerReader {
     /// # Errors
     /// Same as [`LedgerReader::query`].
     fn claims(&self, prefix: &[u8], limit: usize) -> Result<Vec<ClaimInfo>> {
-        let query = ClaimQuery { prefix: prefix.to_vec(), limit: limit as u64 };
-        Ok(query.execute(|query| self.query(query))?.claims)
+        read_pages(u32::try_from(limit).unwrap_or(u32::MAX), |last: Option<&ClaimInfo>, limit| {
+            let after = last.map(|claim| claim.job.clone());
+            let query = ClaimQuery { prefix: prefix.to_vec(), limit: limit.into(), after };
+            Ok(query.execute(|query| self.query(query))?.claims)
+        })
+    }
+
+    /// Returns up to `limit` leases for which gates campaign, ordered by key.
+    ///
+    /// # Errors
+    /// Same as [`LedgerReader::query`].
+    fn campaigned_leases(&self, limit: usize) -> Result<Vec<CampaignedLease>> {
+        read_pages(
+            u32::try_from(limit).unwrap_or(u32::MAX),
+            |last: Option<&CampaignedLease>, limit| {
+                let after = last.map(|lease| lease.lease_key.clone());
+                GateLeases { after, limit: limit.into() }.execute(|query| self.query(query))
+            },
+        )
     }
 
     /// Returns a session's oldest [`PAGE_MAX`] grants, ordered by token.
@@ -104,10 +139,18 @@ pub trait LedgerReader {
     /// # Errors
     /// Same as [`LedgerReader::query`].
     fn sessions(&self) -> Result<Vec<SessionInfo>> {
-        match self.query(Query::Sessions)? {
-            QueryResult::Sessions(sessions) => Ok(sessions),
-            other => Err(unexpected(&other)),
+        let (mut sessions, mut next) = (Vec::new(), Some(0));
+        while let Some(start) = next {
+            match self.query(Query::Sessions { start })? {
+                QueryResult::Sessions(page, cursor) => {
+                    sessions.extend(page);
+                    next = cursor;
+                }
+                other => return Err(unexpected(&other)),
+            }
         }
+        sessions.sort_unstable_by_key(|session| session.id);
+        Ok(sessions)
     }
 
     /// Returns the ledger's counters, such as the numbers of sessions and locks. A cluster member

@@ -41,7 +41,7 @@ use crate::client::{
 };
 use crate::ledger::{
     Event, GrantId, GrantStatus, HolderChange, KeyPattern, LedgerCounts, LockView, Op, Outcome,
-    Query, QueryResult, Rejection, Request, TerminationReason, WatchStart, limit_to_usize,
+    Query, QueryResult, Rejection, Request, TerminationReason, WatchStart,
 };
 use crate::net::AdminCommand;
 
@@ -49,8 +49,6 @@ use crate::net::AdminCommand;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay before retrying a failed watch registration.
 const WATCH_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Maximum number of locks per response.
-const PAGE_SIZE: usize = 1_024;
 
 #[derive(Default)]
 struct OwnedSession {
@@ -462,11 +460,8 @@ impl std::fmt::Debug for ClientEngine {
 }
 
 impl LedgerReader for ClientEngine {
-    /// Lock listings are paginated. Each page is a consistent snapshot, but the listing as a whole
-    /// is not.
     fn query(&self, query: Query) -> Result<QueryResult> {
         match query {
-            Query::Locks { .. } => read_in_pages(query, |query| self.query_ledger(query)),
             Query::Held { session, .. } => {
                 let result = self.query_ledger(query)?;
                 if let QueryResult::Held(held) = &result
@@ -643,18 +638,12 @@ impl Backend for ClientEngine {
     }
 
     fn query_local(&self, query: &Query) -> Result<LocalRead<QueryResult>> {
-        let (mut min_applied, mut max_age) = (u64::MAX, Duration::ZERO);
-        let value = read_in_pages(query.clone(), |query| {
-            match self.link.query_timed(ClientQuery::LocalLedger(query))? {
-                (ClientQueryResult::LocalLedger(value, applied, age_ms), elapsed) => {
-                    min_applied = min_applied.min(applied);
-                    max_age = max_age.max(elapsed + Duration::from_millis(age_ms));
-                    Ok(value)
-                }
-                (other, _) => Err(unexpected(&other)),
+        match self.link.query_timed(ClientQuery::LocalLedger(query.clone()))? {
+            (ClientQueryResult::LocalLedger(value, applied, age_ms), elapsed) => {
+                Ok(LocalRead { value, applied, age: elapsed + Duration::from_millis(age_ms) })
             }
-        })?;
-        Ok(LocalRead { value, applied: min_applied, age: max_age })
+            (other, _) => Err(unexpected(&other)),
+        }
     }
 
     fn lock_local(&self, key: &Key) -> Result<LocalRead<Option<LockView>>> {
@@ -737,38 +726,6 @@ impl Backend for ClientEngine {
     fn as_cluster(&self) -> Option<ClusterEngine<'_>> {
         Some(ClusterEngine::Client(self))
     }
-}
-
-/// Executes a query through `read`. Lock listings are paginated, and the page size is halved
-/// whenever a page exceeds the response size limit.
-///
-/// # Errors
-/// The errors of `read`.
-pub(super) fn read_in_pages(
-    query: Query,
-    mut read: impl FnMut(Query) -> Result<QueryResult>,
-) -> Result<QueryResult> {
-    let Query::Locks { prefix, mut after, limit: max_locks } = query else { return read(query) };
-    let (mut locks, mut page_size): (Vec<LockView>, _) = (Vec::new(), PAGE_SIZE);
-    while locks.len() < limit_to_usize(max_locks) {
-        let wanted = page_size.min(limit_to_usize(max_locks) - locks.len());
-        let (prefix, after_last) = (prefix.clone(), after.clone());
-        let page = match read(Query::Locks { prefix, after: after_last, limit: wanted as u64 }) {
-            Err(error) if error.status() == Status::Limit && wanted > 1 => {
-                page_size = wanted / 2;
-                continue;
-            }
-            Ok(QueryResult::Locks(page)) => page,
-            other => return other,
-        };
-        let is_last = page.len() < wanted;
-        after = page.last().map(|lock| lock.key.clone());
-        locks.extend(page);
-        if is_last {
-            break;
-        }
-    }
-    Ok(QueryResult::Locks(locks))
 }
 
 /// Returns whether an error is about the request itself, so that a retry would fail too.

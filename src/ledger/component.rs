@@ -278,8 +278,8 @@ pub trait LedgerAccess {
     /// Returns the lower bounds that the last forced recovery set for fencing tokens and job ticks.
     fn floors(&self) -> RecoveryFloors;
 
-    /// Returns the resource usage for each session name, sorted by name.
-    fn usages(&self) -> Vec<ClientUsage>;
+    /// Returns a page of the resource usage for each session name after `after`, sorted by name.
+    fn usages(&self, after: &str) -> Vec<ClientUsage>;
 
     /// Returns the orchestrator state, which a catalog batch can modify. Lock order: the catalog
     /// first, then this mutex.

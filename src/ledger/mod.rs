@@ -93,7 +93,7 @@ pub use locks::watch_registry::WatchRegistry;
 pub use outcome::{LockConflict, OpResult, Outcome, TerminationReason, WaitAbortReason};
 pub use params::Params;
 pub(crate) use pattern_map::PatternMap;
-pub use reads::{PAGE_MAX, Query, QueryResult};
+pub use reads::{PAGE_MAX, PAGE_ROWS, Query, QueryResult};
 pub use rejection::{InvalidField, LimitKind, Rejection};
 pub use snapshot::Restore;
 #[cfg(test)]

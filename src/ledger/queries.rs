@@ -59,11 +59,11 @@ typed_query!(|_: AclText| -> String {
     AclQueryResult::Text(text) => text,
 });
 
-/// Returns the resource usage of each client.
-pub struct AclUsage;
+/// Returns a page of the resource usage of the clients after this name.
+pub struct AclUsage(pub String);
 
-typed_query!(|_: AclUsage| -> Vec<ClientUsage> {
-    AclQuery::Usage;
+typed_query!(|query: AclUsage| -> Vec<ClientUsage> {
+    AclQuery::Usage(query.0);
     AclQueryResult::Usage(usage) => usage,
 });
 
@@ -75,14 +75,16 @@ typed_query!(|query: HandoverRecordOf| -> Vec<u8> {
     GateQueryResult::Record(record) => record,
 });
 
-/// Returns the first page of [`GateQuery::Leases`].
+/// Returns a page of [`GateQuery::Leases`].
 pub struct GateLeases {
+    /// Pagination cursor: only keys after this one are returned.
+    pub after: Option<Key>,
     /// Maximum number of leases.
     pub limit: u64,
 }
 
 typed_query!(|query: GateLeases| -> Vec<CampaignedLease> {
-    GateQuery::Leases { after: None, limit: query.limit };
+    GateQuery::Leases { after: query.after, limit: query.limit };
     GateQueryResult::Leases(leases) => leases,
 });
 

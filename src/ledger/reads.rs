@@ -12,13 +12,22 @@ use super::view::{
 /// Maximum number of locks or grants in one client query. This bounds how long a query occupies the
 /// member's consensus thread.
 pub const PAGE_MAX: u64 = 4_096;
+/// Maximum number of rows in a page of claims, gate leases or issued leases. With the longest keys,
+/// such a page still fits into one message.
+pub const PAGE_ROWS: usize = 512;
+
+/// Returns the number of rows in the page for a query with this limit.
+pub(super) fn page_rows(limit: u64) -> usize {
+    limit.min(PAGE_ROWS as u64) as usize
+}
 
 /// A read-only query of the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Query {
     /// A lock, with its holders and waiters.
     Lock(Key),
-    /// Locks, sorted by key. A result with fewer than `limit` locks is the last page.
+    /// A page of locks, sorted by key. It may have fewer than `limit` locks, or none, even if more
+    /// follow.
     Locks {
         /// The key prefix to match.
         prefix: Vec<u8>,
@@ -27,8 +36,11 @@ pub enum Query {
         /// Maximum number of locks.
         limit: u64,
     },
-    /// All live sessions, sorted by ID.
-    Sessions,
+    /// A page of live sessions, in no particular order.
+    Sessions {
+        /// Pagination cursor; 0 for the first page.
+        start: u32,
+    },
     /// Ledger statistics.
     Counts,
     /// A session's oldest grants, sorted by token.
@@ -66,7 +78,7 @@ impl Query {
             Query::Grants(grants) => grants.len() as u64,
             Query::Lock(_)
             | Query::Holder(_)
-            | Query::Sessions
+            | Query::Sessions { .. }
             | Query::Counts
             | Query::Component(_) => 0,
         };
@@ -83,10 +95,10 @@ impl Query {
 pub enum QueryResult {
     /// The lock; `None` if it has no holders, waiters or lock-delay.
     Lock(Option<LockView>),
-    /// The locks.
-    Locks(Vec<LockView>),
-    /// The sessions.
-    Sessions(Vec<SessionInfo>),
+    /// The locks, and the cursor of the next page if there may be one.
+    Locks(Vec<LockView>, Option<Key>),
+    /// The sessions, and the cursor of the next page if there may be one.
+    Sessions(Vec<SessionInfo>, Option<u32>),
     /// The ledger statistics.
     Counts(LedgerCounts),
     /// The grants.

@@ -63,8 +63,11 @@ impl ScaledLedger {
         for n in 0..size {
             let name = format!("lock/{n:06}");
             fixture.apply(SESSION, acquire(&name, LockMode::Exclusive, None, n));
-            fixture.apply(SESSION, acquire("shared", SHARED, None, n));
-            fixture.apply(SESSION, acquire("semaphore", SEMAPHORE, None, n));
+            // Leave room for the grants of the samples.
+            if n + 32 < HOLDERS_MAX.into() {
+                fixture.apply(SESSION, acquire("shared", SHARED, None, n));
+                fixture.apply(SESSION, acquire("semaphore", SEMAPHORE, None, n));
+            }
             // The remaining tables have lower size limits, so they get only N / 8 items.
             if n % 8 == 0 {
                 fixture.new_session();
@@ -74,7 +77,7 @@ impl ScaledLedger {
                 fixture.ledger.watch_registry().add(&KeyPattern::Prefix(format!("w{n:06}").into()));
             }
         }
-        assert!(fixture.ledger.counts().locks > 3 * size);
+        assert!(fixture.ledger.counts().locks > size);
         fixture
     }
 
@@ -329,7 +332,7 @@ pub(crate) fn queries() -> Vec<Sample<Query>> {
             Query::Locks { prefix: Vec::new(), after: Some(key("lock/")), limit: 10 },
             Query::Locks { prefix: f.last_keys(), after: None, limit: 10 },
             Query::Locks { prefix: b"missing".into(), after: None, limit: 10 };
-        Query::Sessions => Query::Sessions;
+        Query::Sessions { .. } => Query::Sessions { start: 0 };
         Query::Counts => Query::Counts;
         Query::Held { .. } => Query::Held { session: SESSION, limit: 10 };
         Query::Grants(_) => Query::Grants(vec![
@@ -339,14 +342,16 @@ pub(crate) fn queries() -> Vec<Sample<Query>> {
             Query::Busiest { prefix: Vec::new(), limit: 10 },
             Query::Busiest { prefix: f.last_keys(), limit: 10 };
         Component(C::IssuedLeases(_)) =>
-            Component(C::IssuedLeases(IssuedLeaseQuery { prefix: f.last_keys(), limit: 10 }));
+            Component(C::IssuedLeases(IssuedLeaseQuery {
+                prefix: f.last_keys(), limit: 10, after: None,
+            }));
         Component(C::Claims(_)) =>
-            Component(C::Claims(ClaimQuery { prefix: f.last_keys(), limit: 10 }));
+            Component(C::Claims(ClaimQuery { prefix: f.last_keys(), limit: 10, after: None }));
         Component(C::History(_)) =>
             Component(C::History(HistoryQuery::Range(HistoryRange::latest(100)))),
             Component(C::History(HistoryQuery::Timelines(vec!["g".into()])));
         Component(C::Acl(AclQuery::Text)) => Component(C::Acl(AclQuery::Text));
-        Component(C::Acl(AclQuery::Usage)) => Component(C::Acl(AclQuery::Usage));
+        Component(C::Acl(AclQuery::Usage(_))) => Component(C::Acl(AclQuery::Usage(String::new())));
 
         Component(C::Schedules(OrchQuery::Schedule(_))) =>
             Component(C::Schedules(OrchQuery::Schedule("s".into())));

@@ -1,10 +1,9 @@
 //! [`Ledger`]: the complete replicated state. It applies log entries and produces outcomes and
 //! events.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
-use crate::base::codec::{Decode, Encode};
+use crate::base::codec::{self, Decode, Encode};
 use crate::base::sync::lock;
 use crate::base::{FeatureLevel, Key, LedgerLimit, LedgerTime, SessionId, Token};
 
@@ -23,13 +22,18 @@ use super::locks::stripe::Stripe;
 use super::locks::watch_registry::WatchRegistry;
 use super::outcome::Outcome;
 use super::params::Params;
-use super::reads::{Query, QueryResult};
+use super::reads::{PAGE_MAX, Query, QueryResult};
 use super::replication::ReplicationTable;
 use super::view::{
     BusiestLocks, GrantId, GrantStatus, KeyPattern, LedgerCounts, LockView, OldestHolder,
     SessionAuth, SessionGrant, SessionInfo, WatchStart,
 };
 use super::{HashedKey, schedules};
+
+/// The size at which a page of locks ends, in bytes.
+const PAGE_BYTES: usize = 768 << 10;
+/// What a holder or a waiter adds to a page at least, even if it has expired and is left out.
+const RECORD_BYTES: usize = 64;
 
 /// The position of an entry in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -198,9 +202,9 @@ impl Ledger {
             Query::Lock(key) => QueryResult::Lock(self.lock(key)),
             Query::Holder(key) => QueryResult::Holder(self.oldest_holder(key)),
             Query::Locks { prefix, after, limit } => {
-                QueryResult::Locks(self.locks(prefix, after.as_ref(), limit_to_usize(*limit)))
+                self.page_of_locks(&KeyRange::prefix(prefix).after(after.as_ref()), *limit)
             }
-            Query::Sessions => QueryResult::Sessions(self.sessions()),
+            Query::Sessions { start } => self.common.sessions.page(*start, self.clock.now()),
             Query::Counts => QueryResult::Counts(self.counts()),
             Query::Held { session, limit } => {
                 QueryResult::Held(self.first_grants(*session, limit_to_usize(*limit)))
@@ -435,20 +439,39 @@ impl Ledger {
     }
 
     /// Returns up to `limit` locks whose keys start with `prefix` and sort after `after`, in
-    /// bytewise key order.
+    /// bytewise key order. Unlike [`Query::Locks`], this visits every key with the prefix.
     pub fn locks(&self, prefix: &[u8], after: Option<&Key>, limit: usize) -> Vec<LockView> {
-        self.locks_in(&KeyRange::prefix(prefix).after(after), limit)
+        let keys = self.first_keys(&KeyRange::prefix(prefix).after(after), usize::MAX);
+        keys.iter().filter_map(|key| self.lock(key)).take(limit).collect()
     }
 
-    /// Like [`Ledger::locks`], but for an arbitrary key range.
-    pub(super) fn locks_in(&self, range: &KeyRange<'_>, limit: usize) -> Vec<LockView> {
-        let keys = |after: Option<&Key>, limit: usize| {
-            let remaining = range.clone().after(after);
-            let keys = self.stripes.iter().flat_map(|s| s.keys(&remaining, limit)).collect();
-            Ok::<_, Infallible>(query::page(keys, limit))
-        };
-        let Ok(locks) = query::first_locks(limit, keys, |key| Ok(self.lock(key)));
-        locks
+    fn first_keys(&self, range: &KeyRange<'_>, limit: usize) -> Vec<Key> {
+        query::page(self.stripes.iter().flat_map(|s| s.keys(range, limit)).collect(), limit)
+    }
+
+    /// Executes [`Query::Locks`] on the keys in `range`.
+    pub(super) fn page_of_locks(&self, range: &KeyRange<'_>, limit: u64) -> QueryResult {
+        let limit = limit_to_usize(limit.min(PAGE_MAX));
+        let mut keys = self.first_keys(range, limit);
+        let (locks, visited) = self.first_views(&keys);
+        let has_more = visited < keys.len() || visited == limit;
+        keys.truncate(visited);
+        QueryResult::Locks(locks, keys.pop().filter(|_| has_more))
+    }
+
+    /// Describes locks until a page is full. Also returns how many of the keys it has visited.
+    fn first_views(&self, keys: &[Key]) -> (Vec<LockView>, usize) {
+        let (mut locks, mut bytes, mut visited) = (Vec::new(), 0, 0);
+        while let Some(key) = keys.get(visited).filter(|_| bytes < PAGE_BYTES) {
+            let (stripe, hashed) = self.locate(key);
+            let details = stripe.find(&hashed).and_then(|entry| stripe.key_details(entry));
+            let records = details.map_or(1, |details| details.holders + details.waiting);
+            let lock = self.lock(key);
+            bytes += codec::length(&lock).max(records as usize * RECORD_BYTES);
+            locks.extend(lock);
+            visited += 1;
+        }
+        (locks, visited)
     }
 
     /// Returns the locks with the most waiters among the keys that start with `prefix`.
@@ -457,11 +480,15 @@ impl Ledger {
         let all = keys <= query::LIST_ALL_THRESHOLD || !prefix.is_empty();
         let parts = self.stripes.iter().map(|stripe| stripe.busiest(prefix, limit, all));
         let (waiting, keys) = query::merge_busiest(parts, limit);
-        let lock = |key: &Key| {
-            let (stripe, hashed) = self.locate(key);
-            Some((self.lock(key)?, stripe.first_ttl(&hashed)))
+        let with_ttl = |lock: LockView| {
+            let (stripe, hashed) = self.locate(&lock.key);
+            let ttl_ms = stripe.first_ttl(&hashed);
+            (lock, ttl_ms)
         };
-        BusiestLocks { waiting, locks: keys.iter().filter_map(lock).collect() }
+        BusiestLocks {
+            waiting,
+            locks: self.first_views(&keys).0.into_iter().map(with_ttl).collect(),
+        }
     }
 
     /// Returns up to `limit` of the leases that a granter has issued, sorted by name. Only names

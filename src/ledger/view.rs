@@ -106,10 +106,11 @@ pub struct LockView {
 /// The most contended locks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct BusiestLocks {
-    /// Total number of waiters for locks that match the prefix.
+    /// Total number of waiters, whatever the prefix is.
     pub waiting: u64,
     /// The locks, longest queue first, each with the TTL of its first grant in ms. Uncontended
-    /// locks are included only if the query has a prefix or the ledger has few locks.
+    /// locks are included only if the query has a prefix or the ledger has few locks. The list
+    /// ends early if the locks have very many holders and waiters.
     pub locks: Vec<(LockView, u32)>,
 }
 

@@ -258,7 +258,16 @@ impl Node {
     /// See [`Node::acl`].
     pub fn client_usage(&self) -> Result<Vec<ClientUsage>> {
         self.cluster_engine()?;
-        self.0.context.engine.read(AclUsage)
+        let mut usages: Vec<ClientUsage> = Vec::new();
+        loop {
+            let after = usages.last().map(|usage| usage.name.clone()).unwrap_or_default();
+            let page = self.0.context.engine.read(AclUsage(after))?;
+            let is_last = (page.len() as u64) < crate::ledger::PAGE_MAX;
+            usages.extend(page);
+            if is_last {
+                return Ok(usages);
+            }
+        }
     }
 
     /// Creates a single-use token that lets `node_id` join the cluster within `ttl`. The TTL is

@@ -8,7 +8,6 @@ use super::granter::serialize_key;
 use crate::base::code::code_enum;
 use crate::base::{Key, Result};
 use crate::engine::LedgerReader;
-use crate::ledger::queries::GateLeases;
 use crate::ledger::replication::{GROUP_LOCK_PREFIX, group_of};
 use crate::ledger::{CampaignedLease, LockView};
 
@@ -74,7 +73,7 @@ impl Node {
 /// Returns the leases of all registered gates, held or not. The gates of replica groups are not
 /// registered.
 pub(super) fn read_gate_leases(ledger: &impl LedgerReader) -> Result<Vec<GateLease>> {
-    let leases = ledger.read(GateLeases { limit: LISTED_LEASES_MAX as u64 })?;
+    let leases = ledger.campaigned_leases(LISTED_LEASES_MAX)?;
     let mut rows = Vec::new();
     for CampaignedLease { lease_key: key, gate } in leases {
         let unused = LockView { key: key.clone(), holders: vec![], waiters: vec![], delay_ms: 0 };

@@ -418,7 +418,9 @@ impl LedgerReader for LockServiceEngine {
                 });
                 Ok(QueryResult::Holder(oldest))
             }
-            Query::Sessions => Ok(QueryResult::Sessions(self.core.locks()?.sessions())),
+            Query::Sessions { .. } => {
+                Ok(QueryResult::Sessions(self.core.locks()?.sessions(), None))
+            }
             Query::Counts => Ok(QueryResult::Counts(self.core.locks()?.counts())),
             Query::Locks { .. } | Query::Busiest { .. } => Err(unsupported("locks")),
             Query::Held { .. } | Query::Grants(_) => Err(unsupported("inherited")),

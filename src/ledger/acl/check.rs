@@ -274,7 +274,7 @@ impl AclTable {
             Query::Component(ComponentQuery::Schedules(_) | ComponentQuery::Acl(_))
             | Query::Busiest { .. } => self.require(client, Permission::Read, ALL),
             Query::Locks { .. }
-            | Query::Sessions
+            | Query::Sessions { .. }
             | Query::Counts
             | Query::Held { .. }
             | Query::Component(

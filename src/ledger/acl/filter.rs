@@ -8,13 +8,12 @@ use std::sync::Arc;
 
 use crate::base::sync::lock;
 
-use super::super::bounds::limit_to_usize;
 use super::super::catalog::{CATALOG_WATCH_KEY, CatalogEffect, CatalogQueryResult, CatalogRecord};
 use super::super::claims::{ClaimPage, ClaimQuery};
 use super::super::components::{ComponentQuery, ComponentResult};
 use super::super::gates::{GateQuery, GateQueryResult};
 use super::super::issued_leases::{IssuedLeasePage, IssuedLeaseQuery};
-use super::super::reads::{Query, QueryResult};
+use super::super::reads::{Query, QueryResult, page_rows};
 use super::super::replication::{REPLICATION_WATCH_KEY, ReplicationQuery};
 use super::super::state::Ledger;
 use super::check::ALL;
@@ -58,27 +57,27 @@ impl Ledger {
         Some(match query {
             Query::Locks { prefix, after, limit } => {
                 let readable = acl.readable(client, prefix).after(after.as_ref());
-                QueryResult::Locks(self.locks_in(&readable, limit_to_usize(*limit)))
+                self.page_of_locks(&readable, *limit)
             }
-            Query::Sessions => {
-                let sessions = &self.common.sessions;
-                let visible = sessions.names().sessions(&acl.readable(client, ALL), client);
-                QueryResult::Sessions(sessions.infos_of(visible, now))
-            }
-            Query::Component(ComponentQuery::IssuedLeases(IssuedLeaseQuery { prefix, limit })) => {
-                let (readable, limit) = (acl.readable(client, prefix), limit_to_usize(*limit));
-                let infos = lock(&components.issued_leases).infos(&readable, limit, now);
+            Query::Component(ComponentQuery::IssuedLeases(IssuedLeaseQuery {
+                prefix,
+                limit,
+                after,
+            })) => {
+                let readable = acl.readable(client, prefix).after(after.as_ref());
+                let infos =
+                    lock(&components.issued_leases).infos(&readable, page_rows(*limit), now);
                 QueryResult::Component(ComponentResult::IssuedLeases(IssuedLeasePage {
                     leases: infos,
                 }))
             }
-            Query::Component(ComponentQuery::Claims(ClaimQuery { prefix, limit })) => {
-                let (readable, limit) = (acl.readable(client, prefix), limit_to_usize(*limit));
-                let infos = lock(&components.claims).infos(&readable, limit, now);
+            Query::Component(ComponentQuery::Claims(ClaimQuery { prefix, limit, after })) => {
+                let readable = acl.readable(client, prefix).after(after.as_ref());
+                let infos = lock(&components.claims).infos(&readable, page_rows(*limit), now);
                 QueryResult::Component(ComponentResult::Claims(ClaimPage { claims: infos }))
             }
             Query::Component(ComponentQuery::Gates(GateQuery::Leases { after, limit })) => {
-                let (readable, limit) = (acl.readable(client, ALL), limit_to_usize(*limit));
+                let (readable, limit) = (acl.readable(client, ALL), page_rows(*limit));
                 let leases = lock(&components.gates).leases(&readable, after.as_ref(), limit);
                 QueryResult::Component(ComponentResult::Gates(GateQueryResult::Leases(leases)))
             }
@@ -89,6 +88,7 @@ impl Ledger {
             }
             Query::Lock(_)
             | Query::Holder(_)
+            | Query::Sessions { .. }
             | Query::Counts
             | Query::Held { .. }
             | Query::Component(_)
@@ -101,6 +101,9 @@ impl Ledger {
 fn remove_unreadable(acl: &AclTable, client: Option<&str>, result: &mut QueryResult) {
     let can_read = |name: &[u8]| acl.allows(client, Permission::Read, name);
     match result {
+        QueryResult::Sessions(sessions, _) => {
+            sessions.retain(|s| client == Some(&s.name) || can_read(s.name.as_bytes()));
+        }
         QueryResult::Held(grants) => grants.retain(|grant| can_read(grant.key.as_bytes())),
         QueryResult::Component(ComponentResult::History(page)) => {
             page.entries.retain(|entry| {
@@ -114,8 +117,7 @@ fn remove_unreadable(acl: &AclTable, client: Option<&str>, result: &mut QueryRes
             }
         }
         // Filtered by `query_readable`.
-        QueryResult::Locks(_)
-        | QueryResult::Sessions(_)
+        QueryResult::Locks(..)
         | QueryResult::Component(
             ComponentResult::IssuedLeases(_)
             | ComponentResult::Claims(_)

@@ -82,9 +82,9 @@ pub enum AclQuery {
     /// The ACL text.
     #[n(0)]
     Text,
-    /// Each client's resource usage.
+    /// The resource usage of the first [`super::super::PAGE_MAX`] clients after this name.
     #[n(1)]
-    Usage,
+    Usage(#[n(0)] String),
 }
 
 /// The result of an [`AclQuery`]. The variant matches that of the query.

@@ -95,7 +95,7 @@ impl Component for Acl {
     fn query(&self, query: &AclQuery, cx: &QueryContext<'_>) -> AclQueryResult {
         match query {
             AclQuery::Text => AclQueryResult::Text(self.table.text().to_owned()),
-            AclQuery::Usage => AclQueryResult::Usage(cx.ledger.usages()),
+            AclQuery::Usage(after) => AclQueryResult::Usage(cx.ledger.usages(after)),
         }
     }
 

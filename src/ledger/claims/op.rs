@@ -80,9 +80,12 @@ pub struct ClaimQuery {
     /// The job name prefix to match.
     #[cbor(n(0), with = "tagged::bytes")]
     pub prefix: Vec<u8>,
-    /// Maximum number of jobs.
+    /// Maximum number of jobs. A page has at most [`super::super::PAGE_ROWS`].
     #[n(1)]
     pub limit: u64,
+    /// Pagination cursor: only names after this one are returned.
+    #[n(2)]
+    pub after: Option<Key>,
 }
 
 /// The result of [`ClaimQuery`].

@@ -6,10 +6,10 @@ use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{Key, Result, Token};
 
 use super::super::acl::Item;
-use super::super::bounds::limit_to_usize;
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::key_range::KeyRange;
 use super::super::parts::split;
+use super::super::reads::page_rows;
 use super::super::recovery::Recovery;
 use super::super::rejection::{LimitKind, Rejection};
 use super::op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimPage, ClaimQuery};
@@ -177,8 +177,8 @@ impl Component for Claims {
     }
 
     fn query(&self, query: &ClaimQuery, cx: &QueryContext<'_>) -> ClaimPage {
-        let range = KeyRange::prefix(&query.prefix);
-        ClaimPage { claims: self.infos(&range, limit_to_usize(query.limit), cx.now) }
+        let range = KeyRange::prefix(&query.prefix).after(query.after.as_ref());
+        ClaimPage { claims: self.infos(&range, page_rows(query.limit), cx.now) }
     }
 
     // Nothing to do here: `apply` rejects every tick up to the time of the last restore from a

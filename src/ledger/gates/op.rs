@@ -64,7 +64,7 @@ pub enum GateQuery {
         /// Pagination cursor: only keys after this one are returned.
         #[n(0)]
         after: Option<Key>,
-        /// Maximum number of leases.
+        /// Maximum number of leases. A page has at most [`super::super::PAGE_ROWS`].
         #[n(1)]
         limit: u64,
     },

@@ -5,10 +5,11 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use super::super::acl::Item;
-use super::super::bounds::{check_bytes, check_node_name, limit_to_usize};
+use super::super::bounds::{check_bytes, check_node_name};
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::key_range::KeyRange;
 use super::super::parts::split;
+use super::super::reads::page_rows;
 use super::super::recovery::Recovery;
 use super::super::rejection::{LimitKind, Rejection};
 use super::op::{CampaignedLease, GateOp, GateOutcome, GateQuery, GateQueryResult};
@@ -212,7 +213,7 @@ impl Component for GateCampaigns {
     fn query(&self, query: &GateQuery, _: &QueryContext<'_>) -> GateQueryResult {
         match query {
             GateQuery::Leases { after, limit } => {
-                let (all, limit) = (KeyRange::prefix(b""), limit_to_usize(*limit));
+                let (all, limit) = (KeyRange::prefix(b""), page_rows(*limit));
                 GateQueryResult::Leases(self.leases(&all, after.as_ref(), limit))
             }
             GateQuery::Record(lease_key) => {

@@ -125,9 +125,12 @@ pub struct IssuedLeaseQuery {
     /// The name prefix to match.
     #[cbor(n(0), with = "tagged::bytes")]
     pub prefix: Vec<u8>,
-    /// Maximum number of leases.
+    /// Maximum number of leases. A page has at most [`super::super::PAGE_ROWS`].
     #[n(1)]
     pub limit: u64,
+    /// Pagination cursor: only names after this one are returned.
+    #[n(2)]
+    pub after: Option<Key>,
 }
 
 /// The result of [`IssuedLeaseQuery`].

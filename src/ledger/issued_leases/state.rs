@@ -11,11 +11,12 @@ use crate::base::tagged::{Decode, Encode};
 use crate::base::{Key, Result, Token};
 
 use super::super::acl::Item;
-use super::super::bounds::{check_node_name, limit_to_usize};
+use super::super::bounds::check_node_name;
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::key_range::KeyRange;
 use super::super::parts::split;
+use super::super::reads::page_rows;
 use super::super::recovery::Recovery;
 use super::super::rejection::{InvalidField, LimitKind, Rejection};
 use super::op::{
@@ -220,8 +221,8 @@ impl Component for IssuedLeases {
     }
 
     fn query(&self, query: &IssuedLeaseQuery, cx: &QueryContext<'_>) -> IssuedLeasePage {
-        let range = KeyRange::prefix(&query.prefix);
-        IssuedLeasePage { leases: self.infos(&range, limit_to_usize(query.limit), cx.now) }
+        let range = KeyRange::prefix(&query.prefix).after(query.after.as_ref());
+        IssuedLeasePage { leases: self.infos(&range, page_rows(query.limit), cx.now) }
     }
 
     // Nothing to do here: the forced recovery has set a lower bound on tokens. `Promote` starts

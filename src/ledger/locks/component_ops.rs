@@ -82,8 +82,8 @@ impl LedgerAccess for CommonState {
         self.floors
     }
 
-    fn usages(&self) -> Vec<ClientUsage> {
-        self.sessions.names().usages()
+    fn usages(&self, after: &str) -> Vec<ClientUsage> {
+        self.sessions.names().usages(after)
     }
 
     fn schedules(&self) -> &Mutex<OrchestratorState> {

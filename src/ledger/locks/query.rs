@@ -9,14 +9,18 @@ use super::super::command::RenewalMode;
 use super::super::component::LockHolder;
 use super::super::key_range::KeyRange;
 use super::super::outcome::{Outcome, TerminationReason};
+use super::super::reads::{PAGE_MAX, QueryResult};
 use super::super::view::{
     GrantId, GrantStatus, HolderView, LockView, OldestHolder, SessionAuth, SessionGrant,
     SessionInfo, WaiterView,
 };
 use super::common::{OpContext, granted};
-use super::session::Sessions;
+use super::session::{SessionSlot, Sessions};
 use super::slab::{GATE, GROUP, HashedKey, LockRecord, MANUAL, NONE, WAITING};
 use super::stripe::Stripe;
+
+/// Maximum number of keys or records that a query visits in search of its rows.
+const VISITS_MAX: usize = 16_384;
 
 impl Stripe {
     /// Returns whether `session` owns this grant. See [`super::super::Ledger::owns_grant`].
@@ -233,9 +237,12 @@ impl Stripe {
         limit: usize,
         is_wanted: impl Fn(&Key) -> bool,
     ) -> Vec<Key> {
-        let needed = if self.index.keys.is_empty() { usize::MAX } else { limit };
-        let mut keys: Vec<Key> =
-            self.entries_in(range).map(|(key, _)| key).filter(is_wanted).take(needed).collect();
+        let (visits, needed) = match self.index.keys.is_empty() {
+            true => (usize::MAX, usize::MAX),
+            false => (limit.saturating_add(VISITS_MAX), limit),
+        };
+        let keys = self.entries_in(range).take(visits).map(|(key, _)| key);
+        let mut keys: Vec<Key> = keys.filter(is_wanted).take(needed).collect();
         if keys.len() > limit {
             keys.select_nth_unstable(limit);
             keys.truncate(limit);
@@ -243,7 +250,7 @@ impl Stripe {
         keys
     }
 
-    /// Returns the number of waiters for keys with this prefix, and the `limit` keys with the
+    /// Returns the number of all waiters, and the `limit` keys with this prefix that have the
     /// longest queues, each with its queue length. With `include_uncontended`, keys without waiters
     /// fill any remaining places in the list. The list omits hidden keys; see [`Key::is_hidden`].
     pub(crate) fn busiest(
@@ -253,26 +260,20 @@ impl Stripe {
         include_uncontended: bool,
     ) -> (u64, Vec<(u32, Key)>) {
         let range = KeyRange::prefix(prefix);
-        let contended = || {
-            self.index.queues.iter().flat_map(|(&Reverse(length), keys)| {
-                range.scan(keys).map(move |(key, ())| (length, key))
-            })
-        };
-        let total = match prefix {
-            [] => self.index.waiting,
-            _ => contended().map(|(length, _)| u64::from(length)).sum(),
-        };
-        let shown = || contended().filter(|(_, key)| !key.is_hidden(prefix));
+        let contended = self.index.queues.iter().flat_map(|(&Reverse(length), keys)| {
+            range.scan(keys).map(move |(key, ())| (length, key))
+        });
+        let shown = contended.take(VISITS_MAX).filter(|(_, key)| !key.is_hidden(prefix));
         let mut queues: Vec<(u32, Key)> =
-            shown().take(limit).map(|(length, key)| (length, key.clone())).collect();
+            shown.take(limit).map(|(length, key)| (length, key.clone())).collect();
         if include_uncontended && queues.len() < limit {
-            let listed: BTreeSet<&Key> = shown().map(|(_, key)| key).collect_tree();
+            let listed: BTreeSet<&Key> = queues.iter().map(|(_, key)| key).collect_tree();
             let others = self
                 .keys_where(&range, limit, |key| !key.is_hidden(prefix) && !listed.contains(key));
             queues.extend(others.into_iter().map(|key| (0, key)));
         }
         sort_queues(&mut queues, limit);
-        (total, queues)
+        (self.index.waiting, queues)
     }
 
     /// Returns the TTL of a key's first grant, in ms; 0 if the key has no holder.
@@ -281,30 +282,20 @@ impl Stripe {
         if first == NONE { 0 } else { self.records[first].ttl }
     }
 
-    /// Returns the first `limit` grants of a session in this stripe, ordered by token.
+    /// Returns the first `limit` grants of a session in this stripe, ordered by token. Omits those
+    /// that follow more than [`VISITS_MAX`] of the session's waiters.
     pub(crate) fn held_by(&self, session: SessionId, limit: usize) -> Vec<SessionGrant> {
-        let (mut held, mut at) = (Vec::new(), self.first_record_of(session).unwrap_or(NONE));
-        while at != NONE && held.len() < limit {
-            let r = &self.records[at];
-            if !r.is(WAITING)
-                && let Some(key) = self.entries[r.entry].name.key()
-            {
-                let renew = match (r.is(MANUAL), r.is(GATE)) {
-                    (true, _) => RenewalMode::Manual,
-                    (false, true) => RenewalMode::Gate,
-                    (false, false) => RenewalMode::Session,
-                };
-                held.push(SessionGrant {
-                    key,
-                    token: Token(r.id),
-                    ttl_ms: r.ttl,
-                    renew,
-                    req: r.req,
-                });
-            }
-            at = r.next_in_list;
-        }
-        held
+        let grant = |r: &LockRecord| {
+            let renew = match (r.is(MANUAL), r.is(GATE)) {
+                (true, _) => RenewalMode::Manual,
+                (false, true) => RenewalMode::Gate,
+                (false, false) => RenewalMode::Session,
+            };
+            let key = self.entries[r.entry].name.key()?;
+            Some(SessionGrant { key, token: Token(r.id), ttl_ms: r.ttl, renew, req: r.req })
+        };
+        let records = self.records_of(session).take(limit.saturating_add(VISITS_MAX));
+        records.filter(|r| !r.is(WAITING)).filter_map(grant).take(limit).collect()
     }
 
     pub(crate) fn key_count(&self) -> u64 {
@@ -337,12 +328,15 @@ impl Sessions {
         self.infos_of(self.all(), now)
     }
 
+    /// Executes [`super::super::Query::Sessions`], whose cursor is a slot index.
+    pub(crate) fn page(&self, start: u32, now: u64) -> QueryResult {
+        let (end, last) = (start.saturating_add(PAGE_MAX as u32), self.index().next_slot);
+        let ids = (start..end.min(last)).filter_map(|slot| self.at(slot)).map(SessionSlot::id);
+        QueryResult::Sessions(self.infos_of(ids, now), (end < last).then_some(end))
+    }
+
     /// Describes the given sessions, skipping any that are not live at `now`.
-    pub(crate) fn infos_of(
-        &self,
-        ids: impl IntoIterator<Item = SessionId>,
-        now: u64,
-    ) -> Vec<SessionInfo> {
+    fn infos_of(&self, ids: impl IntoIterator<Item = SessionId>, now: u64) -> Vec<SessionInfo> {
         let info = |id| {
             let slot = self.find(id).filter(|s| s.is_alive(now))?;
             let remaining_ms =

@@ -2,11 +2,12 @@
 //! the sessions and their records.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 
-use crate::base::{CollectTree, SessionId};
+use crate::base::SessionId;
 
 use super::super::acl::ClientUsage;
-use super::super::key_range::KeyRange;
+use super::super::reads::PAGE_MAX;
 
 /// Session and record counts, by session name.
 #[derive(Default)]
@@ -54,17 +55,6 @@ impl SessionNames {
         }
     }
 
-    /// Returns the sessions whose name is in `range` or equals `own_name`.
-    pub(crate) fn sessions(
-        &self,
-        range: &KeyRange<'_>,
-        own_name: Option<&str>,
-    ) -> BTreeSet<SessionId> {
-        let own = own_name.and_then(|name| self.by_name.get(name.as_bytes()));
-        let names = range.scan(&self.by_name).map(|(_, value)| value).chain(own);
-        names.flat_map(|(_, sessions)| sessions).copied().collect_tree()
-    }
-
     /// Returns the first session with this name whose ID is at least `from`.
     pub(crate) fn first_session(&self, name: &str, from: SessionId) -> Option<SessionId> {
         self.by_name.get(name.as_bytes())?.1.range(from..).next().copied()
@@ -95,10 +85,12 @@ impl SessionNames {
             .unwrap_or_else(|| ClientUsage { name: name.to_owned(), ..Default::default() })
     }
 
-    /// Returns the usage for every name, sorted by name.
-    pub(crate) fn usages(&self) -> Vec<ClientUsage> {
-        let mut all: Vec<_> = self.usages.iter().filter(|u| u.sessions != 0).cloned().collect();
-        all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        all
+    /// Returns the usage of the first [`PAGE_MAX`] names after `after`, sorted by name.
+    pub(crate) fn usages(&self, after: &str) -> Vec<ClientUsage> {
+        let names = self.by_name.range::<[u8], _>((Excluded(after.as_bytes()), Unbounded));
+        names
+            .take(PAGE_MAX as usize)
+            .map(|(_, (at, _))| self.usages[*at as usize].clone())
+            .collect()
     }
 }

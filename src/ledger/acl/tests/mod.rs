@@ -346,12 +346,14 @@ fn queries_are_filtered_by_read_permission() {
     let at = crate::ledger::LogId { term: 1, index: 1 };
     ledger.apply(at, &entry, &mut Vec::new(), &mut Vec::new());
     let first = Query::Locks { prefix: Vec::new(), after: None, limit: 1 };
-    let QueryResult::Locks(seen) = ledger.query_as(&table, Some("web"), &first) else {
+    let QueryResult::Locks(seen, _) = ledger.query_as(&table, Some("web"), &first) else {
         unreachable!()
     };
     // Locks that the client may not read sort before `x1`. They must not count against the limit.
     assert_eq!(seen.iter().map(|l| l.key.as_bytes()).collect::<Vec<_>>(), [b"x1"]);
-    let QueryResult::Sessions(seen) = ledger.query_as(&table, Some("s"), &Query::Sessions) else {
+    let QueryResult::Sessions(seen, _) =
+        ledger.query_as(&table, Some("s"), &Query::Sessions { start: 0 })
+    else {
         unreachable!()
     };
     assert_eq!(seen.len(), 1, "its own session");
@@ -361,7 +363,7 @@ fn queries_are_filtered_by_read_permission() {
     let entry = crate::ledger::LogEntry { ops: ops.into(), ..Default::default() };
     let at = crate::ledger::LogId { term: 1, index: 2 };
     ledger.apply(at, &entry, &mut Vec::new(), &mut Vec::new());
-    let jobs = ClaimQuery { prefix: Vec::new(), limit: 1 };
+    let jobs = ClaimQuery { prefix: Vec::new(), limit: 1, after: None };
     let jobs = Query::Component(ComponentQuery::Claims(jobs));
     let QueryResult::Component(ComponentResult::Claims(ClaimPage { claims: seen })) =
         ledger.query_as(&table, Some("web"), &jobs)
@@ -369,7 +371,7 @@ fn queries_are_filtered_by_read_permission() {
         unreachable!()
     };
     assert_eq!(seen.iter().map(|claim| claim.job.as_bytes()).collect::<Vec<_>>(), [b"x1"]);
-    let leases = IssuedLeaseQuery { prefix: Vec::new(), limit: 9 };
+    let leases = IssuedLeaseQuery { prefix: Vec::new(), limit: 9, after: None };
     assert!(check(Query::Component(ComponentQuery::IssuedLeases(leases))));
 }
 
@@ -478,7 +480,7 @@ fn quotas_count_sessions_and_locks_by_name() {
     };
     apply(&mut ledger, (0..9).map(acquire).collect());
     let usage = |name: &str, sessions, locks| ClientUsage { name: name.into(), sessions, locks };
-    let seen = |ledger: &Ledger| ledger.common.sessions.names().usages();
+    let seen = |ledger: &Ledger| ledger.common.sessions.names().usages("");
     assert_eq!(seen(&ledger), [usage("ops", 1, 0), usage("web", 2, 9)]);
 
     let table = table("batch quota 50%");

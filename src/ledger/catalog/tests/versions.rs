@@ -56,7 +56,7 @@ impl LedgerAccess for StubLedger {
     fn floors(&self) -> RecoveryFloors {
         RecoveryFloors::default()
     }
-    fn usages(&self) -> Vec<ClientUsage> {
+    fn usages(&self, _: &str) -> Vec<ClientUsage> {
         Vec::new()
     }
     fn schedules(&self) -> &Mutex<OrchestratorState> {

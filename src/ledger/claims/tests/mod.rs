@@ -36,8 +36,15 @@ impl ClaimsFixture {
     }
 
     fn infos(&self) -> Vec<ClaimInfo> {
-        let query = ClaimQuery { prefix: Vec::new(), limit: u64::MAX };
-        self.ledger.read(query).unwrap().claims
+        let mut infos: Vec<ClaimInfo> = Vec::new();
+        loop {
+            let after = infos.last().map(|info| info.job.clone());
+            let query = ClaimQuery { prefix: Vec::new(), limit: u64::MAX, after };
+            match self.ledger.read(query).unwrap().claims {
+                page if page.is_empty() => return infos,
+                page => infos.extend(page),
+            }
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use super::{Case, repeat};
 use crate::base::{SessionId, codec};
 use crate::counter::measure;
 use crate::ledger::samples::{ScaledLedger, operations, queries};
-use crate::ledger::{AclTable, KeyPattern, Op, Outcome, SESSION};
+use crate::ledger::{AclTable, KeyPattern, Op, Outcome, Query, SESSION};
 use crate::load::{self, Client, Scale, request};
 use crate::member::Member;
 
@@ -28,7 +28,7 @@ fn measure_all(size: u64) -> Vec<Cost> {
     let acl = AclTable::parse("admin * read admin\nguest elsewhere/ read").unwrap();
     for sample in queries() {
         let query = sample.build(&mut fixture);
-        for client in ["admin", "guest"] {
+        for client in ["admin", "guest"].into_iter().take(clients) {
             let (result, cost) = measure(|| {
                 acl.check_query(Some(client), &query).ok()?;
                 Some(fixture.ledger.query_as(&acl, Some(client), &query))
