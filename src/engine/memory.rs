@@ -489,9 +489,11 @@ impl Backend for MemoryEngine {
                     changes.push(self.lock_stripe_for(hashed_key.hash)?.change(&cx, &hashed_key));
                 }
                 KeyPattern::Prefix(prefix) => {
+                    let range = KeyRange::prefix(prefix);
                     for cell in &self.cells {
-                        changes.extend(self.lock_stripe(cell)?.changes(&cx, prefix, usize::MAX));
+                        changes.extend(self.lock_stripe(cell)?.changes(&cx, &range));
                     }
+                    changes.retain(|change| change.holder.is_some());
                 }
             }
             Ok(WatchStart { floor, changes })

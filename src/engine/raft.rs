@@ -141,7 +141,7 @@ impl RaftEngineCore {
     /// Connects the watches and the client service to the running member.
     fn bind(&self, consensus: &Consensus) {
         consensus.read_local(|ledger| self.delivery.watches().connect(ledger.watch_registry()));
-        self.clients.bind(consensus.handle(), self.delivery.watches().clone());
+        self.clients.bind(consensus.handle());
     }
 
     /// Writes a metadata value in the background. Failures are only logged.
@@ -208,7 +208,7 @@ impl ConsensusObserver for RaftEngineCore {
 
     fn needs_commits(&self) -> bool {
         self.delivery.has_waiters()
-            || self.clients.has_sessions()
+            || self.clients.has_listeners()
             || self.delivery.sink().needs_events()
     }
 
@@ -685,7 +685,9 @@ impl Backend for RaftEngine {
         self.tick()?;
         let (watches, was_idle) = (self.core.delivery.watches(), !self.core.needs_commits());
         let watch = watches.open(pattern, |pattern| {
-            Ok(self.consensus.read_local(|ledger| ledger.watch_start(pattern)))
+            Ok(WatchStart::join(|after| {
+                self.consensus.read_local(|ledger| ledger.watch_page(pattern, after))
+            }))
         })?;
         if was_idle {
             self.consensus.expect_commits();

@@ -25,8 +25,8 @@ use super::params::Params;
 use super::reads::{PAGE_MAX, Query, QueryResult};
 use super::replication::ReplicationTable;
 use super::view::{
-    BusiestLocks, GrantId, GrantStatus, KeyPattern, LedgerCounts, LockView, OldestHolder,
-    SessionAuth, SessionGrant, SessionInfo, WatchStart,
+    BusiestLocks, GrantId, GrantStatus, HolderChange, KeyPattern, LedgerCounts, LockView,
+    OldestHolder, SessionAuth, SessionGrant, SessionInfo, WatchStart,
 };
 use super::{HashedKey, schedules};
 
@@ -34,6 +34,11 @@ use super::{HashedKey, schedules};
 const PAGE_BYTES: usize = 768 << 10;
 /// What a holder or a waiter adds to a page at least, even if it has expired and is left out.
 const RECORD_BYTES: usize = 64;
+
+/// Maximum number of keys in one part of a watch's initial state.
+pub(crate) const WATCH_PAGE_KEYS: usize = 16_384;
+/// The size at which such a part ends, in bytes.
+pub(crate) const WATCH_PAGE_BYTES: usize = 4 << 20;
 
 /// The position of an entry in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -262,21 +267,35 @@ impl Ledger {
 
     /// Returns the initial state for a watch: the current holders of the matching keys.
     pub fn watch_start(&self, pattern: &KeyPattern) -> WatchStart {
-        self.limited_watch_start(pattern, usize::MAX)
+        WatchStart::join(|after| self.watch_page(pattern, after))
     }
 
-    /// Like [`Ledger::watch_start`], but returns at most `limit` keys per stripe.
-    pub(crate) fn limited_watch_start(&self, pattern: &KeyPattern, limit: usize) -> WatchStart {
-        let changes = match pattern {
+    /// Returns a part of [`Ledger::watch_start`], and the cursor of the next part if there is one.
+    /// The parts are in key order only if the ledger has one stripe.
+    pub(crate) fn watch_page(
+        &self,
+        pattern: &KeyPattern,
+        after: Option<&Key>,
+    ) -> (WatchStart, Option<Key>) {
+        let (cx, floor) = (self.cx(), self.common.watch_registry.revision());
+        let range = match pattern {
             KeyPattern::Key(key) => {
                 let (stripe, hashed) = self.locate(key);
-                vec![stripe.change(&self.cx(), &hashed)]
+                return (WatchStart { floor, changes: vec![stripe.change(&cx, &hashed)] }, None);
             }
-            KeyPattern::Prefix(prefix) => {
-                self.stripes.iter().flat_map(|s| s.changes(&self.cx(), prefix, limit)).collect()
-            }
+            KeyPattern::Prefix(prefix) => KeyRange::prefix(prefix).after(after),
         };
-        WatchStart { floor: self.common.watch_registry.revision(), changes }
+        let (mut changes, mut bytes, mut next) = (Vec::<HolderChange>::new(), 0, None);
+        for change in self.stripes.iter().flat_map(|stripe| stripe.changes(&cx, &range)) {
+            if changes.len() == WATCH_PAGE_KEYS || bytes > WATCH_PAGE_BYTES {
+                next = changes.last().map(|last| last.key.clone());
+                break;
+            }
+            bytes += change.size();
+            changes.push(change);
+        }
+        changes.retain(|change| change.holder.is_some());
+        (WatchStart { floor, changes }, next)
     }
 
     /// Returns a session's grants, sorted by token.

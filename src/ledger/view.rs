@@ -203,6 +203,12 @@ pub struct HolderChange {
 }
 
 impl HolderChange {
+    /// Returns the total length of the key, the holder's name and the metadata, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        let holder = self.holder.as_ref().map_or(0, |h| h.name.len() + h.metadata.len());
+        self.key.as_bytes().len() + holder
+    }
+
     /// Returns whether the key is the watch key of a ledger component, such as the replication
     /// table. Such a key has no real holder: `holder` is a placeholder with session 0, and its
     /// token is the component's revision. Because the holder is not real, only watches of that
@@ -219,4 +225,18 @@ pub struct WatchStart {
     pub floor: u64,
     /// The holder of the watched key, or the holders of all held keys with the watched prefix.
     pub changes: Vec<HolderChange>,
+}
+
+impl WatchStart {
+    /// Joins the parts that `read` returns for successive cursors. The ledger may change between
+    /// them, so the result has the floor of the first part.
+    pub(crate) fn join(read: impl Fn(Option<&Key>) -> (WatchStart, Option<Key>)) -> WatchStart {
+        let (mut start, mut next) = read(None);
+        while let Some(after) = next {
+            let (part, cursor) = read(Some(&after));
+            start.changes.extend(part.changes);
+            next = cursor;
+        }
+        start
+    }
 }

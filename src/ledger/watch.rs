@@ -9,12 +9,12 @@
 //!
 //! Each watch has a *feed*: the queue through which changes reach the watch's reader.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
-use crate::base::change_feed::{ChangeFeed, ChangeQueue, FeedItem, FeedReadyCallback};
+use crate::base::change_feed::{ChangeFeed, ChangeQueue, FeedItem, FeedReadyCallback, PENDING_MAX};
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result};
 use crate::ledger::{FirstHolder, HolderChange, KeyPattern, PatternMap, WatchRegistry, WatchStart};
@@ -31,8 +31,8 @@ impl FeedItem for HolderChange {
 #[derive(Default)]
 struct ReportedHolders {
     /// Last queued revision and holder per key. Once a prefix watch has its initial state, keys
-    /// without a holder are removed from this map.
-    known: HashMap<Key, (u64, Option<FirstHolder>)>,
+    /// without a holder are removed from this map. A hash table would stall the engine to grow.
+    known: BTreeMap<Key, (u64, Option<FirstHolder>)>,
     /// Whether a prefix watch has received its initial state. Changes can arrive before the initial
     /// state and still be newer than that state.
     has_initial_state: bool,
@@ -106,9 +106,15 @@ impl WatchFeed {
                 let revision = known.map_or(0, |(revision, _)| revision + 1);
                 enqueue(queue, HolderChange { revision, key, holder: None }, prefix);
             }
-            for change in start.changes {
-                enqueue(queue, change, prefix);
-            }
+        });
+        // The engine's thread needs the queue too, and must not wait for all of these changes.
+        let mut changes = start.changes.into_iter();
+        while changes.len() > PENDING_MAX {
+            let part = Vec::from_iter(changes.by_ref().take(PENDING_MAX));
+            self.changes.update(|queue| part.into_iter().for_each(|c| enqueue(queue, c, prefix)));
+        }
+        self.changes.update(|queue| {
+            changes.for_each(|change| enqueue(queue, change, prefix));
             queue.state.floor = queue.state.floor.max(start.floor);
             if prefix && !std::mem::replace(&mut queue.state.has_initial_state, true) {
                 queue.state.known.retain(|_, (_, holder)| holder.is_some());
@@ -172,7 +178,7 @@ impl KeyWatches {
     pub(crate) fn feed(&self, change: &HolderChange) {
         let feeds = self.feeds.read().unwrap_or_else(PoisonError::into_inner);
         let matching: Vec<_> =
-            feeds.matching(&change.key).flat_map(BTreeMap::values).cloned().collect();
+            feeds.matching(change.key.as_bytes()).flat_map(BTreeMap::values).cloned().collect();
         // Release the lock first, because a feed's callback may close a watch.
         drop(feeds);
         for feed in matching {
@@ -321,7 +327,6 @@ impl Drop for KeyWatch {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::base::change_feed::PENDING_MAX;
     use crate::base::{SessionId, Status, Token};
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 

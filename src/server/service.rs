@@ -31,9 +31,8 @@ use super::access::{
 use super::scheduler::ClientScheduler;
 use super::sessions::{ClientSessions, check_names, hash_secrets, stored_secret};
 use super::snapshots::ClientSnapshots;
-use super::watches::ClientWatches;
+use super::watches::{ClientWatches, PREFIX_MAX};
 use super::{CallOrigin, ClientObserver};
-use crate::base::key::KEY_MAX;
 use crate::base::sync::lock;
 use crate::base::text::variant_names;
 use crate::base::{Error, Result, SessionId, Status};
@@ -44,7 +43,6 @@ use crate::client::{
 use crate::consensus::{ClientName, ConsensusHandle, error_for_peers, undecodable};
 use crate::ledger::replication::GroupId;
 use crate::ledger::schedules::OrchQuery;
-use crate::ledger::watch::KeyWatches;
 use crate::ledger::{
     AclOp, AclTable, ComponentOp, ComponentQuery, Event, KeyPattern, Ledger, Op, Outcome,
     Permission, Query, QueryResult, Rejection, Request, SessionAuth,
@@ -64,7 +62,7 @@ pub(crate) struct ClientService {
     snapshots: ClientSnapshots,
     calls: Arc<Semaphore>,
     scheduler: ClientScheduler,
-    member: OnceLock<(ConsensusHandle, Arc<KeyWatches>)>,
+    member: OnceLock<ConsensusHandle>,
     /// Set once this process has completed a linearizable read on behalf of a client. Until then, a
     /// member that has just joined or restarted may have an outdated ACL.
     caught_up: AtomicBool,
@@ -114,8 +112,8 @@ impl ClientService {
     }
 
     /// Connects the service to its member, once the member has started.
-    pub fn bind(&self, member: ConsensusHandle, watches: Arc<KeyWatches>) {
-        drop(self.member.set((member, watches)));
+    pub fn bind(&self, member: ConsensusHandle) {
+        drop(self.member.set(member));
     }
 
     /// See [`ClientAccess::permissions_under`].
@@ -128,9 +126,9 @@ impl ClientService {
         self.access.effective_acl(ledger)
     }
 
-    /// Returns whether any client session is attached to this member.
-    pub fn has_sessions(&self) -> bool {
-        self.sessions.any_attached()
+    /// Returns whether any client has a session or a watch on this member.
+    pub fn has_listeners(&self) -> bool {
+        self.sessions.any_attached() || self.watches.any_open()
     }
 
     /// Returns the number of client operations that have failed, by status.
@@ -139,10 +137,7 @@ impl ClientService {
     }
 
     fn member(&self) -> Result<&ConsensusHandle> {
-        self.member
-            .get()
-            .map(|(member, _)| member)
-            .ok_or_else(|| Error::new(Status::Unavailable, "the member is starting"))
+        self.member.get().ok_or_else(|| Error::new(Status::Unavailable, "the member is starting"))
     }
 
     fn member_and_acl(&self) -> Result<(&ConsensusHandle, Arc<AclTable>)> {
@@ -150,18 +145,8 @@ impl ClientService {
         Ok((member, member.read_local(|ledger| self.access.effective_acl(ledger))?))
     }
 
-    /// Sends each event to the connection that owns its session.
+    /// Sends each event to the connection that owns its session, or to the watches of its key.
     pub fn send_events(&self, events: &[Event]) {
-        // If the ACL has changed, cancel the watches that it forbids. Watches receive their changes
-        // only after this function returns, so a cancelled watch sees no forbidden change.
-        if events.iter().any(|event| matches!(event, Event::Changed(_)))
-            && let Some((member, _)) = self.member.get()
-            && let Ok(acl) = member.read_local(Ledger::acl)
-            && self.watches.is_new_acl(acl)
-            && let Ok((_, acl)) = self.member_and_acl()
-        {
-            self.watches.cancel_forbidden(&acl);
-        }
         for (connection, batch) in self.sessions.replication_events(events) {
             for part in client::event_batches(&batch) {
                 let sent = client::encode_events(part)
@@ -173,6 +158,12 @@ impl ClientService {
                     break;
                 }
             }
+        }
+        if events.iter().any(|event| matches!(event, Event::Changed(_)))
+            && self.watches.any_open()
+            && let Ok((_, acl)) = self.member_and_acl()
+        {
+            self.watches.publish(events, acl);
         }
     }
 
@@ -188,11 +179,11 @@ impl ClientService {
         }
     }
 
-    /// Closes every connection that has a session. Called when this member may fail to deliver
-    /// events. A connection keeps its sessions until the close completes, so in-flight requests are
-    /// still accepted.
+    /// Closes every connection that has a session or a watch. Called when this member may fail to
+    /// deliver events. A connection keeps its sessions until the close completes, so in-flight
+    /// requests are still accepted.
     pub fn close_listeners(&self, reason: &'static str) {
-        for connection in self.sessions.listeners() {
+        for connection in self.sessions.listeners().into_iter().chain(self.watches.connections()) {
             connection.close(Error::new(Status::Unavailable, reason));
         }
     }
@@ -584,17 +575,17 @@ impl ClientService {
 
     fn watch(&self, from: &Connection, pattern: KeyPattern) -> Result<Bytes> {
         if let KeyPattern::Prefix(prefix) = &pattern
-            && prefix.len() > KEY_MAX
+            && prefix.len() > PREFIX_MAX
         {
             return Err(Error::invalid(
                 "prefix",
-                format_args!("{} bytes exceeds the limit of {KEY_MAX}", prefix.len()),
+                format_args!("{} bytes exceeds the limit of {PREFIX_MAX}", prefix.len()),
             ));
         }
         let (member, acl) = self.member_and_acl()?;
         acl.check_watch(certified_name(from), &pattern)?;
-        let (_, watches) = self.member.get().ok_or(Status::Unavailable)?;
-        self.watches.start(from, pattern, watches, member).map_err(error_for_peers)?;
+        member.check_running().map_err(error_for_peers)?;
+        self.watches.start(from, pattern, acl, member).map_err(error_for_peers)?;
         acknowledge(member.leader())
     }
 

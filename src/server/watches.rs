@@ -2,121 +2,213 @@
 //!
 //! A watch covers a pattern. It first sends its *initial state*, the current holders of the
 //! matching keys, and then each change of holder.
+//!
+//! One log entry can make a thousand changes that a thousand connections watch, and the consensus
+//! thread must not send all of those at once. The watches of one pattern therefore share a *topic*,
+//! a queue of unsent changes. The topics take turns at sending, and the thread does other work
+//! between *slices* of turns. A topic that falls too far behind closes its connections, whose
+//! clients then restart their watches from the current state.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::sync::{Arc, Mutex};
 
 use super::access::certified_name;
+use crate::base::change_feed::PENDING_MAX;
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status};
+use crate::base::{Error, Result, Status, task};
 use crate::client::{self, EVENTS, SessionEvent};
 use crate::consensus::ConsensusHandle;
-use crate::ledger::watch::{KeyWatch, KeyWatches};
-use crate::ledger::{AclTable, HolderChange, KeyPattern};
+use crate::ledger::{
+    AclTable, Event, HolderChange, KeyPattern, PatternMap, WATCH_PAGE_BYTES, WATCH_PAGE_KEYS,
+    WatchRegistry,
+};
 use crate::net::Connection;
 
 /// Maximum number of watched patterns per connection.
 pub(crate) const PATTERNS_MAX: usize = 1_024;
-/// Maximum number of held keys in a watch's initial state. A larger state would fill the
-/// connection's send queue.
-const INITIAL_KEYS_MAX: usize = 16_384;
+/// Maximum length of a watched prefix, in bytes. It bounds the number of topics of one change.
+pub(super) const PREFIX_MAX: usize = 256;
 /// Maximum number of changes per message.
 const CHANGES_PER_MESSAGE: usize = 64;
+/// Maximum number of unsent changes of a topic.
+const BACKLOG_MAX: usize = 16_384;
+/// Maximum number of messages in one turn.
+const MESSAGES_PER_TURN: usize = 16;
+/// The bytes that one slice encodes and sends.
+const SLICE_BYTES: usize = 1 << 20;
+/// What a message or a change counts for in a slice, in addition to its bytes.
+const OVERHEAD_BYTES: usize = 1 << 10;
 
 /// One connection's watch on one pattern.
-struct ClientWatch {
-    watch: KeyWatch,
-    pattern: KeyPattern,
+struct Watcher {
     connection: Connection,
-    /// True once the watch is cancelled. The mutex is held while sending, to keep changes in order.
-    cancelled: Mutex<bool>,
+    /// The changes up to this revision are in the initial state.
+    floor: u64,
+    /// The ACL that last allowed the watch.
+    acl: Arc<AclTable>,
 }
 
-impl ClientWatch {
-    fn push(&self, event: SessionEvent) {
-        let sent = client::encode_events(&[event])
-            .and_then(|bytes| self.connection.send_event(EVENTS, &bytes));
-        if let Err(error) = sent {
-            // The client will reconnect and restart the watch from the current state.
-            self.connection.close(error);
+struct Topic {
+    pattern: KeyPattern,
+    registry: Arc<WatchRegistry>,
+    /// By connection ID.
+    watchers: BTreeMap<u64, Watcher>,
+    /// The changes of the message that is being sent. A topic is in [`Topics::ready`] while it has
+    /// changes here or in `backlog`.
+    sending: Vec<Arc<HolderChange>>,
+    /// The connections from this ID onwards have not received `sending`.
+    next_watcher: u64,
+    backlog: VecDeque<Arc<HolderChange>>,
+    /// The revision of the last change that did not fit into `backlog`.
+    lost: u64,
+}
+
+fn encode(event: SessionEvent) -> Result<Vec<u8>> {
+    client::encode_events(&[event])
+}
+
+fn send(connection: &Connection, message: &Result<Vec<u8>>) {
+    let message = message.as_ref().map_err(Error::clone);
+    if let Err(error) = message.and_then(|bytes| connection.send_event(EVENTS, bytes)) {
+        // The client will reconnect and restart the watch from the current state.
+        connection.close(error);
+    }
+}
+
+impl Topic {
+    fn is_idle(&self) -> bool {
+        self.sending.is_empty() && self.backlog.is_empty()
+    }
+
+    fn push(&mut self, change: &Arc<HolderChange>) {
+        // A reader of one key needs only its latest state.
+        if matches!(self.pattern, KeyPattern::Key(_)) && self.backlog.len() >= PENDING_MAX {
+            self.backlog.pop_back();
+        }
+        if self.backlog.len() < BACKLOG_MAX {
+            self.backlog.push_back(change.clone());
+        } else {
+            self.lost = change.revision;
         }
     }
 
-    fn drain(&self, max_changes: usize) -> Vec<HolderChange> {
-        // The error can be ignored: it means that this member has stopped, and a stopped member
-        // closes its client connections.
-        std::iter::from_fn(|| self.watch.try_next().ok().flatten()).take(max_changes).collect()
-    }
-
-    /// Dequeues the initial state.
-    fn take_initial_state(&self) -> Result<Vec<HolderChange>> {
-        let changes = self.drain(INITIAL_KEYS_MAX + 1);
-        if changes.len() > INITIAL_KEYS_MAX {
-            let text = format!(
-                "cannot watch the prefix from a client: more than {INITIAL_KEYS_MAX} matching \
-                 locks are held; watch a longer prefix"
-            );
-            return Err(Error::new(Status::Limit, text));
+    /// Sends one message to some of the watchers. Returns what that counts for in the slice.
+    fn take_turn(&mut self, acl: &Arc<AclTable>) -> usize {
+        if self.sending.is_empty() {
+            let count = self.backlog.len().min(CHANGES_PER_MESSAGE);
+            self.sending.extend(self.backlog.drain(..count));
         }
-        Ok(changes)
-    }
-
-    /// Sends the initial state. One message is sent even if the state is empty.
-    fn send_initial_state(&self, changes: &[HolderChange]) {
-        let chunks = changes.len().div_ceil(CHANGES_PER_MESSAGE).max(1);
-        for n in 0..chunks {
-            let chunk = changes[n * CHANGES_PER_MESSAGE..]
-                .iter()
-                .take(CHANGES_PER_MESSAGE)
-                .cloned()
-                .collect();
-            self.push(SessionEvent::WatchInitialState(
-                self.pattern.clone(),
-                chunk,
-                n + 1 == chunks,
-            ));
-        }
-    }
-
-    fn send_changes(&self) {
-        let cancelled = lock(&self.cancelled);
-        if *cancelled {
-            return;
-        }
-        loop {
-            let chunk = self.drain(CHANGES_PER_MESSAGE);
-            if chunk.is_empty() {
-                return;
+        let (pattern, sending) = (&self.pattern, &self.sending);
+        let message_from = |first: usize| {
+            let changes = sending[first..].iter().map(|change| HolderChange::clone(change));
+            encode(SessionEvent::WatchChanges(pattern.clone(), changes.collect()))
+        };
+        let message = message_from(0);
+        let size = message.as_ref().map_or(0, Vec::len) + OVERHEAD_BYTES;
+        let mut bytes = size + sending.len() * OVERHEAD_BYTES / 4;
+        let mut watchers = self.watchers.range_mut(self.next_watcher..);
+        for (_, watcher) in watchers.by_ref().take(MESSAGES_PER_TURN) {
+            bytes += size;
+            if let Err(error) = watcher.check(pattern, acl, self.lost) {
+                // The restart of a forbidden watch fails, and names the missing permission.
+                watcher.connection.close(Error::new(Status::Unavailable, error));
+                continue;
             }
-            self.push(SessionEvent::WatchChanges(self.pattern.clone(), chunk));
+            match sending.partition_point(|change| change.revision <= watcher.floor) {
+                0 => send(&watcher.connection, &message),
+                all if all == sending.len() => {}
+                first => send(&watcher.connection, &message_from(first)),
+            }
+        }
+        self.next_watcher = watchers.next().map_or(0, |(id, _)| *id);
+        if self.next_watcher == 0 {
+            self.sending.clear();
+        }
+        bytes
+    }
+}
+
+impl Watcher {
+    /// Checks that the watch may continue. `lost` is [`Topic::lost`].
+    fn check(
+        &mut self,
+        pattern: &KeyPattern,
+        acl: &Arc<AclTable>,
+        lost: u64,
+    ) -> std::result::Result<(), String> {
+        if self.floor < lost {
+            return Err("the watched keys change faster than this member can report".to_owned());
+        }
+        if !Arc::ptr_eq(&self.acl, acl) {
+            let allowed = acl.check_watch(certified_name(&self.connection), pattern);
+            allowed.map_err(|error| error.message().to_owned())?;
+            self.acl = acl.clone();
+        }
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+struct Topics {
+    by_pattern: PatternMap<Option<Arc<Mutex<Topic>>>>,
+    by_connection: HashMap<u64, (Connection, HashSet<KeyPattern>)>,
+    /// The topics that have unsent changes, in the order of their turns.
+    ready: VecDeque<Arc<Mutex<Topic>>>,
+    /// The effective ACL at the time of the last change.
+    acl: Arc<AclTable>,
+    /// Whether a task is sending the remaining slices.
+    has_sender: bool,
+}
+
+impl Topics {
+    /// Sends one slice. Returns whether unsent changes remain.
+    fn send_slice(&mut self) -> bool {
+        let mut bytes = 0;
+        while bytes < SLICE_BYTES
+            && let Some(shared) = self.ready.pop_front()
+        {
+            let mut topic = lock(&shared);
+            bytes += topic.take_turn(&self.acl);
+            if !topic.is_idle() {
+                self.ready.push_back(shared.clone());
+            }
+        }
+        !self.ready.is_empty()
+    }
+
+    fn remove_watcher(&mut self, id: u64, pattern: &KeyPattern) {
+        let Some(Some(shared)) = self.by_pattern.get(pattern).cloned() else { return };
+        let mut topic = lock(&shared);
+        topic.watchers.remove(&id);
+        if topic.watchers.is_empty() {
+            topic.registry.remove(pattern);
+            topic.backlog.clear();
+            self.by_pattern.remove(pattern);
         }
     }
 }
 
 #[derive(Default)]
-pub(super) struct ClientWatches {
-    by_connection: Mutex<HashMap<u64, HashMap<KeyPattern, Arc<ClientWatch>>>>,
-    /// The cluster's ACL at the time of the last permission check of the watches.
-    checked_acl: Mutex<Arc<AclTable>>,
-}
+pub(super) struct ClientWatches(Arc<Mutex<Topics>>);
 
 impl ClientWatches {
-    /// Starts a watch: sends the current state of the matching keys, then streams their changes.
+    /// Starts a watch that `acl` allows: sends the current state of the matching keys, then streams
+    /// their changes. Call this on the consensus thread, so that no entry is applied meanwhile.
     ///
     /// # Errors
-    /// [`Status::Limit`], or the error that stopped the member.
+    /// [`Status::Limit`], or the error that stopped the member. The connection's previous watch on
+    /// this pattern then continues.
     pub fn start(
         &self,
         connection: &Connection,
         pattern: KeyPattern,
-        watches: &Arc<KeyWatches>,
+        acl: Arc<AclTable>,
         member: &ConsensusHandle,
     ) -> Result<()> {
-        // A connection's requests run one at a time, so the number of its watches cannot grow
-        // between this check and the insertion below.
-        let is_full = lock(&self.by_connection).get(&connection.id()).is_some_and(|patterns| {
-            patterns.len() >= PATTERNS_MAX && !patterns.contains_key(&pattern)
-        });
+        let is_full = lock(&self.0)
+            .by_connection
+            .get(&connection.id())
+            .is_some_and(|(_, own)| own.len() >= PATTERNS_MAX && !own.contains(&pattern));
         if is_full {
             return Err(Error::new(
                 Status::Limit,
@@ -126,69 +218,107 @@ impl ClientWatches {
                 ),
             ));
         }
-        let watch = watches.open(pattern.clone(), |pattern| {
-            member.read_local(|ledger| ledger.limited_watch_start(pattern, INITIAL_KEYS_MAX + 1))
+        let ((start, next), registry) = member.read_local(|ledger| {
+            (ledger.watch_page(&pattern, None), ledger.watch_registry().clone())
         })?;
-        let client_watch = Arc::new(ClientWatch {
-            watch,
-            pattern: pattern.clone(),
-            connection: connection.clone(),
-            cancelled: Mutex::new(false),
+        if next.is_some() {
+            let text = format!(
+                "cannot watch the prefix from a client: more than {WATCH_PAGE_KEYS} matching \
+                 locks are held, or they take more than {WATCH_PAGE_BYTES} bytes; watch a longer \
+                 prefix"
+            );
+            return Err(Error::new(Status::Limit, text));
+        }
+        // One message is sent even if the state is empty.
+        let (mut changes, mut is_last) = (start.changes.into_iter(), false);
+        while !is_last {
+            let chunk = changes.by_ref().take(CHANGES_PER_MESSAGE).collect();
+            is_last = changes.len() == 0;
+            send(
+                connection,
+                &encode(SessionEvent::WatchInitialState(pattern.clone(), chunk, is_last)),
+            );
+        }
+        let mut topics = lock(&self.0);
+        let topic = topics.by_pattern.get_or_default(&pattern).get_or_insert_with(|| {
+            registry.add(&pattern);
+            Arc::new(Mutex::new(Topic {
+                pattern: pattern.clone(),
+                registry,
+                watchers: BTreeMap::new(),
+                sending: Vec::new(),
+                next_watcher: 0,
+                backlog: VecDeque::new(),
+                lost: 0,
+            }))
         });
-        let initial_state = client_watch.take_initial_state()?;
-        // Cancel the previous watch on this pattern only now, so that the previous watch survives
-        // if the new watch is rejected above.
-        self.cancel(connection, &pattern);
-        client_watch.send_initial_state(&initial_state);
-        drop(
-            lock(&self.by_connection)
-                .entry(connection.id())
-                .or_default()
-                .insert(pattern, client_watch.clone()),
-        );
-        let weak: Weak<ClientWatch> = Arc::downgrade(&client_watch);
-        client_watch.watch.on_ready(Arc::new(move || {
-            if let Some(client_watch) = weak.upgrade() {
-                client_watch.send_changes();
-            }
-        }));
+        let watcher = Watcher { connection: connection.clone(), floor: start.floor, acl };
+        lock(topic).watchers.insert(connection.id(), watcher);
+        let own = topics.by_connection.entry(connection.id());
+        own.or_insert_with(|| (connection.clone(), HashSet::new())).1.insert(pattern);
         Ok(())
+    }
+
+    /// Queues the changes among an entry's events, and starts to send them. `acl` is the effective
+    /// ACL after that entry.
+    pub fn publish(&self, events: &[Event], acl: Arc<AclTable>) {
+        let topics = &mut *lock(&self.0);
+        topics.acl = acl;
+        for event in events {
+            let Event::Changed(change) = event else { continue };
+            let mut copy = None;
+            for shared in topics.by_pattern.matching(change.key.as_bytes()).flatten() {
+                let mut topic = lock(shared);
+                if change.is_revision() && matches!(topic.pattern, KeyPattern::Prefix(_)) {
+                    continue;
+                }
+                if topic.is_idle() {
+                    topics.ready.push_back(shared.clone());
+                }
+                topic.push(copy.get_or_insert_with(|| Arc::new(HolderChange::clone(change))));
+            }
+        }
+        if topics.send_slice() && !std::mem::replace(&mut topics.has_sender, true) {
+            drop(task::spawn(send_remaining(self.0.clone())));
+        }
     }
 
     /// Cancels the connection's watch on a pattern.
     pub fn cancel(&self, connection: &Connection, pattern: &KeyPattern) {
-        let client_watch = lock(&self.by_connection)
-            .get_mut(&connection.id())
-            .and_then(|patterns| patterns.remove(pattern));
-        if let Some(client_watch) = client_watch {
-            *lock(&client_watch.cancelled) = true;
+        let mut topics = lock(&self.0);
+        if topics.by_connection.get_mut(&connection.id()).is_some_and(|own| own.1.remove(pattern)) {
+            topics.remove_watcher(connection.id(), pattern);
         }
     }
 
-    /// Records the cluster's current ACL, and returns whether the ACL has been replaced since the
-    /// last call.
-    pub fn is_new_acl(&self, acl: Arc<AclTable>) -> bool {
-        let mut checked = lock(&self.checked_acl);
-        let previous = std::mem::replace(&mut *checked, acl);
-        !Arc::ptr_eq(&previous, &checked)
+    /// Returns whether any watch is open.
+    pub fn any_open(&self) -> bool {
+        !lock(&self.0).by_pattern.is_empty()
     }
 
-    /// Cancels the watches that `acl` forbids, and closes their connections. Each client then
-    /// reconnects and restarts its watches. The restart of a forbidden watch fails with an error
-    /// that names the missing permission.
-    pub fn cancel_forbidden(&self, acl: &AclTable) {
-        let all: Vec<_> =
-            lock(&self.by_connection).values().flat_map(HashMap::values).cloned().collect();
-        for watch in all {
-            if let Err(error) = acl.check_watch(certified_name(&watch.connection), &watch.pattern) {
-                self.cancel(&watch.connection, &watch.pattern);
-                watch.connection.close(Error::new(Status::Unavailable, error.message().to_owned()));
-            }
-        }
+    /// Returns the connections that have a watch.
+    pub fn connections(&self) -> Vec<Connection> {
+        let topics = lock(&self.0);
+        let watching = topics.by_connection.values().filter(|(_, own)| !own.is_empty());
+        watching.map(|(connection, _)| connection.clone()).collect()
     }
 
     /// Drops the watches of a closed connection.
     pub fn closed(&self, connection: &Connection) {
-        drop(lock(&self.by_connection).remove(&connection.id()));
+        let mut topics = lock(&self.0);
+        if let Some((_, patterns)) = topics.by_connection.remove(&connection.id()) {
+            patterns.iter().for_each(|pattern| topics.remove_watcher(connection.id(), pattern));
+        }
+    }
+}
+
+async fn send_remaining(topics: Arc<Mutex<Topics>>) {
+    loop {
+        tokio::task::yield_now().await;
+        let mut topics = lock(&topics);
+        topics.has_sender = topics.send_slice();
+        if !topics.has_sender {
+            return;
+        }
     }
 }

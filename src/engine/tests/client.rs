@@ -266,3 +266,22 @@ fn client_without_members_reports_unavailable() {
     engine.close();
     assert_eq!(engine.counts().unwrap_err().status(), Status::Closed);
 }
+
+#[test]
+fn every_watcher_receives_a_burst_of_changes_in_order() {
+    let cluster = RaftTestCluster::new(1);
+    let _member = cluster.open(0).unwrap();
+    let client = TestClient::new(connect(&cluster, "c1", &[0]), 1);
+    // More watchers than one turn serves, and more bytes than one slice sends.
+    let watchers = Vec::from_iter((0..20).map(|n| connect(&cluster, &format!("w{n}"), &[0]).0));
+    let pattern = || crate::ledger::KeyPattern::Prefix(b"k".to_vec());
+    let watches = Vec::from_iter(watchers.iter().map(|engine| engine.watch(pattern()).unwrap()));
+    let keys = Vec::from_iter((0..256).map(|n| key(&format!("k{n:03}"))));
+    let spec = Spec { metadata: vec![7; 1_024], ttl_ms: 600_000, ..Spec::default() };
+    client.run(Op::AcquireAll { keys: keys.clone(), spec, wait_ms: None, req: 1 }).unwrap();
+    for watch in &watches {
+        for key in &keys {
+            assert_eq!(watch.next(Some(*LIMIT)).unwrap().unwrap().key, *key);
+        }
+    }
+}

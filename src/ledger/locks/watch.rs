@@ -110,18 +110,17 @@ impl Stripe {
         }
     }
 
-    /// Returns the holders of up to `limit` held keys with this prefix, as the initial state of a
-    /// watch.
-    pub(crate) fn changes(
-        &self,
-        cx: &OpContext<'_>,
-        prefix: &[u8],
-        limit: usize,
-    ) -> Vec<HolderChange> {
-        let (revision, range) = (cx.common.watch_registry.revision(), KeyRange::prefix(prefix));
-        let held = self.entries_in(&range).filter_map(|(key, entry)| {
-            Some(HolderChange { revision, key, holder: Some(self.watched_holder(cx, entry)?) })
-        });
-        held.take(limit).collect()
+    /// Iterates over the keys in `range` that are in use, each with its holder if it has one.
+    pub(crate) fn changes<'a>(
+        &'a self,
+        cx: &'a OpContext<'_>,
+        range: &'a KeyRange<'_>,
+    ) -> impl Iterator<Item = HolderChange> {
+        let revision = cx.common.watch_registry.revision();
+        self.entries_in(range).map(move |(key, entry)| HolderChange {
+            revision,
+            key,
+            holder: self.watched_holder(cx, entry),
+        })
     }
 }

@@ -64,6 +64,6 @@ impl WatchRegistry {
 
     pub(super) fn matches(&self, key: &Key) -> bool {
         let patterns = self.patterns.read().unwrap_or_else(PoisonError::into_inner);
-        patterns.matching(key).next().is_some()
+        patterns.matching(key.as_bytes()).next().is_some()
     }
 }

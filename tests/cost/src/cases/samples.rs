@@ -28,6 +28,8 @@ fn measure_all(size: u64) -> Vec<Cost> {
     let acl = AclTable::parse("admin * read admin\nguest elsewhere/ read").unwrap();
     for sample in queries() {
         let query = sample.build(&mut fixture);
+        // This query visits one page of sessions, however few of them the client may read.
+        let clients = if matches!(query, Query::Sessions { .. }) { 1 } else { 2 };
         for client in ["admin", "guest"].into_iter().take(clients) {
             let (result, cost) = measure(|| {
                 acl.check_query(Some(client), &query).ok()?;
