@@ -42,7 +42,7 @@ use super::wire::{
 };
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Rng, SeededRng, SessionId, Status, task};
-use crate::ledger::{Op, Outcome, Rejection, Request};
+use crate::ledger::{Op, Outcome, REQUEST_NAMES_MAX, Rejection, Request};
 use crate::net::{self, Connection, ConnectionClass, Net, Party};
 
 /// Approximate maximum size of a batch, in bytes.
@@ -56,8 +56,6 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(3);
 /// How long a request waits for an address to connect before trying the next one. The connection
 /// attempt continues in the background.
 const CONNECT_WAIT: Duration = Duration::from_millis(100);
-/// Maximum number of sessions per `Attach` request.
-const SESSIONS_PER_ATTACH: usize = 16_384;
 /// Maximum delay between retries.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(30);
 /// Minimum interval between DNS lookups for further member addresses.
@@ -219,10 +217,12 @@ impl RequestDispatcher {
 
     fn take_batch(&self) -> Vec<PendingOperation> {
         let mut queue = self.queue();
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let (mut batch, mut bytes, mut names) = (Vec::new(), 0, 0);
         while let Some(next) = queue.waiting.front() {
             bytes += next.request.encoded_len();
-            if !batch.is_empty() && (batch.len() >= wire::OPERATIONS_MAX || bytes > BATCH_BYTES) {
+            names += next.request.names_to_check();
+            let is_large = bytes > BATCH_BYTES || names > REQUEST_NAMES_MAX;
+            if !batch.is_empty() && (batch.len() >= wire::OPERATIONS_MAX || is_large) {
                 break;
             }
             batch.extend(queue.waiting.pop_front());
@@ -347,7 +347,7 @@ impl RequestDispatcher {
         timeout: Duration,
     ) -> Result<()> {
         loop {
-            let rest = sessions.split_off(sessions.len().min(SESSIONS_PER_ATTACH));
+            let rest = sessions.split_off(sessions.len().min(wire::OPERATIONS_MAX));
             self.send(connection, &ClientRequest::Attach { sessions }, timeout).await?;
             if rest.is_empty() {
                 return Ok(());

@@ -16,7 +16,8 @@ pub const EVENTS: Method = Method(17);
 /// notification has no payload.
 pub const MEMBERS_CHANGED: Method = Method(18);
 
-/// Maximum number of operations in a [`ClientRequest::Run`].
+/// Maximum number of operations in a [`ClientRequest::Run`], and of sessions in a
+/// [`ClientRequest::Attach`].
 pub const OPERATIONS_MAX: usize = 1024;
 
 /// Maximum message size in either direction, in bytes. Only the response to a

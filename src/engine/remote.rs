@@ -137,11 +137,6 @@ impl ClientEngineState {
                     held.remove(token);
                 }
             }
-            (Outcome::ReleasedMany { .. }, Op::ReleaseAll) => {
-                if let Some(OwnedSession { held, .. }) = self.sessions.get_mut(&request.session) {
-                    held.clear();
-                }
-            }
             (Outcome::Closed, _) => drop(self.sessions.remove(&request.session)),
             _ => {}
         }

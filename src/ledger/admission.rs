@@ -9,9 +9,11 @@ use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Error, FeatureLevel, Key, Result, Status};
 
 use super::bounds::{
-    ENTRY_MAX, KEYS_MAX, METADATA_MAX, OPERATION_MAX, check_bytes, check_count, check_node_name,
+    ENTRY_MAX, KEYS_MAX, METADATA_MAX, OPERATION_MAX, REQUEST_NAMES_MAX, check_bytes, check_count,
+    check_node_name,
 };
 use super::command::{LogEntry, Op, REVOKE_REASON_MAX, Request, Spec};
+use super::components::ComponentOp;
 use super::outcome::Outcome;
 use super::rejection::Rejection;
 
@@ -142,12 +144,28 @@ impl Request {
         }
     }
 
-    /// Runs [`Request::check`], then checks the total encoded size. Returns that size, in bytes.
+    /// Returns how many names a member checks against the ACL to admit the request; at least 1.
+    pub fn names_to_check(&self) -> usize {
+        match &self.op {
+            Op::AcquireAll { keys, .. } | Op::Cancel { keys, .. } => keys.len().max(1),
+            // A new ACL is checked against every group.
+            Op::Component(ComponentOp::Acl(_)) => REQUEST_NAMES_MAX,
+            _ => 1,
+        }
+    }
+
+    /// Runs [`Request::check`], then checks that the request may enter the log. Returns its encoded
+    /// size, in bytes.
     ///
     /// # Errors
     /// Same as [`Request::check`].
     pub fn admit(&self) -> Result<usize> {
         self.check()?;
+        if self.op == Op::ReleaseAll {
+            let text =
+                "cannot log the release of all locks: its cost has no bound; release each lock";
+            return Err(Error::new(Status::InvalidArgument, text));
+        }
         let encoded_len = self.encoded_len();
         if encoded_len > OPERATION_MAX {
             return Err(Error::invalid(

@@ -11,6 +11,8 @@ pub const ENTRY_MAX: usize = 2 << 20;
 pub const METADATA_MAX: usize = 1024;
 /// Maximum number of keys in one request.
 pub const KEYS_MAX: usize = 256;
+/// Maximum total of [`super::Request::names_to_check`] in one message of a client.
+pub const REQUEST_NAMES_MAX: usize = 2_048;
 /// Maximum number of holders of a shared lock or a semaphore.
 pub const HOLDERS_MAX: u32 = 1_024;
 /// Maximum length of a cron expression, in bytes.

@@ -164,7 +164,8 @@ pub enum Op {
         /// The grant's fencing token.
         token: Token,
     },
-    /// Releases all locks that the session holds. Its waiting requests stay queued.
+    /// Releases all locks that the session holds. Its waiting requests stay queued. Only an
+    /// engine without a log accepts this operation.
     ReleaseAll,
     /// Renews one grant with a new TTL, measured from now. Has no effect unless `token` is this
     /// session's current grant of `key`.

@@ -58,7 +58,7 @@ pub(crate) use admission::LATEST_LEVEL_MARKER;
 pub(crate) use bounds::limit_to_usize;
 pub use bounds::{
     CRON_MAX, ENTRY_MAX, HOLDERS_MAX, KEYS_MAX, KINDS_MAX, LABELS_MAX, METADATA_MAX, OPERATION_MAX,
-    RETRY_ON_MAX, TEXT_MAX,
+    REQUEST_NAMES_MAX, RETRY_ON_MAX, TEXT_MAX,
 };
 #[cfg(any(test, tenure_fuzz, tenure_cost))]
 pub(crate) use bounds_probe::{FIELDS, SECRET, SESSION, session_request, setup_requests};

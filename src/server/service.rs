@@ -45,7 +45,7 @@ use crate::ledger::replication::GroupId;
 use crate::ledger::schedules::OrchQuery;
 use crate::ledger::{
     AclOp, AclTable, ComponentOp, ComponentQuery, Event, KeyPattern, Ledger, Op, Outcome,
-    Permission, Query, QueryResult, Rejection, Request, SessionAuth,
+    Permission, Query, QueryResult, REQUEST_NAMES_MAX, Rejection, Request, SessionAuth,
 };
 use crate::net::{
     self, AdminCommand, Connection, ConnectionHandler, ConnectionRejection, Party, ResponseFuture,
@@ -275,6 +275,9 @@ impl ClientService {
         if let Err(error) = member.check_running() {
             return reject(error_for_peers(error));
         }
+        if let Err(error) = check_count("sessions", proofs.len(), OPERATIONS_MAX) {
+            return reject(error);
+        }
         // Outside the future, this work counts as the client's input.
         let hashed = |(session, secret)| (session, stored_secret(&from, secret));
         let proofs: Vec<(SessionId, u128)> = proofs.into_iter().map(hashed).collect();
@@ -312,10 +315,11 @@ impl ClientService {
             (Ok(member), Ok(name)) => (member.clone(), name),
             (Err(error), _) | (_, Err(error)) => return reject(error),
         };
-        if ops.len() > OPERATIONS_MAX {
-            let reason =
-                format_args!("the request has {}, but the limit is {OPERATIONS_MAX}", ops.len());
-            return reject(Error::invalid("operations", reason));
+        let names = ops.iter().map(Request::names_to_check).sum();
+        let fits = check_count("operations", ops.len(), OPERATIONS_MAX)
+            .and_then(|()| check_count("keys", names, REQUEST_NAMES_MAX));
+        if let Err(error) = fits {
+            return reject(error);
         }
         let may_run = self.sessions.may_run(&from, &ops);
         ops.iter_mut().for_each(|request| hash_secrets(&from, request));
@@ -623,6 +627,13 @@ impl ClientService {
             acknowledge(member.leader())
         })
     }
+}
+
+fn check_count(field: &str, count: usize, max: usize) -> Result<()> {
+    if count <= max {
+        return Ok(());
+    }
+    Err(Error::invalid(field, format_args!("the request has {count}, but the limit is {max}")))
 }
 
 /// Submits an admitted request. The result callback owns the quota reservation, so the reservation

@@ -143,12 +143,7 @@ fn session_rejects_other_clients() {
     let owner = TestClient::new(connect(&cluster, "owner", &[0]), 1);
     let token = owner.try_acquire("k", 1).unwrap();
     let other = TestClient::new(connect(&cluster, "other", &[0]), 2);
-    for op in [
-        Op::Release { key: key("k"), token },
-        Op::ReleaseAll,
-        Op::CloseSession,
-        acquire("more", None, 9),
-    ] {
+    for op in [Op::Release { key: key("k"), token }, Op::CloseSession, acquire("more", None, 9)] {
         let rejected =
             other.engine.execute(&Request { session: owner.session, seq: 0, op }).unwrap_err();
         assert_eq!(rejected.status(), Status::Refused, "{rejected}");
@@ -284,4 +279,33 @@ fn every_watcher_receives_a_burst_of_changes_in_order() {
             assert_eq!(watch.next(Some(*LIMIT)).unwrap().unwrap().key, *key);
         }
     }
+}
+
+#[test]
+fn lists_that_span_several_pages_are_complete() {
+    let cluster = RaftTestCluster::new(1);
+    let _member = cluster.open(0).unwrap();
+    let client = TestClient::new(connect(&cluster, "c1", &[0]), 1);
+    let (sender, receiver) = mpsc::channel();
+    let open = |secret| Op::OpenSession { secret, name: format!("n{secret}"), ttl_ms: 600_000 };
+    let claim =
+        |n| crate::ledger::ClaimOp::Claim { job: key(&format!("{n}")), tick_ms: 1, nonce: 1 };
+    let spec = Spec { metadata: vec![7; 1_024], ttl_ms: 600_000, ..Spec::default() };
+    // Together, these requests name more keys than one message may.
+    let lock = |req| {
+        let keys = (0..256).map(|n| key(&format!("{req}/{n}"))).collect();
+        Op::AcquireAll { keys, spec: spec.clone(), wait_ms: None, req }
+    };
+    let ops =
+        (2..5_000).map(open).chain((0..600).map(|n| claim(n).into())).chain((0..12).map(lock));
+    for op in ops {
+        let (request, sender) = (Request { session: client.session, seq: 0, op }, sender.clone());
+        client.engine.submit(&request, Box::new(move |result| drop(sender.send(result))));
+    }
+    drop(sender);
+    receiver.iter().for_each(|result| _ = result.unwrap());
+    assert_eq!(client.engine.sessions().unwrap().len(), 4_999);
+    assert_eq!(client.engine.claims(b"", usize::MAX).unwrap().len(), 600);
+    assert_eq!(client.engine.locks(b"", None, usize::MAX).unwrap().len(), 12 * 256);
+    assert_eq!(client.engine.locks(b"", None, 1_000).unwrap().len(), 1_000);
 }

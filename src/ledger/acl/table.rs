@@ -2,11 +2,13 @@
 
 use crate::base::key::KEY_MAX;
 use crate::base::suggestions::did_you_mean;
-use crate::base::{Error, Result};
+use crate::base::{Error, Key, Result};
 
 use super::super::key_range::KeyRange;
+use super::super::pattern_map::PatternMap;
 use super::super::replication::{GROUP_LOCK_PREFIX, GroupSet, ServerPermissions};
 use super::super::snapshot::SnapshotDigest;
+use super::super::view::KeyPattern;
 use super::op::ClientKind;
 
 /// Maximum size of the ACL text, in bytes.
@@ -15,6 +17,8 @@ pub const ACL_MAX: usize = 64 << 10;
 const DEFAULT_QUOTA_PERCENT: u32 = 10;
 /// Maximum length of a client name, in bytes.
 const CLIENT_MAX: usize = 255;
+/// Maximum number of permission rules that apply to one client. Each check visits all of them.
+const CLIENT_RULES_MAX: usize = 256;
 
 /// A permission that an ACL rule can grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,15 +70,29 @@ impl Permission {
 struct ClientPattern(String);
 
 impl ClientPattern {
-    /// Returns whether the pattern matches a client. A client without a certificate is anonymous
-    /// and matches only `*`.
-    fn matches(&self, client: Option<&str>) -> bool {
-        match (self.0.strip_suffix('*'), client) {
-            (Some(""), _) => true,
-            (Some(prefix), Some(client)) => client.starts_with(prefix),
-            (None, Some(client)) => client == self.0,
-            (_, None) => false,
+    fn to_key_pattern(&self) -> Option<KeyPattern> {
+        match self.0.strip_suffix('*') {
+            Some(prefix) => Some(KeyPattern::Prefix(prefix.into())),
+            None => Key::new(self.0.as_bytes()).ok().map(KeyPattern::Key),
         }
+    }
+}
+
+/// The positions of rules in a list, by their client patterns.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct RuleIndex(PatternMap<Vec<usize>>);
+
+impl RuleIndex {
+    fn add(&mut self, client: &ClientPattern, position: usize) {
+        if let Some(pattern) = client.to_key_pattern() {
+            self.0.get_or_default(&pattern).push(position);
+        }
+    }
+
+    /// Returns the positions for each pattern that matches a client. A client without a certificate
+    /// is anonymous and matches only `*`.
+    fn matching(&self, client: Option<&str>) -> impl Iterator<Item = &Vec<usize>> {
+        self.0.matching(client.unwrap_or_default().as_bytes())
     }
 }
 
@@ -113,19 +131,17 @@ impl AclRule {
     }
 }
 
-/// A quota rule.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct QuotaRule {
-    client: ClientPattern,
-    percent: u32,
-}
-
 /// The permissions and quotas of all clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AclTable {
     text: String,
     rules: Vec<AclRule>,
-    quotas: Vec<QuotaRule>,
+    rule_index: RuleIndex,
+    /// The percentages of the quota rules.
+    quotas: Vec<u32>,
+    quota_index: RuleIndex,
+    /// A digest of the rules that grant `serve`.
+    serve_digest: u64,
 }
 
 impl AclTable {
@@ -150,8 +166,9 @@ impl AclTable {
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] for a malformed line, with its line number. The
-    /// same error is returned if the text is too long. It is also returned if the text has
-    /// permission rules and no rule grants `admin`, because nobody could then change the ACL.
+    /// same error is returned if the text is too long, or has too many rules for one client. It is
+    /// also returned if the text has permission rules and no rule grants `admin`, because nobody
+    /// could then change the ACL.
     pub fn parse(text: &str) -> Result<AclTable> {
         if text.len() > ACL_MAX {
             let reason = format_args!("{} bytes exceeds the limit of {ACL_MAX}", text.len());
@@ -162,6 +179,17 @@ impl AclTable {
             table.parse_line(line).map_err(|reason| {
                 Error::invalid("acl", format_args!("line {}: {reason}", number + 1))
             })?;
+        }
+        for ClientPattern(client) in table.rules.iter().map(|rule| &rule.client) {
+            let name = client.strip_suffix('*').unwrap_or(client);
+            let count: usize = table.rule_index.matching(Some(name)).map(Vec::len).sum();
+            if count > CLIENT_RULES_MAX {
+                let reason = format_args!(
+                    "{count} rules apply to client {client}, but the limit is {CLIENT_RULES_MAX}; \
+                     replace rules with one for their common prefix"
+                );
+                return Err(Error::invalid("acl", reason));
+            }
         }
         let grants_admin = |rule: &AclRule| rule.permissions.contains(&Permission::Admin);
         if !table.rules.is_empty() && !table.rules.iter().any(grants_admin) {
@@ -203,7 +231,8 @@ impl AclTable {
             let percent = number.parse().ok().filter(|n| (1..=100).contains(n));
             let percent =
                 percent.ok_or_else(|| format!("quota {number}% is not between 1% and 100%"))?;
-            self.quotas.push(QuotaRule { client, percent });
+            self.quota_index.add(&client, self.quotas.len());
+            self.quotas.push(percent);
             return Ok(());
         }
         let prefix = name_pattern.strip_suffix('*').unwrap_or(name_pattern);
@@ -220,14 +249,17 @@ impl AclTable {
         for word in arguments.iter().flat_map(|words| words.split(',')).filter(|w| !w.is_empty()) {
             let permission =
                 Permission::ALL.into_iter().find(|permission| permission.as_str() == word);
-            permissions.push(permission.ok_or_else(|| {
+            let permission = permission.ok_or_else(|| {
                 let known = Permission::ALL.map(Permission::as_str);
                 let suggestion = did_you_mean(word, known);
                 format!(
                     "unknown permission {word:?}; expected one of {}{suggestion}",
                     known.join(", ")
                 )
-            })?);
+            })?;
+            if !permissions.contains(&permission) {
+                permissions.push(permission);
+            }
         }
         if permissions.is_empty() {
             return Err("missing permission; expected CLIENT PREFIX PERMISSION...".to_owned());
@@ -242,6 +274,14 @@ impl AclTable {
                 .to_owned());
         }
         let is_exact = group.is_some_and(|name| !name.is_empty() && !name.ends_with('*'));
+        if permissions.contains(&Permission::Serve) {
+            let mut digest = SnapshotDigest(self.serve_digest);
+            digest.add(client.0.as_bytes());
+            digest.add(prefix.as_bytes());
+            digest.add(&[is_exact.into()]);
+            self.serve_digest = digest.0;
+        }
+        self.rule_index.add(&client, self.rules.len());
         self.rules.push(AclRule { client, prefix: prefix.to_owned(), is_exact, permissions });
         Ok(())
     }
@@ -258,7 +298,11 @@ impl AclTable {
 
     /// Combines this table's permissions with the quotas of `other`.
     pub(crate) fn with_quotas_of(&self, other: &AclTable) -> AclTable {
-        AclTable { quotas: other.quotas.clone(), ..self.clone() }
+        AclTable {
+            quotas: other.quotas.clone(),
+            quota_index: other.quota_index.clone(),
+            ..self.clone()
+        }
     }
 
     /// Returns whether the table has no permission rules, in which case everything is allowed.
@@ -289,9 +333,8 @@ impl AclTable {
         client: Option<&str>,
         permission: Permission,
     ) -> impl Iterator<Item = &AclRule> {
-        self.rules
-            .iter()
-            .filter(move |rule| rule.client.matches(client) && rule.includes(permission))
+        let rules = self.rule_index.matching(client).flatten().map(|at| &self.rules[*at]);
+        rules.filter(move |rule| rule.includes(permission))
     }
 
     /// Returns the groups on which a client has `permission`.
@@ -339,11 +382,7 @@ impl AclTable {
         serve.patterns().for_each(|pattern| digest.add(pattern.as_bytes()));
         // A client keeps its locks when it loses a permission. The ID depends on the rules, so that
         // the remaining servers then move to another lock.
-        for rule in self.rules.iter().filter(|rule| rule.includes(Permission::Serve)) {
-            digest.add(rule.client.0.as_bytes());
-            digest.add(rule.prefix.as_bytes());
-            digest.add(&[rule.is_exact.into()]);
-        }
+        digest.add(&self.serve_digest.to_le_bytes());
         ServerPermissions { serve, lock, balancer_id: digest.0 }
     }
 
@@ -369,14 +408,14 @@ impl AclTable {
 
     /// Returns whether a client has any permission.
     pub(crate) fn has_any_permission(&self, client: Option<&str>) -> bool {
-        self.allows_all() || self.rules.iter().any(|rule| rule.client.matches(client))
+        self.allows_all() || self.rule_index.matching(client).next().is_some()
     }
 
     /// Returns a client's quota as a percentage of each cluster limit. The first matching rule
     /// applies.
     pub(crate) fn quota(&self, client: &str) -> u32 {
-        let rule = self.quotas.iter().find(|quota| quota.client.matches(Some(client)));
-        rule.map_or(DEFAULT_QUOTA_PERCENT, |quota| quota.percent)
+        let first = self.quota_index.matching(Some(client)).filter_map(|all| all.first()).min();
+        first.map_or(DEFAULT_QUOTA_PERCENT, |at| self.quotas[*at])
     }
 }
 

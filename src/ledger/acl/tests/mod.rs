@@ -524,3 +524,16 @@ fn acl_survives_a_snapshot() {
     assert_eq!(copy.state_hash().unwrap(), ledger.state_hash().unwrap());
     assert!(FIELDS.iter().any(|field| field.name == "acl"), "the size limit is tested");
 }
+
+#[test]
+fn rules_of_one_client_are_limited() {
+    let rules = |client: &str, count| {
+        String::from_iter((0..count).map(|n| format!("{client} {n}/ lock\n")))
+    };
+    let text = |count| {
+        [rules("web-1", 200), rules("web*", count), rules("db", 256), "ops * admin".into()].concat()
+    };
+    assert!(table(&text(56)).allows(Some("web-1"), Permission::Lock, b"199/x"));
+    let error = AclTable::parse(&text(57)).unwrap_err();
+    assert!(error.message().contains("257 rules apply to client web-1"), "{error}");
+}

@@ -114,7 +114,7 @@ fn acl_changes_and_tenants_read(member: &mut Member) {
         String::from_iter((0..count).map(|n| format!("{client} tenure/group/{n}x serve,lock\n")))
     };
     // The servers have no certificate, and so are members. Their permissions are still derived.
-    for text in [rules("t", 1_900), rules("*", 100)] {
+    for text in [rules("t", 255), rules("*", 100)] {
         let text = format!("* * admin\nall * read\n{text}");
         let (acl, mut next) = (AclTable::parse(&text).unwrap(), Some(GroupId(0)));
         while let Some(after) = next {
