@@ -32,6 +32,11 @@ const TIMER: Duration = Duration::from_micros(1);
 /// The number of a session's records that an estimate inspects. Beyond that, it assumes the worst.
 const INSPECTED_RECORDS: usize = 16;
 
+/// Returns the cost of writing a component's row with this key, and of charging it to a client.
+pub(super) fn row_cost(key: &Key) -> Duration {
+    2 * SIMPLE * items_for_key(key.as_bytes().len())
+}
+
 /// Returns the cost of creating or removing one grant or waiter of `key`.
 fn record_cost(key: &Key) -> Duration {
     let tracking = if key.is_reserved() { TRACKED_CHANGE_ITEMS } else { 0 };

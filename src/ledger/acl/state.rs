@@ -1,11 +1,13 @@
 //! [`Acl`]: the ledger component that stores the ACL and the clients' quota usage.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::base::Result;
 use crate::base::tagged::{Decode, Encode};
 
 use super::super::component::{Component, ComponentContext, QueryContext};
+use super::super::cost::ENTRY_BUDGET;
 use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
@@ -78,6 +80,11 @@ impl Component for Acl {
 
     fn is_idempotent(_: &AclOp) -> bool {
         true
+    }
+
+    fn cost(&self, _: &AclOp) -> Duration {
+        // The groups and the schedules are updated too.
+        ENTRY_BUDGET
     }
 
     fn apply(

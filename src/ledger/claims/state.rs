@@ -1,12 +1,14 @@
 //! [`Claims`]: the ledger component that stores tick claims.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{Key, Result, Token};
 
 use super::super::acl::Item;
 use super::super::component::{Component, ComponentContext, QueryContext};
+use super::super::cost::row_cost;
 use super::super::key_range::KeyRange;
 use super::super::parts::split;
 use super::super::reads::page_rows;
@@ -21,6 +23,10 @@ pub(super) const RETENTION_MS: u64 = 30 * 86_400_000;
 /// Number of claims retained per job to deduplicate retries. The last claim alone is not enough,
 /// because a retry can arrive after other callers have claimed later ticks.
 pub(super) const RETAINED_CLAIMS: usize = 8;
+/// Maximum number of jobs that one claim retires.
+const RETIREMENTS_PER_CLAIM: usize = 8;
+/// The time that it takes to retire a job.
+const RETIREMENT_COST: Duration = Duration::from_micros(4);
 /// Maximum number of jobs in one snapshot part.
 const PART_ITEMS: usize = 512;
 
@@ -49,15 +55,19 @@ pub struct JobRecord {
     /// The ledger time of the last claim, in ms.
     #[n(3)]
     at: u64,
+    /// Whether the job no longer counts against a quota, and may be evicted.
+    #[n(4)]
+    is_retired: bool,
 }
 
 /// The recent claims of all jobs.
 #[derive(Debug, Default)]
 pub struct Claims {
     jobs: BTreeMap<Key, JobRecord>,
-    /// The jobs that may still count against a client's quota, as (time of the last claim, job
-    /// name). This index is derived from `jobs`.
+    /// The jobs that are not retired, as (time of the last claim, job name). Derived from `jobs`.
     by_age: BTreeSet<(u64, Key)>,
+    /// The same for the retired jobs.
+    retired: BTreeSet<(u64, Key)>,
 }
 
 impl Claims {
@@ -78,25 +88,27 @@ impl Claims {
         self.jobs.len()
     }
 
-    /// If the table is full, evicts the jobs that have not been claimed for [`RETENTION_MS`].
-    fn evict_if_full(&mut self, now: u64) -> std::result::Result<(), Rejection> {
-        let is_full = |jobs: &BTreeMap<Key, JobRecord>| jobs.len() as u64 >= JOBS_MAX;
-        if is_full(&self.jobs) {
-            self.jobs.retain(|_, record| now.saturating_sub(record.at) < RETENTION_MS);
-        }
-        if is_full(&self.jobs) {
-            return Err(Rejection::Limit { kind: LimitKind::Jobs, max: JOBS_MAX });
+    /// If the table is full, evicts the oldest retired job.
+    fn evict_if_full(&mut self) -> std::result::Result<(), Rejection> {
+        if self.jobs.len() as u64 >= JOBS_MAX {
+            let full = Rejection::Limit { kind: LimitKind::Jobs, max: JOBS_MAX };
+            self.jobs.remove(&self.retired.pop_first().ok_or(full)?.1);
         }
         Ok(())
     }
 
-    /// Releases the quota charges for the jobs that have not been claimed for [`RETENTION_MS`].
-    fn release_old_jobs(&mut self, cx: &ComponentContext<'_>) {
+    /// Retires a few of the jobs that have not been claimed for [`RETENTION_MS`].
+    fn retire_old_jobs(&mut self, cx: &ComponentContext<'_>) {
         let is_old = |(at, _): &(u64, Key)| cx.now.saturating_sub(*at) >= RETENTION_MS;
-        while self.by_age.first().is_some_and(is_old)
-            && let Some((_, job)) = self.by_age.pop_first()
-        {
-            cx.release_charge(&Item::Job(job));
+        for _ in 0..RETIREMENTS_PER_CLAIM {
+            if self.by_age.first().is_some_and(is_old)
+                && let Some((at, job)) = self.by_age.pop_first()
+                && let Some(record) = self.jobs.get_mut(&job)
+            {
+                record.is_retired = true;
+                cx.release_charge(&Item::Job(job.clone()));
+                self.retired.insert((at, job));
+            }
         }
     }
 }
@@ -129,6 +141,10 @@ impl Component for Claims {
         false
     }
 
+    fn cost(&self, ClaimOp::Claim { job, .. }: &ClaimOp) -> Duration {
+        row_cost(job) + RETIREMENT_COST * self.by_age.len().min(RETIREMENTS_PER_CLAIM) as u32
+    }
+
     fn apply(
         &mut self,
         op: &ClaimOp,
@@ -140,7 +156,7 @@ impl Component for Claims {
         {
             return Ok(ClaimOutcome::BeforeRestore { restored_ms });
         }
-        self.release_old_jobs(cx);
+        self.retire_old_jobs(cx);
         let mut earlier = Vec::new();
         if let Some(record) = self.jobs.get_mut(job) {
             let is_same_claim =
@@ -154,14 +170,16 @@ impl Component for Claims {
             if *tick_ms <= last_ms {
                 return Ok(ClaimOutcome::Taken { tick_ms: last_ms, token });
             }
-            if !self.by_age.remove(&(record.at, job.clone())) {
+            if record.is_retired {
                 cx.charge(Item::Job(job.clone()), 1)?;
             }
+            let index = if record.is_retired { &mut self.retired } else { &mut self.by_age };
+            index.remove(&(record.at, job.clone()));
             earlier = std::mem::take(&mut record.earlier);
             earlier.push(record.last);
             earlier.drain(..(earlier.len() + 1).saturating_sub(RETAINED_CLAIMS));
         } else {
-            self.evict_if_full(cx.now)?;
+            self.evict_if_full()?;
             cx.charge(Item::Job(job.clone()), 1)?;
         }
         let token = cx.ledger.next_token();
@@ -172,7 +190,8 @@ impl Component for Claims {
         let last = TickClaim { tick_ms: *tick_ms, token, nonce: *nonce };
         let node = cx.requester.as_ref().map_or_else(String::new, |(_, name)| name.clone());
         self.by_age.insert((cx.now, job.clone()));
-        self.jobs.insert(job.clone(), JobRecord { last, earlier, node, at: cx.now });
+        self.jobs
+            .insert(job.clone(), JobRecord { last, earlier, node, at: cx.now, is_retired: false });
         Ok(ClaimOutcome::Claimed { token })
     }
 
@@ -194,7 +213,10 @@ impl Component for Claims {
     }
 
     fn load_snapshot_part(&mut self, ClaimImage::Jobs(image): ClaimImage) {
-        self.by_age.extend(image.iter().map(|(job, record)| (record.at, job.clone())));
+        for (job, record) in &image {
+            let index = if record.is_retired { &mut self.retired } else { &mut self.by_age };
+            index.insert((record.at, job.clone()));
+        }
         self.jobs.extend(image);
     }
 }

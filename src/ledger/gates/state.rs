@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::super::acl::Item;
 use super::super::bounds::{check_bytes, check_node_name};
 use super::super::component::{Component, ComponentContext, QueryContext};
+use super::super::cost::row_cost;
 use super::super::key_range::KeyRange;
 use super::super::parts::split;
 use super::super::reads::page_rows;
@@ -18,8 +19,10 @@ use crate::base::{Key, Result, SessionId, Token};
 
 /// Maximum number of registered campaigns.
 pub(in crate::ledger) const CAMPAIGNS_MAX: u64 = 16_384;
-/// The time that it takes to add or remove a campaign or a handover record.
-const ROW_COST: Duration = Duration::from_micros(4);
+/// Maximum number of campaigns of one session, which all end in one step.
+const SESSION_CAMPAIGNS_MAX: usize = 1_024;
+/// The time that it takes to remove a campaign with the longest key.
+const REMOVAL_COST: Duration = Duration::from_micros(8);
 /// Maximum number of handover records.
 pub(in crate::ledger) const RECORDS_MAX: u64 = 16_384;
 /// Maximum length of a handover record, in bytes.
@@ -79,6 +82,14 @@ impl GateCampaigns {
         let campaign = (lease_key.clone(), *session);
         if !self.campaigns.contains_key(&campaign) && self.campaigns.len() as u64 >= CAMPAIGNS_MAX {
             return Err(Rejection::Limit { kind: LimitKind::Leases, max: CAMPAIGNS_MAX });
+        }
+        if self
+            .by_session
+            .get(session)
+            .is_some_and(|keys| keys.len() >= SESSION_CAMPAIGNS_MAX && !keys.contains(lease_key))
+        {
+            let max = SESSION_CAMPAIGNS_MAX as u64;
+            return Err(Rejection::Limit { kind: LimitKind::CampaignsPerSession, max });
         }
         cx.charge(Item::Campaign(lease_key.clone(), *session), 1)?;
         self.insert_campaign(lease_key.clone(), *session, gate.to_owned());
@@ -190,6 +201,13 @@ impl Component for GateCampaigns {
         }
     }
 
+    fn cost(&self, op: &GateOp) -> Duration {
+        let (GateOp::Campaign { lease_key, .. }
+        | GateOp::SetRecord { lease_key, .. }
+        | GateOp::Deregister { lease_key }) = op;
+        row_cost(lease_key)
+    }
+
     fn apply(
         &mut self,
         op: &GateOp,
@@ -259,6 +277,6 @@ impl Component for GateCampaigns {
     }
 
     fn session_cost(&self, session: SessionId) -> Duration {
-        ROW_COST * self.by_session.get(&session).map_or(0, BTreeSet::len) as u32
+        REMOVAL_COST * self.by_session.get(&session).map_or(0, BTreeSet::len) as u32
     }
 }

@@ -5,6 +5,7 @@
 //! record leases. The parent module describes the protocol.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::tagged::{Decode, Encode};
@@ -14,6 +15,7 @@ use super::super::acl::Item;
 use super::super::bounds::check_node_name;
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::{Component, ComponentContext, QueryContext};
+use super::super::cost::row_cost;
 use super::super::key_range::KeyRange;
 use super::super::parts::split;
 use super::super::reads::page_rows;
@@ -174,6 +176,13 @@ impl Component for IssuedLeases {
         | IssuedLeaseOp::Extend { by, .. }
         | IssuedLeaseOp::Acknowledge { by, .. }) = op;
         Some(by)
+    }
+
+    fn cost(&self, op: &IssuedLeaseOp) -> Duration {
+        let (IssuedLeaseOp::Promote { lease_key, .. }
+        | IssuedLeaseOp::Extend { lease_key, .. }
+        | IssuedLeaseOp::Acknowledge { lease_key, .. }) = op;
+        row_cost(lease_key)
     }
 
     fn apply(

@@ -118,8 +118,12 @@ fn old_jobs_are_evicted_for_new_ones() {
 
     fixture.ticks_ms = RETENTION_MS;
     assert!(matches!(fixture.claim("new", 1, 1 << 64), Outcome::Component(_)));
-    let remaining: Vec<_> =
-        fixture.infos().into_iter().map(|info| (info.job, info.age_ms)).collect();
-    let job = |name: &str| Key::new(name.as_bytes()).unwrap();
-    assert_eq!(remaining, [(job("job00003"), 1), (job("job16383"), 1), (job("new"), 0)]);
+    let remaining = Vec::from_iter(fixture.infos().into_iter().map(|info| info.job));
+    let has = |name: &str| remaining.contains(&Key::new(name.as_bytes()).unwrap());
+    assert_eq!(["job00000", "job00001", "new"].map(has), [false, true, true], "the oldest goes");
+
+    let newer = (1..JOBS_MAX).map(|n| claim(&format!("newer{n}"), 1, n.into()));
+    let outcomes = fixture.apply(newer.collect());
+    let rejected = outcomes.iter().filter(|outcome| **outcome == Outcome::Rejected(full));
+    assert_eq!(rejected.count(), 2, "job00003 and job16383 are recent");
 }

@@ -121,3 +121,22 @@ fn grant_list_reports_each_renewal_mode() {
     let grants = fixture.ledger.held_by(fixture.other);
     assert_eq!(grants.iter().map(|grant| grant.renew).collect::<Vec<_>>(), modes);
 }
+
+#[test]
+fn campaigns_of_a_session_are_limited_and_end_with_it() {
+    let mut fixture = GatesFixture::new();
+    let campaign = |n: u32| {
+        Op::from(GateOp::Campaign {
+            lease_key: Key::new(&n.to_be_bytes()).unwrap(),
+            gate: "g".into(),
+        })
+    };
+    let mut is_accepted =
+        |n| matches!(fixture.apply(fixture.other, campaign(n)), Outcome::Component(_));
+    assert!((0..1_024).all(&mut is_accepted));
+    assert_eq!([1_024, 5].map(is_accepted), [false, true]);
+    fixture.campaign();
+    fixture.apply(fixture.other, Op::CloseSession);
+    let leases = fixture.ledger.read(crate::ledger::queries::GateLeases { after: None, limit: 9 });
+    assert_eq!(Vec::from_iter(leases.unwrap().into_iter().map(|l| l.lease_key)), [lease_key()]);
+}
