@@ -1,7 +1,7 @@
 //! What work on the replication table costs.
 //!
 //! The *weights* and the budgets decide in which entry work is done (see `backlog`). They are thus
-//! rules, and a change needs a feature level. [`ReplicationState::estimate`] only guides the leader.
+//! rules, and a change needs a feature level. The estimates only guide the leader.
 
 use std::time::Duration;
 

@@ -501,15 +501,18 @@ pub(crate) fn rejection_error(
         }
         ReplicationRejection::Full => error(
             Status::Limit,
-            "the replication table has reached its limit of groups, nodes, hosts or migrations".to_owned(),
+            "the replication table has reached its limit of groups, nodes, hosts or migrations"
+                .to_owned(),
         ),
         ReplicationRejection::ApplyingAcl => error(
             Status::Unavailable,
-            "cannot execute the command: a new ACL is still being applied to the servers; retry".to_owned(),
+            "cannot execute the command: a new ACL is still being applied to the servers; retry"
+                .to_owned(),
         ),
         ReplicationRejection::AssignmentTooLarge => error(
             Status::Limit,
-            "cannot assign the shards: they have too many owners or migrations; split the command".to_owned(),
+            "cannot assign the shards: they have too many owners or migrations; split the command"
+                .to_owned(),
         ),
         ReplicationRejection::Frozen => error(
             Status::Unsafe,

@@ -145,10 +145,11 @@ fn shards_are_fragmented(member: &mut Member) {
     }
     let migrate = |member: &mut Member, migration| {
         let outcome = run_all(member, [command(migration)]).remove(0);
-        let Outcome::Component(ComponentOutcome::Replication(ReplicationOutcome::Migrating { id })) =
-            outcome
-        else {
-            panic!("{outcome:?}")
+        let id = match outcome {
+            Outcome::Component(ComponentOutcome::Replication(ReplicationOutcome::Migrating {
+                id,
+            })) => id,
+            other => panic!("{other:?}"),
         };
         let (attempt, target_epoch) = (0, target.epoch().unwrap());
         let steps = [
