@@ -49,6 +49,8 @@ pub(super) struct Convergence {
     progress: BTreeSet<(u64, SessionId)>,
     /// The hosts that pin a change, by its schema version.
     pinning: BTreeSet<(u64, SessionId)>,
+    /// The hosts, by the number of changes that they pin.
+    pin_counts: BTreeSet<(usize, SessionId)>,
 }
 
 impl Convergence {
@@ -58,6 +60,11 @@ impl Convergence {
 
     pub(super) fn host_count(&self) -> usize {
         self.progress.len()
+    }
+
+    /// Returns the highest number of changes that one host pins.
+    pub(super) fn most_pins(&self) -> usize {
+        self.pin_counts.last().map_or(0, |(count, _)| *count)
     }
 
     pub(super) fn changes(&self) -> impl Iterator<Item = (ChangeId, FamilyChange)> {
@@ -122,6 +129,7 @@ impl Convergence {
 
     pub(super) fn add_host(&mut self, host: &CatalogHost) {
         self.progress.insert((host.progress(), host.session));
+        self.pin_counts.insert((host.pinned.len(), host.session));
         for id in &host.pinned {
             self.pinning.insert((id.schema_version, host.session));
             let count = self.pins.entry(*id).or_default();
@@ -134,6 +142,7 @@ impl Convergence {
 
     pub(super) fn remove_host(&mut self, host: &CatalogHost) {
         self.progress.remove(&(host.progress(), host.session));
+        self.pin_counts.remove(&(host.pinned.len(), host.session));
         for id in &host.pinned {
             self.pinning.remove(&(id.schema_version, host.session));
             match self.pins.get_mut(id) {

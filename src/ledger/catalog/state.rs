@@ -24,7 +24,7 @@ use super::op::{
     CatalogQueryResult, CatalogRejection, CatalogStep,
 };
 use super::table::CatalogTable;
-use super::{CATALOG_MAX, CATALOG_WATCH_KEY, EFFECTS_MAX, HOSTS_MAX, bounds};
+use super::{CATALOG_MAX, CATALOG_WATCH_KEY, EFFECTS_MAX, HOST_KINDS_MAX, HOSTS_MAX, bounds};
 use crate::base::sync::lock;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{CollectTree, Result, SessionId};
@@ -56,7 +56,7 @@ const STEP_COST: Duration = Duration::from_micros(12);
 /// The cost of each child that a step drops.
 const CHILD_COST: Duration = Duration::from_micros(5);
 /// The cost of adding or removing one of a host's kinds or pins.
-const INDEX_COST: Duration = Duration::from_nanos(750);
+const INDEX_COST: Duration = Duration::from_nanos(400);
 
 /// The catalog, its hosts and its recent batches.
 #[derive(Clone, Debug, Default)]
@@ -508,14 +508,17 @@ impl Component for CatalogState {
         matches!(op, CatalogOp::Commit { steps, .. } if steps.iter().any(grows))
     }
 
-    // Each kind and pin pays for its later removal, which a report or a `Close` does not show.
     fn cost(&self, op: &CatalogOp) -> Duration {
-        let indexed = |entries: usize| 3 * INDEX_COST * entries as u32;
+        // A new entry is also looked up, and the next operation in flight may remove it.
+        let added = |entries: usize| 4 * INDEX_COST * entries as u32;
+        // An operation does not name its host, whose entries it replaces.
+        let pins = INDEX_COST * self.unconverged.most_pins() as u32;
+        let kinds = INDEX_COST * HOST_KINDS_MAX as u32;
         OPERATION_COST
             + match op {
-                CatalogOp::Open { kinds, .. } => indexed(kinds.len()),
-                CatalogOp::Report { old_versions, .. } => indexed(old_versions.len()),
-                CatalogOp::Close { .. } => Duration::ZERO,
+                CatalogOp::Open { kinds: new, .. } => pins + kinds + added(new.len()),
+                CatalogOp::Report { old_versions, .. } => pins + added(old_versions.len()),
+                CatalogOp::Close { .. } => pins + kinds,
                 CatalogOp::Commit { steps, .. } => {
                     let cascades = |step| matches!(step, &CatalogStep::Drop { cascade: true, .. });
                     let children = if steps.iter().any(cascades) { EFFECTS_MAX } else { 0 };
