@@ -22,8 +22,9 @@ use crate::report::{report, target};
 
 const LEASE_TTL: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// A connection has at most this many operations in flight, and about this many bytes.
-const WINDOW: usize = 1_024;
+/// A connection has at most this many operations in flight, and about this many bytes. More could
+/// time out in the queue of a member.
+const WINDOW: usize = 256;
 const WINDOW_BYTES: usize = 2 << 20;
 /// Each attacker keeps at least this many operations queued, unless they exceed [`WINDOW_BYTES`].
 const BACKLOG: usize = 128;
@@ -272,7 +273,7 @@ impl Client for Connection {
     }
 }
 
-/// Three processes of `tenure node`, with default settings.
+/// Three processes of `tenure node`.
 struct Cluster {
     members: Vec<Server>,
     addresses: Vec<String>,
@@ -293,6 +294,8 @@ impl Cluster {
                 format!("--data-dir={}/n{i}", dir.display()),
                 format!("--listen={}", addresses[i]),
                 format!("--peers={peers}"),
+                // A fill must not fail behind its own backlog. The tenant keeps its own timeout.
+                "--set=request_timeout_ms=30000".to_owned(),
                 format!("--set=ops_listen={}", ops_addresses[i]),
             ];
             Server::start(&program, args, dir.join(format!("n{i}.log")))
