@@ -126,10 +126,7 @@ def test_schedule_without_a_handler_is_reported_in_log_and_health(caplog):
         health = orch.health()
         assert health["status"] == "degraded"
         assert f"schedule s: {expected}" in health["reasons"]
-        assert any(
-            reason.startswith("schedule themis: no worker has a handler for vacum;")
-            for reason in health["reasons"]
-        )
+        assert "schedule themis: no worker has a handler for vacum" in health["reasons"]
         orch.remove("themis")
         orch.schedule("s", "vacuum", cron="@yearly", scope="singleton")
         after = orch.health()
