@@ -18,15 +18,21 @@ fn metrics_count_the_unhealthy_groups_that_they_do_not_list() {
     let env = Env { clock, rng: Box::new(SeededRng::new(7)), manual: true };
     let node = Node::open_with(&Config::new(), env).unwrap();
     let session_ttl = Duration::from_secs(60);
-    let session = node.open_session("server", session_ttl).unwrap();
-    let execute = |op: ReplicationOp| node.0.context.engine.execute_op(session.id(), op).unwrap();
-    // The server never reports a position, so no group elects a primary.
+    let engine = &node.0.context.engine;
+    // One server cannot have this many groups.
+    let servers = ["s0", "s1"];
+    let sessions = servers.map(|name| node.open_session(name, session_ttl).unwrap());
+    let execute = |op: ReplicationOp| engine.execute_op(sessions[0].id(), op).unwrap();
+    // The servers never report a position, so no group elects a primary.
     let host = HostSpec { modes: ReplicationMode::ALL.to_vec(), ..HostSpec::default() };
     let spec = NodeSpec { hosts: vec![host], session_ttl, ..NodeSpec::default() };
-    execute(ReplicationOp::Join { spec: Box::new(spec), exited: None });
+    for session in &sessions {
+        let join = ReplicationOp::Join { spec: Box::new(spec.clone()), exited: None };
+        engine.execute_op(session.id(), join).unwrap();
+    }
     for n in 0..1_100 {
         let command =
-            ReplicationCommand::create_group(GroupSpec::new(&format!("g{n}"), ["server"]));
+            ReplicationCommand::create_group(GroupSpec::new(&format!("g{n}"), [servers[n % 2]]));
         execute(ReplicationOp::Command { command, expected: None, force: false });
     }
     // Nothing about this group's condition earns it a place in the list.

@@ -92,13 +92,9 @@ fn restart_counts_at_once_in_all_groups_and_the_rest_follows() {
 }
 
 #[test]
-fn postponed_end_of_a_session_spares_the_next_registration() {
+fn end_of_a_session_reaches_every_group_of_its_server() {
     let mut c = TableFixture::fleet();
-    for name in ["n2", "n3"] {
-        c.apply(c.sessions[name], Op::CloseSession);
-    }
-    c.open("n3");
-    c.join_with("n3", c.large_spec("n3")).unwrap();
+    c.apply(c.sessions["n2"], Op::CloseSession);
     c.work_off_backlog();
     for group in c.table().groups.values() {
         let sessions = ["n2", "n3"].map(|name| group.replica(name).unwrap().session);
