@@ -110,12 +110,9 @@ pub trait Component: Send {
     }
 
     /// Estimates how long [`Component::apply`] takes at most; see [`super::Ledger::cost`].
-    fn cost(&self, _op: &Self::Op) -> Duration
+    fn cost(&self, op: &Self::Op) -> Duration
     where
-        Self: Sized,
-    {
-        Duration::from_micros(100)
-    }
+        Self: Sized;
 
     /// Applies an operation.
     ///

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
+use std::time::Duration;
 
 use super::super::bounds::check_bytes;
 use super::super::component::{Component, ComponentContext, QueryContext};
@@ -118,6 +119,10 @@ impl Component for GossipRegistry {
 
     fn is_idempotent(_: &GossipOp) -> bool {
         true
+    }
+
+    fn cost(&self, _: &GossipOp) -> Duration {
+        Duration::from_micros(50)
     }
 
     fn apply(

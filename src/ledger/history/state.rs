@@ -162,6 +162,10 @@ impl Component for History {
         true
     }
 
+    fn cost(&self, _: &HistoryOp) -> Duration {
+        Duration::from_micros(100)
+    }
+
     fn grows_state(_: &HistoryOp) -> bool {
         false
     }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::CollectTree;
-use crate::base::work;
 use crate::ledger::replication::{
     GroupRow, HostStage, NodeRow, NodeState, ReplicaChange, ReplicationRejection, ReplicationTable,
 };
@@ -39,7 +38,6 @@ impl<'a> Placement<'a> {
         let zones = present.filter_map(NodeRow::zone).collect_tree();
         let mut load = BTreeMap::new();
         for replica in table.groups.values().flat_map(|group| &group.replicas) {
-            work::count();
             *load.entry(replica.node.as_str()).or_default() += 1;
         }
         Placement { table, removed: removed.into_iter().collect_tree(), zones, load }
