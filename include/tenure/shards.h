@@ -404,7 +404,7 @@ typedef struct tenure_shards_opts {
    */
   double balance_stop;
   /**
-   * Maximum number of groups with a replica on this node; TENURE_ZERO for no limit. Default: 1.
+   * Maximum number of groups with a replica on this node; TENURE_ZERO for 1,024. Default: 1.
    */
   uint32_t max_groups;
   /**

@@ -87,7 +87,7 @@ pub struct tenure_shards_opts {
     pub balance_start: f64,
     /// Imbalance at which rebalancing stops. Default: 0.1.
     pub balance_stop: f64,
-    /// Maximum number of groups with a replica on this node; TENURE_ZERO for no limit. Default: 1.
+    /// Maximum number of groups with a replica on this node; TENURE_ZERO for 1,024. Default: 1.
     pub max_groups: u32,
     /// Maximum number of shard ranges in a migration from or to this node; 0 means 64, the highest
     /// possible limit.

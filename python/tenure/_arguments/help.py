@@ -40,7 +40,7 @@ REPLICA_OPTIONS = """\
 SHARD_OPTIONS = f"""\
 {REPLICA_OPTIONS}\
 - ``weight``: relative capacity. An ordinary node has 1000.
-- ``max_groups``: maximum number of groups on this node. ``None`` means no limit. Default 1, which
+- ``max_groups``: maximum number of groups on this node. ``None`` means 1,024. Default 1, which
   suits a host with a single log.
 - ``max_ranges``: maximum number of shard ranges in a migration from or to this node.
   Default 64.
