@@ -260,7 +260,7 @@ class RawConnection:
 
     def sessions(self) -> dict[str, int]:
         """Returns the session IDs by name. Any client may list the sessions."""
-        response = Reader(self.call(number(2) + number(0) + number(2)))
+        response = Reader(self.call(number(2) + number(0) + number(2) + number(0)))
         if response.take(1) == b"\1":
             response.text()
         assert (response.number(), response.take(1), response.take(2)) == (0, b"\1", b"\0\2")

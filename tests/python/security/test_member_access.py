@@ -92,6 +92,7 @@ def test_non_member_may_only_request_to_join(tmp_path: Path) -> None:
             + wire.text("mallory")
             + wire.number(60_000),
             "run an operation": wire.number(6)
+            + wire.text("mallory")
             + wire.sequence([wire.request(0, wire.open_session(5, "m"))])
             + b"\1\0"
             + wire.number(1000),
