@@ -155,8 +155,11 @@ impl OrchestratorState {
         *spent += work * permitted.len();
         let is_unknown = |task: &&Task| !permitted.iter().any(|worker| worker.handles(task));
         let obstacle = match schedule.tasks.iter().find(is_unknown) {
-            Some(task) if !permitted.is_empty() => {
+            Some(task) if permitted.len() == self.workers.len() => {
                 format!("no worker has a handler for {}", task.kind)
+            }
+            Some(task) if !permitted.is_empty() => {
+                format!("no worker has both a handler for {} and the permission", task.kind)
             }
             _ => {
                 "no worker has all the required handlers, labels, version and permission".to_owned()
