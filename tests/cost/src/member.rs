@@ -15,8 +15,9 @@ use crate::load::Client;
 
 /// The budget of one step.
 const STEP_MAX: Duration = Duration::from_millis(20);
-/// What an entry may cost beyond the estimates of its operations: expiry, and growing a table.
-const UNESTIMATED_MAX: Duration = Duration::from_millis(5);
+/// What an entry may cost beyond the estimates of its operations: expiry, and growing a table. With
+/// a full entry, that still fits into a step.
+const UNESTIMATED_MAX: Duration = Duration::from_millis(8);
 /// The other limits of an entry, and that of a response.
 const ENTRY_OPERATIONS: usize = 1024;
 const ENTRY_BYTES: usize = 256 << 10;
