@@ -727,11 +727,10 @@ async fn start_handshake(
             Err(_) => tracing::debug!(address, "the handshake timed out"),
         }
     });
-    if let Some(victim) = victim {
-        drop(victim);
-        // Let the victim close its descriptor, and the other handshakes advance.
-        tokio::task::yield_now().await;
-    }
+    drop(victim);
+    // The victim closes its descriptor meanwhile. A TLS handshake is costly and needs no
+    // certificate, so the thread's other work must not wait for a whole queue of them.
+    tokio::task::yield_now().await;
 }
 
 #[cfg(test)]
