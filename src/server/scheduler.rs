@@ -13,7 +13,7 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::{Mutex as FifoMutex, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Mutex as FifoMutex, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::base::sync::lock;
@@ -46,6 +46,36 @@ struct ConnectionQueue {
     client: Arc<ClientTurns>,
     reads: Arc<Semaphore>,
     turn: FifoMutex<()>,
+    /// Has a receiver for each [`UnfinishedInput`].
+    unfinished: watch::Sender<()>,
+}
+
+/// A request that is admitted in several slices. Its connection's later requests stay unread, so
+/// that they cannot overtake it.
+pub(super) struct UnfinishedInput {
+    client: Arc<ClientTurns>,
+    _registration: watch::Receiver<()>,
+}
+
+impl UnfinishedInput {
+    pub async fn next_slice(&self) {
+        self.client.next_slice().await;
+    }
+}
+
+impl ClientTurns {
+    /// Waits until the client may use more time for its input.
+    async fn next_slice(&self) {
+        let _turn = self.input_turn.lock().await;
+        let Some(excess) = lock(&self.input_time).checked_sub(SLICE) else { return };
+        if excess < SLICE {
+            // A timer would leave the thread idle, although the client is merely busy.
+            tokio::task::yield_now().await;
+        } else {
+            sleep(excess.min(INPUT_PAUSE_MAX)).await;
+        }
+        *lock(&self.input_time) = Duration::ZERO;
+    }
 }
 
 #[derive(Default)]
@@ -76,7 +106,12 @@ impl ClientScheduler {
             })
         });
         let reads = Arc::new(Semaphore::new(READS_IN_FLIGHT));
-        let queue = ConnectionQueue { client: client.clone(), reads, turn: FifoMutex::default() };
+        let queue = ConnectionQueue {
+            client: client.clone(),
+            reads,
+            turn: FifoMutex::default(),
+            unfinished: watch::Sender::new(()),
+        };
         registry.connections.insert(connection.id(), Arc::new(queue));
     }
 
@@ -151,22 +186,22 @@ impl ClientScheduler {
         }
     }
 
+    /// Stops the connection's input until the result is dropped.
+    pub fn hold_input(&self, connection: &Connection) -> Result<UnfinishedInput> {
+        let queue = self.queue(connection)?;
+        let _registration = queue.unfinished.subscribe();
+        Ok(UnfinishedInput { client: queue.client.clone(), _registration })
+    }
+
     /// See [`crate::net::ConnectionHandler::input_turn`].
     pub fn input_turn(&self, connection: &Connection) -> Option<InputTurn> {
-        let client = self.queue(connection).ok()?.client.clone();
-        if *lock(&client.input_time) < SLICE {
+        let queue = self.queue(connection).ok()?;
+        if queue.unfinished.is_closed() && *lock(&queue.client.input_time) < SLICE {
             return None;
         }
         Some(Box::pin(async move {
-            let _turn = client.input_turn.lock().await;
-            let Some(excess) = lock(&client.input_time).checked_sub(SLICE) else { return };
-            if excess < SLICE {
-                // A timer would leave the thread idle, although the client is merely busy.
-                tokio::task::yield_now().await;
-            } else {
-                sleep(excess.min(INPUT_PAUSE_MAX)).await;
-            }
-            *lock(&client.input_time) = Duration::ZERO;
+            queue.unfinished.closed().await;
+            queue.client.next_slice().await;
         }))
     }
 }

@@ -40,7 +40,7 @@ use crate::client::{
     self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, EVENTS, Member,
     OPERATIONS_MAX,
 };
-use crate::consensus::{ClientName, ConsensusHandle, error_for_peers, undecodable};
+use crate::consensus::{ClientName, ConsensusHandle, SLICE, error_for_peers, now, undecodable};
 use crate::ledger::replication::GroupId;
 use crate::ledger::schedules::OrchQuery;
 use crate::ledger::{
@@ -308,7 +308,7 @@ impl ClientService {
     fn run(
         self: &Arc<ClientService>,
         from: Connection,
-        mut ops: Vec<Request>,
+        ops: Vec<Request>,
         timeout: Duration,
     ) -> ResponseFuture {
         let (member, name) = match (self.member(), self.scheduler.client(&from)) {
@@ -321,45 +321,28 @@ impl ClientService {
         if let Err(error) = fits {
             return reject(error);
         }
-        let may_run = self.sessions.may_run(&from, &ops);
-        ops.iter_mut().for_each(|request| hash_secrets(&from, request));
-        let client = certified_name(&from);
-        let admit = |ledger: &Ledger| {
+        let default_acl = member.read_local(|ledger| {
             self.access.review_acl_file(ledger);
-            let admitted = ops.iter().map(|request| self.access.admit(ledger, client, request));
-            (Vec::from_iter(admitted), ledger.default_acl())
-        };
-        let (admitted, default_acl) = match member.read_local(admit) {
-            Ok(admitted) => admitted,
+            ledger.default_acl()
+        });
+        match default_acl {
+            Ok(recorded) => self.update_default_acl(&member, &name, recorded.as_ref()),
             Err(error) => return reject(error),
-        };
-        self.update_default_acl(&member, &name, default_acl.as_ref());
+        }
         // Submit before creating the future, so that requests execute in arrival order.
-        let submit = |((request, may_run), admitted): ((Request, bool), _)| {
-            if !may_run {
-                return ClientOperation::NotOwned(request.session);
-            }
-            if let Err(error) = check_names(&request.op) {
-                return ClientOperation::Rejected(error);
-            }
-            match admitted {
-                Ok(admitted) if new_acl(&request).is_some() => {
-                    ClientOperation::NewAcl(request, admitted)
-                }
-                Ok(admitted) => {
-                    let name = name.clone();
-                    ClientOperation::Submitted(submit(
-                        &member, &from, name, request, timeout, admitted,
-                    ))
-                }
-                Err(Denial::OverQuota(_)) => ClientOperation::OverQuota(request),
-                Err(Denial::Rejected(error)) => ClientOperation::Rejected(error),
-            }
-        };
-        let running: Vec<ClientOperation> =
-            ops.into_iter().zip(may_run).zip(admitted).map(submit).collect();
+        let mut ops = ops.into_iter();
+        let mut running = self.admit_slice(&member, &from, &name, &mut ops, timeout);
+        let unfinished = (ops.len() > 0).then(|| self.scheduler.hold_input(&from));
         let service = self.clone();
         Box::pin(async move {
+            if let Some(unfinished) = unfinished.transpose()? {
+                while ops.len() > 0 {
+                    unfinished.next_slice().await;
+                    let start = now();
+                    running.extend(service.admit_slice(&member, &from, &name, &mut ops, timeout));
+                    service.scheduler.input_processed(&member, &from, start.elapsed());
+                }
+            }
             let mut results = Vec::with_capacity(running.len());
             for running in running {
                 let result = match running {
@@ -392,6 +375,46 @@ impl ClientService {
             }
             reply(&ClientResponse { leader: member.leader(), results, query_result: None })
         })
+    }
+
+    /// Admits and submits operations until one [`SLICE`] has passed. Validation can be costly, as
+    /// that of a calendar is, and a request has up to a thousand operations.
+    fn admit_slice(
+        &self,
+        member: &ConsensusHandle,
+        from: &Connection,
+        name: &ClientName,
+        ops: &mut impl Iterator<Item = Request>,
+        timeout: Duration,
+    ) -> Vec<ClientOperation> {
+        let admit = |mut request: Request| {
+            if request.session != SessionId::default()
+                && !self.sessions.owns_all(from, &[request.session])
+            {
+                return ClientOperation::NotOwned(request.session);
+            }
+            hash_secrets(from, &mut request);
+            let admit = |ledger: &Ledger| self.access.admit(ledger, certified_name(from), &request);
+            match check_names(&request.op).and_then(|()| member.read_local(admit)) {
+                Ok(Ok(admitted)) if new_acl(&request).is_some() => {
+                    ClientOperation::NewAcl(request, admitted)
+                }
+                Ok(Ok(admitted)) => {
+                    let result = submit(member, from, name.clone(), request, timeout, admitted);
+                    ClientOperation::Submitted(result)
+                }
+                Ok(Err(Denial::OverQuota(_))) => ClientOperation::OverQuota(request),
+                Ok(Err(Denial::Rejected(error))) | Err(error) => ClientOperation::Rejected(error),
+            }
+        };
+        let (start, mut running) = (now(), Vec::new());
+        for request in ops {
+            running.push(admit(request));
+            if start.elapsed() >= SLICE {
+                break;
+            }
+        }
+        running
     }
 
     /// Records this member's `acl_file` in the ledger, in the client's turn and so ahead of its

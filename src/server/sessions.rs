@@ -48,17 +48,6 @@ impl ClientSessions {
         inner.listeners_by_session.insert(session, connection.clone());
     }
 
-    /// Returns, for each request, whether the connection owns the request's session. Requests
-    /// without a session (session ID 0) are always allowed.
-    pub fn may_run(&self, connection: &Connection, requests: &[Request]) -> Vec<bool> {
-        let inner = self.inner();
-        let owned = inner.owned.get(&connection.id());
-        let owns = |session: SessionId| {
-            session.0 == 0 || owned.is_some_and(|owned| owned.contains(&session))
-        };
-        requests.iter().map(|r| owns(r.session)).collect()
-    }
-
     /// Returns whether the connection owns all of these sessions.
     pub fn owns_all(&self, connection: &Connection, sessions: &[SessionId]) -> bool {
         let inner = self.inner();

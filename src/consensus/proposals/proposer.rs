@@ -150,7 +150,10 @@ pub(crate) async fn run(core: Arc<MemberCore>) {
                 }
             }
             RaftRole::Follower { leader } => {
-                let (batches, next) = core.queue.take_to_forward();
+                let (batches, next) = {
+                    let live = core.shared.live();
+                    core.queue.take_to_forward(&|request| live.state.ledger.cost(request))
+                };
                 if !batches.is_empty() {
                     batches.into_iter().for_each(|batch| start_forwarding(&core, leader, batch));
                     continue;

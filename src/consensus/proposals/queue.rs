@@ -249,11 +249,12 @@ impl ProposalQueueState {
     }
 }
 
-/// Takes one batch of a client's operations, and drops those that another member has forwarded.
-fn take_of(backlogs: &mut Backlogs, client: &str) -> OperationBatch {
+/// Takes one batch of a client's operations, and drops those that another member has forwarded. The
+/// leader validates a batch in one step, so it has the budget of an entry.
+fn take_of(backlogs: &mut Backlogs, client: &str, estimate: Estimate<'_>) -> OperationBatch {
     let mut batch = OperationBatch::new();
     loop {
-        let cost = backlogs.of(client).next().map(|proposal| proposal.cost(Duration::ZERO));
+        let cost = backlogs.of(client).next().map(|next| next.cost(estimate(&next.request)));
         let Some(cost) = cost.filter(|cost| batch.has_room(*cost)) else { return batch };
         if let Some(proposal) = backlogs.pop(client)
             && proposal.ticket.forwarding != Forwarding::Dropped
@@ -424,7 +425,10 @@ impl ProposalQueue {
 
     /// On a follower: dequeues a batch of renewals and a batch of other operations for each client
     /// that may send more. Also returns when the next of the remaining clients may.
-    pub fn take_to_forward(&self) -> (Vec<OperationBatch>, Option<Instant>) {
+    pub fn take_to_forward(
+        &self,
+        estimate: Estimate<'_>,
+    ) -> (Vec<OperationBatch>, Option<Instant>) {
         let inner = &mut *self.lock();
         inner.abandon_order();
         let mut in_flight = BTreeMap::<_, Vec<_>>::new();
@@ -443,7 +447,7 @@ impl ProposalQueue {
                 } else if at > now() {
                     next = Some(next.map_or(at, |next| next.min(at)));
                 } else {
-                    batches.push(take_of(backlogs, &client));
+                    batches.push(take_of(backlogs, &client, estimate));
                 }
             }
         }

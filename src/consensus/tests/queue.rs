@@ -79,7 +79,7 @@ impl Queue {
     }
 
     fn forward(&self) -> Vec<Vec<u64>> {
-        let (batches, _) = self.0.take_to_forward();
+        let (batches, _) = self.0.take_to_forward(&estimate);
         let seqs = batches.iter().map(seqs).collect();
         batches.into_iter().for_each(|batch| _ = self.0.track_in_flight(batch));
         seqs

@@ -100,6 +100,27 @@ pub(crate) fn acquire(name: &str, wait_ms: Option<u64>, req: u64) -> Op {
     Op::Acquire { key: key(name), spec: Spec { ttl_ms: 600_000, ..Spec::default() }, wait_ms, req }
 }
 
+/// Admitting each of these requests takes several slices.
+#[test]
+fn pipelined_operations_keep_their_order() {
+    let cluster = RaftTestCluster::new(1);
+    let _member = cluster.open(0).unwrap();
+    let client = TestClient::new(connect(&cluster, "c1", &[0]), 1);
+    let submit = |number| {
+        let (sender, receiver) = mpsc::channel();
+        let op = acquire(&format!("k{number}"), None, number);
+        let request = Request { session: client.session, seq: 0, op };
+        client.engine.submit(&request, Box::new(move |result| drop(sender.send(result))));
+        receiver
+    };
+    let token = |receiver: mpsc::Receiver<Result<Outcome>>| match receiver.recv().unwrap() {
+        Ok(Outcome::Granted { token, .. }) => token,
+        other => panic!("{other:?}"),
+    };
+    let results = Vec::from_iter((0..4_096).map(submit));
+    assert!(results.into_iter().map(token).is_sorted());
+}
+
 #[test]
 fn client_acquires_releases_and_reads_locks() {
     let cluster = RaftTestCluster::new(3);

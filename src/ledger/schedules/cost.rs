@@ -30,6 +30,8 @@ impl Work {
     pub(super) const PAGE: Work = Work::micros(2_000);
     /// An operation on a small schedule, with its quota, its events and its history record.
     const OPERATION: Work = Work::micros(20);
+    /// The search for a tick with which the leader validates a cron expression.
+    const CALENDAR: Work = Work::micros(500);
     /// The end of a run of a small schedule.
     const RUN: Work = Work::micros(6);
 
@@ -125,7 +127,10 @@ impl OrchestratorState {
             self.schedules.get(id).map_or(Work::ZERO, work)
         };
         let work = match op {
-            OrchOp::Define { schedule, .. } => schedule.work() * 4 + self.work_on_rows(op),
+            OrchOp::Define { schedule, .. } => {
+                let validation = if schedule.cron.is_empty() { Work::ZERO } else { Work::CALENDAR };
+                validation + schedule.work() * 4 + self.work_on_rows(op)
+            }
             OrchOp::Remove { .. } => self.work_on_rows(op),
             OrchOp::Join { spec, .. } => {
                 let names = if self.first_seen.len() < NAMES_MAX { 0 } else { 2 * NAMES_MAX };
