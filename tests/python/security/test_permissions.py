@@ -332,7 +332,8 @@ def test_status_succeeds_for_a_client_that_may_not_read_the_members_health(
     at = command_options(acl_cluster, "locker", tmp_path)
     status = run_until(lambda result: result.returncode == 0, "status", *STATUS_TIMEOUT, *at)
     assert "3 of 3 members reachable" in status.stdout
-    assert "Cannot read the ledger: " in status.stdout and "locker" in status.stdout
+    assert "Cannot read the ledger: " in status.stdout
+    assert "locker" in status.stdout
 
 
 def test_acl_command(cluster: TlsCluster, tmp_path: Path) -> None:
