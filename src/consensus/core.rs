@@ -44,7 +44,7 @@ use crate::base::sync::lock;
 use crate::base::{CollectTree, Error, Result, Status};
 use crate::ledger::{Op, Outcome, Request};
 
-/// Read-index requests may fill half of the connection to the leader. Forwarded renewals use it too.
+/// Read-index requests may fill half of the connection to the leader, which also carries renewals.
 const READ_INDEX_REQUESTS: usize = 2_048;
 
 /// This node's view of its own role.

@@ -24,7 +24,7 @@ pub(super) enum Audience {
 }
 
 /// Authorizes a request from the built-in listener. `is_restricted` tells whether the cluster
-/// restricts access; see [`Node::restricts_access`]. `record` receives the cause of a rejected token.
+/// restricts access; see [`Node::restricts_access`]. `record` receives why a token is rejected.
 ///
 /// HTTP must not bypass the cluster's own access control. Every route therefore requires the bearer
 /// token, with two exceptions. First, the health checks, the metrics and the files of the status

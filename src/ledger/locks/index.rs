@@ -29,9 +29,12 @@ pub(crate) struct StripeIndex {
     pub(super) waiters: BTreeMap<(u32, u32, u64, u64), u32>,
     /// The number of waiters, by entry and by the index of their session's name.
     pub(super) waiters_by_name: BTreeMap<(u32, u32), u32>,
-    /// The classes of short grants, by list and TTL. A member is (start of the TTL, token, record).
-    pub(super) classes: BTreeMap<(u32, u32), BTreeSet<(u64, u64, u32)>>,
+    /// The classes of short grants, by list and TTL.
+    pub(super) classes: BTreeMap<(u32, u32), Class>,
 }
+
+/// Each grant of a class, as (start of the TTL, token, record).
+type Class = BTreeSet<(u64, u64, u32)>;
 
 impl StripeIndex {
     pub(super) fn add_waiter(&mut self, record: u32, r: &LockRecord, name: u32) {

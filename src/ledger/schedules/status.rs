@@ -99,10 +99,11 @@ impl OrchestratorStatus {
         self.targets.extend(page.targets);
         let mut excess = self.targets.len().saturating_sub(STATUS_ITEMS_MAX);
         for may_have_failed in [false, true] {
-            let is_dropped = |_: &String, listing: &mut ListingStatus| {
-                may_have_failed || listing.failure.is_none()
-            };
-            excess -= self.targets.extract_if(.., is_dropped).take(excess).count();
+            self.targets.retain(|_, listing| {
+                let is_dropped = excess > 0 && (may_have_failed || listing.failure.is_none());
+                excess -= usize::from(is_dropped);
+                !is_dropped
+            });
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Checks that no step of the ledger exceeds its budget, whatever clients have stored.
 //!
-//! A *step* is the work that a member does without yielding its thread: it admits a request, applies
-//! a log entry or answers a query. The compiler instruments every basic block of this program
-//! and its dependencies (see `scripts/cost.sh`). A count therefore misses no loop, and does not
-//! depend on the speed of the machine.
+//! A *step* is the work that a member does without yielding its thread: it admits a request,
+//! applies a log entry or answers a query. The compiler instruments every basic block of this
+//! program and its dependencies (see `scripts/cost.sh`). A count therefore misses no loop, and does
+//! not depend on the speed of the machine. It omits the C library's comparisons of long strings.
 //!
 //! The program compiles `base` and `ledger` itself. They depend on no other layer, so an optimized
 //! build takes a fraction of the time that the whole core would.

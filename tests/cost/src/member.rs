@@ -28,7 +28,7 @@ const START_UNIX_MS: u64 = 1_800_000_000_000;
 #[derive(Clone, Copy, Default)]
 struct Step {
     cost: Duration,
-    /// For information only. The instrumentation about doubles it.
+    /// For information only. The instrumentation lengthens it.
     elapsed: Duration,
 }
 
