@@ -21,7 +21,7 @@ use super::state::{OrchestratorState, ScheduleEntry, Worker};
 /// Maximum encoded size of a schedule's targets, in bytes. They must fit into one operation.
 pub const LISTING_BYTES_MAX: usize = 900_000;
 /// Maximum number of node names in a schedule's targets, counting each occurrence.
-pub const LISTED_NODES_MAX: usize = 20_480;
+pub const LISTED_NODES_MAX: usize = 12_288;
 
 /// The names of the nodes that hold each target.
 pub type TargetNodes = BTreeMap<String, Vec<String>>;
@@ -169,10 +169,14 @@ impl OrchestratorState {
                 return OrchOutcome::Limit { max: DEFINITION_BYTES_MAX };
             }
             self.definition_bytes = total;
-            entry.targets.retain(|name, _| targets.contains_key(name));
-            for name in targets.keys() {
-                entry.targets.entry(name.clone()).or_default();
-            }
+            // Both maps are sorted, and a search for each of thousands of long names is slow.
+            let mut known = std::mem::take(&mut entry.targets).into_iter().peekable();
+            let record = |name: &String| {
+                while known.next_if(|(other, _)| other < name).is_some() {}
+                let same = known.next_if(|(other, _)| other == name);
+                same.unwrap_or_else(|| (name.clone(), Default::default()))
+            };
+            entry.targets = targets.keys().map(record).collect();
             entry.listing.names = count_names(targets) as u64;
             entry.listing.targets = Some(targets.clone());
         }
