@@ -199,25 +199,25 @@ fn apply(ledgers: &mut [Ledger], index: u64, entry: &LogEntry) {
     for ledger in ledgers {
         let tokens = ledger.counts().last_token;
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
-        ledger.apply(LogId { term: 1, index }, entry, &mut outcomes, &mut events);
+        ledger.apply(LogId { term: 1, index }, entry, None, &mut outcomes, &mut events);
         assert_eq!(outcomes.len(), entry.ops.len(), "each operation must have one outcome");
         assert!(ledger.counts().last_token >= tokens, "the last token regressed");
         match &first_result {
             None => first_result = Some((outcomes, events)),
             Some(first) => {
-                assert_eq!(first, &(outcomes, events), "results depend on the number of stripes")
+                assert_eq!(first, &(outcomes, events), "results depend on the hash seeds")
             }
         }
     }
 }
 
-/// Checks that the same entries produce the same state for any number of stripes, and a
+/// Checks that the same entries produce the same state in each ledger, and that a
 /// snapshot restores exactly that state.
 fn check_determinism(ledgers: &[Ledger]) {
     let hash = ledgers[0].state_hash().unwrap();
-    for (stripes, ledger) in [1, 8].into_iter().zip(ledgers) {
+    for ledger in ledgers {
         assert_eq!(ledger.state_hash().unwrap(), hash);
-        let mut restore = Restore::with_stripes(stripes);
+        let mut restore = Restore::new();
         ledger.snapshot(&mut |part| restore.push(part)).unwrap();
         assert_eq!(
             restore.finish().unwrap().state_hash().unwrap(),
@@ -300,8 +300,7 @@ fn entry(data: &[u8]) {
     else {
         return;
     };
-    let mut ledgers =
-        [Ledger::with_stripes(small_params(), 1), Ledger::with_stripes(small_params(), 8)];
+    let mut ledgers = [Ledger::new(small_params()), Ledger::new(small_params())];
     let open = |secret| Request {
         session: SessionId(0),
         seq: 0,
@@ -334,7 +333,9 @@ fn entry_seeds() -> Vec<Vec<u8>> {
 
 /// Builds a request from five bytes: operation, session, key, TTL and request number.
 fn operation(b: &[u8]) -> Request {
-    let session = SessionId(u64::from(b[1] % 7));
+    // The IDs of the first six sessions: a serial number, and the slot in the low 24 bits.
+    let serial = u64::from(b[1] % 7);
+    let session = SessionId(serial << 24 | serial.saturating_sub(1));
     let mode = match b[3] % 5 {
         0 => LockMode::Shared,
         1 => LockMode::Semaphore { units: u32::from(b[4] % 3), limit: 2 },
@@ -378,8 +379,7 @@ fn operation(b: &[u8]) -> Request {
 /// Applies a sequence of requests, each built from six bytes. The sixth byte sets the delay before
 /// the request.
 fn program(data: &[u8]) {
-    let mut ledgers =
-        [Ledger::with_stripes(small_params(), 1), Ledger::with_stripes(small_params(), 8)];
+    let mut ledgers = [Ledger::new(small_params()), Ledger::new(small_params())];
     let mut ticks_ms = 0;
     for (index, step) in data.chunks_exact(6).take(400).enumerate() {
         ticks_ms += u64::from(step[5]) * 3;
@@ -410,7 +410,7 @@ fn snapshot(data: &[u8]) {
     if plain.push(data).is_ok() {
         let _ = plain.finish();
     }
-    let mut restore = Restore::with_stripes(2);
+    let mut restore = Restore::new();
     let mut rest = data;
     let mut kind = EnvelopeKind::Snapshot;
     while let Some((length, after)) = rest.split_first_chunk::<2>() {
@@ -433,6 +433,7 @@ fn snapshot_seeds() -> Vec<Vec<u8>> {
         ledger.apply(
             LogId { term: 1, index: index as u64 + 1 },
             &LogEntry { unix_ms: 0, stamp, ops: vec![operation(step)] },
+            None,
             &mut Vec::new(),
             &mut Vec::new(),
         );

@@ -450,15 +450,6 @@ pub const SETTINGS: &[Setting] = &[
                       `tenure member raise-limit` changes it.",
     },
     Setting {
-        name: "memory_stripes",
-        value_type: SettingType::Number(0, 65_536),
-        default: "0",
-        description: "Experimental. Number of stripes (independently locked partitions) in an \
-                      in-memory node's lock table, rounded up to a power of two. More stripes \
-                      reduce contention between threads but use more CPU cache. 0 means 512 per \
-                      CPU.",
-    },
-    Setting {
         name: "net_bytes",
         value_type: SettingType::Number(1 << 20, 1 << 40),
         default: "67108864",

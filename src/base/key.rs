@@ -129,6 +129,12 @@ impl Key {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyRef<'k>(&'k [u8]);
 
+impl<'k> From<&'k Key> for KeyRef<'k> {
+    fn from(key: &'k Key) -> KeyRef<'k> {
+        key.borrowed()
+    }
+}
+
 impl<'k> KeyRef<'k> {
     /// Validates `name`.
     ///

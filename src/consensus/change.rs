@@ -118,6 +118,7 @@ impl ReplicatedState {
         &mut self,
         at: RaftPosition,
         command: &[u8],
+        watches: Option<&mut ledger::WatchRegistry>,
         outcomes: &mut Vec<Outcome>,
         events: &mut Vec<Event>,
     ) -> Result<bool> {
@@ -128,6 +129,7 @@ impl ReplicatedState {
                         self.ledger.apply(
                             ledger::LogId { term: at.term, index: at.index },
                             &entry,
+                            watches,
                             outcomes,
                             events,
                         )
@@ -176,7 +178,6 @@ impl ReplicatedState {
         {
             let ledger = Ledger::at_level(*params, FeatureLevel::FIRST);
             let before = std::mem::replace(&mut self.ledger, ledger);
-            self.ledger.inherit_watches(&before);
             self.ledger.advance_tokens_past(before.last_token());
         }
         if let RosterChange::PredecessorToken { last_token } = &change
@@ -259,7 +260,7 @@ pub(crate) fn sample_commands() -> Vec<Vec<u8>> {
 pub(crate) fn is_command(bytes: &[u8]) -> bool {
     let mut state = ReplicatedState::new(Params::default());
     let at = RaftPosition { term: 1, leader: 1, index: 1 };
-    state.apply(at, bytes, &mut Vec::new(), &mut Vec::new()).is_ok_and(|decoded| decoded)
+    state.apply(at, bytes, None, &mut Vec::new(), &mut Vec::new()).is_ok_and(|decoded| decoded)
 }
 
 #[cfg(test)]

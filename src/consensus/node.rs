@@ -46,7 +46,7 @@ use crate::base::thread::{self, JoinHandle};
 use crate::base::timekeeping::{self, TimingCriticalGuard};
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Error, Result, Status as Code, process};
-use crate::ledger::{CommandSource, Ledger, Query, QueryResult, Request};
+use crate::ledger::{CommandSource, Ledger, Query, QueryResult, Request, WatchRegistry};
 use crate::net::{AdminCommand, MemberHealth};
 use crate::store::{ClockMarkFile, LogStore, StateStore};
 
@@ -511,6 +511,12 @@ impl Consensus {
         body(&self.core.shared.live().state.ledger)
     }
 
+    /// Returns the registry of the watches on the local ledger. It may be locked within
+    /// [`Consensus::read_local`], but not around it.
+    pub fn watch_registry(&self) -> &Arc<Mutex<WatchRegistry>> {
+        &self.core.shared.watches
+    }
+
     /// Returns the time since this member last applied an entry. This is an estimate of how stale
     /// the local state is, not an upper bound: the leader may already have committed later entries
     /// when this member applied that entry.
@@ -709,6 +715,14 @@ impl ConsensusHandle {
     /// [`Code::Closed`].
     pub fn read_local<T>(&self, body: impl FnOnce(&Ledger) -> T) -> Result<T> {
         Ok(body(&self.core()?.shared.live().state.ledger))
+    }
+
+    /// See [`Consensus::watch_registry`].
+    ///
+    /// # Errors
+    /// [`Code::Closed`].
+    pub fn watch_registry(&self) -> Result<Arc<Mutex<WatchRegistry>>> {
+        Ok(self.core()?.shared.watches.clone())
     }
 
     /// See [`Consensus::applied_age`].

@@ -25,7 +25,7 @@ use super::steps::{SLICE, Steps};
 use super::types::{RaftEntryId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
-use crate::ledger::{Event, KeyPattern, WatchStart};
+use crate::ledger::{Event, KeyPattern, WatchRegistry, WatchStart};
 use crate::store::StateStore;
 
 /// Number of entries after which a snapshot is due. An entry occupies about 200 bytes of memory in
@@ -96,6 +96,8 @@ pub(crate) struct StateMachineContext {
     /// Held while a thread waits for `live`. A mutex is not fair, so a reader that takes one page
     /// after another could otherwise keep the consensus thread waiting for all of them.
     turnstile: Arc<Mutex<()>>,
+    /// The watches on this copy of the ledger. Lock order: `live` first.
+    pub watches: Arc<Mutex<WatchRegistry>>,
     pub steps: Arc<Steps>,
     pub store: Arc<dyn StateStore>,
     pub observer: Arc<dyn ConsensusObserver>,
@@ -132,6 +134,7 @@ impl StateMachineContext {
         StateMachineContext {
             live,
             turnstile: Arc::default(),
+            watches: Arc::default(),
             steps: Arc::default(),
             store,
             observer,
@@ -207,10 +210,11 @@ impl LedgerStateMachine {
                 EntryPayload::Normal(command) => {
                     self.shared.bytes_since_snapshot.fetch_add(command.bytes.len() as u64, Relaxed);
                     self.shared.entries_since_snapshot.fetch_add(1, Relaxed);
-                    let state = &mut live.state;
+                    let (state, mut watches) = (&mut live.state, lock(&self.shared.watches));
                     let is_bootstrapped = state.roster.incarnation() != 0;
                     let decoded = catch_unwind(AssertUnwindSafe(|| {
-                        state.apply(at, &command.bytes, &mut outcomes, &mut self.events)
+                        let watches = Some(&mut *watches);
+                        state.apply(at, &command.bytes, watches, &mut outcomes, &mut self.events)
                     }))
                     .unwrap_or_else(|_| {
                         Err(Error::new(
@@ -311,14 +315,13 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         let (state, bytes) = saved.await.map_err(|e| to_io_error(&e))?;
         #[cfg(test)]
         super::simulated::on_install(&state);
-        let mut state = *state;
+        let state = *state;
         let replaced = {
             let mut live = self.shared.live();
             debug_assert!(
                 state.applied.map(|at| at.index) >= live.state.applied.map(|at| at.index),
                 "a snapshot never rewinds the state"
             );
-            state.ledger.inherit_watches(&live.state.ledger);
             std::mem::replace(&mut *live, AppliedState { state, membership, applied_at: now() })
         };
         if let Some(workers) = &self.shared.workers {
@@ -327,9 +330,10 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         }
         self.shared.snapshot_bytes.store(bytes, Relaxed);
         self.shared.reset_log_growth();
-        self.shared
-            .observer
-            .missed_events(&|pattern| self.shared.live().state.ledger.watch_start(pattern));
+        self.shared.observer.missed_events(&|pattern| {
+            let live = self.shared.live();
+            live.state.ledger.watch_start(&lock(&self.shared.watches), pattern)
+        });
         Ok(())
     }
 

@@ -240,10 +240,6 @@ impl LedgerReader for Engine {
     fn query(&self, query: Query) -> Result<QueryResult> {
         (**self).query(query)
     }
-
-    fn locks(&self, prefix: &[u8], after: Option<&Key>, limit: usize) -> Result<Vec<LockView>> {
-        (**self).locks(prefix, after, limit)
-    }
 }
 
 impl Engine {

@@ -15,8 +15,8 @@ use crate::base::sync::lock;
 use crate::base::{Error, Result};
 use crate::ledger::{Event, Outcome};
 
+use super::watches::KeyWatches;
 use super::{Completion, EventSink, SessionRequestId};
-use crate::ledger::watch::KeyWatches;
 
 pub(crate) struct OutcomeDelivery {
     sink: Arc<dyn EventSink>,

@@ -25,13 +25,13 @@ mod remote;
 mod restore;
 #[cfg(test)]
 mod tests;
+mod watches;
 
 use std::time::Duration;
 
 use crate::base::{Error, Moment, Result, SessionId, Status, Token};
 use crate::ledger::{Event, Outcome};
 
-pub use crate::ledger::watch::KeyWatch;
 #[cfg(feature = "cluster")]
 pub use crate::server::CallOrigin;
 pub(crate) use backend::LocalLedger;
@@ -51,6 +51,7 @@ pub use recovery::{SurvivorReport, inspect_survivor, recover_survivor};
 pub use remote::ClientEngine;
 #[cfg(feature = "cluster")]
 pub use restore::{RestoreOptions, RestoredMember, restore_snapshot};
+pub use watches::KeyWatch;
 
 /// Receives the result of an operation, exactly once. Runs on the thread that completed the
 /// operation, with no engine mutex held.

@@ -140,7 +140,7 @@ impl RaftEngineCore {
 
     /// Connects the watches and the client service to the running member.
     fn bind(&self, consensus: &Consensus) {
-        consensus.read_local(|ledger| self.delivery.watches().connect(ledger.watch_registry()));
+        self.delivery.watches().connect(consensus.watch_registry());
         self.clients.bind(consensus.handle());
     }
 
@@ -685,9 +685,11 @@ impl Backend for RaftEngine {
         self.tick()?;
         let (watches, was_idle) = (self.core.delivery.watches(), !self.core.needs_commits());
         let watch = watches.open(pattern, |pattern| {
-            Ok(WatchStart::join(|after| {
-                self.consensus.read_local(|ledger| ledger.watch_page(pattern, after))
-            }))
+            let registry = self.consensus.watch_registry();
+            WatchStart::join(|after| {
+                let page = |ledger: &Ledger| ledger.watch_page(&lock(registry), pattern, after);
+                Ok(self.consensus.read_local(page))
+            })
         })?;
         if was_idle {
             self.consensus.expect_commits();

@@ -71,6 +71,11 @@ impl ReplicatedClock {
         self.clamped
     }
 
+    /// Sets the clock of a ledger that has no log, and thus no stamps. It never goes back.
+    pub(super) fn advance_to(&mut self, now: u64) {
+        self.now = self.now.max(now);
+    }
+
     /// Advances the clock using the stamp of a log entry whose Raft term is `log_term`.
     pub(super) fn advance(&mut self, stamp: &Stamp, log_term: u64, max_step: u64) {
         if stamp.term != log_term {

@@ -1,24 +1,23 @@
 //! [`Component`]: a sub-state-machine of the ledger with its own operations, queries and deadlines.
 //!
-//! Each component has its own mutex, separate from the sessions and locks, and accesses the rest of
-//! the ledger through a context. A component's operations are replicated through the log, as lock
-//! operations are. Components are registered only in [`super::components`]. The engines that run
-//! the ledger, the wire protocol and snapshots handle all components generically.
+//! A component accesses the rest of the ledger through a context. Its operations are replicated
+//! through the log, as lock operations are. Components are registered only in
+//! [`super::components`]. The engines that run the ledger, the wire protocol and snapshots handle
+//! all components generically.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::base::tagged::Tagged;
 use crate::base::{FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
 
-use super::acl::{Acl, Caller, ClientUsage};
-use super::decisions::Decision;
+use super::acl::{Acl, Caller};
+use super::common::CommonState;
 use super::history::HistoryEvent;
 use super::issued_leases::RequiredLock;
-use super::params::Params;
-use super::recovery::{Recovery, RecoveryFloors};
+use super::recovery::Recovery;
 use super::rejection::Rejection;
 use super::schedules::OrchestratorState;
+use super::sessions::Sessions;
 
 /// A part of the replicated state. Implementations must be deterministic: results may depend only
 /// on the state, the operation and the context.
@@ -237,60 +236,32 @@ pub struct LockHolder {
     pub token: Token,
 }
 
-/// The ledger services that are available to components.
-pub trait LedgerAccess {
-    /// Returns the ledger parameters.
-    fn params(&self) -> &Params;
+/// The other components that a component may use. [`super::components`] lists them for each.
+#[derive(Default)]
+pub struct Peers<'a> {
+    pub(super) acl: Option<&'a mut Acl>,
+    pub(super) schedules: Option<&'a mut OrchestratorState>,
+}
 
-    /// Returns the ledger's feature level. A rule that a release changes must depend on it.
-    fn level(&self) -> FeatureLevel;
+impl Peers<'_> {
+    pub(super) fn acl(&self) -> &Acl {
+        let Some(acl) = &self.acl else { unreachable!("the component is registered with the ACL") };
+        acl
+    }
 
-    /// Adds a decision that the outcomes and the events of the current entry do not show.
-    fn decide(&self, decision: Decision);
-
-    /// Returns the wall time of the log entry that is being applied at `now`, in Unix ms.
-    fn unix_ms(&self, now: u64) -> u64;
-
-    /// Returns whether a session is live at `now`.
-    fn is_session_alive(&self, session: SessionId, now: u64) -> bool;
-
-    /// Returns whether a session has terminated by expiry, and is not yet removed.
-    fn has_session_expired(&self, session: SessionId) -> bool;
-
-    /// Returns a session's name, or an empty string if the session no longer exists.
-    fn session_name(&self, session: SessionId) -> String;
-
-    /// Allocates the next fencing token.
-    fn next_token(&self) -> Token;
-
-    /// Returns the highest fencing token that has been issued or skipped.
-    fn last_issued_token(&self) -> Token;
-
-    /// Makes all further fencing tokens higher than `last`.
-    fn skip_tokens(&self, last: Token);
-
-    /// Returns when a session was opened or last renewed; `None` if it has terminated.
-    fn session_renewed_at(&self, session: SessionId) -> Option<LedgerTime>;
-
-    /// Returns the lower bounds that the last forced recovery set for fencing tokens and job ticks.
-    fn floors(&self) -> RecoveryFloors;
-
-    /// Returns a page of the resource usage for each session name after `after`, sorted by name.
-    fn usages(&self, after: &str) -> Vec<ClientUsage>;
-
-    /// Returns the orchestrator state, which a catalog batch can modify. Lock order: the catalog
-    /// first, then this mutex.
-    fn schedules(&self) -> &Mutex<OrchestratorState>;
-
-    /// Returns the component that tracks quota usage. Lock order: this mutex last.
-    fn acl(&self) -> &Mutex<Acl>;
+    pub(super) fn acl_mut(&mut self) -> &mut Acl {
+        let Some(acl) = &mut self.acl else {
+            unreachable!("the component is registered with the ACL")
+        };
+        acl
+    }
 }
 
 /// A component's view of the ledger while it executes a query.
 pub struct QueryContext<'a> {
     /// The ledger time, in ms.
     pub(super) now: u64,
-    pub(super) ledger: &'a dyn LedgerAccess,
+    pub(super) sessions: &'a Sessions,
 }
 
 /// A component's view of the ledger while it applies an operation.
@@ -308,7 +279,9 @@ pub struct ComponentContext<'a> {
     pub(super) lock_check: std::result::Result<(), Token>,
     /// The first holder of each lock in [`Component::locks_read`]; `None` if the lock is free.
     pub(super) lock_holders: Vec<Option<LockHolder>>,
-    pub(super) ledger: &'a dyn LedgerAccess,
+    pub(super) common: &'a mut CommonState,
+    pub(super) sessions: &'a Sessions,
+    pub(super) peers: Peers<'a>,
     /// See [`ComponentContext::wake`].
     pub(super) to_wake: Vec<SessionId>,
     /// Changes to locks, which are applied after the operation.
@@ -321,7 +294,7 @@ pub struct ComponentContext<'a> {
 
 impl ComponentContext<'_> {
     pub(super) fn is_alive(&self, session: SessionId) -> bool {
-        self.ledger.is_session_alive(session, self.now)
+        self.sessions.is_alive(session, self.now)
     }
 
     /// Notifies a session's orchestrator of a change of the schedules, which a catalog batch can

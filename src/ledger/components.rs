@@ -4,18 +4,16 @@
 //! The macro then generates the types that carry the component's data in the log, the wire protocol
 //! and snapshots.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::base::sync::lock;
 use crate::base::tagged::{self, Decode, Encode};
-use crate::base::{FeatureLevel, Result};
+use crate::base::{FeatureLevel, Key, Result, SessionId};
 
 use super::acl::Acl;
 use super::catalog::{CatalogOp, CatalogState, CatalogStep};
 use super::claims::Claims;
 use super::command::Op;
-use super::component::{Component, QueryContext};
+use super::component::{Component, Eligibility, Peers, QueryContext};
 use super::gates::GateCampaigns;
 use super::gossip::GossipRegistry;
 use super::history::History;
@@ -32,62 +30,65 @@ pub(super) trait ComponentRunner {
     ///
     /// # Errors
     /// The component's reason for rejecting the operation.
-    fn run<C: Component>(
-        &mut self,
-        component: &Mutex<C>,
-        op: &C::Op,
-    ) -> std::result::Result<C::Outcome, Rejection>;
+    fn run<C: Registered>(&mut self, op: &C::Op) -> std::result::Result<C::Outcome, Rejection>;
 }
+
+/// A component that is a field of [`Components`].
+pub(super) trait Registered: Component + Sized {
+    /// Borrows the component, and the others that it uses.
+    fn select(components: &mut Components) -> (&mut Self, Peers<'_>);
+}
+
+/// Like [`Registered::select`], for code that treats all components alike.
+type Selector = fn(&mut Components) -> (&mut (dyn Component + 'static), Peers<'_>);
 
 /// Generates the enums that wrap each component's operations, outcomes, queries and snapshot parts.
 macro_rules! components {
-    ($($tag:tt => $name:ident($field:ident: $state:ty),)*) => {
-        /// The state of all components, each behind its own mutex.
+    ($($tag:tt => $name:ident($field:ident: $state:ty) uses [$($peer:ident),*],)*) => {
+        /// The state of all components.
         #[derive(Default)]
-        pub(crate) struct Components {
-            $(pub(crate) $field: Mutex<$state>,)*
+        pub(super) struct Components {
+            $(pub(super) $field: $state,)*
         }
 
-        impl Components {
-            /// Iterates over all components in registration order.
-            pub(super) fn all(&self) -> impl Iterator<Item = &Mutex<dyn Component>> {
-                let all: [&Mutex<dyn Component>; _] = [$(&self.$field,)*];
-                all.into_iter()
+        $(impl Registered for $state {
+            #[allow(clippy::needless_update, reason = "only the catalog uses all peers")]
+            fn select(components: &mut Components) -> (&mut Self, Peers<'_>) {
+                let peers = Peers { $($peer: Some(&mut components.$peer),)* ..Peers::default() };
+                (&mut components.$field, peers)
             }
+        })*
 
-            /// Dispatches an operation to its component.
-            ///
-            /// # Errors
-            /// The component's reason for rejecting the operation.
-            pub(super) fn run(
-                &self,
-                op: &ComponentOp,
-                runner: &mut impl ComponentRunner,
-            ) -> std::result::Result<ComponentOutcome, Rejection> {
-                Ok(match op {
-                    $(ComponentOp::$name(op) => {
-                        ComponentOutcome::$name(runner.run(&self.$field, op)?)
-                    })*
-                })
+        impl Components {
+            /// The selectors of all components, in registration order.
+            pub(super) const SELECTORS: &[Selector] = &[$(|components| {
+                let (component, peers) = <$state>::select(components);
+                (component, peers)
+            },)*];
+
+            /// Iterates over all components in registration order.
+            pub(super) fn all(&self) -> impl Iterator<Item = &dyn Component> {
+                let all: [&dyn Component; _] = [$(&self.$field,)*];
+                all.into_iter()
             }
 
             /// Dispatches to [`Component::cost`].
             pub(super) fn cost(&self, op: &ComponentOp) -> Duration {
                 let own = match op {
-                    $(ComponentOp::$name(op) => lock(&self.$field).cost(op),)*
+                    $(ComponentOp::$name(op) => self.$field.cost(op),)*
                 };
                 own + self.cost_of_schedule_steps(op)
             }
 
             /// Dispatches a query to its component.
-            pub(crate) fn query(
+            pub(super) fn query(
                 &self,
                 query: &ComponentQuery,
                 cx: &QueryContext<'_>,
             ) -> ComponentResult {
                 match query {
                     $(ComponentQuery::$name(query) => {
-                        ComponentResult::$name(lock(&self.$field).query(query, cx))
+                        ComponentResult::$name(self.$field.query(query, cx))
                     })*
                 }
             }
@@ -100,15 +101,14 @@ macro_rules! components {
                 &self,
                 out: &mut dyn FnMut(ComponentImage) -> Result<()>,
             ) -> Result<()> {
-                $(lock(&self.$field)
-                    .write_snapshot(&mut |part| out(ComponentImage::$name(part)))?;)*
+                $(self.$field.write_snapshot(&mut |part| out(ComponentImage::$name(part)))?;)*
                 Ok(())
             }
 
             /// Loads a snapshot part into its component.
-            pub(super) fn load_snapshot_part(&self, image: ComponentImage) {
+            pub(super) fn load_snapshot_part(&mut self, image: ComponentImage) {
                 match image {
-                    $(ComponentImage::$name(part) => lock(&self.$field).load_snapshot_part(part),)*
+                    $(ComponentImage::$name(part) => self.$field.load_snapshot_part(part),)*
                 }
             }
         }
@@ -134,6 +134,21 @@ macro_rules! components {
         })*
 
         impl ComponentOp {
+            /// Dispatches the operation to its component.
+            ///
+            /// # Errors
+            /// The component's reason for rejecting the operation.
+            pub(super) fn run(
+                &self,
+                runner: &mut impl ComponentRunner,
+            ) -> std::result::Result<ComponentOutcome, Rejection> {
+                Ok(match self {
+                    $(ComponentOp::$name(op) => {
+                        ComponentOutcome::$name(runner.run::<$state>(op)?)
+                    })*
+                })
+            }
+
             /// Dispatches to [`Component::check`].
             pub(super) fn check(&self) -> Result<()> {
                 match self {
@@ -223,25 +238,46 @@ tagged::embed!(ComponentImage);
 
 // The numbers are persisted: never change or reuse one.
 components! {
-    0 => IssuedLeases(issued_leases: IssuedLeases),
-    1 => Schedules(schedules: OrchestratorState),
-    2 => Acl(acl: Acl),
-    3 => Replication(replication: ReplicationState),
-    4 => Claims(claims: Claims),
-    5 => History(history: History),
-    6 => Gates(gates: GateCampaigns),
-    7 => Catalog(catalog: CatalogState),
-    8 => Gossip(gossip: GossipRegistry),
+    0 => IssuedLeases(issued_leases: IssuedLeases) uses [acl],
+    1 => Schedules(schedules: OrchestratorState) uses [acl],
+    2 => Acl(acl: Acl) uses [],
+    3 => Replication(replication: ReplicationState) uses [acl],
+    4 => Claims(claims: Claims) uses [acl],
+    5 => History(history: History) uses [],
+    6 => Gates(gates: GateCampaigns) uses [acl],
+    7 => Catalog(catalog: CatalogState) uses [acl, schedules],
+    8 => Gossip(gossip: GossipRegistry) uses [],
 }
 
 impl Components {
+    /// Returns whether a session may be granted a lock. The most restrictive result applies.
+    pub(super) fn eligibility(&self, key: &Key, session: SessionId) -> Eligibility {
+        if !key.is_reserved() {
+            return Eligibility::Unrestricted;
+        }
+        let rules = self.all().map(|component| component.eligibility(key, session));
+        rules.max().unwrap_or(Eligibility::Unrestricted)
+    }
+
+    /// Returns the revision of the component whose watch key, or one of whose topics, is `key`.
+    pub(super) fn revision_of(&self, key: &Key) -> Option<u64> {
+        let is_named = |name| matches!(key.as_bytes().strip_prefix(name), Some([] | [b'/', ..]));
+        let mut watched = self.all().filter_map(Component::watch_revision);
+        watched.find(|(name, _)| is_named(*name)).map(|(_, revision)| revision)
+    }
+
+    /// Returns the sum of [`Component::session_cost`].
+    pub(super) fn session_cost(&self, session: SessionId) -> Duration {
+        self.all().map(|component| component.session_cost(session)).sum()
+    }
+
     /// Returns the cost of the schedule changes in a catalog batch, which the catalog cannot know.
     fn cost_of_schedule_steps(&self, op: &ComponentOp) -> Duration {
         let ComponentOp::Catalog(CatalogOp::Commit { steps, .. }) = op else {
             return Duration::ZERO;
         };
         let cost = |step: &CatalogStep| match step {
-            CatalogStep::Schedule { op, .. } => lock(&self.schedules).cost(op),
+            CatalogStep::Schedule { op, .. } => self.schedules.cost(op),
             _ => Duration::ZERO,
         };
         steps.iter().map(cost).sum()

@@ -10,10 +10,9 @@ use std::time::Duration;
 use crate::base::text::variant_names;
 
 use super::bounds::{HOLDERS_MAX, KEYS_MAX};
+use super::budget::{INSPECTIONS_PER_ITEM, ITEM_COST, TRACKED_CHANGE_ITEMS, items_for_key};
 use super::command::{Op, Request, WaitLimit};
-use super::component::LedgerAccess;
-use super::locks::budget::{INSPECTIONS_PER_ITEM, ITEM_COST, TRACKED_CHANGE_ITEMS, items_for_key};
-use super::locks::short_grants::EXPIRIES_PER_RENEWAL;
+use super::locks::EXPIRIES_PER_RENEWAL;
 use super::state::Ledger;
 use crate::base::key::KEY_MAX;
 use crate::base::{Key, SessionId};
@@ -63,7 +62,7 @@ impl Ledger {
             Op::Audited(audited) => Some(audited.source.name.clone()),
             _ => None,
         };
-        name.or_else(|| Some(self.common.session_name(request.session)).filter(|n| !n.is_empty()))
+        name.or_else(|| self.sessions.name_of(request.session).map(str::to_owned))
     }
 
     /// Returns an upper bound on the time that applying `request` takes in an optimized build.
@@ -72,8 +71,8 @@ impl Ledger {
     /// leaves work for a later one must therefore include that work in its own estimate.
     pub fn cost(&self, request: &Request) -> Duration {
         match &request.op {
-            Op::Component(op) => self.common.components.cost(op),
-            Op::Client(client) => self.common.components.cost(&client.op),
+            Op::Component(op) => self.components.cost(op),
+            Op::Client(client) => self.components.cost(&client.op),
             // A batch may be a single session, with the most registrations that one can have.
             Op::EndSessions { .. } => Duration::from_millis(15),
             Op::Audited(audited) => SIMPLE + self.cost(&request.unwrapped(audited)),
@@ -83,7 +82,7 @@ impl Ledger {
                 self.ending_cost(request.session, self.batch_cost())
             }
             Op::TakeOver { old_secret, .. } => {
-                let predecessor = self.common.sessions.with_secret(*old_secret);
+                let predecessor = self.sessions.with_secret(*old_secret);
                 SIMPLE + 2 * self.ending_cost(predecessor.unwrap_or_default(), ENTRY_BUDGET / 2)
             }
             Op::Acquire { key, wait_ms, .. } => self.acquisition_cost(key, *wait_ms),
@@ -118,36 +117,27 @@ impl Ledger {
 
     /// Returns the cost of serving the wait queue of `key`, and the queues that this unblocks.
     fn queue_cost(&self, key: &Key) -> Duration {
-        let (stripe, hashed) = self.locate(key);
-        let Some(details) = stripe.find(&hashed).and_then(|entry| stripe.key_details(entry)) else {
-            return Duration::ZERO;
-        };
-        let waiters = match details.groups {
-            0 => details.waiting.into(),
-            _ => self.stripes.iter().map(|stripe| stripe.index.waiting).sum::<u64>(),
-        };
+        let waiters = self.locks.waiters_behind(key);
         let all = record_cost(key) * u32::try_from(waiters).unwrap_or(u32::MAX);
         all.min(self.batch_cost())
     }
 
     /// Returns the cost of a whole budget. A multi-key request is atomic, and so can exceed it.
     fn batch_cost(&self) -> Duration {
-        let has_groups = !self.common.groups().is_empty();
+        let has_groups = self.locks.has_groups();
         let excess = if has_groups { KEYS_MAX as u32 * items_for_key(KEY_MAX) } else { 0 };
         ITEM_COST * self.params().expiry_batch_size.saturating_add(excess)
     }
 
     fn renewal_cost(&self, session: SessionId) -> Duration {
-        let classes = self.stripes.iter().flat_map(|stripe| stripe.classes_of(session));
+        let classes = self.locks.classes_of(session);
         let (timers, grants) = classes.fold((0, 0), |(n, sum), (_, size)| (n + 1, sum + size));
         SIMPLE + TIMER * timers + ITEM_COST * grants.min(EXPIRIES_PER_RENEWAL as usize) as u32
     }
 
     /// Returns the cost of ending a session. `many` is the cost of its records if it has many.
     fn ending_cost(&self, session: SessionId, many: Duration) -> Duration {
-        let keys = self.stripes.iter().flat_map(|stripe| {
-            stripe.records_of(session).filter_map(|r| stripe.entries[r.entry].name.key())
-        });
+        let keys = self.locks.keys_of(&self.sessions, session);
         let keys = Vec::from_iter(keys.take(INSPECTED_RECORDS + 1));
         let records = match keys.len() {
             0..=INSPECTED_RECORDS => {
@@ -155,6 +145,6 @@ impl Ledger {
             }
             _ => many,
         };
-        2 * SIMPLE + records.min(many) + self.common.session_cost(session)
+        2 * SIMPLE + records.min(many) + self.components.session_cost(session)
     }
 }

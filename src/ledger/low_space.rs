@@ -6,12 +6,10 @@
 //! had.
 
 use super::command::{Op, Request};
-use super::component::LedgerAccess;
 use super::components::ComponentOp;
 use super::gossip::GossipOp;
 use super::replication::{ReplicationOp, group_of};
 use super::state::Ledger;
-use crate::base::sync::lock;
 
 /// Maximum number of sessions of a returning node. The sessions of its crashed processes count
 /// until they expire.
@@ -25,12 +23,12 @@ impl Ledger {
 
     fn restores_replica(&self, request: &Request) -> bool {
         let name = match &request.op {
-            Op::OpenSession { name, .. } => name.clone(),
-            _ => self.common.session_name(request.session),
+            Op::OpenSession { name, .. } => name,
+            _ => self.sessions.name_of(request.session).unwrap_or_default(),
         };
-        let replication = lock(&self.common.components.replication);
+        let replication = &self.components.replication;
         let table = replication.table();
-        if !table.nodes.contains_key(&name) {
+        if !table.nodes.contains_key(name) {
             return false;
         }
         match &request.op {

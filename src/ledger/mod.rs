@@ -3,22 +3,29 @@
 //!
 //! Applying a log entry is deterministic: the result depends only on the state and the entry. The
 //! ledger reads no local clock and uses no randomness. No result depends on hash table iteration
-//! order, or on the number of stripes of the lock table.
+//! order.
+//!
+//! A [`Ledger`] is a plain value with one owner. Nothing in it is locked, atomic or mutable through
+//! a shared reference.
 
 mod acl;
 mod admission;
 mod bounds;
 #[cfg(any(test, tenure_fuzz, tenure_cost))]
 mod bounds_probe;
+mod budget;
 pub mod catalog;
 mod claims;
 mod clock;
 mod command;
+mod common;
 mod component;
 mod components;
+mod context;
 mod cost;
 mod decisions;
 mod event;
+mod executor;
 mod gates;
 pub mod gossip;
 mod history;
@@ -40,13 +47,14 @@ pub mod replication;
 #[cfg_attr(test, allow(clippy::unwrap_used, dead_code))]
 pub(crate) mod samples;
 pub mod schedules;
+mod sessions;
 mod snapshot;
 mod state;
 mod summary;
 #[cfg(test)]
 mod tests;
 mod view;
-pub(crate) mod watch;
+mod watch_registry;
 
 pub use acl::{
     ACL_MAX, AclOp, AclOutcome, AclQuery, AclQueryResult, AclTable, Caller, ClientOp, ClientUsage,
@@ -83,13 +91,6 @@ pub use issued_leases::{
     IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeasePage, IssuedLeaseQuery,
     RequiredLock,
 };
-pub(crate) use key_range::KeyRange;
-pub(crate) use locks::all_stripes::{AllStripes, StripeSet, stripe_of};
-pub(crate) use locks::common::{CommonState, NEVER, OpContext, OpTime};
-pub(crate) use locks::query::{LIST_ALL_THRESHOLD, first_locks, merge_busiest, page};
-pub(crate) use locks::slab::HashedKey;
-pub(crate) use locks::stripe::{RequestOrigin, Stripe};
-pub use locks::watch_registry::WatchRegistry;
 pub use outcome::{LockConflict, OpResult, Outcome, TerminationReason, WaitAbortReason};
 pub use params::Params;
 pub(crate) use pattern_map::PatternMap;
@@ -106,3 +107,4 @@ pub use view::{
     LedgerCounts, LockView, OldestHolder, SessionAuth, SessionGrant, SessionInfo, WaiterView,
     WatchStart,
 };
+pub use watch_registry::WatchRegistry;

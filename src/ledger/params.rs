@@ -1,6 +1,7 @@
 //! Ledger parameters, which are identical on all members.
 
 use super::bounds::{KEYS_MAX, METADATA_MAX};
+use super::rejection::{InvalidField, LimitKind, Rejection};
 use crate::base::LedgerLimit;
 use crate::base::codec::{Decode, Encode};
 
@@ -43,6 +44,21 @@ impl Params {
             LedgerLimit::Sessions => self.max_sessions,
             LedgerLimit::WaitersPerKey => self.max_waiters_per_key.into(),
         }
+    }
+
+    pub(super) fn check_ttl(&self, ttl_ms: u32) -> Result<(), Rejection> {
+        if !(self.min_ttl_ms..=self.max_ttl_ms).contains(&ttl_ms) {
+            return Err(Rejection::Invalid(InvalidField::Ttl));
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_metadata(&self, metadata: &[u8]) -> Result<(), Rejection> {
+        if metadata.len() > self.max_metadata as usize {
+            let max = u64::from(self.max_metadata);
+            return Err(Rejection::Limit { kind: LimitKind::MetadataBytes, max });
+        }
+        Ok(())
     }
 
     pub(super) fn raise(&mut self, limit: LedgerLimit, value: u64) {

@@ -38,8 +38,6 @@
 use crate::base::Token;
 use crate::base::codec::{Decode, Encode};
 
-use super::locks::all_stripes::AllStripes;
-use super::locks::common::{OpContext, OpTime};
 use super::state::Ledger;
 
 /// The amount by which counters jump. The log entries that a survivor lacks cannot have advanced
@@ -121,7 +119,7 @@ impl Ledger {
     /// at random, so that two members that are both recovered by mistake are unlikely to issue the
     /// same tokens. `now_us` is the time of the recovery, in Unix µs.
     pub fn recover(&mut self, last_known_token: u64, steps: u64, now_us: u64) {
-        let last_token = self.common.last_token().max(last_known_token) + steps * COUNTER_GAP;
+        let last_token = self.common.last_token.max(last_known_token) + steps * COUNTER_GAP;
         self.force_recovery(Recovery::Survivor, last_token, now_us);
     }
 
@@ -129,15 +127,15 @@ impl Ledger {
     /// `last_known_token` is the highest token known to have been issued, or 0.
     pub fn recover_snapshot(&mut self, last_known_token: u64, saved_us: u64, now_us: u64) {
         let recovery = Recovery::Snapshot { saved_us, now_us };
-        let last_token = recovery.advance(self.common.last_token());
+        let last_token = recovery.advance(self.common.last_token);
         self.force_recovery(recovery, last_token.max(last_known_token + COUNTER_GAP), now_us);
     }
 
     fn force_recovery(&mut self, recovery: Recovery, last_token: u64, now_us: u64) {
         self.common.set_wall_clock(self.clock.now(), now_us / 1_000);
         self.generation += 1;
-        self.common.set_last_token(last_token);
-        self.common.sessions.index().serial += SESSION_GAP;
+        self.common.last_token = last_token;
+        self.sessions.serial += SESSION_GAP;
         let tick_ms = self.common.floors.tick_ms.max(recovery.tick_floor_ms());
         self.common.floors = RecoveryFloors { token: Token(last_token), tick_ms };
         // The lost entries may have renewed sessions at unknown times, so assume that every session
@@ -145,17 +143,15 @@ impl Ledger {
         // clock's anchor (the timestamp from which it measures elapsed time). Otherwise the next
         // log entry would add the downtime to the ledger clock, and so shorten the lock-delays.
         self.clock.reset_anchor();
-        let mut all_stripes = AllStripes {
-            stripes: &mut self.stripes,
-            cx: OpContext::new(&self.common, OpTime::At(self.clock.now()), true),
-        };
-        all_stripes.close_all_sessions();
-        all_stripes.cx.recover_components(recovery);
+        let mut events = Vec::new();
+        let mut executor = self.executor(None, &mut events);
+        executor.close_all_sessions();
+        executor.cx.recover_components(recovery);
     }
 
     /// Ensures that future tokens exceed any token that a lost ledger can have issued. `last` is
     /// the last known token of that ledger. Call this before granting anything.
-    pub(crate) fn skip_lost_tokens(&self, last: u64) {
+    pub(crate) fn skip_lost_tokens(&mut self, last: u64) {
         // Capping `last` at 2^62 leaves headroom below 2^63, the upper bound on tokens.
         self.advance_tokens_past(Token(last.min(1 << 62) + COUNTER_GAP));
     }

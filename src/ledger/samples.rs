@@ -44,6 +44,7 @@ fn open(secret: u64) -> Op {
 /// semaphore units.
 pub(crate) struct ScaledLedger {
     pub ledger: Ledger,
+    pub watches: WatchRegistry,
     size: u64,
     last_secret: u64,
     granter: RequiredLock,
@@ -53,12 +54,18 @@ impl ScaledLedger {
     pub fn new(size: u64) -> ScaledLedger {
         let ledger = Ledger::new(Params::default());
         let granter = RequiredLock { key: key("granter"), token: Token(0) };
-        let mut fixture = ScaledLedger { ledger, size, last_secret: 1_000, granter };
+        let mut fixture = ScaledLedger {
+            ledger,
+            watches: WatchRegistry::default(),
+            size,
+            last_secret: 1_000,
+            granter,
+        };
         for request in probe::setup_requests() {
             fixture.apply(request.session, request.op);
         }
         fixture.granter.token = fixture.hold("granter", LockMode::Exclusive);
-        fixture.ledger.watch_registry().add(&KeyPattern::Key(key("shared")));
+        fixture.watches.add(&KeyPattern::Key(key("shared")));
         let waiter = fixture.new_session();
         for n in 0..size {
             let name = format!("lock/{n:06}");
@@ -74,7 +81,7 @@ impl ScaledLedger {
                 fixture.apply(waiter, acquire(&name, LockMode::Exclusive, Some(u64::MAX), n));
                 fixture.apply(SESSION, ScaledLedger::claim(&name));
                 fixture.apply(SESSION, fixture.promote(&name));
-                fixture.ledger.watch_registry().add(&KeyPattern::Prefix(format!("w{n:06}").into()));
+                fixture.watches.add(&KeyPattern::Prefix(format!("w{n:06}").into()));
             }
         }
         assert!(fixture.ledger.counts().locks > size);
@@ -87,7 +94,7 @@ impl ScaledLedger {
         let entry = LogEntry { unix_ms: self.ledger.last_unix_ms(), stamp, ops };
         let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
         let mut outcomes = Vec::new();
-        self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
+        self.ledger.apply(at, &entry, Some(&mut self.watches), &mut outcomes, &mut Vec::new());
         outcomes[0]
     }
 

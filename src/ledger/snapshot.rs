@@ -3,28 +3,23 @@
 //!
 //! Sessions are sorted by ID, and grants by token. Waiters are sorted by ticket, a number that
 //! gives their arrival order. A restore inserts the items in the same order, which reproduces every
-//! list and queue. Grants and waiters are together called records. Timers are not stored, because
-//! they can be rebuilt from the records.
+//! list and queue. Grants and waiters are together called records.
 //!
 //! An *image* is the form in which an item is stored in a snapshot.
 
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
-use crate::base::sync::lock;
-use crate::base::{Error, FeatureLevel, Key, Result, SessionId, Status};
+use crate::base::{Error, FeatureLevel, Result, SessionId, Status};
 
 use super::clock::ReplicatedClock;
 use super::components::ComponentImage;
 use super::decisions::DecisionDigest;
-use super::locks::all_stripes::stripe_of;
-use super::locks::common::{KeyGroup, NEVER, OpContext, OpTime};
-use super::locks::session::{SessionDetails, Sessions, TerminatedSession};
-use super::locks::slab::{GrantTerms, NONE, Revocation, SEMAPHORE, WAITING};
-use super::locks::stripe::Requester;
-use super::locks::timer::ExpiryTarget;
+use super::executor::Executor;
+use super::locks::{DelayImage, KeyGroupImage, LockRecordImage};
 use super::params::Params;
 use super::parts::{PART_BYTES, split_by};
 use super::recovery::RecoveryFloors;
-use super::state::{Ledger, LogId};
+use super::sessions::{SessionDetails, SessionLiveness};
+use super::state::{Ledger, LogId, earliest_deadline};
 
 /// Maximum number of records in one part.
 const PART_ITEMS: usize = 512;
@@ -54,7 +49,7 @@ enum SnapshotPart {
     Group(KeyGroupImage),
     Component(ComponentImage),
     /// Terminated sessions that await cleanup.
-    TerminatedSessions(Vec<TerminatedSession>),
+    TerminatedSessions(Vec<SessionId>),
     /// The last part. It holds the checksum of the header and of all earlier parts.
     End {
         digest: u64,
@@ -79,36 +74,28 @@ struct SessionImage {
     details: SessionDetails,
 }
 
-#[derive(Debug, Encode, Decode)]
-struct LockRecordImage {
-    id: u64,
-    session: SessionId,
-    key: Key,
-    at: u64,
-    ttl_start_or_deadline: u64,
-    req: u64,
-    ttl: u32,
-    delay: u32,
-    amount: u32,
-    limit: u32,
-    flags: u8,
-    meta: Vec<u8>,
-    revocation: Option<Revocation>,
+/// Set in [`SessionImage::liveness`] if the session has terminated. The other bits hold the time,
+/// or are all ones if the session was closed.
+const TERMINATED: u64 = 1 << 63;
+const CLOSED: u64 = u64::MAX;
+const SUPERSEDED: u64 = TERMINATED | 1 << 62;
+
+fn pack_liveness(liveness: SessionLiveness) -> u64 {
+    match liveness {
+        SessionLiveness::Renewed(at) => at,
+        SessionLiveness::Expired(at) => TERMINATED | at,
+        SessionLiveness::Superseded(at) => SUPERSEDED | at,
+        SessionLiveness::Closed => CLOSED,
+    }
 }
 
-#[derive(Debug, Encode, Decode)]
-struct DelayImage {
-    id: u64,
-    key: Key,
-    until: u64,
-}
-
-#[derive(Debug, Encode, Decode)]
-struct KeyGroupImage {
-    first: u64,
-    session: SessionId,
-    req: u64,
-    keys: Vec<Key>,
+fn unpack_liveness(word: u64) -> SessionLiveness {
+    match word {
+        CLOSED => SessionLiveness::Closed,
+        SUPERSEDED.. => SessionLiveness::Superseded(word & !SUPERSEDED),
+        TERMINATED.. => SessionLiveness::Expired(word & !TERMINATED),
+        _ => SessionLiveness::Renewed(word),
+    }
 }
 
 /// A portable 64-bit checksum of a byte stream. Not cryptographically secure.
@@ -183,7 +170,7 @@ impl Ledger {
             generation: self.generation,
             decision_digest: self.decision_digest,
             last_token: counts.last_token,
-            serial: self.common.sessions.index().serial,
+            serial: self.sessions.serial,
             sessions: counts.sessions,
             keys: counts.keys,
             records: counts.locks,
@@ -198,86 +185,35 @@ impl Ledger {
             out(SnapshotPart::Floors(self.common.floors))?;
         }
         let image = |id: SessionId| {
-            let slot = self.common.sessions.find(id)?;
-            Some(SessionImage {
-                id,
-                liveness: Sessions::liveness_word(slot),
-                ttl: slot.ttl(),
-                details: slot.details().clone(),
-            })
+            let session = &self.sessions[id];
+            let (liveness, details) = (pack_liveness(session.liveness), session.details.clone());
+            SessionImage { id, liveness, ttl: session.ttl, details }
         };
-        split_by(
-            codec::length,
-            self.common.sessions.all().into_iter().filter_map(image),
-            PART_ITEMS,
-            |part| out(SnapshotPart::Sessions(part)),
-        )?;
-        let mut records: Vec<(u64, u32, u32)> = Vec::new();
-        let mut delays: Vec<DelayImage> = Vec::new();
-        for (number, stripe) in self.stripes.iter().enumerate() {
-            let live = stripe.records.iter().enumerate().filter(|(_, r)| r.id != 0);
-            records.extend(live.map(|(at, r)| (r.id, number as u32, at as u32)));
-            for entry in stripe.entries.iter().filter(|e| e.details != NONE) {
-                let details = &stripe.key_details[entry.details];
-                if let Some(key) = entry.name.key().filter(|_| details.delay_until != 0) {
-                    delays.push(DelayImage {
-                        id: details.delay_id,
-                        key,
-                        until: details.delay_until,
-                    });
-                }
-            }
-        }
-        records.sort_unstable();
-        split_by(
-            codec::length,
-            records.iter().filter_map(|&(_, stripe, at)| self.record_image(stripe, at)),
-            PART_ITEMS,
-            |part| out(SnapshotPart::Records(part)),
-        )?;
-        delays.sort_unstable_by_key(|d| d.id);
+        let sessions = self.sessions.ids().into_iter().map(image);
+        split_by(codec::length, sessions, PART_ITEMS, |part| out(SnapshotPart::Sessions(part)))?;
+        let records = self.locks.record_images(&self.sessions);
+        split_by(codec::length, records, PART_ITEMS, |part| out(SnapshotPart::Records(part)))?;
+        let delays = self.locks.delay_images();
         split_by(codec::length, delays, PART_ITEMS, |part| out(SnapshotPart::Delays(part)))?;
-        let groups = self.common.groups().clone();
-        for (first, KeyGroup { session, req, keys }) in groups {
-            out(SnapshotPart::Group(KeyGroupImage { first, session, req, keys }))?;
+        for group in self.locks.group_images() {
+            out(SnapshotPart::Group(group))?;
         }
-        self.common.components.write_snapshot(&mut |image| out(SnapshotPart::Component(image)))?;
-        let terminated = self.common.sessions.index().terminated.clone();
+        self.components.write_snapshot(&mut |image| out(SnapshotPart::Component(image)))?;
+        let terminated = self.sessions.terminated.iter().copied();
         split_by(codec::length, terminated, PART_ITEMS, |part| {
             out(SnapshotPart::TerminatedSessions(part))
-        })
-    }
-
-    fn record_image(&self, stripe: u32, at: u32) -> Option<LockRecordImage> {
-        let stripe = &self.stripes[stripe as usize];
-        let r = &stripe.records[at];
-        Some(LockRecordImage {
-            id: r.id,
-            session: self.common.sessions.at(stripe.lists[r.list].slot)?.id(),
-            key: stripe.entries[r.entry].name.key()?,
-            at: r.at(),
-            ttl_start_or_deadline: r.ttl_start_or_deadline,
-            req: r.req,
-            ttl: r.ttl,
-            delay: r.delay(),
-            amount: r.amount(),
-            limit: if r.kind() == SEMAPHORE { stripe.key_details(r.entry)?.limit } else { 0 },
-            flags: r.flags(),
-            meta: r.meta().to_vec(),
-            revocation: r.revocation(),
         })
     }
 }
 
 /// Rebuilds a ledger from the output of [`Ledger::snapshot`], supplied in chunks of any size.
 pub struct Restore {
-    stripes: usize,
     buffered: Vec<u8>,
     digest: SnapshotDigest,
     ledger: Option<Ledger>,
     header: Option<SnapshotHeader>,
     restored_counts: (u64, u64),
-    terminated: Vec<TerminatedSession>,
+    terminated: Vec<SessionId>,
     done: bool,
 }
 
@@ -301,15 +237,9 @@ fn corrupt(problem: &'static str) -> Error {
 }
 
 impl Restore {
-    /// Starts restoring into a ledger with one stripe.
+    /// Starts restoring.
     pub fn new() -> Restore {
-        Restore::with_stripes(1)
-    }
-
-    /// Starts restoring into a ledger with the given number of stripes.
-    pub fn with_stripes(stripes: usize) -> Restore {
         Restore {
-            stripes,
             buffered: Vec::new(),
             digest: SnapshotDigest::new(),
             ledger: None,
@@ -364,7 +294,7 @@ impl Restore {
         self.digest.add(envelope);
         let Some(ledger) = &mut self.ledger else {
             let header: SnapshotHeader = codec::decode(EnvelopeKind::Snapshot, envelope, PART_MAX)?;
-            self.ledger = Some(Ledger::empty(&header, self.stripes));
+            self.ledger = Some(Ledger::empty(&header));
             self.header = Some(header);
             return Ok(());
         };
@@ -374,18 +304,27 @@ impl Restore {
             SnapshotPart::Sessions(images) => {
                 self.restored_counts.0 += images.len() as u64;
                 for s in images {
-                    ledger.common.sessions.restore(s.id, s.liveness, s.ttl, s.details);
+                    let liveness = unpack_liveness(s.liveness);
+                    if !ledger.sessions.restore(s.id, liveness, s.ttl, s.details) {
+                        return Err(corrupt("two sessions have the same slot"));
+                    }
                 }
             }
             SnapshotPart::Records(images) => {
                 self.restored_counts.1 += images.len() as u64;
-                ledger.load_records(images)?;
+                let mut events = Vec::new();
+                let Executor { locks, mut cx } = ledger.executor(None, &mut events);
+                for image in &images {
+                    locks.load_record(&mut cx, image).map_err(corrupt)?;
+                }
             }
-            SnapshotPart::Delays(images) => ledger.load_delays(images),
-            SnapshotPart::Group(KeyGroupImage { first, session, req, keys }) => {
-                ledger.common.groups().insert(first, KeyGroup { session, req, keys });
+            SnapshotPart::Delays(images) => {
+                let mut events = Vec::new();
+                let Executor { locks, mut cx } = ledger.executor(None, &mut events);
+                images.iter().for_each(|image| locks.load_delay(&mut cx, image));
             }
-            SnapshotPart::Component(part) => ledger.common.components.load_snapshot_part(part),
+            SnapshotPart::Group(image) => ledger.locks.load_group(image),
+            SnapshotPart::Component(part) => ledger.components.load_snapshot_part(part),
             SnapshotPart::Level { level, .. } if level > FeatureLevel::CURRENT => {
                 return Err(Error::new(
                     Status::DataVersion,
@@ -408,7 +347,7 @@ impl Restore {
                     return Err(corrupt("checksum mismatch"));
                 }
                 let serial = self.header.as_ref().map_or(0, |h| h.serial);
-                ledger.common.sessions.finish_restore(serial, std::mem::take(&mut self.terminated));
+                ledger.sessions.finish_restore(serial, std::mem::take(&mut self.terminated));
                 self.done = true;
             }
         }
@@ -431,86 +370,23 @@ impl Restore {
             return Err(corrupt("incomplete data"));
         }
         ledger.level().check_has_rules()?;
-        let next_deadline =
-            ledger.stripes.iter_mut().filter_map(|s| s.next_deadline()).min().unwrap_or(NEVER);
-        let sessions = ledger.common.sessions.index().next_deadline().unwrap_or(NEVER);
-        let components = ledger.common.components.all();
-        let components = components.filter_map(|component| lock(component).deadline()).min();
-        ledger
-            .common
-            .set_next_deadline(next_deadline.min(sessions).min(components.unwrap_or(NEVER)));
+        ledger.common.next_deadline =
+            earliest_deadline(&ledger.locks, &ledger.sessions, &ledger.components);
         Ok(ledger)
     }
 }
 
 impl Ledger {
-    fn empty(header: &SnapshotHeader, stripes: usize) -> Ledger {
-        let mut ledger = Ledger::with_stripes(header.params, stripes);
+    fn empty(header: &SnapshotHeader) -> Ledger {
+        let mut ledger = Ledger::new(header.params);
         ledger.applied = header.applied;
         ledger.clock = header.clock;
         ledger.generation = header.generation;
         ledger.decision_digest = header.decision_digest;
         // A higher level has a part of its own.
         ledger.common.level = FeatureLevel::FIRST;
-        ledger.common.set_last_token(header.last_token);
+        ledger.common.last_token = header.last_token;
         ledger
-    }
-
-    fn load_records(&mut self, images: Vec<LockRecordImage>) -> Result<()> {
-        let count = self.stripes.len();
-        let mut cx = OpContext::new(&self.common, OpTime::At(self.clock.now()), false);
-        for image in images {
-            let Some(slot) = self.common.sessions.find(image.session) else {
-                return Err(corrupt("lock record refers to an unknown session"));
-            };
-            let hashed = self.common.hash_key(image.key.borrowed());
-            let stripe = &mut self.stripes[stripe_of(hashed.hash, count)];
-            if !stripe.reserve(&cx, 1) {
-                return Err(corrupt("lock records exceed max_locks"));
-            }
-            let entry = stripe.entry_for(&cx, &hashed);
-            let requester = Requester { session: image.session, slot, req: image.req, flags: 0 };
-            let terms = GrantTerms {
-                ttl: image.ttl,
-                delay: image.delay,
-                amount: image.amount,
-                limit: image.limit,
-                flags: image.flags,
-                meta: &image.meta,
-            };
-            if image.flags & WAITING == 0
-                && !stripe.is_compatible(entry, terms.kind(), terms.amount)
-            {
-                return Err(corrupt("a key has conflicting holders"));
-            }
-            let record =
-                stripe.restore_record(&mut cx, &requester, entry, image.id, image.at, terms);
-            stripe.records[record].set_ttl_start_or_deadline(image.ttl_start_or_deadline);
-            if image.flags & WAITING == 0 {
-                stripe.arm_grant_timer(&mut cx, record, slot);
-                if let Some(revocation) = image.revocation {
-                    stripe.records[record].set_revocation(revocation);
-                    stripe.arm(&mut cx, ExpiryTarget::Record(record), revocation.due());
-                }
-            } else if image.ttl_start_or_deadline != NEVER {
-                stripe.arm(&mut cx, ExpiryTarget::Record(record), image.ttl_start_or_deadline);
-            }
-        }
-        Ok(())
-    }
-
-    fn load_delays(&mut self, images: Vec<DelayImage>) {
-        let count = self.stripes.len();
-        let mut cx = OpContext::new(&self.common, OpTime::At(self.clock.now()), false);
-        for image in images {
-            let hashed = self.common.hash_key(image.key.borrowed());
-            let stripe = &mut self.stripes[stripe_of(hashed.hash, count)];
-            let entry = stripe.entry_for(&cx, &hashed);
-            let details = stripe.key_details_mut(entry);
-            (details.delay_until, details.delay_id) = (image.until, image.id);
-            let target = ExpiryTarget::Delay(stripe.entries[entry].details);
-            stripe.arm(&mut cx, target, image.until);
-        }
     }
 }
 
@@ -519,6 +395,7 @@ impl Ledger {
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod tests {
     use super::*;
+    use crate::base::Key;
     use crate::ledger::schedules::{
         DEFINITION_BYTES_MAX, OrchOp, OrchOutcome, RunScope, Schedule, Task, WorkerSpec,
     };
@@ -566,7 +443,7 @@ mod tests {
             stamp: Stamp { term: 1, instance_id: 1, ticks_ms: 1 },
             ops: vec![Request { session: SessionId(0), seq: 0, op }],
         };
-        ledger.apply(LogId { term: 1, index: 1 }, &entry, &mut Vec::new(), &mut Vec::new());
+        ledger.apply(LogId { term: 1, index: 1 }, &entry, None, &mut Vec::new(), &mut Vec::new());
         assert_eq!(restored(&ledger).unwrap().level(), FeatureLevel::CURRENT);
         ledger.common.level = FeatureLevel(FeatureLevel::CURRENT.0 + 1);
         let rejected = restored(&ledger).unwrap_err();
@@ -581,7 +458,7 @@ mod tests {
                 stamp: Stamp { term: 1, instance_id: 1, ticks_ms: index },
                 ops: vec![request],
             };
-            ledger.apply(LogId { term: 1, index }, &entry, &mut Vec::new(), &mut Vec::new());
+            ledger.apply(LogId { term: 1, index }, &entry, None, &mut Vec::new(), &mut Vec::new());
         }
         ledger
     }
@@ -669,6 +546,7 @@ mod tests {
                     replica.apply(
                         LogId { term: 1, index },
                         &entry,
+                        None,
                         &mut Vec::new(),
                         &mut Vec::new(),
                     );
@@ -699,7 +577,7 @@ mod tests {
         };
         let mut restore = Restore::new();
         restore.push(&codec::encode(EnvelopeKind::Snapshot, &header).unwrap()).unwrap();
-        assert_eq!(restore.ledger.as_ref().unwrap().stripes[0].key_capacity(), 0);
+        assert_eq!(restore.ledger.as_ref().unwrap().locks.key_capacity(), 0);
         assert_eq!(restore.finish().unwrap_err().status(), Status::DataCorrupt);
     }
 
@@ -714,7 +592,7 @@ mod tests {
             let ops = vec![Request { session: SessionId(0), seq: 0, op }];
             let mut outcomes = Vec::new();
             let entry = LogEntry { unix_ms: 0, stamp: Stamp::default(), ops };
-            ledger.apply(LogId { term: 1, index }, &entry, &mut outcomes, &mut Vec::new());
+            ledger.apply(LogId { term: 1, index }, &entry, None, &mut outcomes, &mut Vec::new());
             outcomes[0]
         };
         let limit = Outcome::Component(ComponentOutcome::Schedules(OrchOutcome::Limit {

@@ -1,7 +1,5 @@
 //! [`LedgerSummary`]: the size of each part of a ledger.
 
-use crate::base::sync::lock;
-
 use super::state::Ledger;
 
 /// Counts of what a ledger contains.
@@ -31,16 +29,16 @@ pub struct LedgerSummary {
 impl Ledger {
     /// Returns counts of the ledger's contents.
     pub fn summary(&self) -> LedgerSummary {
-        let (counts, components) = (self.counts(), &self.common.components);
-        let replication = lock(&components.replication);
+        let (counts, components) = (self.counts(), &self.components);
+        let replication = &components.replication;
         LedgerSummary {
             last_token: counts.last_token,
             sessions: counts.sessions,
             locks: counts.locks,
             has_acl: !self.acl().is_empty(),
-            schedules: lock(&components.schedules).schedule_count(),
-            jobs: lock(&components.claims).job_count(),
-            catalog_objects: lock(&components.catalog).object_count(),
+            schedules: components.schedules.schedule_count(),
+            jobs: components.claims.job_count(),
+            catalog_objects: components.catalog.object_count(),
             groups: replication.table().groups.len(),
             shards: replication.table().settings.shards,
         }

@@ -190,6 +190,20 @@ pub struct FirstHolder {
     pub holders: u32,
 }
 
+impl FirstHolder {
+    /// Returns the placeholder holder of a component's watch key; see
+    /// [`HolderChange::is_revision`].
+    pub(super) fn of_revision(revision: u64) -> FirstHolder {
+        FirstHolder {
+            session: SessionId(0),
+            name: String::new(),
+            token: Token(revision),
+            metadata: Vec::new(),
+            holders: 1,
+        }
+    }
+}
+
 /// A watch notification, which contains a key's first holder after a change.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct HolderChange {
@@ -230,13 +244,15 @@ pub struct WatchStart {
 impl WatchStart {
     /// Joins the parts that `read` returns for successive cursors. The ledger may change between
     /// them, so the result has the floor of the first part.
-    pub(crate) fn join(read: impl Fn(Option<&Key>) -> (WatchStart, Option<Key>)) -> WatchStart {
-        let (mut start, mut next) = read(None);
+    pub(crate) fn join<E>(
+        read: impl Fn(Option<&Key>) -> Result<(WatchStart, Option<Key>), E>,
+    ) -> Result<WatchStart, E> {
+        let (mut start, mut next) = read(None)?;
         while let Some(after) = next {
-            let (part, cursor) = read(Some(&after));
+            let (part, cursor) = read(Some(&after))?;
             start.changes.extend(part.changes);
             next = cursor;
         }
-        start
+        Ok(start)
     }
 }

@@ -50,8 +50,7 @@ pub(super) fn engine(
 }
 
 fn open_memory(config: &Config, env: &Env, sink: Arc<dyn EventSink>) -> Result<MemoryEngine> {
-    let stripes = usize::try_from(config.number("memory_stripes")?).unwrap_or(1);
-    Ok(MemoryEngine::new(ledger_params(config)?, stripes, env.clock.clone(), sink))
+    Ok(MemoryEngine::new(ledger_params(config)?, env.clock.clone(), sink))
 }
 
 /// Opens a durable or cluster engine. Returns `None` if the settings select neither.

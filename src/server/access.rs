@@ -441,7 +441,7 @@ mod tests {
         let log_id = LogId { term: 1, index: ledger.applied().index + 1 };
         let entry = LogEntry { unix_ms: 0, stamp: Stamp::default(), ops: vec![request] };
         let mut outcomes = Vec::new();
-        ledger.apply(log_id, &entry, &mut outcomes, &mut Vec::new());
+        ledger.apply(log_id, &entry, None, &mut outcomes, &mut Vec::new());
         outcomes[0]
     }
 

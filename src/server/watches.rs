@@ -50,7 +50,7 @@ struct Watcher {
 
 struct Topic {
     pattern: KeyPattern,
-    registry: Arc<WatchRegistry>,
+    registry: Arc<Mutex<WatchRegistry>>,
     /// By connection ID.
     watchers: BTreeMap<u64, Watcher>,
     /// The changes of the message that is being sent. A topic is in [`Topics::ready`] while it has
@@ -181,7 +181,7 @@ impl Topics {
         let mut topic = lock(&shared);
         topic.watchers.remove(&id);
         if topic.watchers.is_empty() {
-            topic.registry.remove(pattern);
+            lock(&topic.registry).remove(pattern);
             topic.backlog.clear();
             self.by_pattern.remove(pattern);
         }
@@ -218,9 +218,9 @@ impl ClientWatches {
                 ),
             ));
         }
-        let ((start, next), registry) = member.read_local(|ledger| {
-            (ledger.watch_page(&pattern, None), ledger.watch_registry().clone())
-        })?;
+        let registry = member.watch_registry()?;
+        let (start, next) =
+            member.read_local(|ledger| ledger.watch_page(&lock(&registry), &pattern, None))?;
         if next.is_some() {
             let text = format!(
                 "cannot watch the prefix from a client: more than {WATCH_PAGE_KEYS} matching \
@@ -241,7 +241,7 @@ impl ClientWatches {
         }
         let mut topics = lock(&self.0);
         let topic = topics.by_pattern.get_or_default(&pattern).get_or_insert_with(|| {
-            registry.add(&pattern);
+            lock(&registry).add(&pattern);
             Arc::new(Mutex::new(Topic {
                 pattern: pattern.clone(),
                 registry,

@@ -197,8 +197,8 @@ impl CatalogSim {
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.now_us / 1_000 };
         let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
         let (mut outcomes, mut replica_outcomes) = (Vec::new(), Vec::new());
-        self.ledger.apply(log_id, &entry, &mut outcomes, &mut Vec::new());
-        self.replica.apply(log_id, &entry, &mut replica_outcomes, &mut Vec::new());
+        self.ledger.apply(log_id, &entry, None, &mut outcomes, &mut Vec::new());
+        self.replica.apply(log_id, &entry, None, &mut replica_outcomes, &mut Vec::new());
         assert_eq!(outcomes, replica_outcomes, "replicas disagree");
         outcomes[0]
     }

@@ -40,7 +40,7 @@ fn releases() -> PathBuf {
 fn replay((level, entries): &History) -> String {
     let (mut ledger, mut text) = (Ledger::at_level(Params::default(), *level), String::new());
     for (at, entry) in entries {
-        ledger.apply(*at, entry, &mut Vec::new(), &mut Vec::new());
+        ledger.apply(*at, entry, None, &mut Vec::new(), &mut Vec::new());
         for decision in ledger.last_decisions() {
             writeln!(text, "{} {decision:?}", at.index).unwrap();
         }

@@ -87,7 +87,7 @@ fn snapshots() -> Vec<Vec<u8>> {
     let mut snapshot = Vec::new();
     for (index, request) in (1..).zip(requests()) {
         let at = LogId { term: 1, index };
-        ledger.apply(at, &entry(request), &mut Vec::new(), &mut Vec::new());
+        ledger.apply(at, &entry(request), None, &mut Vec::new(), &mut Vec::new());
     }
     let mut write = |part: &[u8]| {
         snapshot.extend_from_slice(part);

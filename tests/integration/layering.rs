@@ -163,6 +163,30 @@ fn restricted_names_stay_in_their_modules() {
     }
 }
 
+/// The files of the ledger that may name a lock, an atomic or a cell, and why.
+const SHARED_STATE_EXCEPTIONS: &[(&str, &str, &str)] = &[
+    ("state.rs", "Mutex", "in test builds, `RECORDED_ENTRIES` collects the entries of all ledgers"),
+    ("replication/group/waits.rs", "Cell", "in test builds, a scenario can waive one wait"),
+    ("replication/group/waits.rs", "thread_local", "the same"),
+    ("locks/key_table.rs", "Cell", "a unit test counts the calls of a hash function"),
+];
+
+#[test]
+fn ledger_has_no_interior_mutability() {
+    const NAMES: [&str; 8] =
+        ["Mutex", "RwLock", "Atomic", "Cell", "OnceLock", "Lazy", "thread_local", "static mut"];
+    let (ledger, mut found) = (crate::root().join("src/ledger"), BTreeSet::new());
+    for (path, text) in rust_files("src/ledger") {
+        let file = path.strip_prefix(&ledger).unwrap().to_str().unwrap();
+        for line in text.lines().filter(|line| !line.trim_start().starts_with("//")) {
+            let named = NAMES.into_iter().filter(|name| line.contains(name));
+            found.extend(named.map(|name| (file.to_owned(), name)));
+        }
+    }
+    let allowed = SHARED_STATE_EXCEPTIONS.iter().map(|&(file, name, _)| (file.to_owned(), name));
+    assert_eq!(found, allowed.collect());
+}
+
 /// Types that contain no enum, so that minicbor cannot mistake an unknown variant for `None`.
 const SCALARS: &str = "bool u8 u16 u32 u64 i8 i16 i32 i64 String Key Token SessionId Duration";
 

@@ -15,13 +15,7 @@ impl VirtualNode {
     pub fn new() -> VirtualNode {
         let clock = VirtualClock::new(1_000_000_000_000);
         let mut config = Config::new();
-        config
-            .set("delivery", "fd")
-            .unwrap()
-            .set("node_id", "n1")
-            .unwrap()
-            .set("memory_stripes", "4")
-            .unwrap();
+        config.set("delivery", "fd").unwrap().set("node_id", "n1").unwrap();
         let env =
             Env { clock: Arc::new(clock.clone()), rng: Box::new(SeededRng::new(7)), manual: true };
         let node = Node::open_with(&config, env).unwrap();

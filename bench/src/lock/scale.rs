@@ -52,6 +52,7 @@ pub fn restore() {
         ledger.apply(
             LogId { term: 1, index },
             &LogEntry { unix_ms: 0, stamp: Stamp::default(), ops },
+            None,
             &mut outcomes,
             &mut events,
         );
@@ -113,7 +114,7 @@ pub fn expire() {
     {
         let clock = VirtualClock::new(0);
         let shared: Arc<dyn Clock> = Arc::new(clock.clone());
-        let engine = MemoryEngine::new(Params::default(), 0, shared, Arc::new(NullSink));
+        let engine = MemoryEngine::new(Params::default(), shared, Arc::new(NullSink));
         let ttl_ms = if renew == RenewalMode::Manual { 3_600_000 } else { 10_000 };
         let id = |request| engine.execute(&request).map(session).expect("engine is open");
         let sessions: Vec<SessionId> = (0..SESSIONS).map(|n| id(open(n, ttl_ms))).collect();
@@ -128,7 +129,7 @@ pub fn expire() {
         while engine.next_tick() == Some(Duration::ZERO) {
             engine.tick().expect("engine is open");
             slices += 1;
-            // Requests that wait for a stripe proceed between slices. Renewals never wait.
+            // Other requests proceed between slices.
             let renewed = engine.execute(&Request { session: alive, seq: 0, op: Op::RenewSession });
             assert!(matches!(renewed, Ok(Outcome::Renewed { .. })));
         }

@@ -88,13 +88,8 @@ fn key(name: &Name) -> Key {
 
 impl Ours {
     pub fn new(workload: &Workload) -> Ours {
-        let stripes = std::env::var("STRIPES").ok().and_then(|s| s.parse().ok()).unwrap_or(0);
-        let engine = MemoryEngine::new(
-            Params::default(),
-            stripes,
-            Arc::new(SystemClock),
-            Arc::new(NullSink),
-        );
+        let engine =
+            MemoryEngine::new(Params::default(), Arc::new(SystemClock), Arc::new(NullSink));
         let open = |nonce, name: &str| {
             let op = Op::OpenSession { secret: nonce, name: name.to_owned(), ttl_ms: 3_600_000 };
             match engine.execute(&Request { session: SessionId(0), seq: 0, op }) {

@@ -248,11 +248,6 @@ class NodeOptions(TypedDict, total=False):
     """Maximum length of one lock's wait queue. In an existing cluster, only `tenure member
     raise-limit` changes it.
     """
-    memory_stripes: int | None
-    """Experimental. Number of stripes (independently locked partitions) in an in-memory node's
-    lock table, rounded up to a power of two. More stripes reduce contention between threads
-    but use more CPU cache. 0 means 512 per CPU.
-    """
     net_bytes: int | None
     """Maximum number of bytes that a member buffers for all clients together: requests,
     responses and undelivered events. Above the limit, the client with the most buffered data

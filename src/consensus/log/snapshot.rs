@@ -253,7 +253,7 @@ pub(crate) fn replay(
                 EntryPayload::Normal(command) => {
                     outcomes.clear();
                     events.clear();
-                    state.apply(at, &command.bytes, &mut outcomes, &mut events)?;
+                    state.apply(at, &command.bytes, None, &mut outcomes, &mut events)?;
                 }
                 EntryPayload::Membership(members) => {
                     on_membership(StoredMembership::new(Some(RaftEntryId::from(at)), members));

@@ -219,6 +219,7 @@ mod tests {
             self.ledger.apply(
                 LogId { term: 1, index: self.index },
                 &entry,
+                None,
                 &mut Vec::new(),
                 &mut Vec::new(),
             );

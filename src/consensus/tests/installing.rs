@@ -77,7 +77,9 @@ fn replay(records: &[Bytes]) -> ReplicatedState {
         if let EntryPayload::Normal(command) = entry.payload {
             outcomes.clear();
             events.clear();
-            state.apply(position(record), &command.bytes, &mut outcomes, &mut events).unwrap();
+            state
+                .apply(position(record), &command.bytes, None, &mut outcomes, &mut events)
+                .unwrap();
         }
         state.applied = Some(position(record));
     }

@@ -81,7 +81,13 @@ impl RestartRun {
             ops: vec![Request { session, seq: 0, op: op.clone() }],
         };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
-        self.ledger.apply(LogId { term: 1, index: self.index }, &entry, &mut outcomes, &mut events);
+        self.ledger.apply(
+            LogId { term: 1, index: self.index },
+            &entry,
+            None,
+            &mut outcomes,
+            &mut events,
+        );
         for event in events {
             if let Event::Lost { token, .. } = event {
                 self.expired += u64::from(self.grants.remove(&token).is_some());
@@ -181,6 +187,7 @@ impl RestartRun {
             self.ledger.apply(
                 LogId { term: 1, index: self.index },
                 &entry,
+                None,
                 &mut Vec::new(),
                 &mut events,
             );

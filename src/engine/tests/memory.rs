@@ -34,15 +34,10 @@ impl EventLog {
     }
 }
 
-fn engine(stripes: usize) -> (Arc<MemoryEngine>, VirtualClock, Arc<EventLog>) {
+fn engine() -> (Arc<MemoryEngine>, VirtualClock, Arc<EventLog>) {
     let (clock, log) = (VirtualClock::new(5), Arc::new(EventLog::default()));
     (
-        Arc::new(MemoryEngine::new(
-            Params::default(),
-            stripes,
-            Arc::new(clock.clone()),
-            log.clone(),
-        )),
+        Arc::new(MemoryEngine::new(Params::default(), Arc::new(clock.clone()), log.clone())),
         clock,
         log,
     )
@@ -75,7 +70,7 @@ const MS: u64 = 1_000_000;
 
 #[test]
 fn waiter_blocks_until_release() {
-    let (engine, _, _) = engine(64);
+    let (engine, _, _) = engine();
     let (a, b) = (open(&engine, 1, 10_000), open(&engine, 2, 10_000));
     let held = token(engine.try_acquire(a, &key("k"), &Spec::default(), 1).unwrap());
     let conflict = engine.try_acquire(b, &key("k"), &Spec::default(), 1).unwrap();
@@ -102,7 +97,7 @@ fn waiter_blocks_until_release() {
 
 #[test]
 fn expiry_grants_next_waiter_and_emits_ordered_events() {
-    let (engine, clock, log) = engine(8);
+    let (engine, clock, log) = engine();
     let (a, b) = (open(&engine, 1, 1_000), open(&engine, 2, 60_000));
     let held = token(engine.try_acquire(a, &key("k"), &Spec::default(), 1).unwrap());
     let (sender, receiver) = std::sync::mpsc::channel();
@@ -137,9 +132,75 @@ fn expiry_grants_next_waiter_and_emits_ordered_events() {
     );
 }
 
+/// Nothing calls the engine for a minute, which is far more than a member's clock can step.
+#[test]
+fn idle_minute_makes_a_lock_expire_neither_early_nor_late() {
+    const MINUTE: u64 = 60_000 * MS;
+    let manual = |ttl_ms| Spec { ttl_ms, renew: RenewalMode::Manual, ..Spec::default() };
+    let direct = |engine: &MemoryEngine, session, spec: &Spec| {
+        engine.try_acquire(session, &key("k"), spec, 1).unwrap()
+    };
+    let general = |engine: &MemoryEngine, session, spec: &Spec| {
+        let op = Op::Acquire { key: key("k"), spec: spec.clone(), wait_ms: None, req: 1 };
+        engine.execute(&request(session, op)).unwrap()
+    };
+    for acquire in [direct, general] {
+        let (engine, clock, _) = engine();
+        let (a, b) = (open(&engine, 1, 600_000), open(&engine, 2, 600_000));
+        let is_held = || engine.oldest_holder(&key("k")).unwrap().is_some();
+        // The idle minute precedes the grant, and must not count against its TTL.
+        clock.advance(MINUTE);
+        token(acquire(&engine, a, &manual(5_000)));
+        clock.advance(5_000 * MS);
+        assert!(is_held());
+        assert!(matches!(acquire(&engine, b, &manual(60_000)), Outcome::Held(_)));
+        clock.advance(MS);
+        token(acquire(&engine, b, &manual(60_000)));
+        // The idle minute is the TTL, and must count in full.
+        clock.advance(MINUTE);
+        assert!(is_held());
+        clock.advance(MS);
+        assert!(!is_held());
+        token(acquire(&engine, a, &manual(60_000)));
+        clock.advance(MINUTE + MS);
+        token(acquire(&engine, b, &manual(60_000)));
+    }
+}
+
+#[test]
+fn release_all_counts_the_locks_of_every_batch() {
+    let (engine, _, _) = engine();
+    let session = open(&engine, 1, 10_000);
+    for n in 0..1_500 {
+        token(engine.try_acquire(session, &key(&format!("k{n}")), &Spec::default(), n).unwrap());
+    }
+    let outcome = engine.execute(&request(session, Op::ReleaseAll)).unwrap();
+    assert_eq!(outcome, Outcome::ReleasedMany { count: 1_500 });
+    assert_eq!(engine.counts().unwrap().locks, 0);
+}
+
+/// A small table sorts its keys for each query, and a large one has an index.
+#[test]
+fn locks_are_listed_in_order_at_any_size() {
+    let (engine, _, _) = engine();
+    let session = open(&engine, 1, 10_000);
+    let mut held = std::collections::BTreeMap::new();
+    for n in 0..6_000u64 {
+        let name = key(&format!("{}/{}", n % 3, n * 7_919 % 6_007));
+        let granted = token(engine.try_acquire(session, &name, &Spec::default(), n).unwrap());
+        held.insert(name, granted);
+        if n % 1_000 == 999 {
+            let (first, granted) = held.pop_first().unwrap();
+            engine.release(session, &first, granted).unwrap();
+            let listed = engine.locks(b"", None, usize::MAX).unwrap();
+            assert!(listed.iter().map(|lock| &lock.key).eq(held.keys()), "{n} locks");
+        }
+    }
+}
+
 #[test]
 fn listing_limit_skips_expired_locks() {
-    let (engine, clock, _) = engine(4);
+    let (engine, clock, _) = engine();
     let (short, long) = (open(&engine, 1, 1_000), open(&engine, 2, 60_000));
     let acquire = |session, name: String, req| {
         token(engine.try_acquire(session, &key(&name), &Spec::default(), req).unwrap())
@@ -158,7 +219,7 @@ fn listing_limit_skips_expired_locks() {
 
 #[test]
 fn only_an_earlier_deadline_is_notified() {
-    let (engine, _, log) = engine(8);
+    let (engine, _, log) = engine();
     let a = open(&engine, 1, 10_000);
     let announced = log.1.load(SeqCst);
     let short = Spec { ttl_ms: 500, ..Spec::default() };
@@ -172,7 +233,7 @@ fn only_an_earlier_deadline_is_notified() {
 
 #[test]
 fn close_fails_pending_waits() {
-    let (engine, _, _) = engine(8);
+    let (engine, _, _) = engine();
     let (a, b) = (open(&engine, 1, 10_000), open(&engine, 2, 10_000));
     token(engine.try_acquire(a, &key("k"), &Spec::default(), 1).unwrap());
     let (sender, receiver) = std::sync::mpsc::channel();
@@ -211,7 +272,6 @@ fn internal_panic_poisons_the_engine() {
     let clock = Arc::new(PanickingClock::default());
     let engine = Arc::new(MemoryEngine::new(
         Params::default(),
-        4,
         clock.clone(),
         Arc::new(EventLog::default()),
     ));
@@ -242,7 +302,7 @@ fn internal_panic_poisons_the_engine() {
 
 #[test]
 fn callback_can_reenter_the_engine() {
-    let (engine, _, _) = engine(8);
+    let (engine, _, _) = engine();
     let (a, b) = (open(&engine, 1, 10_000), open(&engine, 2, 10_000));
     let held = token(engine.try_acquire(a, &key("k"), &Spec::default(), 1).unwrap());
     let inner = engine.clone();
@@ -265,7 +325,7 @@ fn concurrent_sessions_are_mutually_exclusive_and_make_progress() {
     const ROUNDS: u64 = 400;
     const HOUR_MS: u32 = 3_600_000;
     let log = Arc::new(EventLog::default());
-    let engine = Arc::new(MemoryEngine::new(Params::default(), 16, Arc::new(SystemClock), log));
+    let engine = Arc::new(MemoryEngine::new(Params::default(), Arc::new(SystemClock), log));
     let names = ["a", "b", "c"];
     let holders: Arc<Vec<AtomicU64>> = Arc::new(names.iter().map(|_| AtomicU64::new(0)).collect());
     let last: Arc<Vec<AtomicU64>> = Arc::new(names.iter().map(|_| AtomicU64::new(0)).collect());
@@ -360,7 +420,7 @@ fn concurrent_sessions_are_mutually_exclusive_and_make_progress() {
 fn concurrent_expiry_leaves_the_ledger_empty() {
     const THREADS: u64 = 5;
     const ROUNDS: u64 = 6_000;
-    let (engine, clock, log) = engine(8);
+    let (engine, clock, log) = engine();
     let (submitted, completed, stop) = (
         Arc::new(AtomicU64::new(0)),
         Arc::new(AtomicU64::new(0)),

@@ -34,7 +34,6 @@ use super::super::schedules::{
 use super::op::Caller;
 use super::quotas::quota_of;
 use crate::base::codec;
-use crate::base::sync::lock;
 use crate::base::tagged::{Decode, Encode};
 use crate::base::{Key, SessionId};
 
@@ -242,14 +241,14 @@ impl ComponentContext<'_> {
         let Some(Caller { name: Some(client), quota_percent, .. }) = self.caller else {
             return Ok(());
         };
-        lock(self.ledger.acl()).charges.check(client, *quota_percent, amounts)
+        self.peers.acl().charges.check(client, *quota_percent, amounts)
     }
 
     /// Charges amounts that have passed [`ComponentContext::check_quota`]. An item that was charged
     /// to another client is now charged to the caller.
-    pub(in crate::ledger) fn record_charges(&self, amounts: Amounts) {
+    pub(in crate::ledger) fn record_charges(&mut self, amounts: Amounts) {
         let client = self.caller.and_then(|caller| caller.name.as_ref());
-        let charges = &mut lock(self.ledger.acl()).charges;
+        let charges = &mut self.peers.acl_mut().charges;
         for (item, amount) in amounts {
             match client.filter(|_| amount != 0) {
                 Some(client) => charges.insert(item, Charge { client: client.clone(), amount }),
@@ -262,7 +261,7 @@ impl ComponentContext<'_> {
     ///
     /// # Errors
     /// [`Rejection::Quota`].
-    pub(in crate::ledger) fn charge(&self, item: Item, amount: u64) -> Result<(), Rejection> {
+    pub(in crate::ledger) fn charge(&mut self, item: Item, amount: u64) -> Result<(), Rejection> {
         let amounts = Amounts::from([(item, amount)]);
         self.check_quota(&amounts)?;
         self.record_charges(amounts);
@@ -275,11 +274,11 @@ impl ComponentContext<'_> {
     /// # Errors
     /// [`Rejection::Quota`].
     pub(in crate::ledger) fn resize_charge(
-        &self,
+        &mut self,
         item: Item,
         amount: u64,
     ) -> Result<(), Rejection> {
-        let mut acl = lock(self.ledger.acl());
+        let acl = self.peers.acl_mut();
         let Some(client) = acl.charges.by_item.get(&item).map(|charge| charge.client.clone())
         else {
             return Ok(());
@@ -291,7 +290,7 @@ impl ComponentContext<'_> {
     }
 
     /// Releases the charge for an item, if there is one.
-    pub(in crate::ledger) fn release_charge(&self, item: &Item) {
-        lock(self.ledger.acl()).charges.remove(item);
+    pub(in crate::ledger) fn release_charge(&mut self, item: &Item) {
+        self.peers.acl_mut().charges.remove(item);
     }
 }

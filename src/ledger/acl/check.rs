@@ -8,7 +8,6 @@ use crate::base::{Error, Key, Result, SessionId, Status};
 use super::super::catalog::{self, CatalogOp, CatalogStep};
 use super::super::claims::ClaimOp;
 use super::super::command::{Op, Request};
-use super::super::component::LedgerAccess;
 use super::super::components::{ComponentOp, ComponentQuery};
 use super::super::gates::{GateOp, GateQuery};
 use super::super::gossip::{GOSSIP_WATCH_KEY, GossipOp};
@@ -153,7 +152,8 @@ impl AclTable {
         RequestSender { ledger, client, session }: RequestSender<'_>,
         check: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
-        let has_locks = || ledger.usage(&ledger.common.session_name(session)).locks > 0;
+        let has_locks =
+            || ledger.sessions.name_of(session).is_some_and(|name| ledger.usage(name).locks > 0);
         if session != SessionId::default() && (self.has_any_permission(client) || has_locks()) {
             return Ok(());
         }

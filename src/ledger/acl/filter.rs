@@ -6,8 +6,6 @@
 
 use std::sync::Arc;
 
-use crate::base::sync::lock;
-
 use super::super::catalog::{CATALOG_WATCH_KEY, CatalogEffect, CatalogQueryResult, CatalogRecord};
 use super::super::claims::{ClaimPage, ClaimQuery};
 use super::super::components::{ComponentQuery, ComponentResult};
@@ -38,7 +36,7 @@ impl Ledger {
             && let QueryResult::Component(ComponentResult::Replication(result)) = &mut result
             && !acl.allows(client, Permission::Read, REPLICATION_WATCH_KEY)
         {
-            let replication = lock(&self.common.components.replication);
+            let replication = &self.components.replication;
             let readable = acl.groups(client, Permission::Read);
             VisibleRows { table: replication.table(), client, readable }.filter(query, result);
         }
@@ -53,7 +51,7 @@ impl Ledger {
         client: Option<&str>,
         query: &Query,
     ) -> Option<QueryResult> {
-        let (components, now) = (&self.common.components, self.clock_ms());
+        let (components, now) = (&self.components, self.clock_ms());
         Some(match query {
             Query::Locks { prefix, after, limit } => {
                 let readable = acl.readable(client, prefix).after(after.as_ref());
@@ -65,25 +63,24 @@ impl Ledger {
                 after,
             })) => {
                 let readable = acl.readable(client, prefix).after(after.as_ref());
-                let infos =
-                    lock(&components.issued_leases).infos(&readable, page_rows(*limit), now);
+                let infos = components.issued_leases.infos(&readable, page_rows(*limit), now);
                 QueryResult::Component(ComponentResult::IssuedLeases(IssuedLeasePage {
                     leases: infos,
                 }))
             }
             Query::Component(ComponentQuery::Claims(ClaimQuery { prefix, limit, after })) => {
                 let readable = acl.readable(client, prefix).after(after.as_ref());
-                let infos = lock(&components.claims).infos(&readable, page_rows(*limit), now);
+                let infos = components.claims.infos(&readable, page_rows(*limit), now);
                 QueryResult::Component(ComponentResult::Claims(ClaimPage { claims: infos }))
             }
             Query::Component(ComponentQuery::Gates(GateQuery::Leases { after, limit })) => {
                 let (readable, limit) = (acl.readable(client, ALL), page_rows(*limit));
-                let leases = lock(&components.gates).leases(&readable, after.as_ref(), limit);
+                let leases = components.gates.leases(&readable, after.as_ref(), limit);
                 QueryResult::Component(ComponentResult::Gates(GateQueryResult::Leases(leases)))
             }
             Query::Component(ComponentQuery::Replication(ReplicationQuery::Topologies(query))) => {
                 let readable = acl.readable_groups(client);
-                let result = lock(&components.replication).topologies(query, &readable);
+                let result = components.replication.topologies(query, &readable);
                 QueryResult::Component(ComponentResult::Replication(result))
             }
             Query::Lock(_)

@@ -10,10 +10,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use super::check::{ALL, RequestSender, forbidden, missing_permission};
 use super::table::{AclTable, Permission};
-use crate::base::sync::lock;
 use crate::base::{Error, Key, Result};
 use crate::ledger::Ledger;
-use crate::ledger::component::LedgerAccess;
 use crate::ledger::replication::{
     BALANCER_KEY, FinishedMigration, GROUP_LOCK_PREFIX, GroupId, GroupRow, GroupSet,
     LOAD_LOCK_PREFIX, MEMBERSHIPS_MAX, NodeRow, REPLICATION_WATCH_KEY, ReplicationOp,
@@ -38,7 +36,7 @@ pub(crate) fn missing_serve(client: Option<&str>, group: Option<&str>) -> Error 
 
 impl RequestSender<'_> {
     fn node_name(&self) -> String {
-        self.client.map_or_else(|| self.ledger.common.session_name(self.session), str::to_owned)
+        self.client.or(self.ledger.sessions.name_of(self.session)).unwrap_or_default().to_owned()
     }
 }
 
@@ -50,7 +48,7 @@ impl AclTable {
         ledger: &Ledger,
         after: GroupId,
     ) -> Result<Option<GroupId>> {
-        let replication = lock(&ledger.common.components.replication);
+        let replication = &ledger.components.replication;
         let mut replicas = 0;
         for (id, group) in replication.table().groups.range((Excluded(after), Unbounded)) {
             if let Some(servers) = replication.table().needed_servers_excluded_by(self, group) {

@@ -102,7 +102,7 @@ impl Component for Acl {
     fn query(&self, query: &AclQuery, cx: &QueryContext<'_>) -> AclQueryResult {
         match query {
             AclQuery::Text => AclQueryResult::Text(self.table.text().to_owned()),
-            AclQuery::Usage(after) => AclQueryResult::Usage(cx.ledger.usages(after)),
+            AclQuery::Usage(after) => AclQueryResult::Usage(cx.sessions.names.usages(after)),
         }
     }
 

@@ -25,7 +25,6 @@ use super::op::{
 };
 use super::table::CatalogTable;
 use super::{CATALOG_MAX, CATALOG_WATCH_KEY, EFFECTS_MAX, HOST_KINDS_MAX, HOSTS_MAX, bounds};
-use crate::base::sync::lock;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{CollectTree, Result, SessionId};
 
@@ -300,8 +299,8 @@ impl CatalogState {
             return Ok(CatalogOutcome::Committed { version });
         }
         let has_schedules = steps.iter().any(|step| matches!(step, CatalogStep::Schedule { .. }));
-        let ledger = cx.ledger;
-        let mut schedules = has_schedules.then(|| lock(ledger.schedules()));
+        // The schedules need the context too, so they cannot stay in it.
+        let mut schedules = cx.peers.schedules.take_if(|_| has_schedules);
         let (effects, last_id) = match self.execute_steps(steps, schedules.as_deref(), cx) {
             Ok(result) => result,
             Err(BatchFailure::Step(step, reason)) => {
@@ -316,7 +315,6 @@ impl CatalogState {
                 schedules.execute(op, cx);
             }
         }
-        drop(schedules);
         if !effects.objects.is_empty() {
             let by = cx.requester.as_ref().map_or("", |(_, name)| name);
             self.record((id, by, cx.now), effects, last_id);
@@ -339,7 +337,7 @@ impl CatalogState {
         &mut self,
         steps: &[CatalogStep],
         schedules: Option<&OrchestratorState>,
-        cx: &ComponentContext<'_>,
+        cx: &mut ComponentContext<'_>,
     ) -> std::result::Result<(BatchEffects, u64), BatchFailure> {
         let before = self.table.bytes();
         let mut executor = BatchExecutor {
@@ -553,8 +551,7 @@ impl Component for CatalogState {
     }
 
     fn query(&self, query: &CatalogQuery, cx: &QueryContext<'_>) -> CatalogQueryResult {
-        let live_hosts =
-            || self.open_hosts().filter(|h| cx.ledger.is_session_alive(h.session, cx.now));
+        let live_hosts = || self.open_hosts().filter(|h| cx.sessions.is_alive(h.session, cx.now));
         match query {
             CatalogQuery::Batches(after) => self.batches(*after),
             CatalogQuery::Objects(after) => {

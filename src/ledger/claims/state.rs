@@ -98,8 +98,9 @@ impl Claims {
     }
 
     /// Retires a few of the jobs that have not been claimed for [`RETENTION_MS`].
-    fn retire_old_jobs(&mut self, cx: &ComponentContext<'_>) {
-        let is_old = |(at, _): &(u64, Key)| cx.now.saturating_sub(*at) >= RETENTION_MS;
+    fn retire_old_jobs(&mut self, cx: &mut ComponentContext<'_>) {
+        let now = cx.now;
+        let is_old = |(at, _): &(u64, Key)| now.saturating_sub(*at) >= RETENTION_MS;
         for _ in 0..RETIREMENTS_PER_CLAIM {
             if self.by_age.first().is_some_and(is_old)
                 && let Some((at, job)) = self.by_age.pop_first()
@@ -152,7 +153,7 @@ impl Component for Claims {
     ) -> std::result::Result<ClaimOutcome, Rejection> {
         let ClaimOp::Claim { job, tick_ms, nonce } = op;
         if let Some(restored_ms) =
-            cx.ledger.floors().tick_ms.filter(|restored_ms| tick_ms <= restored_ms)
+            cx.common.floors.tick_ms.filter(|restored_ms| tick_ms <= restored_ms)
         {
             return Ok(ClaimOutcome::BeforeRestore { restored_ms });
         }
@@ -182,7 +183,7 @@ impl Component for Claims {
             self.evict_if_full()?;
             cx.charge(Item::Job(job.clone()), 1)?;
         }
-        let token = cx.ledger.next_token();
+        let token = cx.common.next_token();
         debug_assert!(
             earlier.last().is_none_or(|last| last.tick_ms < *tick_ms && last.token < token),
             "the ticks and tokens of a job increase together"

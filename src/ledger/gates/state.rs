@@ -76,23 +76,23 @@ impl GateCampaigns {
         &mut self,
         lease_key: &Key,
         gate: &str,
-        cx: &ComponentContext<'_>,
+        cx: &mut ComponentContext<'_>,
     ) -> std::result::Result<GateOutcome, Rejection> {
-        let (session, _) = cx.requester.as_ref().ok_or(Rejection::NoSession)?;
-        let campaign = (lease_key.clone(), *session);
+        let &(session, _) = cx.requester.as_ref().ok_or(Rejection::NoSession)?;
+        let campaign = (lease_key.clone(), session);
         if !self.campaigns.contains_key(&campaign) && self.campaigns.len() as u64 >= CAMPAIGNS_MAX {
             return Err(Rejection::Limit { kind: LimitKind::Leases, max: CAMPAIGNS_MAX });
         }
         if self
             .by_session
-            .get(session)
+            .get(&session)
             .is_some_and(|keys| keys.len() >= SESSION_CAMPAIGNS_MAX && !keys.contains(lease_key))
         {
             let max = SESSION_CAMPAIGNS_MAX as u64;
             return Err(Rejection::Limit { kind: LimitKind::CampaignsPerSession, max });
         }
-        cx.charge(Item::Campaign(lease_key.clone(), *session), 1)?;
-        self.insert_campaign(lease_key.clone(), *session, gate.to_owned());
+        cx.charge(Item::Campaign(lease_key.clone(), session), 1)?;
+        self.insert_campaign(lease_key.clone(), session, gate.to_owned());
         Ok(GateOutcome::Done)
     }
 
@@ -106,7 +106,7 @@ impl GateCampaigns {
         lease_key: &Key,
         (token, sequence): RecordVersion,
         record: &[u8],
-        cx: &ComponentContext<'_>,
+        cx: &mut ComponentContext<'_>,
     ) -> std::result::Result<GateOutcome, Rejection> {
         let (session, _) = cx.requester.as_ref().ok_or(Rejection::NoSession)?;
         let holder = cx.lock_holders.first().copied().flatten();
@@ -139,7 +139,12 @@ impl GateCampaigns {
     }
 
     /// Removes a campaign that is no longer in `by_session`.
-    fn remove_campaign(&mut self, lease_key: Key, session: SessionId, cx: &ComponentContext<'_>) {
+    fn remove_campaign(
+        &mut self,
+        lease_key: Key,
+        session: SessionId,
+        cx: &mut ComponentContext<'_>,
+    ) {
         let campaign = (lease_key, session);
         self.campaigns.remove(&campaign);
         self.tombstones.remove(&campaign);

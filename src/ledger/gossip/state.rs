@@ -208,9 +208,9 @@ impl Component for GossipRegistry {
     }
 
     fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
-        let name = cx.ledger.session_name(session);
+        let name = cx.sessions.name_of(session).unwrap_or_default().to_owned();
         if self.participant(&name).is_some_and(|row| row.session == session) {
-            let status = match cx.ledger.has_session_expired(session) {
+            let status = match cx.sessions.has_expired(session) {
                 true => ParticipantStatus::Expired,
                 false => ParticipantStatus::Closed,
             };

@@ -104,7 +104,7 @@ impl IssuedLeases {
         holder: &str,
         epoch: u64,
         granter_token: Token,
-        cx: &ComponentContext<'_>,
+        cx: &mut ComponentContext<'_>,
     ) -> std::result::Result<IssuedLeaseOutcome, Rejection> {
         if holder.is_empty() || holder.len() > NODE_ID_MAX {
             return Err(Rejection::Invalid(InvalidField::Name));
@@ -116,7 +116,7 @@ impl IssuedLeases {
         let last = previous.map_or(0, |record| record.epoch);
         // A forced recovery restarts the cluster from an outdated state, and may have lost
         // promotions. Skip the epochs that those promotions may have used.
-        let epoch = if epoch == 0 { last.max(cx.ledger.floors().token.0) + 1 } else { epoch };
+        let epoch = if epoch == 0 { last.max(cx.common.floors.token.0) + 1 } else { epoch };
         if epoch <= last || epoch >= EPOCH_END {
             return Ok(IssuedLeaseOutcome::Stale { epoch: last });
         }
@@ -200,12 +200,12 @@ impl Component for IssuedLeases {
                 self.promote(lease_key, holder, *epoch, by.token, cx)
             }
             IssuedLeaseOp::Extend { lease_key, epoch, ttl_ms, .. } => {
-                if *ttl_ms == 0 || *ttl_ms > cx.ledger.params().max_ttl_ms {
+                if *ttl_ms == 0 || *ttl_ms > cx.common.params.max_ttl_ms {
                     return Err(Rejection::Invalid(InvalidField::Ttl));
                 }
                 // Do not extend the lease of a holder that was promoted before a forced recovery. A
                 // log entry that the recovery lost may have replaced that holder.
-                let floor = cx.ledger.floors().token;
+                let floor = cx.common.floors.token;
                 match self.0.get_mut(lease_key).filter(|record| record.granter_token > floor) {
                     Some(record) if record.epoch == *epoch && !record.acknowledged => {
                         // Never move the recorded expiry earlier: the holder may still have a

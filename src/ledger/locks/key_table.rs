@@ -5,11 +5,59 @@
 //! consensus thread for over 100 ms, so a large table is split into partitions that grow
 //! independently.
 
-use hashbrown::HashTable;
+use std::hash::BuildHasher;
+
+use hashbrown::{DefaultHashBuilder, HashTable};
+
+use crate::base::KeyRef;
+
+use super::slab::{HashedKey, PackedKey};
 
 const PARTITIONS: usize = 256;
 /// Number of keys at which a table is split.
 const SPLIT_AT: usize = 8_192;
+
+/// Hashes keys with secret seeds, so that a client cannot make them collide.
+pub(super) struct KeyHasher {
+    long: DefaultHashBuilder,
+    seeds: [u64; 3],
+}
+
+impl Default for KeyHasher {
+    fn default() -> KeyHasher {
+        let long = DefaultHashBuilder::default();
+        KeyHasher { seeds: [0u64, 1, 2].map(|n| long.hash_one(n) | 1), long }
+    }
+}
+
+impl KeyHasher {
+    #[inline(always)]
+    pub(super) fn hash_key<'k>(&self, key: KeyRef<'k>) -> HashedKey<'k> {
+        match key.words() {
+            Some(words) => HashedKey { hash: self.hash_words(words), words, key },
+            None => HashedKey { hash: self.long.hash_one(key.as_bytes()), words: [0; 3], key },
+        }
+    }
+
+    pub(super) fn hash_name(&self, name: &PackedKey) -> u64 {
+        match name {
+            PackedKey::Short(words) => self.hash_words(*words),
+            PackedKey::Long(bytes) => self.long.hash_one(&**bytes),
+            PackedKey::Vacant => 0,
+        }
+    }
+
+    /// Hashes a short key with two folded multiplications, as in wyhash.
+    #[inline]
+    fn hash_words(&self, [a, b, c]: [u64; 3]) -> u64 {
+        let fold = |x: u64, y: u64| {
+            let product = u128::from(x) * u128::from(y);
+            product as u64 ^ (product >> 64) as u64
+        };
+        let [s, t, u] = self.seeds;
+        fold(fold(a ^ s, b ^ t) ^ c, u)
+    }
+}
 
 /// Maps key hashes to entry indexes.
 #[derive(Default)]
@@ -19,9 +67,8 @@ pub(crate) struct KeyTable {
     partitions: Option<Box<[HashTable<u32>; PARTITIONS]>>,
 }
 
-/// Selects a partition by bits 48 to 55 of the hash. The lock table is divided into *stripes*, each
-/// with its own `KeyTable`. Other bits of the hash already select the stripe, the bucket and
-/// hashbrown's control tag. Reusing those other bits would distribute the keys unevenly.
+/// Selects a partition by bits 48 to 55 of the hash. Other bits already select the bucket and
+/// hashbrown's control tag. Reusing those would distribute the keys unevenly.
 #[inline(always)]
 fn partition_of(hash: u64) -> usize {
     (hash >> 48) as usize % PARTITIONS
@@ -43,6 +90,11 @@ impl KeyTable {
             None => &mut self.unpartitioned,
             Some(partitions) => &mut partitions[partition_of(hash)],
         }
+    }
+
+    /// Returns whether the table has at least `count` keys, which is at most [`SPLIT_AT`].
+    pub(super) fn has_reached(&self, count: usize) -> bool {
+        self.partitions.is_some() || self.unpartitioned.len() >= count
     }
 
     /// Splits the table once it is large. `hash_of` returns the hash of an entry's key.

@@ -1,112 +1,93 @@
 //! Single-key lock operations.
-//!
-//! To *escalate* is to abandon an operation, so that the caller retries it with all stripes held.
 
-use super::super::component::LockChange;
-use hashbrown::hash_table::Entry as Bucket;
-
-use crate::base::{SessionId, Token};
+use crate::base::{Key, KeyRef, SessionId, Token};
 
 use super::super::bounds::HOLDERS_MAX;
 use super::super::clock::ROUNDING_MARGIN_MS;
-use super::super::command::{REVOKE_REASON_MAX, Spec, WaitLimit};
-use super::super::component::Eligibility;
+use super::super::command::{LockMode, REVOKE_REASON_MAX, Spec, WaitLimit};
+use super::super::component::{Eligibility, LockChange, LockEffect};
+use super::super::context::OpContext;
 use super::super::event::Event;
 use super::super::outcome::{LockConflict, Outcome, TerminationReason, WaitAbortReason};
+use super::super::params::Params;
 use super::super::rejection::{InvalidField, LimitKind, Rejection};
-use super::common::{KeyGroup, OpContext, reject};
-use super::session::{SessionLiveness, SessionSlot, Sessions, termination_reasons};
-use super::slab::{
-    GATE, GROUP, GrantTerms, HashedKey, KeyEntry, LockRecord, MANUAL, NONE, PackedKey, Revocation,
-    SEMAPHORE, SHARED, WAITING,
-};
-use super::stripe::{RequestOrigin, Requester, Stripe};
+use super::super::sessions::Slot;
+use super::slab::{AMOUNT_MAX, GROUP, GrantTerms, NONE, Revocation, SEMAPHORE, WAITING};
+use super::table::{LockTable, Requester};
 use super::timer::ExpiryTarget;
 
-impl Stripe {
+pub(super) fn reject(rejection: Rejection) -> Outcome {
+    Outcome::Rejected(rejection)
+}
+
+pub(super) fn granted(token: u64, remaining_ms: u64) -> Outcome {
+    Outcome::Granted { token: Token(token), remaining_ms }
+}
+
+/// Validates the grant parameters of a request, independently of the state.
+#[inline(always)]
+pub(super) fn check_spec(params: &Params, spec: &Spec) -> Result<(), Rejection> {
+    params.check_ttl(spec.ttl_ms)?;
+    if spec.lock_delay_ms > params.max_ttl_ms {
+        return Err(Rejection::Invalid(InvalidField::LockDelay));
+    }
+    if let LockMode::Semaphore { units, limit } = spec.mode
+        && (units == 0 || units > limit || limit > AMOUNT_MAX)
+    {
+        return Err(Rejection::Invalid(InvalidField::Units));
+    }
+    params.check_metadata(&spec.metadata)
+}
+
+impl LockTable {
     /// Grants the lock if it is available. Otherwise queues the request, if `wait` allows it.
-    #[inline]
     pub(crate) fn acquire(
         &mut self,
         cx: &mut OpContext<'_>,
-        hashed: &HashedKey<'_>,
-        origin: RequestOrigin,
+        key: KeyRef<'_>,
+        requester: Requester,
         spec: &Spec,
         wait: WaitLimit,
     ) -> Outcome {
-        let (now, common) = (cx.now(), cx.common);
-        // The session may terminate right after this check. That is safe, because the session's
-        // cleanup needs this stripe, which the caller holds. The cleanup therefore runs later and
-        // finds the grant created here.
-        let Some(slot) = common.sessions.find_alive(origin.session, now) else {
-            return reject(Rejection::NoSession);
-        };
-        if let Err(rejection) = common.check_spec(spec) {
+        // An acquisition removes an expired holder that is in its way, and does nothing else for
+        // other requests. Its cost thus does not depend on the queue.
+        cx.budget = 1;
+        if let Err(rejection) = check_spec(&cx.common.params, spec) {
             return reject(rejection);
         }
-        if slot.was_cancelled(origin.req) {
+        if cx.sessions[requester.session].was_cancelled(requester.req) {
             return reject(Rejection::Cancelled);
         }
-        let wait = wait.filter(|ms| *ms != 0);
-        let requester =
-            &Requester { session: origin.session, slot, req: origin.req, flags: origin.flags };
-        if self.spare == 0 && !self.reserve(cx, 1) {
-            // Each stripe reserves a part of the `max_locks` limit. Other stripes may have unused
-            // reservations, but only a caller that holds all stripes can reclaim them.
+        if !self.has_room_for(cx, 1) {
             let max = cx.common.params.max_locks;
-            return if cx.has_all_stripes {
-                reject(Rejection::Limit { kind: LimitKind::Locks, max })
-            } else {
-                cx.escalate()
-            };
+            return reject(Rejection::Limit { kind: LimitKind::Locks, max });
         }
-        let terms = GrantTerms::of(spec, 0);
-        let eligibility = if hashed.is_reserved() {
-            common.eligibility(&hashed.key.to_key(), origin.session)
+        let eligibility = if key.is_reserved() {
+            cx.components.eligibility(&key.to_key(), requester.session)
         } else {
             Eligibility::Unrestricted
         };
-        if eligibility == Eligibility::Excluded {
-            let entry = self.entry_for(cx, hashed);
-            return self.acquire_slow(cx, entry, requester, terms, wait, eligibility);
+        let terms = GrantTerms::of(spec, 0);
+        let (entry, is_new) = self.entry_for(key);
+        if is_new && eligibility != Eligibility::Excluded {
+            let token = cx.common.allocate_tokens(1);
+            return granted(token, self.grant(cx, requester, entry, token, terms));
         }
-        let entries = &self.entries;
-        let same = |&e: &u32| hashed.is(&entries[e].name);
-        let rehash = |&e: &u32| common.hash_name(&entries[e].name);
-        match self.table.for_hash_mut(hashed.hash).entry(hashed.hash, same, rehash) {
-            Bucket::Vacant(bucket) => {
-                let entry = self.entries.allocate();
-                bucket.insert(entry);
-                self.entries[entry] =
-                    KeyEntry { name: hashed.name(), first_holder: NONE, details: NONE };
-                if !common.concurrent {
-                    self.index_key(cx, entry);
-                }
-                let token = cx.common.allocate_tokens(1);
-                self.grant(cx, requester, entry, token, terms)
-            }
-            Bucket::Occupied(bucket) => {
-                let entry = *bucket.get();
-                self.acquire_slow(cx, entry, requester, terms, wait, eligibility)
-            }
-        }
+        self.acquire_contended(cx, entry, requester, terms, wait.filter(|ms| *ms != 0), eligibility)
     }
 
-    /// Slow path of `acquire`. It is taken if the key has a holder, a waiter or a lock-delay, or if
-    /// the session may not currently be granted the key.
-    fn acquire_slow(
+    /// Continues `acquire` if the key has a holder, a waiter or a lock-delay, or if the session may
+    /// not currently be granted the key.
+    fn acquire_contended(
         &mut self,
         cx: &mut OpContext<'_>,
         entry: u32,
-        requester: &Requester<'_>,
+        requester: Requester,
         terms: GrantTerms<'_>,
         wait: WaitLimit,
         eligibility: Eligibility,
     ) -> Outcome {
-        if !cx.has_all_stripes && self.has_waiting_groups(entry) {
-            return cx.escalate();
-        }
-        let kind = terms.flags & (SHARED | SEMAPHORE);
+        let kind = terms.kind();
         if let Some(details) = self.key_details(entry)
             && kind == SEMAPHORE
             && details.semaphore_users != 0
@@ -114,7 +95,7 @@ impl Stripe {
         {
             return reject(Rejection::Invalid(InvalidField::SemaphoreLimit));
         }
-        self.expire_holders(cx, entry, kind == SEMAPHORE);
+        self.expire_holders(cx, entry);
         let (waiting, delayed) =
             self.key_details(entry).map_or((0, false), |x| (x.waiting, x.delay_until != 0));
         // For some locks, such as a replica group's lock, the ledger chooses the one session that
@@ -127,196 +108,91 @@ impl Stripe {
         };
         let outcome = if is_next && !delayed && self.is_compatible(entry, kind, terms.amount) {
             let token = cx.common.allocate_tokens(1);
-            self.grant(cx, requester, entry, token, terms)
+            granted(token, self.grant(cx, requester, entry, token, terms))
         } else if let Some(wait) = wait {
             let max = cx.common.params.max_waiters_per_key;
             if waiting >= max {
-                Outcome::Rejected(Rejection::Limit {
-                    kind: LimitKind::WaitersPerKey,
-                    max: u64::from(max),
-                })
+                reject(Rejection::Limit { kind: LimitKind::WaitersPerKey, max: u64::from(max) })
             } else {
                 let ticket = cx.common.allocate_tokens(1);
-                Outcome::Queued {
-                    position: self.enqueue(cx, requester, entry, ticket, wait, terms),
-                }
+                self.enqueue(cx, requester, entry, ticket, wait, terms);
+                Outcome::Queued { position: waiting }
             }
         } else if kind != 0 && self.is_full(entry) {
             reject(Rejection::Limit { kind: LimitKind::HoldersPerKey, max: HOLDERS_MAX.into() })
         } else {
             Outcome::Held(self.conflict(cx, entry))
         };
-        self.remove_if_unused(cx, entry);
+        self.remove_if_unused(entry);
         outcome
     }
 
     /// Describes what blocks a key: its first holder and its lock-delay.
-    pub(crate) fn conflict(&self, cx: &mut OpContext<'_>, entry: u32) -> LockConflict {
-        let now = cx.now();
-        let delay_ms = self.key_details(entry).map_or(0, |x| x.delay_until.saturating_sub(now));
+    pub(super) fn conflict(&self, cx: &OpContext<'_>, entry: u32) -> LockConflict {
+        let delay_ms = self.key_details(entry).map_or(0, |x| x.delay_until.saturating_sub(cx.now));
         match self.entries[entry].first_holder {
             NONE => LockConflict { delay_ms, ..LockConflict::default() },
             first => LockConflict {
                 token: Token(self.records[first].id),
-                session: self.session_of(cx, first),
-                remaining_ms: self.remaining(cx, first, now),
+                session: self.owner(cx.sessions, first).id,
+                remaining_ms: self.remaining(cx.sessions, cx.now, first),
                 delay_ms,
             },
         }
     }
 
-    /// Grants one key of a multi-key request. The caller has checked that all keys are available.
-    pub(crate) fn grant_part(
-        &mut self,
-        cx: &mut OpContext<'_>,
-        hashed: &HashedKey<'_>,
-        requester: &Requester<'_>,
-        token: u64,
-        spec: &Spec,
-    ) -> Outcome {
-        let entry = self.entry_for(cx, hashed);
-        self.grant(cx, requester, entry, token, GrantTerms::of(spec, 0))
-    }
-
-    /// Adds a multi-key request to the wait queue of one of its keys.
-    #[allow(clippy::too_many_arguments)]
-    pub(crate) fn enqueue_part(
-        &mut self,
-        cx: &mut OpContext<'_>,
-        hashed: &HashedKey<'_>,
-        requester: &Requester<'_>,
-        ticket: u64,
-        wait: u64,
-        spec: &Spec,
-    ) -> u32 {
-        let entry = self.entry_for(cx, hashed);
-        self.enqueue(cx, requester, entry, ticket, wait, GrantTerms::of(spec, GROUP))
-    }
-
-    /// Returns the session's grant with this token. Expired grants are excluded only if the
-    /// operation has already read the clock.
+    /// Returns the session's grant with this token, unless it has expired.
     fn find_current_grant(
         &self,
         cx: &OpContext<'_>,
-        entry: u32,
+        key: KeyRef<'_>,
         session: SessionId,
-        slot: &SessionSlot,
         token: Token,
     ) -> Option<u32> {
-        let record = self.find_holder(entry, token.0)?;
-        let r = &self.records[record];
-        Self::is_current(cx, r, self.lists[r.list].slot, session, slot).then_some(record)
+        let record = self.find_holder(self.find(key)?, token.0)?;
+        let is_owner = self.records[record].owner == Slot::of(session);
+        (is_owner && self.termination(cx, record).is_none()).then_some(record)
     }
 
-    /// Returns whether a grant belongs to `session` and, if the clock has been read, is unexpired.
-    /// `owner_slot` is the index of the grant's owner in the session table.
-    #[inline]
-    fn is_current(
-        cx: &OpContext<'_>,
-        r: &LockRecord,
-        owner_slot: u32,
-        session: SessionId,
-        slot: &SessionSlot,
-    ) -> bool {
-        owner_slot == Sessions::slot_index(session)
-            && cx.cached_now().is_none_or(|now| now < Self::deadline(r, slot).0)
+    /// Returns the token of a key's first holder, or 0 if the key is free.
+    fn first_token(&self, key: KeyRef<'_>) -> Token {
+        match self.find(key).map(|entry| self.entries[entry].first_holder) {
+            None | Some(NONE) => Token(0),
+            Some(first) => Token(self.records[first].id),
+        }
     }
 
-    /// Checks that the session currently holds the key with this token. The error contains the
+    fn not_holder(&self, key: KeyRef<'_>) -> Outcome {
+        Outcome::NotHolder { current: self.first_token(key) }
+    }
+
+    /// Checks that the session is live and holds the key with this token. The error contains the
     /// first holder's token, or 0 if the key is free.
     pub(crate) fn check_holder(
         &self,
         cx: &mut OpContext<'_>,
-        hashed: &HashedKey<'_>,
+        key: &Key,
         session: SessionId,
         token: Token,
     ) -> Result<(), Token> {
-        let now = cx.now();
-        let entry = self.find(hashed);
-        let own = cx
-            .common
-            .sessions
-            .find_alive(session, now)
-            .and_then(|slot| {
-                entry.and_then(|e| self.find_current_grant(cx, e, session, slot, token))
-            })
-            .filter(|&record| !self.records[record].awaits_confirmation());
-        match (own, self.not_holder(entry)) {
-            (None, Outcome::NotHolder { current }) => Err(current),
-            _ => Ok(()),
+        if cx.sessions.find_alive(session, cx.now).is_some()
+            && let Some(record) = self.find_current_grant(cx, key.borrowed(), session, token)
+            && !self.records[record].awaits_confirmation()
+        {
+            return Ok(());
         }
+        Err(self.first_token(key.borrowed()))
     }
 
-    fn not_holder(&self, entry: Option<u32>) -> Outcome {
-        let current = match entry.map(|e| self.entries[e].first_holder) {
-            None | Some(NONE) => 0,
-            Some(first) => self.records[first].id,
-        };
-        Outcome::NotHolder { current: Token(current) }
-    }
-
-    #[inline]
     pub(crate) fn release(
         &mut self,
         cx: &mut OpContext<'_>,
-        hashed: &HashedKey<'_>,
+        key: KeyRef<'_>,
         session: SessionId,
         token: Token,
     ) -> Outcome {
-        let common = cx.common;
-        let is_live = |slot: &&SessionSlot| matches!(slot.liveness(), SessionLiveness::Renewed(_));
-        let Some(slot) = common.sessions.find(session).filter(is_live) else {
-            return reject(Rejection::NoSession);
-        };
-        let entries = &self.entries;
-        let table = self.table.for_hash_mut(hashed.hash);
-        let Ok(bucket) = table.find_entry(hashed.hash, |&e| hashed.is(&entries[e].name)) else {
-            return self.not_holder(None);
-        };
-        let entry = *bucket.get();
-        let KeyEntry { first_holder: first, details, .. } = self.entries[entry];
-        // Fast path: a sole holder with no waiters, lock-delay or watchers. It needs no clock read.
-        // A component may track a reserved lock.
-        if details == NONE && first != NONE && !common.watch_registry.any() && !hashed.is_reserved()
-        {
-            let r = &self.records[first];
-            if r.delay() == 0 && r.amount() == 1 {
-                if r.id != token.0
-                    || !Self::is_current(cx, r, self.lists[r.list].slot, session, slot)
-                {
-                    return self.not_holder(Some(entry));
-                }
-                // No waiters or other holders remain, so remove the key's entry.
-                bucket.remove();
-                if !common.concurrent {
-                    self.unindex_key(entry);
-                }
-                self.entries.clear_and_release(entry, |key| key.name = PackedKey::Vacant);
-                self.discard(cx, first);
-                return Outcome::Released;
-            }
-        }
-        self.release_slow(cx, entry, session, token)
-    }
-
-    /// Slow path of `release`. It also handles other holders, waiters, lock-delays and watchers.
-    fn release_slow(
-        &mut self,
-        cx: &mut OpContext<'_>,
-        entry: u32,
-        session: SessionId,
-        token: Token,
-    ) -> Outcome {
-        if !cx.has_all_stripes && self.has_waiting_groups(entry) {
-            return cx.escalate();
-        }
-        // Granting to waiters and expiring lock-delays both need the current time.
-        let (now, common) = (cx.now(), cx.common);
-        let Some(slot) = common.sessions.find_alive(session, now) else {
-            return reject(Rejection::NoSession);
-        };
-        let Some(record) = self.find_current_grant(cx, entry, session, slot, token) else {
-            return self.not_holder(Some(entry));
+        let Some(record) = self.find_current_grant(cx, key, session, token) else {
+            return self.not_holder(key);
         };
         self.release_grant(cx, record);
         Outcome::Released
@@ -325,37 +201,30 @@ impl Stripe {
     pub(crate) fn renew(
         &mut self,
         cx: &mut OpContext<'_>,
-        hashed: &HashedKey<'_>,
+        key: &Key,
         session: SessionId,
         token: Token,
         ttl: u32,
     ) -> Outcome {
-        let (now, common) = (cx.now(), cx.common);
-        let Some(slot) = common.sessions.find_alive(session, now) else {
-            return reject(Rejection::NoSession);
-        };
-        if !(common.params.min_ttl_ms..=common.params.max_ttl_ms).contains(&ttl) {
-            return reject(Rejection::Invalid(InvalidField::Ttl));
+        if let Err(rejection) = cx.common.params.check_ttl(ttl) {
+            return reject(rejection);
         }
-        let entry = self.find(hashed);
-        let Some(record) = entry.and_then(|e| self.find_current_grant(cx, e, session, slot, token))
-        else {
-            return self.not_holder(entry);
+        let Some(record) = self.find_current_grant(cx, key.borrowed(), session, token) else {
+            return self.not_holder(key.borrowed());
         };
-        if !common.concurrent {
-            self.untrack(cx, record);
-        }
+        self.untrack(cx, record);
         let r = &mut self.records[record];
         r.ttl = ttl;
-        r.set_ttl_start_or_deadline(now);
-        self.arm_grant_timer(cx, record, slot);
-        Outcome::Renewed { remaining_ms: self.remaining(cx, record, now), clock_ms: now }
+        r.set_ttl_start_or_deadline(cx.now);
+        self.track_grant(cx, record);
+        let remaining_ms = self.remaining(cx.sessions, cx.now, record);
+        Outcome::Renewed { remaining_ms, clock_ms: cx.now }
     }
 
     pub(crate) fn force_release(
         &mut self,
         cx: &mut OpContext<'_>,
-        hashed: &HashedKey<'_>,
+        key: &Key,
         token: Option<Token>,
         delay: Option<u32>,
     ) -> Outcome {
@@ -363,22 +232,17 @@ impl Stripe {
             return reject(Rejection::Invalid(InvalidField::LockDelay));
         }
         // The primary of a replica group keeps its role while its lock is free.
-        let has_deposed = token.is_none()
-            && hashed.is_reserved()
-            && cx.report_lock_change(&hashed.key.to_key(), LockChange::Revoked);
-        let Some(entry) = self.find(hashed) else {
+        let has_deposed =
+            token.is_none() && key.is_reserved() && cx.report_lock_change(key, LockChange::Revoked);
+        let Some(entry) = self.find(key.borrowed()) else {
             return Outcome::ReleasedMany { count: has_deposed.into() };
         };
-        if !cx.has_all_stripes && self.has_waiting_groups(entry) {
-            return cx.escalate();
-        }
-        self.expire_holders(cx, entry, true);
+        self.expire_holders(cx, entry);
         let holders = self.select_holders(entry, token.map(|token| token.0));
         for &record in &holders {
             self.force_revoke(cx, record, TerminationReason::Forced, delay);
         }
-        self.grant_waiters(cx, entry);
-        self.remove_if_unused(cx, entry);
+        self.serve_queue(cx, entry);
         Outcome::ReleasedMany { count: holders.len().max(has_deposed.into()) as _ }
     }
 
@@ -386,21 +250,20 @@ impl Stripe {
     pub(crate) fn revoke(
         &mut self,
         cx: &mut OpContext<'_>,
-        hashed: &HashedKey<'_>,
+        key: &Key,
         token: Option<Token>,
         by: &str,
         reason: &str,
         force_after: Option<u32>,
     ) -> Outcome {
-        let now = cx.now();
         if reason.len() > REVOKE_REASON_MAX {
             return reject(Rejection::Invalid(InvalidField::Reason));
         }
         if force_after.is_some_and(|ms| ms > cx.common.params.max_ttl_ms) {
             return reject(Rejection::Invalid(InvalidField::ForceAfter));
         }
-        let Some(entry) = self.find(hashed) else { return Outcome::Revoking { count: 0 } };
-        self.expire_holders(cx, entry, true);
+        let Some(entry) = self.find(key.borrowed()) else { return Outcome::Revoking { count: 0 } };
+        self.expire_holders(cx, entry);
         let holders = self.select_holders(entry, token.map(|token| token.0));
         for &record in &holders {
             let r = &mut self.records[record];
@@ -408,7 +271,7 @@ impl Stripe {
                 continue;
             }
             if let Some(ms) = force_after {
-                let at = now + u64::from(ms) + ROUNDING_MARGIN_MS;
+                let at = cx.now + u64::from(ms) + ROUNDING_MARGIN_MS;
                 if r.revocation().is_none_or(|scheduled| at < scheduled.due()) {
                     r.set_revocation(Revocation::Scheduled { at });
                     self.arm(cx, ExpiryTarget::Record(record), at);
@@ -417,47 +280,36 @@ impl Stripe {
             let r = &self.records[record];
             let force_after_ms = r
                 .revocation()
-                .map(|scheduled| scheduled.due().saturating_sub(now + ROUNDING_MARGIN_MS));
+                .map(|scheduled| scheduled.due().saturating_sub(cx.now + ROUNDING_MARGIN_MS));
             cx.events.push(Event::RevokeRequested {
-                session: self.session_of(cx, record),
-                key: hashed.key.to_key(),
+                session: cx.sessions[r.owner].id,
+                key: key.clone(),
                 token: Token(r.id),
                 by: by.to_owned(),
                 reason: reason.to_owned(),
                 force_after_ms,
             });
         }
-        self.remove_if_unused(cx, entry);
+        self.remove_if_unused(entry);
         Outcome::Revoking { count: holders.len() as _ }
     }
 
     pub(crate) fn annotate(
         &mut self,
         cx: &mut OpContext<'_>,
-        hashed: &HashedKey<'_>,
+        key: &Key,
         session: SessionId,
         token: Token,
         metadata: &[u8],
     ) -> Outcome {
-        let (now, common) = (cx.now(), cx.common);
-        let Some(slot) = common.sessions.find_alive(session, now) else {
-            return reject(Rejection::NoSession);
-        };
-        let max = common.params.max_metadata;
-        if metadata.len() > max as usize {
-            return reject(Rejection::Limit {
-                kind: LimitKind::MetadataBytes,
-                max: u64::from(max),
-            });
+        if let Err(rejection) = cx.common.params.check_metadata(metadata) {
+            return reject(rejection);
         }
-        let entry = self.find(hashed);
-        let Some(record) = entry.and_then(|e| self.find_current_grant(cx, e, session, slot, token))
-        else {
-            return self.not_holder(entry);
+        let Some(record) = self.find_current_grant(cx, key.borrowed(), session, token) else {
+            return self.not_holder(key.borrowed());
         };
         self.records[record].set_meta(metadata);
-        let entry = self.records[record].entry;
-        self.notify(cx, entry);
+        self.notify(cx, self.records[record].entry);
         Outcome::Annotated
     }
 
@@ -466,19 +318,13 @@ impl Stripe {
     pub(crate) fn hand_over(
         &mut self,
         cx: &mut OpContext<'_>,
-        hashed: &HashedKey<'_>,
+        key: &Key,
         session: SessionId,
         token: Token,
         to: &str,
     ) -> Outcome {
-        let (now, common) = (cx.now(), cx.common);
-        let Some(slot) = common.sessions.find_alive(session, now) else {
-            return reject(Rejection::NoSession);
-        };
-        let entry = self.find(hashed);
-        let Some(record) = entry.and_then(|e| self.find_current_grant(cx, e, session, slot, token))
-        else {
-            return self.not_holder(entry);
+        let Some(record) = self.find_current_grant(cx, key.borrowed(), session, token) else {
+            return self.not_holder(key.borrowed());
         };
         if self.records[record].awaits_confirmation() {
             // A holder whose lease was revoked no longer chooses its successor.
@@ -488,150 +334,91 @@ impl Stripe {
             return reject(Rejection::Invalid(InvalidField::Exclusive));
         }
         let entry = self.records[record].entry;
-        let mut waiter = self.key_details(entry).map_or(NONE, |x| x.first_waiter);
-        let key = hashed.key.to_key();
-        let successor = loop {
-            if waiter == NONE {
-                return Outcome::NoSuccessor;
-            }
-            let r = &self.records[waiter];
-            let is_waiting = !r.is(GROUP) && now < r.ttl_start_or_deadline;
-            if let Some(slot) =
-                self.slot_of(cx, waiter).filter(|slot| is_waiting && slot.is_alive(now))
-                && slot.details().name == to
-                && !cx.common.excludes(&key, slot.id())
-            {
-                break slot;
-            }
-            waiter = r.next();
+        let is_successor = |&waiter: &u32| {
+            let (r, owner) = (&self.records[waiter], self.owner(cx.sessions, waiter));
+            !r.is(GROUP)
+                && cx.now < r.ttl_start_or_deadline
+                && owner.is_alive(cx.now)
+                && owner.details.name == to
+                && cx.components.eligibility(key, owner.id) != Eligibility::Excluded
+        };
+        let Some(successor) = self.waiters(entry).find(is_successor) else {
+            return Outcome::NoSuccessor;
         };
         self.remove_holder(cx, record);
-        self.grant_to_waiter(cx, waiter, successor);
+        self.grant_to_waiter(cx, successor);
         self.grant_waiters(cx, entry);
         Outcome::Released
     }
 
-    /// Transfers a grant to another session, with a new token that fences off the old holder. The
-    /// wait queue is unaffected.
-    ///
-    /// Terminates the grant instead, and returns false, if the grant has expired, is being revoked,
-    /// or is the lease of a gate that may still be open. The same happens if the new session is
-    /// ineligible for the lock.
-    pub(crate) fn transfer(
-        &mut self,
-        cx: &mut OpContext<'_>,
-        record: u32,
-        to: &Requester<'_>,
-    ) -> bool {
-        let now = cx.now();
-        let entry = self.records[record].entry;
-        if let Some((at, reason)) = self.termination(cx, record, now) {
-            self.terminate_grant(cx, record, at, reason, None);
-            self.grant_waiters(cx, entry);
-            self.remove_if_unused(cx, entry);
-            return false;
-        }
-        let limit = self.key_details(entry).map_or(0, |x| x.limit);
-        let r = &self.records[record];
-        let (session, old, kind) = (self.session_of(cx, record), Token(r.id), r.kind());
-        let meta = r.meta().to_vec();
-        let terms = GrantTerms {
-            ttl: r.ttl,
-            delay: r.delay(),
-            amount: if kind == SEMAPHORE { r.amount() } else { 1 },
-            limit: if kind == SEMAPHORE { limit } else { 0 },
-            flags: r.flags() & (SHARED | SEMAPHORE | MANUAL),
-            meta: &meta,
-        };
-        let key = self.entries[entry].name.key();
-        let is_excluded = key.as_ref().is_some_and(|key| cx.common.excludes(key, to.session));
-        if is_excluded || r.is(GATE) || r.revocation().is_some() {
-            self.terminate_grant(cx, record, now, TerminationReason::Superseded, None);
-            self.grant_waiters(cx, entry);
-            self.remove_if_unused(cx, entry);
-            return false;
-        }
-        self.remove_holder(cx, record);
-        let token = cx.common.allocate_tokens(1);
-        self.grant(cx, to, entry, token, terms);
-        if let Some(key) = key {
-            cx.report_loss(session, key, old, TerminationReason::Superseded);
-        }
-        true
-    }
-
-    /// Cancels request `req` of `session` on this key, and returns whether a grant or a waiter was
-    /// found. The caller is responsible for aborting a waiting multi-key request.
+    /// Cancels request `req` of `session`, whether it is waiting or has been granted.
     pub(crate) fn cancel(
         &mut self,
         cx: &mut OpContext<'_>,
-        hashed: &HashedKey<'_>,
+        keys: &[Key],
         session: SessionId,
         req: u64,
-    ) -> CancelMatch {
-        let Some(entry) = self.find(hashed) else { return CancelMatch::Nothing };
-        self.expire_holders(cx, entry, true);
-        let result = match self.find_request(entry, session, req) {
-            None => CancelMatch::Nothing,
-            Some(record) if self.records[record].is(GROUP) => {
-                CancelMatch::Group(self.records[record].id)
+    ) -> Outcome {
+        let (mut matched, mut was_granted) = (false, false);
+        for key in keys {
+            let Some(entry) = self.find(key.borrowed()) else { continue };
+            self.expire_holders(cx, entry);
+            let Some(record) = self.find_request(entry, session, req) else {
+                self.remove_if_unused(entry);
+                continue;
+            };
+            matched = true;
+            if self.records[record].is(GROUP) {
+                self.abort_group_of(cx, self.records[record].id, WaitAbortReason::Cancelled);
+                continue;
             }
-            Some(record) if self.records[record].is(WAITING) => {
+            if self.records[record].is(WAITING) {
                 self.abort_wait(cx, record, WaitAbortReason::Cancelled);
-                self.grant_waiters(cx, entry);
-                CancelMatch::Wait
-            }
-            Some(record) => {
+            } else {
                 self.remove_holder(cx, record);
-                self.grant_waiters(cx, entry);
-                CancelMatch::Grant
+                was_granted = true;
             }
-        };
-        self.remove_if_unused(cx, entry);
-        result
-    }
-
-    /// Returns the grant or waiter on this key that belongs to request `req` of `session`.
-    pub(super) fn find_request(&self, entry: u32, session: SessionId, req: u64) -> Option<u32> {
-        let list = self.records[self.first_record_of(session)?].list;
-        self.find_holder_by_request(entry, list, req).or_else(|| {
-            let tickets = (entry, list, req, 0)..=(entry, list, req, u64::MAX);
-            self.index.waiters.range(tickets).next().map(|(_, &record)| record)
-        })
-    }
-
-    /// Returns the waiter on this key that has this ticket and belongs to `group`.
-    pub(super) fn find_part(&self, entry: u32, group: &KeyGroup, ticket: u64) -> Option<u32> {
-        let list = self.records[self.first_record_of(group.session)?].list;
-        self.index.waiters.get(&(entry, list, group.req, ticket)).copied()
-    }
-
-    /// Removes a terminated session's first record in this stripe. If the record belongs to a
-    /// multi-key request, leaves the record in place and returns its ticket, so that the caller can
-    /// abort the whole request.
-    pub(crate) fn reap_first(&mut self, cx: &mut OpContext<'_>, session: SessionId) -> Option<u64> {
-        let record = self.first_record_of(session)?;
-        let liveness = self.slot_of(cx, record)?.liveness();
-        let (loss, abort_reason) = termination_reasons(liveness);
-        let entry = self.records[record].entry;
-        if self.records[record].is(GROUP) {
-            return Some(self.records[record].id);
+            self.serve_queue(cx, entry);
         }
-        if self.records[record].is(WAITING) {
-            self.abort_wait(cx, record, abort_reason);
-        } else {
-            self.terminate_grant(cx, record, liveness.terminated_at(), loss, None);
+        // The cancellation may have overtaken its request, which must then be rejected on arrival.
+        if !matched {
+            cx.sessions[session].record_cancelled(req);
         }
-        self.grant_waiters(cx, entry);
-        self.remove_if_unused(cx, entry);
-        None
+        Outcome::Cancelled { was_granted }
     }
-}
 
-/// What a cancellation matched on one key. `Group` holds a ticket of a multi-key request.
-pub(crate) enum CancelMatch {
-    Nothing,
-    Wait,
-    Grant,
-    Group(u64),
+    /// Ends an operation: makes the changes that components have requested, and processes the
+    /// multi-key requests that may have become ready.
+    #[inline(always)]
+    pub(crate) fn settle(&mut self, cx: &mut OpContext<'_>) {
+        if !cx.lock_effects.is_empty() {
+            for effect in std::mem::take(&mut cx.lock_effects) {
+                self.apply_effect(cx, &effect);
+            }
+        }
+        if !cx.ready.is_empty() {
+            self.process_groups(cx);
+        }
+    }
+
+    fn apply_effect(&mut self, cx: &mut OpContext<'_>, effect: &LockEffect) {
+        let (LockEffect::Recheck(key) | LockEffect::Revoke(key) | LockEffect::Release(key, _)) =
+            effect;
+        let Some(entry) = self.find(key.borrowed()) else { return };
+        self.expire_holders(cx, entry);
+        for record in self.select_holders(entry, None) {
+            match *effect {
+                LockEffect::Revoke(_) => {
+                    self.force_revoke(cx, record, TerminationReason::Revoked, None);
+                }
+                LockEffect::Release(_, session)
+                    if self.owner(cx.sessions, record).id == session =>
+                {
+                    self.remove_holder(cx, record);
+                }
+                LockEffect::Release(..) | LockEffect::Recheck(_) => {}
+            }
+        }
+        self.serve_queue(cx, entry);
+    }
 }

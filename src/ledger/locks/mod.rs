@@ -1,11 +1,7 @@
-//! The lock table and the session table.
+//! The lock table.
 //!
-//! A client may crash or become unreachable while it holds a lock. Every grant therefore belongs to
-//! a session, which the client must renew within its TTL. When a session terminates, its grants and
-//! waiting requests are removed. Sessions and lock-delays follow the model of Chubby (Burrows,
-//! 2006).
-//!
-//! - Each key has a list of holders and a FIFO wait queue. Each grant or waiter is one *record*.
+//! - Each key has a list of holders and a FIFO wait queue. Each grant or waiter is one *record*,
+//!   and belongs to a session.
 //! - A grant is identified by its fencing *token*, and a waiter by its *ticket*. Both come from one
 //!   increasing counter, so a later grant always has a larger token. A resource that compares
 //!   tokens can thus reject a former holder, even before that holder notices the loss.
@@ -18,27 +14,24 @@
 //!   requests are therefore in the same order in every queue that they share, so they cannot
 //!   deadlock with each other.
 //!
-//! The lock table is partitioned into *stripes* by key hash, so that several threads can use an
-//! in-memory ledger concurrently. Expiry is ordered by deadline and then by token or ticket, so the
-//! results do not depend on the number of stripes.
+//! An operation that is made on behalf of a session requires that the session is live.
 
-pub(crate) mod all_stripes;
-pub(super) mod budget;
-pub(crate) mod common;
-mod component_ops;
-mod end_sessions;
 mod index;
 mod key_table;
-pub(crate) mod lock_ops;
-pub(crate) mod query;
-pub(crate) mod queue;
+mod lock_ops;
+mod multi_key;
+mod query;
+mod queue;
 mod revocation;
-pub(crate) mod session;
-pub(crate) mod session_names;
-pub(crate) mod session_ops;
-pub(super) mod short_grants;
-pub(crate) mod slab;
-pub(crate) mod stripe;
-pub(crate) mod timer;
+mod session_records;
+mod short_grants;
+mod slab;
+mod snapshot;
+mod table;
+mod timer;
 mod watch;
-pub(crate) mod watch_registry;
+
+pub(super) use short_grants::EXPIRIES_PER_RENEWAL;
+pub(super) use slab::OUTCOME_CACHED;
+pub(super) use snapshot::{DelayImage, KeyGroupImage, LockRecordImage};
+pub(super) use table::{LockTable, Requester};

@@ -5,22 +5,46 @@
 use crate::base::{LedgerTime, Token};
 
 use super::super::bounds::HOLDERS_MAX;
-use super::super::clock::ROUNDING_MARGIN_MS;
+use super::super::budget::{INSPECTIONS_PER_ITEM, items_for_key};
+use super::super::common::NEVER;
 use super::super::component::{Eligibility, LockChange};
+use super::super::context::OpContext;
 use super::super::event::Event;
 use super::super::outcome::{Outcome, TerminationReason, WaitAbortReason};
-use super::budget::INSPECTIONS_PER_ITEM;
-use super::common::{NEVER, OpContext, granted};
-use super::session::{SessionSlot, termination_reasons};
+use super::lock_ops::granted;
 use super::slab::{
-    GATE, GROUP, GrantTerms, KeyDetails, MANUAL, NONE, OUTCOME_CACHED, SEMAPHORE, SHARED, WAITING,
+    GATE, GROUP, GrantTerms, KeyDetails, NONE, OUTCOME_CACHED, PackedKey, SEMAPHORE, SHARED,
+    WAITING,
 };
-use super::stripe::{Requester, Stripe};
+use super::table::{LockTable, Requester};
 use super::timer::ExpiryTarget;
 
-impl Stripe {
+impl LockTable {
+    /// Iterates over a key's grants, oldest first.
+    pub(super) fn holders(&self, entry: u32) -> impl Iterator<Item = u32> {
+        self.list_from(self.entries[entry].first_holder)
+    }
+
+    /// Iterates over a key's wait queue.
+    pub(super) fn waiters(&self, entry: u32) -> impl Iterator<Item = u32> {
+        self.list_from(self.key_details(entry).map_or(NONE, |x| x.first_waiter))
+    }
+
+    fn list_from(&self, first: u32) -> impl Iterator<Item = u32> {
+        let valid = |record: u32| (record != NONE).then_some(record);
+        std::iter::successors(valid(first), move |&record| valid(self.records[record].next()))
+    }
+
+    /// Returns the items of the budget that one record of this key spends.
+    pub(super) fn items(&self, entry: u32) -> u32 {
+        match &self.entries[entry].name {
+            PackedKey::Long(bytes) => items_for_key(bytes.len()),
+            PackedKey::Short(_) | PackedKey::Vacant => 1,
+        }
+    }
+
     /// Returns whether a grant of this kind and amount is compatible with the current holders.
-    pub(crate) fn is_compatible(&self, entry: u32, kind: u8, amount: u32) -> bool {
+    pub(super) fn is_compatible(&self, entry: u32, kind: u8, amount: u32) -> bool {
         let first = self.entries[entry].first_holder;
         if first == NONE {
             return true;
@@ -60,16 +84,16 @@ impl Stripe {
         debug_assert!(x.semaphore_users <= x.holders + x.waiting, "semaphore users hold or wait");
     }
 
-    pub(crate) fn add_semaphore_user(&mut self, entry: u32, limit: u32) {
+    pub(super) fn add_semaphore_user(&mut self, entry: u32, limit: u32) {
         let details = self.key_details_mut(entry);
         details.semaphore_users += 1;
         details.limit = limit;
     }
 
     /// Appends a grant to the key's holder list. For a semaphore, call
-    /// [`Stripe::add_semaphore_user`] first.
+    /// [`LockTable::add_semaphore_user`] first.
     #[inline]
-    pub(crate) fn add_holder(&mut self, entry: u32, record: u32) {
+    pub(super) fn add_holder(&mut self, entry: u32, record: u32) {
         let key = &mut self.entries[entry];
         if key.first_holder == NONE && key.details == NONE {
             key.first_holder = record;
@@ -103,7 +127,7 @@ impl Stripe {
     }
 
     /// Removes a grant from its key and discards the record.
-    pub(crate) fn remove_holder(&mut self, cx: &mut OpContext<'_>, record: u32) {
+    pub(super) fn remove_holder(&mut self, cx: &mut OpContext<'_>, record: u32) {
         let r = &self.records[record];
         let (entry, next, prev, amount) = (r.entry, r.next(), r.prev(), r.amount());
         debug_assert!(!r.is(WAITING), "only a grant is released");
@@ -136,8 +160,8 @@ impl Stripe {
         self.notify(cx, entry);
     }
 
-    pub(crate) fn join_queue(&mut self, cx: &OpContext<'_>, entry: u32, record: u32) {
-        let name = self.slot_of(cx, record).map_or(NONE, SessionSlot::name_index);
+    pub(super) fn join_queue(&mut self, cx: &OpContext<'_>, entry: u32, record: u32) {
+        let name = self.owner(cx.sessions, record).name_index;
         self.index.add_waiter(record, &self.records[record], name);
         let group = u32::from(self.records[record].is(GROUP));
         let details = self.key_details_mut(entry);
@@ -155,7 +179,7 @@ impl Stripe {
     }
 
     fn leave_queue(&mut self, cx: &OpContext<'_>, record: u32) {
-        let name = self.slot_of(cx, record).map_or(NONE, SessionSlot::name_index);
+        let name = self.owner(cx.sessions, record).name_index;
         let r = &self.records[record];
         self.index.remove_waiter(r, name);
         let (entry, next, prev) = (r.entry, r.next(), r.prev());
@@ -190,55 +214,45 @@ impl Stripe {
         self.records[record].set_prev(NONE);
     }
 
-    /// Creates a grant on a key that is free or has only compatible holders.
+    /// Creates a grant on a key that is free or has only compatible holders. Returns its remaining
+    /// TTL, in ms.
     #[inline(always)]
-    pub(crate) fn grant(
+    pub(super) fn grant(
         &mut self,
         cx: &mut OpContext<'_>,
-        requester: &Requester<'_>,
+        requester: Requester,
         entry: u32,
         token: u64,
         terms: GrantTerms<'_>,
-    ) -> Outcome {
-        let now = cx.now();
+    ) -> u64 {
         debug_assert!(
-            cx.common.concurrent || requester.slot.is_alive(now),
+            cx.sessions.is_alive(requester.session, cx.now),
             "only a live session receives a grant"
         );
-        debug_assert!((1..=cx.common.last_token()).contains(&token), "the token was issued");
-        let record = self.create_record(cx, requester, entry, token, now, terms);
+        debug_assert!((1..=cx.common.last_token).contains(&token), "the token was issued");
+        let record = self.create_record(cx, requester, entry, token, cx.now, terms);
         if terms.limit != 0 {
             self.add_semaphore_user(entry, terms.limit);
         }
         self.add_holder(entry, record);
         self.debug_check_key(entry);
-        if terms.flags & MANUAL != 0 || terms.ttl < requester.slot.ttl() {
-            self.arm_grant_timer(cx, record, requester.slot);
-        }
+        self.track_grant(cx, record);
         self.notify(cx, entry);
-        let expires_at = Self::deadline(&self.records[record], requester.slot).0;
-        granted(token, expires_at.saturating_sub(now + ROUNDING_MARGIN_MS))
+        self.remaining(cx.sessions, cx.now, record)
     }
 
-    pub(crate) fn enqueue(
+    pub(super) fn enqueue(
         &mut self,
         cx: &mut OpContext<'_>,
-        requester: &Requester<'_>,
+        requester: Requester,
         entry: u32,
         ticket: u64,
         wait: u64,
         terms: GrantTerms<'_>,
-    ) -> u32 {
-        let now = cx.now();
-        let record = self.create_record(
-            cx,
-            requester,
-            entry,
-            ticket,
-            now,
-            GrantTerms { flags: terms.flags | WAITING, ..terms },
-        );
-        let until = now.saturating_add(wait);
+    ) {
+        let terms = GrantTerms { flags: terms.flags | WAITING, ..terms };
+        let record = self.create_record(cx, requester, entry, ticket, cx.now, terms);
+        let until = cx.now.saturating_add(wait);
         self.records[record].set_ttl_start_or_deadline(until);
         if terms.limit != 0 {
             self.add_semaphore_user(entry, terms.limit);
@@ -252,54 +266,58 @@ impl Stripe {
         if until != NEVER {
             self.arm(cx, ExpiryTarget::Record(record), until);
         }
-        self.key_details(entry).map_or(0, |x| x.waiting - 1)
     }
 
     /// Converts a waiter into a grant with `token` and returns its remaining TTL, in ms. The caller
     /// must emit the grant event.
-    pub(crate) fn promote(&mut self, cx: &mut OpContext<'_>, record: u32, token: u64) -> u64 {
-        let now = cx.now();
+    pub(super) fn promote(&mut self, cx: &mut OpContext<'_>, record: u32, token: u64) -> u64 {
+        let now = cx.now;
         let entry = self.records[record].entry;
         debug_assert!(
-            cx.common.concurrent || self.slot_of(cx, record).is_some_and(|s| s.is_alive(now)),
+            self.owner(cx.sessions, record).is_alive(now),
             "only a live session receives a grant"
         );
         debug_assert!(token > self.records[record].id, "tokens strictly increase");
         self.leave_queue(cx, record);
-        self.disarm(cx, ExpiryTarget::Record(record));
+        self.disarm(ExpiryTarget::Record(record));
         let r = &mut self.records[record];
         r.id = token;
         r.restart(now);
         r.clear(WAITING | GROUP);
-        self.move_to_list_end(record);
+        // The session's list must stay sorted by ID.
+        let owner = &mut cx.sessions[r.owner];
+        self.unlink_from_session(owner, record);
+        self.append_to_session(owner, record);
         self.add_holder(entry, record);
         self.debug_check_key(entry);
-        if let Some(slot) = self.slot_of(cx, record) {
-            self.arm_grant_timer(cx, record, slot);
-        }
+        self.track_grant(cx, record);
         self.notify(cx, entry);
-        self.remaining(cx, record, now)
+        self.remaining(cx.sessions, now, record)
     }
 
     /// Dequeues a waiter without granting it, and notifies its session.
-    pub(crate) fn abort_wait(
+    pub(super) fn abort_wait(
         &mut self,
         cx: &mut OpContext<'_>,
         record: u32,
         reason: WaitAbortReason,
     ) {
-        let (session, req) = (self.session_of(cx, record), self.records[record].req);
-        if self.records[record].is(OUTCOME_CACHED)
-            && let Some(slot) = self.slot_of(cx, record)
-        {
-            slot.record_outcome(req, Outcome::WaitEnded(reason));
-        }
+        let (session, req) = (self.owner(cx.sessions, record).id, self.records[record].req);
+        self.cache_outcome(cx, record, Outcome::WaitEnded(reason));
         cx.events.push(Event::WaitEnded { session, req, reason });
         self.remove_waiter(cx, record);
     }
 
+    /// Records how a wait has ended, if the session caches the outcome of the record's request.
+    pub(super) fn cache_outcome(&self, cx: &mut OpContext<'_>, record: u32, outcome: Outcome) {
+        let r = &self.records[record];
+        if r.is(OUTCOME_CACHED) {
+            cx.sessions[r.owner].details.outcomes.replace_queued(r.req, outcome);
+        }
+    }
+
     /// Dequeues a waiter without notifying its session.
-    pub(crate) fn remove_waiter(&mut self, cx: &mut OpContext<'_>, record: u32) {
+    pub(super) fn remove_waiter(&mut self, cx: &mut OpContext<'_>, record: u32) {
         self.leave_queue(cx, record);
         if self.records[record].kind() == SEMAPHORE {
             let entry = self.records[record].entry;
@@ -310,7 +328,7 @@ impl Stripe {
 
     /// Terminates a grant as of time `at` and starts the lock-delay. `delay` overrides the grant's
     /// own lock-delay. If the session was closed, no lock-delay applies and no loss is reported.
-    pub(crate) fn terminate_grant(
+    pub(super) fn terminate_grant(
         &mut self,
         cx: &mut OpContext<'_>,
         record: u32,
@@ -318,10 +336,7 @@ impl Stripe {
         reason: TerminationReason,
         delay: Option<u32>,
     ) {
-        debug_assert!(
-            cx.common.concurrent || cx.cached_now().is_none_or(|now| at <= now),
-            "a grant never terminates before its deadline"
-        );
+        debug_assert!(at <= cx.now, "a grant never terminates before its deadline");
         let r = &self.records[record];
         let (entry, id, is_reported) = (r.entry, r.id, r.awaits_confirmation());
         let mut delay = delay.unwrap_or(r.delay());
@@ -330,7 +345,7 @@ impl Stripe {
             // the key stays unavailable until the holder's lease has certainly expired.
             delay = delay.saturating_add(self.longest_lease(cx, record));
         }
-        let (session, key) = (self.session_of(cx, record), self.entries[entry].name.key());
+        let (session, key) = (cx.sessions[r.owner].id, self.entries[entry].name.key());
         self.remove_holder(cx, record);
         if reason == TerminationReason::Closed {
             return;
@@ -357,7 +372,7 @@ impl Stripe {
         let until = at + u64::from(delay);
         if until > self.key_details_mut(entry).delay_until {
             let target = ExpiryTarget::Delay(self.entries[entry].details);
-            self.disarm(cx, target);
+            self.disarm(target);
             let details = self.key_details_mut(entry);
             (details.delay_until, details.delay_id) = (until, token);
             self.arm(cx, target, until);
@@ -366,7 +381,7 @@ impl Stripe {
     }
 
     /// Removes a voluntarily released grant and processes the wait queue.
-    pub(crate) fn release_grant(&mut self, cx: &mut OpContext<'_>, record: u32) {
+    pub(super) fn release_grant(&mut self, cx: &mut OpContext<'_>, record: u32) {
         let entry = self.records[record].entry;
         // A multi-key request that the holders do not block is waiting for another key. Checking
         // all of its keys again would make each release of a shared lock expensive.
@@ -379,13 +394,30 @@ impl Stripe {
         if !is_blocked_elsewhere {
             self.grant_waiters(cx, entry);
         }
-        self.remove_if_unused(cx, entry);
+        self.remove_if_unused(entry);
+    }
+
+    /// Grants the key to the waiters that can have it, and removes its entry if nobody is left.
+    pub(super) fn serve_queue(&mut self, cx: &mut OpContext<'_>, entry: u32) {
+        self.grant_waiters(cx, entry);
+        self.remove_if_unused(entry);
+    }
+
+    /// Leaves a key's wait queue to a later entry; see the `budget` module.
+    pub(super) fn defer_queue(&mut self, cx: &mut OpContext<'_>, entry: u32) {
+        let is_due = |x: &&KeyDetails| x.first_waiter != NONE && x.delay_until == 0;
+        let Some(details) = self.key_details(entry).filter(is_due) else { return };
+        // The time 0 would mean that there is no lock-delay.
+        let (until, ticket) = (cx.now.max(1), self.records[details.first_waiter].id);
+        let details = self.key_details_mut(entry);
+        (details.delay_until, details.delay_id) = (until, ticket);
+        self.arm(cx, ExpiryTarget::Delay(self.entries[entry].details), until);
     }
 
     /// Grants the key to waiters in FIFO order, stopping at the first one that must keep waiting.
     /// Expired waiters are dequeued. A replica group's lock ignores FIFO order, and goes only to
     /// the session that the group has elected.
-    pub(crate) fn grant_waiters(&mut self, cx: &mut OpContext<'_>, entry: u32) {
+    pub(super) fn grant_waiters(&mut self, cx: &mut OpContext<'_>, entry: u32) {
         if self.entries[entry].name.is_reserved() && self.grant_to_chosen(cx, entry) {
             return;
         }
@@ -398,9 +430,9 @@ impl Stripe {
             if first == NONE {
                 return;
             }
-            let now = cx.now();
-            let Some(slot) = self.slot_of(cx, first) else { return };
-            let alive = slot.is_alive(now) || cx.common.sessions.check_expiry(slot, now);
+            let now = cx.now;
+            let session = self.owner(cx.sessions, first).id;
+            let alive = cx.sessions.check_expiry(session, now);
             let r = &self.records[first];
             let timed_out = r.ttl_start_or_deadline <= now;
             let is_free = delay_until <= now && self.is_compatible(entry, r.kind(), r.amount());
@@ -410,18 +442,18 @@ impl Stripe {
             if cx.budget == 0 {
                 return self.defer_queue(cx, entry);
             }
-            // A multi-key request can have keys in other stripes, so leave the request to
-            // `process_groups`.
+            // Granting a multi-key request changes other queues, which may be in use further up the
+            // stack. Leave the request to `process_groups`.
             if r.is(GROUP) {
-                cx.ready.extend(cx.common.group_of(r.id));
+                cx.ready.extend(self.group_of(r.id));
                 return;
             }
             if !alive {
-                self.abort_wait(cx, first, termination_reasons(slot.liveness()).1);
+                self.abort_wait(cx, first, cx.sessions[session].liveness.abort_reason());
             } else if timed_out {
                 self.abort_wait(cx, first, WaitAbortReason::Timeout);
             } else {
-                self.grant_to_waiter(cx, first, slot);
+                self.grant_to_waiter(cx, first);
             }
             cx.spend(self.items(entry));
         }
@@ -429,12 +461,11 @@ impl Stripe {
 
     /// Processes the wait queue of a lock that only a chosen session may acquire, such as a replica
     /// group's lock. Returns false for other locks.
-    #[cold]
     fn grant_to_chosen(&mut self, cx: &mut OpContext<'_>, entry: u32) -> bool {
         let Some(key) = self.entries[entry].name.key() else { return false };
-        let now = cx.now();
+        let now = cx.now;
         let mut waiter = self.key_details(entry).map_or(NONE, |x| x.first_waiter);
-        let mut chosen: Option<(u32, &SessionSlot)> = None;
+        let mut chosen = None;
         let mut inspected = 0;
         while waiter != NONE {
             if cx.budget == 0 {
@@ -444,13 +475,15 @@ impl Stripe {
             inspected += 1;
             let (next, timed_out) =
                 (self.records[waiter].next(), self.records[waiter].ttl_start_or_deadline <= now);
-            let Some(slot) = self.slot_of(cx, waiter) else { return true };
-            let alive = slot.is_alive(now) || cx.common.sessions.check_expiry(slot, now);
-            match cx.common.eligibility(&key, slot.id()) {
+            let session = self.owner(cx.sessions, waiter).id;
+            let alive = cx.sessions.check_expiry(session, now);
+            match cx.components.eligibility(&key, session) {
                 Eligibility::Unrestricted => return false,
-                _ if !alive => self.abort_wait(cx, waiter, termination_reasons(slot.liveness()).1),
+                _ if !alive => {
+                    self.abort_wait(cx, waiter, cx.sessions[session].liveness.abort_reason())
+                }
                 _ if timed_out => self.abort_wait(cx, waiter, WaitAbortReason::Timeout),
-                Eligibility::Chosen => chosen = chosen.or(Some((waiter, slot))),
+                Eligibility::Chosen => chosen = chosen.or(Some(waiter)),
                 Eligibility::Excluded => {}
             }
             if !alive || timed_out {
@@ -460,61 +493,42 @@ impl Stripe {
         }
         cx.spend(inspected / INSPECTIONS_PER_ITEM);
         let delay_until = self.key_details(entry).map_or(0, |x| x.delay_until);
-        if let Some((waiter, slot)) = chosen {
+        if let Some(waiter) = chosen {
             let r = &self.records[waiter];
             if delay_until <= now && self.is_compatible(entry, r.kind(), r.amount()) {
-                self.grant_to_waiter(cx, waiter, slot);
+                self.grant_to_waiter(cx, waiter);
             }
         }
         true
     }
 
-    /// Grants the key to a waiter and emits the grant event. `slot` is the waiter's session.
-    pub(crate) fn grant_to_waiter(
-        &mut self,
-        cx: &mut OpContext<'_>,
-        waiter: u32,
-        slot: &SessionSlot,
-    ) {
-        let (session, req) = (slot.id(), self.records[waiter].req);
+    /// Grants the key to a waiter and emits the grant event.
+    pub(super) fn grant_to_waiter(&mut self, cx: &mut OpContext<'_>, waiter: u32) {
+        let (session, req) = (self.owner(cx.sessions, waiter).id, self.records[waiter].req);
         let token = cx.common.allocate_tokens(1);
         let remaining_ms = self.promote(cx, waiter, token);
-        if self.records[waiter].is(OUTCOME_CACHED) {
-            slot.record_outcome(req, granted(token, remaining_ms));
-        }
+        self.cache_outcome(cx, waiter, granted(token, remaining_ms));
         cx.events.push(Event::Granted { session, req, token: Token(token), remaining_ms });
     }
 
-    /// Removes a key's expired grants, as far as the budget allows, and clears its lock-delay if
-    /// the delay has elapsed. Stops at the first unexpired grant, unless `all` is set.
-    pub(crate) fn expire_holders(&mut self, cx: &mut OpContext<'_>, entry: u32, all: bool) {
-        let now = cx.now();
-        // Nothing expires before the ledger's earliest deadline, so the full scan can be skipped
-        // until then. A replicated ledger never needs the scan: each entry starts with expiry.
-        let all = all && cx.common.concurrent && cx.common.next_deadline() <= now;
+    /// Removes a key's oldest grants while they have expired and the budget allows, and clears its
+    /// lock-delay if the delay has elapsed. The expiry that starts each entry removes the others.
+    pub(super) fn expire_holders(&mut self, cx: &mut OpContext<'_>, entry: u32) {
         let mut changed = false;
-        let mut record = self.entries[entry].first_holder;
-        while record != NONE && cx.budget > 0 {
-            let next = self.records[record].next();
-            match self.termination(cx, record, now) {
-                Some((at, reason)) => {
-                    if let Some(slot) = self.slot_of(cx, record) {
-                        cx.common.sessions.check_expiry(slot, now);
-                    }
-                    self.terminate_grant(cx, record, at, reason, None);
-                    cx.spend(self.items(entry));
-                    changed = true;
-                }
-                None if !all => break,
-                None => {}
-            }
-            record = next;
+        while cx.budget > 0 {
+            let Some(record) = self.holders(entry).next() else { break };
+            let Some((at, reason)) = self.termination(cx, record) else { break };
+            let session = self.owner(cx.sessions, record).id;
+            cx.sessions.check_expiry(session, cx.now);
+            self.terminate_grant(cx, record, at, reason, None);
+            cx.spend(self.items(entry));
+            changed = true;
         }
         if let Some(details) = self.key_details(entry)
             && details.delay_until != 0
-            && details.delay_until <= now
+            && details.delay_until <= cx.now
         {
-            self.disarm(cx, ExpiryTarget::Delay(self.entries[entry].details));
+            self.disarm(ExpiryTarget::Delay(self.entries[entry].details));
             self.key_details_mut(entry).delay_until = 0;
             cx.spend(1);
             changed = true;

@@ -17,17 +17,17 @@
 //! TTL to the lock-delay of that session's gate leases. No renewal succeeds once the session is
 //! superseded, so the lease expires for the holder before the lock-delay ends.
 
-use super::super::component::LockChange;
 use crate::base::Token;
 
 use super::super::clock::ROUNDING_MARGIN_MS;
+use super::super::component::LockChange;
+use super::super::context::OpContext;
 use super::super::outcome::TerminationReason;
-use super::common::OpContext;
 use super::slab::{GATE, Revocation};
-use super::stripe::Stripe;
+use super::table::LockTable;
 use super::timer::ExpiryTarget;
 
-impl Stripe {
+impl LockTable {
     /// Forcibly revokes a grant. `delay` overrides the grant's own lock-delay.
     pub(super) fn force_revoke(
         &mut self,
@@ -36,7 +36,7 @@ impl Stripe {
         reason: TerminationReason,
         delay: Option<u32>,
     ) {
-        let now = cx.now();
+        let now = cx.now;
         let r = &self.records[record];
         self.notify_components(cx, r.entry, LockChange::Revoked);
         if !r.is(GATE) {
@@ -47,18 +47,19 @@ impl Stripe {
         if is_reported {
             return;
         }
-        let Some(slot) = self.slot_of(cx, record) else { return };
+        let owner = self.owner(cx.sessions, record);
+        let (session, session_ttl) = (owner.id, owner.ttl);
         // Before it confirms, the holder may wait up to one lease TTL for in-flight writes. Allow
         // one session TTL in addition.
-        let timeout = now + u64::from(self.longest_lease(cx, record)) + u64::from(slot.ttl());
+        let timeout = now + u64::from(self.longest_lease(cx, record)) + u64::from(session_ttl);
         self.records[record].set_revocation(Revocation::Unconfirmed { timeout });
         self.arm(cx, ExpiryTarget::Record(record), timeout);
         // A grant has only one timer, which serves both revocation and expiry. If that timer has
         // just fired to start this revocation, nothing is left to expire the grant, so arm the
         // expiry timer again.
-        self.arm_grant_timer(cx, record, slot);
+        self.track_grant(cx, record);
         if let Some(key) = self.entries[entry].name.key() {
-            cx.report_loss(slot.id(), key, Token(token), reason);
+            cx.report_loss(session, key, Token(token), reason);
         }
     }
 
@@ -69,12 +70,11 @@ impl Stripe {
                 self.force_revoke(cx, record, TerminationReason::Revoked, None);
             }
             Some(Revocation::Unconfirmed { .. }) => {
-                if let Some(slot) = self.slot_of(cx, record)
-                    && cx.common.sessions.supersede(slot, cx.now())
-                {
-                    cx.remove_session_from_components(slot.id());
+                let session = self.owner(cx.sessions, record).id;
+                if cx.sessions.supersede(session, cx.now) {
+                    cx.remove_session_from_components(session);
                     // A member that restores a snapshot would have this timer too.
-                    self.arm_grant_timer(cx, record, slot);
+                    self.track_grant(cx, record);
                 }
             }
             None => {}
@@ -84,7 +84,7 @@ impl Stripe {
     /// Returns how long a holder can rely on a grant after its last renewal, in ms.
     pub(super) fn longest_lease(&self, cx: &OpContext<'_>, record: u32) -> u32 {
         let ttl = self.records[record].ttl;
-        let session_ttl = self.slot_of(cx, record).map_or(ttl, |slot| slot.ttl());
+        let session_ttl = self.owner(cx.sessions, record).ttl;
         ttl.min(session_ttl).saturating_add(ROUNDING_MARGIN_MS as u32)
     }
 }

@@ -1,4 +1,4 @@
-//! Slab storage for a stripe's records, which reference each other by index.
+//! Slab storage for the lock table's records, which reference each other by index.
 //!
 //! A *record* is a grant or a waiting request. A grant's ID is its fencing token, and a waiter's ID
 //! is its *ticket*, which gives its arrival order. A *lock-delay* keeps a key unavailable for a
@@ -11,6 +11,7 @@ use crate::base::key::RESERVED;
 use crate::base::{Key, KeyRef, work};
 
 use super::super::command::{LockMode, RenewalMode, Spec};
+use super::super::sessions::Slot;
 
 /// The null index.
 pub(crate) const NONE: u32 = u32::MAX;
@@ -20,87 +21,26 @@ pub(crate) trait SlabItem: Default {
     fn next_vacant(&mut self) -> &mut u32;
 }
 
-/// Number of slots in each overflow chunk.
+/// Number of slots in each chunk of a slab.
 const CHUNK: usize = 128;
-
-/// A slab's first chunk, stored either inline or behind a single pointer.
-pub(crate) trait FirstChunk<T>: Default {
-    const LEN: usize;
-    fn slot(&self, at: usize) -> Option<&T>;
-    fn slot_mut(&mut self, at: usize) -> Option<&mut T>;
-    /// Allocates the chunk, if necessary. Called before its first use.
-    fn prepare(&mut self) {}
-}
-
-impl<T: Default> FirstChunk<T> for [T; 4] {
-    const LEN: usize = 4;
-    #[inline(always)]
-    fn slot(&self, at: usize) -> Option<&T> {
-        self.get(at)
-    }
-    #[inline(always)]
-    fn slot_mut(&mut self, at: usize) -> Option<&mut T> {
-        self.get_mut(at)
-    }
-}
-
-/// A lazily allocated first chunk. Most nodes have at most a few dozen locks per stripe.
-type BoxedChunk<T> = Option<Box<[T; 32]>>;
-
-impl<T: Default> FirstChunk<T> for BoxedChunk<T> {
-    const LEN: usize = 32;
-    #[inline(always)]
-    fn slot(&self, at: usize) -> Option<&T> {
-        self.as_ref()?.get(at)
-    }
-    #[inline(always)]
-    fn slot_mut(&mut self, at: usize) -> Option<&mut T> {
-        self.as_mut()?.get_mut(at)
-    }
-    fn prepare(&mut self) {
-        *self = Some(Box::new(std::array::from_fn(|_| T::default())));
-    }
-}
-
-struct OverflowChunks<T>(Vec<Vec<T>>);
-
-/// Returns an overflow slot; `at` counts from the end of the first chunk. Kept out of line so that
-/// slab accessors stay small enough to inline.
-#[inline(never)]
-fn overflow_slot<T>(overflow: Option<&OverflowChunks<T>>, at: usize) -> &T {
-    let chunks = overflow.map_or(&[][..], |overflow| &overflow.0);
-    &chunks[at / CHUNK][at % CHUNK]
-}
-
-#[inline(never)]
-fn overflow_slot_mut<T>(overflow: Option<&mut OverflowChunks<T>>, at: usize) -> &mut T {
-    let chunks = overflow.map_or(&mut [][..], |overflow| &mut overflow.0);
-    &mut chunks[at / CHUNK][at % CHUNK]
-}
 
 /// A slab allocator with stable indexes.
 ///
-/// Freed slots are reused in LIFO order, because they are likely to be in the CPU cache. Accessing
-/// the first chunk costs at most one extra load. The slab grows by adding chunks, so growth neither
-/// copies items nor fragments memory.
-#[repr(C)]
-pub(crate) struct Slab<T, F = BoxedChunk<T>> {
+/// Freed slots are reused in LIFO order, because they are likely to be in the CPU cache. The slab
+/// grows by adding chunks, so that growth copies no items, which would stall the consensus thread.
+pub(crate) struct Slab<T> {
     free: u32,
     len: u32,
-    overflow: Option<Box<OverflowChunks<T>>>,
-    first: F,
+    chunks: Vec<Box<[T; CHUNK]>>,
 }
 
-/// A slab whose first chunk is stored inline.
-pub(crate) type InlineSlab<T> = Slab<T, [T; 4]>;
-
-impl<T, F: FirstChunk<T>> Default for Slab<T, F> {
-    fn default() -> Slab<T, F> {
-        Slab { free: NONE, len: 0, overflow: None, first: F::default() }
+impl<T> Default for Slab<T> {
+    fn default() -> Slab<T> {
+        Slab { free: NONE, len: 0, chunks: Vec::new() }
     }
 }
 
-impl<T: SlabItem, F: FirstChunk<T>> Slab<T, F> {
+impl<T: SlabItem> Slab<T> {
     #[inline]
     pub(crate) fn allocate(&mut self) -> u32 {
         if self.free == NONE {
@@ -113,69 +53,38 @@ impl<T: SlabItem, F: FirstChunk<T>> Slab<T, F> {
 
     #[cold]
     fn grow(&mut self) -> u32 {
-        let at = self.len;
+        if self.len as usize == self.chunks.len() * CHUNK {
+            self.chunks.push(Box::new(std::array::from_fn(|_| T::default())));
+        }
         self.len += 1;
-        if at == 0 {
-            self.first.prepare();
-        }
-        if at as usize >= F::LEN {
-            let overflow =
-                self.overflow.get_or_insert_with(|| Box::new(OverflowChunks(Vec::new())));
-            if overflow.0.last().is_none_or(|chunk| chunk.len() == CHUNK) {
-                overflow.0.push(Vec::with_capacity(CHUNK));
-            }
-            if let Some(chunk) = overflow.0.last_mut() {
-                chunk.push(T::default());
-            }
-        }
-        at
+        self.len - 1
     }
 
     #[inline]
     pub(crate) fn release(&mut self, at: u32) {
-        self.clear_and_release(at, |_| ());
+        *self[at].next_vacant() = std::mem::replace(&mut self.free, at);
     }
 
-    /// Like [`Slab::release`], but first calls `clear` on the item.
-    #[inline(always)]
-    pub(crate) fn clear_and_release(&mut self, at: u32, clear: impl FnOnce(&mut T)) {
-        let free = std::mem::replace(&mut self.free, at);
-        let slot = &mut self[at];
-        clear(slot);
-        *slot.next_vacant() = free;
-    }
-
-    /// Returns the number of slots, occupied or vacant.
-    pub(crate) fn slots(&self) -> usize {
-        self.len as usize
-    }
-
+    /// Iterates over the slots, occupied or vacant.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         (0..self.len).map(|at| &self[at])
     }
 }
 
-impl<T, F: FirstChunk<T>> Index<u32> for Slab<T, F> {
+impl<T> Index<u32> for Slab<T> {
     type Output = T;
+
     #[inline(always)]
     fn index(&self, at: u32) -> &T {
         work::count();
-        let at = at as usize;
-        match self.first.slot(at) {
-            Some(slot) => slot,
-            None => overflow_slot(self.overflow.as_deref(), at - F::LEN),
-        }
+        &self.chunks[at as usize / CHUNK][at as usize % CHUNK]
     }
 }
 
-impl<T, F: FirstChunk<T>> IndexMut<u32> for Slab<T, F> {
+impl<T> IndexMut<u32> for Slab<T> {
     #[inline(always)]
     fn index_mut(&mut self, at: u32) -> &mut T {
-        let at = at as usize;
-        match self.first.slot_mut(at) {
-            Some(slot) => slot,
-            None => overflow_slot_mut(self.overflow.as_deref_mut(), at - F::LEN),
-        }
+        &mut self.chunks[at as usize / CHUNK][at as usize % CHUNK]
     }
 }
 
@@ -189,16 +98,15 @@ pub(crate) struct LockRecord {
     /// For a grant, the time from which its TTL is measured. For a waiter, its deadline.
     pub(crate) ttl_start_or_deadline: u64,
     pub(crate) req: u64,
-    /// When this slab slot's timer fires; 0 if there is no timer. The timer belongs to the slot,
-    /// not to the record. When the record is freed, the timer may stay armed, and the slot's next
-    /// record can reuse it.
+    /// When the record's timer fires; 0 if there is no timer.
     pub(crate) timer_at: u64,
     details: Option<Box<LockRecordDetails>>,
     pub(crate) ttl: u32,
     /// The upper 8 bits hold the flags. The lower 24 bits hold the number of semaphore units.
     amount_flags: u32,
     pub(crate) entry: u32,
-    pub(crate) list: u32,
+    pub(crate) owner: Slot,
+    /// The next record of the same session.
     pub(crate) next_in_list: u32,
     pub(crate) prev_in_list: u32,
 }
@@ -260,8 +168,7 @@ pub(crate) const GATE: u8 = 128;
 pub(crate) const AMOUNT_MAX: u32 = (1 << 24) - 1;
 
 impl LockRecord {
-    /// Initializes a record in a vacant slot, and preserves the slot's timer. The record is not yet
-    /// linked into any list.
+    /// Initializes a record in a vacant slot. The record is not yet linked into any list.
     ///
     /// The fields are written in place, because building the record elsewhere and copying it would
     /// dominate the cost.
@@ -272,15 +179,13 @@ impl LockRecord {
         ttl_start_or_deadline: u64,
         req: u64,
         entry: u32,
-        list: u32,
+        owner: Slot,
         terms: &GrantTerms<'_>,
     ) {
         (self.id, self.ttl_start_or_deadline, self.req) = (id, ttl_start_or_deadline, req);
-        self.details = None;
         self.ttl = terms.ttl;
         self.amount_flags = terms.amount & AMOUNT_MAX | u32::from(terms.flags) << 24;
-        (self.entry, self.list) = (entry, list);
-        (self.next_in_list, self.prev_in_list) = (NONE, NONE);
+        (self.entry, self.owner) = (entry, owner);
         if terms.delay != 0 || !terms.meta.is_empty() {
             self.add_details(terms);
         }
@@ -505,15 +410,6 @@ pub(crate) struct HashedKey<'k> {
 }
 
 impl HashedKey<'_> {
-    /// Equivalent to [`Key::is_reserved`].
-    #[inline]
-    pub(crate) fn is_reserved(&self) -> bool {
-        match self.words {
-            [0, 0, 0] => self.key.is_reserved(),
-            [first, ..] => first & RESERVED_MASK == RESERVED_WORD,
-        }
-    }
-
     #[inline]
     pub(crate) fn is(&self, name: &PackedKey) -> bool {
         match name {
@@ -606,26 +502,6 @@ impl SlabItem for KeyDetails {
     }
 }
 
-/// One session's grants and waiters in one stripe, as a single list sorted by record ID.
-pub(crate) struct SessionRecords {
-    /// The index of the session's slot in the session table.
-    pub(crate) slot: u32,
-    pub(crate) first: u32,
-    pub(crate) last: u32,
-}
-
-impl Default for SessionRecords {
-    fn default() -> SessionRecords {
-        SessionRecords { slot: NONE, first: NONE, last: NONE }
-    }
-}
-
-impl SlabItem for SessionRecords {
-    fn next_vacant(&mut self) -> &mut u32 {
-        &mut self.first
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -638,7 +514,7 @@ mod tests {
 
     #[test]
     fn slots_are_reused_in_lifo_order() {
-        let mut slab = InlineSlab::<SessionRecords>::default();
+        let mut slab = Slab::<KeyDetails>::default();
         let (a, b, c) = (slab.allocate(), slab.allocate(), slab.allocate());
         slab.release(a);
         slab.release(c);
@@ -648,14 +524,14 @@ mod tests {
 
     #[test]
     fn slot_indexes_are_contiguous() {
-        let mut slab = Slab::<SessionRecords>::default();
+        let mut slab = Slab::<KeyDetails>::default();
         for expected in 0..1_000 {
             let at = slab.allocate();
             assert_eq!(at, expected);
-            slab[at].slot = expected;
+            slab[at].used = expected;
         }
-        assert!(slab.iter().map(|l| l.slot).eq(0..1_000));
-        assert!((0..1_000).all(|n| slab[n].slot == n));
+        assert!(slab.iter().map(|x| x.used).eq(0..1_000));
+        assert!((0..1_000).all(|n| slab[n].used == n));
     }
 
     #[test]
@@ -663,7 +539,7 @@ mod tests {
         let terms =
             GrantTerms { ttl: 1, delay: 0, amount: AMOUNT_MAX, limit: 0, flags: 0xff, meta: b"m" };
         let mut r = LockRecord::default();
-        r.init(9, 100, 3, 1, 2, &terms);
+        r.init(9, 100, 3, 1, Slot::default(), &terms);
         assert_eq!((r.at(), r.amount(), r.flags(), r.meta()), (100, AMOUNT_MAX, 0xff, &b"m"[..]));
         r.set_ttl_start_or_deadline(150);
         r.set_ttl_start_or_deadline(170);

@@ -14,13 +14,12 @@ use crate::ledger::issued_leases::RequiredLock;
 impl TableChange<'_> {
     /// Executes a command. If `expected` is set, the command is rejected if a row that it names has
     /// changed since that revision. For a shard migration, `has_primary` is true if the target
-    /// group has a primary. `next_id` allocates a migration ID.
+    /// group has a primary.
     pub(super) fn execute(
         &mut self,
         command: &ReplicationCommand,
         expected: Option<u64>,
         has_primary: bool,
-        next_id: &dyn Fn() -> u64,
     ) -> ChangeResult {
         if let Some(expected) = expected
             && let Some(rev) = self.latest_revision(command).filter(|rev| *rev > expected)
@@ -44,10 +43,10 @@ impl TableChange<'_> {
             ReplicationCommand::AlterGroup { group, config } => self.alter_group(group, config),
             ReplicationCommand::DropGroup(group) => self.drop_group(group),
             ReplicationCommand::Migrate { ranges, to, max_pause } => {
-                self.migrate_shards(ranges, to, *max_pause, has_primary, next_id)
+                self.migrate_shards(ranges, to, *max_pause, has_primary)
             }
             ReplicationCommand::ChangeReplica { group, change } => {
-                self.change_replica(group, change, next_id)
+                self.change_replica(group, change)
             }
             ReplicationCommand::Switchover { group, node } => {
                 let group = self.find_group(group)?;

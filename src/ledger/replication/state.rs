@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::super::acl::{AclTable, Caller, Permission};
+use super::super::common::CommonState;
 use super::super::component::{
-    Component, ComponentContext, Eligibility, LedgerAccess, LockChange, LockEffect, QueryContext,
+    Component, ComponentContext, Eligibility, LockChange, LockEffect, QueryContext,
 };
 use super::super::history::{HistoryEvent, HistoryKind};
 use super::super::issued_leases::RequiredLock;
 use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
+use super::super::sessions::Sessions;
 use super::backlog::{Backlog, Sweep, Task, UnsettledGroup};
 use super::topology::{ALL_GROUPS_TOPIC, topics_of};
 use super::{
@@ -24,7 +26,6 @@ use super::{
 };
 #[cfg(test)]
 use crate::base::simulated_machine::SimulatedRelease;
-use crate::base::sync::lock;
 use crate::base::tagged::{Decode, Encode};
 use crate::base::{FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
 use crate::ledger::Decision;
@@ -118,6 +119,18 @@ fn roles(group: &GroupRow) -> Decision {
     }
 }
 
+/// What an operation on the table uses of the rest of the ledger.
+struct LedgerAccess<'a> {
+    common: &'a mut CommonState,
+    sessions: &'a Sessions,
+}
+
+impl ComponentContext<'_> {
+    fn ledger(&mut self) -> LedgerAccess<'_> {
+        LedgerAccess { common: self.common, sessions: self.sessions }
+    }
+}
+
 /// Context of one operation on the table. Tracks the rows that the operation changes.
 pub(super) struct TableChange<'a> {
     pub(super) replication: &'a mut ReplicationState,
@@ -125,7 +138,7 @@ pub(super) struct TableChange<'a> {
     /// The table's new revision if the operation changes anything.
     pub(super) rev: u64,
     /// `None` in a dry run.
-    ledger: Option<&'a dyn LedgerAccess>,
+    ledger: Option<LedgerAccess<'a>>,
     /// True if an operator has forced the command.
     pub(super) is_forced: bool,
     changed: bool,
@@ -147,7 +160,7 @@ impl TableChange<'_> {
 
     /// Returns the feature level whose rules apply.
     pub(super) fn level(&self) -> FeatureLevel {
-        self.ledger.map_or(self.table().settings.level, LedgerAccess::level)
+        self.ledger.as_ref().map_or(self.table().settings.level, |ledger| ledger.common.level)
     }
 
     pub(super) fn spend(&mut self, weight: Duration) {
@@ -158,24 +171,32 @@ impl TableChange<'_> {
         self.spent < self.budget
     }
 
-    fn decide(&self, decision: Decision) {
-        if let Some(ledger) = self.ledger {
-            ledger.decide(decision);
+    fn decide(&mut self, decision: Decision) {
+        if let Some(ledger) = &mut self.ledger {
+            ledger.common.decide(decision);
         }
     }
 
     pub(super) fn last_token(&self) -> Token {
-        self.ledger.map(LedgerAccess::last_issued_token).unwrap_or_default()
+        Token(self.ledger.as_ref().map_or(0, |ledger| ledger.common.last_token))
     }
 
-    pub(super) fn skip_tokens(&self, last: Token) {
-        if let Some(ledger) = self.ledger {
-            ledger.skip_tokens(last);
+    pub(super) fn skip_tokens(&mut self, last: Token) {
+        if let Some(ledger) = &mut self.ledger {
+            ledger.common.skip_tokens(last);
+        }
+    }
+
+    /// Allocates the ID of a migration.
+    pub(super) fn next_migration_id(&mut self) -> u64 {
+        match &mut self.ledger {
+            Some(ledger) => ledger.common.next_token().0,
+            None => self.table().last_migration_id().map_or(1, |last| last + 1),
         }
     }
 
     pub(super) fn renewed_at(&self, session: SessionId) -> Option<LedgerTime> {
-        self.ledger?.session_renewed_at(session)
+        self.ledger.as_ref()?.sessions.renewed_at(session)
     }
 
     pub(super) fn find_group(
@@ -499,16 +520,16 @@ impl ReplicationState {
                 change.invalidate_copies();
             }
         };
-        self.change(LedgerTime::from_millis(cx.now), Some(cx.ledger), update).1.apply(cx);
+        self.change(LedgerTime::from_millis(cx.now), Some(cx.ledger()), update).1.apply(cx);
     }
 
     fn work_off_backlog(&mut self, budget: Duration, cx: &mut ComponentContext<'_>) {
-        let acl = lock(cx.ledger.acl()).server_table();
+        let acl = cx.peers.acl().server_table();
         let work = |change: &mut TableChange<'_>| {
             change.budget = budget;
             change.work_off_backlog(&acl);
         };
-        self.change(LedgerTime::from_millis(cx.now), Some(cx.ledger), work).1.apply(cx);
+        self.change(LedgerTime::from_millis(cx.now), Some(cx.ledger()), work).1.apply(cx);
     }
 
     /// Freezes the table after a forced recovery. The recovered table may lack changes that hosts
@@ -592,11 +613,11 @@ impl ReplicationState {
     fn change<R>(
         &mut self,
         now: LedgerTime,
-        ledger: Option<&dyn LedgerAccess>,
+        ledger: Option<LedgerAccess<'_>>,
         action: impl FnOnce(&mut TableChange<'_>) -> R,
     ) -> (R, TableEffects) {
         let rev = self.table.rev + 1;
-        let effects = TableEffects::default();
+        let (effects, is_dry_run) = (TableEffects::default(), ledger.is_none());
         let mut change = TableChange {
             replication: self,
             now,
@@ -622,7 +643,7 @@ impl ReplicationState {
             self.table.rev = rev;
         }
         // A dry run has no reports.
-        if cfg!(debug_assertions) && ledger.is_some() {
+        if cfg!(debug_assertions) && !is_dry_run {
             for group in touched.iter().filter_map(|id| self.table.groups.get(id)) {
                 group.check(&self.table, &self.progress[&group.id]);
             }
@@ -735,52 +756,48 @@ impl Component for ReplicationState {
         let requester = requester.ok_or(Rejection::NoSession);
         // The holder of the lock in `locks_read`.
         let holder = cx.lock_holders.first().copied().flatten();
-        let is_alive = |session: SessionId| cx.ledger.is_session_alive(session, now);
+        let is_alive = |session: SessionId| cx.sessions.is_alive(session, now);
         let lock_check = cx.lock_check.map_err(|token| ReplicationRejection::NotPrimary {
             // The lock table reports a free lock as the default token.
             current: (token != Token::default()).then_some(token),
         });
-        let next_id = || cx.ledger.next_token().0;
-        let acl = || lock(cx.ledger.acl()).server_table();
+        let ledger = LedgerAccess { common: cx.common, sessions: cx.sessions };
+        let acl = || cx.peers.acl().server_table();
         let client = cx.caller.map(|caller| caller.name.as_deref());
-        let (result, effects) =
-            self.change(LedgerTime::from_millis(now), Some(cx.ledger), |change| {
-                Ok(match op {
-                    ReplicationOp::Join { spec, exited } => {
-                        let kind = cx.caller.map(Caller::kind);
-                        change.join(requester?, (kind, &acl()), spec, *exited, &is_alive)
-                    }
-                    ReplicationOp::Observe(observation) => {
-                        change.observe(requester.ok().map(|(session, _)| session), observation)
-                    }
-                    ReplicationOp::Leave(process) => change.leave(requester?.1, *process),
-                    ReplicationOp::Dropped { group, rev } => {
-                        change.record_drop(requester?.1, group, *rev)
-                    }
-                    ReplicationOp::Report { process, seq, seen_rev, reports } => {
-                        change.report(requester?, *process, *seq, *seen_rev, reports)
-                    }
-                    ReplicationOp::OpenElection { group, round, is_ledger_slow } => {
-                        change.open_election(*group, *round, holder.is_some(), *is_ledger_slow)
-                    }
-                    ReplicationOp::Command { command, expected, force } => {
-                        change.is_forced = *force;
-                        change.execute(command, *expected, holder.is_some(), &next_id)
-                    }
-                    ReplicationOp::Rebalance { command, expected, .. } => {
-                        lock_check.and_then(|()| {
-                            let groups = client.map_or_else(GroupSet::all, |name| {
-                                acl().groups(name, Permission::Serve)
-                            });
-                            change.table().check_rebalance(&groups, command)?;
-                            change.execute(command, Some(*expected), holder.is_some(), &next_id)
-                        })
-                    }
-                    ReplicationOp::Primary { lock, step } => {
-                        change.apply_primary_op(lock, lock_check, requester?.0, step)
-                    }
-                })
-            });
+        let (result, effects) = self.change(LedgerTime::from_millis(now), Some(ledger), |change| {
+            Ok(match op {
+                ReplicationOp::Join { spec, exited } => {
+                    let kind = cx.caller.map(Caller::kind);
+                    change.join(requester?, (kind, &acl()), spec, *exited, &is_alive)
+                }
+                ReplicationOp::Observe(observation) => {
+                    change.observe(requester.ok().map(|(session, _)| session), observation)
+                }
+                ReplicationOp::Leave(process) => change.leave(requester?.1, *process),
+                ReplicationOp::Dropped { group, rev } => {
+                    change.record_drop(requester?.1, group, *rev)
+                }
+                ReplicationOp::Report { process, seq, seen_rev, reports } => {
+                    change.report(requester?, *process, *seq, *seen_rev, reports)
+                }
+                ReplicationOp::OpenElection { group, round, is_ledger_slow } => {
+                    change.open_election(*group, *round, holder.is_some(), *is_ledger_slow)
+                }
+                ReplicationOp::Command { command, expected, force } => {
+                    change.is_forced = *force;
+                    change.execute(command, *expected, holder.is_some())
+                }
+                ReplicationOp::Rebalance { command, expected, .. } => lock_check.and_then(|()| {
+                    let groups = client
+                        .map_or_else(GroupSet::all, |name| acl().groups(name, Permission::Serve));
+                    change.table().check_rebalance(&groups, command)?;
+                    change.execute(command, Some(*expected), holder.is_some())
+                }),
+                ReplicationOp::Primary { lock, step } => {
+                    change.apply_primary_op(lock, lock_check, requester?.0, step)
+                }
+            })
+        });
         debug_assert!(
             matches!(result, Ok(Ok(_))) || self.table.rev == rev,
             "a rejected operation must change nothing"
@@ -876,7 +893,7 @@ impl Component for ReplicationState {
     fn lock_changed(&mut self, lock: &Key, what: LockChange, cx: &mut ComponentContext<'_>) {
         let Some(name) = group_of(lock) else { return };
         let now = LedgerTime::from_millis(cx.now);
-        self.change(now, Some(cx.ledger), |change| change.on_lock_change(name, what)).1.apply(cx);
+        self.change(now, Some(cx.ledger()), |change| change.on_lock_change(name, what)).1.apply(cx);
     }
 
     fn watch_revision(&self) -> Option<(&'static [u8], u64)> {
@@ -919,9 +936,8 @@ impl ReplicationTable {
         }
         let mut replication =
             ReplicationState { table: self.clone(), ..ReplicationState::default() };
-        let next_id = || self.last_migration_id().map_or(1, |last| last + 1);
         let (outcome, _) =
-            replication.change(now, None, |change| change.execute(command, None, true, &next_id));
+            replication.change(now, None, |change| change.execute(command, None, true));
         outcome.map(|_| replication.table)
     }
 }

@@ -337,7 +337,7 @@ impl OrchestratorState {
         &mut self,
         run: u64,
         token: Token,
-        cx: &ComponentContext<'_>,
+        cx: &mut ComponentContext<'_>,
     ) -> Result<&mut Run, OrchOutcome> {
         let stale = |r: &Run| r.token != token || r.token.0 == 0;
         match self.runs.get_mut(&run).filter(|r| cx.caller.is_none_or(|c| r.belongs_to(c))) {
@@ -382,7 +382,7 @@ impl OrchestratorState {
         run: u64,
         token: Token,
         task: u16,
-        cx: &ComponentContext<'_>,
+        cx: &mut ComponentContext<'_>,
         change: impl FnOnce(&mut TaskRecord),
     ) -> OrchOutcome {
         match self.current_attempt(run, token, cx) {
@@ -542,7 +542,7 @@ impl OrchestratorState {
                 self.stopping.remove(&r.schedule);
             }
         }
-        cx.ledger.decide(Decision::Finished(run, state as u8));
+        cx.common.decide(Decision::Finished(run, state as u8));
         self.definition_bytes -= r.definition_bytes();
         cx.release_charge(&Item::Run(run));
         cx.wake(r.worker);

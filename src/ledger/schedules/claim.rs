@@ -301,9 +301,9 @@ impl OrchestratorState {
         let (Some(r), Some(w)) = (self.runs.get_mut(&run), self.workers.get_mut(&worker.0)) else {
             return OrchOutcome::NotFound;
         };
-        let token = cx.ledger.next_token();
+        let token = cx.common.next_token();
         let of = (r.schedule.clone(), r.target.clone(), r.tick_ms);
-        cx.ledger.decide(Decision::Attempt { run, of, worker, token });
+        cx.common.decide(Decision::Attempt { run, of, worker, token });
         let lease_ms = r.definition.lease_ms;
         r.attempt += 1;
         (r.token, r.worker, r.state) = (token, worker, RunState::Running);

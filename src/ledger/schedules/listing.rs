@@ -191,7 +191,7 @@ impl OrchestratorState {
     }
 
     /// Forgets the targets of a schedule that is removed, or gets another scope.
-    pub(super) fn clear_listing(&mut self, id: &str, cx: &ComponentContext<'_>) {
+    pub(super) fn clear_listing(&mut self, id: &str, cx: &mut ComponentContext<'_>) {
         let Some(entry) = self.schedules.get_mut(id) else { return };
         let listing = std::mem::take(&mut entry.listing);
         if let Some(asked) = listing.pending_worker() {

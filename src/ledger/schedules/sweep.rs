@@ -18,7 +18,6 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::base::SessionId;
-use crate::base::sync::lock;
 use crate::base::tagged::{Decode, Encode};
 
 use super::super::component::ComponentContext;
@@ -133,7 +132,7 @@ impl OrchestratorState {
 
     fn check_permissions(&mut self, allowance: &mut Allowance, cx: &mut ComponentContext<'_>) {
         while let Some(session) = self.backlog.unchecked_from {
-            let rules = lock(cx.ledger.acl()).server_table().rule_count();
+            let rules = cx.peers.acl().server_table().rule_count();
             if !allowance.take(Work::rows(40 + rules / 2)) {
                 return;
             }

@@ -25,7 +25,7 @@ fn apply_to(ledger: &mut Ledger, session: SessionId, op: Op) -> Outcome {
     let ops = vec![Request { session, seq: 0, op }];
     let mut outcomes = Vec::new();
     let entry = LogEntry { unix_ms: NOW_MS as u64, stamp, ops };
-    ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
+    ledger.apply(at, &entry, None, &mut outcomes, &mut Vec::new());
     outcomes[0]
 }
 

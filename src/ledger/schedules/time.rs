@@ -112,7 +112,7 @@ impl OrchestratorState {
     /// Takes cluster time from the log entry that is being applied. Returns whether it has stepped
     /// back.
     pub(super) fn update_cluster_time(&mut self, cx: &ComponentContext<'_>) -> bool {
-        let current_ms = cx.ledger.unix_ms(cx.now).min(LATEST_MS as u64) as i64;
+        let current_ms = cx.common.unix_ms(cx.now).min(LATEST_MS as u64) as i64;
         let step_ms = current_ms - self.time.at(cx.now);
         self.time.offset_ms += step_ms;
         self.cluster_time_ms = current_ms;

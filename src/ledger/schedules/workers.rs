@@ -12,7 +12,6 @@ use super::op::{OrchInvalidReason, OrchOutcome};
 use super::schedule::{NAME_MAX, Schedule, check_labels, is_name};
 use super::state::{OrchestratorState, Worker};
 use super::time::covers_all;
-use crate::base::sync::lock;
 
 /// Maximum number of workers. The same limit applies to the sessions that report their clocks.
 pub const WORKERS_MAX: usize = 2_048;
@@ -118,7 +117,7 @@ impl ComponentContext<'_> {
     /// run. `name` is the name of its session.
     pub(super) fn schedule_permissions(&self, name: &str) -> (Option<ClientKind>, Vec<String>) {
         let client = self.caller.map(Caller::kind);
-        (client, permitted_prefixes(&lock(self.ledger.acl()).server_table(), name, client))
+        (client, permitted_prefixes(&self.peers.acl().server_table(), name, client))
     }
 }
 
@@ -293,7 +292,7 @@ impl OrchestratorState {
     }
 
     pub(super) fn update_permissions(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
-        let (acl, before) = (lock(cx.ledger.acl()).server_table(), self.version);
+        let (acl, before) = (cx.peers.acl().server_table(), self.version);
         if let Some(worker) = self.workers.get_mut(&session.0) {
             let prefixes = permitted_prefixes(&acl, &worker.name, worker.client);
             if worker.prefixes != prefixes {

@@ -31,7 +31,7 @@ fn propose(ledger: &mut Ledger, request: Request, field_name: &str) -> bool {
     let decoded: LogEntry =
         codec::decode_logged(EnvelopeKind::Entry, &logged, ENTRY_MAX).unwrap().unwrap();
     assert_eq!(decoded, entry);
-    ledger.apply(LogId { term: 1, index }, &decoded, &mut Vec::new(), &mut Vec::new());
+    ledger.apply(LogId { term: 1, index }, &decoded, None, &mut Vec::new(), &mut Vec::new());
     true
 }
 
@@ -106,7 +106,7 @@ proptest! {
             let admitted = propose(&mut ledger, session_request((field.op)(length)), field.name);
             prop_assert_eq!(admitted, length <= field.max, "{} of {}", field.name, length);
         }
-        let mut restore = Restore::with_stripes(4);
+        let mut restore = Restore::new();
         ledger.snapshot(&mut |part| {
             assert!(part.len() <= PART_BYTES + 64, "a part of {} bytes", part.len());
             restore.push(part)

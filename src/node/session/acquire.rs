@@ -134,16 +134,9 @@ impl Session {
         } else {
             Moment::default()
         };
-        let mut rejection = None;
-        let read = |outcome| match outcome {
-            Outcome::Granted { token, .. } => Some(token),
-            other => {
-                rejection = Some(other);
-                None
-            }
-        };
-        let Some(token) = engine.try_acquire_with(session, key, &lock_spec(terms), 0, read)? else {
-            return self.not_granted(key.to_key(), terms, rejection);
+        let outcome = engine.try_acquire(session, key, &lock_spec(terms), 0)?;
+        let Outcome::Granted { token, .. } = outcome else {
+            return self.not_granted(key.to_key(), terms, outcome);
         };
         if tracked && !self.track(session, key.to_key(), token, terms, sent) {
             self.check_not_closed()?;
@@ -161,13 +154,7 @@ impl Session {
 
     /// Handles a non-waiting request that was not granted.
     #[cold]
-    fn not_granted(
-        &self,
-        key: Key,
-        terms: &LockTerms<'_>,
-        outcome: Option<Outcome>,
-    ) -> Result<Token> {
-        let outcome = outcome.ok_or(Status::Internal)?;
+    fn not_granted(&self, key: Key, terms: &LockTerms<'_>, outcome: Outcome) -> Result<Token> {
         if self.inherited_token(&outcome).is_some() {
             return self.acquire_inherited(key, &(*terms).into());
         }

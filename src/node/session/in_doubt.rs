@@ -325,7 +325,7 @@ mod tests {
             let rng = Box::new(SeededRng::new(7));
             let env = Env { clock: Arc::new(clock.clone()), rng, manual: true };
             let node = Node::open_with_engine(&Config::new(), env, |sink| {
-                let memory = MemoryEngine::new(Params::default(), 1, Arc::new(clock.clone()), sink);
+                let memory = MemoryEngine::new(Params::default(), Arc::new(clock.clone()), sink);
                 Ok((Engine::boxed(LossyBackend(memory, faults.clone())), NodeId::new("n")?))
             });
             LossyNode { node: node.unwrap(), clock, faults }

@@ -207,18 +207,12 @@ impl Session {
         let Some(engine) = self.context.engine.as_memory() else {
             return self.release_slow(session, key.to_key(), token);
         };
-        let mut other = None;
-        let read = |outcome| match outcome {
-            Outcome::Released => {}
-            outcome => other = Some(outcome),
-        };
-        engine.release_with(session, key, token, read)?;
-        match other {
-            None => {
+        match engine.release(session, key, token)? {
+            Outcome::Released => {
                 self.state.grants.remove(token);
                 Ok(())
             }
-            Some(outcome) => self.finish_release(&key.to_key(), token, Ok(outcome)),
+            outcome => self.finish_release(&key.to_key(), token, Ok(outcome)),
         }
     }
 

@@ -74,7 +74,6 @@ impl Simulation {
         let mut config = Config::new();
         config.set("node_id", "sim")?;
         config.set("session_ttl_ms", SESSION_TTL_MS)?;
-        config.set("memory_stripes", "1")?;
         let env = Env {
             clock: Arc::new(clock.clone()),
             rng: Box::new(SeededRng::new(seed)),

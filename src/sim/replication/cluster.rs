@@ -246,7 +246,7 @@ impl Cluster {
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.now_us / 1_000 };
         let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
-        self.ledger.apply(log_id, &entry, &mut outcomes, &mut events);
+        self.ledger.apply(log_id, &entry, None, &mut outcomes, &mut events);
         if !matches!(outcomes[0], Outcome::Ticked | Outcome::Renewed { .. }) || !events.is_empty() {
             let op = &entry.ops[0].op;
             self.record(format_args!("{session} {op:?}: {:?} {events:?}", outcomes[0]));

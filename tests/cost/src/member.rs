@@ -9,7 +9,7 @@ use crate::base::{Result, SessionId};
 use crate::counter;
 use crate::ledger::{
     ENTRY_BUDGET, ENTRY_MAX, Event, Ledger, LogEntry, LogId, Op, Outcome, Params, Query,
-    QueryResult, Request, Stamp,
+    QueryResult, Request, Stamp, WatchRegistry,
 };
 use crate::load::Client;
 
@@ -34,6 +34,7 @@ struct Step {
 
 pub struct Member {
     pub ledger: Ledger,
+    pub watches: WatchRegistry,
     /// The events of the last entry.
     pub events: Vec<Event>,
     /// The costliest step of each kind.
@@ -44,7 +45,13 @@ pub struct Member {
 impl Member {
     pub fn new() -> Member {
         let ledger = Ledger::new(Params::default());
-        Member { ledger, events: Vec::new(), steps: BTreeMap::new(), failures: BTreeMap::new() }
+        Member {
+            ledger,
+            watches: WatchRegistry::default(),
+            events: Vec::new(),
+            steps: BTreeMap::new(),
+            failures: BTreeMap::new(),
+        }
     }
 
     /// Runs `body` as one step, which must stay within the budget. Returns its result and its cost.
@@ -76,11 +83,15 @@ impl Member {
         self.step(&format!("propose {kind}"), |_| entry.encode_into(&mut bytes)).0.unwrap();
         let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
+        let mut watches = std::mem::take(&mut self.watches);
         let (applying, _) = self.step(&format!("apply {kind}"), |ledger| {
             let entry: LogEntry = codec::decode(EnvelopeKind::Entry, &bytes, ENTRY_MAX).unwrap();
-            counter::measure(|| ledger.apply(at, &entry, &mut outcomes, &mut events)).1
+            counter::measure(|| {
+                ledger.apply(at, &entry, Some(&mut watches), &mut outcomes, &mut events)
+            })
+            .1
         });
-        self.events = events;
+        (self.events, self.watches) = (events, watches);
         self.check(&format!("estimate of {kind}"), applying <= estimate + UNESTIMATED_MAX, || {
             format!("{} operations cost {applying:.1?}, not {estimate:.1?}", outcomes.len())
         });

@@ -35,6 +35,7 @@ impl Harness {
         self.ledger.apply(
             self.at,
             &LogEntry { unix_ms: 0, stamp: self.stamp, ops },
+            None,
             &mut outcomes,
             &mut self.events,
         );

@@ -54,6 +54,7 @@ impl Harness {
         self.ledger.apply(
             self.at,
             &LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq, op }] },
+            None,
             &mut outcomes,
             &mut Vec::new(),
         );

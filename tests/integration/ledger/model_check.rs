@@ -416,7 +416,7 @@ impl Script {
     }
 }
 
-fn restored(ledger: &Ledger, stripes: usize, piece: usize) -> Ledger {
+fn restored(ledger: &Ledger, piece: usize) -> Ledger {
     let mut bytes = Vec::new();
     ledger
         .snapshot(&mut |part| {
@@ -424,7 +424,7 @@ fn restored(ledger: &Ledger, stripes: usize, piece: usize) -> Ledger {
             Ok(())
         })
         .unwrap();
-    let mut restore = Restore::with_stripes(stripes);
+    let mut restore = Restore::new();
     bytes.chunks(piece).for_each(|c| restore.push(c).unwrap());
     restore.finish().unwrap()
 }
@@ -453,7 +453,7 @@ impl Stamper {
 
 fn apply(ledger: &mut Ledger, at: LogId, entry: &LogEntry) -> (Vec<Outcome>, Vec<Event>) {
     let (mut outcomes, mut events) = (Vec::new(), Vec::new());
-    ledger.apply(at, entry, &mut outcomes, &mut events);
+    ledger.apply(at, entry, None, &mut outcomes, &mut events);
     (outcomes, events)
 }
 
@@ -505,7 +505,7 @@ fn cases(n: u32) -> ProptestConfig {
 proptest! {
     #![proptest_config(cases(600))]
 
-    /// Checks three ledgers: with one stripe, with eight stripes, and frequently restored from a
+    /// Checks three ledgers: a plain one, a watched one, and one that is often restored from a
     /// snapshot. All must match the model's outcomes, events, locks and sessions, and have the same
     /// state hash.
     #[test]
@@ -513,9 +513,10 @@ proptest! {
     fn ledger_matches_the_model(steps in steps(60)) {
         let params = params(u32::MAX);
         let mut model = Model::new(params);
-        let (mut one, mut many) = (Ledger::new(params), Ledger::with_stripes(params, 8));
+        let (mut one, mut with_watch) = (Ledger::new(params), Ledger::new(params));
         let mut copy = Ledger::new(params);
-        many.watch_registry().add(&KeyPattern::Prefix(Vec::new()));
+        let mut watches = tenure::ledger::WatchRegistry::default();
+        watches.add(&KeyPattern::Prefix(Vec::new()));
         let (mut script, mut stamper) = (Script::default(), Stamper::default());
         let mut watched = Watcher::default();
         for (i, step) in steps.iter().enumerate() {
@@ -528,11 +529,12 @@ proptest! {
             let want = model.apply(at.term, &stamp, &entry.ops);
             let got = apply(&mut one, at, &entry);
             prop_assert_eq!(&got, &want, "step {}: {:?}", i, &entry);
-            let (outcomes, events) = apply(&mut many, at, &entry);
+            let (mut outcomes, mut events) = (Vec::new(), Vec::new());
+            with_watch.apply(at, &entry, Some(&mut watches), &mut outcomes, &mut events);
             prop_assert_eq!(
                 &(outcomes, watched.without_changes(events)),
                 &want,
-                "step {}, many stripes, watched: {:?}",
+                "step {}, watched: {:?}",
                 i,
                 &entry
             );
@@ -544,15 +546,14 @@ proptest! {
             );
             prop_assert_eq!(one.clock_ms(), model.now);
             prop_assert_eq!(one.locks(b"", None, 100), model.lock_views(), "step {}", i);
-            prop_assert_eq!(many.locks(b"", None, 100), model.lock_views(), "step {}", i);
             prop_assert_eq!(one.sessions(), model.session_infos(), "step {}", i);
             prop_assert_eq!(one.counts().locks, model.locks_in_use(), "step {}", i);
             prop_assert_eq!(one.counts().last_token, model.counter, "step {}", i);
             let hash = one.state_hash().unwrap();
-            prop_assert_eq!(many.state_hash().unwrap(), hash, "stripes, step {}", i);
+            prop_assert_eq!(with_watch.state_hash().unwrap(), hash, "watched, step {}", i);
             prop_assert_eq!(copy.state_hash().unwrap(), hash, "snapshot, step {}", i);
             if step.elapsed_ms % 3 == 0 {
-                copy = restored(&copy, 1 + i % 5, 1 + i * 37);
+                copy = restored(&copy, 1 + i * 37);
                 prop_assert_eq!(copy.state_hash().unwrap(), hash, "restored at step {}", i);
             }
             entry.ops.iter().zip(&want.0).for_each(|(r, o)| script.record_outcome(r, o));
@@ -561,15 +562,14 @@ proptest! {
         }
     }
 
-    /// With small slices, expired items stay in the state for a while. Stripes and snapshots must
-    /// not affect the result, an expired lock must not appear held, no key may have two exclusive
+    /// With small slices, expired items stay in the state for a while. Snapshots must not
+    /// affect the result, an expired lock must not appear held, no key may have two exclusive
     /// holders, and everything must be removed eventually.
     #[test]
     #[ignore = "slow"]
     fn replicas_agree_with_small_slices(steps in steps(60), slice in 1u32..4) {
         let params = params(slice);
-        let (mut one, mut many, mut copy) =
-            (Ledger::new(params), Ledger::with_stripes(params, 8), Ledger::new(params));
+        let (mut one, mut copy) = (Ledger::new(params), Ledger::new(params));
         let (mut script, mut stamper) = (Script::default(), Stamper::default());
         let mut last_token = 0;
         for (i, step) in steps.iter().enumerate() {
@@ -579,16 +579,12 @@ proptest! {
             let entry = LogEntry { unix_ms: 0, stamp, ops };
             let want = apply(&mut one, at, &entry);
             prop_assert_eq!(
-                &apply(&mut many, at, &entry), &want, "step {}, many stripes: {:?}", i, &entry
-            );
-            prop_assert_eq!(
                 &apply(&mut copy, at, &entry), &want, "step {}, restored: {:?}", i, &entry
             );
             let hash = one.state_hash().unwrap();
-            prop_assert_eq!(many.state_hash().unwrap(), hash, "stripes, step {}", i);
             prop_assert_eq!(copy.state_hash().unwrap(), hash, "snapshot, step {}", i);
             if step.elapsed_ms % 3 == 0 {
-                copy = restored(&copy, 1 + i % 5, 1 + i * 37);
+                copy = restored(&copy, 1 + i * 37);
             }
             for lock in one.locks(b"", None, 100) {
                 let exclusive =
@@ -636,7 +632,7 @@ proptest! {
         let params = params(u32::MAX);
         let mut model = Model::new(params);
         let (clock, log) = (VirtualClock::new(1), Arc::new(Log::default()));
-        let engine = MemoryEngine::new(params, 8, Arc::new(clock.clone()), log.clone());
+        let engine = MemoryEngine::new(params, Arc::new(clock.clone()), log.clone());
         let mut script = Script::default();
         for (i, step) in steps.iter().enumerate() {
             clock.advance(step.elapsed_ms * 1_000_000);

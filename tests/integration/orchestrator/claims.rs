@@ -76,6 +76,7 @@ impl World {
         self.ledger.apply(
             LogId { term: self.term, index: self.index },
             &entry,
+            None,
             &mut outcomes,
             &mut events,
         );

@@ -213,6 +213,7 @@ impl BareLedger {
         self.ledger.apply(
             LogId { term: 1, index: self.index },
             &entry,
+            None,
             &mut outcomes,
             &mut Vec::new(),
         );

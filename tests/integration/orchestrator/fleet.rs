@@ -71,8 +71,7 @@ pub struct Fleet {
 impl Fleet {
     pub fn new(names: &[&'static str]) -> Fleet {
         let clock = VirtualClock::new(START * 1_000_000);
-        let mut config = Config::new();
-        config.set("memory_stripes", "1").unwrap();
+        let config = Config::new();
         let env =
             Env { clock: Arc::new(clock.clone()), rng: Box::new(SeededRng::new(1)), manual: true };
         let node = Node::open_with(&config, env).unwrap();

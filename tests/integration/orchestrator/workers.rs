@@ -28,7 +28,6 @@ impl Workers {
         let clock = VirtualClock::new(START * 1_000_000);
         let mut config = Config::new();
         config.set("session_ttl_ms", "3600000").unwrap();
-        config.set("memory_stripes", "1").unwrap();
         let env =
             Env { clock: Arc::new(clock.clone()), rng: Box::new(SeededRng::new(1)), manual: true };
         let node = Node::open_with(&config, env).unwrap();

@@ -13,7 +13,7 @@ from paths import ROOT, TARGET
 from shell import tenure_command
 
 COMMANDS = ["exec", "gossip", "shard"]
-SETTINGS = ["breaker_", "delivery", "gossip_", "memory_stripes", "take_over"]
+SETTINGS = ["breaker_", "delivery", "gossip_", "take_over"]
 INCLUDE = ROOT / "include"
 WARNING = "@warning Experimental"
 STABLE_FUNCTIONS_MAX = 160

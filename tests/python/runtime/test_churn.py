@@ -61,7 +61,7 @@ def run(name):
 
 run_under_a_lock = run
 
-with tenure.Node(memory_stripes=1) as node, node.orchestrator() as orchestrator:
+with tenure.Node() as node, node.orchestrator() as orchestrator:
     started = threading.Semaphore(0)
     orchestrator.task("task")(lambda task: started.release())
     if sys.argv[1] == "run_under_a_lock":

@@ -67,7 +67,7 @@ impl Fixture {
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
         let (entry, mut outcomes) =
             (LogEntry { unix_ms: 0, stamp, ops: vec![request] }, Vec::new());
-        self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
+        self.ledger.apply(at, &entry, None, &mut outcomes, &mut Vec::new());
         outcomes[0]
     }
 

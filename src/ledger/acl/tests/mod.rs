@@ -294,6 +294,7 @@ fn lock_holder_needs_no_permission_to_renew_and_release() {
     holding.apply(
         crate::ledger::LogId { term: 1, index: 1 },
         &entry,
+        None,
         &mut Vec::new(),
         &mut Vec::new(),
     );
@@ -344,7 +345,7 @@ fn queries_are_filtered_by_read_permission() {
     let ops = ops.into_iter().chain([hold("a1"), hold("x1"), hold("y1")]).collect();
     let entry = crate::ledger::LogEntry { ops, ..Default::default() };
     let at = crate::ledger::LogId { term: 1, index: 1 };
-    ledger.apply(at, &entry, &mut Vec::new(), &mut Vec::new());
+    ledger.apply(at, &entry, None, &mut Vec::new(), &mut Vec::new());
     let first = Query::Locks { prefix: Vec::new(), after: None, limit: 1 };
     let QueryResult::Locks(seen, _) = ledger.query_as(&table, Some("web"), &first) else {
         unreachable!()
@@ -362,7 +363,7 @@ fn queries_are_filtered_by_read_permission() {
         .map(|job| session_request(Op::Component(ComponentOp::Claims(claim(job)))));
     let entry = crate::ledger::LogEntry { ops: ops.into(), ..Default::default() };
     let at = crate::ledger::LogId { term: 1, index: 2 };
-    ledger.apply(at, &entry, &mut Vec::new(), &mut Vec::new());
+    ledger.apply(at, &entry, None, &mut Vec::new(), &mut Vec::new());
     let jobs = ClaimQuery { prefix: Vec::new(), limit: 1, after: None };
     let jobs = Query::Component(ComponentQuery::Claims(jobs));
     let QueryResult::Component(ComponentResult::Claims(ClaimPage { claims: seen })) =
@@ -386,7 +387,7 @@ fn events_are_filtered_by_read_permission() {
     let ops = setup_requests().into_iter().chain(ops).collect();
     let entry = crate::ledger::LogEntry { ops, ..Default::default() };
     let at = crate::ledger::LogId { term: 1, index: 1 };
-    ledger.apply(at, &entry, &mut Vec::new(), &mut Vec::new());
+    ledger.apply(at, &entry, None, &mut Vec::new(), &mut Vec::new());
     let query =
         Query::Component(ComponentQuery::History(HistoryQuery::Range(HistoryRange::latest(100))));
     table.check_query(Some("web"), &query).unwrap();
@@ -458,7 +459,7 @@ fn quotas_count_sessions_and_locks_by_name() {
         let at = crate::ledger::LogId { term: 1, index };
         let entry = crate::ledger::LogEntry { ops, ..Default::default() };
         let mut outcomes = Vec::new();
-        ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
+        ledger.apply(at, &entry, None, &mut outcomes, &mut Vec::new());
         outcomes
     };
     let open = |secret, name: &str| Request {
@@ -480,7 +481,7 @@ fn quotas_count_sessions_and_locks_by_name() {
     };
     apply(&mut ledger, (0..9).map(acquire).collect());
     let usage = |name: &str, sessions, locks| ClientUsage { name: name.into(), sessions, locks };
-    let seen = |ledger: &Ledger| ledger.common.sessions.names().usages("");
+    let seen = |ledger: &Ledger| ledger.sessions.names.usages("");
     assert_eq!(seen(&ledger), [usage("ops", 1, 0), usage("web", 2, 9)]);
 
     let table = table("batch quota 50%");
@@ -516,7 +517,7 @@ fn acl_survives_a_snapshot() {
     let set = Op::Component(ComponentOp::Acl(AclOp::Set(TEXT.into())));
     let entry = crate::ledger::LogEntry { ops: vec![session_request(set)], ..Default::default() };
     let at = crate::ledger::LogId { term: 1, index: 1 };
-    ledger.apply(at, &entry, &mut Vec::new(), &mut Vec::new());
+    ledger.apply(at, &entry, None, &mut Vec::new(), &mut Vec::new());
     let mut restore = super::super::Restore::new();
     ledger.snapshot(&mut |part| restore.push(part)).unwrap();
     let copy = restore.finish().unwrap();

@@ -10,7 +10,6 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::base::SessionId;
-use crate::base::sync::lock;
 use crate::ledger::schedules::{RunScope, Schedule, Task};
 use crate::ledger::{
     ComponentOp, ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore,
@@ -45,7 +44,7 @@ impl CatalogLedger {
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
         let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
         let mut outcomes = Vec::new();
-        self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
+        self.ledger.apply(at, &entry, None, &mut outcomes, &mut Vec::new());
         outcomes[0]
     }
 
@@ -121,7 +120,7 @@ impl CatalogLedger {
     }
 
     fn table(&self) -> CatalogTable {
-        lock(&self.ledger.common.components.catalog).table.clone()
+        self.ledger.components.catalog.table.clone()
     }
 
     /// Returns an object's version and payload.

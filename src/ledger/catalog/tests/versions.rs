@@ -4,68 +4,17 @@
 //! The rule is that live hosts use at most two consecutive versions of an object.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
-use crate::ledger::recovery::RecoveryFloors;
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::rc::Rc;
-use std::sync::Mutex;
 
 use super::{alter, create};
-use crate::base::{SessionId, Token};
+use crate::base::SessionId;
+use crate::ledger::Params;
 use crate::ledger::acl::Acl;
 use crate::ledger::catalog::*;
-use crate::ledger::component::{Component, ComponentContext, LedgerAccess};
-use crate::ledger::schedules::OrchestratorState;
-use crate::ledger::{ClientUsage, Params};
-
-/// Stub ledger that only knows which sessions are live.
-struct StubLedger(Params, [Option<SessionId>; 2], Mutex<OrchestratorState>, Mutex<Acl>);
-
-impl LedgerAccess for StubLedger {
-    fn level(&self) -> crate::base::FeatureLevel {
-        crate::base::FeatureLevel::CURRENT
-    }
-
-    fn decide(&self, _decision: crate::ledger::Decision) {}
-
-    fn params(&self) -> &Params {
-        &self.0
-    }
-    fn unix_ms(&self, now: u64) -> u64 {
-        now
-    }
-    fn is_session_alive(&self, session: SessionId, _: u64) -> bool {
-        self.1.contains(&Some(session))
-    }
-    fn has_session_expired(&self, _: SessionId) -> bool {
-        false
-    }
-
-    fn session_name(&self, _: SessionId) -> String {
-        String::new()
-    }
-    fn next_token(&self) -> Token {
-        Token(0)
-    }
-    fn last_issued_token(&self) -> Token {
-        Token(0)
-    }
-    fn skip_tokens(&self, _: Token) {}
-    fn session_renewed_at(&self, _: SessionId) -> Option<crate::base::LedgerTime> {
-        None
-    }
-    fn floors(&self) -> RecoveryFloors {
-        RecoveryFloors::default()
-    }
-    fn usages(&self, _: &str) -> Vec<ClientUsage> {
-        Vec::new()
-    }
-    fn schedules(&self) -> &Mutex<OrchestratorState> {
-        &self.2
-    }
-    fn acl(&self) -> &Mutex<Acl> {
-        &self.3
-    }
-}
+use crate::ledger::common::CommonState;
+use crate::ledger::component::{Component, ComponentContext, Peers};
+use crate::ledger::sessions::{SessionDetails, SessionLiveness, Sessions};
 
 /// Model of a correct host, for a catalog with a single family.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -117,8 +66,11 @@ impl ModelState {
         host: usize,
         change: impl FnOnce(&mut CatalogState, &mut ComponentContext<'_>) -> R,
     ) -> R {
-        let ledger =
-            StubLedger(Params::default(), self.sessions, Mutex::default(), Mutex::default());
+        let (mut common, mut acl) = (CommonState::new(Params::default()), Acl::default());
+        let mut sessions = Sessions::default();
+        for id in self.sessions.into_iter().flatten() {
+            sessions.restore(id, SessionLiveness::Renewed(0), 1, SessionDetails::default());
+        }
         let mut catalog = (*self.catalog).clone();
         let mut cx = ComponentContext {
             now: 0,
@@ -127,7 +79,9 @@ impl ModelState {
             caller: None,
             lock_check: Ok(()),
             lock_holders: Vec::new(),
-            ledger: &ledger,
+            common: &mut common,
+            sessions: &sessions,
+            peers: Peers { acl: Some(&mut acl), schedules: None },
             to_wake: Vec::new(),
             lock_effects: Vec::new(),
             changed_topics: Vec::new(),

@@ -27,7 +27,7 @@ impl ClaimsFixture {
         let ops = ops.into_iter().map(|op| Request { session: SessionId(0), seq: 0, op });
         let (mut outcomes, entry) =
             (Vec::new(), LogEntry { unix_ms: 0, stamp, ops: ops.collect() });
-        self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
+        self.ledger.apply(at, &entry, None, &mut outcomes, &mut Vec::new());
         outcomes
     }
 
@@ -95,7 +95,7 @@ fn claims_survive_a_snapshot() {
     let mut fixture = ClaimsFixture::new();
     let jobs = (0..1_000).map(|n| claim(&format!("job{n}"), n, n as u128));
     fixture.apply(jobs.chain([claim("job7", 50, 51)]).collect());
-    let mut restore = Restore::with_stripes(4);
+    let mut restore = Restore::new();
     fixture.ledger.snapshot(&mut |part| restore.push(part)).unwrap();
     let copy = restore.finish().unwrap();
     assert_eq!(copy.state_hash().unwrap(), fixture.ledger.state_hash().unwrap());

@@ -27,7 +27,7 @@ impl GossipLedger {
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
         let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
         let mut outcomes = Vec::new();
-        self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
+        self.ledger.apply(at, &entry, None, &mut outcomes, &mut Vec::new());
         outcomes[0]
     }
 

@@ -130,7 +130,7 @@ fn audit(requests: &[Request]) -> Vec<HistoryEntry> {
     ops.extend(requests.iter().map(|r| r.audited(|| CommandSource::local("alice")).unwrap()));
     let entry = LogEntry { unix_ms: 77, ops, ..LogEntry::default() };
     entry.encode_into(&mut Vec::new()).unwrap();
-    ledger.apply(LogId { term: 1, index: 1 }, &entry, &mut Vec::new(), &mut Vec::new());
+    ledger.apply(LogId { term: 1, index: 1 }, &entry, None, &mut Vec::new(), &mut Vec::new());
     ledger.read(HistoryQuery::Range(HistoryRange::latest(10))).unwrap().entries
 }
 

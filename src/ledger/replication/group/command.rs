@@ -186,12 +186,7 @@ impl TableChange<'_> {
         group.replicas.iter().for_each(|replica| self.release_replica(&replica.node, group));
     }
 
-    pub(crate) fn change_replica(
-        &mut self,
-        group: &str,
-        change: &ReplicaChange,
-        next_id: &dyn Fn() -> u64,
-    ) -> ChangeResult {
+    pub(crate) fn change_replica(&mut self, group: &str, change: &ReplicaChange) -> ChangeResult {
         let mut row = self.find_group(group)?;
         if let Some(active) = self.table().replica_migration(row.id) {
             let same = active.replica_change() == Some(change);
@@ -220,7 +215,8 @@ impl TableChange<'_> {
                 if row.in_sync_without(old) < row.settings.min_in_sync as usize {
                     return Err(ReplicationRejection::TooFewInSync);
                 }
-                return self.start_migration(kind, MigrationStep::Replace, next_id(), None);
+                let id = self.next_migration_id();
+                return self.start_migration(kind, MigrationStep::Replace, id, None);
             }
             ReplicaChange::Add(new) if row.replica(new).is_some() => return Ok(self.done()),
             ReplicaChange::Add(new) | ReplicaChange::Replace { new, .. } => new,
@@ -244,7 +240,8 @@ impl TableChange<'_> {
             return Err(ReplicationRejection::NoPrimary);
         }
         self.check_overwrite(&row, node)?;
-        let outcome = self.start_migration(kind, MigrationStep::CatchUp, next_id(), None)?;
+        let id = self.next_migration_id();
+        let outcome = self.start_migration(kind, MigrationStep::CatchUp, id, None)?;
         row.set_replicas([row.replicas.as_slice(), &[replica]].concat());
         self.put_group(row);
         Ok(outcome)

@@ -130,7 +130,6 @@ impl TableChange<'_> {
         to: &str,
         max_pause: Option<Duration>,
         has_primary: bool,
-        next_id: &dyn Fn() -> u64,
     ) -> ChangeResult {
         let to = self.find_shard_group(to)?;
         let from = self.owner_of(ranges)?;
@@ -167,7 +166,8 @@ impl TableChange<'_> {
         if to.replicas.iter().all(is_decommissioning) {
             return Err(ReplicationRejection::NotActive);
         }
-        let outcome = self.start_migration(kind, MigrationStep::Copy, next_id(), max_pause)?;
+        let id = self.next_migration_id();
+        let outcome = self.start_migration(kind, MigrationStep::Copy, id, max_pause)?;
         self.record_migrated(to.id, ranges);
         self.record_migrated(from, ranges);
         Ok(outcome)

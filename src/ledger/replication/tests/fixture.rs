@@ -26,6 +26,7 @@ pub(super) struct TableFixture {
     pub(super) ledger: Ledger,
     ticks_ms: u64,
     pub(super) sessions: BTreeMap<String, SessionId>,
+    pub(super) watches: crate::ledger::WatchRegistry,
     /// Holder and token of each group's lock, tracked from grant events.
     pub(super) primaries: BTreeMap<String, (SessionId, Token)>,
 }
@@ -37,6 +38,7 @@ impl TableFixture {
             ledger: Ledger::new(Params::default()),
             ticks_ms: 1_000,
             sessions: BTreeMap::new(),
+            watches: Default::default(),
             primaries: BTreeMap::new(),
         };
         for n in 1..=nodes {
@@ -50,7 +52,7 @@ impl TableFixture {
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
         let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
-        self.ledger.apply(at, &entry, &mut outcomes, &mut events);
+        self.ledger.apply(at, &entry, Some(&mut self.watches), &mut outcomes, &mut events);
         for event in events {
             if let Event::Granted { session, token, req, .. } = event {
                 self.primaries.insert(format!("g{req}"), (session, token));
@@ -136,6 +138,7 @@ impl TableFixture {
         self.ledger.snapshot(&mut |part| restore.push(part)).unwrap();
         let (sessions, primaries) = (self.sessions.clone(), self.primaries.clone());
         TableFixture {
+            watches: Default::default(),
             ledger: restore.finish().unwrap(),
             ticks_ms: self.ticks_ms,
             sessions,

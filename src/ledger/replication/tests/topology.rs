@@ -17,14 +17,13 @@ impl TableFixture {
 
     /// Returns whether `action` notifies a watch on `prefix`.
     fn notifies(&mut self, prefix: &str, action: impl FnOnce(&mut TableFixture)) -> bool {
-        let registry = self.ledger.watch_registry().clone();
         let patterns =
             topology_watch_keys(prefix).map(|key| KeyPattern::Key(Key::new(&key).unwrap()));
-        patterns.iter().for_each(|pattern| registry.add(pattern));
-        let before = registry.revision();
+        patterns.iter().for_each(|pattern| self.watches.add(pattern));
+        let before = self.watches.revision();
         action(self);
-        patterns.iter().for_each(|pattern| registry.remove(pattern));
-        registry.revision() != before
+        patterns.iter().for_each(|pattern| self.watches.remove(pattern));
+        self.watches.revision() != before
     }
 }
 

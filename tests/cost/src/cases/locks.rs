@@ -36,7 +36,8 @@ fn full_tables(member: &mut Member) {
     repeat(member, &attack);
     for prefix in ["lock", "lease"] {
         let pattern = KeyPattern::Prefix(prefix.into());
-        member.step("start a watch", |ledger| ledger.watch_page(&pattern, None));
+        member
+            .step("start a watch", |ledger| ledger.watch_page(&Default::default(), &pattern, None));
     }
 }
 
@@ -124,7 +125,7 @@ fn full_queues(member: &mut Member) {
 
 fn many_holders(member: &mut Member) {
     let sessions = [member.open("a", 1), member.open("b", 2)];
-    member.ledger.watch_registry().add(&KeyPattern::Prefix(Vec::new()));
+    member.watches.add(&KeyPattern::Prefix(Vec::new()));
     let (keys, metadata) = (keys(long_key, "k", 8), vec![7; METADATA_MAX]);
     let spec = Spec { metadata, lock_delay_ms: 100, ..spec(LockMode::Shared) };
     for key in &keys {
@@ -173,7 +174,7 @@ fn nested_watches(member: &mut Member) {
     let keys = keys(long_key, "k", 2_048);
     for length in 1..256 {
         let near_miss = [&keys[0].as_bytes()[..length], b"!"].concat();
-        member.ledger.watch_registry().add(&KeyPattern::Prefix(near_miss));
+        member.watches.add(&KeyPattern::Prefix(near_miss));
     }
     run_all(
         member,

@@ -40,7 +40,7 @@ fn measure_all(size: u64) -> Vec<Cost> {
         }
     }
     let pattern = KeyPattern::Prefix(fixture.last_keys());
-    let (_, cost) = measure(|| fixture.ledger.watch_start(&pattern));
+    let (_, cost) = measure(|| fixture.ledger.watch_start(&fixture.watches, &pattern));
     costs.push(Cost { name: "watch".into(), cost, result_bytes: 0 });
     for sample in operations() {
         let op = sample.build(&mut fixture);

@@ -107,7 +107,7 @@ fn step_back(member: &mut Member) {
         let ops = vec![anonymous(OrchOp::Unpause { schedule: None })];
         let at = LogId { term: 1, index: ledger.applied().index + 1 };
         let entry = LogEntry { stamp, unix_ms: 1_700_000_000_000, ops };
-        ledger.apply(at, &entry, &mut Vec::new(), &mut Vec::new());
+        ledger.apply(at, &entry, None, &mut Vec::new(), &mut Vec::new());
     });
     member.advance(Duration::ZERO);
 }

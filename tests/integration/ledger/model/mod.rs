@@ -1,4 +1,4 @@
-//! A reference model of the ledger. It uses linear scans instead of stripes, timers and lazy
+//! A reference model of the ledger. It uses linear scans instead of indexes, timers and lazy
 //! expiry, and defines the expected outcome of every operation.
 
 mod ops;

@@ -128,7 +128,7 @@ type UnwatchedCallback = Box<dyn Fn(&KeyPattern) + Send + Sync>;
 /// Registry of an engine's open watches.
 #[derive(Default)]
 pub(crate) struct KeyWatches {
-    registry: RwLock<Arc<WatchRegistry>>,
+    registry: RwLock<Arc<Mutex<WatchRegistry>>>,
     /// Feeds by pattern, and within a pattern by serial number.
     feeds: RwLock<PatternMap<BTreeMap<u64, Arc<WatchFeed>>>>,
     last_serial: AtomicU64,
@@ -146,11 +146,11 @@ impl KeyWatches {
 
     /// Sets the ledger's watch registry, which determines the keys for which the ledger emits
     /// changes. Call once, before the first watch is opened.
-    pub(crate) fn connect(&self, registry: &Arc<WatchRegistry>) {
+    pub(crate) fn connect(&self, registry: &Arc<Mutex<WatchRegistry>>) {
         *self.registry.write().unwrap_or_else(PoisonError::into_inner) = registry.clone();
     }
 
-    fn registry(&self) -> Arc<WatchRegistry> {
+    fn registry(&self) -> Arc<Mutex<WatchRegistry>> {
         self.registry.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -235,7 +235,7 @@ impl KeyWatches {
         start: impl FnOnce(&KeyPattern) -> Result<WatchStart>,
     ) -> Result<KeyWatch> {
         let feed = Arc::new(WatchFeed { pattern, changes: ChangeFeed::default() });
-        self.registry().add(&feed.pattern);
+        lock(&self.registry()).add(&feed.pattern);
         let serial = self.last_serial.fetch_add(1, Relaxed);
         let mut feeds = self.feeds.write().unwrap_or_else(PoisonError::into_inner);
         feeds.get_or_default(&feed.pattern).insert(serial, feed.clone());
@@ -310,7 +310,7 @@ impl KeyWatch {
         if !was_open {
             return;
         }
-        watches.registry().remove(pattern);
+        lock(&watches.registry()).remove(pattern);
         if let Some(callback) = watches.on_unwatched.get().filter(|_| was_last) {
             callback(pattern);
         }

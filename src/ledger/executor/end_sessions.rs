@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::super::outcome::Outcome;
-use super::all_stripes::{AllStripes, StripeSet};
+use super::Executor;
 use crate::base::SessionId;
 
 /// The work after which an operation leaves the remaining sessions to the next one.
@@ -15,27 +15,24 @@ const BATCH_COST: Duration = Duration::from_millis(8);
 /// The cost of a session that has no registrations.
 const SESSION_COST: Duration = Duration::from_micros(4);
 
-impl<S: StripeSet> AllStripes<'_, '_, S> {
+impl Executor<'_> {
     pub(super) fn end_sessions(&mut self, name: &str, from: SessionId) -> Outcome {
-        let (now, common) = (self.cx.now(), self.common());
         let (mut count, mut spent) = (0, Duration::ZERO);
-        let first_from = |from| common.sessions.names().first_session(name, from);
-        let mut next = first_from(from);
+        let mut next = self.cx.sessions.names.first_session(name, from);
         while let Some(session) = next {
-            let cost = SESSION_COST + common.session_cost(session);
+            let cost = SESSION_COST + self.cx.components.session_cost(session);
             if !spent.is_zero() && spent + cost > BATCH_COST {
                 break;
             }
             spent += cost;
-            let slot = common.sessions.find_alive(session, now);
-            if slot.is_some_and(|slot| common.sessions.supersede(slot, now)) {
+            if self.is_alive(session) && self.cx.sessions.supersede(session, self.cx.now) {
                 self.cx.remove_session_from_components(session);
                 count += 1;
             }
-            next = first_from(SessionId(session.0 + 1));
+            next = self.cx.sessions.names.first_session(name, SessionId(session.0 + 1));
         }
         if count > 0 {
-            self.cx.has_earlier_deadline |= common.register_deadline(0);
+            self.cx.common.register_deadline(0);
         }
         Outcome::SessionsEnded { count, next }
     }
