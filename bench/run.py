@@ -100,7 +100,7 @@ SUITES = {
     },
     "lock": {
         "memory": lock("all"),
-        **{mode: lock(mode) for mode in ("1k", "1m", "scale")},
+        **{mode: lock(mode) for mode in ("1k", "1m", "scale", "contention")},
         "durable": Benchmark(
             "tenure-bench", ("durable", DATA_DIR, os.environ.get("DURABLE_ROUNDS", "60"))
         ),

@@ -20,7 +20,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 type BenchResult<T> = Result<T, BoxError>;
 
 const USAGE: &str = "usage:
-  tenure-bench lock all|1k|1m|scale ROUNDS
+  tenure-bench lock all|1k|1m|scale|contention ROUNDS
   tenure-bench durable DIRECTORY ROUNDS
   tenure-bench cluster all|alone|disks|expire|full|idle DIRECTORY ROUNDS SECONDS
   tenure-bench failover all|switch DIRECTORY ROUNDS

@@ -4,6 +4,7 @@
 //! Another session holds `keys` locks throughout. Each pair acquires and releases one of `keys`
 //! other locks, chosen at random.
 
+mod contention;
 mod scale;
 pub mod tables;
 
@@ -142,7 +143,7 @@ fn thousand_keys(rounds: usize) {
 }
 
 pub fn run(mode: &str, rounds: usize) -> BenchResult<()> {
-    if !matches!(mode, "all" | "1m" | "1k" | "scale") {
+    if !matches!(mode, "all" | "1m" | "1k" | "scale" | "contention") {
         return Err(crate::USAGE.into());
     }
     if matches!(mode, "all" | "1m") {
@@ -154,6 +155,9 @@ pub fn run(mode: &str, rounds: usize) -> BenchResult<()> {
     if matches!(mode, "all" | "scale") {
         scale::restore();
         scale::expire();
+    }
+    if matches!(mode, "all" | "contention") {
+        contention::run()?;
     }
     Ok(())
 }
