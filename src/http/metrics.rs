@@ -13,7 +13,7 @@ use super::access::Audience;
 use crate::base::histogram::DurationSummary;
 use crate::base::platform;
 use crate::gate::GatePhase;
-use crate::node::reported::{ReportedGate, ReportedNode, ReportedStatus};
+use crate::node::reports::reported::{ReportedGate, ReportedNode, ReportedStatus};
 use crate::node::{ClusterRole, EngineKind, Node, NodeMetrics, RaftMetrics};
 use crate::replication::{GroupStatus, ReplicaStatus};
 use crate::status;

@@ -3,8 +3,9 @@
 use std::fmt::Write;
 use std::time::Duration;
 
+use super::Node;
 use super::delivery::check_may_block;
-use super::{Node, cluster_status};
+use super::reports::cluster_status;
 use crate::base::{Error, LedgerLimit, NodeId, Result, SessionId, Status};
 use crate::client::Member;
 use crate::engine::{ClusterEngine, LedgerReader};

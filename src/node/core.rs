@@ -18,7 +18,7 @@ use super::keeper::SessionTimers;
 #[cfg(feature = "cluster")]
 use super::peers::NodePeers;
 #[cfg(feature = "cluster")]
-use super::report;
+use super::reports::report;
 #[cfg(feature = "cluster")]
 use super::rpc::{self, NodeCall};
 use super::session::{Session, SessionObserver, SessionState, Takeover};
@@ -321,7 +321,7 @@ impl EventSink for NodeEventSink {
                 let uptime = self.connected_at.get().map(|at| LocalTime::now(clock) - *at);
                 // A member that starts applies old entries again, and has logged those before.
                 if Some(Duration::from_millis(age_ms)) <= uptime {
-                    super::ledger_history::log(&entry);
+                    super::reports::ledger_history::log(&entry);
                 }
             }
             // A local request receives these outcomes through its own completion callback.

@@ -13,8 +13,6 @@ mod closing;
 mod cluster;
 #[cfg(feature = "cluster")]
 mod cluster_settings;
-#[cfg(feature = "cluster")]
-mod cluster_status;
 pub(crate) mod context;
 pub(crate) mod convert;
 mod core;
@@ -29,14 +27,8 @@ pub(crate) mod exit_lock;
 #[cfg(feature = "cluster")]
 mod exit_watch;
 pub(crate) mod gate;
-mod gate_leases;
 mod granter;
-mod history;
 mod keeper;
-pub mod ledger_events;
-pub(crate) mod ledger_history;
-#[cfg(feature = "cluster")]
-mod ledger_leases;
 mod once;
 pub(crate) mod options;
 #[cfg(feature = "cluster")]
@@ -46,16 +38,12 @@ pub(crate) mod planner_election;
 mod queue;
 #[cfg(feature = "cluster")]
 mod readiness;
-#[cfg(feature = "cluster")]
-pub(crate) mod report;
-#[cfg(feature = "cluster")]
-pub(crate) mod reported;
+pub(crate) mod reports;
 #[cfg(feature = "cluster")]
 mod rpc;
 #[cfg(feature = "cluster")]
 pub(crate) mod server_links;
 pub(crate) mod session;
-mod status;
 mod stores;
 pub(crate) mod subsystems;
 pub(crate) mod table_feed;
@@ -96,18 +84,12 @@ pub use crate::net::{ChainLink, ClientCertificate, MemberHealth, SecurityMode};
 pub use clocks::ClockStatus;
 #[cfg(feature = "cluster")]
 pub use cluster::{GossipKeyChange, JOIN_TOKEN_TTL_MAX, JOIN_TOKEN_TTL_MIN};
-#[cfg(feature = "cluster")]
-pub use cluster_status::{ClusterRole, ClusterStatus, LogStatus, PendingStatus};
 pub use delivery::{EventListener, in_callback, set_in_callback};
 #[cfg(feature = "cluster")]
 pub use drain::DrainReport;
 pub use event::{Event, LossReason};
 pub use gate::{Gate, PendingGrant};
-pub use gate_leases::{GateLease, LeaseState};
 pub use granter::{Granter, IssuedLease, LeaseGrant};
-pub use history::{EventLevel, EventScope, RecentEvent};
-#[cfg(feature = "cluster")]
-pub use ledger_leases::LedgerLease;
 pub use once::JobTick;
 pub use options::{
     Contenders, Holder, LOCK_DELAY_MAX, LocalHolder, LockInfo, LockOptions, LockTerms,
@@ -118,9 +100,16 @@ pub use peers::NodePeer;
 #[cfg(feature = "cluster")]
 pub use readiness::NotReady;
 #[cfg(feature = "cluster")]
-pub use report::{NodeMetrics, NodeReport, ProcessInfo};
+pub use reports::cluster_status::{ClusterRole, ClusterStatus, LogStatus, PendingStatus};
+pub use reports::gate_leases::{GateLease, LeaseState};
+pub use reports::history::{EventLevel, EventScope, RecentEvent};
+pub use reports::ledger_events;
+#[cfg(feature = "cluster")]
+pub use reports::ledger_leases::LedgerLease;
+#[cfg(feature = "cluster")]
+pub use reports::report::{NodeMetrics, NodeReport, ProcessInfo};
+pub use reports::status::{AclMode, LockServiceStatus, NodeLifecycle, NodeStatus};
 pub use session::{AcquireId, Election, Grant, Leader, Leadership, Session};
-pub use status::{AclMode, LockServiceStatus, NodeLifecycle, NodeStatus};
 #[cfg(feature = "cluster")]
 pub(crate) use watch::WatchSource;
 pub use watch::{Watch, WatchEvent, WatchListener, WatchedHolder};
@@ -142,7 +131,7 @@ use self::exit_watch::ExitWatch;
 #[cfg(feature = "cluster")]
 use self::peers::{GossipSettings, NodePeers};
 #[cfg(feature = "cluster")]
-use self::report::OperationsState;
+use self::reports::report::OperationsState;
 #[cfg(feature = "cluster")]
 use self::server_links::ServerLinks;
 use self::stores::{MachineGenerationStore, TakeOverPolicy};
@@ -660,7 +649,7 @@ impl Node {
 
     /// Returns the node's status. Works in any node state.
     pub fn status(&self) -> NodeStatus {
-        status::of(&self.0.core)
+        reports::status::of(&self.0.core)
     }
 
     /// Subscribes `listener` to all future events and returns an ID for [`Node::unsubscribe`]. The

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::ledger::HistoryRange;
-use crate::node::reported::ReportedNode;
+use crate::node::reports::reported::ReportedNode;
 use crate::node::{EngineKind, EventLevel, EventScope, Node};
 use crate::status::LedgerEvent;
 

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use super::ledger_history;
 use crate::base::code::code_enum;
 use crate::base::escape::escape;
 use crate::base::{CollectTree, Result, json};
 use crate::engine::LedgerReader;
 use crate::ledger::{HistoryEntry, HistoryKind, HistoryQuery, HistoryRange};
 use crate::node::event::LossReason;
-use crate::node::{EventLevel, Node, ledger_history};
+use crate::node::{EventLevel, Node};
 
 /// Number of events to request after a page in which a client could not read enough of them.
 const SCAN_EVENTS: u64 = 1_000;

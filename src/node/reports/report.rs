@@ -8,13 +8,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Node;
-use super::context::NodeContext;
-use super::core::NodeCore;
 use super::history::RecentEvent;
 use super::ledger_leases::{self, LedgerLease};
 use super::reported::ReportedNode;
-use super::rpc::{self, NodeCall};
 use super::status::{self, NodeStatus};
 use crate::base::clock::NS_PER_MS;
 use crate::base::histogram::DurationSummary;
@@ -25,6 +21,10 @@ use crate::client::MemberReport;
 use crate::consensus::{MemberResponse, RaftMetrics};
 use crate::engine::{CallOrigin, ClusterEngine, RaftEngine};
 use crate::ledger::Permission;
+use crate::node::Node;
+use crate::node::context::NodeContext;
+use crate::node::core::NodeCore;
+use crate::node::rpc::{self, NodeCall};
 
 /// Maximum number of gates in a report sent to another process.
 const REPORT_GATES_MAX: usize = 500;
@@ -156,7 +156,7 @@ fn build_report(core: &NodeCore) -> NodeReport {
 }
 
 /// Handles the report RPC.
-pub(super) fn handle_call(core: &NodeCore, origin: &CallOrigin) -> Result<Vec<u8>> {
+pub(in crate::node) fn handle_call(core: &NodeCore, origin: &CallOrigin) -> Result<Vec<u8>> {
     if let CallOrigin::Client { name, acl } = origin {
         acl.require(name.as_deref(), Permission::Read, b"")?;
     }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::core::NodeCore;
 use super::status::{AclMode, NodeStatus};
 use crate::base::code::code_enum;
 use crate::client::Member;
 use crate::engine::{ClientEngine, ClusterEngine, RaftEngine};
 use crate::net::{NetStatus, SecurityMode};
+use crate::node::core::NodeCore;
 
 /// Positions in a member's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -81,7 +81,7 @@ pub struct ClusterStatus {
     pub net: Option<NetStatus>,
 }
 
-pub(super) fn cluster(id: &str, engine: &RaftEngine) -> ClusterStatus {
+pub(in crate::node) fn cluster(id: &str, engine: &RaftEngine) -> ClusterStatus {
     let status = engine.status();
     let is_leader = |name: &str| status.leader.as_deref() == Some(name);
     let members: Vec<Member> = status

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::clocks::ClockStatus;
-use super::context::NodeContext;
-use super::core::NodeCore;
 use crate::base::code::code_enum;
 use crate::base::platform::HAS_RAW_CLONE;
 use crate::base::{CollectTree, FeatureLevel, Status, json};
 use crate::engine::EngineKind;
 use crate::engine::lock_service::plug::Capabilities;
 use crate::gate::{GateMode, GateStatus, is_wiped_by_kernel};
+use crate::node::clocks::ClockStatus;
+use crate::node::context::NodeContext;
+use crate::node::core::NodeCore;
 
 code_enum! {
     /// Whether a node accepts calls.
@@ -92,16 +92,16 @@ pub struct NodeStatus {
     pub gates: Vec<GateStatus>,
     /// This member's or client's view of the cluster.
     #[cfg(feature = "cluster")]
-    pub cluster: Option<super::ClusterStatus>,
+    pub cluster: Option<crate::node::ClusterStatus>,
     /// Gossip status, if gossip is enabled. The status contains the revision of the peer list, the
     /// IDs of the gossip keys and this node's own health. It also counts the sent, received and
     /// dropped datagrams.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg(feature = "cluster")]
-    pub gossip: Option<super::peers::GossipStatus>,
+    pub gossip: Option<crate::node::peers::GossipStatus>,
 }
 
-pub(super) fn of(core: &NodeCore) -> NodeStatus {
+pub(in crate::node) fn of(core: &NodeCore) -> NodeStatus {
     let context = &core.context;
     // A poisoned or forked node still has a status; its counts are 0.
     let engine = if context.is_forked() { None } else { Some(&context.engine) };

@@ -2,14 +2,15 @@
 
 use serde::Serialize;
 
-use super::Node;
-use super::delivery::check_may_block;
-use super::granter::serialize_key;
 use crate::base::code::code_enum;
 use crate::base::{Key, Result};
 use crate::engine::LedgerReader;
 use crate::ledger::replication::{GROUP_LOCK_PREFIX, group_of};
 use crate::ledger::{CampaignedLease, LockView};
+use crate::node::Node;
+use crate::node::delivery::check_may_block;
+use crate::node::gate::gate_of_group;
+use crate::node::granter::serialize_key;
 
 /// Maximum number of leases that a listing reads. The limit applies separately to gate leases and
 /// to the leases of replica groups.
@@ -50,7 +51,7 @@ pub struct GateLease {
 }
 
 impl Node {
-    /// Lists the leases used by [`super::Gate::hold`] and by the primaries of replica groups: the
+    /// Lists the leases used by [`crate::Gate::hold`] and by the primaries of replica groups: the
     /// first 1,000 of each kind, sorted by name. Leases with no holder and no candidate are
     /// omitted. A client sees only the leases that it has permission to read.
     ///
@@ -62,7 +63,7 @@ impl Node {
         let ledger = &self.0.context.engine;
         let mut rows = read_gate_leases(ledger)?;
         for lock in ledger.locks(GROUP_LOCK_PREFIX, None, LISTED_LEASES_MAX)? {
-            let gate = group_of(&lock.key).map(super::gate::gate_of_group);
+            let gate = group_of(&lock.key).map(gate_of_group);
             rows.push(row(gate.unwrap_or_default(), lock));
         }
         rows.retain(|row| row.holder.is_some() || !row.candidates.is_empty());

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::EventLevel;
 use crate::base::escape::{escape, printable};
 use crate::base::text::{count, format_duration};
 use crate::ledger::{CommandSource, HistoryEntry, HistoryKind, TerminationReason};
+use crate::node::EventLevel;
 
 /// Logs an event.
-pub(super) fn log(entry: &HistoryEntry) {
+pub(in crate::node) fn log(entry: &HistoryEntry) {
     let (level, text) = describe(entry);
     let event = entry.seq;
     let group = entry.event.group();

@@ -10,13 +10,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use super::{
-    ClusterRole, ClusterStatus, EngineKind, EventLevel, EventScope, LedgerLease, MemberHealth,
-    NodeReport, NodeStatus, ProcessInfo,
-};
 use crate::base::json;
 use crate::gate::{DenialReason, GateMode, GatePhase, GateStatus};
 use crate::net::{ChainLink, ClientCertificate, SecurityMode};
+use crate::node::{
+    ClusterRole, ClusterStatus, EngineKind, EventLevel, EventScope, LedgerLease, MemberHealth,
+    NodeReport, NodeStatus, ProcessInfo,
+};
 
 /// See [`crate::node::NodeReport`].
 #[derive(Clone, Debug, Default, Deserialize)]

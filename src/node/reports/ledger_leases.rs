@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::context::NodeContext;
 use super::gate_leases::read_gate_leases;
 use crate::base::escape::escape;
 use crate::base::{Result, json};
 use crate::engine::{ClusterEngine, LedgerReader, LocalLedger};
+use crate::node::context::NodeContext;
 
 /// Maximum number of leases in a report.
 const LEASES_MAX: usize = 500;

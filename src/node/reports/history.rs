@@ -5,12 +5,12 @@ use std::sync::Mutex;
 
 use serde::{Deserialize, Serialize};
 
-use super::event::{Event, LossReason};
-use super::gate::group_of_gate;
 use crate::base::code::code_enum;
 use crate::base::escape::escape;
 use crate::base::sync::lock;
 use crate::gate::{DenialReason, GateEvent};
+use crate::node::event::{Event, LossReason};
+use crate::node::gate::group_of_gate;
 
 const EVENTS_MAX: usize = 50;
 /// Lock losses with the same reason are merged into one event if they are less than this far apart.
@@ -81,10 +81,10 @@ impl EventHistoryState {
 }
 
 #[derive(Default)]
-pub(super) struct EventHistory(Mutex<EventHistoryState>);
+pub(in crate::node) struct EventHistory(Mutex<EventHistoryState>);
 
 impl EventHistory {
-    pub(super) fn record(&self, event: &Event, now_ms: u64) {
+    pub(in crate::node) fn record(&self, event: &Event, now_ms: u64) {
         let mut state = lock(&self.0);
         if let Event::Lost { key, reason, .. } = event {
             *state.loss_counts.entry(reason.as_str()).or_default() += 1;
@@ -105,7 +105,7 @@ impl EventHistory {
     }
 
     /// Records a leader or membership change.
-    pub(super) fn record_cluster_change(&self, change: &str, now_ms: u64) {
+    pub(in crate::node) fn record_cluster_change(&self, change: &str, now_ms: u64) {
         let (text, scope) = (change.to_owned(), EventScope::Cluster);
         lock(&self.0).push(RecentEvent { at_ms: now_ms, level: EventLevel::Busy, text, scope });
     }
