@@ -1,28 +1,20 @@
 //! Alert rules. The status page, `tenure status` and the alert metrics all use these rules, and the
 //! Prometheus rules are based on those metrics. `docs/operations/monitoring.md` has a section for
 //! each rule.
+//!
+//! This module lists and evaluates the rules. Those of each subject are in a module `*_alerts`.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::format::{
-    count, escaped, format_duration, list, name_argument, name_list, responding_members,
-    shell_quote,
+use super::format::{escaped, shell_quote};
+use super::view::{MemberRole, MemberRow, StatusView};
+use super::{
+    catalog_alerts, certificate_alerts, configuration_alerts, gate_alerts, group_alerts,
+    history_alerts, member_alerts, schedule_alerts,
 };
-use super::history_alerts;
-use super::view::{GateRow, MemberRole, MemberRow, PhaseReason, StatusView};
-use super::{certificate_alerts, group_alerts};
-use crate::base::CollectTree;
-use crate::catalog::CatalogHostRow;
-use crate::gate::{DenialReason, GateMode};
-use crate::ledger::schedules::{ProblemKind, ScheduleProblem};
-use crate::node::{LeaseState, MemberHealth};
-use crate::replication::GroupStatus;
-
-/// Alert when p99 fsync latency exceeds this.
-const SLOW_FSYNC: Duration = Duration::from_millis(50);
+use crate::node::MemberHealth;
 
 /// Maximum number of alerts of one rule. The last then stands for all the rest.
 const RULE_ALERTS_MAX: usize = 100;
@@ -110,21 +102,21 @@ const fn rule(
 
 /// All alert rules, most severe first.
 pub const RULES: [AlertRule; 42] = [
-    rule("no_quorum", AlertLevel::Critical, no_quorum),
-    rule("node_poisoned", AlertLevel::Critical, node_poisoned),
-    rule("member_diverged", AlertLevel::Critical, member_diverged),
-    rule("member_unreachable", AlertLevel::Critical, member_unreachable),
-    rule("member_lagging", AlertLevel::Critical, member_lagging),
+    rule("no_quorum", AlertLevel::Critical, member_alerts::no_quorum),
+    rule("node_poisoned", AlertLevel::Critical, member_alerts::poisoned),
+    rule("member_diverged", AlertLevel::Critical, member_alerts::diverged),
+    rule("member_unreachable", AlertLevel::Critical, member_alerts::unreachable),
+    rule("member_lagging", AlertLevel::Critical, member_alerts::lagging),
     rule("group_no_primary", AlertLevel::Critical, group_alerts::no_primary),
     rule("group_primary_failing", AlertLevel::Critical, group_alerts::primary_failing),
     rule("group_below_min_in_sync", AlertLevel::Critical, group_alerts::below_min_in_sync),
     rule("group_flapping", AlertLevel::Critical, history_alerts::flapping),
-    rule("gate_no_holder", AlertLevel::Critical, gate_no_holder),
-    rule("writes_rejected", AlertLevel::Critical, writes_rejected),
-    rule("writes_unguarded", AlertLevel::Critical, writes_unguarded),
-    rule("entries_skipped", AlertLevel::Critical, entries_skipped),
-    rule("disk_full", AlertLevel::Critical, disk_full),
-    rule("no_fault_tolerance", AlertLevel::Warning, no_fault_tolerance),
+    rule("gate_no_holder", AlertLevel::Critical, gate_alerts::no_holder),
+    rule("writes_rejected", AlertLevel::Critical, gate_alerts::writes_rejected),
+    rule("writes_unguarded", AlertLevel::Critical, gate_alerts::writes_unguarded),
+    rule("entries_skipped", AlertLevel::Critical, member_alerts::entries_skipped),
+    rule("disk_full", AlertLevel::Critical, member_alerts::disk_full),
+    rule("no_fault_tolerance", AlertLevel::Warning, member_alerts::no_fault_tolerance),
     rule("group_under_replicated", AlertLevel::Warning, group_alerts::under_replicated),
     rule("group_unbounded_loss", AlertLevel::Warning, group_alerts::unbounded_loss),
     rule("group_bounded_loss", AlertLevel::Warning, history_alerts::bounded_loss),
@@ -135,23 +127,23 @@ pub const RULES: [AlertRule; 42] = [
     rule("group_primary_slow", AlertLevel::Warning, group_alerts::primary_slow),
     rule("group_paused", AlertLevel::Warning, group_alerts::paused),
     rule("callback_failing", AlertLevel::Warning, group_alerts::callback_failing),
-    rule("renewal_late", AlertLevel::Warning, renewal_late),
-    rule("clock_unreliable", AlertLevel::Warning, clock_unreliable),
-    rule("disk_slow", AlertLevel::Warning, disk_slow),
+    rule("renewal_late", AlertLevel::Warning, gate_alerts::renewal_late),
+    rule("clock_unreliable", AlertLevel::Warning, gate_alerts::clock_unreliable),
+    rule("disk_slow", AlertLevel::Warning, member_alerts::disk_slow),
     rule("certificate_expires", AlertLevel::Warning, certificate_alerts::expires),
     rule("certificate_reload", AlertLevel::Warning, certificate_alerts::reload),
-    rule("schedule_failed", AlertLevel::Warning, schedule_failed),
-    rule("schedule_stuck", AlertLevel::Warning, schedule_stuck),
-    rule("schedule_missed", AlertLevel::Warning, schedule_missed),
-    rule("migration_stalled", AlertLevel::Warning, migration_stalled),
-    rule("host_stalled", AlertLevel::Warning, host_stalled),
-    rule("catalog_check_hung", AlertLevel::Warning, catalog_check_hung),
+    rule("schedule_failed", AlertLevel::Warning, schedule_alerts::failed),
+    rule("schedule_stuck", AlertLevel::Warning, schedule_alerts::stuck),
+    rule("schedule_missed", AlertLevel::Warning, schedule_alerts::missed),
+    rule("migration_stalled", AlertLevel::Warning, group_alerts::migration_stalled),
+    rule("host_stalled", AlertLevel::Warning, catalog_alerts::host_stalled),
+    rule("catalog_check_hung", AlertLevel::Warning, catalog_alerts::check_hung),
     rule("group_failover", AlertLevel::Info, history_alerts::failover),
     rule("group_failsafe_used", AlertLevel::Info, history_alerts::failsafe_used),
-    rule("ops_listen_failed", AlertLevel::Info, ops_listen_failed),
-    rule("version_skew", AlertLevel::Info, version_skew),
-    rule("upgrade_unfinished", AlertLevel::Info, upgrade_unfinished),
-    rule("unsafe_option", AlertLevel::Info, unsafe_option),
+    rule("ops_listen_failed", AlertLevel::Info, member_alerts::ops_listen_failed),
+    rule("version_skew", AlertLevel::Info, configuration_alerts::version_skew),
+    rule("upgrade_unfinished", AlertLevel::Info, configuration_alerts::upgrade_unfinished),
+    rule("unsafe_option", AlertLevel::Info, configuration_alerts::unsafe_option),
 ];
 
 /// The rules that one incident can trigger for one subject, in the order of [`RULES`]. The first
@@ -247,22 +239,9 @@ pub(super) fn command(status: &StatusView, arguments: &str) -> Option<String> {
     status.command.as_ref().map(|tenure| format!("{tenure} {arguments}"))
 }
 
-/// Returns the command that tests a member's machine, including the disk if the member has a data
-/// directory.
-fn doctor(member: &MemberRow) -> String {
-    match &member.process.data_dir {
-        None => "tenure doctor".to_owned(),
-        Some(data_dir) => format!("tenure doctor --data-dir {}", shell_quote(data_dir)),
-    }
-}
-
 /// Quotes a path for a suggested command. A member of another version may not report the path.
 pub(super) fn path_argument(path: Option<&str>) -> String {
     shell_quote(path.unwrap_or("PATH"))
-}
-
-fn server(gate: &GateRow) -> &str {
-    gate.node.as_deref().unwrap_or("unknown")
 }
 
 /// Returns a finding about `node`. Its text tells the operator to run `fix` on that node's machine.
@@ -271,468 +250,25 @@ pub(super) fn machine_finding(node: &str, title: String, text: &str, fix: String
     Finding { node: Some(node.to_owned()), subject: None, title, text, fix: Some(fix) }
 }
 
-fn no_quorum(status: &StatusView) -> Vec<Finding> {
-    if status.leader.is_some() || !status.is_cluster() {
-        return Vec::new();
-    }
-    let VoterCounts { responding, quorum, total, .. } = voter_counts(status);
-    // There is no leader. Without a leader, a responding member has an `error` only while the
-    // member is waiting to join the cluster.
-    let mut responded = status.members.iter().filter(|member| member.round_trip.is_some());
-    let waiting = responded.find_map(|member| Some((&member.name, member.error.as_ref()?)));
-    let (title, text) = if let Some((name, reason)) = waiting {
-        ("No leader".to_owned(), format!("{} is not a member yet: {reason}.", escaped(name)))
-    } else if status.whole_cluster && responding == 0 {
-        let errors = Vec::from_iter(status.members.iter().filter_map(|m| m.error.as_deref()));
-        let causes = if errors.is_empty() { "no response".to_owned() } else { errors.join("; ") };
-        ("No member is reachable".to_owned(), format!("Cause: {causes}."))
-    } else if status.whole_cluster && responding < quorum {
-        let text = format!(
-            "A quorum requires {quorum} members. Start the other members with their existing data \
-             directories. Do not wipe a directory: a member that has lost its state is rejected."
-        );
-        (format!("No quorum: {}", responding_members(responding, total)), text)
-    } else {
-        let text = "Locks and leases cannot be acquired or renewed. An election takes less than \
-             a second; if the alert persists, check the members.";
-        ("No leader".to_owned(), text.to_owned())
-    };
-    vec![Finding { title, text, fix: command(status, "member list"), ..Finding::default() }]
-}
-
-fn node_poisoned(status: &StatusView) -> Vec<Finding> {
-    let finding = |member: &MemberRow| {
-        let cause = member.poisoned.as_ref()?;
-        let title = format!("{} is poisoned and rejects all calls", escaped(&member.name));
-        let text = format!("Cause: {cause}. Fix the cause and restart the process.");
-        Some(machine_finding(&member.name, title, &text, doctor(member)))
-    };
-    status.members.iter().filter_map(finding).collect()
-}
-
-fn member_unreachable(status: &StatusView) -> Vec<Finding> {
-    let finding = |member: &MemberRow| Finding {
-        node: Some(member.name.clone()),
-        subject: None,
-        title: format!("{} is unreachable", escaped(&member.name)),
-        text: "Restart the process with its existing data directory, or check the network. If \
-               the member has gates, they close when their leases expire."
-            .to_owned(),
-        fix: command(status, "member list"),
-    };
-    status.members.iter().filter(|member| member.is_unreachable()).map(finding).collect()
-}
-
-fn member_lagging(status: &StatusView) -> Vec<Finding> {
-    let finding = |member: &MemberRow| Finding {
-        node: Some(member.name.clone()),
-        subject: None,
-        title: format!("{} is not replicating the log or cannot commit", escaped(&member.name)),
-        text: format!(
-            "The member responds, but cannot be relied on for a quorum. Unless it is catching up \
-             after a restart, check its disk, that it can reach the leader, and that the leader \
-             can reach it at {}.",
-            member.address
-        ),
-        fix: command(status, "member list"),
-    };
-    status.members.iter().filter(|member| member.is_lagging()).map(finding).collect()
-}
-
-fn is_rejecting_writes(status: &StatusView, gate: &GateRow) -> bool {
-    // A standby's gate is closed, so it also rejects writes. If another server has the lease, those
-    // writes were merely sent to the wrong server, which is not an outage.
-    let is_active = |other: &GateRow| other.name == gate.name && other.is_active();
-    gate.rejected_recent > 0 && !status.gates.iter().any(is_active)
-}
-
-fn writes_rejected(status: &StatusView) -> Vec<Finding> {
-    let finding = |gate: &GateRow| Finding {
-        node: gate.node.clone(),
-        subject: Some(gate.name.clone()),
-        title: format!("{} is rejecting writes", escaped(&gate.name)),
-        text: format!(
-            "The gate is closed on {} ({}) and has recently rejected {}. It is not known to be \
-             open on any server.",
-            escaped(server(gate)),
-            gate.reason.map_or_else(|| "reason unknown".to_owned(), |reason| reason.to_string()),
-            count(gate.rejected_recent, "write"),
-        ),
-        fix: command(status, "gate list"),
-    };
-    status.gates.iter().filter(|gate| is_rejecting_writes(status, gate)).map(finding).collect()
-}
-
-fn gate_no_holder(status: &StatusView) -> Vec<Finding> {
-    let mut by_lease = BTreeMap::new();
-    for gate in status.gates.iter().filter(|gate| gate.lease == LeaseState::Free) {
-        by_lease.insert(gate.lease_key.as_deref().unwrap_or_default(), gate);
-    }
-    let finding = |(lease_key, gate): (&str, &GateRow)| {
-        let remedy = match name_list(gate.candidates.iter().map(String::as_str)) {
-            candidates if candidates.is_empty() => {
-                "No server is campaigning for the lease; start or resume a server.".to_owned()
-            }
-            candidates => format!("Candidates: {candidates}."),
-        };
-        Finding {
-            node: None,
-            subject: Some(gate.name.clone()),
-            title: format!("Gate {} has no lease holder", escaped(&gate.name)),
-            text: format!("Writes are rejected until a server acquires {lease_key}. {remedy}"),
-            fix: command(status, "events"),
-        }
-    };
-    by_lease.into_iter().map(finding).collect()
-}
-
-fn writes_unguarded(status: &StatusView) -> Vec<Finding> {
-    let passing = status.gates.iter().filter(|gate| gate.passed_recent > 0);
-    let finding = |gate: &GateRow| Finding {
-        node: gate.node.clone(),
-        subject: Some(gate.name.clone()),
-        title: format!("{} is admitting writes without a lease", escaped(&gate.name)),
-        text: format!(
-            "The gate on {} is in {} mode and has recently admitted {} without a valid lease.",
-            escaped(server(gate)),
-            gate.mode.map_or("an unknown", GateMode::name),
-            count(gate.passed_recent, "write"),
-        ),
-        fix: Some("gate.mode = block-write".to_owned()),
-    };
-    passing.map(finding).collect()
-}
-
-fn member_diverged(status: &StatusView) -> Vec<Finding> {
-    let digests_at = |index: u64| {
-        status.members.iter().filter_map(move |m| Some((m, m.decision_digests.get(&index)?)))
-    };
-    let differ_at = |index: &u64| {
-        let first = digests_at(*index).next().map(|(_, digest)| digest);
-        digests_at(*index).any(|(_, digest)| Some(digest) != first)
-    };
-    // The more members have the index, the better the majority tells which of them is wrong.
-    let indexes = status.members.iter().flat_map(|member| member.decision_digests.keys().copied());
-    let differences = indexes.filter(differ_at).map(|index| (digests_at(index).count(), index));
-    let Some((compared, index)) = differences.max() else { return Vec::new() };
-    let agreeing = |digest: &String| digests_at(index).filter(|(_, d)| *d == digest).count();
-    let has_majority = digests_at(index).any(|(_, digest)| 2 * agreeing(digest) > compared);
-    let advice = if has_majority {
-        "It may name other primaries or lock holders than the rest. Copy the data directory of \
-         every member, and then remove this one. Do not restart it."
-    } else {
-        "No majority agrees, so it is not known which member is right. Start those that are down."
-    };
-    let finding = |(member, _): (&MemberRow, _)| Finding {
-        node: Some(member.name.clone()),
-        subject: None,
-        title: format!("{} disagrees with other members", escaped(&member.name)),
-        text: format!("Its decisions up to log index {index} differ. {advice}"),
-        fix: if has_majority {
-            command(status, &format!("member remove {}", name_argument(&member.name)))
-        } else {
-            command(status, "member list")
-        },
-    };
-    digests_at(index).filter(|(_, digest)| 2 * agreeing(digest) <= compared).map(finding).collect()
-}
-
-fn entries_skipped(status: &StatusView) -> Vec<Finding> {
-    let skipping = status.members.iter().filter(|member| member.skipped_entries > 0);
-    let finding = |member: &MemberRow| Finding {
-        node: Some(member.name.clone()),
-        subject: None,
-        title: format!("{} skipped log entries", escaped(&member.name)),
-        text: format!(
-            "Undecodable entries: {}. All members skip the same entries, so they remain \
-             consistent. Keep the data directory and report this as a bug.",
-            member.skipped_entries,
-        ),
-        fix: Some("tenure version".to_owned()),
-    };
-    skipping.map(finding).collect()
-}
-
-fn disk_full(status: &StatusView) -> Vec<Finding> {
-    let finding = |member: &MemberRow| {
-        let title = format!("The disk of {} is full", escaped(&member.name));
-        let text = "The member rejects new sessions and locks, but still renews existing ones. \
-                    Free up space in its data directory.";
-        let fix = format!("df -h {}", path_argument(member.process.data_dir.as_deref()));
-        machine_finding(&member.name, title, text, fix)
-    };
-    status.members.iter().filter(|member| member.disk_full).map(finding).collect()
-}
-
-fn no_fault_tolerance(status: &StatusView) -> Vec<Finding> {
-    let VoterCounts { healthy, unknown, quorum, total, .. } = voter_counts(status);
-    if !status.whole_cluster || status.leader.is_none() || total < 2 || healthy + unknown > quorum {
-        return Vec::new();
-    }
-    vec![Finding {
-        title: "The cluster cannot tolerate a member failure".to_owned(),
-        text: format!(
-            "{healthy} of {total} voters are healthy, and a quorum requires {quorum}. One more \
-             failure makes the cluster unavailable."
-        ),
-        fix: command(status, "member list"),
-        ..Finding::default()
-    }]
-}
-
-fn renewal_late(status: &StatusView) -> Vec<Finding> {
-    let gates = status.gates.iter().chain(&status.group_gates);
-    let late = gates.filter(|gate| gate.renewal_late && gate.is_open());
-    let finding = |gate: &GateRow| Finding {
-        node: gate.node.clone(),
-        subject: Some(gate.name.clone()),
-        title: format!("Lease renewals for {} are late", escaped(&gate.name)),
-        text: format!(
-            "Renewals reach {} with only {} of the {} TTL remaining. Check for a slow disk, CPU \
-             overload or network delay.",
-            escaped(server(gate)),
-            format_duration(gate.min_remaining.unwrap_or(gate.remaining)),
-            format_duration(gate.ttl.unwrap_or_default()),
-        ),
-        fix: command(status, "doctor"),
-    };
-    late.map(finding).collect()
-}
-
-fn clock_unreliable(status: &StatusView) -> Vec<Finding> {
-    let finding = |gate: &GateRow| {
-        let reason = gate.reason?;
-        let title = format!("The clock of {} is unreliable", escaped(server(gate)));
-        let text = format!(
-            "Gate {} stays closed until its lease is confirmed: the machine was suspended or \
-             restored, or two of its own clocks disagree ({reason}).",
-            escaped(&gate.name),
-        );
-        let finding = machine_finding(server(gate), title, &text, "tenure doctor".to_owned());
-        matches!(
-            reason,
-            PhaseReason::Denied(
-                DenialReason::Clock | DenialReason::Suspended | DenialReason::Restored
-            )
-        )
-        .then(|| Finding { subject: Some(gate.name.clone()), ..finding })
-    };
-    status.gates.iter().chain(&status.group_gates).filter_map(finding).collect()
-}
-
-fn disk_slow(status: &StatusView) -> Vec<Finding> {
-    let finding = |member: &MemberRow| {
-        let p99 = member.fsync_p99.filter(|p99| *p99 > SLOW_FSYNC)?;
-        let title = format!("The disk of {} is slow", escaped(&member.name));
-        let text = format!(
-            "Recent p99 fsync latency is {}. It delays every lock acquisition and lease renewal.",
-            format_duration(p99),
-        );
-        Some(machine_finding(&member.name, title, &text, doctor(member)))
-    };
-    status.members.iter().filter_map(finding).collect()
-}
-
-fn ops_listen_failed(status: &StatusView) -> Vec<Finding> {
-    let finding = |member: &MemberRow| {
-        let error = member.ops_listen_error.as_ref()?;
-        Some(Finding {
-            node: Some(member.name.clone()),
-            subject: None,
-            title: format!("{} cannot bind its ops_listen address", escaped(&member.name)),
-            text: format!(
-                "Health probes may be reaching another process. The node retries every second. \
-                 {error}"
-            ),
-            fix: Some("ops_listen = 127.0.0.1:7081".to_owned()),
-        })
-    };
-    status.members.iter().filter_map(finding).collect()
-}
-
-/// Returns an alert for each schedule that has problems of `kind`.
-fn schedule_findings(status: &StatusView, kind: ProblemKind, state: &str) -> Vec<Finding> {
-    let finding = |(id, problems): (&String, &Vec<ScheduleProblem>)| {
-        let mut problems = problems.iter().filter(|problem| problem.kind == kind).peekable();
-        let first = *problems.peek()?;
-        let targets = Vec::from_iter(problems.filter_map(|problem| problem.target.as_deref()));
-        let on = if targets.is_empty() { "" } else { " on " };
-        Some(Finding {
-            node: None,
-            subject: Some(id.clone()),
-            title: format!("Schedule {} {state}{on}{}", escaped(id), name_list(targets)),
-            text: format!("Cause: {first}."),
-            fix: command(status, &format!("schedule show {}", name_argument(id))),
-        })
-    };
-    status.schedule_problems.iter().filter_map(finding).collect()
-}
-
-fn schedule_failed(status: &StatusView) -> Vec<Finding> {
-    schedule_findings(status, ProblemKind::Failed, "has failed")
-}
-
-fn schedule_stuck(status: &StatusView) -> Vec<Finding> {
-    schedule_findings(status, ProblemKind::Stuck, "is stuck")
-}
-
-fn schedule_missed(status: &StatusView) -> Vec<Finding> {
-    schedule_findings(status, ProblemKind::Missed, "does not start")
-}
-
-fn migration_stalled(status: &StatusView) -> Vec<Finding> {
-    let stuck = status.migrations.iter().filter(|migration| migration.stuck);
-    let finding = |migration: &super::view::MigrationRow| Finding {
-        node: None,
-        subject: Some(migration.id.to_string()),
-        title: format!("Migration {} is stalled", migration.id),
-        text: format!(
-            "The migration from {} to {} has made no progress for a minute. {}",
-            escaped(&migration.from),
-            escaped(&migration.to),
-            migration.text
-        ),
-        fix: command(status, "shard explain"),
-    };
-    stuck.map(finding).collect()
-}
-
-fn host_stalled(status: &StatusView) -> Vec<Finding> {
-    let stalled = status.hosts.iter().filter(|host| !host.stalled.is_empty());
-    let finding = |host: &CatalogHostRow| Finding {
-        node: Some(host.node.clone()),
-        subject: None,
-        title: format!("{} cannot apply a catalog change", escaped(&host.node)),
-        text: format!(
-            "Later changes to the same objects are blocked. The host keeps retrying: {}",
-            host.stalled
-        ),
-        fix: command(status, "exec 'SHOW HOSTS'"),
-    };
-    stalled.map(finding).collect()
-}
-
-fn catalog_check_hung(status: &StatusView) -> Vec<Finding> {
-    let hanging = status.members.iter().filter(|member| !member.hung_checks.is_empty());
-    let finding = |member: &MemberRow| {
-        let title = format!("A catalog check is hung on {}", escaped(&member.name));
-        let text = format!(
-            "The host's validation of a schema change has not returned. The change is rejected in \
-             the meantime, and each hung check occupies a thread until the process exits. \
-             Affected objects: {}.",
-            list(member.hung_checks.iter().map(String::as_str)),
-        );
-        let fix = format!("gdb -batch -ex 'thread apply all bt' -p {}", member.process.pid);
-        machine_finding(&member.name, title, &text, fix)
-    };
-    hanging.map(finding).collect()
-}
-
-fn version_skew(status: &StatusView) -> Vec<Finding> {
-    let mut by_version = BTreeMap::<(Option<u16>, &str), Vec<&str>>::new();
-    for member in &status.members {
-        if let Some(version) = &member.version {
-            by_version.entry((member.level, version)).or_default().push(&member.name);
-        }
-    }
-    if by_version.len() < 2 {
-        return Vec::new();
-    }
-    let versions: Vec<String> = by_version
-        .iter()
-        .map(|((_, version), names)| format!("{version} on {}", name_list(names.iter().copied())))
-        .collect();
-    let levels: BTreeSet<Option<u16>> = by_version.keys().map(|(level, _)| *level).collect_tree();
-    let next = if levels.len() < 2 {
-        "Finish the upgrade or roll it back: both versions use the same data format."
-    } else {
-        "Finish the upgrade or roll it back. Until then the rules of the older version apply, and \
-         operations that require the newer version are rejected."
-    };
-    vec![Finding {
-        node: None,
-        subject: None,
-        title: "Members are running different versions".to_owned(),
-        text: format!("{}. {next}", versions.join("; ")),
-        fix: command(status, "exec 'SHOW MEMBERS'"),
-    }]
-}
-
-fn upgrade_unfinished(status: &StatusView) -> Vec<Finding> {
-    // `None` is the minimum, so a member that does not respond suppresses the alert.
-    let supported = status.members.iter().map(|member| member.level).min().flatten();
-    let in_use = status.members.iter().filter_map(|member| member.ledger_level).max();
-    let (Some(supported), Some(in_use)) = (supported, in_use) else { return Vec::new() };
-    if supported <= in_use {
-        return Vec::new();
-    }
-    vec![Finding {
-        node: None,
-        subject: None,
-        title: "The upgrade is not finished".to_owned(),
-        text: format!(
-            "All members support feature level {supported}, but the rules of level {in_use} still \
-             apply. You can roll back until you finish the upgrade."
-        ),
-        fix: command(status, "member finish-upgrade"),
-    }]
-}
-
-fn unsafe_option(status: &StatusView) -> Vec<Finding> {
-    let member_findings = |member: &MemberRow| {
-        let name = member.name.clone();
-        let finding = move |option: &String| Finding {
-            node: Some(name.clone()),
-            subject: None,
-            title: format!("{} has an unsafe option enabled", escaped(&name)),
-            text: format!("{option}."),
-            fix: Some(safe_setting(option)),
-        };
-        member.unsafe_options.iter().map(finding).collect::<Vec<_>>()
-    };
-    let group_findings = |group: &GroupStatus| {
-        let finding = |option: &&str| Finding {
-            node: None,
-            subject: Some(group.name.clone()),
-            title: format!("Group {} has an unsafe option enabled", escaped(&group.name)),
-            text: format!("{option}: an election may lose any number of acknowledged writes."),
-            fix: command(
-                status,
-                &format!(
-                    "group alter --no-{} {}",
-                    option.replace('_', "-"),
-                    name_argument(&group.name)
-                ),
-            ),
-        };
-        group.unsafe_options.iter().map(finding).collect::<Vec<_>>()
-    };
-    let members = status.members.iter().flat_map(member_findings);
-    members.chain(status.known_groups().flat_map(group_findings)).collect()
-}
-
-/// Returns the setting change that disables an unsafe option.
-fn safe_setting(option: &str) -> String {
-    let setting = option.split([' ', ':']).find_map(|word| word.split_once('='));
-    match setting {
-        Some(("gate.mode", _)) => "gate.mode = block-write".to_owned(),
-        Some((name, "true")) => format!("{name} = false"),
-        _ => "tenure doctor".to_owned(),
-    }
-}
-
 /// Checks that each alert fires exactly when its condition holds.
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use std::collections::BTreeSet;
+    use std::time::Duration;
+
     use super::*;
     use crate::base::SessionId;
-    use crate::node::{EngineKind, ProcessInfo};
+    use crate::catalog::CatalogHostRow;
+    use crate::gate::{DenialReason, GateMode};
+    use crate::ledger::schedules::{ProblemKind, ScheduleProblem};
+    use crate::node::{EngineKind, LeaseState, ProcessInfo};
     use crate::replication::{
-        CallbackError, GroupSettings, LossStatus, Problem, ProblemCode, ReplicaState, ReplicaStatus,
+        CallbackError, GroupSettings, GroupStatus, LossStatus, Problem, ProblemCode, ReplicaState,
+        ReplicaStatus,
     };
     use crate::status::NodeCallbackError;
-    use crate::status::view::{MigrationRow, ObservedPhase};
+    use crate::status::view::{GateRow, MigrationRow, ObservedPhase, PhaseReason};
 
     fn member(name: &str) -> MemberRow {
         MemberRow {
@@ -1067,18 +603,5 @@ mod tests {
         assert_eq!(alerts[1].title, "b is unreachable");
         assert_eq!(alerts[2].node.as_ref().unwrap(), "c");
         assert_eq!(alerts[1].fix.as_ref().unwrap(), "tenure --connect a:1 member list");
-    }
-
-    #[test]
-    fn unsafe_option_suggests_the_safe_setting() {
-        let remedies = [
-            ("orders: gate.mode=log-only", "gate.mode = block-write"),
-            ("orders: gate.start_open=true", "gate.start_open = false"),
-            ("granter_trust_receipt=true: leases", "granter_trust_receipt = false"),
-            ("fork: gates stay open", "tenure doctor"),
-        ];
-        for (option, remedy) in remedies {
-            assert_eq!(safe_setting(option), remedy);
-        }
     }
 }

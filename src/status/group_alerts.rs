@@ -1,11 +1,11 @@
-//! The alert rules for replica groups and their hosts.
+//! The alert rules for replica groups, their hosts, and the migrations between groups.
 
 use std::time::Duration;
 
 use super::NodeCallbackError;
 use super::alerts::{Finding, command};
 use super::format::{count, escaped, format_duration, name_argument};
-use super::view::StatusView;
+use super::view::{MigrationRow, StatusView};
 use crate::replication::{GroupStatus, LossStatus, ProblemCode, ReplicaStatus};
 
 /// How long the alert about an unbounded loss stays active. Nothing else could clear it, because
@@ -279,4 +279,21 @@ pub(super) fn paused(status: &StatusView) -> Vec<Finding> {
         fix: command(status, &format!("group resume {}", name_argument(&group.name))),
     };
     status.known_groups().filter(|group| group.paused).map(finding).collect()
+}
+
+pub(super) fn migration_stalled(status: &StatusView) -> Vec<Finding> {
+    let stuck = status.migrations.iter().filter(|migration| migration.stuck);
+    let finding = |migration: &MigrationRow| Finding {
+        node: None,
+        subject: Some(migration.id.to_string()),
+        title: format!("Migration {} is stalled", migration.id),
+        text: format!(
+            "The migration from {} to {} has made no progress for a minute. {}",
+            escaped(&migration.from),
+            escaped(&migration.to),
+            migration.text
+        ),
+        fix: command(status, "shard explain"),
+    };
+    stuck.map(finding).collect()
 }

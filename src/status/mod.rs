@@ -3,14 +3,19 @@
 //! copy, and queries a member instead.
 
 pub mod alerts;
+mod catalog_alerts;
 mod certificate_alerts;
+mod configuration_alerts;
 pub mod events;
 mod format;
+mod gate_alerts;
 mod gates;
 mod group_alerts;
 mod history_alerts;
+mod member_alerts;
 mod overview;
 mod reader;
+mod schedule_alerts;
 mod summary;
 mod timeline;
 pub mod view;

@@ -96,7 +96,7 @@ def test_suggested_commands_exist() -> None:
     assert {
         ("README.md", "group", "create"),
         ("deploy/tenure@.service", "node", "--config"),
-        ("src/status/alerts.rs", "group", "alter"),
+        ("src/status/configuration_alerts.rs", "group", "alter"),
         ("src/http/page/work.js", "schedule", "resume"),
     } <= {(file, *arguments[:2]) for file, arguments in found}
     assert [
