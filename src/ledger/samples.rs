@@ -374,7 +374,7 @@ pub(crate) fn queries() -> Vec<Sample<Query>> {
         Component(C::Schedules(OrchQuery::Changes(_))) =>
             Component(C::Schedules(OrchQuery::Changes(ChangeCursor::default())));
         Component(C::Schedules(OrchQuery::Worker(_))) => Component(C::Schedules(
-            OrchQuery::Worker(WorkerQuery { session: SESSION, after: Token(0) }),
+            OrchQuery::Worker(WorkerQuery { session: SESSION, after: None }),
         ));
         Component(C::Schedules(OrchQuery::Unschedulable(_))) =>
             Component(C::Schedules(OrchQuery::Unschedulable("s".into())));

@@ -11,7 +11,6 @@ use super::host::NodeProcess;
 use super::invariants::for_each_ledger;
 use super::tasks::{MANUAL, WINDOWED, schedules};
 use super::world::World;
-use crate::base::Token;
 use crate::ledger::schedules::{OrchestratorState, OverlapPolicy, RunScope, ScheduleEntry};
 use crate::orchestrator::TaskContext;
 
@@ -177,7 +176,7 @@ impl ScheduleChecker {
             world.counts.record("claim checked");
             for_each_ledger(world, |process, ledger| {
                 let ledger_token =
-                    ledger.with_orchestrator(|state| state.run(run).map(|r| r.token));
+                    ledger.with_orchestrator(|state| state.run(run).and_then(|r| r.token));
                 assert!(
                     ledger_token == Some(token) || ledger.counts().last_token < token.0,
                     "G2: {} still claims run {run} with {token:?}, but {} has {ledger_token:?}",
@@ -197,7 +196,7 @@ impl ScheduleChecker {
             for run in entry.active.iter().filter_map(|id| state.run(*id)) {
                 self.check_unique_run(id, &run.target, run.tick_ms, run.id);
                 assert!(run.lost <= retries, "G3: run {} of {id}: {run:?}", run.id);
-                if run.token != Token(0) {
+                if run.token.is_some() {
                     *active_runs.entry(&run.target).or_default() += 1;
                 }
             }
@@ -212,8 +211,10 @@ impl ScheduleChecker {
                     "{id} exceeds max_parallel: {active_runs:?}"
                 );
             }
-            for record in entry.history.iter().filter(|record| record.run != 0) {
-                self.check_unique_run(id, &record.target, record.tick_ms, record.run);
+            for record in &entry.history {
+                if let Some(run) = record.run {
+                    self.check_unique_run(id, &record.target, record.tick_ms, run);
+                }
             }
             if id == WINDOWED {
                 check_window(world, entry, state);
@@ -332,18 +333,18 @@ fn check_window(world: &World, entry: &ScheduleEntry, state: &OrchestratorState)
         .iter()
         .filter_map(|id| state.run(*id))
         .map(|r| (r.id, r.tick_ms, r.started_ms));
-    let finished =
-        entry.history.iter().filter(|l| l.run != 0).map(|l| (l.run, l.tick_ms, l.started_ms));
+    let finished = entry.history.iter().filter_map(|l| Some((l.run?, l.tick_ms, l.started_ms)));
     // The ledger takes a run's start time from the wall-clock times that nodes report. While a
     // claim is in flight, other nodes may report later times. If wall clocks were stepped, those
     // times are arbitrary, so the start time cannot be checked.
     let clocks_are_reliable =
         world.bounded_drift && world.counts.fault_count(Fault::WallClockStep) == 0;
     for (run, tick_ms, started_ms) in active.chain(finished) {
-        let late = clocks_are_reliable && started_ms > world.window_close_ms() + MAX_START_DELAY_MS;
+        let late =
+            clocks_are_reliable && started_ms > Some(world.window_close_ms() + MAX_START_DELAY_MS);
         assert!(
             tick_ms < world.window_close_ms() && !late,
-            "run {run} for tick {tick_ms}, started at {started_ms}, is outside the window"
+            "run {run} for tick {tick_ms}, started at {started_ms:?}, is outside the window"
         );
     }
 }

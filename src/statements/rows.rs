@@ -502,12 +502,12 @@ fn runs(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
     let row = |run: RunInfo| {
         vec![
             SqlValue::integer(run.run),
-            if run.token.0 == 0 { SqlValue::Null } else { SqlValue::integer(run.token.0) },
+            run.token.map_or(SqlValue::Null, |token| SqlValue::integer(token.0)),
             SqlValue::text(run.schedule),
             SqlValue::text(run.target),
             SqlValue::Timestamp(run.tick_ms),
             SqlValue::integer(run.attempt),
-            SqlValue::text(run.node),
+            SqlValue::text(run.node.unwrap_or_default()),
             SqlValue::text(run.state.as_str()),
             SqlValue::Real(f64::from(run.progress) / 1000.0),
             SqlValue::text(run.reason),

@@ -535,8 +535,10 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
         Some(RunScope::Singleton) | None => ScheduleScope::OneNode,
     };
     let (next, distant_tick) = tick_summary(next, now_ms);
-    let run = state.runs.iter().find(|run| run.started_ms != 0 && run.state != RunState::Due);
-    let started = records.iter().rev().find(|record| record.started_ms != 0);
+    let mut running = state.runs.iter().filter(|run| run.state != RunState::Due);
+    let run = running.find_map(|run| Some((run, run.started_ms?)));
+    let duration =
+        records.iter().rev().find_map(|record| Some(between(record.started_ms?, record.ended_ms)));
     let last = records.last();
     let disabled = (!definition.enabled).then(|| "disabled in its definition".to_owned());
     let note = |note: String| if note.is_empty() { "by an operator".to_owned() } else { note };
@@ -547,14 +549,11 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
         next,
         distant_tick,
         history: records.iter().map(|record| history_label(record.state)).collect(),
-        last: started.map_or_else(
-            || "–".to_owned(),
-            |record| format_duration(between(record.started_ms, record.ended_ms)),
-        ),
-        run: run.map(|run| RunRow {
-            node: run.node.clone(),
+        last: duration.map_or_else(|| "–".to_owned(), format_duration),
+        run: run.map(|(run, started_ms)| RunRow {
+            node: run.node.clone().unwrap_or_default(),
             progress: f64::from(run.progress) / 1000.0,
-            age: between(run.started_ms, now_ms),
+            age: between(started_ms, now_ms),
         }),
         paused: state.paused.map(|pause| note(pause.note)).or(disabled),
         last_state: last.map(|record| record.state),

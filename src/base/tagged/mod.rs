@@ -13,12 +13,14 @@
 //! | `Vec<u8>` or `[u8; N]` | `#[cbor(n(0), with = "tagged::bytes")]` |
 //! | contains `u128` or `Arc` | `#[cbor(n(0), with = "tagged::adapted")]` |
 //! | `Option` of a struct or an enum | `#[cbor(n(0), decode_with = "tagged::optional")]` |
+//! | `Option` that is stored as 0 or "" | `#[cbor(n(0), with = "zero_as_none", has_nil)]` |
 //! | any other | `#[n(0)]` |
 //!
 //! Decoding allocates only for items that are present, whatever length the input declares, and
 //! skips unknown fields without recursion. Memory is thus proportional to the envelope's size.
 
 pub(crate) mod adapted;
+pub(crate) mod zero_as_none;
 
 use std::convert::Infallible;
 
@@ -290,6 +292,23 @@ mod tests {
         assert_eq!(encode(KIND, &old_ops()).unwrap(), sealed(&golden));
         assert_eq!(encode(KIND, &new_ops(None)).unwrap(), sealed(&golden));
         assert_eq!(length(&new_ops(None)), golden.len());
+    }
+
+    #[test]
+    fn none_as_zero_has_the_bytes_and_the_json_of_zero() {
+        #[derive(Debug, PartialEq, Encode, Decode, serde::Serialize)]
+        struct Row {
+            #[serde(serialize_with = "zero_as_none::serialize")]
+            #[cbor(n(0), with = "zero_as_none", has_nil)]
+            id: Option<u32>,
+        }
+
+        for (id, raw) in [(None, 0), (Some(7), 7)] {
+            let (new, old) = (Row { id }, OldRow { id: raw });
+            assert_eq!(encode(KIND, &new).unwrap(), encode(KIND, &old).unwrap());
+            assert_eq!(reread::<Row>(&old).unwrap(), new);
+            assert_eq!(serde_json::to_value(new).unwrap(), serde_json::json!({ "id": raw }));
+        }
     }
 
     #[test]

@@ -114,7 +114,7 @@ impl<'a> BatchExecutor<'a> {
                         ignore_if(*is_lenient, CatalogRejection::NotFound)
                     }
                     Err(ScheduleRejection::Changed { revision }) => {
-                        Err(CatalogRejection::VersionMismatch { version: revision })
+                        Err(CatalogRejection::VersionMismatch { version: revision.unwrap_or(0) })
                     }
                     Err(ScheduleRejection::Full { max }) => Err(CatalogRejection::Full { max }),
                     Err(ScheduleRejection::TooLarge) => Err(CatalogRejection::SchedulesTooLarge),

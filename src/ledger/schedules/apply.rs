@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use crate::base::tagged::zero_as_none;
 use crate::base::text::truncated;
-use crate::base::{Key, SessionId, Token};
+use crate::base::{Key, Token};
 use crate::ledger::Decision;
 
 use super::super::acl::Item;
@@ -100,8 +101,7 @@ impl OrchestratorState {
             }
         };
         if self.version != before {
-            // Session 0 stands for the driver, so this wakes whichever node is the driver.
-            cx.wake(SessionId(0));
+            cx.wake_driver();
         }
         outcome
     }
@@ -118,17 +118,18 @@ impl OrchestratorState {
         if schedule.check().is_err() {
             return OrchOutcome::Invalid(OrchInvalidReason::Schedule);
         }
-        let current = self.schedules.get(&schedule.id).map_or(0, |e| e.revision);
-        if expected.is_some_and(|e| e != current) {
+        let existing = self.schedules.get(&schedule.id);
+        let current = existing.map(|entry| entry.revision);
+        if is_stale(expected, current) {
             return OrchOutcome::StaleRevision { current };
         }
-        if self.schedules.get(&schedule.id).is_some_and(|entry| *entry.definition == *schedule) {
-            return OrchOutcome::Written { revision: current };
+        if let Some(entry) = existing.filter(|entry| *entry.definition == *schedule) {
+            return OrchOutcome::Written { revision: entry.revision };
         }
-        if current == 0 && self.schedules.len() as u64 >= SCHEDULES_MAX {
+        if existing.is_none() && self.schedules.len() as u64 >= SCHEDULES_MAX {
             return OrchOutcome::Limit { max: SCHEDULES_MAX };
         }
-        let before = self.schedules.get(&schedule.id).map_or(0, |e| encoded_size(&e.definition));
+        let before = existing.map_or(0, |e| encoded_size(&e.definition));
         let after = encoded_size(schedule);
         if after > before && !self.has_capacity(after - before) {
             return OrchOutcome::Limit { max: DEFINITION_BYTES_MAX };
@@ -183,11 +184,10 @@ impl OrchestratorState {
         }
         let entry = &self.schedules[&schedule.id];
         for run in entry.active.iter().filter_map(|id| self.runs.get(id)) {
-            if run.token.0 == 0 {
-                self.backlog.runs.insert(run.id);
-            } else {
+            match run.assignment() {
                 // Its worker applies the new throttles.
-                cx.wake(run.worker);
+                Some((worker, _)) => cx.wake(worker),
+                None => _ = self.backlog.runs.insert(run.id),
             }
         }
         let excluded = self.excluded_nodes(entry, entry.targets.keys());
@@ -246,36 +246,28 @@ impl OrchestratorState {
         expected: Option<u64>,
         cx: &mut ComponentContext<'_>,
     ) -> OrchOutcome {
-        let Some(entry) = self.schedules.get(id) else {
-            return if expected.unwrap_or(0) == 0 {
-                OrchOutcome::NotFound
-            } else {
-                OrchOutcome::StaleRevision { current: 0 }
-            };
-        };
-        if expected.is_some_and(|e| e != entry.revision) {
-            return OrchOutcome::StaleRevision { current: entry.revision };
+        let current = self.schedules.get(id).map(|entry| entry.revision);
+        if is_stale(expected, current) {
+            return OrchOutcome::StaleRevision { current };
         }
         self.clear_listing(id, cx);
-        self.early.remove(id);
         let Some(entry) = self.schedules.remove(id) else { return OrchOutcome::NotFound };
+        self.early.remove(id);
         self.changes.remove(&entry.changed);
         self.definition_bytes -= encoded_size(&entry.definition);
-        for record in &entry.history {
-            self.finished.remove(&record.run);
+        for run in entry.history.iter().filter_map(|record| record.run) {
+            self.finished.remove(&run);
         }
         let mut stopping = entry.active;
         stopping.retain(|run| {
             let Some(run) = self.runs.get_mut(run) else { return false };
             run.withdraw("the schedule was removed");
             // An assigned run outlives its schedule until its handlers have stopped.
-            let is_assigned = run.token.0 != 0;
-            if is_assigned {
-                cx.wake(run.worker);
-            } else {
-                self.backlog.runs.insert(run.id);
+            match run.assignment() {
+                Some((worker, _)) => cx.wake(worker),
+                None => _ = self.backlog.runs.insert(run.id),
             }
-            is_assigned
+            run.is_assigned()
         });
         if !stopping.is_empty() {
             self.stopping.insert(id.to_owned(), stopping);
@@ -339,11 +331,11 @@ impl OrchestratorState {
         token: Token,
         cx: &mut ComponentContext<'_>,
     ) -> Result<&mut Run, OrchOutcome> {
-        let stale = |r: &Run| r.token != token || r.token.0 == 0;
+        let stale = |r: &Run| r.token != Some(token);
         match self.runs.get_mut(&run).filter(|r| cx.caller.is_none_or(|c| r.belongs_to(c))) {
             Some(r) if !stale(r) => Ok(r),
             other => {
-                let current = other.map_or(Token(0), |r| r.token);
+                let current = other.and_then(|r| r.token);
                 self.counts.stale_tokens += 1;
                 Err(OrchOutcome::StaleToken { current })
             }
@@ -442,14 +434,14 @@ impl OrchestratorState {
         cx: &mut ComponentContext<'_>,
     ) -> OrchOutcome {
         let Some(r) = self.runs.get_mut(&run) else { return OrchOutcome::NotFound };
-        if r.token.0 == 0 {
+        let Some((worker, _)) = r.assignment() else {
             let now_ms = self.correct_skew(now_ms);
             self.finish_run(run, RunState::Cancelled, reason, now_ms, cx);
             return OrchOutcome::Done;
-        }
+        };
         // The run keeps its lease and budgets until the worker finishes or the lease expires.
         (r.state, r.reason) = (RunState::Cancelling, truncate_message(reason));
-        let (worker, schedule) = (r.worker, r.schedule.clone());
+        let schedule = r.schedule.clone();
         cx.wake(worker);
         self.touch(&schedule);
         OrchOutcome::Done
@@ -458,11 +450,10 @@ impl OrchestratorState {
     /// Revokes the token and lease of the run's current attempt and releases its budgets.
     pub(super) fn detach(&mut self, run: u64) {
         let Some(r) = self.runs.get_mut(&run) else { return };
-        if r.token.0 == 0 {
-            return;
-        }
-        self.assignments.remove(&(r.worker, std::mem::take(&mut r.token)));
-        let (worker, until, definition) = (r.worker, r.until, r.definition.clone());
+        let Some((worker, token)) = r.assignment() else { return };
+        r.token = None;
+        self.assignments.remove(&(worker, token));
+        let (until, definition) = (r.until, r.definition.clone());
         self.leases.remove(&(until, run));
         if let Some(worker) = self.workers.get_mut(&worker.0) {
             worker.running = worker.running.saturating_sub(1);
@@ -490,15 +481,16 @@ impl OrchestratorState {
         let Some(r) = self.runs.get_mut(&run) else { return };
         r.declined_since = since.or(Some(cx.now));
         if r.lost == 0 && r.tasks.iter().all(|task| *task == TaskRecord::default()) {
-            r.started_ms = 0;
+            r.started_ms = None;
         }
     }
 
     /// Makes the worker of the current attempt the last choice for the next one.
     fn note_tried(&mut self, run: u64) {
         let Some(r) = self.runs.get_mut(&run) else { return };
-        r.tried_workers.retain(|tried| *tried != r.worker && self.workers.contains_key(&tried.0));
-        r.tried_workers.push(r.worker);
+        let Some(worker) = r.worker else { return };
+        r.tried_workers.retain(|tried| *tried != worker && self.workers.contains_key(&tried.0));
+        r.tried_workers.push(worker);
     }
 
     /// Revokes the current attempt and requeues the run, to start no sooner than `after_ms` from
@@ -545,7 +537,10 @@ impl OrchestratorState {
         cx.common.decide(Decision::Finished(run, state as u8));
         self.definition_bytes -= r.definition_bytes();
         cx.release_charge(&Item::Run(run));
-        cx.wake(r.worker);
+        match r.worker {
+            Some(worker) => cx.wake(worker),
+            None => cx.wake_driver(),
+        }
         let is_excused = (state == RunState::Cancelled && r.is_cancelled_by_operator)
             || self.schedules.get(&r.schedule).is_some_and(|e| self.excludes_node(e, &r.target));
         let is_cut_off = state == RunState::Cancelled && !is_excused;
@@ -557,8 +552,8 @@ impl OrchestratorState {
         {
             let note = format!("{}: {}", state.as_str(), truncate_message(message));
             cx.history_events.push(HistoryEvent {
-                holder: Some(r.node.clone()).filter(|node| !node.is_empty()),
-                token: (token != Token::default()).then_some(token),
+                holder: r.node.clone(),
+                token,
                 note: Some(note),
                 ..HistoryEvent::new(HistoryKind::RunFailed, Some(name))
             });
@@ -567,7 +562,7 @@ impl OrchestratorState {
         let tasks =
             if has_started { unsuccessful_tasks(&r.definition, &r.tasks) } else { BTreeMap::new() };
         let record = HistoryRecord {
-            run,
+            run: Some(run),
             target: r.target.clone(),
             tick_ms: r.tick_ms,
             count: 1,
@@ -605,17 +600,17 @@ impl OrchestratorState {
         self.touch(&r.schedule);
     }
 
-    /// Creates a run that waits for a worker and returns its ID.
+    /// Creates a run that waits for a worker and returns its ID, unless the schedule is gone.
     pub(super) fn create_run(
         &mut self,
         schedule: &str,
         target: &str,
         tick_ms: i64,
         cx: &mut ComponentContext<'_>,
-    ) -> u64 {
+    ) -> Option<u64> {
+        let entry = self.schedules.get_mut(schedule)?;
         self.last_run += 1;
         let id = self.last_run;
-        let Some(entry) = self.schedules.get_mut(schedule) else { return 0 };
         entry.active.insert(id);
         let run = Run {
             id,
@@ -624,17 +619,17 @@ impl OrchestratorState {
             tick_ms,
             attempt: 0,
             lost: 0,
-            token: Token(0),
-            worker: SessionId(0),
-            node: String::new(),
+            token: None,
+            worker: None,
+            node: None,
             state: RunState::Due,
             reason: String::new(),
-            key: String::new(),
+            key: None,
             manual: false,
             force: false,
             params: None,
             until: cx.now,
-            started_ms: 0,
+            started_ms: None,
             since: cx.now,
             definition: entry.definition.clone(),
             tasks: vec![TaskRecord::default(); entry.definition.tasks.len()],
@@ -649,13 +644,15 @@ impl OrchestratorState {
         };
         self.definition_bytes += run.definition_bytes();
         self.runs.insert(id, run);
-        id
+        Some(id)
     }
 
     /// Ends an attempt whose worker is gone, and retries the run if its schedule allows that.
     fn lose_attempt(&mut self, run: u64, cause: &str, now_ms: i64, cx: &mut ComponentContext<'_>) {
         let Some(r) = self.runs.get_mut(&run) else { return };
-        cx.wake(r.worker);
+        if let Some(worker) = r.worker {
+            cx.wake(worker);
+        }
         if r.is_accepted {
             r.lost += 1;
             self.counts.lost += 1;
@@ -664,7 +661,7 @@ impl OrchestratorState {
             let message = format!("{cause} during cancellation");
             self.finish_run(run, RunState::Cancelled, &message, now_ms, cx);
         } else if !r.is_accepted {
-            let reason = format!("{} did not accept the run", r.node);
+            let reason = format!("{} did not accept the run", r.worker_name());
             self.decline(run, reason, 0, cx);
         } else if r.lost <= r.definition.lost_retries() {
             self.note_tried(run);
@@ -688,19 +685,15 @@ impl OrchestratorState {
         }
     }
 
-    /// Returns the number of a target's active runs, and the ID of one such run.
-    pub(super) fn active_runs(&self, entry: &ScheduleEntry, target: &str) -> (u32, u64) {
-        let mut active = (0, 0);
-        for run in self.runs_in(entry).filter(|r| r.target == target) {
-            active = (active.0 + 1, run.id);
-        }
-        active
-    }
-
     /// Returns how many runs of a target may be active before the overlap policy applies.
     pub(super) fn max_active_runs(definition: &Schedule) -> u32 {
         if let OverlapPolicy::Allow(n) = definition.overlap { n } else { 1 }
     }
+}
+
+/// Returns whether a schedule's revision differs from the `expected` of [`OrchOp::Define`].
+fn is_stale(expected: Option<u64>, current: Option<u64>) -> bool {
+    expected.is_some_and(|expected| zero_as_none::from_raw(expected) != current)
 }
 
 /// Returns the parts of a definition that determine the ticks.

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::tagged::zero_as_none;
+
 use super::cost::Work;
 use super::op::OrchOp;
 use super::schedule::DEFINITION_BYTES_MAX;
@@ -20,8 +22,8 @@ pub(in crate::ledger) enum ScheduleRejection {
     Exists,
     /// The schedule does not exist.
     NotFound,
-    /// The schedule's revision differs from the expected one.
-    Changed { revision: u64 },
+    /// The schedule's revision differs from the expected one. `None` if the schedule has none yet.
+    Changed { revision: Option<u64> },
     /// The change would exceed a limit.
     Full { max: u64 },
     /// The schedules of the batch have too many runs and targets.
@@ -76,9 +78,9 @@ impl<'a> ScheduleValidator<'a> {
         // A schedule that this batch has already written has no known revision yet, so no expected
         // revision can match. Even an expected revision of 0 fails, because 0 requires that the
         // schedule does not exist.
-        let revision =
-            existing.filter(|_| !self.changed.contains_key(id)).map_or(0, |e| e.revision);
-        let is_known = revision != 0 || before.is_none();
+        let revision = existing.filter(|_| !self.changed.contains_key(id)).map(|e| e.revision);
+        let is_known = revision.is_some() || before.is_none();
+        let expected = expected.map(zero_as_none::from_raw);
         if expected.is_some_and(|expected| !is_known || expected != revision) {
             return Err(ScheduleRejection::Changed { revision });
         }

@@ -5,20 +5,38 @@
 //!
 //! To claim a tick is to advance the watermark to that tick and start its run.
 
-use crate::base::{SessionId, Token};
+use crate::base::SessionId;
+use crate::base::tagged::zero_as_none;
 use crate::ledger::Decision;
 
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::ComponentContext;
 use super::op::{Claim, OrchInvalidReason, OrchOp, OrchOutcome, SkipReason, WindowStatus};
 use super::schedule::{DEFINITION_BYTES_MAX, NAME_MAX, OverlapPolicy, RunScope, Schedule, is_name};
-use super::state::{ACTIVE_MAX, OrchestratorState, RunState, ScheduleEntry, encoded_size};
+use super::state::{ACTIVE_MAX, OrchestratorState, Run, RunState, ScheduleEntry, encoded_size};
 use super::time::count_early;
 use super::workers::count_eligible_nodes;
 
 /// Maximum time for a worker to accept an attempt, in ms. A long lease must not delay a run that
 /// was assigned to a dead worker.
 const ACCEPT_TIMEOUT_MS: u32 = 15_000;
+
+/// Returns the ID of the last of `runs`, if there are at least `limit` of them.
+fn blocking_run<'a>(runs: impl Iterator<Item = &'a Run>, limit: u32) -> Option<u64> {
+    let (count, last) = (1..).zip(runs).last()?;
+    (limit <= count).then_some(last.id)
+}
+
+impl Run {
+    fn already_claimed(&self) -> OrchOutcome {
+        OrchOutcome::AlreadyClaimed {
+            run: Some(self.id),
+            token: self.token,
+            by: self.worker,
+            since_ms: self.started_ms,
+        }
+    }
+}
 
 impl OrchestratorState {
     /// Claims a due tick. If all start conditions hold, creates the tick's run and assigns it to
@@ -27,13 +45,13 @@ impl OrchestratorState {
         let now_ms = self.advance_time(claim.now_ms);
         let id = claim.schedule.as_str();
         let Some(entry) = self.schedules.get(id) else {
-            return OrchOutcome::StaleRevision { current: 0 };
+            return OrchOutcome::StaleRevision { current: None };
         };
         if entry.revision != claim.revision {
-            return OrchOutcome::StaleRevision { current: entry.revision };
+            return OrchOutcome::StaleRevision { current: Some(entry.revision) };
         }
         if self.backlog.may_move_watermark(id, &claim.target) {
-            return OrchOutcome::Busy { run: 0, due: true };
+            return OrchOutcome::Busy { run: None, due: true };
         }
         if claim.tick_ms > now_ms {
             return OrchOutcome::Invalid(OrchInvalidReason::Future);
@@ -72,8 +90,8 @@ impl OrchestratorState {
         // Check overlap before parallelism. The target's own active run may be what exhausts the
         // parallelism limit. If parallelism were checked first, the tick would then wait instead of
         // being handled by the overlap policy.
-        let (active_count, other) = self.active_runs(entry, &claim.target);
-        if active_count >= Self::max_active_runs(&definition) {
+        let active = self.runs_in(entry).filter(|r| r.target == claim.target);
+        if let Some(other) = blocking_run(active, Self::max_active_runs(&definition)) {
             return self.apply_overlap(claim, other, now_ms, cx);
         }
         let nodes = || count_eligible_nodes(self.workers.values(), &entry.definition);
@@ -97,7 +115,9 @@ impl OrchestratorState {
         {
             entry.tick_failures = (claim.tick_ms, 0);
         }
-        let run = self.create_run(id, &claim.target, claim.tick_ms, cx);
+        let Some(run) = self.create_run(id, &claim.target, claim.tick_ms, cx) else {
+            return OrchOutcome::NotFound;
+        };
         self.start(run, claim.worker, now_ms, claim.window, cx)
     }
 
@@ -116,18 +136,13 @@ impl OrchestratorState {
         }
         let Some(r) = self.runs.get(&run) else { return OrchOutcome::NotFound };
         if r.state != RunState::Due || (r.until > cx.now && r.tried_workers.contains(&worker)) {
-            return OrchOutcome::AlreadyClaimed {
-                run,
-                token: r.token,
-                by: r.worker,
-                since_ms: r.started_ms,
-            };
+            return r.already_claimed();
         }
         let Some(entry) = self.schedules.get(&r.schedule) else {
-            return OrchOutcome::StaleRevision { current: 0 };
+            return OrchOutcome::StaleRevision { current: None };
         };
         if entry.revision != revision {
-            return OrchOutcome::StaleRevision { current: entry.revision };
+            return OrchOutcome::StaleRevision { current: Some(entry.revision) };
         }
         if let Some(rejection) = self.check_schedule(entry, now_ms, (r.manual, r.force), window) {
             return rejection;
@@ -142,10 +157,9 @@ impl OrchestratorState {
             return rejection;
         }
         let others = self.runs_in(entry);
-        let running = others.filter(|o| o.id != run && o.target == r.target && o.token.0 != 0);
-        let (count, other) = running.fold((0, 0), |(n, _), o| (n + 1, o.id));
-        if count >= Self::max_active_runs(&r.definition) {
-            return OrchOutcome::Busy { run: other, due: true };
+        let running = others.filter(|o| o.id != run && o.target == r.target && o.is_assigned());
+        if let Some(other) = blocking_run(running, Self::max_active_runs(&r.definition)) {
+            return OrchOutcome::Busy { run: Some(other), due: true };
         }
         let definition = r.definition.clone();
         if let Some(rejection) = self.check_capacity(&definition, worker, cx) {
@@ -203,9 +217,8 @@ impl OrchestratorState {
             let eligible = eligible_nodes() as u32;
             limit = limit.min((eligible.saturating_mul(percent) / 100).max(1));
         }
-        let running = self.runs_in(entry).filter(|r| r.token.0 != 0);
-        let (count, blocking_run) = running.fold((0u32, 0), |(n, _), r| (n + 1, r.id));
-        (count >= limit).then_some(OrchOutcome::Busy { run: blocking_run, due: true })
+        let running = self.runs_in(entry).filter(|r| r.is_assigned());
+        blocking_run(running, limit).map(|run| OrchOutcome::Busy { run: Some(run), due: true })
     }
 
     /// Returns a rejection if a budget is exhausted or the worker cannot accept the run.
@@ -286,7 +299,7 @@ impl OrchestratorState {
             self.cancel(other, "superseded by the next tick", now_ms, cx);
         }
         self.touch(id);
-        OrchOutcome::Busy { run: other, due: false }
+        OrchOutcome::Busy { run: Some(other), due: false }
     }
 
     /// Starts an attempt: issues a fencing token and a lease, and acquires the run's budgets.
@@ -306,8 +319,8 @@ impl OrchestratorState {
         cx.common.decide(Decision::Attempt { run, of, worker, token });
         let lease_ms = r.definition.lease_ms;
         r.attempt += 1;
-        (r.token, r.worker, r.state) = (token, worker, RunState::Running);
-        r.node.clone_from(&w.name);
+        (r.token, r.worker, r.state) = (Some(token), Some(worker), RunState::Running);
+        r.node = zero_as_none::from_raw(w.name.clone());
         (r.client, r.is_accepted) = (w.client, false);
         self.assignments.insert((worker, token), run);
         if r.declined_since.is_none() {
@@ -319,9 +332,7 @@ impl OrchestratorState {
             task.checkpoint_number = None;
         }
         r.until = cx.now + u64::from(lease_ms.min(ACCEPT_TIMEOUT_MS)) + ROUNDING_MARGIN_MS;
-        if r.started_ms == 0 {
-            r.started_ms = now_ms;
-        }
+        r.started_ms = r.started_ms.or(zero_as_none::from_raw(now_ms));
         r.closes_ms =
             if let WindowStatus::Open { until_ms } = window { until_ms } else { i64::MAX };
         w.running += 1;
@@ -354,23 +365,18 @@ impl OrchestratorState {
     /// Builds the outcome of a duplicate claim, which names the tick's run if that run is active or
     /// in the history.
     fn existing_claim(&self, schedule: &str, target: &str, tick_ms: i64) -> OrchOutcome {
-        let none =
-            OrchOutcome::AlreadyClaimed { run: 0, token: Token(0), by: SessionId(0), since_ms: 0 };
-        let Some(entry) = self.schedules.get(schedule) else { return none };
+        let Some(entry) = self.schedules.get(schedule) else {
+            return OrchOutcome::ALREADY_PROCESSED;
+        };
         let mut runs = self.runs_in(entry);
         if let Some(r) = runs.find(|r| r.target == target && r.tick_ms == tick_ms) {
-            return OrchOutcome::AlreadyClaimed {
-                run: r.id,
-                token: r.token,
-                by: r.worker,
-                since_ms: r.started_ms,
-            };
+            return r.already_claimed();
         }
         let old = entry.history.iter().rev().find(|h| h.target == target && h.tick_ms == tick_ms);
-        old.map_or(none, |h| OrchOutcome::AlreadyClaimed {
+        old.map_or(OrchOutcome::ALREADY_PROCESSED, |h| OrchOutcome::AlreadyClaimed {
             run: h.run,
             token: h.token,
-            by: SessionId(0),
+            by: None,
             since_ms: h.started_ms,
         })
     }
@@ -395,13 +401,13 @@ impl OrchestratorState {
         };
         let now_ms = self.advance_time(*now_ms);
         let Some(entry) = self.schedules.get(schedule) else {
-            return OrchOutcome::StaleRevision { current: 0 };
+            return OrchOutcome::StaleRevision { current: None };
         };
         if entry.revision != *revision {
-            return OrchOutcome::StaleRevision { current: entry.revision };
+            return OrchOutcome::StaleRevision { current: Some(entry.revision) };
         }
         if self.backlog.may_move_watermark(schedule, target) {
-            return OrchOutcome::Busy { run: 0, due: true };
+            return OrchOutcome::Busy { run: None, due: true };
         }
         if *upto_ms > now_ms {
             return OrchOutcome::Invalid(OrchInvalidReason::Future);
@@ -420,12 +426,7 @@ impl OrchestratorState {
             || (*count == 0 && !self.is_early(schedule, target, *upto_ms))
         {
             self.counts.already_claimed += 1;
-            return OrchOutcome::AlreadyClaimed {
-                run: 0,
-                token: Token(0),
-                by: SessionId(0),
-                since_ms: 0,
-            };
+            return OrchOutcome::ALREADY_PROCESSED;
         }
         self.advance_watermark(schedule, target, *upto_ms);
         if *count != 0 {
@@ -462,10 +463,13 @@ impl OrchestratorState {
         if !self.has_capacity(encoded_size(&entry.definition) + params_bytes) {
             return OrchOutcome::Limit { max: DEFINITION_BYTES_MAX };
         }
-        let run = self.create_run(schedule, target, tick_ms.unwrap_or(now_ms), cx);
+        let Some(run) = self.create_run(schedule, target, tick_ms.unwrap_or(now_ms), cx) else {
+            return OrchOutcome::NotFound;
+        };
         self.definition_bytes += params_bytes;
         if let Some(r) = self.runs.get_mut(&run) {
-            (r.key, r.manual, r.force, r.params) = (key.clone(), true, *force, params.clone());
+            r.key = zero_as_none::from_raw(key.clone());
+            (r.manual, r.force, r.params) = (true, *force, params.clone());
             r.reason = "triggered manually".to_owned();
         }
         self.touch(schedule);
@@ -479,12 +483,11 @@ impl OrchestratorState {
         target: &str,
         key: &str,
     ) -> Option<u64> {
-        if key.is_empty() {
-            return None;
-        }
+        let key = Some(zero_as_none::from_raw(key)?);
         let mut active = self.runs_in(entry);
-        let active = active.find(|r| r.key == key && r.target == target);
-        let finished = entry.history.iter().rev().find(|h| h.key == key && h.target == target);
-        active.map(|r| r.id).or(finished.map(|h| h.run))
+        let active = active.find(|r| r.key.as_deref() == key && r.target == target);
+        let mut history = entry.history.iter().rev();
+        let finished = history.find(|h| h.key.as_deref() == key && h.target == target);
+        active.map(|r| r.id).or(finished.and_then(|h| h.run))
     }
 }

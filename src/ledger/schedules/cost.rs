@@ -235,7 +235,7 @@ impl OrchestratorState {
         let work = work + Work::rows(run.tried_workers.len());
         let Some(entry) = self.schedules.get(&run.schedule) else { return work };
         // The end of an attempt may show that the schedule excludes the run's node.
-        let may_forget = entry.is_per_node() && run.token.0 != 0;
+        let may_forget = entry.is_per_node() && run.is_assigned();
         let forgetting = if may_forget { entry.work_on_runs() * 3 } else { Work::ZERO };
         work + forgetting + self.work_to_end_in(entry, &run.target)
     }

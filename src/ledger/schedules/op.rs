@@ -3,7 +3,7 @@
 //! A *singleton* schedule has the whole cluster as its only target.
 
 use crate::base::error::Error;
-use crate::base::tagged::{self, Decode, Encode};
+use crate::base::tagged::{self, Decode, Encode, zero_as_none};
 use crate::base::{SessionId, Status, Token};
 
 use super::listing::TargetNodes;
@@ -535,29 +535,30 @@ pub enum OrchOutcome {
         #[n(3)]
         lease_ms: u32,
     },
-    /// The tick was already processed, or the run is already assigned or not yet due for a retry.
+    /// The tick was already processed, the run is already assigned or not yet due for a retry, or
+    /// a skip is outdated. See also [`OrchOutcome::ALREADY_PROCESSED`].
     #[n(1)]
     AlreadyClaimed {
-        /// ID of the tick's run; 0 if no run was created or its record was discarded.
-        #[n(0)]
-        run: u64,
-        /// Fencing token of the run's last attempt; 0 if unknown.
-        #[n(1)]
-        token: Token,
-        /// Session of the run's worker; 0 if unknown.
-        #[n(2)]
-        by: SessionId,
-        /// When the run first started, in Unix ms; 0 if unknown.
-        #[n(3)]
-        since_ms: i64,
+        /// ID of the tick's run; `None` if no run was created or its record was discarded.
+        #[cbor(n(0), with = "zero_as_none", has_nil)]
+        run: Option<u64>,
+        /// Fencing token of the run's last attempt; `None` if unknown.
+        #[cbor(n(1), with = "zero_as_none", has_nil)]
+        token: Option<Token>,
+        /// Session of the run's worker; `None` if unknown.
+        #[cbor(n(2), with = "zero_as_none", has_nil)]
+        by: Option<SessionId>,
+        /// When the run first started, in Unix ms; `None` if unknown.
+        #[cbor(n(3), with = "zero_as_none", has_nil)]
+        since_ms: Option<i64>,
     },
     /// The start is blocked by an active run of the same target, or by the schedule's parallelism
     /// limit.
     #[n(2)]
     Busy {
-        /// One of the blocking runs; 0 if the ledger has yet to correct the target's watermark.
-        #[n(0)]
-        run: u64,
+        /// A blocking run; `None` if the ledger has yet to correct the target's watermark.
+        #[cbor(n(0), with = "zero_as_none", has_nil)]
+        run: Option<u64>,
         /// True if the tick stays due; false if the overlap policy has buffered or skipped it.
         #[n(1)]
         due: bool,
@@ -595,9 +596,9 @@ pub enum OrchOutcome {
     /// The schedule's revision differs from the expected one.
     #[n(9)]
     StaleRevision {
-        /// Current revision; 0 if the schedule does not exist.
-        #[n(0)]
-        current: u64,
+        /// Current revision; `None` if the schedule does not exist.
+        #[cbor(n(0), with = "zero_as_none", has_nil)]
+        current: Option<u64>,
     },
     /// The tick has failed on too many targets.
     #[n(10)]
@@ -605,9 +606,9 @@ pub enum OrchOutcome {
     /// The token does not belong to the run's current attempt.
     #[n(11)]
     StaleToken {
-        /// Token of the current attempt; 0 if there is none.
-        #[n(0)]
-        current: Token,
+        /// Token of the current attempt; `None` if there is none.
+        #[cbor(n(0), with = "zero_as_none", has_nil)]
+        current: Option<Token>,
     },
     /// The schedule or run does not exist.
     #[n(12)]
@@ -669,17 +670,26 @@ pub enum OrchOutcome {
     },
 }
 
+impl OrchOutcome {
+    /// The rejection of a skip, or of a claim whose tick has no known run. The format has no
+    /// variant of its own for either.
+    pub const ALREADY_PROCESSED: OrchOutcome =
+        OrchOutcome::AlreadyClaimed { run: None, token: None, by: None, since_ms: None };
+}
+
 impl From<OrchOutcome> for Error {
     fn from(outcome: OrchOutcome) -> Error {
         match outcome {
-            OrchOutcome::StaleRevision { current } => Error::new(
-                Status::Conflict,
-                format!("schedule revision mismatch: the current revision is {current}"),
-            )
-            .with_token(current),
+            OrchOutcome::StaleRevision { current } => {
+                // In the API, a schedule that does not exist has revision 0.
+                let current = current.unwrap_or(0);
+                let message =
+                    format!("schedule revision mismatch: the current revision is {current}");
+                Error::new(Status::Conflict, message).with_token(current)
+            }
             OrchOutcome::StaleToken { current } => {
                 Error::new(Status::Fenced, "stale token: this attempt of the run has ended")
-                    .with_token(current.0)
+                    .with_token(current.map_or(0, |token| token.0))
             }
             OrchOutcome::NotFound => Error::new(Status::InvalidArgument, "no such schedule or run"),
             OrchOutcome::Invalid(reason) => Error::new(

@@ -8,7 +8,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use serde::{Serialize, Serializer};
 
 use crate::base::Token;
-use crate::base::tagged::{self, Decode, Encode};
+use crate::base::tagged::{self, Decode, Encode, zero_as_none};
 
 use super::changes::{ChangeCursor, ScheduleChanges};
 use super::cost::Work;
@@ -232,18 +232,22 @@ pub struct RunInfo {
     pub reason: String,
     #[n(6)]
     pub attempt: u32,
-    #[n(7)]
-    pub token: Token,
-    #[n(8)]
-    pub node: String,
-    #[n(9)]
-    pub key: String,
+    #[serde(serialize_with = "zero_as_none::serialize")]
+    #[cbor(n(7), with = "zero_as_none", has_nil)]
+    pub token: Option<Token>,
+    #[serde(serialize_with = "zero_as_none::serialize")]
+    #[cbor(n(8), with = "zero_as_none", has_nil)]
+    pub node: Option<String>,
+    #[serde(serialize_with = "zero_as_none::serialize")]
+    #[cbor(n(9), with = "zero_as_none", has_nil)]
+    pub key: Option<String>,
     /// Progress, per mille. Serialized to JSON as a fraction.
     #[serde(serialize_with = "per_mille_as_fraction")]
     #[n(10)]
     pub progress: u16,
-    #[n(11)]
-    pub started_ms: i64,
+    #[serde(serialize_with = "zero_as_none::serialize")]
+    #[cbor(n(11), with = "zero_as_none", has_nil)]
+    pub started_ms: Option<i64>,
     /// Time since the run was created, in ms.
     #[n(12)]
     pub age_ms: u64,
@@ -300,7 +304,7 @@ impl OrchestratorState {
                 }
                 None => self.finished.get(id).and_then(|schedule| {
                     let history = &self.schedules.get(schedule)?.history;
-                    let record = Box::new(history.iter().find(|r| r.run == *id)?.clone());
+                    let record = Box::new(history.iter().find(|r| r.run == Some(*id))?.clone());
                     Some(OrchQueryResult::FinishedRun { schedule: schedule.clone(), record })
                 }),
             },
@@ -345,8 +349,8 @@ impl OrchestratorState {
             last = Some(&entry.definition.id);
             *spent += Work::rows(5);
             entry.definition.attributes.get(attribute)?;
-            let started = entry.history.iter().rev().filter(|record| record.started_ms != 0);
-            let durations = started.map(|record| record.ended_ms - record.started_ms);
+            let records = entry.history.iter().rev();
+            let durations = records.filter_map(|record| Some(record.ended_ms - record.started_ms?));
             let longest_ms = durations.take(RECENT_RUNS).max()?;
             Some((Schedule::clone(&entry.definition), longest_ms))
         });
@@ -357,7 +361,7 @@ impl OrchestratorState {
     fn schedule_info(&self, entry: &ScheduleEntry, now: u64, spent: &mut Work) -> ScheduleInfo {
         *spent += entry.definition.work() + entry.work_on_runs() + entry.work_on_targets();
         let (mut runs, waiting): (Vec<_>, Vec<_>) =
-            self.runs_in(entry).partition(|r| r.token.0 != 0);
+            self.runs_in(entry).partition(|r| r.is_assigned());
         runs.extend(waiting);
         runs.truncate(SCHEDULE_RUNS_MAX);
         runs.sort_unstable_by_key(|run| run.id);

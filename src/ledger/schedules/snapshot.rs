@@ -189,8 +189,8 @@ impl OrchestratorState {
                     if let Some(worker) = entry.listing.pending_worker() {
                         self.listing_requests.insert((worker, entry.definition.id.clone()));
                     }
-                    for record in entry.history.iter().filter(|record| record.run != 0) {
-                        self.finished.insert(record.run, entry.definition.id.clone());
+                    for run in entry.history.iter().filter_map(|record| record.run) {
+                        self.finished.insert(run, entry.definition.id.clone());
                     }
                     self.schedules.insert(entry.definition.id.clone(), entry);
                 }
@@ -203,9 +203,9 @@ impl OrchestratorState {
             }
             OrchImage::Runs(runs) => {
                 for run in runs {
-                    if run.token.0 != 0 {
+                    if let Some(assignment) = run.assignment() {
                         self.leases.insert((run.until, run.id));
-                        self.assignments.insert((run.worker, run.token), run.id);
+                        self.assignments.insert(assignment, run.id);
                         if !self.schedules.contains_key(&run.schedule) {
                             self.stopping.entry(run.schedule.clone()).or_default().insert(run.id);
                         }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::base::tagged::{self, Decode, Encode};
+use crate::base::tagged::{self, Decode, Encode, zero_as_none};
 use crate::base::{SessionId, Token};
 
 use super::super::acl::{Caller, ClientKind};
@@ -132,24 +132,24 @@ pub struct Run {
     /// Number of accepted attempts that were lost.
     #[n(5)]
     pub lost: u32,
-    /// Fencing token of the current attempt; 0 while the run is waiting.
-    #[n(6)]
-    pub token: Token,
-    /// Worker session of the current or last attempt.
-    #[n(7)]
-    pub worker: SessionId,
+    /// Fencing token of the current attempt; `None` while the run is waiting.
+    #[cbor(n(6), with = "zero_as_none", has_nil)]
+    pub token: Option<Token>,
+    /// Worker session of the current or last attempt; `None` before the first.
+    #[cbor(n(7), with = "zero_as_none", has_nil)]
+    pub worker: Option<SessionId>,
     /// Name of that worker.
-    #[n(8)]
-    pub node: String,
+    #[cbor(n(8), with = "zero_as_none", has_nil)]
+    pub node: Option<String>,
     /// State of the run.
     #[n(9)]
     pub state: RunState,
     /// Human-readable reason why the run is waiting or being cancelled.
     #[n(10)]
     pub reason: String,
-    /// Idempotency key of the trigger; empty for none.
-    #[n(11)]
-    pub key: String,
+    /// Idempotency key of the trigger.
+    #[cbor(n(11), with = "zero_as_none", has_nil)]
+    pub key: Option<String>,
     /// True if the run was triggered manually. Manual runs start even if the schedule is disabled.
     #[n(12)]
     pub manual: bool,
@@ -163,9 +163,9 @@ pub struct Run {
     /// earliest time at which the run may start.
     #[n(15)]
     pub until: u64,
-    /// When the run first started, in Unix ms; 0 if it has not started.
-    #[n(16)]
-    pub started_ms: i64,
+    /// When the run first started, in Unix ms; `None` if it has not started.
+    #[cbor(n(16), with = "zero_as_none", has_nil)]
+    pub started_ms: Option<i64>,
     /// Creation time on the ledger clock, in ms.
     #[n(17)]
     pub since: u64,
@@ -205,9 +205,10 @@ pub struct Run {
 /// An entry in a schedule's history: a finished run, or a range of skipped ticks.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct HistoryRecord {
-    /// Run ID; 0 for skipped ticks.
-    #[n(0)]
-    pub run: u64,
+    /// Run ID; `None` for skipped ticks.
+    #[serde(serialize_with = "zero_as_none::serialize")]
+    #[cbor(n(0), with = "zero_as_none", has_nil)]
+    pub run: Option<u64>,
     /// Node or target name; empty for a singleton.
     #[n(1)]
     pub target: String,
@@ -226,18 +227,22 @@ pub struct HistoryRecord {
     /// Number of the last attempt.
     #[n(6)]
     pub attempt: u32,
-    /// Fencing token of the last attempt.
-    #[n(7)]
-    pub token: Token,
+    /// Fencing token of the attempt that ended the run; `None` if the run was waiting.
+    #[serde(serialize_with = "zero_as_none::serialize")]
+    #[cbor(n(7), with = "zero_as_none", has_nil)]
+    pub token: Option<Token>,
     /// Name of the last worker.
-    #[n(8)]
-    pub node: String,
+    #[serde(serialize_with = "zero_as_none::serialize")]
+    #[cbor(n(8), with = "zero_as_none", has_nil)]
+    pub node: Option<String>,
     /// Idempotency key of the trigger.
-    #[n(9)]
-    pub key: String,
-    /// When the run first started, in Unix ms; 0 if it never started.
-    #[n(10)]
-    pub started_ms: i64,
+    #[serde(serialize_with = "zero_as_none::serialize")]
+    #[cbor(n(9), with = "zero_as_none", has_nil)]
+    pub key: Option<String>,
+    /// When the run first started, in Unix ms; `None` if it never started.
+    #[serde(serialize_with = "zero_as_none::serialize")]
+    #[cbor(n(10), with = "zero_as_none", has_nil)]
+    pub started_ms: Option<i64>,
     /// Completion time, in Unix ms.
     #[n(11)]
     pub ended_ms: i64,
@@ -607,10 +612,24 @@ pub struct OrchestratorState {
 }
 
 impl Run {
+    /// Returns the worker and the token of the current attempt; `None` while the run is waiting.
+    pub(super) fn assignment(&self) -> Option<(SessionId, Token)> {
+        self.worker.zip(self.token)
+    }
+
+    pub(super) fn is_assigned(&self) -> bool {
+        self.token.is_some()
+    }
+
+    /// Returns the name of the last worker. A session's name may be empty.
+    pub(super) fn worker_name(&self) -> &str {
+        self.node.as_deref().unwrap_or_default()
+    }
+
     /// Returns whether `caller` is the client that the current attempt was assigned to.
     pub(super) fn belongs_to(&self, caller: &Caller) -> bool {
         self.client == Some(caller.kind())
-            && caller.name.as_ref().is_none_or(|name| *name == self.node)
+            && caller.name.as_ref().is_none_or(|name| name == self.worker_name())
     }
 
     /// Marks the run as cancelled for a reason that is no problem of its schedule.
@@ -624,7 +643,7 @@ impl Run {
         let late_ms =
             now_ms.saturating_sub(self.tick_ms).saturating_sub_unsigned(self.definition.jitter_ms);
         let is_unstarted_tick =
-            !self.manual && self.declined_since.is_some() && self.started_ms == 0;
+            !self.manual && self.declined_since.is_some() && self.started_ms.is_none();
         is_unstarted_tick && self.definition.start_deadline().is_some_and(|ms| late_ms > ms)
     }
 
@@ -708,7 +727,7 @@ impl OrchestratorState {
             RunState::Cancelled => self.counts.cancelled += 1,
             RunState::Skipped => {
                 self.counts.skipped = self.counts.skipped.saturating_add(record.count);
-                self.counts.reasons.locked += u64::from(record.run != 0);
+                self.counts.reasons.locked += u64::from(record.run.is_some());
             }
             RunState::Missed => {
                 self.counts.missed = self.counts.missed.saturating_add(record.count)
@@ -720,9 +739,9 @@ impl OrchestratorState {
         }
         let words = [
             record.tick_ms as u64,
-            record.run,
+            record.run.unwrap_or(0),
             u64::from(record.attempt),
-            record.token.0,
+            record.token.map_or(0, |token| token.0),
             record.state as u64,
         ];
         self.update_history_digest(schedule, &record.target, words);
@@ -734,11 +753,13 @@ impl OrchestratorState {
         if entry.history.len() == HISTORY_MAX
             && let Some(evicted) = entry.history.pop_front()
         {
-            self.finished.remove(&evicted.run);
+            if let Some(run) = evicted.run {
+                self.finished.remove(&run);
+            }
             entry.is_history_truncated = true;
         }
-        if record.run != 0 {
-            self.finished.insert(record.run, schedule.to_owned());
+        if let Some(run) = record.run {
+            self.finished.insert(run, schedule.to_owned());
         }
         entry.history.push_back(record);
     }
@@ -762,17 +783,17 @@ impl OrchestratorState {
             _ => RunState::Skipped,
         };
         let record = HistoryRecord {
-            run: 0,
+            run: None,
             target: target.to_owned(),
             tick_ms,
             count,
             state,
             reason: reason.as_str().to_owned(),
             attempt: 0,
-            token: Token(0),
-            node: String::new(),
-            key: String::new(),
-            started_ms: 0,
+            token: None,
+            node: None,
+            key: None,
+            started_ms: None,
             ended_ms: now_ms,
             tasks: BTreeMap::new(),
         };

@@ -18,7 +18,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::base::SessionId;
-use crate::base::tagged::{Decode, Encode};
+use crate::base::tagged::{Decode, Encode, zero_as_none};
 
 use super::super::component::ComponentContext;
 use super::cost::Work;
@@ -42,9 +42,9 @@ pub(super) struct Backlog {
 /// One visit to every schedule, in the order of their IDs.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub struct Sweep {
-    /// The ID of the last schedule that was visited; empty before the first.
-    #[n(0)]
-    after: String,
+    /// The ID of the last schedule that was visited; `None` before the first.
+    #[cbor(n(0), with = "zero_as_none", has_nil)]
+    after: Option<String>,
     /// Whether cluster time has stepped back.
     #[n(1)]
     pub(super) rewinds: bool,
@@ -72,7 +72,7 @@ impl Backlog {
 
     /// Returns a sweep that has visited no schedule yet.
     pub(super) fn next_sweep(&mut self) -> &mut Sweep {
-        if self.sweeps.back().is_none_or(|sweep| !sweep.after.is_empty()) {
+        if self.sweeps.back().is_none_or(|sweep| sweep.after.is_some()) {
             self.sweeps.push_back(Sweep::default());
         }
         let last = self.sweeps.len() - 1;
@@ -86,7 +86,7 @@ impl Backlog {
 
     /// Returns whether a sweep has yet to restore or reset a target's watermark.
     pub(super) fn may_move_watermark(&self, schedule: &str, target: &str) -> bool {
-        let mut coming = self.sweeps.iter().filter(|sweep| schedule > sweep.after.as_str());
+        let mut coming = self.sweeps.iter().filter(|sweep| Some(schedule) > sweep.after.as_deref());
         coming.any(|sweep| sweep.resets || sweep.returned.contains(target))
     }
 }
@@ -171,14 +171,18 @@ impl OrchestratorState {
                 if !allowance.take(self.work_to_visit(entry, &sweep, processes)) {
                     return self.backlog.sweeps.push_front(sweep);
                 }
-                sweep.after.clone_from(&entry.definition.id);
-                self.visit(&sweep);
+                let id = entry.definition.id.clone();
+                self.visit(&id, &sweep);
+                sweep.after = Some(id);
             }
         }
     }
 
     fn next_in(&self, sweep: &Sweep) -> Option<&ScheduleEntry> {
-        self.schedules_after(&sweep.after).next()
+        match &sweep.after {
+            Some(id) => self.schedules_after(id).next(),
+            None => self.schedules.values().next(),
+        }
     }
 
     /// `processes` is the number of workers whose names are in [`Sweep::nodes`].
@@ -195,9 +199,7 @@ impl OrchestratorState {
         work
     }
 
-    /// Visits the schedule [`Sweep::after`].
-    fn visit(&mut self, sweep: &Sweep) {
-        let id = sweep.after.as_str();
+    fn visit(&mut self, id: &str, sweep: &Sweep) {
         if sweep.rewinds {
             self.rewind_schedule(id, &sweep.rejoined);
         }

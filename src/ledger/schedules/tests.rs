@@ -183,7 +183,7 @@ fn no_tick_starts_before_a_reset_has_reached_its_schedule() {
     }));
     fixture.apply(OrchOp::Reset { schedule: None });
     let outcome = fixture.execute(SessionId(0), claim.clone());
-    assert_eq!(outcome, OrchOutcome::Busy { run: 0, due: true });
+    assert_eq!(outcome, OrchOutcome::Busy { run: None, due: true });
     fixture.settle();
     assert!(matches!(fixture.execute(SessionId(0), claim), OrchOutcome::Claimed { .. }));
 }

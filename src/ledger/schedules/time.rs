@@ -357,8 +357,8 @@ impl OrchestratorState {
         for record in &entry.history {
             let Some(ticks) = known.get_mut(record.target.as_str()) else { continue };
             ticks.has_records = true;
-            // A history record with run ID 0 stands for skipped ticks, which never had a run.
-            if record.run != 0 || record.tick_ms <= latest {
+            // A history record without a run stands for skipped ticks.
+            if record.run.is_some() || record.tick_ms <= latest {
                 ticks.processed.insert(record.tick_ms);
             } else if ticks.first_future_skip.is_none_or(|first| record.tick_ms < first) {
                 ticks.first_future_skip = Some(record.tick_ms);
@@ -380,7 +380,7 @@ impl OrchestratorState {
         let counts = &mut self.counts;
         entry.history.retain(|record| {
             let undone = record.target == target
-                && record.run == 0
+                && record.run.is_none()
                 && watermark.is_none_or(|watermark| record.tick_ms > watermark);
             if undone {
                 counts.subtract(record);

@@ -1,6 +1,6 @@
 //! What a worker reads. Its cost depends only on that worker's own runs.
 
-use crate::base::tagged::{self, Decode, Encode};
+use crate::base::tagged::{self, Decode, Encode, zero_as_none};
 use crate::base::{SessionId, Token};
 
 use super::query::take_page;
@@ -14,9 +14,9 @@ pub struct WorkerQuery {
     /// The worker's session.
     #[n(0)]
     pub session: SessionId,
-    /// The token of the latest attempt that the worker knows.
-    #[n(1)]
-    pub after: Token,
+    /// The token of the latest attempt that the worker knows, if it knows any.
+    #[cbor(n(1), with = "zero_as_none", has_nil)]
+    pub after: Option<Token>,
 }
 
 /// The state that concerns one session's orchestrator.
@@ -66,7 +66,7 @@ impl OrchestratorState {
                 || worker.is_some_and(|worker| worker.is_superseded),
             may_drive: self.time.may_drive(query.session),
             has_driver: self.driver == DriverLock::Held,
-            attempts: runs().map(|run| self.assigned_attempt(run)).collect(),
+            attempts: runs().filter_map(|run| self.assigned_attempt(run)).collect(),
             new_runs: take_page(runs().filter(|run| run.token > query.after).cloned()),
             listings: take_page(self.listings_asked_of(query.session).cloned()),
         }
@@ -78,7 +78,7 @@ impl OrchestratorState {
         assigned.filter_map(|(_, run)| self.runs.get(run))
     }
 
-    fn assigned_attempt(&self, run: &Run) -> AssignedAttempt {
+    fn assigned_attempt(&self, run: &Run) -> Option<AssignedAttempt> {
         let first = &run.definition;
         let latest = self.schedules.get(&run.schedule).map(|entry| &entry.definition);
         let changed = latest.filter(|latest| {
@@ -86,8 +86,8 @@ impl OrchestratorState {
                 || latest.throttle_windows != first.throttle_windows
                 || latest.zone != first.zone
         });
-        AssignedAttempt {
-            token: run.token,
+        Some(AssignedAttempt {
+            token: run.token?,
             is_cancelling: run.state == RunState::Cancelling,
             throttles: changed.map(|latest| {
                 Box::new(Schedule {
@@ -97,6 +97,6 @@ impl OrchestratorState {
                     ..Schedule::default()
                 })
             }),
-        }
+        })
     }
 }

@@ -113,6 +113,11 @@ pub(crate) fn count_eligible_nodes<'a>(
 }
 
 impl ComponentContext<'_> {
+    /// Notifies whichever node is the driver.
+    pub(super) fn wake_driver(&mut self) {
+        self.wake(SessionId(0));
+    }
+
     /// Returns how the ACL identifies the requester, and the prefixes of the schedules that it may
     /// run. `name` is the name of its session.
     pub(super) fn schedule_permissions(&self, name: &str) -> (Option<ClientKind>, Vec<String>) {

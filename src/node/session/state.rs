@@ -144,7 +144,7 @@ pub(crate) struct SessionState {
     /// The ledger session, and the token of its latest attempt of a run that an orchestrator has
     /// adopted. A later orchestrator must not start those attempts again.
     #[cfg(feature = "cluster")]
-    pub(crate) adopted: Mutex<(SessionId, Token)>,
+    pub(crate) adopted: Mutex<Option<(SessionId, Token)>>,
     /// Set while a catalog host uses this session.
     pub(crate) has_catalog: AtomicBool,
     /// Set while the session cannot be opened.

@@ -326,7 +326,7 @@ impl Planner {
     ) -> Option<OrchOp> {
         let now_ms = self.now_ms(wall_ms);
         match (response, op) {
-            (OrchOutcome::StaleRevision { current: 0 }, OrchOp::Claim(claim)) => {
+            (OrchOutcome::StaleRevision { current: None }, OrchOp::Claim(claim)) => {
                 self.remove_schedule(&claim.schedule)
             }
             (OrchOutcome::Claimed { .. }, op) => self.record_assignment(op),

@@ -235,11 +235,11 @@ impl ThemisSchedule {
     /// tick, in Unix ms.
     pub fn export(info: &ScheduleInfo, next_run_ms: Option<i64>) -> ThemisSchedule {
         let last = info.last.as_ref();
-        let last_run = last.map(|record| record.run).filter(|run| *run != 0);
+        let last_run = last.and_then(|record| record.run);
         ThemisSchedule {
             created_at_ms: info.created_ms,
             updated_at_ms: info.updated_ms,
-            last_run_ms: last.map_or(0, |record| record.started_ms),
+            last_run_ms: last.and_then(|record| record.started_ms).unwrap_or(0),
             next_run_ms: next_run_ms.unwrap_or(0),
             last_run_state: last.map_or("", |record| job_state(record.state)).to_owned(),
             last_job_id: last_run.map(|run| run.to_string()).unwrap_or_default(),
@@ -259,23 +259,32 @@ pub fn from_json(fields: &JsonObject) -> Result<Schedule> {
 
 /// Converts an active run to a ThemisDB job.
 pub fn active_job(run: &RunInfo) -> Value {
-    job(run.run, &run.schedule, run.state, &run.reason, &run.node, (run.started_ms, 0))
+    let ms = (run.started_ms, None);
+    job(run.run, &run.schedule, run.state, &run.reason, run.node.as_deref(), ms)
 }
 
-/// Converts a finished run to a ThemisDB job.
-pub fn finished_job(schedule: &str, run: &HistoryRecord) -> Value {
-    job(run.run, schedule, run.state, &run.reason, &run.node, (run.started_ms, run.ended_ms))
+/// Converts a finished run to a ThemisDB job. Skipped ticks are no job, because they had no run.
+pub fn finished_job(schedule: &str, record: &HistoryRecord) -> Option<Value> {
+    let ms = (record.started_ms, Some(record.ended_ms));
+    Some(job(record.run?, schedule, record.state, &record.reason, record.node.as_deref(), ms))
 }
 
-fn job(id: u64, schedule: &str, state: RunState, error: &str, node: &str, ms: (i64, i64)) -> Value {
+fn job(
+    id: u64,
+    schedule: &str,
+    state: RunState,
+    error: &str,
+    node: Option<&str>,
+    (started_ms, ended_ms): (Option<i64>, Option<i64>),
+) -> Value {
     json!({
         "id": id.to_string(),
         "schedule_id": schedule,
         "state": job_state(state),
         "error_message": error,
-        "node_id": node,
-        "started_at_ms": ms.0,
-        "finished_at_ms": ms.1,
+        "node_id": node.unwrap_or_default(),
+        "started_at_ms": started_ms.unwrap_or(0),
+        "finished_at_ms": ended_ms.unwrap_or(0),
     })
 }
 

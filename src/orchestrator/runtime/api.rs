@@ -151,7 +151,7 @@ impl Orchestrator {
         };
         match core.execute(op)? {
             OrchOutcome::Written { revision } => Ok(revision),
-            OrchOutcome::StaleRevision { current } if expected == Some(0) => {
+            OrchOutcome::StaleRevision { current: Some(current) } if expected == Some(0) => {
                 let message = format!("cannot create schedule {}: it already exists", schedule.id);
                 Err(Error::new(Status::Exists, message).with_token(current))
             }

@@ -195,7 +195,8 @@ impl OrchestratorCore {
     pub(super) fn reconcile_runs(&self, assigned: &[AssignedAttempt], new_runs: Vec<Run>) {
         let mut runs = lock(&self.runs);
         for run in new_runs {
-            runs.insert((run.id, run.token.0), Self::adopt(run));
+            let Some(token) = run.token else { continue };
+            runs.insert((run.id, token.0), Self::adopt(run, token));
         }
         for AttemptState { attempt, phase, .. } in runs.values() {
             match assigned.binary_search_by_key(&attempt.token, |listed| listed.token) {
@@ -211,7 +212,7 @@ impl OrchestratorCore {
         }
     }
 
-    fn adopt(assigned: Run) -> AttemptState {
+    fn adopt(assigned: Run, token: Token) -> AttemptState {
         let stage = |record: &TaskRecord| {
             if record.ended == Some(true) { TaskStage::Finished(true) } else { TaskStage::Waiting }
         };
@@ -222,7 +223,7 @@ impl OrchestratorCore {
             .map(|record| TaskProgress { checkpoint: record.checkpoint, ..TaskProgress::default() })
             .collect();
         let attempt = RunAttempt::new(
-            (assigned.id, assigned.token, assigned.attempt),
+            (assigned.id, token, assigned.attempt),
             assigned.definition,
             assigned.target,
             assigned.tick_ms,

@@ -118,7 +118,7 @@ impl Orchestrator {
         Ok(match self.query(OrchQuery::Run(run))? {
             OrchQueryResult::ActiveRun(run) => themis::active_job(&run),
             OrchQueryResult::FinishedRun { schedule, record } => {
-                themis::finished_job(&schedule, &record)
+                themis::finished_job(&schedule, &record).unwrap_or_default()
             }
             _ => Value::Null,
         })
@@ -133,10 +133,8 @@ impl Orchestrator {
         if !active_only {
             for ScheduleInfo { definition, .. } in ledger.list_schedules("", LIST_MAX)? {
                 let history = ledger.schedule_history(&definition.id, LIST_MAX)?;
-                // A fire time that was skipped has a history record with run ID 0. It is not a job,
-                // because no run was created.
-                let runs = history.iter().filter(|record| record.run != 0);
-                jobs.extend(runs.map(|record| themis::finished_job(&definition.id, record)));
+                let job = |record| themis::finished_job(&definition.id, record);
+                jobs.extend(history.iter().filter_map(job));
             }
         }
         Ok(jobs)

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use super::OrchestratorCore;
 use super::reads::{QueryProgress, WatchedQuery};
+use crate::base::SessionId;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
-use crate::base::{SessionId, Token};
 use crate::ledger::schedules::{OrchQuery, OrchQueryResult, WorkerQuery, schedules_watch_key};
 
 /// Interval between reads while nothing changes, in case an announcement or an answer was lost.
@@ -47,8 +47,8 @@ impl OrchestratorCore {
             if now_ns >= view.read_ns + POLL_INTERVAL_NS {
                 view.query.invalidate();
             }
-            let (adopted_session, adopted) = *lock(&self.session.state.adopted);
-            let after = if adopted_session == session { adopted } else { Token::default() };
+            let adopted = *lock(&self.session.state.adopted);
+            let after = adopted.and_then(|(by, token)| (by == session).then_some(token));
             let progress = view.query.poll(self, || {
                 view.read_ns = now_ns;
                 OrchQuery::Worker(WorkerQuery { session, after })
@@ -66,8 +66,8 @@ impl OrchestratorCore {
             self.report_time_if_due(read.needs_report);
             lock(&self.targets).add_requests(read.listings);
             let adopted = read.new_runs.last().map_or(after, |run| run.token);
-            *lock(&self.session.state.adopted) = (session, adopted);
-            if read.attempts.last().is_some_and(|attempt| attempt.token > adopted) {
+            *lock(&self.session.state.adopted) = adopted.map(|token| (session, token));
+            if read.attempts.last().is_some_and(|attempt| Some(attempt.token) > adopted) {
                 view.query.invalidate();
             }
             self.reconcile_runs(&read.attempts, read.new_runs);

@@ -2,7 +2,7 @@
 //! rejections, and is not trusted.
 
 use serde_json::{Value, json};
-use tenure::base::{SessionId, Token};
+use tenure::base::SessionId;
 use tenure::ledger::schedules::{
     AttemptOutcome, Claim, OrchInvalidReason, OrchOp, OrchOutcome, Schedule, WindowStatus,
     WorkerSpec,
@@ -157,20 +157,17 @@ fn claim_is_validated_at_apply_time() {
     for (claim, outcome) in [
         (
             Claim { schedule: "none".to_owned(), ..valid.clone() },
-            OrchOutcome::StaleRevision { current: 0 },
+            OrchOutcome::StaleRevision { current: None },
         ),
         (
             Claim { revision: revision + 1, ..valid.clone() },
-            OrchOutcome::StaleRevision { current: revision },
+            OrchOutcome::StaleRevision { current: Some(revision) },
         ),
         (
             Claim { tick_ms: hour + 1, ..valid.clone() },
             OrchOutcome::Invalid(OrchInvalidReason::Future),
         ),
-        (
-            Claim { tick_ms: START, ..valid.clone() },
-            OrchOutcome::AlreadyClaimed { run: 0, token: Token(0), by: SessionId(0), since_ms: 0 },
-        ),
+        (Claim { tick_ms: START, ..valid.clone() }, OrchOutcome::ALREADY_PROCESSED),
         (
             Claim { from_ms: START + 1, ..valid.clone() },
             OrchOutcome::WatermarkMismatch { watermark_ms: START },
@@ -207,8 +204,8 @@ fn claim_is_validated_at_apply_time() {
     let OrchOutcome::Claimed { run, token, attempt: 1, .. } = claimed else {
         panic!("{claimed:?}")
     };
-    let by = world.workers[0];
-    let since_ms = valid.now_ms;
+    let (run, token) = (Some(run), Some(token));
+    let (by, since_ms) = (Some(world.workers[0]), Some(valid.now_ms));
     assert_eq!(world.propose(valid), OrchOutcome::AlreadyClaimed { run, token, by, since_ms });
     // The worker is at capacity.
     let claim = world.claim("t", second, 0, 1);
@@ -270,17 +267,24 @@ fn max_parallel_limits_concurrent_targets() {
         let (one, two) = (claim_for(&world, "n0"), claim_for(&world, "n1"));
         let claimed = world.propose(one);
         let OrchOutcome::Claimed { run, .. } = claimed else { panic!("{claimed:?}") };
-        assert_eq!(world.propose(two.clone()), OrchOutcome::Busy { run, due: true }, "{scope}");
+        assert_eq!(
+            world.propose(two.clone()),
+            OrchOutcome::Busy { run: Some(run), due: true },
+            "{scope}"
+        );
         world.finish(claimed);
         let claimed = world.propose(two);
         world.finish(claimed);
         let remove = |expected| OrchOp::Remove { schedule: "s".to_owned(), expected };
         assert_eq!(
             world.orch(remove(Some(revision + 1))),
-            OrchOutcome::StaleRevision { current: revision }
+            OrchOutcome::StaleRevision { current: Some(revision) }
         );
         assert_eq!(world.orch(remove(Some(revision))), OrchOutcome::Done);
-        assert_eq!(world.orch(remove(Some(revision))), OrchOutcome::StaleRevision { current: 0 });
+        assert_eq!(
+            world.orch(remove(Some(revision))),
+            OrchOutcome::StaleRevision { current: None }
+        );
     }
 }
 
@@ -294,7 +298,7 @@ fn remaining_lease_survives_a_leader_change() {
     let OrchOutcome::Claimed { run, token, .. } = claimed else { panic!("{claimed:?}") };
     world.orch(OrchOp::Renew { run, token, progress: 0, has_started: true });
     let holds = |world: &World| {
-        world.ledger.with_orchestrator(|state| state.run(run).unwrap().token == token)
+        world.ledger.with_orchestrator(|state| state.run(run).unwrap().token == Some(token))
     };
     for now in (2_000..=11_000).step_by(1_000) {
         world.now = now;

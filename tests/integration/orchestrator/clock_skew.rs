@@ -463,7 +463,8 @@ fn displaced_early_tick_becomes_due_again() {
     let OrchOutcome::Claimed { run, .. } = claim(&mut bare, start + 1_000) else {
         panic!("not claimed")
     };
-    let (early_ms, buffered) = (start + HOUR_MS + 1_000, OrchOutcome::Busy { run, due: false });
+    let (early_ms, buffered) =
+        (start + HOUR_MS + 1_000, OrchOutcome::Busy { run: Some(run), due: false });
     bare.jump_to(start + HOUR_MS);
     assert_eq!(claim(&mut bare, early_ms), buffered);
     bare.orch(OrchOp::Time { now_ms: start + 2_000 });

@@ -53,7 +53,7 @@ struct Node {
     has_joined: bool,
     jobs: Vec<Job>,
     /// The token of the latest attempt that the node has started.
-    adopted: Token,
+    adopted: Option<Token>,
 }
 
 /// Externally visible effects and fault counts.
@@ -162,7 +162,7 @@ impl World {
                 view: None,
                 name: format!("n{node}"),
                 has_joined: false,
-                adopted: Token(0),
+                adopted: None,
             };
             world.nodes.push(node);
         }
@@ -397,6 +397,7 @@ impl World {
         }
         for Run { id: run, token, attempt, lost, target, tick_ms: tick, .. } in view.new_runs {
             self.nodes[node].adopted = token;
+            let token = token.unwrap();
             let accept = OrchOp::Renew { run, token, progress: 0, has_started: false };
             let other = (node + 1) % 3;
             if self.has_clients() {
@@ -451,14 +452,13 @@ impl World {
             let (run, token, now) = (job.run, job.token, self.now);
             if job.renew_at <= now {
                 job.renew_at = now + 1_600;
-                let current = self
-                    .ledger
-                    .with_orchestrator(|state| state.run(run).map_or(Token(0), |r| r.token));
+                let current =
+                    self.ledger.with_orchestrator(|state| state.run(run).and_then(|r| r.token));
                 let renew = OrchOp::Renew { run, token, progress: 1, has_started: true };
                 let outcome = schedules_outcome(self.orch_of(node, SessionId(0), renew));
                 let stale = matches!(outcome, OrchOutcome::StaleToken { .. });
                 assert!(
-                    stale || current == token,
+                    stale || current == Some(token),
                     "seed {}: G2: a stale token was renewed",
                     self.seed
                 );
@@ -514,7 +514,7 @@ impl World {
             for line in &entry.history {
                 let done = matches!(line.state, RunState::Succeeded | RunState::Failed);
                 assert!(
-                    !done || self.seen.finished.contains(&line.token),
+                    !done || self.seen.finished.contains(&line.token.unwrap()),
                     "seed {seed}: G4: the attempt named in {line:?} did not complete"
                 );
             }
@@ -586,7 +586,7 @@ impl World {
                     (at, ticks) = (tick, ticks + 1);
                 }
                 let waiting = entry.buffer.len() as u64;
-                let buffered = entry.history.iter().filter(|l| l.run != 0).count();
+                let buffered = entry.history.iter().filter(|l| l.run.is_some()).count();
                 assert!(buffered > 0, "seed {seed}: nothing has run");
                 // Buffered ticks become runs without a claim.
                 let unclaimed = state.runs_created() - self.seen.ticks;

@@ -263,7 +263,7 @@ fn task_graphs(member: &mut Member) {
     let throttle = |window| ThrottleWindow { window, throttle: Throttle::default() };
     job.throttle_windows = windows().into_iter().take(THROTTLE_WINDOWS_MAX).map(throttle).collect();
     run_all(member, [define(job)]);
-    ask(member, OrchQuery::Worker(WorkerQuery { session: worker, after: Token(0) }));
+    ask(member, OrchQuery::Worker(WorkerQuery { session: worker, after: None }));
     read_all(member, "job");
     run_all(
         member,
@@ -341,7 +341,7 @@ fn departed_lister(member: &mut Member) {
     run_all(member, ids.iter().map(|id| OrchOp::RequestTargets { schedule: id.clone() }));
     member.apply(workers[0], Op::CloseSession);
     member.advance(Duration::ZERO);
-    let view = ask(member, OrchQuery::Worker(WorkerQuery { session: workers[1], after: Token(0) }));
+    let view = ask(member, OrchQuery::Worker(WorkerQuery { session: workers[1], after: None }));
     let is_asked = matches!(view, OrchQueryResult::Worker(view) if !view.listings.is_empty());
     member.check("reassignment", is_asked, || "no other worker is asked".into());
 }
@@ -374,7 +374,7 @@ fn ordinary_runs(member: &mut Member) {
         run_all(member, ops);
     };
     run_cheaply(member, claims);
-    let attempt = |state: &OrchestratorState, run| (run, state.run(run).unwrap().token);
+    let attempt = |state: &OrchestratorState, run| (run, state.run(run).unwrap().token.unwrap());
     let attempts: Vec<_> = member
         .ledger
         .with_orchestrator(|state| (1..=10_000).map(|run| attempt(state, run)).collect());
