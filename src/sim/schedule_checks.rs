@@ -188,6 +188,7 @@ impl ScheduleChecker {
     }
 
     fn check_records(&mut self, world: &World, state: &OrchestratorState) {
+        assert!(state.is_small_enough_to_check(), "the ledger no longer checks its schedules");
         let checked_version = self.checked_version.min(state.version());
         for entry in state.changed_since(checked_version) {
             let definition = &*entry.definition;

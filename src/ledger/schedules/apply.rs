@@ -103,6 +103,7 @@ impl OrchestratorState {
         if self.version != before {
             cx.wake_driver();
         }
+        self.debug_check();
         outcome
     }
 

@@ -66,6 +66,7 @@ impl Component for OrchestratorState {
 
     fn recover(&mut self, recovery: Recovery, cx: &mut ComponentContext<'_>) {
         self.force_recovery(recovery, cx);
+        self.debug_check();
     }
 
     fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {
@@ -88,6 +89,7 @@ impl Component for OrchestratorState {
 
     fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
         self.remove_worker(session, cx);
+        self.debug_check();
     }
 
     fn session_cost(&self, session: SessionId) -> Duration {
@@ -101,6 +103,7 @@ impl Component for OrchestratorState {
     fn lock_changed(&mut self, _: &Key, change: LockChange, cx: &mut ComponentContext<'_>) {
         if let LockChange::Holder(token) = change {
             self.set_driver(token.is_some(), cx);
+            self.debug_check();
         }
     }
 

@@ -53,6 +53,7 @@ mod claim;
 mod component;
 mod cost;
 mod health;
+mod invariants;
 mod listing;
 mod op;
 mod query;

@@ -62,6 +62,12 @@ pub struct Sweep {
     pub(super) resets: bool,
 }
 
+impl Sweep {
+    pub(super) fn has_begun(&self) -> bool {
+        self.after.is_some()
+    }
+}
+
 impl Backlog {
     pub(super) fn is_empty(&self) -> bool {
         self.runs.is_empty()
@@ -72,7 +78,7 @@ impl Backlog {
 
     /// Returns a sweep that has visited no schedule yet.
     pub(super) fn next_sweep(&mut self) -> &mut Sweep {
-        if self.sweeps.back().is_none_or(|sweep| sweep.after.is_some()) {
+        if self.sweeps.back().is_none_or(Sweep::has_begun) {
             self.sweeps.push_back(Sweep::default());
         }
         let last = self.sweeps.len() - 1;
@@ -128,6 +134,7 @@ impl OrchestratorState {
             self.backlog.runs.remove(&run);
             self.review_run(run, cx);
         }
+        self.debug_check();
     }
 
     fn check_permissions(&mut self, allowance: &mut Allowance, cx: &mut ComponentContext<'_>) {

@@ -1,7 +1,9 @@
-//! Tests of the limits on workers and catalog batches, and of the backlog.
+//! Tests of the limits on workers and catalog batches, of the backlog, and of the invariants.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::*;
-use crate::base::SessionId;
+use crate::base::{SessionId, Token};
 use crate::ledger::bounds_probe::{schedule, trigger};
 use crate::ledger::catalog::{CatalogOp, CatalogOutcome, CatalogRejection, CatalogStep};
 use crate::ledger::{
@@ -72,6 +74,8 @@ impl Fixture {
     fn settle(&mut self) {
         assert!(self.has_backlog());
         for _ in 0..1_000 {
+            // A state with a backlog is usually too large to check itself.
+            self.ledger.with_orchestrator(OrchestratorState::check_invariants);
             let mut restore = Restore::new();
             self.ledger.snapshot(&mut |part| restore.push(part)).unwrap();
             let mut restored = restore.finish().unwrap();
@@ -186,4 +190,68 @@ fn no_tick_starts_before_a_reset_has_reached_its_schedule() {
     assert_eq!(outcome, OrchOutcome::Busy { run: None, due: true });
     fixture.settle();
     assert!(matches!(fixture.execute(SessionId(0), claim), OrchOutcome::Claimed { .. }));
+}
+
+/// Returns a copy of a state in which run 1 has finished, run 2 is assigned and run 3 is waiting.
+fn state_with_runs() -> OrchestratorState {
+    let mut fixture = Fixture::new();
+    let (worker, _) = fixture.join("w", false, spec());
+    fixture.apply(OrchOp::Budget { name: "disk".into(), limit: 2 });
+    fixture.define(Schedule { budgets: [("disk".into(), 1)].into(), ..schedule("s") });
+    (0..3).for_each(|_| _ = fixture.apply(trigger("s", "", "", None)));
+    fixture.apply(OrchOp::Cancel { run: 1, reason: String::new(), now_ms: NOW_MS });
+    let assign = OrchOp::Assign { run: 2, revision: 1, worker, now_ms: NOW_MS, window: OPEN };
+    assert!(matches!(fixture.execute(SessionId(0), assign), OrchOutcome::Claimed { .. }));
+    let mut copy = OrchestratorState::default();
+    let mut load = |part| {
+        copy.read_part(part);
+        Ok(())
+    };
+    fixture.ledger.with_orchestrator(|state| state.write_parts(&mut load)).unwrap();
+    copy
+}
+
+#[test]
+fn check_names_the_violated_invariant() {
+    fn entry(state: &mut OrchestratorState) -> &mut ScheduleEntry {
+        state.schedules.get_mut("s").unwrap()
+    }
+    fn run(state: &mut OrchestratorState, id: u64) -> &mut Run {
+        state.runs.get_mut(&id).unwrap()
+    }
+    type Corruption = fn(&mut OrchestratorState);
+    let cases: &[(Corruption, &str)] = &[
+        (|s| run(s, 2).until += 1, "`leases`"),
+        (|s| run(s, 2).token = Some(Token(99)), "`assignments`"),
+        (|s| s.finished.clear(), "`finished`"),
+        (|s| s.changes.clear(), "`changes`"),
+        (|s| s.nodes.clear(), "`nodes`"),
+        (|s| _ = s.stopping.insert("s".into(), [2].into()), "`stopping`"),
+        (|s| _ = s.listing_requests.insert((SessionId(1), "s".into())), "`listing_requests`"),
+        (|s| s.definition_bytes += 1, "`definition_bytes`"),
+        (|s| s.worker_bytes += 1, "`worker_bytes`"),
+        (|s| s.budgets.values_mut().for_each(|budget| budget.used = 0), "counts its units"),
+        (|s| s.budgets.clear(), "a budget exists"),
+        (|s| s.workers.values_mut().for_each(|worker| worker.running = 0), "counts its attempts"),
+        (|s| s.first_seen.clear(), "join time"),
+        (|s| _ = s.runs.remove(&3), "an active run exists"),
+        (|s| _ = entry(s).active.remove(&2), "knows its assigned runs"),
+        (|s| entry(s).buffer.push_back(("idle".into(), NOW_MS)), "a buffered tick"),
+        (|s| entry(s).history[0].run = Some(3), "a finished run is not active"),
+        (|s| entry(s).definition = schedule("s").into(), "updates an outdated run"),
+        (|s| run(s, 3).withdraw("why"), "ends a cancelled run"),
+        (|s| run(s, 3).state = RunState::Running, "agrees with its assignment"),
+        (|s| run(s, 3).key = Some(String::new()), "stores for `None`"),
+        (|s| _ = s.backlog.runs.insert(2), "only waiting runs"),
+        (|s| _ = s.early.insert("gone".into(), [].into()), "early ticks"),
+        (|s| s.common_version = s.version + 1, "in the past"),
+    ];
+    state_with_runs().check_invariants();
+    for (corrupt, invariant) in cases {
+        let mut state = state_with_runs();
+        corrupt(&mut state);
+        let panic = catch_unwind(AssertUnwindSafe(|| state.check_invariants())).unwrap_err();
+        let message = panic.downcast_ref::<String>().unwrap();
+        assert!(message.lines().next().unwrap().contains(invariant), "{invariant}: {message}");
+    }
 }

@@ -510,6 +510,7 @@ impl World {
     fn check_invariants(&self) {
         let seed = self.seed;
         self.ledger.with_orchestrator(|state| {
+            assert!(state.is_small_enough_to_check(), "seed {seed}: the ledger checks nothing");
             let entry = state.schedule("s").unwrap();
             for line in &entry.history {
                 let done = matches!(line.state, RunState::Succeeded | RunState::Failed);
@@ -518,10 +519,6 @@ impl World {
                     "seed {seed}: G4: the attempt named in {line:?} did not complete"
                 );
             }
-            assert!(
-                state.workers().all(|w| w.running as usize <= entry.active.len()),
-                "seed {seed}: a worker counts more runs than are active"
-            );
         });
     }
 

@@ -168,6 +168,9 @@ fn burst_on_a_slow_cluster_is_paced_and_repeats_no_request() {
             sleep(SECOND / 10).await;
             let earlier = std::mem::replace(&mut claimed, deployment.job_counts().claimed);
             assert!(claimed - earlier <= 64, "{} claims at once", claimed - earlier);
+            // With so many targets, the state is too large to check itself.
+            let check = OrchestratorState::check_invariants;
+            deployment.read_ledger(|ledger| ledger.with_orchestrator(check)).unwrap();
         }
         let after = deployment.job_counts();
         assert!(after.renewals - before.renewals <= claimed - before.claimed + 1, "{after:?}");
