@@ -82,18 +82,33 @@ fn items<'a>(source: &'a str, keyword: &str) -> Vec<(&'a str, &'a str)> {
     named.filter(|(name, _)| name.starts_with("tenure_") || *name == "Status").collect()
 }
 
+/// Returns the value that ends a field's comment as `Default: VALUE.`, if it is a number or a macro.
+fn documented_default(comment: &str) -> Option<&str> {
+    let value = comment.rsplit_once("Default: ")?.1.trim_end().strip_suffix('.')?;
+    value.strip_prefix('#').or(value.parse::<f64>().is_ok().then_some(value))
+}
+
 /// Returns a struct's initializer macro. It names every field, so that no compiler warns.
 fn initializer(name: &str, body: &str) -> String {
-    let size = format!("sizeof({name})");
-    let fields = body.lines().filter_map(|line| line.strip_prefix("    pub ")?.split_once(": "));
-    let values = Vec::from_iter(fields.map(|(field, kind)| match kind {
-        _ if field == "struct_size" => size.as_str(),
-        _ if kind.starts_with(['*', 'O']) || kind.ends_with("_fn,") => "NULL",
-        _ if kind.starts_with('[') => "{0}",
-        "tenure_bytes," => "{NULL, 0}",
-        "bool," => "false",
-        _ => "0",
-    }));
+    let (mut values, mut comment) = (Vec::new(), String::new());
+    for line in body.lines() {
+        comment.extend(line.strip_prefix("    ///"));
+        let Some((field, kind)) = line.strip_prefix("    pub ").and_then(|f| f.split_once(": "))
+        else {
+            continue;
+        };
+        values.push(match (kind, documented_default(&comment)) {
+            _ if field == "struct_size" => format!("sizeof({name})"),
+            ("f32,", Some(value)) => format!("{value}f"),
+            (_, Some(value)) => value.to_owned(),
+            _ if kind.starts_with(['*', 'O']) || kind.ends_with("_fn,") => "NULL".to_owned(),
+            _ if kind.starts_with('[') => "{0}".to_owned(),
+            ("tenure_bytes,", _) => "{NULL, 0}".to_owned(),
+            ("bool,", _) => "false".to_owned(),
+            _ => "0".to_owned(),
+        });
+        comment.clear();
+    }
     let rows: Vec<_> = values.chunks(7).map(|row| row.join(", ")).collect();
     let (upper, rows) = (name.to_uppercase(), rows.join(", \\\n   "));
     format!("\n/** The defaults of #{name}. */\n#define {upper}_INIT \\\n  {{{rows}}}\n")
