@@ -72,6 +72,7 @@ impl Executor<'_> {
     }
 
     /// Returns whether a session is live. Marks an overdue session as expired.
+    #[inline(always)]
     fn is_alive(&mut self, session: SessionId) -> bool {
         self.cx.sessions.find_alive(session, self.cx.now).is_some()
     }

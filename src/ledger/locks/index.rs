@@ -64,6 +64,7 @@ impl LockIndex {
 }
 
 impl LockTable {
+    #[inline(always)]
     pub(super) fn index_key(&mut self, entry: u32) {
         if let Some(keys) = &mut self.index.keys {
             keys.extend(self.entries[entry].name.key().map(|key| (key, entry)));
@@ -72,6 +73,7 @@ impl LockTable {
         }
     }
 
+    #[inline(always)]
     pub(super) fn unindex_key(&mut self, entry: u32) {
         if let Some(keys) = &mut self.index.keys
             && let Some(key) = self.entries[entry].name.key()
@@ -114,6 +116,7 @@ impl LockTable {
     }
 
     /// Returns the grant on `entry` whose token is `token`.
+    #[inline(always)]
     pub(super) fn find_holder(&self, entry: u32, token: u64) -> Option<u32> {
         match self.entries[entry].first_holder {
             NONE => None,

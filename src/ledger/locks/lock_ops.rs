@@ -142,6 +142,7 @@ impl LockTable {
     }
 
     /// Returns the session's grant with this token, unless it has expired.
+    #[inline(always)]
     fn find_current_grant(
         &self,
         cx: &OpContext<'_>,
@@ -184,6 +185,7 @@ impl LockTable {
         Err(self.first_token(key.borrowed()))
     }
 
+    #[inline(always)]
     pub(crate) fn release(
         &mut self,
         cx: &mut OpContext<'_>,

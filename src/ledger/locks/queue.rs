@@ -391,7 +391,7 @@ impl LockTable {
             r.is(GROUP) && self.is_compatible(entry, r.kind(), r.amount())
         };
         self.remove_holder(cx, record);
-        if !is_blocked_elsewhere {
+        if first != NONE && !is_blocked_elsewhere {
             self.grant_waiters(cx, entry);
         }
         self.remove_if_unused(entry);

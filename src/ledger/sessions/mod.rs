@@ -88,13 +88,15 @@ impl Sessions {
     /// Returns a session that is live at `now`. Marks an overdue session as expired.
     #[inline(always)]
     pub(super) fn find_alive(&mut self, id: SessionId, now: u64) -> Option<&Session> {
-        self.find(id)?;
-        if self.check_expiry(id, now) { Some(&self[id]) } else { None }
+        if self.find(id)?.is_alive(now) {
+            return self.find(id);
+        }
+        self.check_expiry(id, now);
+        None
     }
 
     /// Returns whether a session of the table is live at `now`. Marks it as expired if it is
     /// overdue.
-    #[inline(always)]
     pub(super) fn check_expiry(&mut self, id: SessionId, now: u64) -> bool {
         let deadline = self[id].deadline();
         if deadline <= now {
