@@ -8,6 +8,7 @@ pub mod clock;
 pub mod close_on_fork;
 pub(crate) mod code;
 pub mod codec;
+pub(crate) mod completion;
 pub mod config;
 pub mod descriptor;
 pub mod error;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::{Completion, HandoverCalls, KeyWatch, LedgerReader, LocalRead, MemoryEngine};
 use crate::base::code::code_enum;
+use crate::base::completion::exactly_once;
 use crate::base::interrupt::receive;
 use crate::base::{
     Error, FeatureLevel, Key, LedgerLimit, Moment, Result, SessionId, Status, Token,
@@ -76,8 +77,9 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
     /// Returns the location of the ledger.
     fn kind(&self) -> EngineKind;
 
-    /// Starts an operation. `done` is called exactly once: when the response arrives or, if the
-    /// operation waits for a lock, when the wait completes.
+    /// Starts an operation. `done` is called when the response arrives or, if the operation waits
+    /// for a lock, when the wait completes. A backend that closes may drop it instead, which
+    /// [`Engine::submit`] turns into a call.
     fn submit(&self, request: &Request, done: Completion);
 
     /// Blocking form of [`Backend::submit`].
@@ -255,6 +257,22 @@ impl Engine {
             Engine::Memory(engine) => Some(engine),
             Engine::Boxed(_) => None,
         }
+    }
+
+    /// See [`Backend::submit`]. This and the next two methods hide those of the backend, so that
+    /// no backend can drop a completion without its being called.
+    pub fn submit(&self, request: &Request, done: Completion) {
+        (**self).submit(request, exactly_once(done));
+    }
+
+    /// See [`Backend::query_async`].
+    pub fn query_async(&self, query: Query, done: QueryCompletion) {
+        (**self).query_async(query, exactly_once(done));
+    }
+
+    /// See [`Backend::query_linearizable_async`].
+    pub fn query_linearizable_async(&self, query: Query, done: QueryCompletion) {
+        (**self).query_linearizable_async(query, exactly_once(done));
     }
 
     /// Executes an operation without a sequence number, so retries are not deduplicated.

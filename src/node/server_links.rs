@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Node;
 use super::cluster_settings::split_address;
+use crate::base::completion::exactly_once;
 use crate::base::interrupt::{receive, uninterruptible};
 use crate::base::sync::lock;
 use crate::base::{Config, Error, Result, Status, task};
@@ -102,23 +103,6 @@ fn check_size(message: &[u8]) -> Result<()> {
         return Err(Error::new(Status::Limit, text));
     }
     Ok(())
-}
-
-/// Completes a call even if the runtime shuts down and drops the call's task.
-struct PendingCall(Option<ResponseCallback>);
-
-impl PendingCall {
-    fn complete(&mut self, result: Result<Vec<u8>>) {
-        if let Some(done) = self.0.take() {
-            done(result);
-        }
-    }
-}
-
-impl Drop for PendingCall {
-    fn drop(&mut self) {
-        self.complete(Err(Status::Closed.into()));
-    }
 }
 
 /// A server, and the identity that it must prove.
@@ -255,11 +239,11 @@ impl ServerLinks {
     ) {
         let target = Target { address: address.to_owned(), identity: identity.to_owned() };
         let peer = self.peer(&target);
-        let mut pending = PendingCall(Some(done));
+        let done = exactly_once(done);
         task::spawn_on(&self.runtime, async move {
             let exchange = exchange(&peer, &target, RequestKind::Promises, &request, limit);
             let result = timeout(limit, exchange).await;
-            pending.complete(result.unwrap_or_else(|_| {
+            done(result.unwrap_or_else(|_| {
                 let text = format!("no response from {} within {limit:?}", target.address);
                 Err(peer.failure().unwrap_or_else(|| Error::new(Status::Unavailable, text)))
             }));

@@ -17,6 +17,7 @@ use super::in_doubt::in_doubt;
 use super::orphans::OpenRequest;
 use super::state::{InDoubtRequest, PendingAcquire};
 use crate::base::clock::NS_PER_MS;
+use crate::base::completion::exactly_once;
 use crate::base::interrupt::{self, receive};
 use crate::base::sync::lock;
 use crate::base::{Error, Key, KeyRef, Moment, Result, SessionId, Status, Token};
@@ -458,7 +459,7 @@ impl Session {
             sent: now,
             started: now,
             refresh_attempts: 0,
-            done,
+            done: exactly_once(done),
         };
         if self.state.has_inherited_locks() {
             self.send_with_inherited_locks(keys, wait_ms, acquire)

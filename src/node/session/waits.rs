@@ -16,6 +16,7 @@ use std::time::Duration;
 use super::Session;
 use super::acquire::{AcquireCallback, AcquireId};
 use super::timeout_error::{describe_locks, timeout_error_for};
+use crate::base::completion::exactly_once;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::ledger::{LockMode, LockView, Query, QueryResult};
@@ -72,6 +73,10 @@ impl Session {
         timeout: Option<Duration>,
         done: AcquireCallback,
     ) -> Result<AcquireId> {
+        let id = self.next_request_id();
+        let mut waits = lock(&self.state.waits);
+        // Checked under the mutex, so that a concurrent `end_waits` cannot miss this wait.
+        self.check_not_closed()?;
         let wait = LockWait {
             keys,
             options: options.clone(),
@@ -80,12 +85,8 @@ impl Session {
             attempt: None,
             next_step: RETRY_DELAY,
             last_error: None,
-            done,
+            done: exactly_once(done),
         };
-        let id = self.next_request_id();
-        let mut waits = lock(&self.state.waits);
-        // Checked under the mutex, so that a concurrent `end_waits` cannot miss this wait.
-        self.check_not_closed()?;
         waits.insert(id, wait);
         drop(waits);
         self.start_attempt(id);

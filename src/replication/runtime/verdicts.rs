@@ -75,6 +75,10 @@ impl VerdictCallback {
 
 impl Drop for VerdictCallback {
     fn drop(&mut self) {
+        // No write may go without a verdict. The caller may hold a mutex, so queue the callback.
+        if let Some(done) = self.done.take() {
+            self.all.add(done).deliver(Verdict::Uncertain);
+        }
         let mut state = lock(&self.all.state);
         state.outstanding -= 1;
         if state.outstanding == 0 {
