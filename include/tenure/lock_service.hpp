@@ -113,7 +113,7 @@ struct ServiceCalls {
     return run_callback(err, [&]() -> Result<void> {
       const auto held = of(user).holder(view(key), from_ms(timeout));
       if (!held) return held.error();
-      if (held->node.empty()) return Error(Status::NotHolder);
+      if (held->node.empty()) return Error(Status::NotFound);
       if (held->node.size() >= sizeof out->node)
         return Error(Status::ServiceFailed, "cannot report the holder: its node ID is too long");
       out->node[held->node.copy(out->node, held->node.size())] = 0;

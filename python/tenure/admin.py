@@ -35,7 +35,8 @@ class Admin(NonCopyable):
         """Transfers Raft leadership to the member ``to``, and waits for completion.
 
         By default the new leader is the member with the most up-to-date log. Raises
-        ``InvalidArgumentError`` if there is no such voter, and ``UnavailableError`` if no leader
+        ``NotFoundError`` if there is no such member, ``InvalidArgumentError`` if it is not a voter,
+        and ``UnavailableError`` if no leader
         could be reached in time.
         """
         self._node._open.transfer_leader(to)
@@ -128,7 +129,7 @@ class Admin(NonCopyable):
         ``key``. ``rotate`` creates a new key, which becomes the active key after one minute. The
         old keys are removed after one day.
 
-        Raises ``InvalidArgumentError`` if the key does not exist, ``UnsafeError`` if the key to
+        Raises ``NotFoundError`` if the key does not exist, ``UnsafeError`` if the key to
         remove is in use, ``LimitError`` if there are already 4 keys, and ``ForbiddenError`` if the
         client lacks the ``admin`` permission.
         """

@@ -367,8 +367,8 @@ class Gate(NonCopyable):
         """Like :meth:`resign`, but transfers the lease to ``node``.
 
         ``node`` must be campaigning for the same lease. Otherwise the call raises
-        ``UnavailableError`` without draining. If ``node`` stops campaigning during the drain, the
-        call releases the lease instead of transferring it, and also raises ``UnavailableError``.
+        ``NotFoundError`` without draining. If ``node`` stops campaigning during the drain, the
+        call releases the lease instead of transferring it, and raises ``UnavailableError``.
         """
         self._core.resign_to(node, timeout)
 

@@ -9,9 +9,9 @@ The methods have the names of the subcommands of ``tenure group`` and ``tenure s
 
 They work on any member or client, and on any thread. Every method but ``watch`` blocks. A client
 needs permission to read the replication table, and for changes also ``admin``. A method raises
-``InvalidArgumentError`` for an unknown or invalid name, ``UnsafeError`` if the change would
-endanger a group, and ``BusyError`` if it conflicts with a migration. A rejected call changes
-nothing.
+``NotFoundError`` for an unknown name, ``InvalidArgumentError`` for an invalid one, ``UnsafeError``
+if the change would endanger a group, and ``BusyError`` if it conflicts with a migration. A rejected
+call changes nothing.
 
 A call that would discard a better copy of the data raises ``UnsafeError``, which shows the
 positions of the copies. Pass ``force=True`` to discard that copy.
@@ -207,8 +207,9 @@ class Groups(NonCopyable):
         server has data, no primary is elected until one is named, here or with :meth:`switchover`.
 
         Raises ``ExistsError`` if the group exists, unless the call repeats the one that created it
-        and the group still matches it. Raises ``InvalidArgumentError`` if a server has not
-        registered yet, or does not support the mode or the lease TTL. Raises ``UnsafeError`` if
+        and the group still matches it. Raises ``NotFoundError`` if a server has not registered
+        yet, and ``InvalidArgumentError`` if it
+        does not support the mode or the lease TTL. Raises ``UnsafeError`` if
         another server has a better copy than ``primary``, unless ``force`` is set.
         """
         self._core.create(group, node_names(replicas), primary, force, group_settings(settings))

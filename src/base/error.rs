@@ -29,6 +29,11 @@ impl Error {
         Error::new(Status::InvalidArgument, format!("{argument}: {reason}"))
     }
 
+    /// Creates a [`Status::NotFound`] error for an argument that names something that is not there.
+    pub fn not_found(argument: &str, reason: impl fmt::Display) -> Error {
+        Error::new(Status::NotFound, format!("{argument}: {reason}"))
+    }
+
     /// Returns the [`Status::Unsupported`] error for an `action` that needs the full library.
     #[cfg(not(feature = "cluster"))]
     pub fn not_in_minimal_build(action: impl std::fmt::Display) -> Error {

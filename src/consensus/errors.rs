@@ -14,6 +14,7 @@ pub(crate) fn error_for_peers(error: Error) -> Error {
     match error.status() {
         Status::Unavailable
         | Status::InvalidArgument
+        | Status::NotFound
         | Status::Limit
         | Status::Misuse
         | Status::Unsafe

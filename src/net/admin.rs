@@ -42,7 +42,9 @@ impl AdminCommand {
     /// no longer exists.
     pub(crate) fn error_of_retry(error: Error) -> Error {
         match error.status() {
-            Status::InvalidArgument | Status::Forbidden => error.after_unknown_outcome(),
+            Status::InvalidArgument | Status::NotFound | Status::Forbidden => {
+                error.after_unknown_outcome()
+            }
             _ => error,
         }
     }

@@ -76,7 +76,8 @@ impl Node {
     /// `to` is `None`, the voter with the most up-to-date log is chosen.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if `to` is not a voter; [`Status::Misuse`] if there is no other
+    /// [`Status::NotFound`] if `to` is not a member;
+    /// [`Status::InvalidArgument`] if it is not a voter; [`Status::Misuse`] if there is no other
     /// voter; the common administration errors.
     pub fn transfer_leader(&self, to: Option<&str>) -> Result<()> {
         self.cluster_engine()?.admin(AdminCommand::TransferLeader(to.map(str::to_owned)))
@@ -122,7 +123,7 @@ impl Node {
     /// skips that check. The cluster may then be unavailable until the unhealthy voter recovers.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if there is no such member; [`Status::Misuse`] for the last
+    /// [`Status::NotFound`] if there is no such member; [`Status::Misuse`] for the last
     /// voter; [`Status::Unsafe`] if the removal would endanger the quorum; the common
     /// administration errors.
     pub fn remove_member(&self, name: &str, force: bool) -> Result<()> {
@@ -216,7 +217,7 @@ impl Node {
     /// material.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for an unknown key; [`Status::Unsafe`] if the key is in use;
+    /// [`Status::NotFound`] for an unknown key; [`Status::Unsafe`] if the key is in use;
     /// [`Status::Limit`] if there are already 4 keys; [`Status::Forbidden`] if a client lacks
     /// `admin`; the common administration errors.
     pub fn gossip_key(&self, change: GossipKeyChange) -> Result<u32> {
@@ -233,7 +234,9 @@ impl Node {
             Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Key(id))) => Ok(id),
             Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Rejected(rejection))) => {
                 Err(match rejection {
-                    GossipOpRejection::NoKey => Error::invalid("key", "no gossip key has this ID"),
+                    GossipOpRejection::NoKey => {
+                        Error::not_found("key", "no gossip key has this ID")
+                    }
                     GossipOpRejection::KeyInUse => Error::new(
                         Status::Unsafe,
                         "cannot remove the gossip key: it is in use; switch to another key and \

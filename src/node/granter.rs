@@ -221,9 +221,9 @@ impl Granter {
     /// `granter_trust_receipt` setting.
     ///
     /// # Errors
-    /// [`Status::Fenced`] if this granter has lost its lock; [`Status::NotHolder`] if the lease is
-    /// unassigned or its holder has stepped down; [`Status::InvalidArgument`] for an invalid TTL or
-    /// a missing nonce; the common errors.
+    /// [`Status::Fenced`] if this granter has lost its lock; [`Status::NotFound`] if the lease was
+    /// never assigned; [`Status::NotHolder`] if its holder has stepped down;
+    /// [`Status::InvalidArgument`] for an invalid TTL or a missing nonce; the common errors.
     pub fn heartbeat(&self, key: &[u8], ttl: Duration, nonce: Option<u64>) -> Result<LeaseGrant> {
         let context = &self.session.context;
         let ttl_ms = ttl_ms(ttl)?;
@@ -238,7 +238,7 @@ impl Granter {
                 let issued = self.issued_lease(key)?.ok_or_else(|| {
                     let message =
                         format!("cannot extend lease {lease_key}: no holder has been promoted");
-                    Error::new(Status::NotHolder, message)
+                    Error::new(Status::NotFound, message)
                 })?;
                 self.lease_cache().insert(lease_key.clone(), (issued.epoch, issued.holder.clone()));
                 (issued.epoch, issued.holder)

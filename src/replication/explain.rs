@@ -66,7 +66,7 @@ impl ExplainSubject<'_> {
         if known.contains(&name) {
             return Ok(());
         }
-        Err(Error::invalid("name", format_args!("unknown {self}{}", did_you_mean(name, known))))
+        Err(Error::not_found("name", format_args!("unknown {self}{}", did_you_mean(name, known))))
     }
 }
 

@@ -448,7 +448,7 @@ impl FaultInjector {
                     AdminCommand::RemoveMember { name: self.names[i].clone(), force: false };
                 let result = self.send_command(operator_host, command).await;
                 // "No such member" means that an earlier attempt succeeded without a response.
-                if result.map_or_else(|e| e.status() == Status::InvalidArgument, |()| true) {
+                if result.map_or_else(|e| e.status() == Status::NotFound, |()| true) {
                     self.world.counts.record_fault(Fault::MemberRemoval);
                     self.replacement = Some((i, Replacement::Removed));
                 }

@@ -430,7 +430,7 @@ static void nodes(void) {
              tenure_node_subscribe(n, unexpected_event, NULL, &o.number, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_subscribe(node, NULL, NULL, &o.number, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_unsubscribe(n, 1, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_unsubscribe(node, UINT64_MAX, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_node_unsubscribe(node, UINT64_MAX, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_event_fd(n, &o.fd, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_node_event_fd(node, &o.fd, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_event_fd(node, NULL, err));
@@ -684,7 +684,7 @@ static void sessions(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_watch(node, huge, TENURE_WATCH_PREFIX,
                                                           unexpected_event, NULL, &o.number, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_unwatch(n, 1, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_unwatch(node, 99, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_node_unwatch(node, 99, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_election_campaign(s, key, empty, 1000, 0, &o.token, err));
   BAD_KEY(tenure_election_campaign(session, k, empty, 1000, 0, &o.token, err));

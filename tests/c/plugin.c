@@ -124,7 +124,7 @@ static int32_t renew(void* user, tenure_bytes key, uint64_t token, uint64_t ttl_
 static int32_t holder(void* user, tenure_bytes key, uint64_t timeout_ms, tenure_lock_holder* out,
                       tenure_error* err) {
   (void)user, (void)timeout_ms, (void)err;
-  int32_t status = TENURE_ERR_NOT_HOLDER;
+  int32_t status = TENURE_ERR_NOT_FOUND;
   pthread_mutex_lock(&mutex);
   const struct row* r = row_of(key);
   if (r != NULL && held(r)) {

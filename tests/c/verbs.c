@@ -308,7 +308,7 @@ static void events(void) {
     CHECK(released && atomic_load(&x.token) == t);
   }
   CHECK(atomic_load(&y.lost) == 1);
-  CHECK_STATUS(TENURE_ERR_INVALID_ARGUMENT, tenure_node_unsubscribe(node, y.number, err));
+  CHECK_STATUS(TENURE_ERR_NOT_FOUND, tenure_node_unsubscribe(node, y.number, err));
   OK(tenure_node_unsubscribe(node, x.number, err));
   OK(tenure_session_try_acquire(a, text("k"), NULL, &t, err));
   OK(tenure_session_force_release(a, text("k"), 0, NULL, err));
@@ -388,7 +388,7 @@ static void watches(void) {
   WAIT_UNTIL(atomic_load(&one.held) == 3 && atomic_load(&all.held) == 3);
 
   OK(tenure_node_unwatch(node, w1, err));
-  CHECK_STATUS(TENURE_ERR_INVALID_ARGUMENT, tenure_node_unwatch(node, w1, err));
+  CHECK_STATUS(TENURE_ERR_NOT_FOUND, tenure_node_unwatch(node, w1, err));
 
   /* A new session takes over the old one and inherits its lock with a new token. */
   uint8_t secret[TENURE_SECRET_SIZE];

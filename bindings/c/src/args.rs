@@ -126,11 +126,6 @@ pub(crate) fn given<T: From<u32> + PartialEq>(value: T) -> Option<T> {
     }
 }
 
-/// Like [`given`], for milliseconds.
-pub(crate) fn duration_or(ms: u64, default: Duration) -> Duration {
-    given(ms).map_or(default, Duration::from_millis)
-}
-
 /// Returns `count` if it is in `1..=max`.
 pub(crate) fn check_limit(name: &str, count: usize, max: usize) -> Result<usize> {
     if !(1..=max).contains(&count) {

@@ -5,8 +5,10 @@
 //! dereferenced. A handle may be freed while other threads use it. The zero handle identifies
 //! nothing.
 //!
-//! Outcomes. A wait that times out fails with #TENURE_ERR_TIMEOUT, and creating something under a
-//! name that is taken fails with #TENURE_ERR_EXISTS.
+//! Outcomes. A wait that times out fails with #TENURE_ERR_TIMEOUT. Creating something under a name
+//! that is taken fails with #TENURE_ERR_EXISTS, and naming something that is not there fails with
+//! #TENURE_ERR_NOT_FOUND. A lock always exists: a query of a free lock succeeds, and a token that
+//! is not its current grant gives #TENURE_ERR_NOT_HOLDER.
 //!
 //! Statuses. Functions return a #tenure_status as int32_t: 0 is success, 1-99 are expected
 //! outcomes, 100-199 usage errors, 200-299 environment failures, and 900-999 library bugs. Classify
@@ -23,8 +25,8 @@
 //! or the minimal build lacks the feature).
 //!
 //! Parameters. Inputs come first, then callbacks, outputs (`out_*`) and `err`. Outputs are written
-//! only on success. Inputs are borrowed for the duration of the call, and copied if needed later.
-//! Durations are in milliseconds.
+//! only on success, unless a function says otherwise. Inputs are borrowed for the duration of the
+//! call, and copied if needed later. Durations are in milliseconds.
 //!
 //! Options. Options are passed in a struct. Initialize it with its `TENURE_*_INIT` macro, which
 //! sets `struct_size` and zeroes the rest. Zero always selects the default. To set an option to 0

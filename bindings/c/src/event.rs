@@ -207,7 +207,7 @@ pub unsafe extern "C" fn tenure_node_subscribe(
 /// @param node Node handle.
 /// @param subscription Subscription ID.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown ID. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_NOT_FOUND for an unknown ID. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback. Waits for the callback if another thread is
 ///   running it, so two callbacks must not cancel each other's subscriptions.
 #[unsafe(no_mangle)]
@@ -218,7 +218,7 @@ pub unsafe extern "C" fn tenure_node_unsubscribe(
 ) -> i32 {
     guard_clone(node.id, err, |n: NodeObject| match n.node.unsubscribe(subscription) {
         true => Ok(()),
-        false => Err(Error::invalid("subscription", format_args!("unknown ID {subscription}"))),
+        false => Err(Error::not_found("subscription", format_args!("unknown ID {subscription}"))),
     })
 }
 
@@ -276,7 +276,7 @@ pub unsafe extern "C" fn tenure_node_watch(
 /// @param node Node handle.
 /// @param watch Watch ID.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown ID. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_NOT_FOUND for an unknown ID. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback. Waits for the callback if another thread is
 ///   running it.
 #[unsafe(no_mangle)]
@@ -286,7 +286,7 @@ pub unsafe extern "C" fn tenure_node_unwatch(node: tenure_node, watch: u64, err:
             watch.close();
             Ok(())
         }
-        None => Err(Error::invalid("watch", format_args!("unknown ID {watch}"))),
+        None => Err(Error::not_found("watch", format_args!("unknown ID {watch}"))),
     })
 }
 

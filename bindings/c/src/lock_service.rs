@@ -107,7 +107,7 @@ pub struct tenure_lock_service {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Required. Reports the holder, or returns #TENURE_ERR_NOT_HOLDER if the lock is free.
+    /// Required. Reports the holder, or returns #TENURE_ERR_NOT_FOUND if the lock is free.
     pub holder: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -294,8 +294,9 @@ impl LockService for HostLockService {
             remaining_ms: TENURE_FOREVER,
             node: [0; 72],
         };
-        if !had_holder(host_call!(self.holder(key, ms_up(timeout), &mut out)))? {
-            return Ok(None);
+        match host_call!(self.holder(key, ms_up(timeout), &mut out)) {
+            Err(error) if error.status() == Status::NotFound => return Ok(None),
+            result => result?,
         }
         let node: Vec<u8> = out.node.iter().map(|c| *c as u8).take_while(|b| *b != 0).collect();
         if node.is_empty() || node.len() > NODE_ID_MAX {

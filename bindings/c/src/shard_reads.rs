@@ -206,7 +206,7 @@ pub unsafe extern "C" fn tenure_shards_read_index_receive(
 /// @param group Group name.
 /// @param out_ms Receives the time in Unix ms by the primary's clock, or 0 if it is unknown.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown group. Otherwise #TENURE_OK or a common
+/// @return #TENURE_ERR_NOT_FOUND for an unknown group. Otherwise #TENURE_OK or a common
 ///   error.
 /// @note Thread-safe. May be called from a callback. Blocks until the routing table is first
 ///   loaded.

@@ -189,7 +189,7 @@ def show_failover(deployment: Deployment, node: tenure.Node, client: Client) -> 
     """Kills the primary between two series of writes, and reports the result."""
     for _ in deployment.attempts("the servers"):
         # The group can be created once the servers have registered.
-        with contextlib.suppress(tenure.InvalidArgumentError, tenure.UnavailableError):
+        with contextlib.suppress(tenure.NotFoundError, tenure.UnavailableError):
             node.groups.create(GROUP, SERVERS, mode="sync")
             break
     wait_in_sync(deployment, node)

@@ -379,7 +379,7 @@ class Shards(NonCopyable):
         """Admits an internal write to a group, such as the deletions of ``drop_shards``.
 
         It does not check shard ownership, so never use it for a client's write or for copied data.
-        Raises ``InvalidArgumentError`` if this node has no replica of the group, and the same
+        Raises ``NotFoundError`` if this node has no replica of the group, and the same
         exceptions as :meth:`tenure.Gate.write`.
         """
         return GroupPermit(self._core, self._core.enter_group(group))

@@ -507,7 +507,7 @@ fn find_member(core: &MemberCore, name: &str) -> Result<MemberIdentity> {
     let known = core.members();
     known.iter().find(|member| member.name == name).cloned().ok_or_else(|| {
         let hint = did_you_mean(name, known.iter().map(|member| member.name.as_str()));
-        Error::invalid("name", format_args!("{name} is not a member{hint}"))
+        Error::not_found("name", format_args!("{name} is not a member{hint}"))
     })
 }
 

@@ -490,9 +490,9 @@ impl Gate {
     /// campaigning for it. Candidates ahead of `to` in the queue keep waiting.
     ///
     /// # Errors
-    /// [`Status::Unavailable`] in two cases. If `to` is not a candidate at the start of the call,
-    /// the gate is not drained and keeps its lease. If `to` withdraws during the drain, the lease
-    /// is released to the next candidate. Otherwise see [`Gate::resign`].
+    /// [`Status::NotFound`] if `to` is not a candidate at the start of the call. The gate is not
+    /// drained, and keeps its lease. [`Status::Unavailable`] if `to` withdraws during the drain.
+    /// The lease is then released to the next candidate. Otherwise see [`Gate::resign`].
     pub fn resign_to(&self, to: &str, timeout: Duration) -> Result<()> {
         self.check_successor(to)?;
         let mut campaign = self.drain_then(timeout, Option::take)?;
@@ -524,7 +524,7 @@ impl Gate {
         let contenders = self.state.session.contenders(key.as_bytes())?;
         if !contenders.waiters.iter().any(|w| w.node == to) {
             return Err(Error::new(
-                Status::Unavailable,
+                Status::NotFound,
                 format!("cannot transfer the lease: {to} is not a candidate; nothing was changed"),
             ));
         }

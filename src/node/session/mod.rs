@@ -22,6 +22,7 @@ pub(super) use self::election::LeaderView;
 pub use self::election::{Election, Leader, Leadership};
 pub use self::grant::Grant;
 pub(super) use self::state::{SessionObserver, SessionState, Takeover};
+pub use state::LOSSES_MAX;
 
 use crate::engine::LedgerReader;
 use std::collections::{BTreeSet, HashSet};

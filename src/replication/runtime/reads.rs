@@ -219,7 +219,7 @@ impl Shards {
     /// or `None` if it is unknown.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] if the group does not exist.
+    /// [`crate::base::Status::NotFound`] if the group does not exist.
     pub fn closed_time(&self, group: &str) -> Result<Option<u64>> {
         let number = self.0.core.with_state(|state| {
             let table = state.view().table;

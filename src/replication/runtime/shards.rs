@@ -73,7 +73,7 @@ impl Shards {
     /// the group's shards, such as deleting the data of a shard that has migrated away.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if this node has no replica of the group; [`Status::Forked`].
+    /// [`Status::NotFound`] if this node has no replica of the group; [`Status::Forked`].
     pub fn gate(&self, group: &str) -> Result<GroupGate> {
         check_not_forked(&self.0.core.session.context)?;
         let gate = self.0.core.gate(group).ok_or_else(|| no_replica_error(group))?;
@@ -122,5 +122,5 @@ impl Shards {
 }
 
 pub(super) fn no_replica_error(group: &str) -> Error {
-    Error::invalid("group", format_args!("this node has no replica of {group:?}"))
+    Error::not_found("group", format_args!("this node has no replica of {group:?}"))
 }

@@ -155,7 +155,7 @@ def test_client_can_administer_the_cluster(tmp_path):
             lambda: client.status()["cluster"]["leader"] == f"n{cluster.leader()}",
             "the client reports the new leader",
         )
-        with pytest.raises(tenure.InvalidArgumentError, match="nobody"):
+        with pytest.raises(tenure.NotFoundError, match="nobody"):
             client.admin.remove_member("nobody")
         token = client.admin.join_token_create("n3", ttl=600)
         seeds = cluster.addresses[:1]

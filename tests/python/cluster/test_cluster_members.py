@@ -50,7 +50,7 @@ def test_leadership_transfer(tmp_path):
             # Another member may win the election if this one is slow.
             wait_until(try_transfer, f"n{to} is the leader")
         assert cluster[2].holder("k")["token"] == held
-        with pytest.raises(tenure.InvalidArgumentError, match="nobody"):
+        with pytest.raises(tenure.NotFoundError, match="nobody"):
             cluster[0].admin.transfer_leader("nobody")
 
 

@@ -18,7 +18,7 @@ def test_lease_is_handed_to_a_chosen_candidate_without_waiting_for_expiry(tmp_pa
         first = wait_until(cluster[0].epoch, "n0 holds the lease")
         cluster[1].campaign("primary", 600.0)
         wait_until(lambda: cluster[0].holder("primary")["waiters"] == 1, "n1 waits")
-        with pytest.raises(tenure.UnavailableError, match="n2 is not a candidate"):
+        with pytest.raises(tenure.NotFoundError, match="n2 is not a candidate"):
             cluster[0].resign_to("n2")
         assert cluster[0].epoch() == first
         cluster[2].campaign("primary", 600.0)

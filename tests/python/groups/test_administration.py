@@ -59,7 +59,7 @@ async def test_group_operations(api, client, admin, db):
     with pytest.raises(UnsafeError, match="force"):
         await api(groups.drop("g2"))
     await api(groups.drop("g2", force=True))
-    with pytest.raises(tenure.InvalidArgumentError, match="does not exist"):
+    with pytest.raises(tenure.NotFoundError, match="does not exist"):
         await api(groups.status("g2"))
 
 

@@ -18,7 +18,7 @@ pub(crate) fn abort_reason_name(reason: AbortReason) -> String {
 /// Returns the error for a group that does not exist.
 pub(crate) fn unknown_group_error(name: &str, table: &ReplicationTable) -> Error {
     let hint = did_you_mean(name, table.groups.values().map(|group| group.name.as_str()));
-    Error::invalid("group", format_args!("{name:?} does not exist{hint}"))
+    Error::not_found("group", format_args!("{name:?} does not exist{hint}"))
 }
 
 /// Returns the nodes that a command refers to.
@@ -300,7 +300,7 @@ pub(crate) fn rejection_error(
         ReplicationRejection::NoGroup => {
             match command.and_then(|command| missing_group(command, table)) {
                 Some(name) => unknown_group_error(name, table),
-                None => invalid("group: does not exist"),
+                None => Error::not_found("group", "does not exist"),
             }
         }
         ReplicationRejection::NoNode
@@ -308,8 +308,8 @@ pub(crate) fn rejection_error(
         {
             invalid(&format!("replica: {node} is down; start it, or choose a running replica"))
         }
-        ReplicationRejection::NoNode => invalid(&format!(
-            "node: {} is not registered as a server; start it, and see `tenure server list`",
+        ReplicationRejection::NoNode => Error::not_found("node", format_args!(
+            "{} is not registered as a server; start it, and see `tenure server list`",
             command.map_or_else(String::new, |command| missing_nodes(command, table))
         )),
         ReplicationRejection::NotActive => error(
@@ -334,8 +334,8 @@ pub(crate) fn rejection_error(
             Some(ReplicationCommand::ChangeReplica {
                 change: ReplicaChange::Replace { old, .. },
                 ..
-            }) => invalid(&format!("replaces: node {old} is not in the group")),
-            _ => invalid(&format!("replica: {node} is not in the group")),
+            }) => Error::not_found("replaces", format_args!("node {old} is not in the group")),
+            _ => Error::not_found("replica", format_args!("{node} is not in the group")),
         },
         ReplicationRejection::NotInSync => error(
             Status::Unsafe,

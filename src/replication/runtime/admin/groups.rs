@@ -21,7 +21,7 @@ use crate::replication::{ExplainSubject, GroupStatus, TableView};
 /// Administers the cluster's replica groups. May be used from any thread.
 ///
 /// Every method but the watches blocks, and changes need the `admin` permission. Besides the common
-/// errors (see [`Node`]), a method fails with [`Status::InvalidArgument`] for an unknown or invalid
+/// errors (see [`Node`]), a method fails with [`Status::NotFound`] for an unknown
 /// name, with [`Status::Unsafe`] if the change would endanger the group, and with [`Status::Busy`]
 /// if it conflicts with a migration. A rejected call changes nothing.
 #[derive(Clone, Debug)]
@@ -96,8 +96,9 @@ impl Groups {
     ///
     /// # Errors
     /// [`Status::Exists`] if the group exists, unless the call repeats the one that created it and
-    /// the group's replicas and settings still match it; [`Status::InvalidArgument`] if a server
-    /// has not registered yet, or does not support the mode or the lease TTL.
+    /// the group's replicas and settings still match it; [`Status::NotFound`] if a server has not
+    /// registered yet; [`Status::InvalidArgument`] if it
+    /// does not support the mode or the lease TTL.
     pub fn create(&self, spec: GroupSpec) -> Result<()> {
         let context = &self.admin.0.0.context;
         context.check()?;
@@ -159,7 +160,7 @@ impl Groups {
     ///
     /// # Errors
     /// [`Status::Cancelled`] with the reason if the migration was aborted; [`Status::Timeout`] with
-    /// its current step; [`Status::InvalidArgument`] if it is neither in progress nor recent.
+    /// its current step; [`Status::NotFound`] if it is neither in progress nor recent.
     pub fn wait(&self, migration: u64, timeout: Duration) -> Result<()> {
         let subject = ExplainSubject::Migration(migration);
         self.admin.wait(subject, timeout, |view| migration_result(view.table, migration))

@@ -146,7 +146,7 @@ fn migration_result(table: &ReplicationTable, id: u64) -> Option<Result<()>> {
     }
     let Some(finished) = table.finished_migration(id) else {
         let message = format_args!("no active or recent migration with ID {id}");
-        return Some(Err(Error::invalid("migration", message)));
+        return Some(Err(Error::not_found("migration", message)));
     };
     // Also wait until the group's membership change is complete. Until then, the group would reject
     // the caller's next replica migration.

@@ -191,7 +191,7 @@ impl Shards {
     /// Returns what the rebalancer would do in a scenario. Changes nothing.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if the scenario names a server that does not exist.
+    /// [`Status::NotFound`] if the scenario names a server that does not exist.
     pub fn plan(&self, scenario: &PlanScenario) -> Result<ShardPlan> {
         let core = &self.0.core;
         core.catch_up()?;
@@ -208,7 +208,7 @@ impl Shards {
                 }
                 Err(reason) => {
                     let error = rejection_error(reason, Some(&command), &state.table);
-                    if error.status() == Status::InvalidArgument {
+                    if matches!(error.status(), Status::InvalidArgument | Status::NotFound) {
                         return Err(error);
                     }
                     let rejections = vec![error.message().to_owned()];
@@ -224,7 +224,7 @@ impl Shards {
     /// Explains what groups, servers and migrations are waiting for.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if the subject is an unknown group or server.
+    /// [`Status::NotFound`] if the subject is an unknown group or server.
     pub fn explain(&self, subject: ExplainSubject<'_>) -> Result<Vec<Explanation>> {
         let core = &self.0.core;
         core.catch_up()?;
