@@ -212,8 +212,7 @@ class [[nodiscard]] Node {
                                                                      get(), prefix, after, limit);
   }
   /// Claims one tick of a job and returns a fencing token. Only one caller can claim a tick; all
-  /// other callers get Status::Busy. The call also fails with Status::Busy if a later tick has been
-  /// claimed.
+  /// other callers get Status::Exists. So does a caller whose tick precedes a claimed one.
   /// @param job Job name.
   /// @param tick Scheduled time, which must be the same for all callers.
   Result<uint64_t> once(std::string_view job, std::chrono::system_clock::time_point tick) const {

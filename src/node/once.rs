@@ -67,7 +67,7 @@ impl Node {
     /// the same call on this node returns its token.
     ///
     /// # Errors
-    /// - [`Status::Busy`] if this tick or a later one is already claimed. The error carries the
+    /// - [`Status::Exists`] if this tick or a later one is already claimed. The error carries the
     ///   last claim's token. After a restore from a snapshot, all ticks before the restore count as
     ///   claimed, and the error carries no token.
     /// - [`Status::InvalidArgument`] for an invalid name, or a tick more than one day in the
@@ -108,7 +108,7 @@ impl Node {
                     "cannot claim tick {tick_ms}: it may have run before the cluster was restored \
                      from a snapshot at {restored_ms} (Unix ms)"
                 );
-                Err(Error::new(Status::Busy, message))
+                Err(Error::new(Status::Exists, message))
             }
             ClaimOutcome::Taken { tick_ms: last_ms, token } => {
                 if check_tick(last_ms, now_ms, "this node").is_err() {
@@ -123,7 +123,7 @@ impl Node {
                     "cannot claim tick {tick_ms}: it or a later tick is already claimed \
                      (last claimed: {last_ms}, Unix ms)"
                 );
-                Err(Error::new(Status::Busy, message).with_token(token.0))
+                Err(Error::new(Status::Exists, message).with_token(token.0))
             }
         }
     }

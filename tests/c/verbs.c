@@ -45,7 +45,7 @@ static void one_thread(void) {
   uint64_t first, later = 0;
   OK(tenure_node_once(node, text("k"), 1000, &first, err));
   CHECK(first > t1);
-  CHECK(tenure_node_once(node, text("k"), 1000, &later, &e) == TENURE_ERR_BUSY &&
+  CHECK(tenure_node_once(node, text("k"), 1000, &later, &e) == TENURE_ERR_EXISTS &&
         e.token == first && later == 0);
   OK(tenure_node_once(node, text("k"), 2000, &later, err));
   CHECK(later > first);

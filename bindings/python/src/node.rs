@@ -295,7 +295,7 @@ impl Node {
         let job = args::bytes("job", job)?;
         self.call(py, |n| match n.once(job, tick_ms) {
             Ok(token) => Ok(token.0),
-            Err(e) if e.status() == Status::Busy => Ok(0),
+            Err(e) if e.status() == Status::Exists => Ok(0),
             Err(e) => Err(e),
         })
     }

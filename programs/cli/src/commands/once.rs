@@ -226,7 +226,7 @@ fn claim(args: &Args, tick_ms: i64, context: &Context) -> Result<Option<Token>> 
     }
     match client.once(args.job.as_bytes(), tick_ms) {
         Ok(token) => Ok(Some(token)),
-        Err(error) if error.status() == Status::Busy => Ok(None),
+        Err(error) if error.status() == Status::Exists => Ok(None),
         Err(error) if error.status() == Status::Unavailable || signals::check().is_err() => {
             let (job, tick) = (&args.job, time::utc_time(tick_ms));
             output::notice(format_args!("{job}, {tick}: not started, but may count as claimed"));
