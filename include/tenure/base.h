@@ -8,8 +8,10 @@
  * dereferenced. A handle may be freed while other threads use it. The zero handle identifies
  * nothing.
  *
- * Outcomes. A wait that times out fails with #TENURE_ERR_TIMEOUT, and creating something under a
- * name that is taken fails with #TENURE_ERR_EXISTS.
+ * Outcomes. A wait that times out fails with #TENURE_ERR_TIMEOUT. Creating something under a name
+ * that is taken fails with #TENURE_ERR_EXISTS, and naming something that is not there fails with
+ * #TENURE_ERR_NOT_FOUND. A lock always exists: a query of a free lock succeeds, and a token that
+ * is not its current grant gives #TENURE_ERR_NOT_HOLDER.
  *
  * Statuses. Functions return a #tenure_status as int32_t: 0 is success, 1-99 are expected
  * outcomes, 100-199 usage errors, 200-299 environment failures, and 900-999 library bugs. Classify
@@ -26,13 +28,14 @@
  * or the minimal build lacks the feature).
  *
  * Parameters. Inputs come first, then callbacks, outputs (`out_*`) and `err`. Outputs are written
- * only on success. Inputs are borrowed for the duration of the call, and copied if needed later.
- * Durations are in milliseconds.
+ * only on success, unless a function says otherwise. Inputs are borrowed for the duration of the
+ * call, and copied if needed later. Durations are in milliseconds.
  *
  * Options. Options are passed in a struct. Initialize it with its `TENURE_*_INIT` macro, which
- * sets `struct_size` and zeroes the rest. Zero always selects the default. To set an option to 0
- * whose default is another number, use #TENURE_ZERO. Unknown flags and nonzero reserved fields are
- * rejected.
+ * sets `struct_size` and the defaults. No number stands for "the default": 0 means 0, and is
+ * rejected where that makes no sense. Unknown flags and nonzero reserved fields are rejected. A
+ * later release may append fields. It uses their defaults for a program that was compiled without
+ * them, and rejects a field that it does not know unless that field is 0.
  *
  * Results. A result of variable size is allocated by the library. One call of tenure_free() frees
  * it, with everything that it points to. Only reports, such as a status or a run history, are
@@ -41,6 +44,10 @@
  *
  * Threads. Every function documents its thread rules. No function is async-signal-safe. A call
  * needs at most 64 KiB of stack. See #tenure_done_fn for the rules that apply to callbacks.
+ *
+ * Thread cancellation. A thread that is cancelled inside a call aborts the process, because the
+ * library cannot be unwound. If the host uses pthread_cancel(3), disable cancellation around each
+ * call with pthread_setcancelstate(3), and end a wait by its timeout or by closing its session.
  *
  * fork(). In a forked child, calls on the parent's handles return #TENURE_ERR_FORKED, gates are
  * closed, and freeing a handle does nothing. The child may open its own node. A daemon must open

@@ -109,8 +109,9 @@ int32_t tenure_node_members(tenure_node node,
  * @param node Node handle.
  * @param to Node ID of a voter, or empty for the voter with the longest log.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT if there is no such voter; #TENURE_ERR_MISUSE if there is
- *   no other voter. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND if there is no such member; #TENURE_ERR_INVALID_ARGUMENT if it is
+ *   not a voter; #TENURE_ERR_MISUSE if there is no other voter. Otherwise
+ *   #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_transfer_leader(tenure_node node, tenure_bytes to, tenure_error *err);
@@ -139,7 +140,7 @@ int32_t tenure_node_raise_limit(tenure_node node,
  * @param name Node ID of the member.
  * @param flags 0 or TENURE_REMOVE_FORCE.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT if there is no such member; #TENURE_ERR_MISUSE if the
+ * @return #TENURE_ERR_NOT_FOUND if there is no such member; #TENURE_ERR_MISUSE if the
  *   member is the last voter; #TENURE_ERR_UNSAFE if the member is a healthy voter, another voter
  *   is unhealthy, and TENURE_REMOVE_FORCE is not set. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.

@@ -444,10 +444,10 @@ int32_t tenure_gate_grace(struct tenure_gate gate, uint64_t timeout_ms, tenure_e
  *   ahead of it keep waiting. `{NULL, 0}` selects the next candidate.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_UNAVAILABLE if `to` is not a candidate. If that is detected before the
- *   drain, the gate keeps its lease and is not drained. If `to` withdraws during the drain, the
- *   lease is released. #TENURE_ERR_MISUSE if the gate is not campaigning; #TENURE_ERR_TIMEOUT, in
- *   which case the lease is kept. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND if `to` is not a candidate; the gate is not drained, and keeps its
+ *   lease. #TENURE_ERR_UNAVAILABLE if `to` withdraws during the drain; the lease is released.
+ *   #TENURE_ERR_MISUSE if the gate is not campaigning; #TENURE_ERR_TIMEOUT, in which case the
+ *   lease is kept. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
  *   thread must not hold a permit of this gate.
  */

@@ -196,7 +196,7 @@ int32_t tenure_node_peers(tenure_node node,
  * @param key ID of the key to use or remove; otherwise 0.
  * @param out_key Receives the ID of the affected key. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown key; #TENURE_ERR_UNSAFE if the key to remove
+ * @return #TENURE_ERR_NOT_FOUND for an unknown key; #TENURE_ERR_UNSAFE if the key to remove
  *   is in use; #TENURE_ERR_LIMIT if there are already 4 keys. Otherwise #TENURE_OK or a common
  *   error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.

@@ -143,8 +143,9 @@ int32_t tenure_granter_promote(struct tenure_granter granter,
  *   May be NULL only with the setting `granter_trust_receipt`.
  * @param out_grant Receives the result. Free it with tenure_free().
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_NOT_HOLDER if the lease was never assigned or its holder has stepped down;
- *   #TENURE_ERR_FENCED if the granter has lost its lock. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND if the lease was never assigned; #TENURE_ERR_NOT_HOLDER if its
+ *   holder has stepped down; #TENURE_ERR_FENCED if the granter has lost its lock. Otherwise
+ *   #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_granter_heartbeat(struct tenure_granter granter,

@@ -5,7 +5,7 @@
  * `tenure server`. Any node can call these functions; it need not store a replica.
  *
  * Changes need the `admin` permission, and a rejected call changes nothing. An unknown name yields
- * #TENURE_ERR_INVALID_ARGUMENT. After a forced recovery, changes fail with #TENURE_ERR_UNSAFE
+ * #TENURE_ERR_NOT_FOUND. After a forced recovery, changes fail with #TENURE_ERR_UNSAFE
  * until tenure_groups_confirm().
  *
  * A call that would discard a better copy of the data fails with #TENURE_ERR_UNSAFE, and its
@@ -77,8 +77,9 @@ extern "C" {
  * @param spec Definition of the group.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_EXISTS if the group exists, unless the call repeats the one that created it
- *   and the group still matches it; #TENURE_ERR_INVALID_ARGUMENT if a server has not registered
- *   yet (see tenure_replica_start()), or does not support the mode or the lease TTL;
+ *   and the group still matches it; #TENURE_ERR_NOT_FOUND if a server has not registered yet (see
+ *   tenure_replica_start()); #TENURE_ERR_INVALID_ARGUMENT if it
+ *   does not support the mode or the lease TTL;
  *   #TENURE_ERR_UNSAFE if a server is out of service, if its data would own no shards, or if
  *   another replica has a better copy than `primary`. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.

@@ -18,6 +18,11 @@
 #define TENURE_LOCK_MANUAL 2
 
 /**
+ * In place of a fencing token: every grant of the lock.
+ */
+#define TENURE_ANY_TOKEN UINT64_MAX
+
+/**
  * Sharing mode of a lock.
  */
 enum tenure_lock_mode
@@ -238,7 +243,7 @@ int32_t tenure_session_acquire(tenure_session session,
  *
  * @param session Session handle.
  * @param keys Distinct lock keys.
- * @param count Number of keys, 1 to 4096.
+ * @param count Number of keys, 1 to 256.
  * @param opts Options, or NULL for the defaults.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param out_tokens Receives `count` fencing tokens, in the order of the keys.
@@ -462,7 +467,7 @@ int32_t tenure_session_annotate(tenure_session session,
  *
  * @param session Session handle.
  * @param key Lock key, 1 to 1024 bytes.
- * @param token The grant to revoke, or 0 for all holders.
+ * @param token The grant to revoke, or TENURE_ANY_TOKEN for all holders.
  * @param reason Reason that is sent to the holders, at most 256 bytes of UTF-8.
  * @param force_after_ms Time in ms on the ledger clock until the lock is released by force: at
  *   most 172800000, or TENURE_FOREVER. The lock delay starts at the forced release. A later
@@ -667,9 +672,10 @@ int32_t tenure_election_resign(tenure_session session,
  *   whatever their clocks show. At most a day ahead of this node's clock.
  * @param out_token Receives the fencing token.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_BUSY if this tick or a later one is already claimed, with that claim's token
- *   in `err->token`; #TENURE_ERR_UNAVAILABLE if the outcome is unknown; otherwise #TENURE_OK or a
- *   common error. After an unknown outcome, retry on this node. The retry succeeds if the first
+ * @return #TENURE_ERR_EXISTS if this tick or a later one is already claimed, with that claim's
+ *   token in `err->token`; #TENURE_ERR_UNAVAILABLE if the outcome is unknown; otherwise #TENURE_OK
+ *   or a common error.
+ *   After an unknown outcome, retry on this node. The retry succeeds if the first
  *   call claimed the tick.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
@@ -704,7 +710,7 @@ int32_t tenure_node_job_ticks(tenure_node node,
 
 /** The defaults of #tenure_lock_opts. */
 #define TENURE_LOCK_OPTS_INIT \
-  {sizeof(tenure_lock_opts), 0, 0, 0, 0, 0, 0, \
+  {sizeof(tenure_lock_opts), 0, 0, 1, 1, 0, 10000, \
    0, {NULL, 0}, 0}
 
 #endif /* TENURE_LOCK_H */

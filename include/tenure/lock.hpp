@@ -27,9 +27,9 @@ struct LockOptions {
     o.flags = manual ? TENURE_LOCK_MANUAL : 0u;
     o.mode = static_cast<int32_t>(mode);
     o.owner = owner;
-    o.units = detail::given(units);
-    o.limit = detail::given(limit);
-    o.ttl_ms = detail::given(detail::ms(ttl));
+    o.units = units;
+    o.limit = limit;
+    o.ttl_ms = detail::ms(ttl);
     o.lock_delay_ms = detail::ms(lock_delay);
     o.metadata = detail::bytes(metadata);
     return o;
@@ -249,9 +249,9 @@ class [[nodiscard]] Session {
   /// @param key Lock key.
   /// @param reason Explanation that the holders receive.
   /// @param force_after Time after which the lock is released by force.
-  /// @param token The grant to revoke, or 0 for all holders.
+  /// @param token The grant to revoke, or TENURE_ANY_TOKEN for all holders.
   Result<uint64_t> revoke(std::string_view key, std::string_view reason,
-                          milliseconds force_after = forever, uint64_t token = 0) {
+                          milliseconds force_after = forever, uint64_t token = TENURE_ANY_TOKEN) {
     return detail::get<uint64_t>(tenure_session_revoke, get(), key, token, reason, force_after);
   }
   /// Returns the holder of a lock, if there is one. Linearizable.

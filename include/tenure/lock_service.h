@@ -76,15 +76,15 @@ typedef struct tenure_lock_service {
    */
   uint32_t capabilities;
   /**
-   * TTLs are rounded up to a multiple of this, in ms. 0 means 1.
+   * TTLs are rounded up to a multiple of this, in ms. Default: 1.
    */
   uint64_t ttl_granularity_ms;
   /**
-   * TTLs are raised to at least this, in ms.
+   * TTLs are raised to at least this, in ms. Default: 1.
    */
   uint64_t ttl_min_ms;
   /**
-   * Maximum TTL in ms. 0 means one day.
+   * Maximum TTL in ms. Default: 86400000.
    */
   uint64_t ttl_max_ms;
   /**
@@ -116,7 +116,7 @@ typedef struct tenure_lock_service {
                      uint64_t timeout_ms,
                      tenure_error *err);
   /**
-   * Required. Reports the holder, or returns #TENURE_ERR_NOT_HOLDER if the lock is free.
+   * Required. Reports the holder, or returns #TENURE_ERR_NOT_FOUND if the lock is free.
    */
   int32_t (*holder)(void *user,
                     tenure_bytes key,
@@ -185,7 +185,7 @@ int32_t tenure_node_open_with_service_abi(uint32_t abi_version,
 
 /** The defaults of #tenure_lock_service. */
 #define TENURE_LOCK_SERVICE_INIT \
-  {sizeof(tenure_lock_service), 0, 0, 0, 0, {NULL, 0}, NULL, \
+  {sizeof(tenure_lock_service), 0, 1, 1, 86400000, {NULL, 0}, NULL, \
    NULL, NULL, NULL, NULL, NULL, NULL, {0}}
 
 /** See tenure_node_open_with_service_abi(). */

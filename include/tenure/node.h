@@ -475,7 +475,7 @@ int32_t tenure_node_subscribe(struct tenure_node node,
  * @param node Node handle.
  * @param subscription Subscription ID.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown ID. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND for an unknown ID. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback. Waits for the callback if another thread is
  *   running it, so two callbacks must not cancel each other's subscriptions.
  */
@@ -513,7 +513,7 @@ int32_t tenure_node_watch(struct tenure_node node,
  * @param node Node handle.
  * @param watch Watch ID.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown ID. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND for an unknown ID. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback. Waits for the callback if another thread is
  *   running it.
  */

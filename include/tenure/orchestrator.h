@@ -1231,7 +1231,7 @@ void tenure_task_free(struct tenure_task task);
 
 /** The defaults of #tenure_orchestrator_opts. */
 #define TENURE_ORCHESTRATOR_OPTS_INIT \
-  {sizeof(tenure_orchestrator_opts), 0, NULL, 0, 0, 0, false, \
+  {sizeof(tenure_orchestrator_opts), 0, NULL, 0, 0, 256, false, \
    false, {0}}
 
 /** The defaults of #tenure_run_opts. */
@@ -1241,7 +1241,7 @@ void tenure_task_free(struct tenure_task task);
 /** The defaults of #tenure_task_spec. */
 #define TENURE_TASK_SPEC_INIT \
   {sizeof(tenure_task_spec), 0, {NULL, 0}, {NULL, 0}, {NULL, 0}, NULL, 0, \
-   NULL, 0, 0, 0, 0, 0, 0, \
+   NULL, 0, 0, 0, 1000, 60000, 20, \
    false}
 
 /** The defaults of #tenure_schedule. */
@@ -1249,9 +1249,9 @@ void tenure_task_free(struct tenure_task task);
   {sizeof(tenure_schedule), 0, {NULL, 0}, NULL, 0, {NULL, 0}, 0, \
    0, {NULL, 0}, {NULL, 0}, NULL, 0, NULL, 0, \
    NULL, 0, NULL, 0, NULL, 0, NULL, \
-   0, 0, 0, 0, 0, 0, 0, \
-   0, 0, 0, 0, 0, 0, 0, \
-   0, 0, 0, 0, 0, 0, 0, \
+   0, 0, 0, 0, 0, 1000, 0, \
+   0, 0, 1, 0, 0, 0, 0, \
+   0, 0, 0, 0, 15000, 30000, 0, \
    0, 0, false, false, {0}}
 
 /** The defaults of #tenure_task_info. */

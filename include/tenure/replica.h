@@ -282,7 +282,7 @@ typedef struct tenure_replica_opts {
   uint32_t struct_size;
   /**
    * Among equally good candidates, the highest priority wins an election. A server with priority
-   * TENURE_ZERO is never elected, and is never the target of a switchover. Default: 100.
+   * 0 is never elected, and is never the target of a switchover. Default: 100.
    */
   uint32_t priority;
   /**
@@ -534,7 +534,7 @@ int32_t tenure_replica_report_link(struct tenure_replica replica, bool is_up, te
  * Changes the `priority` of #tenure_replica_opts.
  *
  * @param replica Replica handle.
- * @param priority The new priority. A server with 0 or TENURE_ZERO is never elected.
+ * @param priority The new priority. A server with 0 is never elected.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
@@ -622,7 +622,7 @@ int32_t tenure_replica_confirmed(struct tenure_replica replica,
 
 /** The defaults of #tenure_replica_opts. */
 #define TENURE_REPLICA_OPTS_INIT \
-  {sizeof(tenure_replica_opts), 0, {NULL, 0}, NULL, 0, 0, 0}
+  {sizeof(tenure_replica_opts), 100, {NULL, 0}, NULL, 0, 10000, 30000}
 
 /** The defaults of #tenure_replica_host. */
 #define TENURE_REPLICA_HOST_INIT \

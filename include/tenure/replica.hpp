@@ -78,13 +78,11 @@ class ReplicaHost {
   virtual Result<void> promote(std::string_view group, uint64_t epoch) = 0;
 };
 
-/// See #tenure_replica_opts, from which the scalar fields are inherited. In those, zero selects
-/// the default; see #TENURE_ZERO.
+/// See #tenure_replica_opts, from which the scalar fields are inherited.
 struct ReplicaOptions : tenure_replica_opts {
   ReplicaOptions() : tenure_replica_opts TENURE_REPLICA_OPTS_INIT {}
   std::string address;
   Settings labels;
-  std::optional<uint32_t> priority;  ///< A server with priority 0 is never elected.
 };
 
 namespace detail {
@@ -163,7 +161,6 @@ class [[nodiscard]] Replica {
     const auto labels = detail::pairs_to_c(options.labels);
     tenure_replica_opts opts = options;
     opts.address = detail::bytes(options.address);
-    if (options.priority) opts.priority = detail::given(*options.priority);
     opts.labels = labels.data();
     opts.label_count = labels.size();
     tenure_replica handle{};

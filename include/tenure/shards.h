@@ -404,12 +404,12 @@ typedef struct tenure_shards_opts {
    */
   double balance_stop;
   /**
-   * Maximum number of groups with a replica on this node; TENURE_ZERO for 1,024. Default: 1.
+   * Maximum number of groups with a replica on this node; UINT32_MAX for the cluster's limit.
+   * Default: 1.
    */
   uint32_t max_groups;
   /**
-   * Maximum number of shard ranges in a migration from or to this node; 0 means 64, the highest
-   * possible limit.
+   * Maximum number of shard ranges in a migration from or to this node, 1 to 64. Default: 64.
    */
   uint32_t max_ranges;
   /**
@@ -669,7 +669,7 @@ int32_t tenure_shards_routes(struct tenure_shards shards,
  * @param group Group name.
  * @param out_gate Receives the gate, which remains usable for the lifetime of the process.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT if this node has no replica of
+ * @return #TENURE_ERR_NOT_FOUND if this node has no replica of
  *   the group, or has not learned of its replica yet. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
  */
@@ -1192,7 +1192,7 @@ int32_t tenure_shards_read_index_receive(struct tenure_shards shards,
  * @param group Group name.
  * @param out_ms Receives the time in Unix ms by the primary's clock, or 0 if it is unknown.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown group. Otherwise #TENURE_OK or a common
+ * @return #TENURE_ERR_NOT_FOUND for an unknown group. Otherwise #TENURE_OK or a common
  *   error.
  * @note Thread-safe. May be called from a callback. Blocks until the routing table is first
  *   loaded.
@@ -1208,10 +1208,10 @@ int32_t tenure_shards_closed_time(struct tenure_shards shards,
 
 /** The defaults of #tenure_shards_opts. */
 #define TENURE_SHARDS_OPTS_INIT \
-  {sizeof(tenure_shards_opts), 0, {NULL, 0}, NULL, 0, 0, 0, \
-   0, 0, 0, 0, 0, 0, 0, \
-   0, 0, 0, 0, 0, 0, 0, \
-   0, 0, 0, 0}
+  {sizeof(tenure_shards_opts), 1000, {NULL, 0}, NULL, 0, 200, 2000, \
+   3600000, 30000, 10000, 30000, 0.2, 0.1, 1, \
+   64, 2, 4, 10, 0.8f, 0.3f, 0.3f, \
+   0.3f, 0.1f, 100, 0}
 
 /** The defaults of #tenure_shard_host. */
 #define TENURE_SHARD_HOST_INIT \

@@ -64,13 +64,11 @@ class ShardHost : public ReplicaHost {
   virtual Result<NodeLoad> load() { return Error(Status::Unsupported); }
 };
 
-/// See #tenure_shards_opts, from which the scalar fields are inherited. In those, zero selects
-/// the default; see #TENURE_ZERO.
+/// See #tenure_shards_opts, from which the scalar fields are inherited.
 struct ShardOptions : tenure_shards_opts {
   ShardOptions() : tenure_shards_opts TENURE_SHARDS_OPTS_INIT {}
   std::string address;
   Settings labels;
-  std::optional<uint32_t> priority;  ///< A server with priority 0 is never elected.
 };
 
 /// What Shards::plan() assumes to have happened. The default is the current state.
@@ -204,7 +202,6 @@ class [[nodiscard]] Shards {
     const auto labels = detail::pairs_to_c(options.labels);
     tenure_shards_opts opts = options;
     opts.address = detail::bytes(options.address);
-    if (options.priority) opts.priority = detail::given(*options.priority);
     opts.labels = labels.data();
     opts.label_count = labels.size();
     tenure_shards handle{};

@@ -170,7 +170,7 @@ static tenure_bytes null_with_length, empty, too_long, huge, not_utf8, key;
           opts.mode = -1;                                                           \
           break;                                                                    \
         case 7:                                                                     \
-          opts.ttl_ms = TENURE_ZERO;                                                \
+          opts.ttl_ms = 0;                                                          \
           break;                                                                    \
         case 8:                                                                     \
           opts.ttl_ms = 99;                                                         \
@@ -194,7 +194,7 @@ static tenure_bytes null_with_length, empty, too_long, huge, not_utf8, key;
           opts.metadata = too_long;                                                 \
           break;                                                                    \
         case 15:                                                                    \
-          opts.mode = TENURE_LOCK_MODE_SEMAPHORE, opts.units = TENURE_ZERO;         \
+          opts.mode = TENURE_LOCK_MODE_SEMAPHORE, opts.units = 0;                   \
           break;                                                                    \
         case 16:                                                                    \
           opts.mode = TENURE_LOCK_MODE_SEMAPHORE;                                   \
@@ -624,11 +624,11 @@ static void sessions(void) {
            tenure_session_remaining(session, huge, 1, &o.remaining, err));
 
   BAD_HANDLE(tenure_session, s, session, stale_session,
-             tenure_session_revoke(s, key, 0, empty, 0, &o.number, err));
-  BAD_KEY(tenure_session_revoke(session, k, 0, empty, 0, &o.number, err));
-  BAD_TEXT(tenure_session_revoke(session, key, 0, t, 0, &o.number, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-           tenure_session_revoke(session, key, 0, empty, UINT64_MAX - 1, &o.number, err));
+             tenure_session_revoke(s, key, TENURE_ANY_TOKEN, empty, 0, &o.number, err));
+  BAD_KEY(tenure_session_revoke(session, k, TENURE_ANY_TOKEN, empty, 0, &o.number, err));
+  BAD_TEXT(tenure_session_revoke(session, key, TENURE_ANY_TOKEN, t, 0, &o.number, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_session_revoke(session, key, TENURE_ANY_TOKEN, empty,
+                                                              UINT64_MAX - 1, &o.number, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_contenders(s, key, &o.contenders, err));
   BAD_KEY(tenure_session_contenders(session, k, &o.contenders, err));

@@ -49,7 +49,7 @@ int main(void) {
     if (i == 0) opts.struct_size = 8;
     if (i == 1) opts.label_count = 1;
     if (i == 2) opts.unreachable_ms = UINT64_MAX;
-    if (i == 3) opts.callback_timeout_ms = TENURE_ZERO;
+    if (i == 3) opts.callback_timeout_ms = 0;
     INVALID(OPEN(node, db, &host, &opts));
   }
   INVALID(OPEN(node, db, NULL, NULL));

@@ -136,8 +136,8 @@ int main(void) {
   for (int i = 0; i < 5; i++) {
     tenure_shards_opts opts = TENURE_SHARDS_OPTS_INIT;
     if (i == 0) opts.struct_size = 8;
-    if (i == 1) opts.callback_timeout_ms = TENURE_ZERO;
-    if (i == 2) opts.copies = TENURE_ZERO;
+    if (i == 1) opts.callback_timeout_ms = 0;
+    if (i == 2) opts.copies = 0;
     if (i == 3) opts.reserved0 = 1;
     if (i == 4) opts.label_count = 1;
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, NULL, &opts));

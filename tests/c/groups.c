@@ -62,7 +62,7 @@ static void start(server* s) {
   host.modes = TENURE_REPLICATION_MODE_ASYNC, host.user = s, host.free = free_host;
   host.position = position, host.follow = follow, host.promote = promote;
   opts.address = text(s->name);
-  if (s->is_never_primary) opts.priority = TENURE_ZERO;
+  if (s->is_never_primary) opts.priority = 0;
   const char* const session =
       s->has_long_session ? "session_ttl_ms = 60000\ngate.refresh_window_ms = 10000" : "";
   OK(tenure_connect(text(address), configured("node_id = %s\n%s", s->name, session), &s->node,

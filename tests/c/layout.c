@@ -213,7 +213,6 @@ IS(sizeof(tenure_borrow), 64);
 IS(offsetof(tenure_borrow, epoch), 0);
 IS(TENURE_VERDICT_UNCERTAIN, 0);
 IS(TENURE_VERDICT_HELD, 1000);
-IS(TENURE_ZERO, 0x80000000);
 
 /* A struct that can grow must not end in padding, which a new field would reuse. */
 #define ENDS_WITH(type, field) IS(offsetof(type, field) + sizeof(((type*)0)->field), sizeof(type))

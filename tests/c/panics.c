@@ -151,7 +151,7 @@ int main(void) {
   POISONS(tenure_session_force_release(session, key, 0, &flag, err));
   POISONS(tenure_session_holder(session, key, &holder, err));
   POISONS(tenure_session_remaining(session, key, 1, &number, err));
-  POISONS(tenure_session_revoke(session, key, 0, empty, 0, &number, err));
+  POISONS(tenure_session_revoke(session, key, TENURE_ANY_TOKEN, empty, 0, &number, err));
   POISONS(tenure_session_contenders(session, key, NULL, err));
   POISONS(tenure_session_holder_local(session, key, &holder, &number, &number, err));
   POISONS(tenure_session_annotate(session, key, 1, empty, err));

@@ -375,7 +375,10 @@ static void watches(void) {
   CHECK(equals(contenders->waiters[0]->node, "two"));
 
   /* The holder ignores a revocation request and loses the lock. */
+  /* A token that was never set names no grant. */
   OK(tenure_session_revoke(b, text("e"), 0, text("please"), 50, &number, err));
+  CHECK(number == 0);
+  OK(tenure_session_revoke(b, text("e"), TENURE_ANY_TOKEN, text("please"), 50, &number, err));
   CHECK(number == 1);
   WAIT_UNTIL(atomic_load(&holder.revoke_requests) == 1);
   CHECK(strcmp(holder.name, "two") == 0 && strcmp(holder.text, "please") == 0 &&

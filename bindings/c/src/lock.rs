@@ -13,8 +13,7 @@ use tenure::node::{
 };
 
 use crate::args::{
-    OutParameter, UserPointer, bytes, check_limit, given, out_of_range, reserved, sized_in, text,
-    timeout,
+    OutParameter, UserPointer, bytes, check_limit, out_of_range, reserved, sized_in, text, timeout,
 };
 use crate::base::{tenure_bytes, tenure_error};
 use crate::error::{ErrorOut, error_to_c};
@@ -47,6 +46,9 @@ pub enum tenure_lock_mode {
 /// Lock flag: the caller renews the grant, which expires `ttl_ms` after the last renewal. Without
 /// this flag, the library renews the grant until it is released or lost.
 pub const TENURE_LOCK_MANUAL: u32 = 2;
+
+/// In place of a fencing token: every grant of the lock.
+pub const TENURE_ANY_TOKEN: u64 = u64::MAX;
 
 /// Options of a lock.
 #[repr(C)]
@@ -108,17 +110,14 @@ pub(crate) unsafe fn lock_terms<'a>(input: *const tenure_lock_opts) -> Result<Lo
         }
         EXCLUSIVE => LockMode::Exclusive,
         SHARED => LockMode::Shared,
-        SEMAPHORE => LockMode::Semaphore {
-            units: given(o.units).unwrap_or(1),
-            limit: given(o.limit).unwrap_or(1),
-        },
+        SEMAPHORE => LockMode::Semaphore { units: o.units, limit: o.limit },
         other => return Err(out_of_range("opts.mode", other.into())),
     };
     // SAFETY: guaranteed by the caller.
     let metadata = unsafe { bytes(o.metadata, "opts.metadata", METADATA_MAX)? };
     Ok(LockTerms {
         mode,
-        ttl_ms: given(o.ttl_ms).unwrap_or(LockTerms::default().ttl_ms),
+        ttl_ms: o.ttl_ms,
         renew: if o.flags & TENURE_LOCK_MANUAL == 0 { Renew::Auto } else { Renew::Manual },
         lock_delay_ms: o.lock_delay_ms,
         owner: o.owner,
@@ -561,7 +560,7 @@ pub unsafe extern "C" fn tenure_session_annotate(
 ///
 /// @param session Session handle.
 /// @param key Lock key, 1 to 1024 bytes.
-/// @param token The grant to revoke, or 0 for all holders.
+/// @param token The grant to revoke, or TENURE_ANY_TOKEN for all holders.
 /// @param reason Reason that is sent to the holders, at most 256 bytes of UTF-8.
 /// @param force_after_ms Time in ms on the ledger clock until the lock is released by force: at
 ///   most 172800000, or TENURE_FOREVER. The lock delay starts at the forced release. A later
@@ -586,7 +585,7 @@ pub unsafe extern "C" fn tenure_session_revoke(
         // SAFETY: guaranteed by the caller.
         let (key, reason) =
             unsafe { (key_from_c(key)?, text(reason, "reason", REVOKE_REASON_MAX)?) };
-        let only = (token != 0).then_some(Token(token));
+        let only = (token != TENURE_ANY_TOKEN).then_some(Token(token));
         let notified = s.session.revoke(key, only, reason, timeout(force_after_ms))?;
         // SAFETY: guaranteed by the caller.
         unsafe { out.set(notified) };

@@ -73,11 +73,11 @@ pub struct tenure_lock_service {
     pub struct_size: u32,
     /// `TENURE_LOCK_SERVICE_*` flags.
     pub capabilities: u32,
-    /// TTLs are rounded up to a multiple of this, in ms. 0 means 1.
+    /// TTLs are rounded up to a multiple of this, in ms. Default: 1.
     pub ttl_granularity_ms: u64,
-    /// TTLs are raised to at least this, in ms.
+    /// TTLs are raised to at least this, in ms. Default: 1.
     pub ttl_min_ms: u64,
-    /// Maximum TTL in ms. 0 means one day.
+    /// Maximum TTL in ms. Default: 86400000.
     pub ttl_max_ms: u64,
     /// This node's name in the service: 1 to 64 printable ASCII characters.
     pub node_id: tenure_bytes,
@@ -220,7 +220,6 @@ impl HostLockService {
         ];
         require_functions("service", &required)?;
         let has = |flag| input.capabilities & flag != 0;
-        let defaults = Capabilities::default();
         let caps = Capabilities {
             fencing: has(TENURE_LOCK_SERVICE_FENCING),
             renew: input.renew.is_some(),
@@ -229,10 +228,7 @@ impl HostLockService {
             linearizable_reads: has(TENURE_LOCK_SERVICE_LINEARIZABLE_READS),
             ttl_granularity: Duration::from_millis(input.ttl_granularity_ms.max(1)),
             ttl_min: Duration::from_millis(input.ttl_min_ms.max(1)),
-            ttl_max: match input.ttl_max_ms {
-                0 => defaults.ttl_max,
-                ms => Duration::from_millis(ms),
-            },
+            ttl_max: Duration::from_millis(input.ttl_max_ms),
         };
         // SAFETY: guaranteed by the caller.
         let node_id = unsafe { text(input.node_id, "service.node_id", NODE_ID_MAX)? }.to_owned();

@@ -30,7 +30,7 @@ use std::time::Duration;
 use tenure::base::{Error, Result};
 use tenure::replication::{Replica, ReplicaOptions, ReplicaRole};
 
-use crate::args::{OutParameter, duration_or, given, optional_text, options, text};
+use crate::args::{OutParameter, optional_text, options, text};
 use crate::base::{tenure_bytes, tenure_pair};
 use crate::error::ErrorOut;
 use crate::group_watch::{location_to_c, replica_to_c, tenure_location, tenure_replica_peer};
@@ -78,7 +78,7 @@ pub struct tenure_replica_opts {
     /// Size of this struct in bytes.
     pub struct_size: u32,
     /// Among equally good candidates, the highest priority wins an election. A server with priority
-    /// TENURE_ZERO is never elected, and is never the target of a switchover. Default: 100.
+    /// 0 is never elected, and is never the target of a switchover. Default: 100.
     pub priority: u32,
     /// Address at which clients and other replicas reach this host.
     pub address: tenure_bytes,
@@ -394,7 +394,7 @@ pub unsafe extern "C" fn tenure_replica_report_link(
 /// Changes the `priority` of #tenure_replica_opts.
 ///
 /// @param replica Replica handle.
-/// @param priority The new priority. A server with 0 or TENURE_ZERO is never elected.
+/// @param priority The new priority. A server with 0 is never elected.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
@@ -404,9 +404,7 @@ pub unsafe extern "C" fn tenure_replica_set_priority(
     priority: u32,
     err: ErrorOut,
 ) -> i32 {
-    guard_on(replica.id, err, |r: &ReplicaObject| {
-        r.replica.set_priority(given(priority).unwrap_or(0))
-    })
+    guard_on(replica.id, err, |r: &ReplicaObject| r.replica.set_priority(priority))
 }
 
 /// Declares what this server keeps in a crash. The group's `persistence` follows the server that
@@ -503,13 +501,12 @@ unsafe fn options_from_c(opts: *const tenure_replica_opts) -> Result<ReplicaOpti
         let Some(o) = options(opts, "opts", REPLICA_OPTS_MIN_SIZE)? else {
             return Ok(ReplicaOptions::default());
         };
-        let default = ReplicaOptions::default();
         Ok(ReplicaOptions {
             address: string_from_c(o.address, "opts.address")?,
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
-            priority: given(o.priority).unwrap_or(default.priority),
-            callback_timeout: duration_or(o.callback_timeout_ms, default.callback_timeout),
-            unreachable: duration_or(o.unreachable_ms, default.unreachable),
+            priority: o.priority,
+            callback_timeout: Duration::from_millis(o.callback_timeout_ms),
+            unreachable: Duration::from_millis(o.unreachable_ms),
         })
     }
 }

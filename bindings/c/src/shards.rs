@@ -16,9 +16,7 @@ use std::time::Duration;
 use tenure::base::Result;
 use tenure::replication::{LoadWeights, ReplicationOptions, ShardHost, Shards};
 
-use crate::args::{
-    OutParameter, duration_or, given, optional_text, options, reserved, sized, text,
-};
+use crate::args::{OutParameter, optional_text, options, reserved, sized, text};
 use crate::base::{tenure_bytes, tenure_pair};
 use crate::error::ErrorOut;
 use crate::groups::NAME_MAX;
@@ -87,10 +85,10 @@ pub struct tenure_shards_opts {
     pub balance_start: f64,
     /// Imbalance at which rebalancing stops. Default: 0.1.
     pub balance_stop: f64,
-    /// Maximum number of groups with a replica on this node; TENURE_ZERO for 1,024. Default: 1.
+    /// Maximum number of groups with a replica on this node; UINT32_MAX for the cluster's limit.
+    /// Default: 1.
     pub max_groups: u32,
-    /// Maximum number of shard ranges in a migration from or to this node; 0 means 64, the highest
-    /// possible limit.
+    /// Maximum number of shard ranges in a migration from or to this node, 1 to 64. Default: 64.
     pub max_ranges: u32,
     /// Maximum number of concurrent copies out of a group, and into a group. Default: 2.
     pub copies: u32,
@@ -382,34 +380,31 @@ unsafe fn options_from_c(opts: *const tenure_shards_opts) -> Result<ReplicationO
             return Ok(ReplicationOptions::default());
         };
         reserved("opts", &[u64::from(o.reserved0)])?;
-        let default = ReplicationOptions::default();
-        let fraction = |value: f32, default| given(f64::from(value)).map_or(default, |v| v as f32);
         Ok(ReplicationOptions {
             address: string_from_c(o.address, "opts.address")?,
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
-            weight: given(o.weight).unwrap_or(default.weight),
-            priority: given(o.priority).unwrap_or(default.priority),
-            max_groups: given(o.max_groups).or(default.max_groups).filter(|max| *max != 0),
-            max_ranges: (o.max_ranges != 0).then_some(o.max_ranges),
-            copies: given(o.copies).map_or(default.copies, |copies| copies as usize),
-            pause: duration_or(o.pause_ms, default.pause),
-            pause_max: duration_or(o.pause_max_ms, default.pause_max),
-            abort_after: duration_or(o.abort_after_ms, default.abort_after),
-            unreachable: duration_or(o.unreachable_ms, default.unreachable),
-            callback_timeout: duration_or(o.callback_timeout_ms, default.callback_timeout),
+            weight: o.weight,
+            priority: o.priority,
+            max_groups: (o.max_groups != u32::MAX).then_some(o.max_groups),
+            max_ranges: Some(o.max_ranges),
+            copies: o.copies as usize,
+            pause: Duration::from_millis(o.pause_ms),
+            pause_max: Duration::from_millis(o.pause_max_ms),
+            abort_after: Duration::from_millis(o.abort_after_ms),
+            unreachable: Duration::from_millis(o.unreachable_ms),
+            callback_timeout: Duration::from_millis(o.callback_timeout_ms),
             balance_weights: LoadWeights {
-                bytes: fraction(o.balance_weight_bytes, default.balance_weights.bytes),
-                requests: fraction(o.balance_weight_requests, default.balance_weights.requests),
-                cpu: fraction(o.balance_weight_cpu, default.balance_weights.cpu),
-                count: fraction(o.balance_weight_count, default.balance_weights.count),
+                bytes: o.balance_weight_bytes,
+                requests: o.balance_weight_requests,
+                cpu: o.balance_weight_cpu,
+                count: o.balance_weight_count,
             },
-            balance_interval: duration_or(o.balance_ms, default.balance_interval),
-            balance_start: given(o.balance_start).unwrap_or(default.balance_start),
-            balance_stop: given(o.balance_stop).unwrap_or(default.balance_stop),
-            balance_max_migrations: given(o.balance_max_migrations)
-                .unwrap_or(default.balance_max_migrations),
-            balance_cooldown: given(o.balance_cooldown).unwrap_or(default.balance_cooldown),
-            balance_cpu: fraction(o.balance_cpu, default.balance_cpu),
+            balance_interval: Duration::from_millis(o.balance_ms),
+            balance_start: o.balance_start,
+            balance_stop: o.balance_stop,
+            balance_max_migrations: o.balance_max_migrations,
+            balance_cooldown: o.balance_cooldown,
+            balance_cpu: o.balance_cpu,
         })
     }
 }

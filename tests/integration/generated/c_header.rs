@@ -350,8 +350,9 @@ fn every_function_documents_its_parameters_result_and_thread_rules() {
 
 #[test]
 fn documented_defaults_are_those_of_the_core() {
-    let sources: String =
-        ["lock", "orchestrator", "replica", "schedule", "shards"].map(source).concat();
+    let sources: String = ["lock", "lock_service", "orchestrator", "replica", "schedule", "shards"]
+        .map(source)
+        .concat();
     let structs = items(&sources, "struct");
     let expect = |name: &str, expected: String| {
         let name = format!("tenure_{}", name.to_lowercase());
@@ -360,6 +361,9 @@ fn documented_defaults_are_those_of_the_core() {
             body.lines().filter_map(|line| line.split_once("Default: ")?.1.strip_suffix('.'));
         assert_eq!(format!("({})", Vec::from_iter(defaults).join(", ")), expected, "{name}");
     };
+    let service = tenure::plug::Capabilities::default();
+    let ttls = [service.ttl_granularity, service.ttl_min, service.ttl_max].map(|t| t.as_millis());
+    expect("lock_service", format!("({}, {}, {})", ttls[0], ttls[1], ttls[2]));
     let o = tenure::replication::ReplicationOptions::default();
     let w = o.balance_weights;
     let times = (
@@ -375,16 +379,14 @@ fn documented_defaults_are_those_of_the_core() {
         o.balance_start,
         o.balance_stop,
         o.max_groups.unwrap(),
+        o.max_ranges.unwrap_or(tenure::ledger::replication::RANGES_MAX as u32),
         o.copies,
         o.balance_max_migrations,
         o.balance_cooldown,
         o.balance_cpu,
-        w.bytes,
-        w.requests,
-        w.cpu,
-        w.count,
     );
-    expect("SHARDS_OPTS", format!("{times:?}{balance:?}({})", o.priority).replace(")(", ", "));
+    let rest = (w.bytes, w.requests, w.cpu, w.count, o.priority);
+    expect("SHARDS_OPTS", format!("{times:?}{balance:?}{rest:?}").replace(")(", ", "));
     let o = tenure::replication::ReplicaOptions::default();
     let replica = (o.priority, o.callback_timeout.as_millis(), o.unreachable.as_millis());
     expect("REPLICA_OPTS", format!("{replica:?}"));

@@ -46,7 +46,7 @@ def create(node, group, servers, **settings):
     """Creates a group, once its replicas have registered."""
 
     def attempt():
-        with contextlib.suppress(tenure.InvalidArgumentError):
+        with contextlib.suppress(tenure.NotFoundError):
             node.groups.create(group, list(servers), primary=servers[0], **settings)
             return True
         return False

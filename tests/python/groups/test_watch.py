@@ -121,7 +121,7 @@ def groups_of_one(node, *groups):
 
 
 def create(node, group):
-    with contextlib.suppress(tenure.InvalidArgumentError):
+    with contextlib.suppress(tenure.NotFoundError):
         node.groups.create(group, [node.node_id], lease_ttl=60)
         return True
 

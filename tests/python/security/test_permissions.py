@@ -142,7 +142,7 @@ def is_forbidden(call: Callable[[tenure.Node], object], client: tenure.Node) -> 
         call(client)
     except PermissionError as error:
         return isinstance(error, tenure.ForbiddenError) and client.node_id in str(error)
-    except tenure.InvalidArgumentError as error:
+    except tenure.NotFoundError as error:
         # The permission check passed, but the member "nobody" does not exist.
         if "nobody" not in str(error):
             raise
