@@ -109,7 +109,7 @@ pub use reports::ledger_leases::LedgerLease;
 #[cfg(feature = "cluster")]
 pub use reports::report::{NodeMetrics, NodeReport, ProcessInfo};
 pub use reports::status::{AclMode, LockServiceStatus, NodeLifecycle, NodeStatus};
-pub use session::{AcquireId, Election, Grant, Leader, Leadership, Session};
+pub use session::{AcquireId, Election, Grant, LOSSES_MAX, Leader, Leadership, Session};
 #[cfg(feature = "cluster")]
 pub(crate) use watch::WatchSource;
 pub use watch::{Watch, WatchEvent, WatchListener, WatchedHolder};

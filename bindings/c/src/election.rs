@@ -17,6 +17,9 @@ use crate::node::{NodeObject, tenure_node};
 use crate::owned::{OwnedOut, TextOut, json};
 use crate::session::{SessionObject, key_from_c, tenure_session};
 
+/// Maximum number of jobs in one list.
+pub(crate) const LISTED_JOBS_MAX: usize = 1 << 16;
+
 /// Campaigns in an election, waiting in FIFO order. An election is the lock of the same name: its
 /// holder is the leader, and the holder's metadata is the value that the leader proclaims
 /// (publishes), such as its address. Use tenure_node_watch() to observe the election and
@@ -189,7 +192,8 @@ pub unsafe extern "C" fn tenure_node_job_ticks(
         check_may_block()?;
         // SAFETY: guaranteed by the caller.
         let prefix = unsafe { bytes(prefix, "prefix", KEY_MAX)? };
-        let listed = json(&n.node.job_ticks(prefix, check_limit("limit", limit, 1 << 16)?)?)?;
+        let listed =
+            json(&n.node.job_ticks(prefix, check_limit("limit", limit, LISTED_JOBS_MAX)?)?)?;
         // SAFETY: guaranteed by the caller.
         unsafe { out.put(&listed) }
     })

@@ -12,6 +12,9 @@ use crate::node::{NodeObject, tenure_node};
 use crate::owned::{Arena, OwnedOut};
 use crate::session::{SessionObject, key_from_c, tenure_session};
 
+/// Maximum number of locks in one list.
+pub(crate) const LISTED_LOCKS_MAX: usize = 1 << 20;
+
 /// A holder of a lock, or a waiter in its queue.
 #[repr(C)]
 #[derive(Clone, Copy)]
@@ -187,7 +190,7 @@ pub unsafe extern "C" fn tenure_node_locks(
 ) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
         let out = OwnedOut::list(out_locks, "out_locks", out_count)?;
-        check_limit("limit", limit, 1 << 20)?;
+        check_limit("limit", limit, LISTED_LOCKS_MAX)?;
         // SAFETY: guaranteed by the caller.
         unsafe {
             let prefix = bytes(prefix, "prefix", KEY_MAX)?;

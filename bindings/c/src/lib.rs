@@ -36,6 +36,9 @@ mod groups;
 mod guard;
 mod handover;
 mod hazard;
+#[cfg(all(test, feature = "cluster"))]
+#[allow(clippy::unwrap_used)]
+mod header_numbers;
 mod holders;
 mod host_slot;
 mod inject;

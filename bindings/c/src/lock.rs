@@ -8,6 +8,7 @@ use std::mem::MaybeUninit;
 use std::time::Duration;
 
 use tenure::base::{Error, Result, Token};
+use tenure::ledger::KEYS_MAX;
 use tenure::node::{
     AcquireId, LockMode, LockOptions, LockTerms, METADATA_MAX, REVOKE_REASON_MAX, Renew,
 };
@@ -195,7 +196,7 @@ pub unsafe extern "C" fn tenure_session_acquire(
 ///
 /// @param session Session handle.
 /// @param keys Distinct lock keys.
-/// @param count Number of keys, 1 to 4096.
+/// @param count Number of keys, 1 to 256.
 /// @param opts Options, or NULL for the defaults.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param out_tokens Receives `count` fencing tokens, in the order of the keys.
@@ -219,7 +220,7 @@ pub unsafe extern "C" fn tenure_session_acquire_all(
         if keys.is_null() || !keys.is_aligned() {
             return Err(Error::invalid("keys", "is NULL or misaligned"));
         }
-        check_limit("count", count, 4096)?;
+        check_limit("count", count, KEYS_MAX)?;
         check_may_block()?;
         // SAFETY: guaranteed by the caller.
         let (keys, options) = unsafe {

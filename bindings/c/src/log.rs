@@ -30,7 +30,9 @@ use crate::guard::guard;
 use crate::{foreign, inject};
 
 /// Queue capacity, in lines. Further lines are dropped and counted.
-const QUEUE_CAPACITY: usize = 1024;
+pub(crate) const QUEUE_CAPACITY: usize = 1024;
+/// Maximum length of a message from the host, in bytes.
+pub(crate) const MESSAGE_MAX: usize = 4_096;
 
 struct LogLine {
     level: i32,
@@ -116,7 +118,7 @@ pub type tenure_log_fn = Option<
 pub unsafe extern "C" fn tenure_log_warn(message: tenure_bytes, err: ErrorOut) -> i32 {
     guard(err, || {
         // SAFETY: guaranteed by the caller.
-        let message = unsafe { text(message, "message", 4_096)? };
+        let message = unsafe { text(message, "message", MESSAGE_MAX)? };
         // A log callback that throws would otherwise receive its own failures forever.
         if !IN_LOG_CALLBACK.get() {
             tracing::warn!("{message}");

@@ -179,7 +179,7 @@ struct SessionIdentity {
 }
 
 /// Capacity of `SessionState::losses`.
-const LOSSES_MAX: usize = 1_024;
+pub const LOSSES_MAX: usize = 1_024;
 /// Maximum number of simultaneous losses that are logged individually.
 const LOSSES_LOGGED_MAX: usize = 20;
 
