@@ -1,13 +1,15 @@
 #!/bin/bash
-# Compares the ABI of the stable C headers with tests/abi/baseline.xml. Additions are allowed.
-# With --record, replaces the baseline instead.
+# Compares the ABI of the stable C headers with tests/abi/baseline.xml and constants.txt.
+# Additions are allowed. With --record, replaces those files instead.
 # Usage: abi.sh INCLUDE_DIRECTORY [--record]
 #
 # The library is written in Rust, so its debug information does not describe the C types. The
 # comparison therefore uses a C file that defines a pointer to every function and every struct.
 set -euo pipefail
 include=$(realpath "$1")
-baseline=$(realpath "$(dirname "$0")/../../tests/abi")/baseline.xml
+recorded=$(realpath "$(dirname "$0")/../../tests/abi")
+baseline=$recorded/baseline.xml
+constants=$("$(dirname "$0")/constants.sh" "$include")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cd "$work"
@@ -25,6 +27,11 @@ gcc -I"$include" -g -shared -fPIC abi.c -o abi.so
 if [ "${2:-}" = --record ]; then
   abidw --no-corpus-path --no-comp-dir-path --no-show-locs --no-elf-needed --type-id-style hash \
     --out-file "$baseline" abi.so
+  echo "$constants" >"$recorded/constants.txt"
 else
   abidiff --no-added-syms "$baseline" abi.so
+  if grep -vxFf <(echo "$constants") "$recorded/constants.txt"; then
+    echo "these constants have been changed or removed" >&2
+    exit 1
+  fi
 fi

@@ -1,5 +1,5 @@
-/* Checks the sizes, offsets and constants that compiled programs rely on. A change here breaks the
- * ABI: increment TENURE_ABI_VERSION. */
+/* Checks the sizes and offsets that compiled programs rely on. A change here breaks the ABI:
+ * increment TENURE_ABI_VERSION. tests/abi/constants.txt has the constants. */
 #include <strings.h>
 
 #include "tenure.h"
@@ -77,29 +77,12 @@ IS(offsetof(tenure_task_info, token), 24);
 IS(offsetof(tenure_task_info, tick_ms), 32);
 IS(offsetof(tenure_task_info, schedule), 40);
 IS(offsetof(tenure_task_info, params), 120);
-IS(TENURE_STOP_REASON_NONE, 0);
-IS(TENURE_STOP_REASON_CANCELLED, 1);
-IS(TENURE_STOP_REASON_TIMED_OUT, 2);
-IS(TENURE_STOP_REASON_WINDOW_CLOSED, 3);
-IS(TENURE_STOP_REASON_LOST, 4);
-IS(TENURE_STOP_REASON_CLOSING, 5);
-IS(TENURE_STOP_REASON_HALTED, 6);
-IS(TENURE_TASK_DEFERRED, 1);
 
 IS(sizeof(tenure_peer_change), 40);
 IS(offsetof(tenure_peer_change, old), 4);
 IS(offsetof(tenure_peer_change, current), 8);
 IS(offsetof(tenure_peer_change, incarnation), 16);
 IS(offsetof(tenure_peer_change, node), 24);
-IS(TENURE_PEER_STATE_NONE, 0);
-IS(TENURE_PEER_STATE_ALIVE, 1);
-IS(TENURE_PEER_STATE_SUSPECT, 2);
-IS(TENURE_PEER_STATE_DEAD, 3);
-IS(TENURE_PEER_STATE_LEFT, 4);
-IS(TENURE_GOSSIP_KEY_INSTALL, 1);
-IS(TENURE_GOSSIP_KEY_USE, 2);
-IS(TENURE_GOSSIP_KEY_REMOVE, 3);
-IS(TENURE_GOSSIP_KEY_ROTATE, 4);
 
 IS(sizeof(tenure_replica), 8);
 IS(sizeof(tenure_log_position), 16);
@@ -109,12 +92,7 @@ IS(sizeof(tenure_location), 56);
 IS(sizeof(tenure_replica_host), 80);
 IS(offsetof(tenure_replica_host, position), 16);
 IS(offsetof(tenure_replica_host, free), 40);
-IS(TENURE_POSITION_KIND_AT, 1);
 IS(offsetof(tenure_replica_host, modes), 4);
-IS(TENURE_REPLICATION_MODE_SYNC, 1);
-IS(TENURE_REPLICATION_MODE_ASYNC, 2);
-IS(TENURE_REPLICA_ROLE_PRIMARY, 3);
-IS(TENURE_BALANCE_MODE_NOW, 3);
 
 IS(sizeof(tenure_shards), 8);
 IS(sizeof(tenure_routing), 40);
@@ -167,16 +145,8 @@ IS(offsetof(tenure_catalog_committed, pending_hosts), 32);
 IS(sizeof(tenure_catalog_object), 80);
 IS(offsetof(tenure_catalog_object, version), 24);
 IS(offsetof(tenure_catalog_object, payload), 64);
-IS(TENURE_CATALOG_ACTION_CREATE, 1);
-IS(TENURE_CATALOG_ACTION_ALTER, 2);
-IS(TENURE_CATALOG_ACTION_RENAME, 3);
-IS(TENURE_CATALOG_ACTION_DROP, 4);
 
 IS(sizeof(tenure_read), 16);
-IS(TENURE_READ_ACTION_SERVE, 0);
-IS(TENURE_READ_ACTION_WAIT, 1);
-IS(TENURE_READ_ACTION_REQUEST, 2);
-IS(TENURE_READ_ACTION_FORWARD, 3);
 
 IS(sizeof(tenure_heartbeat), 64);
 IS(offsetof(tenure_heartbeat, epoch), 8);
@@ -211,8 +181,6 @@ IS(sizeof(tenure_permit), 128);
 IS(offsetof(tenure_permit, epoch), 0);
 IS(sizeof(tenure_borrow), 64);
 IS(offsetof(tenure_borrow, epoch), 0);
-IS(TENURE_VERDICT_UNCERTAIN, 0);
-IS(TENURE_VERDICT_HELD, 1000);
 
 /* A struct that can grow must not end in padding, which a new field would reuse. */
 #define ENDS_WITH(type, field) IS(offsetof(type, field) + sizeof(((type*)0)->field), sizeof(type))
@@ -229,59 +197,6 @@ ENDS_WITH(tenure_group_spec, setting_count);
 ENDS_WITH(tenure_shards_opts, reserved0);
 ENDS_WITH(tenure_heartbeat_reply, next_nonce);
 ENDS_WITH(tenure_event, reserved);
-
-IS(TENURE_ABI_VERSION, 1);
-IS(TENURE_FOREVER, UINT64_MAX);
-IS(TENURE_LOCK_MANUAL, 2);
-IS(TENURE_IS_RETRIABLE, 1);
-IS(TENURE_IS_MAYBE_APPLIED, 2);
-IS(TENURE_IS_FATAL, 4);
-IS(TENURE_HEARTBEAT_NONCE, 1);
-
-IS(TENURE_OK, 0);
-IS(TENURE_ERR_BUSY, 1);
-IS(TENURE_ERR_TIMEOUT, 2);
-IS(TENURE_ERR_NOT_HOLDER, 3);
-IS(TENURE_ERR_EXPIRED, 4);
-IS(TENURE_ERR_FENCED, 5);
-IS(TENURE_ERR_CANCELLED, 6);
-IS(TENURE_ERR_DENIED, 7);
-IS(TENURE_ERR_UNCERTAIN, 8);
-IS(TENURE_ERR_LOCK_DELAY, 9);
-IS(TENURE_ERR_AGAIN, 17);
-IS(TENURE_ERR_INVALID_ARGUMENT, 100);
-IS(TENURE_ERR_MISUSE, 101);
-IS(TENURE_ERR_WOULD_DEADLOCK, 102);
-IS(TENURE_ERR_FORKED, 103);
-IS(TENURE_ERR_CLOSED, 104);
-IS(TENURE_ERR_ABI_MISMATCH, 106);
-IS(TENURE_ERR_BAD_HANDLE, 107);
-IS(TENURE_ERR_UNKNOWN_OPTION, 108);
-IS(TENURE_ERR_IO, 200);
-IS(TENURE_ERR_DATA_LOST, 201);
-IS(TENURE_ERR_DATA_CORRUPT, 202);
-IS(TENURE_ERR_DATA_FOREIGN, 203);
-IS(TENURE_ERR_DATA_LOCKED, 204);
-IS(TENURE_ERR_DATA_VERSION, 205);
-IS(TENURE_ERR_LIMIT, 206);
-IS(TENURE_ERR_UNAVAILABLE, 207);
-IS(TENURE_ERR_PANIC, 900);
-IS(TENURE_ERR_INTERNAL, 901);
-IS(TENURE_ERR_POISONED, 902);
-
-IS(TENURE_LOCK_MODE_EXCLUSIVE, 0);
-IS(TENURE_LOCK_MODE_SHARED, 1);
-IS(TENURE_LOCK_MODE_SEMAPHORE, 2);
-IS(TENURE_EVENT_KIND_AT_RISK, 1);
-IS(TENURE_EVENT_KIND_LOST, 2);
-IS(TENURE_EVENT_KIND_GATE_GRANTED, 16);
-IS(TENURE_EVENT_KIND_POISONED, 3);
-IS(TENURE_LOG_LEVEL_OFF, 0);
-IS(TENURE_LOG_LEVEL_ERROR, 1);
-IS(TENURE_LOG_LEVEL_WARN, 2);
-IS(TENURE_LOG_LEVEL_INFO, 3);
-IS(TENURE_LOG_LEVEL_DEBUG, 4);
-IS(TENURE_LOG_LEVEL_TRACE, 5);
 
 /* The core has its own type for reasons, whose numbers must agree with the header's. */
 #define REASON(name, value)        \

@@ -57,6 +57,15 @@ def test_abi_baseline_has_exactly_the_stable_functions():
     assert set(re.findall(r"<elf-symbol name='abi_(tenure_\w+)'", baseline)) == STABLE
 
 
+@pytest.mark.suite("integration")
+def test_abi_baseline_has_exactly_the_stable_constants():
+    constants = native.run_build([ROOT / "scripts/release/constants.sh", INCLUDE]).stdout
+    assert constants == (ROOT / "tests/abi/constants.txt").read_text()
+    text = "".join(h.read_text() for h in INCLUDE.glob("tenure/*.h") if WARNING not in h.read_text())
+    names = set(re.findall(r"(?m)^(?:#define|  ?) ?(TENURE_\w+) (?!\\|__)", text))
+    assert {name for name in names if "_VERSION_" not in name} <= set(constants.split())
+
+
 @pytest.mark.parametrize("header", sorted(INCLUDE.rglob("*.hpp")), ids=lambda path: path.name)
 def test_cpp_header_marks_what_calls_an_experimental_function(header):
     text = header.read_text()

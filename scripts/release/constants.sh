@@ -1,0 +1,27 @@
+#!/bin/bash
+# Prints the name and the value of each constant of the stable C headers, sorted by name.
+# Usage: constants.sh INCLUDE_DIRECTORY
+#
+# The debug information from which abi.sh builds its baseline has no macros, and no enum that is
+# passed as an integer.
+set -euo pipefail
+include=$(realpath "$1")
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+cd "$work"
+
+echo '#include <tenure.h>' >print.c
+names=$(
+  cc -I"$include" -E -dM print.c | sed -n 's/^#define \(TENURE_[A-Z0-9_]*\) [-(0-9UI].*/\1/p'
+  cc -I"$include" -E print.c | sed -n 's/^ *\(TENURE_[A-Z0-9_]*\) = .*/\1/p'
+)
+{
+  echo '#include <stdio.h>'
+  echo 'int main(void) {'
+  for name in $(grep -v '^TENURE_VERSION_' <<<"$names" | LC_ALL=C sort); do
+    echo "printf(\"$name %.0Lf\\n\", (long double)$name);"
+  done
+  echo '}'
+} >>print.c
+cc -I"$include" print.c -o print
+./print
