@@ -14,6 +14,7 @@ mod locks;
 mod observability;
 mod orchestrator;
 mod real_time;
+mod rust_example;
 mod shards;
 #[path = "../../src/sweep.rs"]
 mod sweep;
