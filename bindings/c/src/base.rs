@@ -25,9 +25,8 @@
 //! or the minimal build lacks the feature).
 //!
 //! Parameters. Inputs come first, then callbacks, outputs (`out_*`) and `err`. Outputs are written
-//! only on success, unless a function says otherwise.
-//! Inputs are borrowed for the duration of the call, and copied if needed later.
-//! Durations are in milliseconds.
+//! only on success, unless a function says otherwise. Inputs are borrowed for the duration of the
+//! call, and copied if needed later. Durations are in milliseconds.
 //!
 //! Options. Options are passed in a struct. Initialize it with its `TENURE_*_INIT` macro, which
 //! sets `struct_size` and the defaults. No number stands for "the default": 0 means 0, and is

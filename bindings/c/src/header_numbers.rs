@@ -7,9 +7,7 @@ use tenure::base::ids::NODE_ID_MAX;
 use tenure::base::key::KEY_MAX;
 use tenure::ledger::replication::REPLICA_HOSTS_MAX;
 use tenure::ledger::{HOLDERS_MAX, KEYS_MAX, METADATA_MAX, REVOKE_REASON_MAX};
-use tenure::node::{LOCK_DELAY_MAX, LOSSES_MAX, LockOptions, TTL_MAX, TTL_MIN};
-use tenure::plug::Capabilities;
-use tenure::replication::ReplicaOptions;
+use tenure::node::{LOCK_DELAY_MAX, LOSSES_MAX, TTL_MAX, TTL_MIN};
 
 use crate::base::tenure_error;
 use crate::election::LISTED_JOBS_MAX;
@@ -30,10 +28,9 @@ const OTHER_PHRASES: &[&str] = &[
     "64 KiB of stack",
 ];
 
-/// Returns the phrases that state a limit or a default, with the numbers that are in force.
+/// Returns the phrases that state a limit, with the numbers that are in force.
 fn phrases() -> Vec<String> {
     let (ttl_min, ttl_max) = (TTL_MIN.as_millis(), TTL_MAX.as_millis());
-    let (replica, service) = (ReplicaOptions::default(), Capabilities::default());
     vec![
         format!("key, 1 to {KEY_MAX} bytes"),
         format!("name, 1 to {KEY_MAX} bytes"),
@@ -44,7 +41,6 @@ fn phrases() -> Vec<String> {
         format!("{ttl_min} to {ttl_max}"),
         format!("from {ttl_min} to the setting"),
         format!("at most {ttl_max}, or TENURE_FOREVER"),
-        format!("its session. Default: {}.", LockOptions::default().ttl.as_millis()),
         format!("in ms; at most {}.", LOCK_DELAY_MAX.as_millis()),
         format!("holder, at most {METADATA_MAX} bytes"),
         format!("metadata, at most {METADATA_MAX} bytes"),
@@ -59,11 +55,7 @@ fn phrases() -> Vec<String> {
         format!("{} lines are queued", log::QUEUE_CAPACITY),
         format!("UTF-8 text of at most {} bytes", log::MESSAGE_MAX),
         format!("Always {}, set by the library", size_of::<tenure_error>()),
-        format!("Maximum TTL in ms. Default: {}.", service.ttl_max.as_millis()),
         format!("up to {REPLICA_HOSTS_MAX} groups"),
-        format!("a switchover. Default: {}.", replica.priority),
-        format!("#TENURE_ERR_AGAIN. Default: {}.", replica.callback_timeout.as_millis()),
-        format!("for this long. Default: {}.", replica.unreachable.as_millis()),
     ]
 }
 
@@ -90,7 +82,9 @@ fn every_number_in_a_stable_header_is_the_one_in_force() {
     let words = Vec::from_iter(text.split(' '));
     for (at, word) in words.iter().enumerate() {
         let number = word.trim_matches(|c: char| c.is_ascii_punctuation());
-        if number.parse::<u64>().is_ok_and(|number| number >= 10) {
+        // `documented_defaults_are_those_of_the_core` compares the defaults.
+        let is_default = at > 0 && words[at - 1] == "Default:";
+        if !is_default && number.parse::<u64>().is_ok_and(|number| number >= 10) {
             wrong.push(format!("not compared: {}", words[at.saturating_sub(8)..=at].join(" ")));
         }
     }
