@@ -10,6 +10,8 @@ Each lease is recorded in a Tenure node before the heartbeat is sent, so a resta
 still honours it. If that node is a cluster member, other controllers honour it too, and only one
 controller is the leader at a time. Every server persists the highest epoch it has seen and rejects
 heartbeats with a lower one.
+
+Like the Kvrocks controller, it sends no nonce. kvrocks.md lists the rules that make this safe.
 """
 
 from __future__ import annotations
@@ -41,9 +43,6 @@ class Peer:
     last_seen: float = 0.0  # monotonic send time of the last successful probe
     position: tuple[int, int] = (0, 0)  # end of the log: epoch, sequence number
     version: int = 0  # version of the server's topology
-    nonce: int | None = None
-    accepted: int = 0
-    rejected: int = 0
     error: str = ""
     client: redis.Redis | None = field(default=None, repr=False)
 
@@ -121,6 +120,7 @@ class Controller:
                 peer.last_seen, peer.error = sent_at, ""
             except (redis.RedisError, OSError, ValueError) as error:
                 peer.error = str(error)
+                # A heartbeat may be unanswered, so no other may follow it on this connection.
                 self._disconnect(peer)
         self._disconnect(peer)
 
@@ -128,8 +128,7 @@ class Controller:
         if peer.client is not None:
             with contextlib.suppress(redis.RedisError, OSError):
                 peer.client.close()
-        # Discard the nonce: the next connection may reach a restarted server.
-        peer.client, peer.nonce = None, None
+        peer.client = None
 
     def _call(self, peer: Peer, *words: Any) -> Any:
         if peer.client is None:
@@ -152,44 +151,30 @@ class Controller:
                 self._call(peer, "CLUSTERX", "SETNODEID", peer.id)
             if peer.version < epoch:
                 self._call(peer, "CLUSTERX", "SETNODES", self._topology(primary), epoch)
-            if peer is primary:
+            # A server rejects the first heartbeat on a connection, so repeat it at once.
+            if peer is primary and not self._send_heartbeat(peer, epoch):
                 self._send_heartbeat(peer, epoch)
         log_epoch, sequence = self._call(peer, "LOGPOSITION")
         peer.position = (int(log_epoch), int(sequence))
 
-    def _send_heartbeat(self, peer: Peer, epoch: int) -> None:
-        if peer.nonce is None:
-            peer.nonce = int(self._call(peer, "CLUSTERX", "NONCE"))
-        grant = self.issue_lease(peer, epoch, peer.nonce)
+    def _send_heartbeat(self, peer: Peer, epoch: int) -> bool:
+        """Returns whether the server's lease was renewed."""
+        grant = self.issue_lease(peer, epoch)
         if grant is None:
-            return
-        peer.nonce = None
-        raw = self._call(
-            peer,
-            "CLUSTERX",
-            "HEARTBEAT",
-            peer.id,
-            int(grant.ttl * 1000),
-            grant.epoch,
-            "NONCE",
-            grant.nonce,
-        )
-        reply = raw if isinstance(raw, dict) else dict(zip(raw[::2], raw[1::2], strict=True))
-        peer.nonce = int(reply[b"next_nonce"])
-        if reply[b"accepted"]:
-            peer.accepted += 1
-        else:
-            peer.rejected += 1
+            return False
+        ttl_ms = int(grant.ttl * 1000)
+        reply = self._call(peer, "CLUSTERX", "HEARTBEAT", peer.id, ttl_ms, grant.epoch)
+        return b"accepted:1" in reply.splitlines()
 
-    def issue_lease(self, peer: Peer, epoch: int, nonce: int) -> tenure.granter.LeaseGrant | None:
-        """Records a lease before its heartbeat is sent.
+    def issue_lease(self, peer: Peer, epoch: int) -> tenure.granter.LeaseGrant | None:
+        """Records a lease, after the previous reply and before the heartbeat is sent.
 
         Returns ``None`` if ``peer`` is no longer the primary, or if another controller is the
         leader.
         """
         with self._lock, contextlib.suppress(tenure.Error):
             if self.primary is peer and self.epoch == epoch and self._granter is not None:
-                return self._granter.heartbeat(LEASE_KEY, ttl=self.ttl, nonce=nonce)
+                return self._granter.heartbeat(LEASE_KEY, ttl=self.ttl, nonce=None)
         return None
 
     def _topology(self, primary: Peer) -> str:

@@ -19,11 +19,6 @@
 #include "permit.h"
 
 /**
- * Heartbeat flag: `nonce` is set.
- */
-#define TENURE_HEARTBEAT_NONCE 1
-
-/**
  * How a gate treats writes while it has no valid lease.
  */
 enum tenure_gate_mode
@@ -95,7 +90,7 @@ typedef struct tenure_heartbeat {
    */
   uint32_t struct_size;
   /**
-   * 0 or TENURE_HEARTBEAT_NONCE.
+   * Must be 0.
    */
   uint32_t flags;
   /**
@@ -104,12 +99,12 @@ typedef struct tenure_heartbeat {
   uint64_t epoch;
   /**
    * Lease TTL in ms, from `gate.ttl_min_ms` to `gate.ttl_max_ms`. It counts from the time at
-   * which the nonce was issued. With the unsafe option `gate.trust_receipt`, a heartbeat may
-   * omit the nonce, and its TTL then counts from its receipt.
+   * which the nonce was issued.
    */
   uint64_t ttl_ms;
   /**
-   * A nonce issued by this gate. Must be 0 without TENURE_HEARTBEAT_NONCE.
+   * A nonce that this gate issued before the controller sent the heartbeat. A nonce is never 0,
+   * so 0 means that there is none, and the heartbeat is rejected.
    */
   uint64_t nonce;
   /**

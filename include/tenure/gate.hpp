@@ -15,7 +15,7 @@ namespace tenure {
 struct Heartbeat {
   uint64_t epoch;
   milliseconds ttl;
-  std::optional<uint64_t> nonce{};
+  std::optional<uint64_t> nonce;
 };
 
 /// See #tenure_heartbeat_reply.
@@ -111,7 +111,6 @@ class [[nodiscard]] Gate : public GateRef {
     tenure_heartbeat_reply out = TENURE_HEARTBEAT_REPLY_INIT;
     in.epoch = heartbeat.epoch;
     in.ttl_ms = detail::ms(heartbeat.ttl);
-    in.flags = heartbeat.nonce ? TENURE_HEARTBEAT_NONCE : 0u;
     in.nonce = heartbeat.nonce.value_or(0);
     const auto done = detail::call(tenure_gate_heartbeat, get(), &in, &out);
     if (!done) return done.error();

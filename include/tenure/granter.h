@@ -136,11 +136,10 @@ int32_t tenure_granter_promote(struct tenure_granter granter,
  * @param granter Granter handle.
  * @param key Lease key.
  * @param ttl_ms Lease TTL in ms, 100 to 172800000. The TTL counts from the time at which the
- * holder
- *   issued the nonce.
+ *   holder issued the nonce.
  * @param nonce A value that the holder's gate issued and that the heartbeat echoes. The holder
  *   gets it from tenure_gate_next_nonce(), or from the gate's reply to the previous heartbeat.
- *   May be NULL only with the setting `granter_trust_receipt`.
+ *   Pass 0 if the holder keeps its nonces, and then call this only after its previous reply.
  * @param out_grant Receives the result. Free it with tenure_free().
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_NOT_FOUND if the lease was never assigned; #TENURE_ERR_NOT_HOLDER if its
@@ -151,7 +150,7 @@ int32_t tenure_granter_promote(struct tenure_granter granter,
 int32_t tenure_granter_heartbeat(struct tenure_granter granter,
                                  tenure_bytes key,
                                  uint64_t ttl_ms,
-                                 const uint64_t *nonce,
+                                 uint64_t nonce,
                                  struct tenure_lease_grant **out_grant,
                                  tenure_error *err);
 

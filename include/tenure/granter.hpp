@@ -54,12 +54,12 @@ class [[nodiscard]] Granter {
     return detail::get<uint64_t>(tenure_granter_promote, get(), key, holder, epoch);
   }
   /// Records in the ledger that the holder may admit writes for another `ttl`, and returns the
-  /// heartbeat to send to the holder.
+  /// heartbeat to send to the holder. See tenure_granter_heartbeat() for `nonce`.
   Result<LeaseGrant> heartbeat(std::string_view key, milliseconds ttl,
                                std::optional<uint64_t> nonce) {
     detail::Owned<tenure_lease_grant> out;
-    const auto done = detail::call(tenure_granter_heartbeat, get(), key, ttl,
-                                   nonce ? &*nonce : nullptr, &out.data);
+    const auto done =
+        detail::call(tenure_granter_heartbeat, get(), key, ttl, nonce.value_or(0), &out.data);
     if (!done) return done.error();
     return LeaseGrant{detail::copy(out.data->holder), {out.data->heartbeat.epoch, ttl, nonce}};
   }

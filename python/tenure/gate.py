@@ -149,13 +149,12 @@ class Gate(NonCopyable):
         """
         self._core.check_epoch(epoch)
 
-    def heartbeat(self, epoch: int, *, ttl: Duration, nonce: int | None = None) -> HeartbeatReply:
+    def heartbeat(self, epoch: int, *, ttl: Duration, nonce: int | None) -> HeartbeatReply:
         """Applies a controller's heartbeat, which grants or renews the lease in ``epoch``.
 
         ``nonce`` is a value that this gate issued earlier, through :meth:`next_nonce` or a
         heartbeat reply. The lease expires ``ttl`` after the nonce was issued, so a delayed
-        heartbeat cannot extend the lease too far. Only with the unsafe option ``trust_receipt``
-        may a heartbeat omit the nonce.
+        heartbeat cannot extend the lease too far.
 
         Returns only if the lease was granted or renewed. Raises ``DeniedError`` if the nonce is
         missing, unknown or older than ``ttl``, if the epoch has been drained, or if the host has

@@ -93,12 +93,13 @@ class Granter(NonCopyable):
         """
         return self._core.promote(key, holder, epoch)
 
-    def heartbeat(self, key: Key, *, ttl: Duration, nonce: int | None = None) -> LeaseGrant:
+    def heartbeat(self, key: Key, *, ttl: Duration, nonce: int | None) -> LeaseGrant:
         """Renews the lease ``key`` for ``ttl``, and returns the grant to send to its holder.
 
         ``nonce`` comes from the holder's ``gate.next_nonce()`` or its last heartbeat reply.
-        Omitting it requires the unsafe option ``granter_trust_receipt``. Raises ``NotHolderError``
-        if the lease is unassigned or its holder has stepped down.
+        Pass ``None`` if the holder keeps its nonces, and then call this only after the holder's
+        previous reply. Raises ``NotHolderError`` if the lease is unassigned or its holder has
+        stepped down.
         """
         return LeaseGrant(*self._core.heartbeat(key, ttl, nonce))
 

@@ -40,15 +40,9 @@ class GateStatus(TypedDict):
     ttl_ms: int
     barrier: str
     start_open: bool
-    trust_receipt: bool
     grants: int
     renewals: int
     rejected_grants: int
-    trusted_receipts: int
-    """Heartbeats accepted because of ``trust_receipt``, although they had no nonce.
-
-    A *nonce* is a value that the gate issues so that it can tell how old a heartbeat is.
-    """
     losses: int
     drains: int
     forced_closes: int

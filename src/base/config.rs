@@ -271,15 +271,6 @@ pub const SETTINGS: &[Setting] = &[
                       lease grant.",
     },
     Setting {
-        name: "gate.trust_receipt",
-        value_type: BOOL,
-        default: "false",
-        description: "Unsafe option: accept heartbeats without a nonce, and count their TTL from \
-                      receipt. The nonce is a value that the gate issues so that it can tell how \
-                      old a heartbeat is. Without a nonce, a delayed heartbeat extends the lease \
-                      too far.",
-    },
-    Setting {
         name: "gate.ttl_max_ms",
         value_type: SettingType::Number(100, 86_400_000),
         default: "300000",
@@ -367,15 +358,6 @@ pub const SETTINGS: &[Setting] = &[
         default: "2000",
         description: "Experimental. Minimum suspicion timeout. Must be at least the sum of \
                       `gossip_direct_ms` and `gossip_indirect_ms`.",
-    },
-    Setting {
-        name: "granter_trust_receipt",
-        value_type: BOOL,
-        default: "false",
-        description: "Unsafe option: a granter may issue leases without a nonce (see \
-                      `gate.trust_receipt`). The holder counts the TTL of such a lease from \
-                      receipt, so the lease can outlast the granter's record by the message \
-                      delay.",
     },
     Setting {
         name: "heartbeat_ms",

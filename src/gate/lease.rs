@@ -61,14 +61,14 @@ pub struct Heartbeat {
     pub epoch: u64,
     /// Lease TTL in nanoseconds, counted from the time the nonce was issued.
     pub ttl_ns: u64,
-    /// A nonce issued by this gate. Required unless the unsafe option `gate.trust_receipt` is set.
+    /// A nonce that this gate issued before the heartbeat was sent. `None` is always rejected.
     pub nonce: Option<u64>,
 }
 
 /// Why a well-formed heartbeat did not renew the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeartbeatRejection {
-    /// The heartbeat carries no nonce, and `trust_receipt` is off.
+    /// The heartbeat carries no nonce.
     NoNonce,
     /// The nonce was not issued by this gate, or has been evicted or invalidated.
     UnknownNonce,

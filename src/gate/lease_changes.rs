@@ -45,7 +45,7 @@ impl Publisher {
         self.apply_grant(epoch, ttl_ns, sent, now, events)
     }
 
-    /// Processes a controller heartbeat that arrived at `received`.
+    /// Processes a controller heartbeat.
     ///
     /// # Errors
     /// Same as [`Publisher::grant`]. Also [`Status::InvalidArgument`] if the TTL is out of
@@ -54,13 +54,12 @@ impl Publisher {
     pub fn heartbeat(
         &mut self,
         heartbeat: &Heartbeat,
-        received: Moment,
         now: Moment,
         rng: &mut dyn Rng,
         events: &mut Vec<GateEvent>,
     ) -> Result<HeartbeatReply> {
         self.check_heartbeat(heartbeat).inspect_err(|_| self.blame_heartbeat())?;
-        let sent = self.lease_start(heartbeat, received).map_err(|r| self.reject_heartbeat(r))?;
+        let sent = self.lease_start(heartbeat).map_err(|r| self.reject_heartbeat(r))?;
         let grant = self.apply_grant(heartbeat.epoch, heartbeat.ttl_ns, sent, now, events)?;
         if let Some(rejection) = grant.rejection {
             self.blame_heartbeat();
@@ -70,7 +69,6 @@ impl Publisher {
             lease.heartbeat_interval =
                 Some(Duration::from_nanos(heartbeat.ttl_ns / HEARTBEATS_PER_TTL));
         }
-        self.counters.trusted_receipts += u64::from(heartbeat.nonce.is_none());
         let next_nonce = self.nonces.issue(now, rng);
         Ok(HeartbeatReply { epoch: grant.epoch, remaining_ns: grant.remaining_ns, next_nonce })
     }
@@ -86,7 +84,7 @@ impl Publisher {
     /// Returns whether [`Publisher::heartbeat`] would accept this heartbeat at `now`.
     pub fn accepts(&self, heartbeat: &Heartbeat, now: Moment) -> bool {
         self.check_heartbeat(heartbeat).is_ok()
-            && self.lease_start(heartbeat, now).is_ok_and(|sent| {
+            && self.lease_start(heartbeat).is_ok_and(|sent| {
                 self.rejection_reason(heartbeat.epoch, heartbeat.ttl_ns, sent, now).is_none()
             })
     }
@@ -116,13 +114,9 @@ impl Publisher {
     fn lease_start(
         &self,
         heartbeat: &Heartbeat,
-        received: Moment,
     ) -> std::result::Result<Moment, HeartbeatRejection> {
-        match heartbeat.nonce {
-            Some(nonce) => self.nonces.issued_at(nonce).ok_or(HeartbeatRejection::UnknownNonce),
-            None if self.options.trust_receipt => Ok(received),
-            None => Err(HeartbeatRejection::NoNonce),
-        }
+        let nonce = heartbeat.nonce.ok_or(HeartbeatRejection::NoNonce)?;
+        self.nonces.issued_at(nonce).ok_or(HeartbeatRejection::UnknownNonce)
     }
 
     /// Issues a nonce for the next heartbeat. That heartbeat's TTL counts from `now`.
@@ -435,11 +429,9 @@ impl Publisher {
             ttl_ms: self.lease.map_or(0, |lease| lease.ttl_ns / 1_000_000),
             barrier: if self.needs_memory_fence { "fence" } else { "membarrier" },
             start_open: self.options.start_open,
-            trust_receipt: self.options.trust_receipt,
             grants: self.counters.grants,
             renewals: self.counters.renewals,
             rejected_grants: self.counters.rejected_grants,
-            trusted_receipts: self.counters.trusted_receipts,
             losses: self.counters.losses,
             drains: self.counters.drains,
             forced_closes: self.counters.forced_closes,

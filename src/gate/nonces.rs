@@ -5,6 +5,9 @@
 //! that the controller already considers expired. Instead, each heartbeat echoes a nonce issued by
 //! this gate, and the TTL counts from the nonce's issue time. That time is always before the
 //! controller sent the heartbeat.
+//!
+//! Only that order matters, so the nonce need not travel. A host may keep it for the next heartbeat
+//! on a connection, if the controller sends that heartbeat only after the previous reply.
 
 use std::collections::VecDeque;
 

@@ -69,9 +69,6 @@ pub struct GateOptions {
     pub epoch_jump_max: u64,
     /// Unsafe option: admit writes from startup until the first grant.
     pub start_open: bool,
-    /// Unsafe option: accept heartbeats without a nonce, and count their TTL from their arrival.
-    /// Normally the TTL counts from the nonce's issue time.
-    pub trust_receipt: bool,
     /// Action on lease expiry, in addition to closing the gate.
     pub on_expiry: OnExpiry,
     /// Maximum interval between the host's watchdog pings. 0 disables the watchdog.
@@ -108,7 +105,6 @@ impl GateOptions {
             drain_budget_ns: (budget != 0).then_some(budget),
             epoch_jump_max: config.number("gate.epoch_jump_max")?,
             start_open: config.flag("gate.start_open")?,
-            trust_receipt: config.flag("gate.trust_receipt")?,
             on_expiry: match config.get("gate.on_expiry")? {
                 "abort" => OnExpiry::Abort,
                 "abort-always" => OnExpiry::AbortAlways,

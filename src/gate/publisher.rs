@@ -53,7 +53,6 @@ pub(super) struct PublisherCounters {
     pub(super) grants: u64,
     pub(super) renewals: u64,
     pub(super) rejected_grants: u64,
-    pub(super) trusted_receipts: u64,
     pub(super) losses: u64,
     pub(super) drains: u64,
     pub(super) forced_closes: u64,

@@ -61,17 +61,12 @@ pub struct GateStatus {
     pub barrier: &'static str,
     /// Unsafe option: writes are admitted until the first grant.
     pub start_open: bool,
-    /// Unsafe option: heartbeats without a nonce are accepted, and their TTL counts from their
-    /// arrival.
-    pub trust_receipt: bool,
     /// Leases granted, excluding renewals while the gate was open.
     pub grants: u64,
     /// Renewals of the lease while the gate was open.
     pub renewals: u64,
     /// Grants and heartbeats rejected.
     pub rejected_grants: u64,
-    /// Heartbeats without a nonce that were accepted under `trust_receipt`.
-    pub trusted_receipts: u64,
     /// Leases lost.
     pub losses: u64,
     /// Drains completed.

@@ -216,20 +216,15 @@ impl Granter {
     ///
     /// `nonce` comes from the holder: from [`super::Gate::next_nonce`] or its last heartbeat reply.
     /// The lease starts when the nonce was issued, so even if the grant is delayed in transit, the
-    /// holder's lease expires before the one recorded in the ledger. Without a nonce, the holder's
-    /// lease starts when the holder receives the grant, however late that is. See the
-    /// `granter_trust_receipt` setting.
+    /// holder's lease expires before the one recorded in the ledger. Pass `None` if the holder
+    /// keeps its nonces, and then call this only after the holder's previous reply.
     ///
     /// # Errors
     /// [`Status::Fenced`] if this granter has lost its lock; [`Status::NotFound`] if the lease was
     /// never assigned; [`Status::NotHolder`] if its holder has stepped down;
-    /// [`Status::InvalidArgument`] for an invalid TTL or a missing nonce; the common errors.
+    /// [`Status::InvalidArgument`] for an invalid TTL; the common errors.
     pub fn heartbeat(&self, key: &[u8], ttl: Duration, nonce: Option<u64>) -> Result<LeaseGrant> {
-        let context = &self.session.context;
         let ttl_ms = ttl_ms(ttl)?;
-        if nonce.is_none() && !context.config.flag("granter_trust_receipt")? {
-            return Err(Error::invalid("nonce", "is required unless granter_trust_receipt is set"));
-        }
         let lease_key = Key::new(key)?;
         let cached = self.lease_cache().get(&lease_key).cloned();
         let (epoch, holder) = match cached {

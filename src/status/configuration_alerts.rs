@@ -110,7 +110,7 @@ mod tests {
         let remedies = [
             ("orders: gate.mode=log-only", "gate.mode = block-write"),
             ("orders: gate.start_open=true", "gate.start_open = false"),
-            ("granter_trust_receipt=true: leases", "granter_trust_receipt = false"),
+            ("data_dir_create=true: a wiped", "data_dir_create = false"),
             ("fork: gates stay open", "tenure doctor"),
         ];
         for (option, remedy) in remedies {

@@ -738,7 +738,7 @@ static void gates(void) {
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_heartbeat(g, &heartbeat, &o.reply, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_heartbeat(gate, NULL, &o.reply, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_heartbeat(gate, &heartbeat, NULL, err));
-  for (int i = 0; i < 9; i++) {
+  for (int i = 0; i < 8; i++) {
     tenure_heartbeat bad = heartbeat;
     switch (i) {
       case 0:
@@ -751,7 +751,7 @@ static void gates(void) {
         bad.struct_size = UINT32_MAX;
         break;
       case 3:
-        bad.flags = 2;
+        bad.flags = 1;
         break;
       case 4:
         bad.reserved[0] = 1;
@@ -764,9 +764,6 @@ static void gates(void) {
         break;
       case 7:
         bad.epoch = UINT64_MAX;
-        break;
-      case 8:
-        bad.nonce = 1;
         break;
     }
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_heartbeat(gate, &bad, &o.reply, err));

@@ -61,7 +61,7 @@ int main(void) {
     const tenure_node n = {ids[i] == node.id ? granter.id : ids[i]};
     REJECTED(TENURE_ERR_BAD_HANDLE, TERM(g));
     REJECTED(TENURE_ERR_BAD_HANDLE, PROMOTE(g, lease_key, text("a")));
-    REJECTED(TENURE_ERR_BAD_HANDLE, HEARTBEAT(g, lease_key, 1000, &nonce));
+    REJECTED(TENURE_ERR_BAD_HANDLE, HEARTBEAT(g, lease_key, 1000, nonce));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_granter_acknowledge(g, lease_key, 1, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_granter_resign(g, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_granter_open(n, lease_key, 1000, 0, &o.granter, err));
@@ -70,7 +70,7 @@ int main(void) {
   }
   for (size_t i = 0; i < 4; i++) {
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, PROMOTE(granter, keys[i], text("a")));
-    REJECTED(TENURE_ERR_INVALID_ARGUMENT, HEARTBEAT(granter, keys[i], 1000, &nonce));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, HEARTBEAT(granter, keys[i], 1000, nonce));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_granter_acknowledge(granter, keys[i], 1, err));
   }
   for (size_t i = 0; i < sizeof holders / sizeof holders[0]; i++)
@@ -82,14 +82,11 @@ int main(void) {
            tenure_granter_promote(granter, lease_key, text("a"), UINT64_MAX, &o.number, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
            tenure_granter_promote(granter, lease_key, text("a"), 0, NULL, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, HEARTBEAT(granter, lease_key, 0, &nonce));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, HEARTBEAT(granter, lease_key, UINT64_MAX, &nonce));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, HEARTBEAT(granter, lease_key, 1000, NULL));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, HEARTBEAT(granter, lease_key, 0, nonce));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, HEARTBEAT(granter, lease_key, UINT64_MAX, nonce));
+  REJECTED(TENURE_ERR_NOT_HOLDER, HEARTBEAT(granter, text("nobody's"), 1000, nonce));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-           HEARTBEAT(granter, lease_key, 1000, (const uint64_t*)((const char*)&nonce + 1)));
-  REJECTED(TENURE_ERR_NOT_HOLDER, HEARTBEAT(granter, text("nobody's"), 1000, &nonce));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-           tenure_granter_heartbeat(granter, lease_key, 1000, &nonce, NULL, err));
+           tenure_granter_heartbeat(granter, lease_key, 1000, nonce, NULL, err));
   REJECTED(TENURE_ERR_NOT_HOLDER, tenure_granter_acknowledge(granter, lease_key, 9, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
            tenure_node_issued_leases(node, huge, &o.leases, &o.needed, err));

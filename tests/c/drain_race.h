@@ -35,7 +35,7 @@ static void race_writers_with_drains(tenure_gate gate, uint64_t epochs) {
     tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
     const uint64_t before = __atomic_load_n(&written, __ATOMIC_RELAXED);
     OK(tenure_gate_next_nonce(gate, &h.nonce, err));
-    h.flags = TENURE_HEARTBEAT_NONCE, h.epoch = epoch, h.ttl_ms = 60000;
+    h.epoch = epoch, h.ttl_ms = 60000;
     __atomic_store_n(&drained, 0, __ATOMIC_SEQ_CST);
     OK(tenure_gate_heartbeat(gate, &h, &r, err));
     WAIT_UNTIL(__atomic_load_n(&written, __ATOMIC_RELAXED) > before + 100);

@@ -131,7 +131,7 @@ static int32_t call_replica(source* s, tenure_node n, tenure_bytes name, tenure_
 static void call(source* s) {
   char name[2] = {(char)('a' + next(s) % 6), 0}, *text_out = NULL;
   const tenure_bytes key = text(name);
-  const tenure_pair setting = {text("gate.trust_receipt"), text(next(s) % 8 ? "true" : "x")};
+  const tenure_pair setting = {text("gate.ttl_min_ms"), text(next(s) % 8 ? "20" : "x")};
   tenure_node_opts node_opts = TENURE_NODE_OPTS_INIT;
   tenure_gate_opts gate_opts = TENURE_GATE_OPTS_INIT;
   tenure_holder* holder = NULL;
@@ -289,7 +289,8 @@ static void call(source* s) {
       break;
     }
     case 38:
-      status = tenure_gate_heartbeat(g, &h, &r, &e);
+      status = tenure_gate_next_nonce(g, &h.nonce, &e);
+      if (status == TENURE_OK) status = tenure_gate_heartbeat(g, &h, &r, &e);
       break;
     case 39:
       status =

@@ -9,7 +9,6 @@ static tenure_heartbeat_reply send_heartbeat(tenure_gate gate, uint64_t epoch, u
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
   h.epoch = epoch, h.ttl_ms = ttl_ms, h.nonce = nonce;
-  h.flags = TENURE_HEARTBEAT_NONCE;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
   CHECK(r.struct_size == sizeof r && r.next_nonce != 0);
   return r;
@@ -43,7 +42,7 @@ static void heartbeats(tenure_node node) {
   /* A heartbeat with an older epoch is fenced. */
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_error e;
-  h.epoch = 6, h.ttl_ms = 60000, h.nonce = r.next_nonce, h.flags = TENURE_HEARTBEAT_NONCE;
+  h.epoch = 6, h.ttl_ms = 60000, h.nonce = r.next_nonce;
   CHECK(tenure_gate_heartbeat(gate, &h, &r, &e) == TENURE_ERR_FENCED && e.token == 7);
 
   /* Another node's higher epoch closes the gate during a write. */

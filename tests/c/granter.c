@@ -27,10 +27,9 @@ int main(void) {
   CHECK(epoch == 5);
   OK(tenure_gate_next_nonce(gate, &nonce, err));
   const uint64_t issued_at = now_ms();
-  OK(tenure_granter_heartbeat(first, shard, 60000, &nonce, &grant, err));
+  OK(tenure_granter_heartbeat(first, shard, 60000, nonce, &grant, err));
   const tenure_heartbeat h = grant->heartbeat;
-  CHECK(equals(grant->holder, "a") && h.epoch == 5 && h.nonce == nonce &&
-        h.flags == TENURE_HEARTBEAT_NONCE);
+  CHECK(equals(grant->holder, "a") && h.epoch == 5 && h.nonce == nonce);
   tenure_free(grant);
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
   CHECK(tenure_gate_check(ref, NULL) == TENURE_REASON_NONE);
@@ -41,9 +40,10 @@ int main(void) {
   const uint64_t elapsed = now_ms() - issued_at;
   CHECK(e.token == 5 && e.retry_after_ms + elapsed > 55000 && e.retry_after_ms < 62000 &&
         epoch == 5);
-  /* A heartbeat without a nonce requires the unsafe option granter_trust_receipt. */
-  CHECK_STATUS(TENURE_ERR_INVALID_ARGUMENT,
-               tenure_granter_heartbeat(first, shard, 60000, NULL, &grant, err));
+  /* The granter needs no nonce, because the holder may keep its own. The gate does need one. */
+  OK(tenure_granter_heartbeat(first, shard, 60000, 0, &grant, err));
+  CHECK_STATUS(TENURE_ERR_DENIED, tenure_gate_heartbeat(gate, &grant->heartbeat, &r, err));
+  tenure_free(grant);
 
   /* A deposed granter cannot extend a lease, and its successor honors the leases it issued. */
   bool was_held = false;
@@ -51,7 +51,7 @@ int main(void) {
   OK(tenure_granter_open(controller, text("controller"), 60000, TENURE_FOREVER, &second, err));
   OK(tenure_granter_term(second, &later, NULL, err));
   CHECK(later > term);
-  CHECK(tenure_granter_heartbeat(first, shard, 60000, &nonce, &grant, &e) == TENURE_ERR_FENCED);
+  CHECK(tenure_granter_heartbeat(first, shard, 60000, nonce, &grant, &e) == TENURE_ERR_FENCED);
   CHECK(e.token == later);
   CHECK_STATUS(TENURE_ERR_TOO_EARLY,
                tenure_granter_promote(second, shard, text("b"), 0, &epoch, err));

@@ -24,7 +24,6 @@ int main(int argc, char** argv) {
   OK(tenure_gate_open(node, text("writes"), NULL, &gate, err));
   OK(tenure_gate_ref_of(gate, &ref, err));
   OK(tenure_gate_next_nonce(gate, &heartbeat.nonce, err));
-  heartbeat.flags = TENURE_HEARTBEAT_NONCE;
   heartbeat.epoch = 1;
   heartbeat.ttl_ms = 300000;
   OK(tenure_gate_heartbeat(gate, &heartbeat, &reply, err));

@@ -18,7 +18,6 @@ static void write_under(const char* directory, uint64_t epoch) {
   OK(tenure_gate_ref_of(gate, &ref, err));
   CHECK(tenure_gate_enter(ref, &permit) != TENURE_REASON_NONE);
   OK(tenure_gate_next_nonce(gate, &heartbeat.nonce, err));
-  heartbeat.flags = TENURE_HEARTBEAT_NONCE;
   heartbeat.epoch = epoch;
   heartbeat.ttl_ms = 60000;
   if (tenure_gate_heartbeat(gate, &heartbeat, &reply, &error) == TENURE_ERR_FENCED) {

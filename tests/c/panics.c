@@ -41,7 +41,7 @@ static void set_up(void) {
   OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
   OK(tenure_gate_ref_of(gate, &ref, err));
   OK(tenure_gate_next_nonce(gate, &nonce, err));
-  h.epoch = 1, h.ttl_ms = 60000, h.nonce = nonce, h.flags = TENURE_HEARTBEAT_NONCE;
+  h.epoch = 1, h.ttl_ms = 60000, h.nonce = nonce;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
   CHECK(tenure_gate_check(ref, NULL) == TENURE_REASON_NONE);
 }

@@ -27,7 +27,7 @@ int main(void) {
   POISONS(tenure_granter_open(node, text("k"), 1000, 0, &other, err));
   POISONS(tenure_granter_term(granter, &number, NULL, err));
   POISONS(tenure_granter_promote(granter, text("o"), text("a"), 0, &number, err));
-  POISONS(tenure_granter_heartbeat(granter, text("o"), 1000, &nonce, &grant, err));
+  POISONS(tenure_granter_heartbeat(granter, text("o"), 1000, nonce, &grant, err));
   POISONS(tenure_granter_acknowledge(granter, text("o"), 1, err));
   POISONS(tenure_granter_resign(granter, err));
   POISONS(tenure_node_issued_leases(node, empty, &leases, &needed, err));

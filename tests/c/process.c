@@ -289,7 +289,7 @@ static int forks(const char* wipe) {
   OK(tenure_gate_open(node, text("forked"), NULL, &gate, err));
   OK(tenure_gate_ref_of(gate, &ref, err));
   OK(tenure_gate_next_nonce(gate, &nonce, err));
-  h.epoch = 1, h.ttl_ms = 300000, h.nonce = nonce, h.flags = TENURE_HEARTBEAT_NONCE;
+  h.epoch = 1, h.ttl_ms = 300000, h.nonce = nonce;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
   CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE &&
         tenure_permit_finish(&p) == TENURE_VERDICT_HELD);

@@ -35,7 +35,7 @@ static void gates(tenure_node node) {
   OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
   OK(tenure_gate_ref_of(gate, &ref, err));
   OK(tenure_gate_next_nonce(gate, &h.nonce, err));
-  h.epoch = 1, h.ttl_ms = 60000, h.flags = TENURE_HEARTBEAT_NONCE;
+  h.epoch = 1, h.ttl_ms = 60000;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
   CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_NONE &&
         tenure_permit_finish(&p) == TENURE_VERDICT_HELD);

@@ -240,13 +240,20 @@ static void drain_waits_for_the_borrow_of_a_cancelled_request(Gate& gate) {
 
 // "Under a controller" in examples/kvgate/kvrocks.md.
 static void controller_sends_its_version_without_a_nonce(Node& node) {
-  Gate gate = node.gate("controlled", {{"gate.trust_receipt", "true"}}).value();
-  const auto receive = [&](uint64_t version) { CHECK(gate.heartbeat({version + 1, 5min})); };
-  receive(0);
+  Gate gate = node.gate("controlled").value();
+  std::optional<uint64_t> kept;
+  const auto receive = [&](uint64_t version) {
+    const bool is_accepted = gate.heartbeat({version + 1, 5min, kept}).has_value();
+    kept = gate.next_nonce().value();
+    return is_accepted;
+  };
+  CHECK(!receive(0) && receive(0));
   Permit in_flight = command(gate);
-  receive(1);
+  CHECK(receive(1));
   Permit next = command(gate);
   CHECK(!is_held(in_flight) && is_held(next));
+  CHECK(gate.reset());
+  CHECK(!receive(2) && !gate.check() && receive(2) && gate.check());
 }
 
 static void default_handles_reject_writes() {

@@ -295,7 +295,7 @@ static void gates() {
   if (auto permit = gate.enter()) CHECK(!"a gate that was never granted is open");
   CHECK(std::string_view(gate.enter().reason_name()) == "never_granted" &&
         gate.enter().finish() != tenure::Verdict::Held);
-  CHECK(gate.heartbeat({4, 60s}).error().status() == tenure::Status::Denied);
+  CHECK(gate.heartbeat({4, 60s, std::nullopt}).error().status() == tenure::Status::Denied);
   CHECK(gate.enter().reason() == tenure::DenialReason::HeartbeatRejected);
   auto reply = must(gate.heartbeat({4, 60s, must(gate.next_nonce())}));
   CHECK(reply.epoch == 4 && reply.remaining > 0ms);

@@ -90,24 +90,21 @@ pub struct tenure_gate_opts {
     pub setting_count: usize,
 }
 
-/// Heartbeat flag: `nonce` is set.
-pub const TENURE_HEARTBEAT_NONCE: u32 = 1;
-
 /// A heartbeat, with which a controller grants or renews a gate's lease.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_heartbeat {
     /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// 0 or TENURE_HEARTBEAT_NONCE.
+    /// Must be 0.
     pub flags: u32,
     /// Epoch of the lease. A new holder needs a higher epoch than the previous one.
     pub epoch: u64,
     /// Lease TTL in ms, from `gate.ttl_min_ms` to `gate.ttl_max_ms`. It counts from the time at
-    /// which the nonce was issued. With the unsafe option `gate.trust_receipt`, a heartbeat may
-    /// omit the nonce, and its TTL then counts from its receipt.
+    /// which the nonce was issued.
     pub ttl_ms: u64,
-    /// A nonce issued by this gate. Must be 0 without TENURE_HEARTBEAT_NONCE.
+    /// A nonce that this gate issued before the controller sent the heartbeat. A nonce is never 0,
+    /// so 0 means that there is none, and the heartbeat is rejected.
     pub nonce: u64,
     /// Must be 0.
     pub reserved: [u64; 4],
@@ -301,21 +298,17 @@ pub unsafe extern "C" fn tenure_gate_heartbeat(
         let reply = unsafe { SizedOut::new(out_reply, "out_reply", HEARTBEAT_REPLY_MIN_SIZE)? };
         // SAFETY: guaranteed by the caller.
         let h = unsafe { sized(heartbeat, "heartbeat", HEARTBEAT_MIN_SIZE)? };
-        if h.flags & !TENURE_HEARTBEAT_NONCE != 0 {
+        if h.flags != 0 {
             return Err(Error::invalid(
                 "heartbeat.flags",
                 format_args!("{:#x} has unknown bits", h.flags),
             ));
         }
         reserved("heartbeat", &h.reserved)?;
-        let nonce = (h.flags & TENURE_HEARTBEAT_NONCE != 0).then_some(h.nonce);
-        if nonce.is_none() && h.nonce != 0 {
-            return Err(Error::invalid("heartbeat.nonce", "requires TENURE_HEARTBEAT_NONCE"));
-        }
         let response = g.0.heartbeat(&Heartbeat {
             epoch: h.epoch,
             ttl_ns: h.ttl_ms.saturating_mul(NS_PER_MS),
-            nonce,
+            nonce: (h.nonce != 0).then_some(h.nonce),
         })?;
         // SAFETY: guaranteed by the caller.
         unsafe {

@@ -8,7 +8,7 @@ use tenure::node::Granter;
 use crate::args::{OutParameter, bytes, ms_up, text, timeout};
 use crate::base::tenure_bytes;
 use crate::error::ErrorOut;
-use crate::gate::{TENURE_HEARTBEAT_NONCE, tenure_heartbeat};
+use crate::gate::tenure_heartbeat;
 use crate::guard::{guard_blocking, guard_clone, guard_on, guard_or};
 use crate::log::check_may_block;
 use crate::node::{NodeObject, tenure_node};
@@ -176,11 +176,10 @@ pub unsafe extern "C" fn tenure_granter_promote(
 /// @param granter Granter handle.
 /// @param key Lease key.
 /// @param ttl_ms Lease TTL in ms, 100 to 172800000. The TTL counts from the time at which the
-/// holder
-///   issued the nonce.
+///   holder issued the nonce.
 /// @param nonce A value that the holder's gate issued and that the heartbeat echoes. The holder
 ///   gets it from tenure_gate_next_nonce(), or from the gate's reply to the previous heartbeat.
-///   May be NULL only with the setting `granter_trust_receipt`.
+///   Pass 0 if the holder keeps its nonces, and then call this only after its previous reply.
 /// @param out_grant Receives the result. Free it with tenure_free().
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_NOT_FOUND if the lease was never assigned; #TENURE_ERR_NOT_HOLDER if its
@@ -192,22 +191,22 @@ pub unsafe extern "C" fn tenure_granter_heartbeat(
     granter: tenure_granter,
     key: tenure_bytes,
     ttl_ms: u64,
-    nonce: *const u64,
+    nonce: u64,
     out_grant: *mut *mut tenure_lease_grant,
     err: ErrorOut,
 ) -> i32 {
     guard_blocking(granter.id, err, |g: GranterObject| {
         let out = OwnedOut::object(out_grant, "out_grant")?;
         // SAFETY: guaranteed by the caller.
-        let (key, nonce) =
-            unsafe { (key_from_c(key)?, OutParameter::optional(nonce.cast_mut(), "nonce")?.get()) };
-        let grant = g.0.heartbeat(key, Duration::from_millis(ttl_ms), nonce)?;
+        let key = unsafe { key_from_c(key)? };
+        let echoed = (nonce != 0).then_some(nonce);
+        let grant = g.0.heartbeat(key, Duration::from_millis(ttl_ms), echoed)?;
         let heartbeat = tenure_heartbeat {
             struct_size: size_of::<tenure_heartbeat>() as u32,
-            flags: if nonce.is_some() { TENURE_HEARTBEAT_NONCE } else { 0 },
+            flags: 0,
             epoch: grant.epoch,
             ttl_ms,
-            nonce: nonce.unwrap_or(0),
+            nonce,
             reserved: [0; 4],
         };
         // SAFETY: guaranteed by the caller.

@@ -249,17 +249,20 @@ void reply_plain_form(Call& call, const HeartbeatReply& reply) {
 void heartbeat(Call& call) {
   HeartbeatRequest request;
   if (!parse_heartbeat(call, request)) return;
+  const bool carries_nonce = request.heartbeat.nonce.has_value();
+  if (!carries_nonce) request.heartbeat.nonce = call.connection.kept_nonce;
   Gatekeeper& gate = call.server.gate();
   const bool for_us = request.node_id.empty() || request.node_id == call.server.cluster().my_id();
   const HeartbeatReply reply = for_us
                                    ? gate.heartbeat(request.heartbeat)
                                    : gate.heartbeat_for(request.node_id, request.heartbeat.epoch);
+  call.connection.kept_nonce = reply.next_nonce;
   if (reply.stale) {
     reply_error(call.out, "ERR election version mismatch: local=" + std::to_string(reply.epoch) +
                               ", received=" + std::to_string(request.heartbeat.epoch));
   } else if (!reply.error.empty()) {
     reply_error(call.out, "ERR " + reply.error);
-  } else if (request.heartbeat.nonce) {
+  } else if (carries_nonce) {
     reply_nonce_form(call.out, call.connection.protocol, reply);
   } else {
     reply_plain_form(call, reply);

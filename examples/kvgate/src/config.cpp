@@ -34,8 +34,6 @@ constexpr Setting kSettings[] = {
     {"master-lease-mode", "disabled", "disabled|log-only|block-write", true,
      "how to treat writes without a controller's lease: allow, allow and log, or reject"},
     {"master-lease-error-prefix", "ERR", "", true, "first word of the error for a blocked write"},
-    {"master-lease-trust-receipt", "no", "yes|no", false,
-     "unsafe: accept heartbeats without a nonce, and count their TTL from receipt"},
     {"master-lease-gate-reads", "no", "yes|no", true,
      "serve reads on the primary only while it holds the lease"},
     {"min-replicas-ack", "0", "0..16", true,

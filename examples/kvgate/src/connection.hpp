@@ -45,6 +45,11 @@ struct Connection {
   uint64_t last_epoch = 0;          // epoch of this connection's last acknowledged write
   bool reads_from_replica = false;  // READONLY: a replica may serve reads of its primary's slots
 
+  // Nonce for this connection's next heartbeat, if that carries none. It was issued before the
+  // previous reply, so it is older than a heartbeat that the controller sent after that reply. A
+  // new connection has none: its first heartbeat may have waited for any time before accept().
+  std::optional<uint64_t> kept_nonce;
+
   void end_multi() {
     in_multi = multi_failed = false;
     queued.clear();

@@ -37,9 +37,7 @@ bool Gatekeeper::open(const GateSettings& settings, std::string& error) {
   if (!succeeded(id, error)) return false;
   node_id_ = *id;
   if (settings.in_group) return true;
-  const char* const trust = settings.trust_receipt ? "true" : "false";
-  tenure::Result<tenure::Gate> gate =
-      node_->gate("primary", {{"gate.mode", settings.mode}, {"gate.trust_receipt", trust}});
+  tenure::Result<tenure::Gate> gate = node_->gate("primary", {{"gate.mode", settings.mode}});
   if (!succeeded(gate, error)) return false;
   gate_.emplace(std::move(*gate));
   blocks_.store(settings.mode == "block-write");
@@ -95,6 +93,7 @@ HeartbeatReply Gatekeeper::heartbeat(const tenure::Heartbeat& request) {
     reply.stale = result.error().status() == tenure::Status::Fenced;
     reply.epoch = result.error().token();
     reply.error = result.error().message();
+    reply.next_nonce = issue_nonce();
     return reply;
   }
   reply.accepted = true;

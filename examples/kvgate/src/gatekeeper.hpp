@@ -33,9 +33,8 @@ enum class Role { kPrimary, kReplica };
 
 // Settings of the gate and of the library's node.
 struct GateSettings {
-  std::string mode;            // block-write, log-only or disabled
-  std::string data_dir;        // where the highest epoch is kept across restarts
-  bool trust_receipt = false;  // unsafe: accept heartbeats without a nonce, timed from receipt
+  std::string mode;      // block-write, log-only or disabled
+  std::string data_dir;  // where the highest epoch is kept across restarts
   // Settings of the library's node, by name. With node_id, listen, peers and so on the node becomes
   // a member of a Tenure cluster.
   std::vector<std::pair<std::string, std::string>> node;
@@ -47,10 +46,10 @@ struct HeartbeatReply {
   bool accepted = false;
   uint64_t epoch = 0;  // epoch of the lease, or the highest known one
   uint64_t remaining_ms = 0;
-  uint64_t next_nonce = 0;
-  std::string reason;  // why the lease was not renewed
-  bool stale = false;  // the heartbeat's epoch is below `epoch`
-  std::string error;   // message when the library reported an error; otherwise empty
+  uint64_t next_nonce = 0;  // set even if the heartbeat was rejected
+  std::string reason;       // why the lease was not renewed
+  bool stale = false;       // the heartbeat's epoch is below `epoch`
+  std::string error;        // message when the library reported an error; otherwise empty
 };
 
 // A write permit, or the reason why it was denied. Destroying it before finish() releases the

@@ -54,7 +54,6 @@ bool Server::start(std::string& error) {
   GateSettings gate_settings;
   gate_settings.mode = config_.text("master-lease-mode");
   gate_settings.data_dir = dir + "/lease";
-  gate_settings.trust_receipt = config_.flag("master-lease-trust-receipt");
   gate_settings.node = config_.tenure();
   gate_settings.in_group = in_group_;
   if (!gate_.open(gate_settings, error)) return false;

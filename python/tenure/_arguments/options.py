@@ -148,11 +148,6 @@ class NodeOptions(TypedDict, total=False):
     gate_refresh_window_ms: int | None
     gate_start_open: bool | None
     """Unsafe option: the gate admits writes from its creation until its first lease grant."""
-    gate_trust_receipt: bool | None
-    """Unsafe option: accept heartbeats without a nonce, and count their TTL from receipt. The
-    nonce is a value that the gate issues so that it can tell how old a heartbeat is. Without
-    a nonce, a delayed heartbeat extends the lease too far.
-    """
     gate_ttl_max: Duration | None
     """Maximum lease TTL in a controller's heartbeat. A heartbeat with a longer TTL is rejected."""
     gate_ttl_max_ms: int | None
@@ -203,11 +198,6 @@ class NodeOptions(TypedDict, total=False):
     and `gossip_indirect_ms`.
     """
     gossip_suspicion_min_ms: int | None
-    granter_trust_receipt: bool | None
-    """Unsafe option: a granter may issue leases without a nonce (see `gate.trust_receipt`). The
-    holder counts the TTL of such a lease from receipt, so the lease can outlast the granter's
-    record by the message delay.
-    """
     heartbeat: Duration | None
     """Raft heartbeat interval."""
     heartbeat_ms: int | None
@@ -372,11 +362,6 @@ class GateOptions(TypedDict, total=False):
     refresh_window_ms: int | None
     start_open: bool | None
     """Unsafe option: the gate admits writes from its creation until its first lease grant."""
-    trust_receipt: bool | None
-    """Unsafe option: accept heartbeats without a nonce, and count their TTL from receipt. The
-    nonce is a value that the gate issues so that it can tell how old a heartbeat is. Without
-    a nonce, a delayed heartbeat extends the lease too far.
-    """
     ttl_max: Duration | None
     """Maximum lease TTL in a controller's heartbeat. A heartbeat with a longer TTL is rejected."""
     ttl_max_ms: int | None

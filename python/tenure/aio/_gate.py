@@ -96,9 +96,7 @@ class Gate(NonCopyable):
         """
         self._sync.check_epoch(epoch)
 
-    async def heartbeat(
-        self, epoch: int, *, ttl: Duration, nonce: int | None = None
-    ) -> HeartbeatReply:
+    async def heartbeat(self, epoch: int, *, ttl: Duration, nonce: int | None) -> HeartbeatReply:
         """Applies a controller's heartbeat, which grants or renews the lease in ``epoch``.
 
         See :meth:`tenure.Gate.heartbeat`.

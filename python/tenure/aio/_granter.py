@@ -46,7 +46,7 @@ class Granter(NonCopyable):
         """
         return await to_thread(self._sync.promote, key, holder, epoch)
 
-    async def heartbeat(self, key: Key, *, ttl: Duration, nonce: int | None = None) -> LeaseGrant:
+    async def heartbeat(self, key: Key, *, ttl: Duration, nonce: int | None) -> LeaseGrant:
         """Renews the lease ``key`` for ``ttl``, and returns the grant to send to its holder.
 
         See :meth:`tenure.Granter.heartbeat`.

@@ -149,10 +149,6 @@ fn heartbeat_requires_a_known_nonce() {
     assert!(is_rejected(&mut r, 1, Some(nonce ^ 1), HeartbeatRejection::UnknownNonce));
     assert_eq!(r.denial_reason(), DenialReason::HeartbeatRejected);
     assert_eq!(r.status().rejected_grants, 2);
-    let mut trusting = rig(&[("gate.trust_receipt", "true")]);
-    assert!(trusting.heartbeat(1, 1_000, None).is_ok());
-    let status = trusting.status();
-    assert!(status.trust_receipt && status.trusted_receipts == 1);
 }
 
 #[test]
@@ -173,16 +169,17 @@ fn reset_invalidates_nonces_and_keeps_the_epoch() {
 
 #[test]
 fn ttls_are_bounded_and_never_wrap() {
-    let mut r = rig(&[("gate.ttl_max_ms", "2000"), ("gate.trust_receipt", "true")]);
+    let mut r = rig(&[("gate.ttl_max_ms", "2000")]);
+    let nonce = Some(r.nonce());
     for (ttl, message) in [(0, "must be greater than 0"), (99, "below the minimum")] {
-        let e = r.heartbeat(1, ttl, None).unwrap_err();
+        let e = r.heartbeat(1, ttl, nonce).unwrap_err();
         assert!(e.status() == Status::InvalidArgument && e.message().contains(message), "{e}");
     }
     assert_eq!(r.denial_reason(), DenialReason::HeartbeatRejected);
     for ttl in [u64::MAX, u64::MAX / MS, 2_001] {
-        assert!(r.heartbeat(1, ttl, None).unwrap_err().message().contains("gate.ttl_max_ms"));
+        assert!(r.heartbeat(1, ttl, nonce).unwrap_err().message().contains("gate.ttl_max_ms"));
     }
-    let reply = r.heartbeat(1, 2_000, None).unwrap();
+    let reply = r.heartbeat(1, 2_000, nonce).unwrap();
     assert_eq!(reply.remaining_ns, crate::base::clock::holder_ttl(2_000 * MS));
 }
 
@@ -219,10 +216,11 @@ fn epoch_order_decides_between_fence_renewal_and_grant() {
 
 #[test]
 fn excessive_epoch_jump_is_rejected() {
-    let mut r = rig(&[("gate.epoch_jump_max", "10"), ("gate.trust_receipt", "true")]);
+    let mut r = rig(&[("gate.epoch_jump_max", "10")]);
+    let nonce = Some(r.nonce());
     for invalid in [0, 11, 1 << 63, u64::MAX] {
         assert_eq!(
-            r.heartbeat(invalid, 1_000, None).unwrap_err().status(),
+            r.heartbeat(invalid, 1_000, nonce).unwrap_err().status(),
             Status::InvalidArgument,
             "{invalid}"
         );
@@ -232,7 +230,7 @@ fn excessive_epoch_jump_is_rejected() {
             "{invalid}"
         );
     }
-    assert!(r.heartbeat(10, 1_000, None).is_ok());
+    assert!(r.heartbeat(10, 1_000, nonce).is_ok());
     assert_eq!(r.grant(1 << 63, 1_000).unwrap_err().status(), Status::InvalidArgument);
     // Grants from the node's own ledger are trusted, so the epoch increase is not limited.
     assert!(r.grant(1 << 40, 1_000).unwrap().accepted);
@@ -336,6 +334,26 @@ fn one_lost_heartbeat_is_harmless_at_the_documented_interval() {
             }
         }
         assert!(matches!(r.events()[..], [GateEvent::Granted { .. }]));
+    }
+}
+
+/// The TTL and the timeout of "A controller that sends no nonce" in examples/kvgate/kvrocks.md.
+#[test]
+fn one_lost_heartbeat_is_harmless_if_the_host_keeps_the_nonce() {
+    for is_reply_lost in [false, true] {
+        let mut r = rig(&[]);
+        let mut kept = Some(r.nonce());
+        for beat in 0..12 {
+            if beat != 5 || is_reply_lost {
+                assert_eq!(r.heartbeat(1, 3_000, kept).is_ok(), beat != 6);
+            }
+            // After its timeout, the controller opens a new connection, which has no nonce.
+            kept = (beat != 5).then(|| r.nonce());
+            for _ in 0..30 {
+                r.advance(20);
+                assert_eq!(r.enter().unwrap().finish(), Verdict::Held);
+            }
+        }
     }
 }
 

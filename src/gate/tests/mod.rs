@@ -77,13 +77,7 @@ impl GateRig {
 
     fn heartbeat(&mut self, epoch: u64, ttl_ms: u64, nonce: Option<u64>) -> Result<HeartbeatReply> {
         let heartbeat = Heartbeat { epoch, ttl_ns: ttl_ms.saturating_mul(MS), nonce };
-        self.publisher.heartbeat(
-            &heartbeat,
-            self.now(),
-            self.now(),
-            &mut self.rng,
-            &mut self.events,
-        )
+        self.publisher.heartbeat(&heartbeat, self.now(), &mut self.rng, &mut self.events)
     }
 
     fn nonce(&mut self) -> u64 {

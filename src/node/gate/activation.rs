@@ -45,7 +45,6 @@ impl Gate {
         let mut safe = Config::new();
         safe.set("gate.mode", "block-write")?;
         safe.set("gate.start_open", "false")?;
-        safe.set("gate.trust_receipt", "false")?;
         let gate = Gate::open(registry, session, &gate_of_group(group), &safe)?;
         gate.state.is_managed.store(true, SeqCst);
         gate.cell().mark_as_group();

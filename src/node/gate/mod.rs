@@ -236,10 +236,10 @@ impl Gate {
     /// - [`Status::InvalidArgument`] if the TTL is invalid or the epoch increases by too much.
     /// - A storage error if a higher epoch cannot be persisted.
     pub fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<HeartbeatReply> {
-        let (received, invalidations, needs_store) = self.step(|publisher, now, _| {
+        let (invalidations, needs_store) = self.step(|publisher, now, _| {
             let needs_store =
                 !publisher.is_stored(heartbeat.epoch) && publisher.accepts(heartbeat, now);
-            Ok((now, publisher.invalidations(), needs_store))
+            Ok((publisher.invalidations(), needs_store))
         })?;
         // `step` locks the publisher. Persist the epoch outside `step`, so that the lock is not
         // held during the fsync.
@@ -254,7 +254,7 @@ impl Gate {
                 // The gate was reset while the epoch was being stored.
                 Err(publisher.reject_heartbeat(HeartbeatRejection::UnknownNonce))
             } else {
-                publisher.heartbeat(heartbeat, received, now, rng, events)
+                publisher.heartbeat(heartbeat, now, rng, events)
             }
         })
     }

@@ -121,11 +121,6 @@ pub(in crate::node) fn of(core: &NodeCore) -> NodeStatus {
         "fork: gates stay open briefly in a child that the host creates with a raw clone(2)"
             .to_owned()
     });
-    let trust_receipt = context.config.flag("granter_trust_receipt").unwrap_or(false);
-    let trust_receipt = trust_receipt.then(|| {
-        "granter_trust_receipt=true: a lease without a nonce can outlive its recorded expiry"
-            .to_owned()
-    });
     let gate_options =
         gates.iter().flat_map(|g| unsafe_options(g).map(move |m| format!("{}: {m}", g.name)));
     let capabilities = context.engine.lock_service().copied();
@@ -136,7 +131,6 @@ pub(in crate::node) fn of(core: &NodeCore) -> NodeStatus {
     let unsafe_options = unmarked
         .into_iter()
         .chain(no_wipe_on_fork)
-        .chain(trust_receipt)
         .chain(service_options)
         .chain(gate_options)
         .collect();
@@ -237,7 +231,6 @@ fn unsafe_options(gate: &GateStatus) -> impl Iterator<Item = &'static str> {
         (gate.mode == GateMode::Disabled, "gate.mode=disabled"),
         (gate.mode == GateMode::LogOnly, "gate.mode=log-only"),
         (gate.start_open, "gate.start_open=true"),
-        (gate.trust_receipt, "gate.trust_receipt=true"),
     ];
     options.into_iter().filter_map(|(enabled, name)| enabled.then_some(name))
 }

@@ -25,7 +25,7 @@ struct Server {
 }
 
 impl Server {
-    fn new(settings: &[(&str, &str)]) -> Server {
+    fn new() -> Server {
         let clock = VirtualClock::new(77_000 * MS);
         let mut config = Config::new();
         config.set("delivery", "fd").unwrap();
@@ -35,11 +35,7 @@ impl Server {
             manual: true,
         };
         let node = Node::open_with(&config, env).unwrap();
-        let mut overrides = Config::new();
-        for (name, value) in settings {
-            overrides.set(name, value).unwrap();
-        }
-        let gate = node.gate("master", &overrides).unwrap();
+        let gate = node.gate("master", &Config::new()).unwrap();
         Server { node, gate, clock }
     }
 
@@ -60,7 +56,7 @@ impl Server {
 
 #[test]
 fn promotion_waits_for_the_previous_lease_to_expire() {
-    let (v, a) = (VirtualNode::new(), Server::new(&[]));
+    let (v, a) = (VirtualNode::new(), Server::new());
     let granter = granter(&v.node);
     assert_eq!(granter.promote(b"shard", "a", None).unwrap(), 1);
     let lease = granter.heartbeat(b"shard", TTL, Some(a.gate.next_nonce().unwrap())).unwrap();
@@ -96,7 +92,7 @@ fn promotion_waits_for_the_previous_lease_to_expire() {
 
 #[test]
 fn acknowledged_step_down_allows_immediate_promotion() {
-    let (v, a) = (VirtualNode::new(), Server::new(&[]));
+    let (v, a) = (VirtualNode::new(), Server::new());
     let granter = granter(&v.node);
     granter.promote(b"shard", "a", Some(41)).unwrap();
     assert!(
@@ -116,7 +112,7 @@ fn acknowledged_step_down_allows_immediate_promotion() {
 
 #[test]
 fn replaced_granter_is_fenced_and_its_leases_are_honoured() {
-    let (v, a) = (VirtualNode::new(), Server::new(&[]));
+    let (v, a) = (VirtualNode::new(), Server::new());
     let first = granter(&v.node);
     first.promote(b"shard", "a", None).unwrap();
     let lease = first.heartbeat(b"shard", TTL, Some(a.gate.next_nonce().unwrap())).unwrap();
@@ -147,28 +143,15 @@ fn replaced_granter_is_fenced_and_its_leases_are_honoured() {
 }
 
 #[test]
-fn lease_without_a_nonce_requires_an_unsafe_option() {
-    let v = VirtualNode::new();
-    let strict = granter(&v.node);
-    strict.promote(b"shard", "a", None).unwrap();
-    let error = strict.heartbeat(b"shard", TTL, None).unwrap_err();
-    assert_eq!(error.status(), Status::InvalidArgument);
-    assert!(error.message().contains("nonce"));
-    assert!(v.node.status().unsafe_options.is_empty());
-
-    let mut config = Config::new();
-    config.set("granter_trust_receipt", "true").unwrap();
-    let node = Node::open(&config).unwrap();
-    let trusting = granter(&node);
-    trusting.promote(b"shard", "old", None).unwrap();
-    let old = Server::new(&[("gate.trust_receipt", "true")]);
-    let lease = trusting.heartbeat(b"shard", TTL, None).unwrap();
-    assert!(old.accept(&lease));
-    assert!(
-        node.status().unsafe_options.iter().any(|m| m.starts_with("granter_trust_receipt=true"))
-    );
-    assert!(old.node.status().unsafe_options.iter().any(|m| m.contains("gate.trust_receipt=true")));
-    assert_eq!((old.gate.status().trusted_receipts, old.gate.status().trust_receipt), (1, true));
+fn lease_without_a_nonce_is_recorded_but_opens_no_gate_by_itself() {
+    let (v, a) = (VirtualNode::new(), Server::new());
+    let granter = granter(&v.node);
+    granter.promote(b"shard", "a", None).unwrap();
+    let kept = Some(a.gate.next_nonce().unwrap());
+    let lease = granter.heartbeat(b"shard", TTL, None).unwrap();
+    assert!(!a.accept(&lease));
+    assert!(a.accept(&LeaseGrant { nonce: kept, ..lease }));
+    assert_eq!(granter.promote(b"shard", "b", None).unwrap_err().status(), Status::TooEarly);
 }
 
 #[test]
@@ -205,7 +188,7 @@ fn two_servers_never_serve_concurrently() {
         let mut rng = SeededRng::new(seed);
         let mut pick = |n: u64| rng.next_u64() % n;
         let v = VirtualNode::new();
-        let servers = [Server::new(&[]), Server::new(&[])];
+        let servers = [Server::new(), Server::new()];
         let drift: Vec<i64> = (0..2).map(|_| pick(19) as i64 - 9).collect();
         let mut granters = vec![granter(&v.node)];
         let mut in_transit: Vec<(usize, LeaseGrant)> = Vec::new();

@@ -86,15 +86,6 @@ fn delayed_heartbeat_is_rejected() {
     let late = Heartbeat { epoch: 1, ttl_ns: 1_000 * MS, nonce };
     assert_eq!(gate.heartbeat(&late).unwrap_err().status(), Status::Denied);
     assert!(gate.enter().is_err());
-
-    let trusting = {
-        gate.close().unwrap();
-        open(&v, &[("gate.trust_receipt", "true")])
-    };
-    let plain = Heartbeat { nonce: None, ..late };
-    assert!(trusting.heartbeat(&plain).is_ok());
-    assert!(trusting.enter().is_ok(), "the unsafe option accepts the stale heartbeat");
-    assert_eq!(v.node.status().unsafe_options, ["master: gate.trust_receipt=true"]);
 }
 
 #[test]

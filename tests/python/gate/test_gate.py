@@ -110,13 +110,6 @@ def test_heartbeat_ttl_counts_from_when_its_nonce_was_issued(gate):
     assert gate.check()
 
 
-def test_trust_receipt_is_reported_as_an_unsafe_option(node):
-    with node.gate("w", trust_receipt=True) as gate:
-        gate.heartbeat(1, ttl=60.0)
-        assert gate.check()
-        assert any("trust_receipt" in option for option in node.status()["unsafe_options"])
-
-
 def test_epochs_never_decrease(gate):
     send_heartbeat(gate, epoch=5)
     with pytest.raises(tenure.FencedError) as fenced:

@@ -71,22 +71,20 @@ def test_acknowledged_step_down_allows_immediate_promotion():
         with pytest.raises(tenure.NotHolderError):
             granter.heartbeat("shard", ttl=60.0, nonce=gate.next_nonce())
         assert granter.promote("shard", "b") == 8
-        with pytest.raises(tenure.InvalidArgumentError, match="nonce"):
-            granter.heartbeat("shard", ttl=1.0)
 
 
-def test_lease_without_a_nonce_is_reported_as_unsafe():
-    with tenure.Node(granter_trust_receipt=True) as controller, tenure.Node() as server:
+def test_lease_without_a_nonce_needs_one_that_the_holder_kept():
+    with tenure.Node() as controller, tenure.Node() as server, server.gate("master") as gate:
         granter = controller.granter("controller")
         granter.promote("shard", "a")
-        grant = granter.heartbeat("shard", ttl=1.0)
-        assert grant.nonce is None
-        assert any(
-            "granter_trust_receipt" in option for option in controller.status()["unsafe_options"]
-        )
-        with server.gate("master", trust_receipt=True) as gate:
-            gate.heartbeat(grant.epoch, ttl=grant.ttl)
-            assert any("trust_receipt" in option for option in server.status()["unsafe_options"])
+        kept = gate.next_nonce()
+        grant = granter.heartbeat("shard", ttl=60.0, nonce=None)
+        with pytest.raises(tenure.DeniedError, match="no nonce"):
+            gate.heartbeat(grant.epoch, ttl=grant.ttl, nonce=grant.nonce)
+        gate.heartbeat(grant.epoch, ttl=grant.ttl, nonce=kept)
+        assert gate.check()
+        with pytest.raises(tenure.errors.TooEarlyError):
+            granter.promote("shard", "b")
 
 
 def test_asyncio_granter():

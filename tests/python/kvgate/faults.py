@@ -246,7 +246,7 @@ class Run:
         peer = next(peer for peer in self.controller.peers if peer.name == name)
         nonce, epoch = server.nonce(), self.controller.epoch
         # Record this lease in the controller, like any other.
-        if self.controller.issue_lease(peer, epoch, nonce) is None:
+        if self.controller.issue_lease(peer, epoch) is None:
             raise PrimaryChangedError
         server.freeze()
         words = [

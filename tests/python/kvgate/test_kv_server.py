@@ -6,13 +6,14 @@ import contextlib
 import socket
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 import redis
 from elastic import send_nowait, stalled
-from kvgate import BLOCKED, UNCERTAIN, Server, node_id
+from kvgate import BLOCKED, UNCERTAIN, Server, free_port, node_id
+from typing_extensions import Self
 
 from waiting import LIMIT, scaled_ms, wait_until
 
@@ -38,10 +39,45 @@ def is_blocked(client: redis.Redis, key: str = "probe") -> bool:
     return False
 
 
-def heartbeat_request(*arguments: object) -> bytes:
-    """Returns a heartbeat request in the wire format."""
-    words = [str(argument).encode() for argument in ("CLUSTERX", "HEARTBEAT", *arguments)]
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in words)
+class Controller:
+    """One connection of a controller, which can send a heartbeat without reading the reply."""
+
+    def __init__(self, server: Server) -> None:
+        self.socket = socket.create_connection((server.host, server.port), LIMIT)
+        self.replies = self.socket.makefile("rb")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.replies.close()
+        self.socket.close()
+
+    def send(self, *arguments: object) -> None:
+        words = [str(argument).encode() for argument in ("CLUSTERX", "HEARTBEAT", *arguments)]
+        bulks = b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
+        self.socket.sendall(b"*%d\r\n" % len(words) + bulks)
+
+    def is_accepted(self) -> bool:
+        """Reads the reply to a heartbeat without a nonce."""
+        header = self.replies.readline()
+        if header.startswith(b"-"):
+            return False
+        return b"accepted:1" in self.replies.read(int(header[1:]) + 2).splitlines()
+
+    def renews(self, *arguments: object) -> bool:
+        self.send(*arguments)
+        return self.is_accepted()
+
+
+@contextlib.contextmanager
+def stopped_past_expiry(server: Server) -> Iterator[None]:
+    """Stops the server during the block, and afterwards until a short lease is over."""
+    server.freeze()
+    yield
+    expiry = time.monotonic() + SHORT_TTL_MS / 1000
+    wait_until(lambda: time.monotonic() > expiry, "the expiry")
+    server.thaw()
 
 
 def hold_briefly(server: Server, client: redis.Redis) -> float:
@@ -319,47 +355,15 @@ def test_ttl_counts_from_the_nonce(server: Server) -> None:
     assert "nonce" in never_issued.reason
 
 
-def test_heartbeat_without_nonce_does_not_open_the_gate(server: Server) -> None:
-    for arguments in ((server.id, LONG_TTL_MS, 1), (1, LONG_TTL_MS)):
-        response = server.command("CLUSTERX", "HEARTBEAT", *arguments)
-        assert b"accepted:0" in response
-        assert b"nonce" in response.split(b"reason:")[1]
-    with server.client() as client:
-        assert is_blocked(client)
-
-
-def test_trust_receipt_accepts_heartbeats_without_a_nonce(start_server: StartServer) -> None:
-    server = start_server(master_lease_trust_receipt="yes")
-    assert server.lease()["lease_trust_receipt"] == 1
-    with server.client() as client:
-        for arguments in ((server.id, LONG_TTL_MS, 1), (2, LONG_TTL_MS)):
-            response = client.execute_command("CLUSTERX", "HEARTBEAT", *arguments)
-            assert b"accepted:1" in response
-        assert not is_blocked(client)
-
-
-@pytest.mark.parametrize("trust_receipt", ["no", "yes"])
-def test_heartbeat_queued_in_a_stopped_process(
-    start_server: StartServer, trust_receipt: str
-) -> None:
+def test_heartbeat_queued_in_a_stopped_process(server: Server) -> None:
     """A heartbeat waits in the socket of a stopped process until its lease is over."""
-    server = start_server(master_lease_trust_receipt=trust_receipt)
-    with server.client() as client, socket.create_connection(("127.0.0.1", server.port)) as queued:
+    with server.client() as client, Controller(server) as controller:
         hold_briefly(server, client)
-        next_nonce = server.nonce()
-        server.freeze()
-        frozen = time.monotonic()
-        if trust_receipt == "yes":
-            queued.sendall(heartbeat_request(server.id, LONG_TTL_MS, 1))
-        else:
-            queued.sendall(heartbeat_request(server.id, SHORT_TTL_MS, 1, "NONCE", next_nonce))
-        wait_until(lambda: time.monotonic() > frozen + 2 * SHORT_TTL_MS / 1000, "the expiry")
-        server.thaw()
-        queued.settimeout(LIMIT)
-        response = queued.recv(4096)
-        assert response
-        # The late heartbeat opens the gate only in the mode that trusts the receipt.
-        assert is_blocked(client) is (trust_receipt == "no"), response
+        nonce = server.nonce()
+        with stopped_past_expiry(server):
+            controller.send(1, SHORT_TTL_MS, "NONCE", nonce)
+        assert controller.replies.readline()
+        assert is_blocked(client)
 
 
 def test_restart_closes_the_gate_and_keeps_the_epoch(server: Server) -> None:
@@ -432,6 +436,70 @@ def _stalls(server: Server) -> bool:
     except redis.TimeoutError:
         return True
     return False
+
+
+# -- A controller that sends no nonce --------------------------------------------------------------
+
+
+def test_first_heartbeat_on_each_connection_is_rejected(server: Server) -> None:
+    with server.client() as client, Controller(server) as one, Controller(server) as other:
+        assert not one.renews(1, LONG_TTL_MS)
+        assert not other.renews(server.id, LONG_TTL_MS, 1)
+        assert is_blocked(client)
+        assert one.renews(1, LONG_TTL_MS)
+        assert other.renews(server.id, LONG_TTL_MS, 1)
+        assert not is_blocked(client)
+
+
+def test_paused_server_acknowledges_no_write_after_queued_heartbeats(server: Server) -> None:
+    with contextlib.ExitStack() as stack:
+        client = stack.enter_context(server.client())
+        connections = [stack.enter_context(Controller(server))]
+        wait_until(lambda: connections[0].renews(1, SHORT_TTL_MS), "the lease")
+        with stopped_past_expiry(server):
+            # After each timeout, the controller tries a new connection.
+            connections += [stack.enter_context(Controller(server)) for _ in range(2)]
+            for connection in connections:
+                connection.send(1, SHORT_TTL_MS)
+        assert not any(connection.is_accepted() for connection in connections)
+        assert is_blocked(client)
+        # The rejection left a new nonce, so a controller that has not failed over can go on.
+        wait_until(lambda: connections[0].renews(1, SHORT_TTL_MS), "the lease")
+
+
+def test_lease_ends_a_ttl_after_the_last_reply_that_arrived(server: Server) -> None:
+    def lose_a_reply() -> float:
+        """Returns when the controller may promote, or 0 if the last heartbeat came too late."""
+        with Controller(server) as controller:
+            assert not controller.renews(1, SHORT_TTL_MS)
+            replied = time.monotonic()
+            wait_until(lambda: time.monotonic() > replied + SHORT_TTL_MS / 2000, "half a TTL")
+            # Only the test sees this reply.
+            return replied + SHORT_TTL_MS / 1000 if controller.renews(1, SHORT_TTL_MS) else 0.0
+
+    promotion = wait_until(lose_a_reply, "an accepted heartbeat")
+    with server.client() as client:
+        with contextlib.suppress(redis.ResponseError):
+            while True:
+                sent = time.monotonic()
+                client.set("probe", "1")
+                assert sent < promotion, "a write sent after the promotion was acknowledged"
+        with Controller(server) as controller:
+            assert not controller.renews(1, LONG_TTL_MS)
+            assert controller.renews(1, LONG_TTL_MS)
+        assert not is_blocked(client)
+
+
+@pytest.mark.parametrize("first_epoch", [3, 1], ids=["current", "stale"])
+def test_first_heartbeat_after_a_reset_is_rejected(server: Server, first_epoch: int) -> None:
+    with server.client() as client, Controller(server) as controller:
+        wait_until(lambda: controller.renews(2, LONG_TTL_MS), "the lease")
+        client.execute_command("SLAVEOF", "127.0.0.1", free_port())
+        client.execute_command("SLAVEOF", "NO", "ONE")
+        assert not controller.renews(first_epoch, LONG_TTL_MS)
+        assert is_blocked(client)
+        assert controller.renews(3, LONG_TTL_MS)
+        assert not is_blocked(client)
 
 
 # -- Drain -----------------------------------------------------------------------------------------

@@ -250,7 +250,8 @@ if pid == 0:
     for call in (lambda: node.try_acquire('x'), lambda: node.acquire('x'),
                  lambda: node.holder('k'), lambda: node.locks(), grant.release, grant.renew,
                  lambda: grant.remaining, context.__enter__, node.status,
-                 lambda: session.acquire('x'), gate.drain, lambda: gate.heartbeat(1, ttl=5),
+                 lambda: session.acquire('x'), gate.drain,
+                 lambda: gate.heartbeat(1, ttl=5, nonce=1),
                  lambda: node.session('t')):
         try: call()
         except tenure.ForkedError: rejected += 1
