@@ -151,6 +151,7 @@ build_tarball() {
   stage "$1" "$scratch" lib
   add_redis_module "$1" "$scratch/usr" lib "\$\$ORIGIN/.."
   install -D -m 644 -t "$examples/replica" examples/replica/*.py
+  install -D -m 644 -t "$examples/log_store" examples/c/log_store/*.*
   install -D -m 644 -t "$examples/replicated_store" examples/cpp/replicated_store/*.*
   pack_installation "$1"
 }

@@ -282,13 +282,6 @@ def test_replica_guide_python_host_acknowledges_writes_once_promoted(service):
 
 
 @pytest.mark.suite("slow")
-def test_replica_guide_c_host_is_promoted(prefix, tmp_path):
-    # C11 requires a name for every parameter, even an unused one.
-    flags = ["-D_GNU_SOURCE", "-Wno-unused-parameter"]
-    run_in_harness(prefix, tmp_path, "tests/c/replica_guide.c", examples("replica-host-c"), *flags)
-
-
-@pytest.mark.suite("slow")
 def test_cpp_host_acknowledges_writes_once_promoted(prefix, tmp_path):
     snippets = ["".join(examples("replica-host-cpp")), *examples("group-set-up")]
     run_in_harness(prefix, tmp_path, "tests/cpp/replica_guide.cpp", snippets)

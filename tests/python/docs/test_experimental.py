@@ -107,6 +107,13 @@ def test_program_needs_only_the_stable_api(tmp_path, name):
 
 
 @pytest.mark.suite("integration")
+def test_c_host_needs_only_the_stable_api(tmp_path):
+    source = ROOT / "examples/c/log_store/main.c"
+    native.run_build(["cc", "-c", "-I", INCLUDE, source], cwd=tmp_path)
+    assert used_functions(tmp_path / "main.o") <= STABLE
+
+
+@pytest.mark.suite("integration")
 def test_redis_module_needs_only_the_stable_api():
     module = native.built(TARGET / "redis/debug/tenure_redis.so", "redis-module")
     assert used_functions("--dynamic", module) <= STABLE
