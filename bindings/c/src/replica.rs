@@ -8,7 +8,7 @@
 //!   tenure_replica_open(node, group, &host, &opts, &replica, &err);
 //!   tenure_replica_gate(replica, &gate, &err);
 //!   tenure_replica_start(replica, &err);
-//!   // Once per group: tenure_groups_create(), or the command `tenure group create`.
+//!   // Once per group, run the command `tenure group create`.
 //!
 //!   if (tenure_gate_enter(gate, &permit) != TENURE_REASON_NONE) return redirect(client);
 //!   uint64_t offset = write(batch, permit.epoch);
@@ -21,7 +21,7 @@
 //! lease with promises, so that it keeps serving while the cluster is unavailable. Without them,
 //! the gate closes until the cluster is back. A closed gate is not a demotion: only `follow` is.
 //!
-//! tenure/groups.h creates and administers groups.
+//! docs/guides/replica-groups.md is the introduction, and examples/c/log_store a complete host.
 
 use std::ffi::c_char;
 use std::sync::Arc;
@@ -70,8 +70,8 @@ pub struct tenure_replica {
 }
 
 /// Options of a replica. Durations are in ms. What all servers must agree on is a setting of the
-/// group; see #tenure_group_spec. Start from #TENURE_REPLICA_OPTS_INIT: a zeroed struct is
-/// rejected.
+/// group; see docs/reference/configuration.md. Start from #TENURE_REPLICA_OPTS_INIT: a zeroed
+/// struct is rejected.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_replica_opts {

@@ -52,6 +52,15 @@ def test_umbrella_header_declares_exactly_the_stable_functions():
     assert len(STABLE) <= STABLE_FUNCTIONS_MAX
 
 
+def test_examples_in_stable_headers_name_only_stable_functions():
+    texts = [header.read_text() for header in INCLUDE.glob("tenure/*.h")]
+    stable = "".join(text for text in texts if WARNING not in text)
+    code = "".join(re.findall(r"(?s)@code.*?@endcode", stable))
+    named = set(re.findall(r"\btenure_\w+", code)) & EXPORTED
+    assert named
+    assert named <= STABLE
+
+
 def test_abi_baseline_has_exactly_the_stable_functions():
     baseline = (ROOT / "tests/abi/baseline.xml").read_text()
     assert set(re.findall(r"<elf-symbol name='abi_(tenure_\w+)'", baseline)) == STABLE
