@@ -376,9 +376,10 @@ int32_t tenure_node_drain(struct tenure_node node, uint64_t timeout_ms, tenure_e
  * @param node Node handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_TIMEOUT if the node is closed but its locks remain until they expire, if a
- *   task handler remains, or if the last writes of an `async` primary may be lost (see
- *   tenure_replica_close()). Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_TIMEOUT if the node is closed but the sessions did not close in time, if a
+ *   write or a task handler remains, or if the last writes of an `async` primary may be lost (see
+ *   tenure_replica_close()). Otherwise #TENURE_OK or a common error. A lock that is still held is
+ *   no error, and is not released; see docs/reference/locks.md.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_close(struct tenure_node node, uint64_t timeout_ms, tenure_error *err);
