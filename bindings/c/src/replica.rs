@@ -114,7 +114,8 @@ pub enum tenure_replica_role {
 /// different groups may run concurrently.
 ///
 /// @param node Node handle.
-/// @param group Group name, with the same syntax as a node ID. The group need not exist yet.
+/// @param group Group name, with the characters of a node ID; docs/reference/limits.md has its
+///   maximum length. The group need not exist yet.
 /// @param host The callbacks. On success the library owns `host->user` until it calls `host->free`.
 /// @param opts Options, or NULL for the defaults.
 /// @param out_replica Receives the handle. Call tenure_replica_close() and then
