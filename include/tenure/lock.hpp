@@ -58,8 +58,7 @@ class [[nodiscard]] Grant {
   /// Returns the fencing token. Pass it to the resource that the lock protects.
   uint64_t token() const noexcept { return token_; }
   /// Returns the time for which the holder can rely on the grant. Returns zero if the grant is lost
-  /// or its state is unknown. For a manually renewed grant, the call queries the ledger. In a
-  /// cluster, that query blocks.
+  /// or its state is unknown. See tenure_session_remaining().
   milliseconds remaining() const noexcept {
     uint64_t remaining_ms = 0;
     if (token_ != 0)

@@ -244,10 +244,7 @@ class GateRef {
   bool check(uint64_t* epoch = nullptr) const noexcept {
     return tenure_gate_check(ref_, epoch) == TENURE_REASON_NONE;
   }
-  /// Checks the epoch of a received log record. Returns 0 if that epoch is at least the highest
-  /// epoch that the gate has seen. Otherwise returns that highest epoch, and the caller must reject
-  /// the record. In a replica group, check the sender's epoch instead: a replica that is catching
-  /// up receives old records.
+  /// Returns 0 unless `epoch` is stale. See tenure_gate_check_epoch().
   uint64_t check_epoch(uint64_t epoch) const noexcept {
     return tenure_gate_check_epoch(ref_, epoch);
   }

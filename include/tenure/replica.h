@@ -80,7 +80,7 @@ enum tenure_replication_mode
   TENURE_REPLICATION_MODE_SYNC = 1,
   /**
    * A write is acknowledged immediately. A switchover loses nothing. A failover can lose the
-   * latest writes, over a period of at most the lag limit plus one lease TTL.
+   * latest writes; docs/reference/elections.md has the bound and its exceptions.
    */
   TENURE_REPLICATION_MODE_ASYNC = 2,
 };
@@ -562,10 +562,9 @@ int32_t tenure_replica_set_persistence(struct tenure_replica replica,
 /**
  * Closes the replica gracefully. Idempotent.
  *
- * A primary drains its gate, and switches over to a replica that has caught up. It also records
- * the position of its last write in the ledger, so that a replica that lacks the write cannot be
- * elected. Every replica then detaches and records its final position, so that a restart at that
- * position does not count as a crash.
+ * A primary drains its gate, and switches over to a replica that has caught up. Every replica then
+ * detaches and records its final position, so that a restart at that position does not count as a
+ * crash. "Shutdown" in docs/reference/elections.md says what happens if there is no switchover.
  *
  * The host's callbacks run during this call, so do not hold a lock that they need. Keep sending
  * the log to replicas until `follow` detaches the host. No callback starts after the call returns.

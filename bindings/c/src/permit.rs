@@ -166,10 +166,11 @@ pub unsafe extern "C" fn tenure_gate_check(gate: GateArg, out_epoch: *mut u64) -
 }
 
 /// Checks whether the epoch of a received record is stale, for example on a replica. The check and
-/// the write of that record must be one atomic step.
+/// the write of that record must be one atomic step. In a replica group, check the sender's epoch
+/// instead: a replica that is catching up receives old records.
 ///
 /// @param gate The gate.
-/// @param epoch Epoch of the record.
+/// @param epoch Epoch of the record, or of its sender.
 /// @return 0 if `epoch` is at least the highest epoch seen; otherwise that highest epoch, or
 ///   UINT64_MAX if `gate` is NULL.
 /// @note Thread-safe and non-blocking.

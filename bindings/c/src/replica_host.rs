@@ -50,7 +50,7 @@ pub enum tenure_replication_mode {
     /// write.
     Sync = 1,
     /// A write is acknowledged immediately. A switchover loses nothing. A failover can lose the
-    /// latest writes, over a period of at most the lag limit plus one lease TTL.
+    /// latest writes; docs/reference/elections.md has the bound and its exceptions.
     Async = 2,
 }
 

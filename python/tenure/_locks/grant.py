@@ -390,7 +390,7 @@ class BaseGrant(NonCopyable):
 
         It is 0 if the grant was lost or released, its session was closed, or the time cannot be
         determined. Reading the property sends no network request. For a ``renew="manual"`` grant on
-        an in-memory or durable node, it queries the ledger in this process.
+        an in-memory node, it queries the ledger in this process.
         """
         remaining = 0.0 if self._released else self._owner._core.remaining(self._key, self._token)
         if remaining <= 0 and not self._released:
