@@ -84,7 +84,7 @@ int main(void) {
            tenure_granter_promote(granter, lease_key, text("a"), 0, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, HEARTBEAT(granter, lease_key, 0, nonce));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, HEARTBEAT(granter, lease_key, UINT64_MAX, nonce));
-  REJECTED(TENURE_ERR_NOT_HOLDER, HEARTBEAT(granter, text("nobody's"), 1000, nonce));
+  REJECTED(TENURE_ERR_NOT_FOUND, HEARTBEAT(granter, text("nobody's"), 1000, nonce));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
            tenure_granter_heartbeat(granter, lease_key, 1000, nonce, NULL, err));
   REJECTED(TENURE_ERR_NOT_HOLDER, tenure_granter_acknowledge(granter, lease_key, 9, err));

@@ -101,7 +101,7 @@ int main(void) {
   INVALID(tenure_groups_switchover(node, g, a, unknown_flag, 0, &o.text, &o.length, err));
   INVALID(tenure_groups_failover(node, g, a, unknown_flag, 0, &o.text, &o.length, err));
   INVALID(tenure_groups_accept_loss(node, g, a, unknown_flag, 0, &o.text, &o.length, err));
-  INVALID(tenure_groups_wait(node, 99, 0, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_groups_wait(node, 99, 0, err));
   INVALID(tenure_groups_status(node, g, NULL, &o.length, err));
   INVALID(tenure_groups_history(node, g, 5, NULL, &o.length, err));
   INVALID(tenure_groups_list(node, NULL, &o.length, err));

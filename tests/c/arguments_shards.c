@@ -162,7 +162,7 @@ int main(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_open(node, NULL, NULL, NULL, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_shards_routes(s, &o.routes, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_routes(s, NULL, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), &o.gate, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_shards_gate(s, text("g1"), &o.gate, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
            tenure_shards_migrate(s, text("0"), g1, NULL, (uint64_t*)((char*)&o.id + 1), err));

@@ -101,7 +101,7 @@ static void held_lease(tenure_node node) {
   OK(tenure_gate_cancel_drain(gate, err));
   WAIT_UNTIL(tenure_gate_check(ref, NULL) == TENURE_REASON_NONE);
   CHECK(tenure_permit_finish(&p) == TENURE_VERDICT_HELD);
-  CHECK_STATUS(TENURE_ERR_UNAVAILABLE, tenure_gate_resign(gate, text("nobody"), 60000, err));
+  CHECK_STATUS(TENURE_ERR_NOT_FOUND, tenure_gate_resign(gate, text("nobody"), 60000, err));
   CHECK(tenure_gate_check(ref, NULL) == TENURE_REASON_NONE);
   OK(tenure_gate_resign(gate, NO_BYTES, 60000, err));
   CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_DRAINING);

@@ -472,7 +472,8 @@ static void granters() {
   const std::chrono::system_clock::time_point tick(1700000000s);
   const uint64_t token = must(controller.once("report", tick));
   const auto again = controller.once("report", tick);
-  CHECK(!again && again.error().status() == tenure::Status::Busy && again.error().token() == token);
+  CHECK(!again && again.error().status() == tenure::Status::Exists);
+  CHECK(again.error().token() == token);
   CHECK(must(controller.once("report", tick + 1h)) > token);
   CHECK(must(controller.job_ticks("", 10)).find("\"tick_ms\":1700003600000") != std::string::npos);
 }

@@ -42,7 +42,7 @@ def open_member(cluster):
 @pytest.mark.parametrize("open_node", [open_client, open_member])
 def test_close_ends_the_calls_that_the_cluster_has_not_answered(tmp_path, open_node):
     async def close_during_calls(cluster):
-        node = open_node(cluster)
+        node = await open_node(cluster)
         await node.wait_ready(timeout=LIMIT)
         grant = await node.acquire("held", timeout=LIMIT)
         with paused(*(member for member in cluster if member.alive)):

@@ -1,7 +1,7 @@
 //! Errors for commands that the ledger rejects.
 
 use crate::base::suggestions::did_you_mean;
-use crate::base::{Error, Status};
+use crate::base::{Error, NodeId, Status};
 use crate::ledger::missing_serve;
 use crate::ledger::replication::{
     AbortReason, GroupRow, NodeRow, NodeSpec, Placement, ProgressPage, ReplicaChange,
@@ -17,6 +17,9 @@ pub(crate) fn abort_reason_name(reason: AbortReason) -> String {
 
 /// Returns the error for a group that does not exist.
 pub(crate) fn unknown_group_error(name: &str, table: &ReplicationTable) -> Error {
+    if let Err(invalid) = NodeId::from_argument("group", name) {
+        return invalid;
+    }
     let hint = did_you_mean(name, table.groups.values().map(|group| group.name.as_str()));
     Error::not_found("group", format_args!("{name:?} does not exist{hint}"))
 }
