@@ -135,7 +135,7 @@ class DatabaseMaintenanceOrchestrator {
   Result<void> cancelJob(std::string_view job_id) {
     return with_running([&](Orchestrator& o) { return o.cancel(run_id(job_id), "cancelJob"); });
   }
-  /// Returns a job as JSON, or `null` if it is no longer in the history.
+  /// Returns a job as JSON. Fails with NotFound if it is no longer in the history.
   Result<std::string> getJob(std::string_view job_id) const {
     return read(tenure_themis_job, run_id(job_id));
   }

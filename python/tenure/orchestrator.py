@@ -372,7 +372,8 @@ def _query_topology(topology: Topology, request: _core.HostRequest) -> None:
 class Orchestrator(NonCopyable):
     """A node's orchestrator, from ``node.orchestrator()``. It is thread-safe.
 
-    Leaving a ``with`` block closes the orchestrator.
+    Leaving a ``with`` block closes the orchestrator. A method raises ``NotFoundError`` if the
+    schedule or run that it names does not exist.
     """
 
     def __init__(
@@ -506,12 +507,9 @@ class Orchestrator(NonCopyable):
         """
         return self._core.patch_themis(schedule_id, json.dumps(fields))
 
-    def get(self, schedule_id: str) -> dict[str, Any] | None:
-        """Returns a schedule with its definition, revision, watermarks and up to 100 runs.
-
-        Returns ``None`` if the schedule does not exist.
-        """
-        return cast("dict[str, Any] | None", self._read("schedule", schedule_id, 0))
+    def get(self, schedule_id: str) -> dict[str, Any]:
+        """Returns a schedule with its definition, revision, watermarks and up to 100 runs."""
+        return cast("dict[str, Any]", self._read("schedule", schedule_id, 0))
 
     def schedules(self) -> Listing[dict[str, Any]]:
         """Returns an iterator over all schedules, sorted by ID. They are fetched in pages."""
@@ -564,7 +562,10 @@ class Orchestrator(NonCopyable):
         )
 
     def cancel(self, run: int, reason: str = "") -> None:
-        """Requests cancellation of a run. It can be called on any node."""
+        """Requests cancellation of a run. It can be called on any node.
+
+        Raises ``NotFoundError`` if the run has already ended.
+        """
         self._core.cancel(run, reason)
 
     def pause(
@@ -616,19 +617,16 @@ class Orchestrator(NonCopyable):
         if runner is not None:
             runner.close()
 
-    def history(self, schedule_id: str, limit: int = 100) -> list[dict[str, Any]] | None:
-        """Returns the latest entries of a schedule's history, oldest first.
+    def history(self, schedule_id: str, limit: int = 100) -> list[dict[str, Any]]:
+        """Returns the latest entries of a schedule's history, oldest first."""
+        return cast("list[dict[str, Any]]", self._read("history", schedule_id, limit))
 
-        Returns ``None`` if the schedule does not exist.
-        """
-        return cast("list[dict[str, Any]] | None", self._read("history", schedule_id, limit))
-
-    def run(self, run: int) -> dict[str, Any] | None:
-        """Returns a run by its ID, or ``None`` if it is unknown.
+    def run(self, run: int) -> dict[str, Any]:
+        """Returns a run by its ID.
 
         A finished run is available as long as it remains in its schedule's history.
         """
-        return cast("dict[str, Any] | None", self._read("run", "", run))
+        return cast("dict[str, Any]", self._read("run", "", run))
 
     def runs(self) -> list[dict[str, Any]]:
         """Returns all active runs."""
@@ -662,12 +660,12 @@ class Orchestrator(NonCopyable):
         """
         return cast("dict[str, Any]", self._query("health", "", 0))
 
-    def themis_job(self, run: int) -> dict[str, Any] | None:
-        """Returns a run in ThemisDB's job format, or ``None`` if it is unknown.
+    def themis_job(self, run: int) -> dict[str, Any]:
+        """Returns a run in ThemisDB's job format.
 
         Experimental: this API may change in any release.
         """
-        return cast("dict[str, Any] | None", self._query("themis_job", "", run))
+        return cast("dict[str, Any]", self._query("themis_job", "", run))
 
     def status(self) -> OrchestratorStatus:
         """Returns a status report that covers workers, budgets, counters and start delays."""

@@ -9,6 +9,7 @@ static struct {
   size_t needed;
   int32_t stop;
   char* text;
+  int64_t* ticks;
 } o, canary;
 
 static uint64_t live_task;
@@ -206,17 +207,34 @@ int main(void) {
            PUT_THEMIS(x, text("{\"id\": \"t\", \"name\": \"\", \"tasks\": [\"work\"]}")));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
            tenure_orchestrator_schedule(x, schedule, 0, (uint64_t*)((char*)&o.number + 1), err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-           REPLACE_THEMIS(x, text("nobody"), text("{\"name\": \"n\", \"tasks\": [\"work\"]}")));
   tenure_lock_service service = TENURE_LOCK_SERVICE_INIT;
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_distributed_lock(x, &service, err));
   service.struct_size = 8;
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_distributed_lock(x, &service, err));
   OK(tenure_orchestrator_set_distributed_lock(x, NULL, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, REMOVE(x, text("nobody")));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_run_now(x, text("s"), NULL, NULL, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_cancel(x, 99, empty, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_status(x, NULL, &o.needed, err));
+
+  const tenure_bytes nobody = text("nobody");
+  tenure_schedule absent = definition;
+  absent.id = nobody;
+  REJECTED(TENURE_ERR_NOT_FOUND, REMOVE(x, nobody));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_remove(x, nobody, 7, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_schedule(x, &absent, 7, &o.number, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_pause(x, nobody, empty, TENURE_NEVER, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_resume(x, nobody, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_reset(x, nobody, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, RUN_NOW(x, nobody, NULL));
+  REJECTED(TENURE_ERR_NOT_FOUND, BACKFILL(x, nobody, empty));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_next_fires(x, nobody, 1, &o.ticks, &o.needed, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_get(x, nobody, &o.text, NULL, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_history(x, nobody, 1, &o.text, NULL, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_run(x, 99, &o.text, NULL, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_cancel(x, 99, empty, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, REPLACE_THEMIS(x, nobody, text("{\"tasks\": [\"work\"]}")));
+  REJECTED(TENURE_ERR_NOT_FOUND, PATCH_THEMIS(x, nobody, text("{}")));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_themis_schedule(x, nobody, &o.text, NULL, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_themis_job(x, 99, &o.text, NULL, err));
 
   /* The handler exercises the task functions. The task handle is invalid after the run. */
   uint64_t run = 0;
@@ -225,6 +243,7 @@ int main(void) {
   OK(tenure_orchestrator_run_now(x, text("s"), NULL, &run, err));
   WAIT_UNTIL((tenure_orchestrator_run(x, run, fresh(&json), &needed, NULL),
               strstr(json, "\"succeeded\"")));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_cancel(x, run, empty, err));
   const tenure_task finished = {live_task};
   CHECK_STATUS(TENURE_ERR_BAD_HANDLE, tenure_task_check(finished, NULL, err));
   OK(tenure_orchestrator_close(x, 60000, err));

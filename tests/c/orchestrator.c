@@ -181,8 +181,8 @@ int main(int argc, char** argv) {
   OK(tenure_orchestrator_handlers(orchestrator, fresh(&json), &needed, err));
   CHECK(strcmp(json, "[\"fail\",\"later\",\"longer\",\"work\"]") == 0);
   OK(tenure_orchestrator_remove(orchestrator, text("c"), TENURE_ANY_REVISION, err));
-  OK(tenure_orchestrator_get(orchestrator, text("c"), fresh(&json), &needed, err));
-  CHECK(strcmp(json, "null") == 0);
+  CHECK_STATUS(TENURE_ERR_NOT_FOUND,
+               tenure_orchestrator_get(orchestrator, text("c"), fresh(&json), &needed, err));
 
   /* A schedule in ThemisDB's format. */
   OK(tenure_themis_put(orchestrator,

@@ -266,7 +266,7 @@ int main(int argc, char** argv) {
         contains(o.listJobs(true), waiting->c_str()));
   CHECK(o.cancelJob(*waiting) && contains(o.getJob(*waiting), "\"cancelled\""));
   auto job = o.getJob("no number");
-  CHECK(job && *job == "null");
+  CHECK(!job && job.error().status() == tenure::Status::NotFound);
   o.stop();
   CHECK(!o.isRunning());
   from_many_threads(*node);

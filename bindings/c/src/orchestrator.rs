@@ -182,8 +182,8 @@ pub extern "C" fn tenure_orchestrator_free(orchestrator: tenure_orchestrator) {
 /// @param out_revision Receives the new revision. May be NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_CONFLICT if `expected` is not the current revision (`err->token`), or
-///   #TENURE_ERR_EXISTS if it is 0. Otherwise
-///   #TENURE_OK or a common error.
+///   #TENURE_ERR_EXISTS if it is 0; #TENURE_ERR_NOT_FOUND if the schedule to replace does not
+///   exist. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_schedule(
@@ -210,7 +210,7 @@ pub unsafe extern "C" fn tenure_orchestrator_schedule(
 /// @param schedule Schedule ID.
 /// @param expected The current revision, or TENURE_ANY_REVISION.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule; #TENURE_ERR_CONFLICT if `expected`
+/// @return #TENURE_ERR_NOT_FOUND for an unknown schedule; #TENURE_ERR_CONFLICT if `expected`
 ///   is not the current revision. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
@@ -233,8 +233,7 @@ pub unsafe extern "C" fn tenure_orchestrator_remove(
 /// @param note Note for operators, at most 1024 bytes.
 /// @param until_ms End of the pause in Unix ms, or TENURE_NEVER.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
-///   error.
+/// @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_pause(
@@ -258,8 +257,7 @@ pub unsafe extern "C" fn tenure_orchestrator_pause(
 /// @param schedule Schedule ID, or empty to lift the global pause. Lifting the global pause does
 ///   not resume schedules that were paused by ID.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
-///   error.
+/// @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_resume(
@@ -283,8 +281,7 @@ pub unsafe extern "C" fn tenure_orchestrator_resume(
 /// @param orchestrator Orchestrator handle.
 /// @param schedule Schedule ID, or empty for all schedules.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
-///   error.
+/// @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_reset(
@@ -306,8 +303,7 @@ pub unsafe extern "C" fn tenure_orchestrator_reset(
 /// @param opts Options, or NULL for the defaults.
 /// @param out_run Receives the run ID.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
-///   error.
+/// @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_run_now(
@@ -334,8 +330,8 @@ pub unsafe extern "C" fn tenure_orchestrator_run_now(
 /// @param run Run ID.
 /// @param reason Note for operators, at most 1024 bytes.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT if no active run has this ID. Otherwise #TENURE_OK or a
-///   common error.
+/// @return #TENURE_ERR_NOT_FOUND if no active run has this ID, as when the run has just ended.
+///   Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_cancel(
@@ -388,7 +384,7 @@ pub unsafe extern "C" fn tenure_orchestrator_set_distributed_lock(
 ///   tenure_free().
 /// @param out_count Receives the number of elements.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
+/// @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_next_fires(
@@ -427,14 +423,14 @@ pub(crate) unsafe fn report_json(
     })
 }
 
-/// Reports a schedule's definition, revision and state as JSON; `null` if it does not exist.
+/// Reports a schedule's definition, revision and state as JSON.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param schedule Schedule ID.
 /// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
 /// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
+/// @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_get(
@@ -479,7 +475,7 @@ pub unsafe extern "C" fn tenure_orchestrator_schedules(
 /// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
 /// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
+/// @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_history(
@@ -496,14 +492,15 @@ pub unsafe extern "C" fn tenure_orchestrator_history(
     }
 }
 
-/// Reports a run as JSON; `null` if it is unknown.
+/// Reports a run as JSON.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param run Run ID.
 /// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
 /// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
+/// @return #TENURE_ERR_NOT_FOUND if the run is neither active nor in a history. Otherwise
+///   #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_run(

@@ -50,8 +50,8 @@ pub unsafe extern "C" fn tenure_orchestrator_set_budget(
 /// @param to_ms End of the range in Unix ms, inclusive.
 /// @param out_count Receives the number of runs. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule or more than 5000 ticks. Otherwise
-///   #TENURE_OK or a common error.
+/// @return #TENURE_ERR_NOT_FOUND for an unknown schedule; #TENURE_ERR_INVALID_ARGUMENT for more
+///   than 5000 ticks. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_orchestrator_backfill(

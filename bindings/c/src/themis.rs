@@ -84,7 +84,8 @@ pub unsafe extern "C" fn tenure_themis_create(
 /// @param entry The new schedule as JSON, at most 1 MiB.
 /// @param out_revision Receives the new revision. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_CONFLICT after a concurrent write. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_NOT_FOUND for an unknown schedule; #TENURE_ERR_CONFLICT after a concurrent
+///   write. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_themis_replace(
@@ -114,7 +115,8 @@ pub unsafe extern "C" fn tenure_themis_replace(
 /// @param patch The fields as JSON, at most 1 MiB.
 /// @param out_revision Receives the new revision. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_CONFLICT after a concurrent write. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_NOT_FOUND for an unknown schedule; #TENURE_ERR_CONFLICT after a concurrent
+///   write. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_themis_patch(
@@ -144,7 +146,7 @@ pub unsafe extern "C" fn tenure_themis_patch(
 /// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
 /// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
+/// @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_themis_schedule(
@@ -179,15 +181,15 @@ pub unsafe extern "C" fn tenure_themis_schedules(
     unsafe { report_json(orchestrator, ("themis_list", tenant, 0), out_text, out_len, err) }
 }
 
-/// Returns a run in ThemisDB's JSON format for jobs. The result is `null` if the run is no longer
-/// in the history.
+/// Returns a run in ThemisDB's JSON format for jobs.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param run Run ID.
 /// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
 /// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
+/// @return #TENURE_ERR_NOT_FOUND if the run is neither active nor in a history. Otherwise
+///   #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_themis_job(

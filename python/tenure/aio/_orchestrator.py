@@ -226,7 +226,7 @@ class Orchestrator(NonCopyable):
         """
         return await self._run(lambda: self._sync.patch_themis(schedule_id, **fields))
 
-    async def get(self, schedule_id: str) -> dict[str, Any] | None:
+    async def get(self, schedule_id: str) -> dict[str, Any]:
         """Returns a schedule with its definition, revision, watermarks and runs.
 
         See :meth:`tenure.orchestrator.Orchestrator.get`.
@@ -312,15 +312,15 @@ class Orchestrator(NonCopyable):
         """
         await self._run(self._sync.set_distributed_lock, lock)
 
-    async def history(self, schedule_id: str, limit: int = 100) -> list[dict[str, Any]] | None:
+    async def history(self, schedule_id: str, limit: int = 100) -> list[dict[str, Any]]:
         """Returns the latest entries of a schedule's history, oldest first.
 
         See :meth:`tenure.orchestrator.Orchestrator.history`.
         """
         return await self._run(self._sync.history, schedule_id, limit)
 
-    async def run(self, run: int) -> dict[str, Any] | None:
-        """Returns a run by its ID, or ``None`` if it is unknown.
+    async def run(self, run: int) -> dict[str, Any]:
+        """Returns a run by its ID.
 
         See :meth:`tenure.orchestrator.Orchestrator.run`.
         """
@@ -355,8 +355,8 @@ class Orchestrator(NonCopyable):
         """
         return await self._run(self._sync.health)
 
-    async def themis_job(self, run: int) -> dict[str, Any] | None:
-        """Returns a run in ThemisDB's job format, or ``None`` if it is unknown.
+    async def themis_job(self, run: int) -> dict[str, Any]:
+        """Returns a run in ThemisDB's job format.
 
         See :meth:`tenure.orchestrator.Orchestrator.themis_job`.
 

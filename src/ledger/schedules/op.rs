@@ -691,7 +691,7 @@ impl From<OrchOutcome> for Error {
                 Error::new(Status::Fenced, "stale token: this attempt of the run has ended")
                     .with_token(current.map_or(0, |token| token.0))
             }
-            OrchOutcome::NotFound => Error::new(Status::InvalidArgument, "no such schedule or run"),
+            OrchOutcome::NotFound => Error::new(Status::NotFound, "no such schedule or run"),
             OrchOutcome::Invalid(reason) => Error::new(
                 Status::InvalidArgument,
                 match reason {

@@ -9,7 +9,7 @@ use super::{Handler, Orchestrator, OrchestratorCore};
 use crate::base::{Error, Result, Status};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
-    self, OrchInvalidReason, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, OrchestratorStatus,
+    self, HistoryRecord, OrchInvalidReason, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, OrchestratorStatus,
     Schedule, ScheduleInfo, is_name,
 };
 use crate::orchestrator::planner::{parse, themis};
@@ -33,6 +33,11 @@ pub struct RunNow {
     pub tick_ms: Option<i64>,
     /// Overrides the schedule's parameters, if set.
     pub params: Option<String>,
+}
+
+/// Returns the error for a run that is neither active nor in a history.
+pub(super) fn unknown_run_error(run: u64) -> Error {
+    Error::new(Status::NotFound, format!("run {run} does not exist, or has left the history"))
 }
 
 impl OrchestratorCore {
@@ -66,7 +71,7 @@ impl Orchestrator {
     /// Returns the error for a schedule that does not exist.
     fn unknown_schedule_error(&self, id: &str) -> Error {
         let hint = self.0.core.engine().similar_schedule(id);
-        Error::invalid("schedule", format_args!("{id:?} does not exist{hint}"))
+        Error::new(Status::NotFound, format!("schedule {id:?} does not exist{hint}"))
     }
 
     /// Poisons the orchestrator's node. Language bindings call this after catching a panic.
@@ -113,7 +118,8 @@ impl Orchestrator {
     ///
     /// # Errors
     /// [`Status::InvalidArgument`], naming the field; [`Status::Conflict`], with the current
-    /// revision, if `expected` does not match, or [`Status::Exists`] if it is `Some(0)`.
+    /// revision, if `expected` does not match, or [`Status::Exists`] if it is `Some(0)`;
+    /// [`Status::NotFound`] if the schedule to replace does not exist.
     pub fn put(&self, schedule: &Schedule, expected: Option<u64>) -> Result<u64> {
         self.core()?;
         // Validate the schedule here. An in-memory ledger has no log, so its operations skip the
@@ -155,6 +161,9 @@ impl Orchestrator {
                 let message = format!("cannot create schedule {}: it already exists", schedule.id);
                 Err(Error::new(Status::Exists, message).with_token(current))
             }
+            OrchOutcome::StaleRevision { current: None } => {
+                Err(self.unknown_schedule_error(&schedule.id))
+            }
             other => Err(other.into()),
         }
     }
@@ -171,12 +180,14 @@ impl Orchestrator {
     /// a run keeps its budgets until its handlers have stopped.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if the schedule does not exist; [`Status::Conflict`] as for
+    /// [`Status::NotFound`] if the schedule does not exist; [`Status::Conflict`] as for
     /// [`Orchestrator::put`].
     pub fn remove(&self, id: &str, expected: Option<u64>) -> Result<()> {
         match self.core()?.execute(OrchOp::Remove { schedule: id.to_owned(), expected })? {
             OrchOutcome::Done => Ok(()),
-            OrchOutcome::NotFound => Err(self.unknown_schedule_error(id)),
+            OrchOutcome::NotFound | OrchOutcome::StaleRevision { current: None } => {
+                Err(self.unknown_schedule_error(id))
+            }
             other => Err(other.into()),
         }
     }
@@ -184,10 +195,21 @@ impl Orchestrator {
     /// Returns a schedule and its current state.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if it does not exist.
+    /// [`Status::NotFound`] if it does not exist.
     pub fn schedule(&self, id: &str) -> Result<ScheduleInfo> {
         match self.query(OrchQuery::Schedule(id.to_owned()))? {
             OrchQueryResult::Schedule(info) => Ok(*info),
+            _ => Err(self.unknown_schedule_error(id)),
+        }
+    }
+
+    /// Returns the last `limit` history records of a schedule, oldest first.
+    ///
+    /// # Errors
+    /// [`Status::NotFound`] if the schedule does not exist.
+    pub fn history(&self, id: &str, limit: u32) -> Result<Vec<HistoryRecord>> {
+        match self.query(OrchQuery::History { schedule: id.to_owned(), limit })? {
+            OrchQueryResult::History(records) => Ok(records),
             _ => Err(self.unknown_schedule_error(id)),
         }
     }
@@ -211,8 +233,8 @@ impl Orchestrator {
     /// Triggers a manual run and returns its ID. Can be called on any node.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if the schedule does not exist, if a target is specified for
-    /// a singleton schedule, or if none is specified for another one.
+    /// [`Status::NotFound`] if the schedule does not exist; [`Status::InvalidArgument`] if a target
+    /// is specified for a singleton schedule, or if none is specified for another one.
     pub fn run_now(&self, id: &str, options: &RunNow) -> Result<u64> {
         let core = self.core()?;
         let op = OrchOp::Trigger {
@@ -272,7 +294,7 @@ impl Orchestrator {
     /// worker is cancelled immediately.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if no active run has this ID.
+    /// [`Status::NotFound`] if no active run has this ID.
     pub fn cancel(&self, run: u64, reason: &str) -> Result<()> {
         let core = self.core()?;
         match core.execute(OrchOp::Cancel {
@@ -282,7 +304,7 @@ impl Orchestrator {
         })? {
             OrchOutcome::Done => Ok(()),
             OrchOutcome::NotFound => {
-                Err(Error::invalid("run", format_args!("no active run with ID {run}")))
+                Err(Error::new(Status::NotFound, format!("no active run with ID {run}")))
             }
             other => Err(other.into()),
         }
@@ -292,7 +314,7 @@ impl Orchestrator {
     /// for indefinitely). No run starts during the pause. Runs in progress continue.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if the schedule does not exist.
+    /// [`Status::NotFound`] if the schedule does not exist.
     pub fn pause(&self, id: Option<&str>, note: &str, until_ms: i64) -> Result<()> {
         self.execute_simple(
             OrchOp::Pause {
@@ -332,7 +354,7 @@ impl Orchestrator {
     /// ticks run at their scheduled times. Ticks that were already started run a second time.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if the schedule does not exist.
+    /// [`Status::NotFound`] if the schedule does not exist.
     pub fn reset(&self, id: Option<&str>) -> Result<()> {
         self.execute_simple(OrchOp::Reset { schedule: id.map(str::to_owned) }, id)
     }
@@ -357,7 +379,7 @@ impl Orchestrator {
     /// the current time.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if the schedule does not exist.
+    /// [`Status::NotFound`] if the schedule does not exist.
     pub fn next_fires(&self, id: &str, after_ms: Option<i64>, count: usize) -> Result<Vec<i64>> {
         if count > LIST_MAX {
             return Err(Error::invalid(

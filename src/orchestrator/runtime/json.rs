@@ -7,13 +7,14 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use serde_json::{Value, json};
 
+use super::api::unknown_run_error;
 use super::driver::ScheduleDriver;
 use super::{Orchestrator, OrchestratorOptions, RunNow};
 use crate::base::json::parse_options;
 use crate::base::sync::lock;
 use crate::base::{Error, Result};
 use crate::engine::LedgerReader;
-use crate::ledger::schedules::{MAX_SKEW_MS, OrchQuery};
+use crate::ledger::schedules::{MAX_SKEW_MS, OrchQuery, OrchQueryResult};
 
 /// Maximum absolute `wall_offset_ms`: one day.
 const OFFSET_MAX_MS: u64 = 86_400_000;
@@ -64,26 +65,29 @@ impl Orchestrator {
     /// - `status`, `health`, `handlers`: the result of the method with that name.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] for an unknown query name, and the common errors.
+    /// [`crate::base::Status::InvalidArgument`] for an unknown query name;
+    /// [`crate::base::Status::NotFound`] for an unknown schedule or run; the common errors.
     pub fn query_json(&self, kind: &str, name: &str, number: u64) -> Result<Value> {
         let limit = u32::try_from(number).unwrap_or(u32::MAX);
-        let query = match kind {
-            "schedule" => OrchQuery::Schedule(name.to_owned()),
-            "schedules" => return Ok(json!(self.core()?.engine().list_schedules(name, limit)?)),
-            "history" => OrchQuery::History { schedule: name.to_owned(), limit },
-            "run" => OrchQuery::Run(number),
-            "runs" => return Ok(json!(self.core()?.engine().active_runs(limit)?)),
-            "next" => return Ok(json!(self.next_fires(name, None, limit as usize)?)),
-            "themis" => return Ok(json!(self.export_themis(&self.schedule(name)?)?)),
-            "themis_list" => return Ok(json!(self.list_themis(name)?)),
-            "themis_job" => return self.themis_job(number),
-            "themis_jobs" => return Ok(self.themis_jobs(number != 0)?.into()),
-            "status" => return self.status(),
-            "health" => return self.health(),
-            "handlers" => return Ok(json!(self.handlers())),
+        Ok(match kind {
+            "schedule" => json!(self.schedule(name)?),
+            "schedules" => json!(self.core()?.engine().list_schedules(name, limit)?),
+            "history" => json!(self.history(name, limit)?),
+            "run" => match self.query(OrchQuery::Run(number))? {
+                OrchQueryResult::NotFound => return Err(unknown_run_error(number)),
+                run => json!(run),
+            },
+            "runs" => json!(self.core()?.engine().active_runs(limit)?),
+            "next" => json!(self.next_fires(name, None, limit as usize)?),
+            "themis" => json!(self.export_themis(&self.schedule(name)?)?),
+            "themis_list" => json!(self.list_themis(name)?),
+            "themis_job" => self.themis_job(number)?,
+            "themis_jobs" => self.themis_jobs(number != 0)?.into(),
+            "status" => self.status()?,
+            "health" => self.health()?,
+            "handlers" => json!(self.handlers()),
             other => return Err(Error::invalid("kind", format_args!("unknown query {other:?}"))),
-        };
-        Ok(json!(self.query(query)?))
+        })
     }
 
     /// Returns the status of this orchestrator and of all schedules as JSON. It contains the fields

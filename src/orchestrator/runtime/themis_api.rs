@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use serde_json::Value;
 
 use super::Orchestrator;
+use super::api::unknown_run_error;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status, json};
 use crate::engine::LedgerReader;
@@ -79,7 +80,7 @@ impl Orchestrator {
     /// The ID and creator are preserved, even if `text` specifies different values.
     ///
     /// # Errors
-    /// As [`Orchestrator::put_themis`]; [`Status::InvalidArgument`] if the schedule does not exist.
+    /// As [`Orchestrator::put_themis`]; [`Status::NotFound`] if the schedule does not exist.
     pub fn replace_themis(&self, id: &str, text: &str) -> Result<u64> {
         let ScheduleInfo { definition: old, revision, .. } = self.schedule(id)?;
         let new = themis::parse_replacement(&old, &json::parse_object("schedule", text)?)?;
@@ -113,15 +114,16 @@ impl Orchestrator {
         Ok(all)
     }
 
-    /// Returns a run as a ThemisDB job; null if it does not exist.
+    /// Returns a run as a ThemisDB job.
     pub(super) fn themis_job(&self, run: u64) -> Result<Value> {
-        Ok(match self.query(OrchQuery::Run(run))? {
-            OrchQueryResult::ActiveRun(run) => themis::active_job(&run),
+        let job = match self.query(OrchQuery::Run(run))? {
+            OrchQueryResult::ActiveRun(run) => Some(themis::active_job(&run)),
             OrchQueryResult::FinishedRun { schedule, record } => {
-                themis::finished_job(&schedule, &record).unwrap_or_default()
+                themis::finished_job(&schedule, &record)
             }
-            _ => Value::Null,
-        })
+            _ => None,
+        };
+        job.ok_or_else(|| unknown_run_error(run))
     }
 
     /// Returns the active runs as ThemisDB jobs. Unless `active_only` is set, the finished runs

@@ -366,9 +366,10 @@ def test_schedules_command_inspects_and_controls_schedules(member):
         assert "repair" in tenure_command("schedule", *at, "show", "nightly").stdout
         assert tenure_command("schedule", *at, "resume", "nightly").returncode == 0
         assert orch.get("nightly")["paused"] is None
-        unknown = tenure_command("schedule", *at, "show", "nothing")
-        assert unknown.returncode == 64
-        assert "unknown schedule nothing" in unknown.stderr
+        for verb in ("show", "history", "next", "pause", "run"):
+            unknown = tenure_command("schedule", *at, verb, "nigthly")
+            assert unknown.returncode == 1
+            assert '"nigthly" does not exist; did you mean "nightly"' in unknown.stderr
 
         orch.pause("nightly")
         run = orch.run_now("nightly")
@@ -377,7 +378,7 @@ def test_schedules_command_inspects_and_controls_schedules(member):
         assert (orch.run(run)["state"], orch.run(run)["reason"]) == ("cancelled", "too late")
         assert "no active run" in tenure_command(*cancel).stderr
         assert tenure_command("schedule", *at, "remove", "nightly").returncode == 0
-        assert orch.get("nightly") is None
+        assert list(orch.schedules()) == []
         assert "does not exist" in tenure_command("schedule", *at, "remove", "nightly").stderr
 
 

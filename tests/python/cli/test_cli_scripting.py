@@ -250,7 +250,7 @@ def test_schedule_is_shown_as_plain_text(member):
             scope={"each_node": {}},
         )
         run = orch.run_now("s", target="a")
-        wait_until(lambda: (orch.run(run) or {}).get("state") == "running", "the run starts")
+        wait_until(lambda: orch.run(run)["state"] == "running", "the run starts")
         shown = tenure_command("schedule", "show", "s", "--connect", address, *LONG_TIMEOUTS).stdout
         finish.set()
         assert re.search(r"^tasks: compact, after .*flush", shown, re.MULTILINE), shown

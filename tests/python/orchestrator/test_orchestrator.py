@@ -70,7 +70,12 @@ def test_windows_failures_and_history_in_virtual_time():
         orch.pause("c", note="repair", until=sim.now + timedelta(hours=2))
         assert orch.get("c")["paused"]["note"] == "repair"
         orch.remove("c")
-        assert orch.get("c") is None
+        for call in (orch.get, orch.history, orch.remove, orch.pause, orch.run_now):
+            with pytest.raises(tenure.errors.NotFoundError, match='"c" does not exist'):
+                call("c")
+        for call in (orch.run, orch.cancel):
+            with pytest.raises(tenure.errors.NotFoundError):
+                call(1)
 
 
 @pytest.mark.parametrize(
@@ -112,9 +117,7 @@ def test_handlers_run_on_separate_threads_and_fail_independently():
 
         orch.schedule("s", ["good", "bad", "later"], scope="singleton", max_parallel_tasks=0)
         run = orch.run_now("s", params={"n": 1})
-        record = wait_until(
-            lambda: (orch.run(run) or {}).get("state") == "failed" and orch.run(run)
-        )
+        record = wait_until(lambda: orch.run(run)["state"] == "failed" and orch.run(run))
         assert record["reason"] == "bad: SystemExit: no"
         assert seen["good"][1:3] == ({"n": 1}, run)
         assert seen["later"].startswith("s//")
@@ -256,7 +259,7 @@ def test_ticks_run_once_across_a_restart(tmp_path):
             def work(task):
                 ticks.append(task.tick)
 
-            if orch.get("s") is None:
+            if not list(orch.schedules()):
                 orch.schedule("s", "work", every=1, scope="singleton")
             wait_until(lambda first=first: len(ticks) >= first + 2)
     assert len(ticks) == len(set(ticks))

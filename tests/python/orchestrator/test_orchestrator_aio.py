@@ -104,7 +104,8 @@ def test_coroutines_work_as_precondition_and_topology_callbacks():
         assert (await orch.status())["targets"] == {"e": {"count": 2, "failure": None}}
         assert (await orch.health())["status"] == "healthy"
         await orch.remove("e")
-        assert await orch.history("e") is None
+        with pytest.raises(tenure.errors.NotFoundError):
+            await orch.history("e")
         await orch.schedule("held", "work", scope="singleton")
         run = await orch.run_now("held")
         await wait_until_async(lambda: orch._sync.run(run)["reason"] == "not yet")

@@ -93,7 +93,7 @@ def admin(service):
 
 
 def start_report(admin, site):
-    wait_until(lambda: admin.get("report"), "the schedule")
+    wait_until(lambda: list(admin.schedules()), "the schedule")
     run = admin.run_now("report")
     site.program.expect("report started")
     return run

@@ -58,13 +58,8 @@ def entry(schedule_id, **fields):
 
 def wait_for_job(orch, run):
     busy = ("pending", "running")
-    return wait_until(
-        lambda: (
-            (orch.themis_job(run) or {}).get("state", "pending") not in busy
-            and orch.themis_job(run)
-        ),
-        "the job finishes",
-    )
+    wait_until(lambda: orch.themis_job(run)["state"] not in busy, "the job finishes")
+    return orch.themis_job(run)
 
 
 def test_job_is_skipped_and_names_the_peer_that_holds_its_lock(pair, caplog):

@@ -79,7 +79,10 @@ def orchestrator(
     call: Callable[[tenure.orchestrator.Orchestrator], object],
 ) -> Callable[[tenure.Node], object]:
     def run(client: tenure.Node) -> None:
-        with client.orchestrator(drive=False) as orch:
+        with (
+            client.orchestrator(drive=False) as orch,
+            contextlib.suppress(tenure.errors.NotFoundError),
+        ):
             call(orch)
 
     return run

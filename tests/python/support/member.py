@@ -142,7 +142,7 @@ class Calls:
     def job_status(self, run: int) -> dict[str, Any]:
         return {
             name: value
-            for name, value in (self.jobs.orch.run(run) or {}).items()
+            for name, value in self.jobs.orch.run(run).items()
             if name in ("state", "attempt", "token", "node")
         }
 

@@ -13,7 +13,7 @@ use tenure::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
 use self::format::{Precision, ScheduleRow, definition_lines, report, timestamp};
 use super::once;
 use crate::context::Context;
-use crate::error::{Error, Exit, Result};
+use crate::error::{Exit, Result};
 use crate::name::Name;
 use crate::output::Output;
 use crate::{signals, time, wait};
@@ -136,7 +136,9 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
 fn execute(action: &ScheduleAction, orchestrator: &Orchestrator, out: &Output) -> Result<Exit> {
     match action {
         ScheduleAction::List => list(orchestrator, out)?,
-        ScheduleAction::Show { schedule } => show(&find(schedule, orchestrator)?, out)?,
+        ScheduleAction::Show { schedule } => {
+            show(&orchestrator.schedule(schedule.to_str()?)?, out)?
+        }
         ScheduleAction::Pause { schedule, note, duration } => {
             pause(schedule, note.as_deref().unwrap_or_default(), *duration, orchestrator, out)?;
         }
@@ -157,11 +159,11 @@ fn execute(action: &ScheduleAction, orchestrator: &Orchestrator, out: &Output) -
             out.value(&json!({ "removed": schedule }), format_args!("{schedule}: removed"))?;
         }
         ScheduleAction::History { schedule, count } => {
-            history(schedule, *count, orchestrator, out)?;
+            let runs = orchestrator.history(schedule.to_str()?, *count)?;
+            print_runs(&runs, "no finished runs", out)?;
         }
         ScheduleAction::Next { schedule, count } => {
-            let id = find(schedule, orchestrator)?.definition.id;
-            for tick_ms in orchestrator.next_fires(&id, None, *count)? {
+            for tick_ms in orchestrator.next_fires(schedule.to_str()?, None, *count)? {
                 let tick = timestamp(tick_ms, Precision::Milliseconds);
                 out.lines(&tick, &tick)?;
             }
@@ -186,20 +188,6 @@ fn all_schedules(orchestrator: &Orchestrator) -> Result<Vec<ScheduleInfo>> {
     }
 }
 
-fn find(id: &Name, orchestrator: &Orchestrator) -> Result<ScheduleInfo> {
-    match orchestrator.query(OrchQuery::Schedule(id.to_str()?.to_owned()))? {
-        OrchQueryResult::Schedule(schedule) => Ok(*schedule),
-        _ => Err(unknown_schedule(id, orchestrator)),
-    }
-}
-
-fn unknown_schedule(id: &Name, orchestrator: &Orchestrator) -> Error {
-    // A client may read one schedule without being allowed to list them.
-    let known = all_schedules(orchestrator).unwrap_or_default();
-    let hint = id.did_you_mean(known.iter().map(|schedule| &schedule.definition.id));
-    Error::usage(format!("unknown schedule {id}{hint}"))
-}
-
 fn list(orchestrator: &Orchestrator, out: &Output) -> Result<()> {
     let (schedules, now_ms) = (all_schedules(orchestrator)?, Timestamp::now().as_millisecond());
     let row = |schedule| ScheduleRow::new(schedule, now_ms, Precision::of(out));
@@ -221,13 +209,6 @@ fn show(schedule: &ScheduleInfo, out: &Output) -> Result<()> {
         out.text(format_args!("problem: {problem}"))?;
     }
     print_runs(&schedule.runs, "no active runs", out)
-}
-
-fn history(id: &Name, limit: u32, orchestrator: &Orchestrator, out: &Output) -> Result<()> {
-    match orchestrator.query(OrchQuery::History { schedule: id.to_str()?.to_owned(), limit })? {
-        OrchQueryResult::History(runs) => print_runs(&runs, "no finished runs", out),
-        _ => Err(unknown_schedule(id, orchestrator)),
-    }
 }
 
 fn print_runs(runs: &[impl Serialize], empty: &str, out: &Output) -> Result<()> {
