@@ -378,9 +378,8 @@ pub(crate) fn queries() -> Vec<Sample<Query>> {
         ));
         Component(C::Schedules(OrchQuery::Unschedulable(_))) =>
             Component(C::Schedules(OrchQuery::Unschedulable("s".into())));
-        Component(C::Schedules(OrchQuery::LongestRuns { .. })) => Component(C::Schedules(
-            OrchQuery::LongestRuns { attribute: "a".into(), after: String::new() },
-        ));
+        Component(C::Schedules(OrchQuery::LongestRuns { .. })) =>
+            Component(C::Schedules(OrchQuery::LongestRuns { after: String::new() }));
 
         Component(C::Replication(ReplicationQuery::Page(_))) =>
             Component(C::Replication(ReplicationQuery::Page(None)));

@@ -92,6 +92,8 @@ SCHEDULE_FIELDS = """\
 - ``lease``: TTL of a run's lease. Default 15 s.
 - ``grace``: time that a handler has to stop. Default 30 s.
 - ``max_runtime``: time limit of a run. Default: none.
+- ``lock_ttl``: TTL of a distributed lock that cannot be renewed. Default: derived from the time
+  limit or the windows.
 - ``lost_retries``: number of retries after a run loses its worker, the node that executes it.
 - ``requires``, ``min_version``: labels and version that a worker must have.
 - ``placement``: ``rendezvous`` (default) or ``least_loaded``.

@@ -17,7 +17,7 @@ from tenure.types import Duration
 
 EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 _DAYS = ("sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday")
-_SECONDS = ("every", "start_deadline", "jitter", "lease", "grace", "max_runtime")
+_SECONDS = ("every", "start_deadline", "jitter", "lease", "grace", "max_runtime", "lock_ttl")
 
 Window = Union["tuple[str, str]", "tuple[str, str, str | Iterable[str]]", "Mapping[str, int]"]
 """Time window: ``("22:00", "04:00")``, ``("22:00", "04:00", ["sat", "sun"])``, or a mapping.
@@ -53,6 +53,7 @@ class ScheduleFields(TypedDict, total=False):
     lease: Duration | None
     grace: Duration | None
     max_runtime: Duration | None
+    lock_ttl: Duration | None
     lost_retries: int | None
     requires: Mapping[str, str] | None
     min_version: int | None

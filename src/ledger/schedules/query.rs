@@ -103,12 +103,9 @@ pub enum OrchQuery {
     /// Why no worker can execute the schedule with this ID.
     #[n(8)]
     Unschedulable(#[n(0)] String),
-    /// A page of the schedules that have an attribute and have run, ordered by ID.
+    /// A page of the schedules that have run, ordered by ID.
     #[n(9)]
     LongestRuns {
-        /// The name of the attribute.
-        #[n(0)]
-        attribute: String,
         /// Exclusive lower bound on the ID.
         #[n(1)]
         after: String,
@@ -329,9 +326,7 @@ impl OrchestratorState {
                     .obstacle
                     .map(OrchQueryResult::Unschedulable)
             }),
-            OrchQuery::LongestRuns { attribute, after } => {
-                Some(self.longest_runs(attribute, after))
-            }
+            OrchQuery::LongestRuns { after } => Some(self.longest_runs(after)),
         };
         result.unwrap_or(OrchQueryResult::NotFound)
     }
@@ -343,15 +338,15 @@ impl OrchestratorState {
         self.schedules.range::<str, _>((Excluded(id), Unbounded)).map(|(_, entry)| entry)
     }
 
-    fn longest_runs(&self, attribute: &str, after: &str) -> OrchQueryResult {
+    fn longest_runs(&self, after: &str) -> OrchQueryResult {
         let mut last = None;
         let page = convert_page(self.schedules_after(after), |entry, spent| {
             last = Some(&entry.definition.id);
             *spent += Work::rows(5);
-            entry.definition.attributes.get(attribute)?;
             let records = entry.history.iter().rev();
             let durations = records.filter_map(|record| Some(record.ended_ms - record.started_ms?));
             let longest_ms = durations.take(RECENT_RUNS).max()?;
+            *spent += entry.definition.work();
             Some((Schedule::clone(&entry.definition), longest_ms))
         });
         let schedules = page.into_iter().flatten().collect();

@@ -38,7 +38,7 @@ pub const LIST_ITEMS_MAX: usize = 256;
 
 /// Maximum number of budgets per schedule.
 const BUDGETS_MAX: usize = 16;
-/// Maximum interval between ticks, and maximum jitter, in ms: 366 days.
+/// Maximum interval between ticks, jitter and lock TTL, in ms: 366 days.
 const INTERVAL_MAX_MS: u64 = 366 * 86_400_000;
 /// Maximum distance of `anchor_ms` from 1970, in ms: 10,000 years.
 const ANCHOR_MAX_MS: u64 = 10_000 * INTERVAL_MAX_MS;
@@ -425,6 +425,10 @@ pub struct Schedule {
     /// Host-defined metadata, such as a description.
     #[n(31)]
     pub attributes: BTreeMap<String, String>,
+    /// TTL of a run's distributed lock if that lock cannot be renewed, in ms. `None` derives it
+    /// from the time limit or the windows.
+    #[n(32)]
+    pub lock_ttl_ms: Option<u64>,
 }
 
 impl Default for Schedule {
@@ -462,6 +466,7 @@ impl Default for Schedule {
             enabled: true,
             params: String::new(),
             attributes: BTreeMap::new(),
+            lock_ttl_ms: None,
         }
     }
 }
@@ -609,6 +614,9 @@ impl Schedule {
                 "lease_ms",
                 format_args!("{} is not between {LEASE_MIN_MS} and {LEASE_MAX_MS}", self.lease_ms),
             ));
+        }
+        if self.lock_ttl_ms.is_some_and(|ttl_ms| !(1..=INTERVAL_MAX_MS).contains(&ttl_ms)) {
+            return Err(Error::invalid("lock_ttl_ms", "must be between 1 ms and 366 days"));
         }
         if let OverlapPolicy::Buffer(0 | 101..) | OverlapPolicy::Allow(0 | 101..) = self.overlap {
             return Err(Error::invalid("overlap", "the count must be between 1 and 100"));

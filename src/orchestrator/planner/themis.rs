@@ -1,7 +1,5 @@
 //! Converts schedules to and from the JSON format of ThemisDB's maintenance orchestrator, using
-//! ThemisDB's field names and validation rules. ThemisDB is a separate database project. During
-//! each run, a node holds the schedule's *run lock*, so that no other node starts an overlapping
-//! run.
+//! ThemisDB's field names and validation rules. ThemisDB is a separate database project.
 //!
 //! Fields with no Tenure equivalent are stored in the Tenure schedule's `attributes` map, so a
 //! round trip is lossless.
@@ -17,11 +15,6 @@ use crate::ledger::schedules::{
 };
 
 const MINUTES: u16 = 60;
-/// Margin added to the window length to get the default lock TTL, in ms.
-const TTL_MARGIN_MS: i64 = 30_000;
-const MS_PER_HOUR: i64 = 3_600_000;
-/// Maximum `lock_ttl_ms`: one year.
-const LOCK_TTL_MAX_MS: u64 = 366 * 86_400_000;
 /// Prefix of the attributes that store ThemisDB-specific fields.
 const PREFIX: &str = "themis.";
 const CHANGE_LIMIT: &str = "max_schedule_changes_per_interval";
@@ -70,50 +63,9 @@ fn attribute<T: std::str::FromStr>(schedule: &Schedule, name: &str) -> Option<T>
     schedule.attributes.get(&format!("{PREFIX}{name}"))?.parse().ok()
 }
 
-/// Returns ThemisDB's run lock TTL, in ms: `lock_ttl_ms` if set, otherwise the window length plus
-/// 30 s. A window whose start equals its end lasts 24 hours.
-pub fn lock_ttl_ms(lock_ttl_ms: i64, window_start_hour: i64, window_end_hour: i64) -> i64 {
-    if lock_ttl_ms > 0 {
-        return lock_ttl_ms;
-    }
-    let hours = window_end_hour - window_start_hour;
-    (if hours <= 0 { hours + 24 } else { hours }) * MS_PER_HOUR + TTL_MARGIN_MS
-}
-
-/// Returns the run lock TTL of a schedule, in ms, as computed by [`lock_ttl_ms`]. A schedule
-/// without ThemisDB fields is treated as having a 24-hour window.
-pub fn ttl_of(schedule: &Schedule) -> i64 {
-    let configured = attribute(schedule, "lock_ttl_ms").unwrap_or(0);
-    let (start, end) = window_of(schedule).unwrap_or((0, 0));
-    lock_ttl_ms(configured, i64::from(start), i64::from(end))
-}
-
-/// Required margin between the longest recent run and the lock TTL, in ms.
-const REQUIRED_MARGIN_MS: i64 = 30_000;
-/// The attribute that marks a schedule in ThemisDB's format.
-pub const WINDOW_ATTRIBUTE: &str = "themis.window";
-
-/// Returns a warning if the run lock TTL is too short for the longest recent run.
-pub fn short_ttl_warning(schedule: &Schedule, longest_ms: i64) -> Option<String> {
-    window_of(schedule)?;
-    let (ttl_ms, min_ttl_ms) = (ttl_of(schedule), longest_ms.saturating_add(REQUIRED_MARGIN_MS));
-    (ttl_ms < min_ttl_ms).then(|| {
-        format!(
-            "schedule {}: lock_ttl_ms is {ttl_ms}, but a recent run took {longest_ms} ms, so a \
-             peer may start an overlapping run; set lock_ttl_ms to at least {min_ttl_ms}",
-            schedule.id
-        )
-    })
-}
-
-/// Returns whether the schedule specifies a run lock TTL, which is true of every schedule that was
-/// imported from ThemisDB's format.
-pub fn has_ttl(schedule: &Schedule) -> bool {
-    window_of(schedule).is_some()
-}
-
 fn window_of(schedule: &Schedule) -> Option<(u16, u16)> {
-    let (start, end) = schedule.attributes.get(WINDOW_ATTRIBUTE)?.split_once('-')?;
+    let window: String = attribute(schedule, "window")?;
+    let (start, end) = window.split_once('-')?;
     Some((start.parse().ok()?, end.parse().ok()?))
 }
 
@@ -151,9 +103,6 @@ impl ThemisSchedule {
         if self.name.as_deref() == Some("") {
             return Err(Error::invalid("name", "must not be empty"));
         }
-        if self.lock_ttl_ms > LOCK_TTL_MAX_MS {
-            return Err(Error::invalid("lock_ttl_ms", format_args!("exceeds {LOCK_TTL_MAX_MS}")));
-        }
         let start = hour("window_start_hour", self.window_start_hour.unwrap_or(2))?;
         let end = hour("window_end_hour", self.window_end_hour.unwrap_or(6))?;
         let implied = if self.cron_expression.is_empty() { "daily" } else { "custom" };
@@ -175,7 +124,6 @@ impl ThemisSchedule {
             ("name", self.name.unwrap_or_else(|| self.id.clone())),
             ("description", self.description),
             ("tenant_id", self.tenant_id),
-            ("lock_ttl_ms", self.lock_ttl_ms.to_string()),
             (CHANGE_LIMIT, self.max_schedule_changes_per_interval.to_string()),
             ("created_by", self.created_by),
             ("updated_by", self.updated_by),
@@ -189,6 +137,7 @@ impl ThemisSchedule {
             tasks,
             halt_on_failure: self.halt_on_task_failure,
             enabled: self.enabled.unwrap_or(true),
+            lock_ttl_ms: (self.lock_ttl_ms != 0).then_some(self.lock_ttl_ms),
             windows: if self.enforce_window.unwrap_or(true) { vec![window] } else { Vec::new() },
             attributes: attributes
                 .map(|(key, value)| (format!("{PREFIX}{key}"), value))
@@ -223,7 +172,7 @@ impl ThemisSchedule {
             window_start_hour: Some(start),
             window_end_hour: Some(end),
             halt_on_task_failure: schedule.halt_on_failure,
-            lock_ttl_ms: attribute(schedule, "lock_ttl_ms").unwrap_or(0),
+            lock_ttl_ms: schedule.lock_ttl_ms.unwrap_or(0),
             max_schedule_changes_per_interval: change_limit(schedule),
             created_by: text("created_by").unwrap_or_default(),
             updated_by: text("updated_by").unwrap_or_default(),
@@ -352,7 +301,7 @@ mod tests {
             "task_dependencies": [{"task_type": "compact", "depends_on": ["flush"]}],
             "enabled": true, "enforce_window": true,
             "window_start_hour": 22, "window_end_hour": 4,
-            "halt_on_task_failure": true, "lock_ttl_ms": 0,
+            "halt_on_task_failure": true, "lock_ttl_ms": 90_000,
             "max_schedule_changes_per_interval": 5, "created_by": "ann", "updated_by": "bob",
         })
     }
@@ -387,14 +336,6 @@ mod tests {
             "id": "s", "tasks": ["t"], "frequency": "custom", "cron_expression": "*/5 * * * *",
         });
         assert_eq!(from_json(&own).unwrap().cron, "*/5 * * * *");
-    }
-
-    #[test]
-    fn lock_ttl_defaults_to_window_plus_margin() {
-        assert_eq!(lock_ttl_ms(5_000, 2, 6), 5_000);
-        assert_eq!(lock_ttl_ms(0, 2, 6), 4 * MS_PER_HOUR + 30_000);
-        assert_eq!(lock_ttl_ms(0, 22, 4), 6 * MS_PER_HOUR + 30_000);
-        assert_eq!(lock_ttl_ms(0, 2, 2), 24 * MS_PER_HOUR + 30_000);
     }
 
     #[test]

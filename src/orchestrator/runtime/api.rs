@@ -2,17 +2,16 @@
 
 use crate::base::sync::lock;
 use crate::engine::{LedgerReader, LocalLedger};
-use crate::ledger::queries::unexpected;
 use std::sync::Arc;
 
 use super::{Handler, Orchestrator, OrchestratorCore};
 use crate::base::{Error, Result, Status};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
-    self, HistoryRecord, OrchInvalidReason, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, OrchestratorStatus,
-    Schedule, ScheduleInfo, is_name,
+    self, HistoryRecord, OrchInvalidReason, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult,
+    OrchestratorStatus, Schedule, ScheduleInfo, is_name,
 };
-use crate::orchestrator::planner::{parse, themis};
+use crate::orchestrator::planner::parse;
 
 /// Maximum number of fire times per response.
 const LIST_MAX: usize = 100_000;
@@ -396,24 +395,5 @@ impl Orchestrator {
             at = tick;
         }
         Ok(fires)
-    }
-
-    /// Returns a warning for each schedule whose run lock (the optional lock around a run) may
-    /// expire mid-run. Checks only schedules that were written in the format of the ThemisDB
-    /// database.
-    pub(super) fn short_ttl_warnings(&self) -> Result<Vec<String>> {
-        let (mut warnings, mut after) = (Vec::new(), String::new());
-        loop {
-            let attribute = themis::WINDOW_ATTRIBUTE.to_owned();
-            let page = match self.query(OrchQuery::LongestRuns { attribute, after })? {
-                OrchQueryResult::LongestRuns { last: None, .. } => return Ok(warnings),
-                OrchQueryResult::LongestRuns { schedules, last: Some(last) } => {
-                    after = last;
-                    schedules
-                }
-                other => return Err(unexpected(&other)),
-            };
-            warnings.extend(page.iter().filter_map(|(s, ms)| themis::short_ttl_warning(s, *ms)));
-        }
     }
 }

@@ -400,7 +400,7 @@ mod tests {
         }
 
         fn lock(&self) -> RunLockGuard {
-            match self.locks.acquire("run", Duration::from_secs(60), Duration::MAX, self.now_ns) {
+            match self.locks.acquire("run", &self.schedule, self.now_ns) {
                 RunLockOutcome::Acquired(held) => held,
                 _ => panic!("the lock is not free"),
             }

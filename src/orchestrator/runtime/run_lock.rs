@@ -21,15 +21,21 @@ use crate::base::{Error, Result, Status, Token};
 use crate::engine::lock_service::plug::{
     AcquireOutcome, Capabilities, LockService, ReportedHolder,
 };
-use crate::ledger::schedules::{AttemptOutcome, Schedule};
+use crate::ledger::queries::unexpected;
+use crate::ledger::schedules::calendar::longest_window_ms;
+use crate::ledger::schedules::{
+    AttemptOutcome, OrchQuery, OrchQueryResult, Schedule, WindowClosePolicy,
+};
 use crate::node::options::{LockOptions, Renew, TTL_MAX, TTL_MIN};
 use crate::node::session::Session;
-use crate::orchestrator::planner::themis;
 
 /// Timeout for lock service calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retry delay when the state of the lock cannot be determined, in ms.
 const RETRY_MS: u32 = 5_000;
+/// How long a lock that cannot be renewed should outlast a run, in ms.
+const TTL_MARGIN_MS: u64 = 30_000;
+const DAY_MS: u64 = 86_400_000;
 
 /// Wraps the lock service for run locks. Serializes calls per key, and never tries to acquire a
 /// lock that this node already holds.
@@ -75,19 +81,19 @@ impl RunLockService {
         keys.entry(key.to_owned()).or_default().clone()
     }
 
-    /// Acquires a lock for `duration`, starting at `now_ns`. If the service can renew locks, the
-    /// TTL is at most `lease`, so that the lock of a crashed worker expires with its run.
+    /// Acquires the lock for a run of `schedule`, starting at `now_ns`. If the service can renew
+    /// locks, the TTL is the run's lease, so that a crashed worker's lock expires with its run.
     pub(super) fn acquire(
         self: &Arc<Self>,
         key: &str,
-        duration: Duration,
-        lease: Duration,
+        schedule: &Schedule,
         now_ns: u64,
     ) -> RunLockOutcome {
         let key_mutex = self.key_mutex(key);
         let _guard = lock(&key_mutex);
-        let ttl = if self.caps.renew { duration.min(lease) } else { duration };
-        let ttl = self.caps.round_ttl(ttl).min(self.caps.ttl_max);
+        let ttl_ms =
+            if self.caps.renew { schedule.lease_ms.into() } else { fixed_ttl_ms(schedule) };
+        let ttl = self.caps.round_ttl(Duration::from_millis(ttl_ms)).min(self.caps.ttl_max);
         let is_held_locally = lock(&self.held).contains(key);
         let result = if is_held_locally {
             Ok(AcquireOutcome::Held { token: 0 })
@@ -103,7 +109,6 @@ impl RunLockService {
                     token,
                     state: GuardState::Held,
                     ttl_ns: ns(ttl),
-                    needed_until_ns: now_ns.saturating_add(ns(duration)),
                     renewals: Arc::new(Mutex::new(Renewals {
                         confirmed_ns: Some(now_ns),
                         is_in_flight: false,
@@ -154,8 +159,6 @@ pub(super) struct RunLockGuard {
     token: u64,
     state: GuardState,
     ttl_ns: u64,
-    /// Time until which the lock is needed, in BOOTTIME ns.
-    needed_until_ns: u64,
     /// When the last request that extends the lock was sent, in BOOTTIME ns.
     renewed_ns: u64,
     renewals: Arc<Mutex<Renewals>>,
@@ -169,13 +172,13 @@ struct Renewals {
 }
 
 impl RunLockGuard {
-    /// Renews the lock after each third of its TTL, while the run needs the lock beyond its current
-    /// expiry. Renews in the background, or inline if `manual` is set. Returns the time until the
-    /// next call is due, in ns, or `None` if the renewals have failed and the lock may be free.
+    /// Renews the lock after each third of its TTL: in the background, or inline if `manual` is
+    /// set. Returns the time until the next call is due, in ns, or `None` if the renewals have
+    /// failed and the lock may be free.
     pub(super) fn renew_if_due(&mut self, now_ns: u64, manual: bool) -> Option<u64> {
         let renewals = *lock(&self.renewals);
         let confirmed_ns = renewals.confirmed_ns?;
-        if !self.locks.caps.renew || self.needed_until_ns <= confirmed_ns + self.ttl_ns {
+        if !self.locks.caps.renew {
             return Some(u64::MAX);
         }
         let deadline_ns = confirmed_ns + holder_ttl(self.ttl_ns);
@@ -195,8 +198,7 @@ impl RunLockGuard {
 
     fn renew(&mut self, now_ns: u64, manual: bool) {
         self.renewed_ns = now_ns;
-        let ttl_ns = self.needed_until_ns.saturating_sub(now_ns).min(self.ttl_ns);
-        let ttl = self.locks.caps.round_ttl(Duration::from_nanos(ttl_ns));
+        let ttl = Duration::from_nanos(self.ttl_ns);
         let (locks, key, token) = (self.locks.clone(), self.key.clone(), self.token);
         let renewals = self.renewals.clone();
         lock(&renewals).is_in_flight = true;
@@ -252,11 +254,35 @@ fn rejected(end: AttemptOutcome, message: String) -> HostResult {
     HostResult::Rejected(RunOutcome { end, message })
 }
 
-/// Returns the run lock TTL: `lock_ttl_ms` if set, otherwise the length of the schedule's window
-/// plus 30 s, as in ThemisDB. A schedule not in ThemisDB's format counts as having a 24-hour
-/// window.
-fn ttl_of(schedule: &Schedule) -> Duration {
-    Duration::from_millis(u64::try_from(themis::ttl_of(schedule)).unwrap_or(0))
+/// Returns how long a run may need its lock, in ms. Something must end the run by then, or else a
+/// day is assumed, as in ThemisDB.
+fn needed_ms(schedule: &Schedule) -> u64 {
+    match (schedule.lock_ttl_ms, schedule.max_runtime_ms, schedule.on_window_close) {
+        (Some(ttl_ms), ..) => ttl_ms,
+        (None, 1.., _) => schedule.max_runtime_ms,
+        (None, 0, WindowClosePolicy::Finish) => DAY_MS,
+        (None, 0, _) => longest_window_ms(schedule).min(DAY_MS),
+    }
+}
+
+/// Returns the TTL of a lock that cannot be renewed, in ms.
+fn fixed_ttl_ms(schedule: &Schedule) -> u64 {
+    schedule.lock_ttl_ms.unwrap_or_else(|| needed_ms(schedule).saturating_add(TTL_MARGIN_MS))
+}
+
+/// Returns a warning if a lock that cannot be renewed is too short for the longest recent run.
+fn short_ttl_warning(schedule: &Schedule, longest_ms: i64) -> Option<String> {
+    let (ttl_ms, longest_ms) = (fixed_ttl_ms(schedule), u64::try_from(longest_ms).ok()?);
+    let advised_ms = longest_ms + TTL_MARGIN_MS;
+    // A run that is stopped at its limit ends within the margin of a derived TTL, as intended.
+    let required_ms = if schedule.lock_ttl_ms.is_some() { advised_ms } else { longest_ms };
+    (ttl_ms < required_ms).then(|| {
+        format!(
+            "schedule {}: its lock TTL is {ttl_ms} ms, but a recent run took {longest_ms} ms, so a \
+             peer may start an overlapping run; set lock_ttl_ms to at least {advised_ms}",
+            schedule.id
+        )
+    })
 }
 
 impl OrchestratorCore {
@@ -304,7 +330,7 @@ impl OrchestratorCore {
         self.run_blocking(key, move || {
             let id = schedule.id.as_str();
             let name = if target.is_empty() { id.to_owned() } else { format!("{id}/{target}") };
-            match locks.acquire(&name, ttl_of(&schedule), lease, now_ns) {
+            match locks.acquire(&name, &schedule, now_ns) {
                 RunLockOutcome::Acquired(held) => HostResult::LockAcquired(held),
                 // The lock was freed just after the request.
                 RunLockOutcome::HeldBy(None) if is_retry && locks.caps.linearizable_reads => {
@@ -351,21 +377,45 @@ impl OrchestratorCore {
 }
 
 impl Orchestrator {
-    /// Rejects a schedule if its run lock needs a longer TTL than this node's lock service allows
-    /// and the service cannot renew locks.
+    /// Returns the capabilities of this node's lock service, if it has one that cannot renew locks.
+    fn non_renewing_service(&self) -> Option<Capabilities> {
+        lock(&self.0.core.locks).as_ref().map(|locks| locks.caps).filter(|caps| !caps.renew)
+    }
+
+    /// Rejects a schedule whose runs may need their lock for longer than this node's lock service
+    /// can grant it.
     pub(super) fn check_lock(&self, schedule: &Schedule) -> Result<()> {
-        let Some(locks) = lock(&self.0.core.locks).clone() else { return Ok(()) };
-        let (ttl, max_ttl) = (ttl_of(schedule), locks.caps.ttl_max);
-        if !themis::has_ttl(schedule) || locks.caps.renew || ttl <= max_ttl {
+        let Some(caps) = self.non_renewing_service() else { return Ok(()) };
+        let (needed_ms, max_ms) = (needed_ms(schedule), caps.ttl_max.as_millis());
+        if u128::from(needed_ms) <= max_ms {
             return Ok(());
         }
-        let (ttl, max_ttl) = (ttl.as_millis(), max_ttl.as_millis());
         Err(Error::invalid(
             "lock_ttl_ms",
             format_args!(
-                "runs need a lock TTL of {ttl} ms, but the lock service's maximum is {max_ttl} ms"
+                "a run may need its lock for {needed_ms} ms, but the lock service's maximum is \
+                 {max_ms} ms; set a TTL within that maximum"
             ),
         ))
+    }
+
+    /// Returns a warning for each schedule whose lock may expire during a run on this node.
+    pub(super) fn short_ttl_warnings(&self) -> Result<Vec<String>> {
+        let (mut warnings, mut after) = (Vec::new(), String::new());
+        if self.non_renewing_service().is_none() {
+            return Ok(warnings);
+        }
+        loop {
+            let page = match self.query(OrchQuery::LongestRuns { after })? {
+                OrchQueryResult::LongestRuns { last: None, .. } => return Ok(warnings),
+                OrchQueryResult::LongestRuns { schedules, last: Some(last) } => {
+                    after = last;
+                    schedules
+                }
+                other => return Err(unexpected(&other)),
+            };
+            warnings.extend(page.iter().filter_map(|(s, ms)| short_ttl_warning(s, *ms)));
+        }
     }
 
     /// Sets or removes the service that provides a lock around each run on this node. Runs in

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tenure::base::{Clock, Status};
-use tenure::orchestrator::{Handler, OrchestratorOptions, Stop, TaskContext};
+use tenure::orchestrator::{Handler, OrchestratorOptions, RunNow, Stop, TaskContext};
 use tenure::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
 
 use super::workers::{MINUTE, SECOND, START, Workers};
 use crate::waiting::{LIMIT, wait_until};
+
+const HOUR: u64 = 60 * MINUTE;
 
 /// Worker 0 only dispatches. Workers 1 and 2 have the label that `put` requires.
 fn dispatcher_and_two_workers() -> Workers {
@@ -224,16 +226,17 @@ fn host_lock_is_released_after_every_outcome() {
     assert_eq!(workers.run_status(run)["state"], "succeeded");
 }
 
-/// A lock service that grants locks for an hour and renews none.
-struct HourlyLockService;
+/// A lock service that renews nothing. It grants every lock, and records the last TTL.
+#[derive(Default)]
+struct FixedTtlService(Mutex<Duration>);
 
-impl LockService for HourlyLockService {
+impl LockService for FixedTtlService {
     fn node_id(&self) -> tenure::base::Result<String> {
         Ok("w0".to_owned())
     }
 
     fn capabilities(&self) -> Capabilities {
-        Capabilities { ttl_max: Duration::from_secs(3_600), ..Capabilities::default() }
+        Capabilities { ttl_max: Duration::from_millis(30 * HOUR), ..Capabilities::default() }
     }
 
     fn try_acquire(
@@ -242,7 +245,7 @@ impl LockService for HourlyLockService {
         ttl: Duration,
         _: Duration,
     ) -> tenure::base::Result<AcquireOutcome> {
-        assert!(ttl <= Duration::from_secs(3_600));
+        *self.0.lock().unwrap() = ttl;
         Ok(AcquireOutcome::Acquired { token: 1 })
     }
 
@@ -255,66 +258,92 @@ impl LockService for HourlyLockService {
     }
 }
 
-fn themis(lock_ttl_ms: u64) -> String {
-    let window = json!({"window_start_hour": 0, "window_end_hour": 0, "frequency": "monthly"});
-    let mut entry = json!({"id": "t", "name": "T", "tasks": ["long"], "lock_ttl_ms": lock_ttl_ms});
-    entry.as_object_mut().unwrap().extend(window.as_object().unwrap().clone());
-    entry.to_string()
+fn worker_with_fixed_ttls() -> (Workers, Arc<FixedTtlService>) {
+    let workers = Workers::new(vec![OrchestratorOptions::default()]);
+    let service = Arc::<FixedTtlService>::default();
+    workers.all[0].set_distributed_lock(Some(service.clone())).unwrap();
+    (workers, service)
 }
 
-// H.
 #[test]
-fn run_lock_covers_a_24_hour_window() {
+fn ttl_of_a_lock_without_renewals_follows_the_schedule() {
+    let (workers, service) = worker_with_fixed_ttls();
+    let hours = |from: u64, to: u64| json!({"from_min": from * 60, "to_min": to * 60});
+    let saturday = json!({"from_min": 21 * 60, "to_min": 0, "days": 64});
+    let sunday = json!({"from_min": 0, "to_min": 2 * 60, "days": 1});
+    let (night, margin) = (json!([hours(2, 6)]), 30 * SECOND);
+    for (mut fields, ttl_ms) in [
+        (json!({"lock_ttl_ms": 5_000, "max_runtime_ms": HOUR, "windows": night}), 5_000),
+        (json!({"max_runtime_ms": HOUR, "windows": night}), HOUR + margin),
+        (json!({"windows": night}), 4 * HOUR + margin),
+        (json!({"windows": [hours(12, 13), hours(22, 4)]}), 6 * HOUR + margin),
+        (json!({"windows": [saturday, sunday]}), 5 * HOUR + margin),
+        (json!({"windows": night, "on_window_close": "finish"}), 24 * HOUR + margin),
+        (json!({"windows": [hours(2, 2)]}), 24 * HOUR + margin),
+        (json!({}), 24 * HOUR + margin),
+    ] {
+        (fields["scope"], fields["tasks"]) = (json!("singleton"), json!([{"kind": "work"}]));
+        workers.put_long("s", fields.clone());
+        workers.all[0].run_now("s", &RunNow { force: true, ..RunNow::default() }).unwrap();
+        assert_eq!(workers.run(SECOND).len(), 1, "{fields}");
+        assert_eq!(*service.0.lock().unwrap(), Duration::from_millis(ttl_ms), "{fields}");
+    }
+}
+
+#[test]
+fn renewable_lock_is_held_for_as_long_as_the_attempt_runs() {
     let workers = Workers::new(vec![OrchestratorOptions::default()]);
     let session = workers.node.session();
     workers.all[0].set_distributed_lock(Some(session.lock_service())).unwrap();
-    workers.all[0].put_themis(&themis(0), None).unwrap();
-    workers.trigger("t");
+    workers.put_long("s", json!({"scope": "singleton", "lock_ttl_ms": SECOND}));
+    workers.trigger("s");
     workers.run(SECOND);
     let (_, context) = workers.take_long_tasks().pop().unwrap();
-    let pass = |seconds: u64| {
-        for _ in 0..seconds / 10 {
-            workers.node.step();
-            workers.all[0].step();
-            workers.clock.advance(10_000_000_000);
-        }
-    };
-    pass(24 * 3_600 + 10);
-    assert!(
-        session.holder(b"t").unwrap().is_some(),
-        "the lock must be held for 24 h 30 s, but is free after 24 h 11 s"
-    );
-    pass(60);
-    assert!(session.holder(b"t").unwrap().is_none(), "the lock outlives its TTL");
+    for _ in 0..25 * HOUR / (10 * SECOND) {
+        workers.node.step();
+        workers.all[0].step();
+        assert!(session.holder(b"s").unwrap().is_some());
+        workers.clock.advance(10_000_000_000);
+    }
     context.finish(Ok(()));
+    workers.run(SECOND);
+    assert!(session.holder(b"s").unwrap().is_none());
+    assert_eq!(workers.all[0].status().unwrap()["warnings"], json!([]));
 }
 
-// H.
 #[test]
-fn excessive_lock_ttl_is_rejected_and_short_ttl_warns() {
-    let workers = Workers::new(vec![OrchestratorOptions::default()]);
-    let orchestrator = &workers.all[0];
-    orchestrator.set_distributed_lock(Some(Arc::new(HourlyLockService))).unwrap();
-    for ttl in [0, 2 * 3_600_000] {
-        let error = orchestrator.put_themis(&themis(ttl), None).unwrap_err();
-        assert!(
-            error.message().starts_with("lock_ttl_ms: ")
-                && error.message().contains("maximum is 3600000 ms"),
-            "{ttl}: {error}"
-        );
+fn ttl_that_the_service_cannot_grant_is_rejected() {
+    let (workers, _) = worker_with_fixed_ttls();
+    for field in ["lock_ttl_ms", "max_runtime_ms"] {
+        let put = |ms: u64| {
+            let tasks = json!([{"kind": "work"}]);
+            let schedule = json!({"id": "s", "scope": "singleton", "tasks": tasks, field: ms});
+            workers.all[0].put_json(&schedule.to_string(), None)
+        };
+        put(30 * HOUR).unwrap();
+        let error = put(30 * HOUR + 1).unwrap_err();
+        assert!(error.message().starts_with("lock_ttl_ms: "), "{error}");
     }
-    orchestrator.put_themis(&themis(40_000), None).unwrap();
-    assert_eq!(orchestrator.status().unwrap()["warnings"], json!([]));
-    workers.trigger("t");
-    workers.run(20 * SECOND);
-    workers.take_long_tasks().pop().unwrap().1.finish(Ok(()));
-    workers.run(SECOND);
-    let warnings = orchestrator.status().unwrap()["warnings"].to_string();
-    assert!(
-        warnings.contains("schedule t: lock_ttl_ms is 40000") && warnings.contains("at least"),
-        "{warnings}"
-    );
-    assert!(orchestrator.health().unwrap()["reasons"].to_string().contains("lock_ttl_ms"));
+}
+
+#[test]
+fn ttl_that_is_too_short_for_a_recent_run_is_reported() {
+    for (field, ms, is_short) in [
+        ("lock_ttl_ms", 40 * SECOND, true),
+        ("lock_ttl_ms", MINUTE, false),
+        ("max_runtime_ms", 15 * SECOND, false),
+    ] {
+        let (workers, _) = worker_with_fixed_ttls();
+        workers.put_long("s", json!({"scope": "singleton", field: ms}));
+        workers.trigger("s");
+        workers.run(20 * SECOND);
+        workers.take_long_tasks().pop().unwrap().1.finish(Ok(()));
+        workers.run(SECOND);
+        let (status, health) = (workers.all[0].status().unwrap(), workers.all[0].health().unwrap());
+        for report in [&status["warnings"], &health["reasons"]] {
+            assert_eq!(report.to_string().contains("set lock_ttl_ms"), is_short, "{report}");
+        }
+    }
 }
 
 // Otherwise `close` would wait for its own caller until the timeout.

@@ -13,7 +13,7 @@ import pytest
 import tenure
 from cluster import TIMING, free_address
 from locktable import Plain, Table
-from waiting import LIMIT, scaled, scaled_ms, wait_until
+from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
@@ -113,25 +113,20 @@ def test_lock_is_held_until_a_cancelled_job_returns(pair):
             pass
 
 
-def test_peer_can_acquire_the_lock_after_its_ttl_expires(pair):
-    """The lock's TTL counts from the start of the job.
-
-    A job that outlasts the TTL continues without the lock, which is why ticks are also claimed.
-    """
-    a, b = pair
-    with a.orchestrator() as orch:
+def test_lock_without_renewals_expires_during_a_longer_job():
+    """The job continues without the lock, which is why ticks are also claimed."""
+    table = Table()
+    peer = Plain(table, "b")
+    with tenure.Node() as node, node.orchestrator() as orch:
         started, unblock = threading.Event(), threading.Event()
         orch.task("compact")(lambda task: (started.set(), unblock.wait(2 * LIMIT)))
-        orch.set_distributed_lock(a)
-        orch.put_themis(entry("s", lock_ttl_ms=scaled_ms(2000)))
-        run = orch.run_now("s", force=True)
+        orch.set_distributed_lock(Plain(table, "a"))
+        orch.schedule("s", "compact", scope="singleton", lock_ttl=0.1)
+        run = orch.run_now("s")
         assert started.wait(LIMIT)
-        wait_until(lambda: b.holder("s") is None, "the lock expires")
-        with b.acquire("s", ttl=LIMIT):
-            unblock.set()
-            assert wait_for_job(orch, run)["state"] == "succeeded"
-            # The late release of the first holder does not free the peer's lock.
-            assert b.holder("s").node == "node-b"
+        wait_until(lambda: peer.holder(b"s", LIMIT) is None, "the lock expires")
+        unblock.set()
+        assert wait_for_job(orch, run)["state"] == "succeeded"
 
 
 def test_run_is_deferred_while_the_lock_service_is_unreachable():

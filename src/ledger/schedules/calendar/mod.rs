@@ -24,6 +24,7 @@ use crate::ledger::schedules::{Schedule, Throttle, WindowStatus};
 
 use self::cron::ZonedCron;
 use self::windows::ScheduleWindows;
+pub use self::windows::longest_window_ms;
 
 /// Returns the version of the bundled time zone database, such as `2025b`.
 pub fn zone_data() -> &'static str {

@@ -6,7 +6,7 @@
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::{MINUTES_PER_DAY, MINUTES_PER_WEEK};
+use super::{MINUTE_MS, MINUTES_PER_DAY, MINUTES_PER_WEEK};
 use crate::ledger::schedules::{Schedule, Throttle, TimeWindow, WindowStatus};
 
 const MINUTE: i64 = 60;
@@ -66,6 +66,15 @@ fn week(open: &[TimeWindow], blackouts: &[TimeWindow]) -> Vec<WindowKind> {
     open.iter().for_each(|window| fill(&mut week, window, WindowKind::Open));
     blackouts.iter().for_each(|window| fill(&mut week, window, WindowKind::Blackout));
     week
+}
+
+/// Returns the longest time for which runs may start without interruption, in ms of local time.
+/// Adjacent windows count as one. The result exceeds a week if the window never closes.
+pub fn longest_window_ms(schedule: &Schedule) -> u64 {
+    // A window can continue from Saturday into Sunday.
+    let two_weeks = week(&schedule.windows, &schedule.blackouts).repeat(2);
+    let windows = two_weeks.split(|kind| *kind != WindowKind::Open);
+    windows.map(|minutes| minutes.len() as u64 * MINUTE_MS.unsigned_abs()).max().unwrap_or(0)
 }
 
 impl ScheduleWindows {

@@ -106,7 +106,7 @@ pub fn queries(id: &str) -> Vec<Query> {
         OrchQuery::Status(StatusCursor::Start),
         OrchQuery::Status(StatusCursor::Schedule(before())),
         OrchQuery::Changes(ChangeCursor::default()),
-        OrchQuery::LongestRuns { attribute: "none".into(), after: String::new() },
+        OrchQuery::LongestRuns { after: before() },
     ];
     all.map(query).into()
 }
