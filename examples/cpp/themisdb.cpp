@@ -1,5 +1,5 @@
-// A server with ThemisDB's lock and orchestrator interfaces. See docs/guides/themisdb.md.
-#include <tenure/themis.hpp>
+// A server whose jobs hold a lock with ThemisDB's interface. See docs/guides/themisdb.md.
+#include <tenure.hpp>
 
 #include <csignal>
 #include <iostream>
@@ -29,23 +29,17 @@ int main(int argc, char** argv) {
     std::cout << lock->getHolderNodeId("migration") << " holds the lock" << std::endl;
   }
 
-  tenure::DatabaseMaintenanceOrchestrator orchestrator(node);
-  orchestrator.setDistributedLock(lock).value();
-  orchestrator
-      .registerTaskHandler("compaction",
-                           [&](const auto& task) -> tenure::Result<void> {
-                             std::cout << name << " runs " << task.idempotency_key() << std::endl;
-                             if (task.stop_reason(3s) == tenure::StopReason::None)
-                               return {};  // 3 s of work
-                             return tenure::Error(tenure::Status::Cancelled, "interrupted");
-                           })
-      .value();
-  orchestrator.start().value();
-  const auto created = orchestrator.createSchedule("compact", R"({
-    "name": "Compaction", "tasks": ["compaction"], "enforce_window": false,
-    "frequency": "custom", "cron_expression": "*/5 * * * * *"})");
-  if (!created && created.error().status() != tenure::Status::Exists)
-    return std::cerr << created.error().message() << '\n', 1;
+  auto orchestrator = tenure::Orchestrator::open(node).value();
+  orchestrator.set_distributed_lock(std::make_shared<tenure::DistributedLockService>(lock)).value();
+  const auto compact = [&](const tenure::Task& task) -> tenure::Result<void> {
+    std::cout << name << " runs " << task.idempotency_key() << std::endl;
+    if (task.stop_reason(3s) == tenure::StopReason::None) return {};  // 3 s of work
+    return tenure::Error(tenure::Status::Cancelled, "interrupted");
+  };
+  orchestrator.task("compact", compact).value();
+  tenure::Schedule schedule("compact", tenure::RunScope::Singleton, {tenure::TaskSpec("compact")});
+  schedule.cron = "*/5 * * * * *";
+  orchestrator.schedule(schedule).value();
 
   for (const int signal : {SIGTERM, SIGINT}) std::signal(signal, [](int) { stopping = 1; });
   while (!stopping) std::this_thread::sleep_for(100ms);

@@ -174,11 +174,13 @@ class InProcessLock final : public detail::SessionLock {
 /// A cluster-wide DistributedLock, on a member or a client.
 ///
 ///     auto node = tenure::connect("db1:7000,db2:7000").value();
-///     orchestrator.setDistributedLock(tenure::ClusterLock::open(node, "db7").value()).value();
+///     auto lock = tenure::ClusterLock::open(node, "db7").value();
+///     auto service = std::make_shared<tenure::DistributedLockService>(std::move(lock));
+///     orchestrator.set_distributed_lock(service).value();
 ///
 /// If a caller of tryAcquire() crashes or is partitioned, nobody else can acquire the lock until
 /// its TTL expires. release() and the destructor free the lock without waiting for the TTL. A lock
-/// that an orchestrator holds for a job expires with that job's lease.
+/// that Tenure's Orchestrator holds for a job expires with that job's lease.
 class ClusterLock final : public detail::SessionLock {
  public:
   /// @param node Must outlive the lock.

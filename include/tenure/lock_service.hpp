@@ -54,28 +54,52 @@ class LockService {
   }
 };
 
-/// Adapts a DistributedLock to the LockService interface. The resulting service has neither fencing
-/// tokens nor renewals, and the node's status reports these limits.
+/// Adapts a DistributedLock to the LockService interface. A lock that has a
+/// DistributedLock::session(), such as a ClusterLock, gets fencing tokens and renewals from it. Any
+/// other lock has neither, and the status of a node that runs on it reports these limits.
 class DistributedLockService final : public LockService {
  public:
-  explicit DistributedLockService(std::shared_ptr<DistributedLock> lock) : lock_(std::move(lock)) {}
+  /// @param lock Must not be null.
+  explicit DistributedLockService(std::shared_ptr<DistributedLock> lock)
+      : lock_(std::move(lock)), session_(lock_->session()) {}
   std::string node_id() const override { return lock_->nodeId(); }
   Capabilities capabilities() const override {
     Capabilities caps;
+    caps.fencing = caps.renew = caps.linearizable_reads = session_ != nullptr;
+    if (session_) caps.ttl_min = milliseconds(100);
     caps.ttl_max = std::chrono::hours(48);  // ThemisDB's all-day window needs 24 h and 30 s.
     return caps;
   }
   Result<uint64_t> try_acquire(std::string_view key, milliseconds ttl, milliseconds) override {
+    if (session_) {
+      LockOptions options;
+      options.ttl = ttl;
+      options.manual = true;
+      auto grant = session_->try_acquire(key, options);
+      if (grant) return grant->detach();
+      return grant.error().status() == Status::LockDelay ? Error(Status::Busy) : grant.error();
+    }
     if (lock_->tryAcquire(std::string(key), ttl.count())) return uint64_t{0};
     return lock_->lastError().value_or(Error(Status::Busy));
   }
-  Result<void> release(std::string_view key, uint64_t, milliseconds) override {
+  Result<void> release(std::string_view key, uint64_t token, milliseconds) override {
+    if (session_) return session_->release(key, token);
     const std::string name(key);
     const bool was_holder = lock_->getHolderNodeId(name) == lock_->nodeId();
     lock_->release(name);
     return was_holder ? Result<void>() : Error(Status::NotHolder);
   }
+  Result<void> renew(std::string_view key, uint64_t token, milliseconds ttl,
+                     milliseconds) override {
+    if (!session_) return Error(Status::Unsupported);
+    return detail::call(tenure_session_renew, session_->get(), key, token, ttl, nullptr);
+  }
   Result<LockHolder> holder(std::string_view key, milliseconds) override {
+    if (session_) {
+      const auto held = session_->holder(key);
+      if (!held.has_value()) return held.error();
+      return *held ? LockHolder{(*held)->node, (*held)->token, (*held)->remaining} : LockHolder{};
+    }
     std::string node = lock_->getHolderNodeId(std::string(key));
     if (const auto error = lock_->lastError()) return *error;
     return LockHolder{std::move(node), 0, {}};
@@ -83,6 +107,7 @@ class DistributedLockService final : public LockService {
 
  private:
   std::shared_ptr<DistributedLock> lock_;
+  Session* session_;
 };
 
 namespace detail {

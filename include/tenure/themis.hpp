@@ -16,47 +16,6 @@
 #include "themis.h"
 
 namespace tenure {
-namespace detail {
-
-// Uses the session of a DistributedLock directly, which adds renewals and fencing tokens.
-class SessionLockService final : public LockService {
- public:
-  explicit SessionLockService(std::shared_ptr<DistributedLock> lock) : lock_(std::move(lock)) {}
-  std::string node_id() const override { return lock_->nodeId(); }
-  Capabilities capabilities() const override {
-    Capabilities caps;
-    caps.fencing = caps.renew = caps.linearizable_reads = true;
-    caps.ttl_min = milliseconds(100);
-    return caps;
-  }
-  Result<uint64_t> try_acquire(std::string_view key, milliseconds ttl, milliseconds) override {
-    LockOptions options;
-    options.ttl = ttl;
-    options.manual = true;
-    auto grant = lock_->session()->try_acquire(key, options);
-    if (!grant) return grant.error();
-    return grant->detach();
-  }
-  Result<void> release(std::string_view key, uint64_t token, milliseconds) override {
-    return lock_->session()->release(key, token);
-  }
-  Result<void> renew(std::string_view key, uint64_t token, milliseconds ttl,
-                     milliseconds) override {
-    uint64_t remaining_ms = 0;
-    return call(tenure_session_renew, lock_->session()->get(), key, token, ttl, &remaining_ms);
-  }
-  Result<LockHolder> holder(std::string_view key, milliseconds) override {
-    const auto held = lock_->session()->holder(key);
-    if (!held.has_value()) return held.error();
-    if (!*held) return LockHolder{};
-    return LockHolder{(*held)->node, (*held)->token, (*held)->remaining};
-  }
-
- private:
-  std::shared_ptr<DistributedLock> lock_;
-};
-
-}  // namespace detail
 
 /// All methods are thread-safe, and a task handler may call them. In a handler, stop() does not
 /// wait: jobs are signaled to stop, and resume elsewhere after their leases expire.
@@ -149,8 +108,7 @@ class DatabaseMaintenanceOrchestrator {
     return with_running([](Orchestrator& o) { return o.health(); });
   }
 
-  /// Sets a lock to acquire around each job, for at most the TTL that ThemisDB would choose. With
-  /// a ClusterLock, a lost job frees its lock. Null removes the lock.
+  /// See Orchestrator::set_distributed_lock(). Null removes the lock.
   Result<void> setDistributedLock(std::shared_ptr<DistributedLock> lock) {
     const std::lock_guard<std::mutex> settings(settings_mutex_);
     lock_ = std::move(lock);
@@ -194,13 +152,8 @@ class DatabaseMaintenanceOrchestrator {
     return getSchedule(id);
   }
   Result<void> apply_lock(Orchestrator& orchestrator) {
-    std::shared_ptr<LockService> service;
-    if (lock_ && lock_->session()) {
-      service = std::make_shared<detail::SessionLockService>(lock_);
-    } else if (lock_) {
-      service = std::make_shared<DistributedLockService>(lock_);
-    }
-    return orchestrator.set_distributed_lock(std::move(service));
+    return orchestrator.set_distributed_lock(
+        lock_ ? std::make_shared<DistributedLockService>(lock_) : nullptr);
   }
   // Converts a job ID to a run ID. An invalid ID yields 0, which no run has.
   static uint64_t run_id(std::string_view job_id) noexcept {

@@ -35,6 +35,33 @@ static tenure::Schedule singleton(const char* id, const char* kind) {
   return {id, tenure::RunScope::Singleton, {tenure::TaskSpec(kind)}};
 }
 
+// A ClusterLock is held for one lease at a time, so a crash frees it with the run. Any other lock
+// gets the schedule's TTL.
+static void ttl_of_the_lock(const tenure::Node& node, tenure::Orchestrator& orchestrator) {
+  auto observer = node.session().value();
+  const std::shared_ptr<tenure::DistributedLock> lock = tenure::ClusterLock::open(node, "a").value();
+  const auto ttl_during_a_run = [&](std::shared_ptr<tenure::DistributedLock> used) {
+    std::atomic<tenure::milliseconds> ttl{};
+    CHECK(orchestrator.set_distributed_lock(std::make_shared<tenure::DistributedLockService>(used)));
+    CHECK(orchestrator.task("locked", [&](const tenure::Task&) -> tenure::Result<void> {
+      ttl = observer.holder("locked").value().value().remaining;
+      return {};
+    }));
+    const uint64_t run = orchestrator.run_now("locked").value();
+    WAIT_UNTIL(contains(orchestrator.run(run), "\"succeeded\""));
+    CHECK(!observer.holder("locked").value());
+    return ttl.load();
+  };
+  auto schedule = singleton("locked", "locked");
+  schedule.lock_ttl_ms = 3'600'000;
+  CHECK(orchestrator.schedule(schedule));
+  CHECK(ttl_during_a_run(lock) < 1min);
+  const auto fixed =
+      ttl_during_a_run(std::make_shared<tenure::LockAdapter<tenure::DistributedLock>>(lock));
+  CHECK(fixed > 50min && fixed < 61min);
+  CHECK(orchestrator.set_distributed_lock(nullptr));
+}
+
 int main() {
   auto node = tenure::Node::open({{"node_id", "c++"}});
   CHECK(node);
@@ -160,6 +187,8 @@ int main() {
   CHECK(other == 0 && orchestrator.remove("e") && orchestrator.set_topology({}));
   WAIT_UNTIL(captured.use_count() == 2);
   WAIT_UNTIL(worked == 1);
+
+  ttl_of_the_lock(*node, orchestrator);
 
   // The remaining methods.
   CHECK(orchestrator.pause("nightly", "repair") &&

@@ -133,7 +133,8 @@ EXPORT int32_t plugin_open_distributed(const char* node_id, tenure_node* out_nod
   static auto* domain = new std::shared_ptr<tenure::Node>(*tenure::InProcessLock::domain());
   auto lock = tenure::InProcessLock::open(*domain, node_id);
   if (!lock) return static_cast<int32_t>(lock.error().status());
+  // The adapter hides the lock's session, and leaves the four methods.
   auto service = std::make_shared<tenure::DistributedLockService>(
-      std::shared_ptr<tenure::DistributedLock>(std::move(*lock)));
+      std::make_shared<tenure::LockAdapter<tenure::DistributedLock>>(std::move(*lock)));
   return opened(tenure::open_with_service(std::move(service)), out_node, err);
 }
