@@ -189,9 +189,8 @@ enum class GossipKey : int32_t {
 
 /// See #tenure_run_scope in tenure/orchestrator.h.
 enum class RunScope : int32_t {
-  Singleton = 1,
-  EachNode = 2,
-  EachTarget = 3,
+  Singleton = 0,
+  EachNode = 1,
 };
 
 /// See #tenure_gap_policy in tenure/orchestrator.h.
@@ -228,7 +227,6 @@ enum class OverlapPolicy : int32_t {
 enum class WindowClosePolicy : int32_t {
   Cancel = 0,
   Finish = 1,
-  Checkpoint = 2,
 };
 
 /// See #tenure_placement_policy in tenure/orchestrator.h.

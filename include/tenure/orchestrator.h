@@ -5,11 +5,8 @@
  * docs/guides/orchestrator.md.
  *
  * A tick is a scheduled time. A run executes a schedule's tasks for one tick and one target: the
- * whole cluster (a singleton), one node, or a named unit such as a replica group. A worker is a
- * node that has task handlers, and the driver is the node that currently assigns runs to workers.
- *
- * The fields and values that configure budgets, throttles, topologies and checkpoints keep their
- * layout. Their meaning is experimental, as in tenure/orchestrator_extensions.h.
+ * whole cluster (a singleton), or one node. A worker is a node that has task handlers, and the
+ * driver is the node that currently assigns runs to workers.
  */
 #ifndef TENURE_ORCHESTRATOR_H
 #define TENURE_ORCHESTRATOR_H
@@ -28,6 +25,16 @@
 #define TENURE_NEVER INT64_MAX
 
 /**
+ * Value of `tick_ms` in #tenure_run_opts: the current time.
+ */
+#define TENURE_TICK_NOW INT64_MIN
+
+/**
+ * Value of `lost_retries`: 3 if all tasks are idempotent, and 0 otherwise.
+ */
+#define TENURE_LOST_RETRIES_AUTO UINT32_MAX
+
+/**
  * Handler flag: the handler returns immediately, and the host calls tenure_task_finish() later.
  */
 #define TENURE_TASK_DEFERRED 1
@@ -43,15 +50,11 @@ enum tenure_run_scope
   /**
    * One run, on one node.
    */
-  TENURE_RUN_SCOPE_SINGLETON = 1,
+  TENURE_RUN_SCOPE_SINGLETON = 0,
   /**
    * One run on every node that has the required handlers and labels.
    */
-  TENURE_RUN_SCOPE_EACH_NODE = 2,
-  /**
-   * One run for each target that the topology callback reports, on one of that target's nodes.
-   */
-  TENURE_RUN_SCOPE_EACH_TARGET = 3,
+  TENURE_RUN_SCOPE_EACH_NODE = 1,
 };
 #ifndef __cplusplus
 #if __STDC_VERSION__ >= 202311L
@@ -203,10 +206,6 @@ enum tenure_window_close_policy
    * Let the run finish.
    */
   TENURE_WINDOW_CLOSE_POLICY_FINISH = 1,
-  /**
-   * Signal the run to save a checkpoint and stop. It resumes in the next window.
-   */
-  TENURE_WINDOW_CLOSE_POLICY_CHECKPOINT = 2,
 };
 #ifndef __cplusplus
 #if __STDC_VERSION__ >= 202311L
@@ -307,11 +306,8 @@ typedef struct tenure_orchestrator_opts {
    */
   size_t label_count;
   /**
-   * Unsafe option: offset added to the wall clock to simulate skew; at most one day.
-   */
-  int64_t wall_offset_ms;
-  /**
-   * Maximum number of concurrent runs on this node, of which at most 1024 count. Default: 256.
+   * Maximum number of concurrent runs on this node; 0 for the limit of 1024, to which any higher
+   * value is lowered. Default: 256.
    */
   uint32_t capacity;
   /**
@@ -418,6 +414,10 @@ typedef struct tenure_task_spec {
    * Whether the task is idempotent.
    */
   bool idempotent;
+  /**
+   * Must be 0.
+   */
+  uint8_t reserved[7];
 } tenure_task_spec;
 
 /**
@@ -434,43 +434,10 @@ typedef struct tenure_time_window {
    */
   uint16_t to_min;
   /**
-   * Days on which the window opens: bit 0 is Sunday, and so on. The default is every day.
+   * Days on which the window opens: bit 0 is Sunday, and so on. 0 is short for every day.
    */
   uint8_t days;
 } tenure_time_window;
-
-/**
- * Units of a budget that a run acquires when it starts.
- */
-typedef struct tenure_budget {
-  /**
-   * Budget name.
-   */
-  tenure_bytes name;
-  /**
-   * Number of units, at least 1.
-   */
-  uint32_t units;
-} tenure_budget;
-
-/**
- * A throttle that applies during a time window.
- */
-typedef struct tenure_throttle_window {
-  /**
-   * When the throttle applies.
-   */
-  struct tenure_time_window window;
-  /**
-   * Share of the time that a run may spend working instead of sleeping, in thousandths: 1 to
-   * 1000. Default: 1000.
-   */
-  uint32_t intensity;
-  /**
-   * Maximum byte rate; 0 for no limit.
-   */
-  uint64_t bytes_per_s;
-} tenure_throttle_window;
 
 /**
  * A schedule definition. If neither `cron` nor `every_ms` is set, the schedule runs only on
@@ -482,7 +449,7 @@ typedef struct tenure_schedule {
    */
   uint32_t struct_size;
   /**
-   * A #tenure_run_scope. Required.
+   * A #tenure_run_scope.
    */
   int32_t scope;
   /**
@@ -535,14 +502,6 @@ typedef struct tenure_schedule {
    */
   size_t blackout_count;
   /**
-   * Budgets that a run needs.
-   */
-  const struct tenure_budget *budgets;
-  /**
-   * Number of budgets, at most 16.
-   */
-  size_t budget_count;
-  /**
    * Labels that a worker must have.
    */
   const tenure_pair *required_labels;
@@ -559,19 +518,6 @@ typedef struct tenure_schedule {
    */
   size_t attribute_count;
   /**
-   * Time-of-day throttles. The first throttle whose window is open overrides `intensity` and
-   * `bytes_per_s`.
-   */
-  const struct tenure_throttle_window *throttle_windows;
-  /**
-   * Number of time-of-day throttles, at most 64.
-   */
-  size_t throttle_window_count;
-  /**
-   * Maximum byte rate of a run; 0 for no limit.
-   */
-  uint64_t bytes_per_s;
-  /**
    * Delay after which a tick that has not started counts as missed. 0 means 60 s if the misfire
    * policy skips missed ticks, and otherwise no deadline.
    */
@@ -585,14 +531,14 @@ typedef struct tenure_schedule {
    */
   uint64_t max_runtime_ms;
   /**
-   * Share of the time that a run may spend working instead of sleeping, in thousandths: 1 to
-   * 1000. Default: 1000.
+   * TTL in ms of the lock of tenure_orchestrator_set_distributed_lock(), if that lock cannot be
+   * renewed. 0 derives it: `max_runtime_ms`; else the longest window, if its closing ends the
+   * run; else 24 h; each plus 30 s.
    */
-  uint32_t intensity;
+  uint64_t lock_ttl_ms;
   /**
-   * Maximum number of nodes or targets running concurrently; TENURE_ZERO for no limit. The
-   * default is one node at a time for each-node scope, and no limit for each-target scope. Does
-   * not apply to singletons.
+   * For each-node scope: maximum number of nodes running concurrently; 0 for no limit.
+   * Default: 1.
    */
   uint32_t max_parallel;
   /**
@@ -604,7 +550,7 @@ typedef struct tenure_schedule {
    */
   uint32_t halt_after_failures;
   /**
-   * Maximum number of concurrent tasks per run; TENURE_ZERO for no limit. Default: 1.
+   * Maximum number of concurrent tasks per run; 0 for no limit. Default: 1.
    */
   uint32_t max_parallel_tasks;
   /**
@@ -650,8 +596,8 @@ typedef struct tenure_schedule {
    */
   uint32_t grace_ms;
   /**
-   * Maximum number of times that a run is restarted after its lease expires. The default is 3 if
-   * all tasks are idempotent, and 0 otherwise.
+   * Maximum number of times that a run is restarted after its lease expires.
+   * Default: #TENURE_LOST_RETRIES_AUTO.
    */
   uint32_t lost_retries;
   /**
@@ -673,7 +619,7 @@ typedef struct tenure_schedule {
   /**
    * Must be 0.
    */
-  uint8_t reserved[1];
+  uint8_t reserved[5];
 } tenure_schedule;
 
 /**
@@ -686,7 +632,7 @@ typedef struct tenure_run_opts {
   uint32_t struct_size;
   /**
    * Allows the run to start outside the schedule's time windows. Blackout windows, pauses, the
-   * overlap policy, budgets and locks still apply.
+   * overlap policy and locks still apply.
    */
   bool force;
   /**
@@ -703,7 +649,7 @@ typedef struct tenure_run_opts {
    */
   tenure_bytes params;
   /**
-   * Tick of the run in Unix ms. The default is the current time.
+   * Tick of the run in Unix ms. Default: #TENURE_TICK_NOW.
    */
   int64_t tick_ms;
 } tenure_run_opts;
@@ -851,8 +797,8 @@ void tenure_orchestrator_free(struct tenure_orchestrator orchestrator);
  * @param out_revision Receives the new revision. May be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_CONFLICT if `expected` is not the current revision (`err->token`), or
- *   #TENURE_ERR_EXISTS if it is 0. Otherwise
- *   #TENURE_OK or a common error.
+ *   #TENURE_ERR_EXISTS if it is 0; #TENURE_ERR_NOT_FOUND if the schedule to replace does not
+ *   exist. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_schedule(struct tenure_orchestrator orchestrator,
@@ -868,7 +814,7 @@ int32_t tenure_orchestrator_schedule(struct tenure_orchestrator orchestrator,
  * @param schedule Schedule ID.
  * @param expected The current revision, or TENURE_ANY_REVISION.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule; #TENURE_ERR_CONFLICT if `expected`
+ * @return #TENURE_ERR_NOT_FOUND for an unknown schedule; #TENURE_ERR_CONFLICT if `expected`
  *   is not the current revision. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
@@ -885,8 +831,7 @@ int32_t tenure_orchestrator_remove(struct tenure_orchestrator orchestrator,
  * @param note Note for operators, at most 1024 bytes.
  * @param until_ms End of the pause in Unix ms, or TENURE_NEVER.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
- *   error.
+ * @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_pause(struct tenure_orchestrator orchestrator,
@@ -903,8 +848,7 @@ int32_t tenure_orchestrator_pause(struct tenure_orchestrator orchestrator,
  * @param schedule Schedule ID, or empty to lift the global pause. Lifting the global pause does
  *   not resume schedules that were paused by ID.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
- *   error.
+ * @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_resume(struct tenure_orchestrator orchestrator,
@@ -921,8 +865,7 @@ int32_t tenure_orchestrator_resume(struct tenure_orchestrator orchestrator,
  * @param orchestrator Orchestrator handle.
  * @param schedule Schedule ID, or empty for all schedules.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
- *   error.
+ * @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_reset(struct tenure_orchestrator orchestrator,
@@ -937,8 +880,7 @@ int32_t tenure_orchestrator_reset(struct tenure_orchestrator orchestrator,
  * @param opts Options, or NULL for the defaults.
  * @param out_run Receives the run ID.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
- *   error.
+ * @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_run_now(struct tenure_orchestrator orchestrator,
@@ -954,8 +896,8 @@ int32_t tenure_orchestrator_run_now(struct tenure_orchestrator orchestrator,
  * @param run Run ID.
  * @param reason Note for operators, at most 1024 bytes.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT if no active run has this ID. Otherwise #TENURE_OK or a
- *   common error.
+ * @return #TENURE_ERR_NOT_FOUND if no active run has this ID, as when the run has just ended.
+ *   Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_cancel(struct tenure_orchestrator orchestrator,
@@ -968,6 +910,9 @@ int32_t tenure_orchestrator_cancel(struct tenure_orchestrator orchestrator,
  * ThemisDB. A run that cannot acquire the lock is skipped, and its history record names the lock's
  * holder. Unless `lock_only` is set, the ledger still ensures that each tick starts only once.
  * Runs in progress keep the lock that they acquired before this call.
+ *
+ * If the service has `renew`, the lock's TTL is the schedule's `lease_ms`, and the lock is renewed
+ * for as long as the attempt runs. Otherwise see `lock_ttl_ms` in #tenure_schedule.
  *
  * @param orchestrator Orchestrator handle.
  * @param service The callbacks, of which all but `acquire` are used; or NULL
@@ -990,7 +935,7 @@ int32_t tenure_orchestrator_set_distributed_lock(struct tenure_orchestrator orch
  *   tenure_free().
  * @param out_count Receives the number of elements.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_next_fires(struct tenure_orchestrator orchestrator,
@@ -1001,14 +946,14 @@ int32_t tenure_orchestrator_next_fires(struct tenure_orchestrator orchestrator,
                                        tenure_error *err);
 
 /**
- * Reports a schedule's definition, revision and state as JSON; `null` if it does not exist.
+ * Reports a schedule's definition, revision and state as JSON.
  *
  * @param orchestrator Orchestrator handle.
  * @param schedule Schedule ID.
  * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
  * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_get(struct tenure_orchestrator orchestrator,
@@ -1045,7 +990,7 @@ int32_t tenure_orchestrator_schedules(struct tenure_orchestrator orchestrator,
  * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
  * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_history(struct tenure_orchestrator orchestrator,
@@ -1056,14 +1001,15 @@ int32_t tenure_orchestrator_history(struct tenure_orchestrator orchestrator,
                                     tenure_error *err);
 
 /**
- * Reports a run as JSON; `null` if it is unknown.
+ * Reports a run as JSON.
  *
  * @param orchestrator Orchestrator handle.
  * @param run Run ID.
  * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
  * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND if the run is neither active nor in a history. Otherwise
+ *   #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_run(struct tenure_orchestrator orchestrator,
@@ -1231,28 +1177,27 @@ void tenure_task_free(struct tenure_task task);
 
 /** The defaults of #tenure_orchestrator_opts. */
 #define TENURE_ORCHESTRATOR_OPTS_INIT \
-  {sizeof(tenure_orchestrator_opts), 0, NULL, 0, 0, 256, false, \
-   false, {0}}
+  {sizeof(tenure_orchestrator_opts), 0, NULL, 0, 256, false, false, \
+   {0}}
 
 /** The defaults of #tenure_run_opts. */
 #define TENURE_RUN_OPTS_INIT \
-  {sizeof(tenure_run_opts), false, {NULL, 0}, {NULL, 0}, {NULL, 0}, 0}
+  {sizeof(tenure_run_opts), false, {NULL, 0}, {NULL, 0}, {NULL, 0}, TENURE_TICK_NOW}
 
 /** The defaults of #tenure_task_spec. */
 #define TENURE_TASK_SPEC_INIT \
   {sizeof(tenure_task_spec), 0, {NULL, 0}, {NULL, 0}, {NULL, 0}, NULL, 0, \
    NULL, 0, 0, 0, 1000, 60000, 20, \
-   false}
+   false, {0}}
 
 /** The defaults of #tenure_schedule. */
 #define TENURE_SCHEDULE_INIT \
   {sizeof(tenure_schedule), 0, {NULL, 0}, NULL, 0, {NULL, 0}, 0, \
    0, {NULL, 0}, {NULL, 0}, NULL, 0, NULL, 0, \
-   NULL, 0, NULL, 0, NULL, 0, NULL, \
-   0, 0, 0, 0, 0, 1000, 0, \
-   0, 0, 1, 0, 0, 0, 0, \
-   0, 0, 0, 0, 15000, 30000, 0, \
-   0, 0, false, false, {0}}
+   NULL, 0, NULL, 0, 0, 0, 0, \
+   0, 1, 0, 0, 1, 0, 0, \
+   0, 0, 0, 0, 0, 0, 15000, \
+   30000, TENURE_LOST_RETRIES_AUTO, 0, 0, false, false, {0}}
 
 /** The defaults of #tenure_task_info. */
 #define TENURE_TASK_INFO_INIT \

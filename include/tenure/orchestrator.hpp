@@ -107,8 +107,7 @@ struct Target {
 /// Lists the targets of a schedule. See #tenure_topology_fn.
 using Topology = std::function<Result<std::vector<Target>>(std::string_view schedule)>;
 
-/// See #tenure_orchestrator_opts, from which the scalar fields are inherited. In those, zero
-/// selects the default; see #TENURE_ZERO.
+/// See #tenure_orchestrator_opts, from which the scalar fields are inherited.
 struct OrchestratorOptions : tenure_orchestrator_opts {
   OrchestratorOptions() : tenure_orchestrator_opts TENURE_ORCHESTRATOR_OPTS_INIT {}
   Settings labels;
@@ -144,7 +143,9 @@ class [[nodiscard]] Orchestrator {
   Result<void> task_deferred(std::string_view kind, TaskHandler handler) {
     return add_handler(kind, std::move(handler), TENURE_TASK_DEFERRED);
   }
-  /// Sets a lock to acquire around each run on this node. Null removes the lock.
+  /// Sets a lock to acquire around each run on this node. Null removes the lock. For a
+  /// DistributedLock, pass a DistributedLockService. See
+  /// tenure_orchestrator_set_distributed_lock().
   Result<void> set_distributed_lock(std::shared_ptr<LockService> lock) {
     const auto install = [&](const tenure_lock_service* table) {
       return detail::call(tenure_orchestrator_set_distributed_lock, get(), table);
@@ -180,7 +181,7 @@ class [[nodiscard]] Orchestrator {
     opts.target = detail::bytes(options.target);
     opts.key = detail::bytes(options.key);
     if (options.params) opts.params = detail::bytes(*options.params);
-    if (options.tick_ms) opts.tick_ms = detail::given(*options.tick_ms);
+    if (options.tick_ms) opts.tick_ms = *options.tick_ms;
     return detail::get<uint64_t>(tenure_orchestrator_run_now, get(), id, &opts);
   }
   Result<void> cancel(uint64_t run, std::string_view reason = {}) {
@@ -227,6 +228,10 @@ class [[nodiscard]] Orchestrator {
   /// @name Experimental
   /// @warning Experimental: these methods may change in any release.
   /// @{
+  /// See tenure_orchestrator_schedule_json().
+  Result<uint64_t> schedule_json(std::string_view json, uint64_t expected = TENURE_ANY_REVISION) {
+    return detail::get<uint64_t>(tenure_orchestrator_schedule_json, get(), json, expected);
+  }
   /// Adds a precondition that is checked before each attempt on this node.
   Result<void> add_precondition(Precondition precondition) {
     return transfer(std::move(precondition), [&](Precondition* user) {
@@ -234,7 +239,7 @@ class [[nodiscard]] Orchestrator {
                           &detail::destroy<Precondition>);
     });
   }
-  /// Sets the callback that lists the targets of schedules with RunScope::EachTarget. An empty
+  /// Sets the callback that lists the targets of schedules with the scope `each_target`. An empty
   /// function removes the callback.
   Result<void> set_topology(Topology topology) {
     if (!topology)

@@ -54,6 +54,26 @@ extern "C" {
 #endif // __cplusplus
 
 /**
+ * Like tenure_orchestrator_schedule(), for a definition in JSON. Only this form has budgets,
+ * throttles, the scope `each_target` and the policy `checkpoint`. docs/reference/orchestrator.md
+ * lists its fields.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param schedule The definition as JSON, at most 1 MiB.
+ * @param expected The revision to replace, 0 if the schedule must not exist, or
+ *   TENURE_ANY_REVISION.
+ * @param out_revision Receives the new revision. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return See tenure_orchestrator_schedule().
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_orchestrator_schedule_json(tenure_orchestrator orchestrator,
+                                          tenure_bytes schedule,
+                                          uint64_t expected,
+                                          uint64_t *out_revision,
+                                          tenure_error *err);
+
+/**
  * Sets the limit of a budget, which is a cluster-wide semaphore. Active runs keep the units that
  * they already hold.
  *
@@ -79,8 +99,8 @@ int32_t tenure_orchestrator_set_budget(tenure_orchestrator orchestrator,
  * @param to_ms End of the range in Unix ms, inclusive.
  * @param out_count Receives the number of runs. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule or more than 5000 ticks. Otherwise
- *   #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND for an unknown schedule; #TENURE_ERR_INVALID_ARGUMENT for more
+ *   than 5000 ticks. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_backfill(tenure_orchestrator orchestrator,

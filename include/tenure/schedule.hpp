@@ -2,8 +2,7 @@
 /// Schedule definitions for the orchestrator.
 ///
 /// These structs inherit their scalar fields and defaults from the C structs, and replace the
-/// strings, arrays and enums with C++ members of the same names. In a scalar field, zero selects
-/// the default; see #TENURE_ZERO.
+/// strings, arrays and enums with C++ members of the same names.
 #ifndef TENURE_SCHEDULE_HPP
 #define TENURE_SCHEDULE_HPP
 
@@ -38,8 +37,6 @@ struct Schedule : tenure_schedule {
   RunScope scope;
   std::vector<TaskSpec> tasks;
   std::vector<tenure_time_window> windows, blackouts;
-  std::vector<tenure_throttle_window> throttle_windows;
-  std::vector<std::pair<std::string, uint32_t>> budgets;
   Settings required_labels, attributes;
   GapPolicy gap{};
   FoldPolicy fold{};
@@ -67,7 +64,6 @@ class RawSchedule : public tenure_schedule {
         after_(s.tasks.size()),
         retry_on_(s.tasks.size()) {
     for (size_t i = 0; i < s.tasks.size(); i++) add_task(s.tasks[i], after_[i], retry_on_[i]);
-    for (const auto& [name, units] : s.budgets) budgets_.push_back({bytes(name), units});
     id = bytes(s.id);
     cron = bytes(s.cron);
     zone = bytes(s.zone);
@@ -82,8 +78,6 @@ class RawSchedule : public tenure_schedule {
     borrow(tasks_, tasks, task_count);
     borrow(s.windows, windows, window_count);
     borrow(s.blackouts, blackouts, blackout_count);
-    borrow(s.throttle_windows, throttle_windows, throttle_window_count);
-    borrow(budgets_, budgets, budget_count);
     borrow(labels_, required_labels, required_label_count);
     borrow(attributes_, attributes, attribute_count);
   }
@@ -103,7 +97,6 @@ class RawSchedule : public tenure_schedule {
   }
 
   std::vector<tenure_task_spec> tasks_;
-  std::vector<tenure_budget> budgets_;
   std::vector<tenure_pair> labels_, attributes_;
   std::vector<std::vector<tenure_task_dependency>> after_;
   std::vector<std::vector<tenure_bytes>> retry_on_;

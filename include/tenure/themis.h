@@ -59,7 +59,8 @@ int32_t tenure_themis_create(tenure_orchestrator orchestrator,
  * @param entry The new schedule as JSON, at most 1 MiB.
  * @param out_revision Receives the new revision. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_CONFLICT after a concurrent write. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND for an unknown schedule; #TENURE_ERR_CONFLICT after a concurrent
+ *   write. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_themis_replace(tenure_orchestrator orchestrator,
@@ -76,7 +77,8 @@ int32_t tenure_themis_replace(tenure_orchestrator orchestrator,
  * @param patch The fields as JSON, at most 1 MiB.
  * @param out_revision Receives the new revision. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_CONFLICT after a concurrent write. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND for an unknown schedule; #TENURE_ERR_CONFLICT after a concurrent
+ *   write. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_themis_patch(tenure_orchestrator orchestrator,
@@ -93,7 +95,7 @@ int32_t tenure_themis_patch(tenure_orchestrator orchestrator,
  * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
  * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_themis_schedule(tenure_orchestrator orchestrator,
@@ -120,15 +122,15 @@ int32_t tenure_themis_schedules(tenure_orchestrator orchestrator,
                                 tenure_error *err);
 
 /**
- * Returns a run in ThemisDB's JSON format for jobs. The result is `null` if the run is no longer
- * in the history.
+ * Returns a run in ThemisDB's JSON format for jobs.
  *
  * @param orchestrator Orchestrator handle.
  * @param run Run ID.
  * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
  * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND if the run is neither active nor in a history. Otherwise
+ *   #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_themis_job(tenure_orchestrator orchestrator,

@@ -152,8 +152,8 @@ class DatabaseMaintenanceOrchestrator {
     return getSchedule(id);
   }
   Result<void> apply_lock(Orchestrator& orchestrator) {
-    return orchestrator.set_distributed_lock(
-        lock_ ? std::make_shared<DistributedLockService>(lock_) : nullptr);
+    return orchestrator.set_distributed_lock(lock_ ? std::make_shared<DistributedLockService>(lock_)
+                                                   : nullptr);
   }
   // Converts a job ID to a run ID. An invalid ID yields 0, which no run has.
   static uint64_t run_id(std::string_view job_id) noexcept {

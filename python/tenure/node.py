@@ -425,8 +425,8 @@ class Node(LocksAndElections, BaseNode):
         - ``lock_only``: an unsafe option that reproduces the scheduler of the ThemisDB database.
           Schedules are kept in this node's memory and only a lock coordinates the nodes, so a tick
           can run on several nodes.
-        - ``wall_offset``: offset added to this node's wall clock to simulate clock skew. It may be
-          negative.
+        - ``wall_offset``: only for tests. It is added to this node's wall clock to simulate clock
+          skew, and may be negative.
         """
         seconds = wall_offset.total_seconds() if isinstance(wall_offset, timedelta) else wall_offset
         offset_ms = round(seconds * 1000)

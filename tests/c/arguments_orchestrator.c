@@ -21,6 +21,7 @@ static uint64_t live_task;
   } while (0)
 
 #define PUT(x, s) tenure_orchestrator_schedule(x, s, TENURE_ANY_REVISION, &o.number, err)
+#define PUT_JSON(x, s) tenure_orchestrator_schedule_json(x, s, TENURE_ANY_REVISION, &o.number, err)
 #define PUT_THEMIS(x, s) tenure_themis_put(x, s, TENURE_ANY_REVISION, &o.number, err)
 #define PATCH_THEMIS(x, id, s) tenure_themis_patch(x, id, s, &o.number, err)
 #define REPLACE_THEMIS(x, id, s) tenure_themis_replace(x, id, s, &o.number, err)
@@ -98,6 +99,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_close(g, 0, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, REGISTER(g, text("k")));
     REJECTED(TENURE_ERR_BAD_HANDLE, PUT(g, schedule));
+    REJECTED(TENURE_ERR_BAD_HANDLE, PUT_JSON(g, empty));
     REJECTED(TENURE_ERR_BAD_HANDLE, PUT_THEMIS(g, empty));
     REJECTED(TENURE_ERR_BAD_HANDLE, PATCH_THEMIS(g, text("s"), text("{}")));
     REJECTED(TENURE_ERR_BAD_HANDLE, REPLACE_THEMIS(g, text("s"), text("{}")));
@@ -147,6 +149,7 @@ int main(void) {
     bad_schedule.cron = bad_run.key = bad[i];
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, REGISTER(x, bad[i]));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, PUT(x, &bad_schedule));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, PUT_JSON(x, bad[i]));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, PUT_THEMIS(x, bad[i]));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, PATCH_THEMIS(x, bad[i], text("{}")));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, PATCH_THEMIS(x, text("s"), bad[i]));
@@ -171,25 +174,27 @@ int main(void) {
   for (int i = 0; i < 3; i++) {
     tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
     if (i == 0) opts.struct_size = 8;
-    if (i == 1) opts.wall_offset_ms = 99999999999;
+    if (i == 1) opts.reserved[0] = 1;
     if (i == 2) opts.label_count = 1;
     REJECTED(TENURE_ERR_INVALID_ARGUMENT,
              tenure_orchestrator_open(node, &opts, &o.orchestrator, err));
   }
   /* Invalid fields, and fields that the schedule would ignore. */
-  for (int i = 0; i < 9; i++) {
+  for (int i = 0; i < 11; i++) {
     const tenure_pair twice[] = {{text("a"), text("1")}, {text("a"), text("2")}};
     tenure_task_spec spec;
     tenure_schedule s = singleton("s", "work", &spec);
-    if (i == 0) s.scope = 0;
+    if (i == 0) s.scope = 2;
     if (i == 1) s.max_parallel = 2;
     if (i == 2) s.halt_after_failures = 1;
     if (i == 3) s.overlap_limit = 1;
     if (i == 4) s.misfire = 9;
-    if (i == 5) s.lease_ms = TENURE_ZERO;
+    if (i == 5) s.lease_ms = 0;
     if (i == 6) s.attributes = twice, s.attribute_count = 2;
     if (i == 7) s.task_count = SIZE_MAX;
     if (i == 8) spec.struct_size = 0;
+    if (i == 9) spec.reserved[0] = 1;
+    if (i == 10) s.lock_ttl_ms = UINT64_MAX;
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, PUT(x, &s));
   }
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_open(node, NULL, NULL, err));
@@ -226,7 +231,8 @@ int main(void) {
   REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_reset(x, nobody, err));
   REJECTED(TENURE_ERR_NOT_FOUND, RUN_NOW(x, nobody, NULL));
   REJECTED(TENURE_ERR_NOT_FOUND, BACKFILL(x, nobody, empty));
-  REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_next_fires(x, nobody, 1, &o.ticks, &o.needed, err));
+  REJECTED(TENURE_ERR_NOT_FOUND,
+           tenure_orchestrator_next_fires(x, nobody, 1, &o.ticks, &o.needed, err));
   REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_get(x, nobody, &o.text, NULL, err));
   REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_history(x, nobody, 1, &o.text, NULL, err));
   REJECTED(TENURE_ERR_NOT_FOUND, tenure_orchestrator_run(x, 99, &o.text, NULL, err));

@@ -85,7 +85,6 @@ static inline tenure_schedule singleton(const char* id, const char* kind, tenure
   *task = defaults;
   task->kind = text(kind);
   schedule.id = text(id);
-  schedule.scope = TENURE_RUN_SCOPE_SINGLETON;
   schedule.lease_ms = 60000;
   schedule.tasks = task;
   schedule.task_count = 1;

@@ -91,6 +91,41 @@ static int run_contains(uint64_t run, const char* expected) {
   return strstr(json, expected) != NULL;
 }
 
+/* An untouched struct has the defaults of the JSON form, and a field that is set to 0 is 0. */
+static void defaults_and_zeros(void) {
+  static char* json;
+  uint64_t revision = 0, same = 0, run = 0;
+  tenure_task_spec spec;
+  tenure_schedule s = singleton("z", "nobody", &spec);
+  const tenure_schedule defaults = TENURE_SCHEDULE_INIT;
+  s.scope = TENURE_RUN_SCOPE_EACH_NODE, s.lease_ms = defaults.lease_ms;
+  OK(tenure_orchestrator_schedule(orchestrator, &s, 0, &revision, err));
+  const tenure_bytes plain =
+      text("{\"id\": \"z\", \"scope\": \"each_node\", \"tasks\": [{\"kind\": \"nobody\"}]}");
+  OK(tenure_orchestrator_schedule_json(orchestrator, plain, revision, &same, err));
+  CHECK(same == revision);
+
+  s.max_parallel = s.max_parallel_tasks = s.grace_ms = s.lost_retries = 0;
+  spec.retry_base_ms = spec.retry_cap_ms = spec.retry_jitter_percent = 0;
+  OK(tenure_orchestrator_schedule(orchestrator, &s, revision, NULL, err));
+  OK(tenure_orchestrator_get(orchestrator, text("z"), fresh(&json), NULL, err));
+  const char* const zeros[] = {"\"max_parallel\":0",  "\"max_parallel_tasks\":0",
+                               "\"grace_ms\":0",      "\"lost_retries\":0",
+                               "\"base_ms\":0",       "\"cap_ms\":0",
+                               "\"jitter_percent\":0"};
+  for (size_t i = 0; i < sizeof zeros / sizeof zeros[0]; i++) CHECK(strstr(json, zeros[i]));
+
+  s.scope = TENURE_RUN_SCOPE_SINGLETON;
+  OK(tenure_orchestrator_schedule(orchestrator, &s, TENURE_ANY_REVISION, NULL, err));
+  tenure_run_opts opts = TENURE_RUN_OPTS_INIT;
+  OK(tenure_orchestrator_run_now(orchestrator, text("z"), &opts, &run, err));
+  CHECK(!run_contains(run, "\"tick_ms\":0") && !run_contains(run, "\"tick_ms\":-"));
+  opts.tick_ms = 0;
+  OK(tenure_orchestrator_run_now(orchestrator, text("z"), &opts, &run, err));
+  CHECK(run_contains(run, "\"tick_ms\":0"));
+  OK(tenure_orchestrator_remove(orchestrator, text("z"), TENURE_ANY_REVISION, err));
+}
+
 int main(int argc, char** argv) {
   tenure_error e;
   static char* json;
@@ -183,6 +218,8 @@ int main(int argc, char** argv) {
   OK(tenure_orchestrator_remove(orchestrator, text("c"), TENURE_ANY_REVISION, err));
   CHECK_STATUS(TENURE_ERR_NOT_FOUND,
                tenure_orchestrator_get(orchestrator, text("c"), fresh(&json), &needed, err));
+
+  defaults_and_zeros();
 
   /* A schedule in ThemisDB's format. */
   OK(tenure_themis_put(orchestrator,

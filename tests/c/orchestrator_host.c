@@ -113,10 +113,10 @@ int main(int argc, char** argv) {
   set(&full, 0);
 
   /* Each target on this node gets a run. Targets on other nodes, or on no node, do not. */
-  tenure_task_spec task;
-  tenure_schedule each = singleton("targets", "work", &task);
-  each.scope = TENURE_RUN_SCOPE_EACH_TARGET, each.every_ms = 1000, each.max_parallel = 1;
-  OK(tenure_orchestrator_schedule(orchestrator, &each, 0, NULL, err));
+  const tenure_bytes each = text(
+      "{\"id\": \"targets\", \"every_ms\": 1000, \"tasks\": [{\"kind\": \"work\"}], "
+      "\"scope\": {\"each_target\": {\"max_parallel\": 1}}}");
+  OK(tenure_orchestrator_schedule_json(orchestrator, each, 0, NULL, err));
   WAIT_UNTIL(report_contains("status", 0, "no topology callback is set") &&
              report_contains("health", 0, "degraded"));
   OK(tenure_orchestrator_set_topology(orchestrator, list, &topology, on_free, err));

@@ -102,10 +102,10 @@ static void callback_panics(tenure_orchestrator x) {
   OK(tenure_orchestrator_set_topology(x, topology, NULL, NULL, err));
   /* The target is on another node. Otherwise its runs would call the precondition, and consume the
    * injected panic. */
-  tenure_task_spec task;
-  tenure_schedule each = singleton("e", "work", &task);
-  each.scope = TENURE_RUN_SCOPE_EACH_TARGET, each.every_ms = 1000;
-  OK(tenure_orchestrator_schedule(x, &each, 0, NULL, err));
+  const tenure_bytes each = text(
+      "{\"id\": \"e\", \"every_ms\": 1000, \"tasks\": [{\"kind\": \"work\"}], "
+      "\"scope\": \"each_target\"}");
+  OK(tenure_orchestrator_schedule_json(x, each, 0, NULL, err));
   WAIT_UNTIL(report_contains(x, "status", 0, "panic while adding a target"));
   panicking = 0;
   WAIT_UNTIL(report_contains(x, "status", 0, "{\"count\":1,\"failure\":null}"));
@@ -140,6 +140,7 @@ int main(void) {
   POISONS(tenure_orchestrator_close(x, 0, err));
   POISONS(tenure_orchestrator_task(x, text("k"), work, NULL, NULL, 0, err));
   POISONS(tenure_orchestrator_schedule(x, schedule, 0, &number, err));
+  POISONS(tenure_orchestrator_schedule_json(x, empty, 0, &number, err));
   POISONS(tenure_themis_put(x, empty, 0, &number, err));
   POISONS(tenure_themis_patch(x, s, text("{}"), &number, err));
   POISONS(tenure_themis_create(x, s, text("{}"), &number, err));

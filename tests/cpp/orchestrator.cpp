@@ -39,10 +39,12 @@ static tenure::Schedule singleton(const char* id, const char* kind) {
 // gets the schedule's TTL.
 static void ttl_of_the_lock(const tenure::Node& node, tenure::Orchestrator& orchestrator) {
   auto observer = node.session().value();
-  const std::shared_ptr<tenure::DistributedLock> lock = tenure::ClusterLock::open(node, "a").value();
+  const std::shared_ptr<tenure::DistributedLock> lock =
+      tenure::ClusterLock::open(node, "a").value();
   const auto ttl_during_a_run = [&](std::shared_ptr<tenure::DistributedLock> used) {
     std::atomic<tenure::milliseconds> ttl{};
-    CHECK(orchestrator.set_distributed_lock(std::make_shared<tenure::DistributedLockService>(used)));
+    CHECK(
+        orchestrator.set_distributed_lock(std::make_shared<tenure::DistributedLockService>(used)));
     CHECK(orchestrator.task("locked", [&](const tenure::Task&) -> tenure::Result<void> {
       ttl = observer.holder("locked").value().value().remaining;
       return {};
@@ -69,8 +71,9 @@ int main() {
   auto opened = tenure::Orchestrator::open(*node, options);
   CHECK(opened);
   auto& orchestrator = *opened;
-  options.wall_offset_ms = INT64_MAX;
-  CHECK(!tenure::Orchestrator::open(*node, options));
+  options.labels = {{"no spaces", ""}};
+  CHECK(tenure::Orchestrator::open(*node, options).error().status() ==
+        tenure::Status::InvalidArgument);
 
   // The orchestrator keeps the handler's captures alive until it drops the handler.
   auto owned = std::make_shared<std::atomic<int>>(0);
@@ -175,10 +178,8 @@ int main() {
     if (unavailable) return tenure::Error(tenure::Status::Io, "catalog unavailable");
     return std::vector<tenure::Target>{{"a", {name, "elsewhere"}}, {"b", {"elsewhere"}}};
   }));
-  auto each = singleton("e", "work");
-  each.scope = tenure::RunScope::EachTarget;
-  each.every_ms = 1000;
-  CHECK(orchestrator.schedule(each));
+  CHECK(orchestrator.schedule_json(
+      R"({"id": "e", "scope": "each_target", "every_ms": 1000, "tasks": [{"kind": "work"}]})"));
   WAIT_UNTIL(target_a >= 2);
   unavailable = true;
   WAIT_UNTIL(contains(orchestrator.status(), "catalog unavailable"));

@@ -2,11 +2,8 @@
 //! docs/guides/orchestrator.md.
 //!
 //! A tick is a scheduled time. A run executes a schedule's tasks for one tick and one target: the
-//! whole cluster (a singleton), one node, or a named unit such as a replica group. A worker is a
-//! node that has task handlers, and the driver is the node that currently assigns runs to workers.
-//!
-//! The fields and values that configure budgets, throttles, topologies and checkpoints keep their
-//! layout. Their meaning is experimental, as in tenure/orchestrator_extensions.h.
+//! whole cluster (a singleton), or one node. A worker is a node that has task handlers, and the
+//! driver is the node that currently assigns runs to workers.
 
 use std::ffi::c_char;
 use std::sync::Arc;
@@ -15,7 +12,7 @@ use std::time::Duration;
 use tenure::base::Result;
 use tenure::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
 
-use crate::args::{OutParameter, given, options, reserved, sized, text};
+use crate::args::{OutParameter, options, reserved, sized, text};
 use crate::base::{tenure_bytes, tenure_pair};
 use crate::error::ErrorOut;
 use crate::guard::{guard_blocking, guard_clone, guard_free};
@@ -31,9 +28,11 @@ use crate::table::HandleObject;
 const RUN_OPTS_MIN_SIZE: usize = 64;
 
 /// Size of `tenure_orchestrator_opts` in its first release.
-const ORCHESTRATOR_OPTS_MIN_SIZE: usize = 48;
+const ORCHESTRATOR_OPTS_MIN_SIZE: usize = 32;
 
 pub(crate) const NAME_MAX: usize = 1024;
+
+pub(crate) const JSON_MAX: usize = 1 << 20;
 
 #[derive(Clone)]
 pub(crate) struct OrchestratorObject(pub(crate) Orchestrator);
@@ -62,6 +61,9 @@ pub const TENURE_ANY_REVISION: u64 = u64::MAX;
 #[expect(dead_code, reason = "only callers use it")]
 pub const TENURE_NEVER: i64 = i64::MAX;
 
+/// Value of `tick_ms` in #tenure_run_opts: the current time.
+pub const TENURE_TICK_NOW: i64 = i64::MIN;
+
 /// Options of an orchestrator.
 #[repr(C)]
 #[derive(Clone, Copy)]
@@ -74,9 +76,8 @@ pub struct tenure_orchestrator_opts {
     pub labels: *const tenure_pair,
     /// Number of labels.
     pub label_count: usize,
-    /// Unsafe option: offset added to the wall clock to simulate skew; at most one day.
-    pub wall_offset_ms: i64,
-    /// Maximum number of concurrent runs on this node, of which at most 1024 count. Default: 256.
+    /// Maximum number of concurrent runs on this node; 0 for the limit of 1024, to which any higher
+    /// value is lowered. Default: 256.
     pub capacity: u32,
     /// Keeps this node from becoming the driver, which assigns runs to workers.
     pub no_drive: bool,
@@ -94,7 +95,7 @@ pub struct tenure_run_opts {
     /// Size of this struct in bytes.
     pub struct_size: u32,
     /// Allows the run to start outside the schedule's time windows. Blackout windows, pauses, the
-    /// overlap policy, budgets and locks still apply.
+    /// overlap policy and locks still apply.
     pub force: bool,
     /// Target of the run; empty for a singleton.
     pub target: tenure_bytes,
@@ -103,7 +104,7 @@ pub struct tenure_run_opts {
     pub key: tenure_bytes,
     /// Handler parameters. If `ptr` is NULL, the task's or schedule's parameters apply.
     pub params: tenure_bytes,
-    /// Tick of the run in Unix ms. The default is the current time.
+    /// Tick of the run in Unix ms. Default: #TENURE_TICK_NOW.
     pub tick_ms: i64,
 }
 
@@ -350,6 +351,9 @@ pub unsafe extern "C" fn tenure_orchestrator_cancel(
 /// ThemisDB. A run that cannot acquire the lock is skipped, and its history record names the lock's
 /// holder. Unless `lock_only` is set, the ledger still ensures that each tick starts only once.
 /// Runs in progress keep the lock that they acquired before this call.
+///
+/// If the service has `renew`, the lock's TTL is the schedule's `lease_ms`, and the lock is renewed
+/// for as long as the attempt runs. Otherwise see `lock_ttl_ms` in #tenure_schedule.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param service The callbacks, of which all but `acquire` are used; or NULL
@@ -625,14 +629,10 @@ unsafe fn options_from_c(opts: *const tenure_orchestrator_opts) -> Result<Orches
         Ok(OrchestratorOptions {
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
             version: o.version,
-            capacity: if o.capacity == 0 {
-                OrchestratorOptions::default().capacity
-            } else {
-                o.capacity
-            },
+            capacity: o.capacity,
             drive: !o.no_drive,
             lock_only: o.lock_only,
-            wall_offset_ms: o.wall_offset_ms,
+            ..OrchestratorOptions::default()
         })
     }
 }
@@ -650,7 +650,7 @@ unsafe fn run_options_from_c(opts: *const tenure_run_opts) -> Result<RunNow> {
             target: string_from_c(o.target, "opts.target")?,
             key: string_from_c(o.key, "opts.key")?,
             force: o.force,
-            tick_ms: given(o.tick_ms),
+            tick_ms: (o.tick_ms != TENURE_TICK_NOW).then_some(o.tick_ms),
             params: (!o.params.ptr.is_null()).then_some(params),
         })
     }

@@ -13,11 +13,44 @@ use crate::base::tenure_bytes;
 use crate::error::ErrorOut;
 use crate::guard::{guard_blocking, guard_clone, guard_on};
 use crate::log::check_may_block;
-use crate::orchestrator::{NAME_MAX, OrchestratorObject, schedule_id, tenure_orchestrator};
+use crate::orchestrator::{
+    JSON_MAX, NAME_MAX, OrchestratorObject, expected_revision, schedule_id, tenure_orchestrator,
+};
 use crate::owned::TextOut;
 use crate::task::{TaskObject, on_task, stop_to_c, tenure_task};
 
 const CHECKPOINT_MAX: usize = 64 << 10;
+
+/// Like tenure_orchestrator_schedule(), for a definition in JSON. Only this form has budgets,
+/// throttles, the scope `each_target` and the policy `checkpoint`. docs/reference/orchestrator.md
+/// lists its fields.
+///
+/// @param orchestrator Orchestrator handle.
+/// @param schedule The definition as JSON, at most 1 MiB.
+/// @param expected The revision to replace, 0 if the schedule must not exist, or
+///   TENURE_ANY_REVISION.
+/// @param out_revision Receives the new revision. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return See tenure_orchestrator_schedule().
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_orchestrator_schedule_json(
+    orchestrator: tenure_orchestrator,
+    schedule: tenure_bytes,
+    expected: u64,
+    out_revision: *mut u64,
+    err: ErrorOut,
+) -> i32 {
+    guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
+        let out = OutParameter::optional(out_revision, "out_revision")?;
+        // SAFETY: guaranteed by the caller.
+        let schedule = unsafe { text(schedule, "schedule", JSON_MAX)? };
+        let revision = o.0.put_json(schedule, expected_revision(expected))?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.set(revision) };
+        Ok(())
+    })
+}
 
 /// Sets the limit of a budget, which is a cluster-wide semaphore. Active runs keep the units that
 /// they already hold.

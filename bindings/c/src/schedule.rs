@@ -1,32 +1,32 @@
 //! Schedule definitions, and their conversion from C.
 //!
 //! A tick is a scheduled time, and a run executes the schedule's tasks for one tick and one target.
-//! A worker is a node that has task handlers. A budget is a cluster-wide semaphore that limits
-//! concurrent runs.
+//! A worker is a node that has task handlers.
 
 use std::collections::BTreeMap;
 
 use tenure::base::{Error, Result};
 use tenure::orchestrator::{
     FoldPolicy, GapPolicy, MisfirePolicy, OverlapPolicy, PlacementPolicy, RetryPolicy, RunScope,
-    Schedule, Task, TaskDependency, Throttle, ThrottleWindow, TimeWindow, WindowClosePolicy,
+    Schedule, Task, TaskDependency, TimeWindow, WindowClosePolicy,
 };
 
-use crate::args::{array, given, options, out_of_range, reserved, text};
+use crate::args::{array, options, out_of_range, reserved, text};
 use crate::base::{tenure_bytes, tenure_pair};
 
 /// Size of `tenure_schedule` in its first release.
-const SCHEDULE_MIN_SIZE: usize = 304;
+const SCHEDULE_MIN_SIZE: usize = 272;
+
+/// Value of `lost_retries`: 3 if all tasks are idempotent, and 0 otherwise.
+pub const TENURE_LOST_RETRIES_AUTO: u32 = u32::MAX;
 
 /// The targets for which each tick runs.
 #[repr(i32)]
 pub enum tenure_run_scope {
     /// One run, on one node.
-    Singleton = 1,
+    Singleton = 0,
     /// One run on every node that has the required handlers and labels.
-    EachNode = 2,
-    /// One run for each target that the topology callback reports, on one of that target's nodes.
-    EachTarget = 3,
+    EachNode = 1,
 }
 
 /// Handling of a tick whose local time does not exist because of daylight saving.
@@ -86,8 +86,6 @@ pub enum tenure_window_close_policy {
     Cancel = 0,
     /// Let the run finish.
     Finish = 1,
-    /// Signal the run to save a checkpoint and stop. It resumes in the next window.
-    Checkpoint = 2,
 }
 
 /// Choice among the eligible workers.
@@ -108,31 +106,8 @@ pub struct tenure_time_window {
     pub from_min: u16,
     /// Closing minute of the day, 0 to 1439.
     pub to_min: u16,
-    /// Days on which the window opens: bit 0 is Sunday, and so on. The default is every day.
+    /// Days on which the window opens: bit 0 is Sunday, and so on. 0 is short for every day.
     pub days: u8,
-}
-
-/// A throttle that applies during a time window.
-#[repr(C)]
-#[derive(Clone, Copy)]
-pub struct tenure_throttle_window {
-    /// When the throttle applies.
-    pub window: tenure_time_window,
-    /// Share of the time that a run may spend working instead of sleeping, in thousandths: 1 to
-    /// 1000. Default: 1000.
-    pub intensity: u32,
-    /// Maximum byte rate; 0 for no limit.
-    pub bytes_per_s: u64,
-}
-
-/// Units of a budget that a run acquires when it starts.
-#[repr(C)]
-#[derive(Clone, Copy)]
-pub struct tenure_budget {
-    /// Budget name.
-    pub name: tenure_bytes,
-    /// Number of units, at least 1.
-    pub units: u32,
 }
 
 /// Dependency on another task of the same schedule.
@@ -180,6 +155,8 @@ pub struct tenure_task_spec {
     pub retry_jitter_percent: u32,
     /// Whether the task is idempotent.
     pub idempotent: bool,
+    /// Must be 0.
+    pub reserved: [u8; 7],
 }
 
 /// A schedule definition. If neither `cron` nor `every_ms` is set, the schedule runs only on
@@ -189,7 +166,7 @@ pub struct tenure_task_spec {
 pub struct tenure_schedule {
     /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// A #tenure_run_scope. Required.
+    /// A #tenure_run_scope.
     pub scope: i32,
     /// Schedule ID: 1 to 128 printable ASCII characters without spaces.
     pub id: tenure_bytes,
@@ -216,10 +193,6 @@ pub struct tenure_schedule {
     pub blackouts: *const tenure_time_window,
     /// Number of blackouts, at most 64.
     pub blackout_count: usize,
-    /// Budgets that a run needs.
-    pub budgets: *const tenure_budget,
-    /// Number of budgets, at most 16.
-    pub budget_count: usize,
     /// Labels that a worker must have.
     pub required_labels: *const tenure_pair,
     /// Number of required labels.
@@ -228,13 +201,6 @@ pub struct tenure_schedule {
     pub attributes: *const tenure_pair,
     /// Number of attributes.
     pub attribute_count: usize,
-    /// Time-of-day throttles. The first throttle whose window is open overrides `intensity` and
-    /// `bytes_per_s`.
-    pub throttle_windows: *const tenure_throttle_window,
-    /// Number of time-of-day throttles, at most 64.
-    pub throttle_window_count: usize,
-    /// Maximum byte rate of a run; 0 for no limit.
-    pub bytes_per_s: u64,
     /// Delay after which a tick that has not started counts as missed. 0 means 60 s if the misfire
     /// policy skips missed ticks, and otherwise no deadline.
     pub start_deadline_ms: u64,
@@ -242,18 +208,18 @@ pub struct tenure_schedule {
     pub jitter_ms: u64,
     /// Time limit per attempt; 0 for no limit.
     pub max_runtime_ms: u64,
-    /// Share of the time that a run may spend working instead of sleeping, in thousandths: 1 to
-    /// 1000. Default: 1000.
-    pub intensity: u32,
-    /// Maximum number of nodes or targets running concurrently; TENURE_ZERO for no limit. The
-    /// default is one node at a time for each-node scope, and no limit for each-target scope. Does
-    /// not apply to singletons.
+    /// TTL in ms of the lock of tenure_orchestrator_set_distributed_lock(), if that lock cannot be
+    /// renewed. 0 derives it: `max_runtime_ms`; else the longest window, if its closing ends the
+    /// run; else 24 h; each plus 30 s.
+    pub lock_ttl_ms: u64,
+    /// For each-node scope: maximum number of nodes running concurrently; 0 for no limit.
+    /// Default: 1.
     pub max_parallel: u32,
     /// For each-node scope: maximum percentage of nodes running concurrently; 0 for no limit.
     pub max_parallel_percent: u32,
     /// For each-node scope: skip the remaining nodes after this many failures; 0 for no limit.
     pub halt_after_failures: u32,
-    /// Maximum number of concurrent tasks per run; TENURE_ZERO for no limit. Default: 1.
+    /// Maximum number of concurrent tasks per run; 0 for no limit. Default: 1.
     pub max_parallel_tasks: u32,
     /// A #tenure_gap_policy.
     pub gap: i32,
@@ -277,8 +243,8 @@ pub struct tenure_schedule {
     pub lease_ms: u32,
     /// Time for a cancelled handler to stop before its run is marked stuck. Default: 30000.
     pub grace_ms: u32,
-    /// Maximum number of times that a run is restarted after its lease expires. The default is 3 if
-    /// all tasks are idempotent, and 0 otherwise.
+    /// Maximum number of times that a run is restarted after its lease expires.
+    /// Default: #TENURE_LOST_RETRIES_AUTO.
     pub lost_retries: u32,
     /// Minimum worker version.
     pub min_version: u32,
@@ -289,7 +255,7 @@ pub struct tenure_schedule {
     /// Keeps ticks from starting runs.
     pub disabled: bool,
     /// Must be 0.
-    pub reserved: [u8; 1],
+    pub reserved: [u8; 5],
 }
 
 /// Longest string that is read, in bytes. The Rust API enforces tighter limits.
@@ -321,23 +287,12 @@ pub(crate) unsafe fn map_from_c(
     name: &str,
 ) -> Result<BTreeMap<String, String>> {
     // SAFETY: guaranteed by the caller.
-    unsafe {
-        unique(
-            name,
-            array(first, count, name)?.iter().map(|pair| {
-                Ok((string_from_c(pair.name, name)?, string_from_c(pair.value, name)?))
-            }),
-        )
-    }
-}
-
-fn unique<V>(
-    name: &str,
-    entries: impl Iterator<Item = Result<(String, V)>>,
-) -> Result<BTreeMap<String, V>> {
+    let pairs = unsafe { array(first, count, name)? };
     let mut map = BTreeMap::new();
-    for entry in entries {
-        let (key, value) = entry?;
+    for pair in pairs {
+        // SAFETY: guaranteed by the caller.
+        let (key, value) =
+            unsafe { (string_from_c(pair.name, name)?, string_from_c(pair.value, name)?) };
         if map.insert(key.clone(), value).is_some() {
             return Err(Error::invalid(name, format_args!("duplicate name {key:?}")));
         }
@@ -358,9 +313,8 @@ fn window_from_c(window: &tenure_time_window) -> TimeWindow {
 }
 
 fn scope_from_c(s: &tenure_schedule) -> Result<RunScope> {
-    let parallel = given(s.max_parallel);
     let each_node = RunScope::EachNode {
-        max_parallel: parallel.unwrap_or(1),
+        max_parallel: s.max_parallel,
         max_parallel_percent: s.max_parallel_percent,
         halt_after_failures: s.halt_after_failures,
     };
@@ -370,16 +324,12 @@ fn scope_from_c(s: &tenure_schedule) -> Result<RunScope> {
         [
             (tenure_run_scope::Singleton as i32, RunScope::Singleton),
             (tenure_run_scope::EachNode as i32, each_node),
-            (
-                tenure_run_scope::EachTarget as i32,
-                RunScope::EachTarget { max_parallel: parallel.unwrap_or(0) },
-            ),
         ],
     )?;
     reject_unused(
         "the scope",
         &[
-            ("max_parallel", scope == RunScope::Singleton && parallel.is_some()),
+            ("max_parallel", scope != each_node && s.max_parallel > 1),
             ("max_parallel_percent", scope != each_node && s.max_parallel_percent != 0),
             ("halt_after_failures", scope != each_node && s.halt_after_failures != 0),
         ],
@@ -403,6 +353,7 @@ unsafe fn task_from_c(t: &tenure_task_spec) -> Result<Task> {
     if t.struct_size as usize != size_of::<tenure_task_spec>() {
         return Err(Error::invalid("tasks", "wrong struct_size; use TENURE_TASK_SPEC_INIT"));
     }
+    reserved("tasks", &t.reserved.map(u64::from))?;
     // SAFETY: guaranteed by the caller.
     unsafe {
         let dependency = |d: &tenure_task_dependency| {
@@ -420,10 +371,9 @@ unsafe fn task_from_c(t: &tenure_task_spec) -> Result<Task> {
                 .collect::<Result<_>>()?,
             retry: RetryPolicy {
                 max: t.retry_max,
-                base_ms: given(t.retry_base_ms).unwrap_or(RetryPolicy::default().base_ms),
-                cap_ms: given(t.retry_cap_ms).unwrap_or(RetryPolicy::default().cap_ms),
-                jitter_percent: given(t.retry_jitter_percent)
-                    .unwrap_or(RetryPolicy::default().jitter_percent),
+                base_ms: t.retry_base_ms,
+                cap_ms: t.retry_cap_ms,
+                jitter_percent: t.retry_jitter_percent,
             },
             retry_on: strings_from_c(t.retry_on, t.retry_on_count, "retry_on")?,
             max_runtime_ms: t.max_runtime_ms,
@@ -492,7 +442,6 @@ fn policies_from_c(s: &tenure_schedule) -> Result<Schedule> {
             [
                 (tenure_window_close_policy::Cancel as i32, WindowClosePolicy::Cancel),
                 (tenure_window_close_policy::Finish as i32, WindowClosePolicy::Finish),
-                (tenure_window_close_policy::Checkpoint as i32, WindowClosePolicy::Checkpoint),
             ],
         )?,
         placement: choose(
@@ -510,12 +459,6 @@ fn policies_from_c(s: &tenure_schedule) -> Result<Schedule> {
 /// # Safety
 /// As [`options`].
 pub(crate) unsafe fn schedule_from_c(input: *const tenure_schedule) -> Result<Schedule> {
-    let default = Schedule::default();
-    let intensity = |value| given(value).unwrap_or(default.throttle.intensity);
-    let throttle = |t: &tenure_throttle_window| ThrottleWindow {
-        window: window_from_c(&t.window),
-        throttle: Throttle { intensity: intensity(t.intensity), bytes_per_s: t.bytes_per_s },
-    };
     // SAFETY: guaranteed by the caller.
     unsafe {
         let s = options(input, "schedule", SCHEDULE_MIN_SIZE)?
@@ -523,15 +466,14 @@ pub(crate) unsafe fn schedule_from_c(input: *const tenure_schedule) -> Result<Sc
         reserved("schedule", &s.reserved.map(u64::from))?;
         let zone = string_from_c(s.zone, "zone")?;
         let tasks = array(s.tasks, s.task_count, "tasks")?.iter().map(|task| task_from_c(task));
-        let budget = |b: &tenure_budget| Ok((string_from_c(b.name, "budgets")?, b.units));
         Ok(Schedule {
             id: string_from_c(s.id, "id")?,
             cron: string_from_c(s.cron, "cron")?,
             every_ms: s.every_ms,
             anchor_ms: s.anchor_ms,
-            zone: if zone.is_empty() { default.zone } else { zone },
+            zone: if zone.is_empty() { Schedule::default().zone } else { zone },
             tasks: tasks.collect::<Result<_>>()?,
-            max_parallel_tasks: given(s.max_parallel_tasks).unwrap_or(default.max_parallel_tasks),
+            max_parallel_tasks: s.max_parallel_tasks,
             halt_on_failure: s.halt_on_failure,
             windows: array(s.windows, s.window_count, "windows")?
                 .iter()
@@ -543,26 +485,14 @@ pub(crate) unsafe fn schedule_from_c(input: *const tenure_schedule) -> Result<Sc
                 .collect(),
             start_deadline_ms: s.start_deadline_ms,
             jitter_ms: s.jitter_ms,
-            budgets: unique(
-                "budgets",
-                array(s.budgets, s.budget_count, "budgets")?.iter().map(budget),
-            )?,
             priority: s.priority,
-            lease_ms: given(s.lease_ms).unwrap_or(default.lease_ms),
-            grace_ms: given(s.grace_ms).unwrap_or(default.grace_ms),
+            lease_ms: s.lease_ms,
+            grace_ms: s.grace_ms,
             max_runtime_ms: s.max_runtime_ms,
-            lost_retries: given(s.lost_retries),
+            lock_ttl_ms: (s.lock_ttl_ms != 0).then_some(s.lock_ttl_ms),
+            lost_retries: (s.lost_retries != TENURE_LOST_RETRIES_AUTO).then_some(s.lost_retries),
             requires: map_from_c(s.required_labels, s.required_label_count, "required_labels")?,
             min_version: s.min_version,
-            throttle: Throttle { intensity: intensity(s.intensity), bytes_per_s: s.bytes_per_s },
-            throttle_windows: array(
-                s.throttle_windows,
-                s.throttle_window_count,
-                "throttle_windows",
-            )?
-            .iter()
-            .map(throttle)
-            .collect(),
             enabled: !s.disabled,
             params: string_from_c(s.params, "params")?,
             attributes: map_from_c(s.attributes, s.attribute_count, "attributes")?,

@@ -12,10 +12,8 @@ use crate::error::ErrorOut;
 use crate::guard::guard_clone;
 use crate::log::check_may_block;
 use crate::orchestrator::{
-    OrchestratorObject, expected_revision, report_json, schedule_id, tenure_orchestrator,
+    JSON_MAX, OrchestratorObject, expected_revision, report_json, schedule_id, tenure_orchestrator,
 };
-
-const JSON_MAX: usize = 1 << 20;
 
 /// Creates or replaces a schedule.
 ///

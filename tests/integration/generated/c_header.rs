@@ -393,7 +393,10 @@ fn documented_defaults_are_those_of_the_core() {
     let s = tenure::ledger::schedules::Schedule::default();
     expect(
         "SCHEDULE",
-        format!("{:?}", (s.throttle.intensity, s.max_parallel_tasks, s.lease_ms, s.grace_ms)),
+        format!(
+            "(1, {}, {}, {}, #TENURE_LOST_RETRIES_AUTO)",
+            s.max_parallel_tasks, s.lease_ms, s.grace_ms
+        ),
     );
     let retry = tenure::ledger::schedules::RetryPolicy::default();
     expect("TASK_SPEC", format!("{:?}", (retry.base_ms, retry.cap_ms, retry.jitter_percent)));

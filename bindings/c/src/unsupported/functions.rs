@@ -58,6 +58,7 @@ unsupported!(tenure_orchestrator_runs(Handle, u32, Address, Address));
 unsupported!(tenure_orchestrator_status(Handle, Address, Address));
 unsupported!(tenure_orchestrator_health(Handle, Address, Address));
 unsupported!(tenure_orchestrator_handlers(Handle, Address, Address));
+unsupported!(tenure_orchestrator_schedule_json(Handle, Bytes, u64, Address));
 unsupported!(tenure_orchestrator_set_budget(Handle, Bytes, u32));
 unsupported!(tenure_orchestrator_backfill(Handle, Bytes, Bytes, i64, i64, Address));
 unsupported!(tenure_task_progress(Handle, u32));
