@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import ast
+import collections
+import functools
 import pydoc
 import re
+from pathlib import Path
 
 import pytest
 
 import native
-from docpages import examples
+from docpages import BLOCKS
 from paths import ROOT, TARGET
 from shell import tenure_command
 
@@ -93,26 +97,77 @@ def used_functions(*arguments):
     return used
 
 
-CPP_PROGRAMS = {
-    "readme": examples("four-calls")[0],
-    "replica_guide": "".join(
-        [
-            f'#include "{ROOT}/tests/cpp/guide_database.hpp"\n',
-            *examples("replica-host-cpp"),
-            *examples("group-watch"),
-            "Router* route(const tenure::Node& node) { return new Router(node); }",
-        ]
-    ),
-    "gated_db": f'#include "{ROOT}/examples/cpp/replicated_store/main.cpp"\n',
+def is_stable_recipe(block):
+    """Whether a block is in the README or a guide, and nothing above it says "experimental".
+
+    The block's own section counts, and the introduction of its page.
+    """
+    page, line = block.location.split(":")
+    if not page.startswith(("README.md", "docs/getting-started/", "docs/guides/")):
+        return False
+    above = "\n".join((ROOT / page).read_text().splitlines()[: int(line)])
+    sections = re.split(r"(?m)^##+ ", above)
+    return "experimental" not in (sections[0] + sections[-1]).lower()
+
+
+def stable_recipes(*languages):
+    """Returns the code of each recipe by name and language. An example's blocks are joined."""
+    recipes = collections.defaultdict(str)
+    for block in BLOCKS:
+        if block.language in languages and is_stable_recipe(block):
+            recipes[block.example or block.location, block.language] += block.text
+    return recipes
+
+
+# What the recipes that are not whole translation units need around them. A compiler emits no code
+# for an inline method that nothing calls.
+SURROUNDINGS = {
+    "replica-host-cpp": f'#include "{ROOT}/tests/cpp/guide_database.hpp"\nRECIPE',
+    "group-watch": """#include <tenure.hpp>
+        RECIPE Router* route(const tenure::Node& node) { return new Router(node); }""",
+    "distributed-lock": """#include <tenure.hpp>
+        void open(std::shared_ptr<tenure::DistributedLock> lock) { RECIPE }""",
 }
+NATIVE_RECIPES = stable_recipes("c", "cpp") | {
+    ("gated-db", "cpp"): f'#include "{ROOT}/examples/cpp/replicated_store/main.cpp"\n'
+}
+PYTHON_RECIPES = {name: text for (name, _), text in stable_recipes("python").items()}
 
 
 @pytest.mark.suite("variants")
-@pytest.mark.parametrize("name", CPP_PROGRAMS)
-def test_program_needs_only_the_stable_api(tmp_path, name):
-    (tmp_path / "program.cpp").write_text(CPP_PROGRAMS[name])
-    native.run_build(["c++", "-std=c++17", "-c", "-I", INCLUDE, "program.cpp"], cwd=tmp_path)
-    assert used_functions(tmp_path / "program.o") <= STABLE
+@pytest.mark.parametrize(("name", "language"), NATIVE_RECIPES)
+def test_recipe_builds_with_only_the_stable_api(tmp_path, name, language):
+    text = NATIVE_RECIPES[name, language]
+    source = tmp_path / f"recipe.{language}"
+    source.write_text(SURROUNDINGS.get(name, "RECIPE").replace("RECIPE", text))
+    compiler = ["cc", "-std=c11"] if language == "c" else ["c++", "-std=c++17"]
+    native.run_build([*compiler, "-c", "-MMD", "-I", INCLUDE, source], cwd=tmp_path)
+    assert used_functions(tmp_path / "recipe.o") - STABLE == set()
+    # An experimental C++ header can hold a part of a feature without calling anything experimental.
+    for header in re.findall(r"\S+\.hpp", (tmp_path / "recipe.d").read_text()):
+        assert WARNING not in Path(header).read_text().partition("#ifndef")[0], header
+
+
+@functools.cache
+def experimental_python_names():
+    """Returns the names of modules, classes and methods that are experimental wherever they are."""
+    names = {True: set(), False: set()}
+    for path in (ROOT / "python/tenure").rglob("*.py"):
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)):
+                module = path.parent.name if path.stem == "__init__" else path.stem
+                if docstring := ast.get_docstring(node):
+                    names["Experimental: " in docstring].add(getattr(node, "name", module))
+            elif isinstance(node, ast.AnnAssign):
+                names[False].add(ast.unparse(node.target))
+    return names[True] - names[False]
+
+
+@pytest.mark.parametrize("name", PYTHON_RECIPES)
+def test_python_recipe_uses_only_the_stable_api(name):
+    nodes = ast.walk(ast.parse(PYTHON_RECIPES[name]))
+    used = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
+    assert used & experimental_python_names() == set()
 
 
 @pytest.mark.suite("integration")
