@@ -161,7 +161,7 @@ class [[nodiscard]] Orchestrator {
   Result<void> remove(std::string_view id, uint64_t expected = TENURE_ANY_REVISION) {
     return detail::call(tenure_orchestrator_remove, get(), id, expected);
   }
-  /// Pauses a schedule, or all schedules if `id` is empty.
+  /// Pauses a schedule, or #TENURE_ALL_SCHEDULES.
   Result<void> pause(std::string_view id, std::string_view note = {},
                      int64_t until_ms = TENURE_NEVER) {
     return detail::call(tenure_orchestrator_pause, get(), id, note, until_ms);

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Prints the name and the value of each constant of the stable C headers, sorted by name.
+# Prints the name and the value of each constant of the stable C headers: numbers, then strings.
 # Usage: constants.sh INCLUDE_DIRECTORY
 #
 # The debug information from which abi.sh builds its baseline has no macros, and no enum that is
@@ -25,3 +25,5 @@ names=$(
 } >>print.c
 cc -I"$include" print.c -o print
 ./print
+cc -I"$include" -E -dM print.c | sed -n 's/^#define \(TENURE_[A-Z_]* ".*\)/\1/p' |
+  grep -v '^TENURE_VERSION' | LC_ALL=C sort

@@ -208,8 +208,11 @@ int main(int argc, char** argv) {
   CHECK(strstr(json, "\"repair\"") != NULL);
   OK(tenure_orchestrator_resume(orchestrator, text("c"), err));
   OK(tenure_orchestrator_reset(orchestrator, text("c"), err));
-  OK(tenure_orchestrator_pause(orchestrator, text(""), text("all"), TENURE_NEVER, err));
-  OK(tenure_orchestrator_resume(orchestrator, text(""), err));
+  const tenure_bytes all = text(TENURE_ALL_SCHEDULES);
+  CHECK_STATUS(TENURE_ERR_INVALID_ARGUMENT,
+               tenure_orchestrator_pause(orchestrator, text(""), text("all"), TENURE_NEVER, err));
+  OK(tenure_orchestrator_pause(orchestrator, all, text("all"), TENURE_NEVER, err));
+  OK(tenure_orchestrator_resume(orchestrator, all, err));
   OK(tenure_orchestrator_set_budget(orchestrator, text("io"), 4, err));
   OK(tenure_orchestrator_status(orchestrator, fresh(&json), &needed, err));
   CHECK(strstr(json, "\"io\":{\"limit\":4,\"used\":0}") != NULL);

@@ -5,7 +5,7 @@
 //! whole cluster (a singleton), or one node. A worker is a node that has task handlers, and the
 //! driver is the node that currently assigns runs to workers.
 
-use std::ffi::c_char;
+use std::ffi::{CStr, c_char};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +29,9 @@ const RUN_OPTS_MIN_SIZE: usize = 64;
 
 /// Size of `tenure_orchestrator_opts` in its first release.
 const ORCHESTRATOR_OPTS_MIN_SIZE: usize = 32;
+
+/// In place of a schedule ID: all schedules. No ID contains a space.
+pub const TENURE_ALL_SCHEDULES: &CStr = c"all schedules";
 
 pub(crate) const NAME_MAX: usize = 1024;
 
@@ -230,7 +233,7 @@ pub unsafe extern "C" fn tenure_orchestrator_remove(
 /// Pauses a schedule. No new run starts, and runs in progress continue.
 ///
 /// @param orchestrator Orchestrator handle.
-/// @param schedule Schedule ID, or empty for all schedules.
+/// @param schedule Schedule ID, or #TENURE_ALL_SCHEDULES.
 /// @param note Note for operators, at most 1024 bytes.
 /// @param until_ms End of the pause in Unix ms, or TENURE_NEVER.
 /// @param err Receives error details. May be NULL.
@@ -246,8 +249,8 @@ pub unsafe extern "C" fn tenure_orchestrator_pause(
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: guaranteed by the caller.
-        let (schedule, note) = unsafe { (schedule_id(schedule)?, text(note, "note", NAME_MAX)?) };
-        o.0.pause((!schedule.is_empty()).then_some(schedule), note, until_ms)
+        let (schedule, note) = unsafe { (id_or_all(schedule)?, text(note, "note", NAME_MAX)?) };
+        o.0.pause(schedule, note, until_ms)
     })
 }
 
@@ -255,8 +258,8 @@ pub unsafe extern "C" fn tenure_orchestrator_pause(
 /// If its definition is disabled, nothing will run, and a warning is logged.
 ///
 /// @param orchestrator Orchestrator handle.
-/// @param schedule Schedule ID, or empty to lift the global pause. Lifting the global pause does
-///   not resume schedules that were paused by ID.
+/// @param schedule Schedule ID, or #TENURE_ALL_SCHEDULES to lift the global pause. That does not
+///   resume schedules that were paused by ID.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
@@ -268,8 +271,8 @@ pub unsafe extern "C" fn tenure_orchestrator_resume(
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: guaranteed by the caller.
-        let schedule = unsafe { schedule_id(schedule)? };
-        o.0.resume((!schedule.is_empty()).then_some(schedule)).map(drop)
+        let schedule = unsafe { id_or_all(schedule)? };
+        o.0.resume(schedule).map(drop)
     })
 }
 
@@ -280,7 +283,7 @@ pub unsafe extern "C" fn tenure_orchestrator_resume(
 /// longer workers.
 ///
 /// @param orchestrator Orchestrator handle.
-/// @param schedule Schedule ID, or empty for all schedules.
+/// @param schedule Schedule ID, or #TENURE_ALL_SCHEDULES.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
@@ -292,8 +295,8 @@ pub unsafe extern "C" fn tenure_orchestrator_reset(
 ) -> i32 {
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: guaranteed by the caller.
-        let schedule = unsafe { schedule_id(schedule)? };
-        o.0.reset((!schedule.is_empty()).then_some(schedule))
+        let schedule = unsafe { id_or_all(schedule)? };
+        o.0.reset(schedule)
     })
 }
 
@@ -611,6 +614,19 @@ pub unsafe extern "C" fn tenure_orchestrator_handlers(
 pub(crate) unsafe fn schedule_id<'a>(input: tenure_bytes) -> Result<&'a str> {
     // SAFETY: guaranteed by the caller.
     unsafe { text(input, "schedule", NAME_MAX) }
+}
+
+/// Returns `None` for all schedules.
+///
+/// # Safety
+/// As [`text`].
+unsafe fn id_or_all<'a>(input: tenure_bytes) -> Result<Option<&'a str>> {
+    // SAFETY: guaranteed by the caller.
+    let id = unsafe { schedule_id(input)? };
+    if id.is_empty() {
+        return Err(Error::invalid("schedule", "is empty; pass an ID or TENURE_ALL_SCHEDULES"));
+    }
+    Ok(Some(id).filter(|id| id.as_bytes() != TENURE_ALL_SCHEDULES.to_bytes()))
 }
 
 pub(crate) fn expected_revision(expected: u64) -> Option<u64> {
