@@ -120,7 +120,7 @@ pub struct tenure_run_opts {
 /// @param out_orchestrator Receives the handle. Call tenure_orchestrator_close() and then
 ///   tenure_orchestrator_free() on it.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE if the node is no client and already has an orchestrator. Otherwise
+/// @return #TENURE_ERR_EXISTS if the node is no client and already has an orchestrator. Otherwise
 ///   #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]

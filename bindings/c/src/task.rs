@@ -154,7 +154,7 @@ pub struct tenure_task_info {
 ///   called if this call fails, nor in a forked child. May be NULL.
 /// @param flags 0 or TENURE_TASK_DEFERRED.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE on a client that has another orchestrator with handlers. Otherwise
+/// @return #TENURE_ERR_EXISTS on a client that has another orchestrator with handlers. Otherwise
 ///   #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]

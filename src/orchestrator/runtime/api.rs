@@ -87,7 +87,7 @@ impl Orchestrator {
     /// unaffected. A client becomes a worker, and may become the driver, with its first handler.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if `kind` is not a valid name. On a client, [`Status::Misuse`]
+    /// [`Status::InvalidArgument`] if `kind` is not a valid name. On a client, [`Status::Exists`]
     /// if another orchestrator of the session has handlers, and [`Status::Io`] if a thread cannot
     /// be spawned.
     pub fn register(&self, kind: &str, handler: Handler) -> Result<()> {

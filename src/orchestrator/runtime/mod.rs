@@ -373,7 +373,7 @@ impl Orchestrator {
                 "cannot run jobs: {} already has an orchestrator that does; use that one",
                 core.session.name()
             );
-            return Err(Error::new(Status::Misuse, message));
+            return Err(Error::new(Status::Exists, message));
         }
         core.is_worker.store(true, SeqCst);
         if core.manual {

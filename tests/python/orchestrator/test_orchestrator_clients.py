@@ -31,7 +31,7 @@ def test_client_becomes_a_worker_with_its_first_handler(member):
         assert started.get(timeout=LIMIT)[1].run == run
         assert outcome(manager, run) == "succeeded"
         assert orch.status()["is_driver"]
-        with pytest.raises(tenure.MisuseError, match="already has an orchestrator"):
+        with pytest.raises(tenure.errors.ExistsError, match="already has an orchestrator"):
             manager.task("other")(print)
         # The end of a manager does not deregister the worker.
         manager.close()
