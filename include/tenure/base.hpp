@@ -61,12 +61,6 @@ inline milliseconds from_ms(uint64_t n) noexcept {
   return milliseconds(static_cast<milliseconds::rep>(n < limit ? n : limit));
 }
 
-// Converts a value for a C option, in which 0 would select the default.
-template <class T>
-T given(T value) noexcept {
-  return value != 0 ? value : static_cast<T>(TENURE_ZERO);
-}
-
 inline void set_message(tenure_error* err, std::string_view text) noexcept {
   err->message[text.copy(err->message, sizeof err->message - 1)] = 0;
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tenure::base::{Error, Result};
 
-use crate::base::{TENURE_FOREVER, TENURE_ZERO, tenure_bytes};
+use crate::base::{TENURE_FOREVER, tenure_bytes};
 
 impl tenure_bytes {
     pub(crate) const EMPTY: tenure_bytes = tenure_bytes { ptr: std::ptr::null(), len: 0 };
@@ -112,18 +112,6 @@ pub(crate) unsafe fn options<T: Copy>(
 ) -> Result<Option<T>> {
     // SAFETY: guaranteed by the caller.
     (!input.is_null()).then(|| unsafe { sized(input, name, min_size) }).transpose()
-}
-
-/// Reads an option whose default is not 0. Returns `None` if the caller has left it at zero.
-#[inline]
-pub(crate) fn given<T: From<u32> + PartialEq>(value: T) -> Option<T> {
-    if value == T::from(0) {
-        None
-    } else if value == T::from(TENURE_ZERO) {
-        Some(T::from(0))
-    } else {
-        Some(value)
-    }
 }
 
 /// Returns `count` if it is in `1..=max`.

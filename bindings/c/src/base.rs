@@ -74,9 +74,6 @@ pub const TENURE_ABI_VERSION: u32 = 1;
 /// A timeout that never expires.
 pub const TENURE_FOREVER: u64 = u64::MAX;
 
-/// The value 0, in an option whose default is not 0.
-pub const TENURE_ZERO: u32 = 2_147_483_648;
-
 /// A borrowed byte string. Text is UTF-8 and need not be NUL-terminated. `{NULL, 0}` is empty.
 #[repr(C)]
 #[derive(Clone, Copy)]
