@@ -59,7 +59,8 @@
 //! Process state. The library's threads are named `tenure-*` and block asynchronous signals. A
 //! child process that a callback starts inherits that mask, so clear it in the child. The library
 //! installs no signal handlers, never writes to descriptors 0 to 2, keeps its own descriptors at 3
-//! and above with FD_CLOEXEC, and aborts the process only if `gate.on_expiry` requests it.
+//! and above with FD_CLOEXEC, and aborts the process only if `gate.on_expiry` requests it, or if
+//! memory runs out.
 
 use std::ffi::{c_char, c_void};
 

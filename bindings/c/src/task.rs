@@ -93,8 +93,8 @@ pub(crate) fn stop_to_c(reason: Stop) -> i32 {
 pub const TENURE_TASK_DEFERRED: u32 = 1;
 
 /// Runs a task. Returns #TENURE_OK if the task succeeded. A deferred handler returns #TENURE_OK
-/// once the task has started. Any other return value or an exception fails the task, and
-/// `err->message` may give the reason.
+/// once the task has started. Any other return value, even #TENURE_ERR_AGAIN, or an exception fails
+/// the task and ends its handle. `err->message` may give the reason.
 ///
 /// By default, a handler runs on its own thread and may block. `task` is then valid until the
 /// handler returns. A deferred handler (TENURE_TASK_DEFERRED) runs on the orchestrator's thread and
