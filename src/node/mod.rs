@@ -112,6 +112,7 @@ pub use reports::status::{AclMode, LockServiceStatus, NodeLifecycle, NodeStatus}
 pub use session::{AcquireId, Election, Grant, LOSSES_MAX, Leader, Leadership, Session};
 #[cfg(feature = "cluster")]
 pub(crate) use watch::WatchSource;
+pub use subsystems::{REPLICAS_RESERVE, SESSIONS_RESERVE};
 pub use watch::{Watch, WatchEvent, WatchListener, WatchedHolder};
 
 use std::any::Any;

@@ -316,7 +316,10 @@ async fn ask_all(
     let calls = requests.iter().map(|(target, request)| {
         let connect = || net.peer(None, vec![target.address.clone()]);
         let peer = peers.entry(target.clone()).or_insert_with(connect).clone();
-        async move { timeout(limit, exchange(&peer, target, kind, request, limit)).await.ok()?.ok() }
+        async move {
+            let response = timeout(limit, exchange(&peer, target, kind, request, limit)).await;
+            response.ok()?.ok()
+        }
     });
     let responses = join_all(calls).await;
     net.close().await;

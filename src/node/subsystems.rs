@@ -13,9 +13,9 @@ use crate::ledger::catalog::CatalogStep;
 /// Upper bound on the time to close the replicas. A stuck callback must not keep the node open.
 const REPLICAS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The part of a close's timeout that jobs must leave for the writes in flight and the sessions.
-const SESSIONS_RESERVE: Duration = Duration::from_secs(5);
+pub const SESSIONS_RESERVE: Duration = Duration::from_secs(5);
 /// The same if there are replicas too, which get four fifths of it.
-const REPLICAS_RESERVE: Duration = Duration::from_secs(40);
+pub const REPLICAS_RESERVE: Duration = Duration::from_secs(40);
 
 /// Receives the result of a host's check of a catalog change.
 pub(crate) type CheckReceiver = mpsc::Receiver<Result<()>>;

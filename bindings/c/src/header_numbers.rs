@@ -6,13 +6,20 @@ use std::path::Path;
 use tenure::base::ids::NODE_ID_MAX;
 use tenure::base::key::KEY_MAX;
 use tenure::ledger::replication::REPLICA_HOSTS_MAX;
+use tenure::ledger::schedules::{
+    ATTEMPTS_MAX, LEASE_MAX_MS, LEASE_MIN_MS, MESSAGE_MAX, MISFIRE_LIMIT_MAX, MisfirePolicy, NAME_MAX,
+    OVERLAP_LIMIT_MAX, PARAMS_MAX, Schedule, TASKS_MAX, WINDOWS_MAX,
+};
 use tenure::ledger::{HOLDERS_MAX, KEYS_MAX, METADATA_MAX, REVOKE_REASON_MAX};
-use tenure::node::{LOCK_DELAY_MAX, LOSSES_MAX, TTL_MAX, TTL_MIN};
+use tenure::node::{
+    LOCK_DELAY_MAX, LOSSES_MAX, REPLICAS_RESERVE, SESSIONS_RESERVE, TTL_MAX, TTL_MIN,
+};
+use tenure::orchestrator::{LIST_MAX, LOCK_TTL_MARGIN_MS};
 
 use crate::base::tenure_error;
 use crate::election::LISTED_JOBS_MAX;
 use crate::holders::LISTED_LOCKS_MAX;
-use crate::log;
+use crate::{log, orchestrator, task};
 
 /// Phrases whose numbers are no limits or defaults.
 const OTHER_PHRASES: &[&str] = &[
@@ -24,6 +31,9 @@ const OTHER_PHRASES: &[&str] = &[
     "2^53",
     "2^63",
     "offset, 5000)",
+    "minute of the day, 0 to 1439",
+    "24 hours",
+    "else 24 h;",
     // tests/c/stacks.c measures this.
     "64 KiB of stack",
 ];
@@ -31,6 +41,8 @@ const OTHER_PHRASES: &[&str] = &[
 /// Returns the phrases that state a limit, with the numbers that are in force.
 fn phrases() -> Vec<String> {
     let (ttl_min, ttl_max) = (TTL_MIN.as_millis(), TTL_MAX.as_millis());
+    let (sessions, replicas) = (SESSIONS_RESERVE.as_secs(), REPLICAS_RESERVE.as_secs());
+    let skipping = Schedule { misfire: MisfirePolicy::Skip, ..Schedule::default() };
     vec![
         format!("key, 1 to {KEY_MAX} bytes"),
         format!("name, 1 to {KEY_MAX} bytes"),
@@ -56,6 +68,24 @@ fn phrases() -> Vec<String> {
         format!("UTF-8 text of at most {} bytes", log::MESSAGE_MAX),
         format!("Always {}, set by the library", size_of::<tenure_error>()),
         format!("up to {REPLICA_HOSTS_MAX} groups"),
+        format!("granter's lock, 1 to {KEY_MAX} bytes"),
+        format!("service address; at most {METADATA_MAX} bytes"),
+        format!("but {sessions} s, or all but {replicas} s"),
+        format!("the limit of {ATTEMPTS_MAX}, to which"),
+        format!("parameters, at most {} KiB", PARAMS_MAX >> 10),
+        format!("1 to {NAME_MAX} printable ASCII"),
+        format!("tasks, 1 to {TASKS_MAX}."),
+        format!("windows, at most {WINDOWS_MAX}."),
+        format!("blackouts, at most {WINDOWS_MAX}."),
+        format!("0 means {} s if the misfire", skipping.start_deadline().unwrap() / 1_000),
+        format!("each plus {} s", LOCK_TTL_MARGIN_MS / 1_000),
+        format!("1 to {MISFIRE_LIMIT_MAX} if the misfire"),
+        format!("1 to {OVERLAP_LIMIT_MAX} if the overlap"),
+        format!("{LEASE_MIN_MS} to {LEASE_MAX_MS}."),
+        format!("operators, at most {} bytes", orchestrator::NAME_MAX),
+        format!("The first {MESSAGE_MAX} are kept"),
+        format!("ticks, at most {LIST_MAX}."),
+        format!("failure, at most {} bytes", task::TEXT_MAX),
     ]
 }
 

@@ -234,7 +234,7 @@ pub unsafe extern "C" fn tenure_orchestrator_remove(
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param schedule Schedule ID, or #TENURE_ALL_SCHEDULES.
-/// @param note Note for operators, at most 1024 bytes.
+/// @param note Note for operators, at most 1024 bytes. The first 256 are kept.
 /// @param until_ms End of the pause in Unix ms, or TENURE_NEVER.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
@@ -332,7 +332,7 @@ pub unsafe extern "C" fn tenure_orchestrator_run_now(
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param run Run ID.
-/// @param reason Note for operators, at most 1024 bytes.
+/// @param reason Note for operators, at most 1024 bytes. The first 256 are kept.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_NOT_FOUND if no active run has this ID, as when the run has just ended.
 ///   Otherwise #TENURE_OK or a common error.

@@ -19,7 +19,7 @@ use crate::orchestrator::{OrchestratorObject, tenure_orchestrator};
 use crate::table;
 use crate::table::HandleObject;
 
-const TEXT_MAX: usize = 4096;
+pub(crate) const TEXT_MAX: usize = 4096;
 
 pub(crate) struct TaskObject {
     pub(crate) context: TaskContext,
@@ -290,7 +290,7 @@ pub unsafe extern "C" fn tenure_task_check(
 ///
 /// @param task Task handle.
 /// @param status #TENURE_OK for success, or any other status for failure.
-/// @param message Reason for a failure, at most 4096 bytes.
+/// @param message Reason for a failure, at most 4096 bytes. The first 256 are kept.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.

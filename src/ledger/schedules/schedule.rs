@@ -27,6 +27,10 @@ pub const PARAMS_MAX: usize = 16 << 10;
 pub const DEFINITION_BYTES_MAX: u64 = 128 << 20;
 /// Maximum run lease TTL, in ms.
 pub const LEASE_MAX_MS: u32 = 3_600_000;
+/// Maximum count of an [`OverlapPolicy`].
+pub const OVERLAP_LIMIT_MAX: u32 = 100;
+/// Maximum count of a [`MisfirePolicy`].
+pub const MISFIRE_LIMIT_MAX: u32 = 10_000;
 /// Minimum run lease TTL, in ms.
 pub const LEASE_MIN_MS: u32 = 100;
 
@@ -476,6 +480,13 @@ pub fn is_name(text: &str) -> bool {
     (1..=NAME_MAX).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic())
 }
 
+fn policy_count(field: &str, count: u32, max: u32) -> Result<()> {
+    if (1..=max).contains(&count) {
+        return Ok(());
+    }
+    Err(Error::invalid(field, format_args!("the count must be between 1 and {max}")))
+}
+
 fn name(field: &str, text: &str) -> Result<()> {
     if is_name(text) {
         return Ok(());
@@ -618,11 +629,11 @@ impl Schedule {
         if self.lock_ttl_ms.is_some_and(|ttl_ms| !(1..=INTERVAL_MAX_MS).contains(&ttl_ms)) {
             return Err(Error::invalid("lock_ttl_ms", "must be between 1 ms and 366 days"));
         }
-        if let OverlapPolicy::Buffer(0 | 101..) | OverlapPolicy::Allow(0 | 101..) = self.overlap {
-            return Err(Error::invalid("overlap", "the count must be between 1 and 100"));
+        if let OverlapPolicy::Buffer(count) | OverlapPolicy::Allow(count) = self.overlap {
+            policy_count("overlap", count, OVERLAP_LIMIT_MAX)?;
         }
-        if let MisfirePolicy::RunAll(0 | 10_001..) = self.misfire {
-            return Err(Error::invalid("misfire", "the count must be between 1 and 10000"));
+        if let MisfirePolicy::RunAll(count) = self.misfire {
+            policy_count("misfire", count, MISFIRE_LIMIT_MAX)?;
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use crate::ledger::schedules::{
 use crate::orchestrator::planner::parse;
 
 /// Maximum number of fire times per response.
-const LIST_MAX: usize = 100_000;
+pub const LIST_MAX: usize = 100_000;
 
 /// Options for a manually triggered run.
 #[derive(Clone, Debug, Default, serde::Deserialize)]

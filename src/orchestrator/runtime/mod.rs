@@ -32,7 +32,8 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 pub use self::simulation::Simulation;
-pub use api::RunNow;
+pub use self::run_lock::LOCK_TTL_MARGIN_MS;
+pub use api::{LIST_MAX, RunNow};
 pub use context::{Pacing, Stop, TaskContext, TaskResult};
 pub use host::TargetList;
 

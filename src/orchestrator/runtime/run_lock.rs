@@ -34,7 +34,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retry delay when the state of the lock cannot be determined, in ms.
 const RETRY_MS: u32 = 5_000;
 /// How long a lock that cannot be renewed should outlast a run, in ms.
-const TTL_MARGIN_MS: u64 = 30_000;
+pub const LOCK_TTL_MARGIN_MS: u64 = 30_000;
 const DAY_MS: u64 = 86_400_000;
 
 /// Wraps the lock service for run locks. Serializes calls per key, and never tries to acquire a
@@ -267,13 +267,13 @@ fn needed_ms(schedule: &Schedule) -> u64 {
 
 /// Returns the TTL of a lock that cannot be renewed, in ms.
 fn fixed_ttl_ms(schedule: &Schedule) -> u64 {
-    schedule.lock_ttl_ms.unwrap_or_else(|| needed_ms(schedule).saturating_add(TTL_MARGIN_MS))
+    schedule.lock_ttl_ms.unwrap_or_else(|| needed_ms(schedule).saturating_add(LOCK_TTL_MARGIN_MS))
 }
 
 /// Returns a warning if a lock that cannot be renewed is too short for the longest recent run.
 fn short_ttl_warning(schedule: &Schedule, longest_ms: i64) -> Option<String> {
     let (ttl_ms, longest_ms) = (fixed_ttl_ms(schedule), u64::try_from(longest_ms).ok()?);
-    let advised_ms = longest_ms + TTL_MARGIN_MS;
+    let advised_ms = longest_ms + LOCK_TTL_MARGIN_MS;
     // A run that is stopped at its limit ends within the margin of a derived TTL, as intended.
     let required_ms = if schedule.lock_ttl_ms.is_some() { advised_ms } else { longest_ms };
     (ttl_ms < required_ms).then(|| {

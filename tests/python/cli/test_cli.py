@@ -131,7 +131,7 @@ def test_status_and_leadership_transfer(cluster, at):
 
     # Another member may win the election if this one is slow.
     wait_until(transferred, "the target becomes the leader")
-    assert tenure_command("member", "transfer-leadership", *at, "nobody").returncode == 64
+    assert tenure_command("member", "transfer-leadership", *at, "nobody").returncode == 1
     assert (
         sorted(
             row["name"]

@@ -289,4 +289,4 @@ def test_cli_lists_peers_and_rotates_the_gossip_key(tmp_path):
         wait_until(
             lambda: cluster[0].status()["gossip"]["keys"] == [1, 2], "the member has the new key"
         )
-        assert tenure_command("gossip", "remove-key", "9", *connect).returncode == 64
+        assert tenure_command("gossip", "remove-key", "9", *connect).returncode == 1

@@ -370,7 +370,7 @@ async def test_asyncio_lease_handover():
     ):
         await gate.hold("primary")
         await wait_until_async(gate.check)
-        with pytest.raises(tenure.UnavailableError):
+        with pytest.raises(tenure.NotFoundError):
             await gate.resign_to("n3")
         assert gate.check()
         sessions = [await node.session(name) for name in ("n2", "n3")]
