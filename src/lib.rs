@@ -9,9 +9,8 @@
 //! The Rust API is experimental: any release may change it. The crate is not published, so depend
 //! on a tag of the repository. Modules that this documentation hides are internal.
 //!
-//! Start with [`Node`], or with `examples/rust`.
-//! `docs/internals/architecture.md` describes the crate's layers and
-//! their dependencies.
+//! Start with [`Node`], or with `examples/rust`. `docs/internals/architecture.md` describes the
+//! crate's layers and their dependencies.
 //!
 //! # A lock
 //!

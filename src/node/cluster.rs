@@ -76,9 +76,8 @@ impl Node {
     /// `to` is `None`, the voter with the most up-to-date log is chosen.
     ///
     /// # Errors
-    /// [`Status::NotFound`] if `to` is not a member;
-    /// [`Status::InvalidArgument`] if it is not a voter; [`Status::Misuse`] if there is no other
-    /// voter; the common administration errors.
+    /// [`Status::NotFound`] if `to` is not a member; [`Status::InvalidArgument`] if it is not a
+    /// voter; [`Status::Misuse`] if there is no other voter; the common administration errors.
     pub fn transfer_leader(&self, to: Option<&str>) -> Result<()> {
         self.cluster_engine()?.admin(AdminCommand::TransferLeader(to.map(str::to_owned)))
     }

@@ -106,8 +106,8 @@ pub unsafe extern "C" fn tenure_node_members(
 /// @param to Node ID of a voter, or empty for the voter with the longest log.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_NOT_FOUND if there is no such member; #TENURE_ERR_INVALID_ARGUMENT if it is
-///   not a voter; #TENURE_ERR_MISUSE if there is no other voter. Otherwise
-///   #TENURE_OK or a common error.
+///   not a voter; #TENURE_ERR_MISUSE if there is no other voter. Otherwise #TENURE_OK or a common
+///   error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_transfer_leader(

@@ -82,7 +82,8 @@ fn items<'a>(source: &'a str, keyword: &str) -> Vec<(&'a str, &'a str)> {
     named.filter(|(name, _)| name.starts_with("tenure_") || *name == "Status").collect()
 }
 
-/// Returns the value that ends a field's comment as `Default: VALUE.`, if it is a number or a macro.
+/// Returns the value that ends a field's comment as `Default: VALUE.`, if it is a number or a
+/// macro.
 fn documented_default(comment: &str) -> Option<&str> {
     let value = comment.rsplit_once("Default: ")?.1.trim_end().strip_suffix('.')?;
     value.strip_prefix('#').or(value.parse::<f64>().is_ok().then_some(value))

@@ -61,7 +61,7 @@ def test_removed_member_is_rejected_and_can_be_replaced(tmp_path):
         others = cluster.others(removed)
         cluster[others[0]].admin.remove_member(f"n{removed}")
         wait_for_members(cluster[others[1]], *(f"n{i}" for i in others))
-        with pytest.raises(tenure.InvalidArgumentError):
+        with pytest.raises(tenure.NotFoundError):
             cluster[others[0]].admin.remove_member(f"n{removed}")
         # A removed member cannot rejoin with its old directory, and the error gives the reason.
         cluster.kill(removed)

@@ -279,7 +279,7 @@ def test_invalid_commands_are_rejected_by_name(db):
     shards = db["s1"].shards
     with pytest.raises(tenure.InvalidArgumentError, match="shards"):
         shards.migrate("one", "g1")
-    with pytest.raises(tenure.InvalidArgumentError, match="group"):
+    with pytest.raises(tenure.NotFoundError, match="group"):
         shards.migrate("1", "g9")
     with pytest.raises(tenure.MisuseError, match="16384"):
         shards.define(17)

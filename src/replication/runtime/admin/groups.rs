@@ -21,9 +21,9 @@ use crate::replication::{ExplainSubject, GroupStatus, TableView};
 /// Administers the cluster's replica groups. May be used from any thread.
 ///
 /// Every method but the watches blocks, and changes need the `admin` permission. Besides the common
-/// errors (see [`Node`]), a method fails with [`Status::NotFound`] for an unknown
-/// name, with [`Status::Unsafe`] if the change would endanger the group, and with [`Status::Busy`]
-/// if it conflicts with a migration. A rejected call changes nothing.
+/// errors (see [`Node`]), a method fails with [`Status::NotFound`] for an unknown name, with
+/// [`Status::Unsafe`] if the change would endanger the group, and with [`Status::Busy`] if it
+/// conflicts with a migration. A rejected call changes nothing.
 #[derive(Clone, Debug)]
 pub struct Groups {
     admin: Administrator,
@@ -97,8 +97,8 @@ impl Groups {
     /// # Errors
     /// [`Status::Exists`] if the group exists, unless the call repeats the one that created it and
     /// the group's replicas and settings still match it; [`Status::NotFound`] if a server has not
-    /// registered yet; [`Status::InvalidArgument`] if it
-    /// does not support the mode or the lease TTL.
+    /// registered yet; [`Status::InvalidArgument`] if it does not support the mode or the lease
+    /// TTL.
     pub fn create(&self, spec: GroupSpec) -> Result<()> {
         let context = &self.admin.0.0.context;
         context.check()?;
