@@ -62,7 +62,8 @@
  * Process state. The library's threads are named `tenure-*` and block asynchronous signals. A
  * child process that a callback starts inherits that mask, so clear it in the child. The library
  * installs no signal handlers, never writes to descriptors 0 to 2, keeps its own descriptors at 3
- * and above with FD_CLOEXEC, and aborts the process only if `gate.on_expiry` requests it.
+ * and above with FD_CLOEXEC, and aborts the process only if `gate.on_expiry` requests it, or if
+ * memory runs out.
  */
 #ifndef TENURE_BASE_H
 #define TENURE_BASE_H
@@ -95,11 +96,6 @@
  * A timeout that never expires.
  */
 #define TENURE_FOREVER UINT64_MAX
-
-/**
- * The value 0, in an option whose default is not 0.
- */
-#define TENURE_ZERO 2147483648
 
 /**
  * Status property: a retry may succeed. After #TENURE_ERR_CONFLICT, read the state again first;

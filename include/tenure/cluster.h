@@ -110,8 +110,8 @@ int32_t tenure_node_members(tenure_node node,
  * @param to Node ID of a voter, or empty for the voter with the longest log.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_NOT_FOUND if there is no such member; #TENURE_ERR_INVALID_ARGUMENT if it is
- *   not a voter; #TENURE_ERR_MISUSE if there is no other voter. Otherwise
- *   #TENURE_OK or a common error.
+ *   not a voter; #TENURE_ERR_MISUSE if there is no other voter. Otherwise #TENURE_OK or a common
+ *   error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_transfer_leader(tenure_node node, tenure_bytes to, tenure_error *err);

@@ -78,10 +78,10 @@ extern "C" {
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_EXISTS if the group exists, unless the call repeats the one that created it
  *   and the group still matches it; #TENURE_ERR_NOT_FOUND if a server has not registered yet (see
- *   tenure_replica_start()); #TENURE_ERR_INVALID_ARGUMENT if it
- *   does not support the mode or the lease TTL;
- *   #TENURE_ERR_UNSAFE if a server is out of service, if its data would own no shards, or if
- *   another replica has a better copy than `primary`. Otherwise #TENURE_OK or a common error.
+ *   tenure_replica_start()); #TENURE_ERR_INVALID_ARGUMENT if it does not support the mode or the
+ *   lease TTL; #TENURE_ERR_UNSAFE if a server is out of service, if its data would own no shards,
+ *   or if another replica has a better copy than `primary`. Otherwise #TENURE_OK or a common
+ *   error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_groups_create(tenure_node node,

@@ -674,9 +674,8 @@ int32_t tenure_election_resign(tenure_session session,
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_EXISTS if this tick or a later one is already claimed, with that claim's
  *   token in `err->token`; #TENURE_ERR_UNAVAILABLE if the outcome is unknown; otherwise #TENURE_OK
- *   or a common error.
- *   After an unknown outcome, retry on this node. The retry succeeds if the first
- *   call claimed the tick.
+ *   or a common error. After an unknown outcome, retry on this node. The retry succeeds if the
+ *   first call claimed the tick.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_once(tenure_node node,

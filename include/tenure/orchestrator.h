@@ -666,8 +666,8 @@ typedef struct tenure_task {
 
 /**
  * Runs a task. Returns #TENURE_OK if the task succeeded. A deferred handler returns #TENURE_OK
- * once the task has started. Any other return value or an exception fails the task, and
- * `err->message` may give the reason.
+ * once the task has started. Any other return value, even #TENURE_ERR_AGAIN, or an exception fails
+ * the task and ends its handle. `err->message` may give the reason.
  *
  * By default, a handler runs on its own thread and may block. `task` is then valid until the
  * handler returns. A deferred handler (TENURE_TASK_DEFERRED) runs on the orchestrator's thread and
@@ -750,7 +750,7 @@ extern "C" {
  * @param out_orchestrator Receives the handle. Call tenure_orchestrator_close() and then
  *   tenure_orchestrator_free() on it.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the node is no client and already has an orchestrator. Otherwise
+ * @return #TENURE_ERR_EXISTS if the node is no client and already has an orchestrator. Otherwise
  *   #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
@@ -827,8 +827,8 @@ int32_t tenure_orchestrator_remove(struct tenure_orchestrator orchestrator,
  * Pauses a schedule. No new run starts, and runs in progress continue.
  *
  * @param orchestrator Orchestrator handle.
- * @param schedule Schedule ID, or empty for all schedules.
- * @param note Note for operators, at most 1024 bytes.
+ * @param schedule Schedule ID, or #TENURE_ALL_SCHEDULES.
+ * @param note Note for operators, at most 1024 bytes. The first 256 are kept.
  * @param until_ms End of the pause in Unix ms, or TENURE_NEVER.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
@@ -845,8 +845,8 @@ int32_t tenure_orchestrator_pause(struct tenure_orchestrator orchestrator,
  * If its definition is disabled, nothing will run, and a warning is logged.
  *
  * @param orchestrator Orchestrator handle.
- * @param schedule Schedule ID, or empty to lift the global pause. Lifting the global pause does
- *   not resume schedules that were paused by ID.
+ * @param schedule Schedule ID, or #TENURE_ALL_SCHEDULES to lift the global pause. That does not
+ *   resume schedules that were paused by ID.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
@@ -863,7 +863,7 @@ int32_t tenure_orchestrator_resume(struct tenure_orchestrator orchestrator,
  * longer workers.
  *
  * @param orchestrator Orchestrator handle.
- * @param schedule Schedule ID, or empty for all schedules.
+ * @param schedule Schedule ID, or #TENURE_ALL_SCHEDULES.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_NOT_FOUND for an unknown schedule. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
@@ -894,7 +894,7 @@ int32_t tenure_orchestrator_run_now(struct tenure_orchestrator orchestrator,
  *
  * @param orchestrator Orchestrator handle.
  * @param run Run ID.
- * @param reason Note for operators, at most 1024 bytes.
+ * @param reason Note for operators, at most 1024 bytes. The first 256 are kept.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_NOT_FOUND if no active run has this ID, as when the run has just ended.
  *   Otherwise #TENURE_OK or a common error.
@@ -1093,7 +1093,7 @@ int32_t tenure_orchestrator_handlers(struct tenure_orchestrator orchestrator,
  *   called if this call fails, nor in a forked child. May be NULL.
  * @param flags 0 or TENURE_TASK_DEFERRED.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE on a client that has another orchestrator with handlers. Otherwise
+ * @return #TENURE_ERR_EXISTS on a client that has another orchestrator with handlers. Otherwise
  *   #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
  */
@@ -1151,7 +1151,7 @@ int32_t tenure_task_check(struct tenure_task task, uint64_t *out_remaining_ms, t
  *
  * @param task Task handle.
  * @param status #TENURE_OK for success, or any other status for failure.
- * @param message Reason for a failure, at most 4096 bytes.
+ * @param message Reason for a failure, at most 4096 bytes. The first 256 are kept.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
  * @note Thread-safe and non-blocking. May be called from a callback.

@@ -669,8 +669,8 @@ int32_t tenure_shards_routes(struct tenure_shards shards,
  * @param group Group name.
  * @param out_gate Receives the gate, which remains usable for the lifetime of the process.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_NOT_FOUND if this node has no replica of
- *   the group, or has not learned of its replica yet. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND if this node has no replica of the group, or has not learned of
+ *   its replica yet. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
  */
 int32_t tenure_shards_gate(struct tenure_shards shards,

@@ -110,9 +110,9 @@ pub use reports::ledger_leases::LedgerLease;
 pub use reports::report::{NodeMetrics, NodeReport, ProcessInfo};
 pub use reports::status::{AclMode, LockServiceStatus, NodeLifecycle, NodeStatus};
 pub use session::{AcquireId, Election, Grant, LOSSES_MAX, Leader, Leadership, Session};
+pub use subsystems::{REPLICAS_RESERVE, SESSIONS_RESERVE};
 #[cfg(feature = "cluster")]
 pub(crate) use watch::WatchSource;
-pub use subsystems::{REPLICAS_RESERVE, SESSIONS_RESERVE};
 pub use watch::{Watch, WatchEvent, WatchListener, WatchedHolder};
 
 use std::any::Any;

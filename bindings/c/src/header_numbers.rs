@@ -7,8 +7,8 @@ use tenure::base::ids::NODE_ID_MAX;
 use tenure::base::key::KEY_MAX;
 use tenure::ledger::replication::REPLICA_HOSTS_MAX;
 use tenure::ledger::schedules::{
-    ATTEMPTS_MAX, LEASE_MAX_MS, LEASE_MIN_MS, MESSAGE_MAX, MISFIRE_LIMIT_MAX, MisfirePolicy, NAME_MAX,
-    OVERLAP_LIMIT_MAX, PARAMS_MAX, Schedule, TASKS_MAX, WINDOWS_MAX,
+    ATTEMPTS_MAX, LEASE_MAX_MS, LEASE_MIN_MS, MESSAGE_MAX, MISFIRE_LIMIT_MAX, MisfirePolicy,
+    NAME_MAX, OVERLAP_LIMIT_MAX, PARAMS_MAX, Schedule, TASKS_MAX, WINDOWS_MAX,
 };
 use tenure::ledger::{HOLDERS_MAX, KEYS_MAX, METADATA_MAX, REVOKE_REASON_MAX};
 use tenure::node::{

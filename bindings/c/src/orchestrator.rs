@@ -5,11 +5,11 @@
 //! whole cluster (a singleton), or one node. A worker is a node that has task handlers, and the
 //! driver is the node that currently assigns runs to workers.
 
-use std::ffi::{CStr, c_char};
+use std::ffi::c_char;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tenure::base::Result;
+use tenure::base::{Error, Result};
 use tenure::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
 
 use crate::args::{OutParameter, options, reserved, sized, text};
@@ -31,7 +31,7 @@ const RUN_OPTS_MIN_SIZE: usize = 64;
 const ORCHESTRATOR_OPTS_MIN_SIZE: usize = 32;
 
 /// In place of a schedule ID: all schedules. No ID contains a space.
-pub const TENURE_ALL_SCHEDULES: &CStr = c"all schedules";
+pub const TENURE_ALL_SCHEDULES: &str = "all schedules";
 
 pub(crate) const NAME_MAX: usize = 1024;
 
@@ -626,7 +626,7 @@ unsafe fn id_or_all<'a>(input: tenure_bytes) -> Result<Option<&'a str>> {
     if id.is_empty() {
         return Err(Error::invalid("schedule", "is empty; pass an ID or TENURE_ALL_SCHEDULES"));
     }
-    Ok(Some(id).filter(|id| id.as_bytes() != TENURE_ALL_SCHEDULES.to_bytes()))
+    Ok(Some(id).filter(|id| *id != TENURE_ALL_SCHEDULES))
 }
 
 pub(crate) fn expected_revision(expected: u64) -> Option<u64> {

@@ -88,9 +88,10 @@ pub use op::{
 pub use query::{OrchQuery, OrchQueryResult, RunInfo, ScheduleInfo, TaskInfo};
 pub use schedule::{
     DEFINITION_BYTES_MAX, FoldPolicy, GapPolicy, LEASE_MAX_MS, LEASE_MIN_MS, LIST_ITEMS_MAX,
-    MISFIRE_LIMIT_MAX, MisfirePolicy, NAME_MAX, OVERLAP_LIMIT_MAX, OverlapPolicy, PARAMS_MAX, PlacementPolicy, REQUIRES_MAX, RetryPolicy,
-    RunScope, Schedule, TASKS_MAX, THROTTLE_WINDOWS_MAX, Task, TaskDependency, Throttle,
-    ThrottleWindow, TimeWindow, WINDOWS_MAX, WindowClosePolicy, check_labels, is_name,
+    MISFIRE_LIMIT_MAX, MisfirePolicy, NAME_MAX, OVERLAP_LIMIT_MAX, OverlapPolicy, PARAMS_MAX,
+    PlacementPolicy, REQUIRES_MAX, RetryPolicy, RunScope, Schedule, TASKS_MAX,
+    THROTTLE_WINDOWS_MAX, Task, TaskDependency, Throttle, ThrottleWindow, TimeWindow, WINDOWS_MAX,
+    WindowClosePolicy, check_labels, is_name,
 };
 pub use state::{
     ACTIVE_MAX, ATTEMPTS_MAX, BUDGET_NAMES_MAX, HISTORY_MAX, HistoryRecord, OrchCounts,

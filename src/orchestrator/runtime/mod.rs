@@ -31,8 +31,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
-pub use self::simulation::Simulation;
 pub use self::run_lock::LOCK_TTL_MARGIN_MS;
+pub use self::simulation::Simulation;
 pub use api::{LIST_MAX, RunNow};
 pub use context::{Pacing, Stop, TaskContext, TaskResult};
 pub use host::TargetList;

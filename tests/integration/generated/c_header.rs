@@ -129,6 +129,20 @@ fn abi_macros(source: &str) -> String {
     text
 }
 
+/// Defines the constants that are strings, which cbindgen omits. Each has one line of comment.
+fn string_macros(sources: &str) -> String {
+    let mut text = String::new();
+    for (comment, line) in sources.lines().zip(sources.lines().skip(1)) {
+        let constant = line.strip_prefix("pub const ").and_then(|l| l.split_once(": &str = "));
+        if let Some((name, value)) = constant {
+            let (comment, value) =
+                (comment.trim_start_matches("/// "), value.trim_end_matches(';'));
+            write!(text, "\n/** {comment} */\n#define {name} {value}\n").unwrap();
+        }
+    }
+    text
+}
+
 fn version_macros() -> String {
     let version = env!("CARGO_PKG_VERSION");
     let parts: Vec<u32> = version.split('.').map(|part| part.parse().unwrap()).collect();
@@ -169,7 +183,7 @@ fn declarations(modules: &str) -> String {
             text += &initializer(name, body);
         }
     }
-    text + &abi_macros(&sources)
+    text + &string_macros(&sources) + &abi_macros(&sources)
 }
 
 fn all_declarations() -> String {

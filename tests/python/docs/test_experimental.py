@@ -74,7 +74,9 @@ def test_abi_baseline_has_exactly_the_stable_functions():
 def test_abi_baseline_has_exactly_the_stable_constants():
     constants = native.run_build([ROOT / "scripts/release/constants.sh", INCLUDE]).stdout
     assert constants == (ROOT / "tests/abi/constants.txt").read_text()
-    text = "".join(h.read_text() for h in INCLUDE.glob("tenure/*.h") if WARNING not in h.read_text())
+    text = "".join(
+        h.read_text() for h in INCLUDE.glob("tenure/*.h") if WARNING not in h.read_text()
+    )
     names = set(re.findall(r"(?m)^(?:#define|  ?) ?(TENURE_\w+) (?!\\|__)", text))
     assert {name for name in names if "_VERSION_" not in name} <= set(constants.split())
 

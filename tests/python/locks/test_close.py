@@ -46,9 +46,7 @@ def test_close_ends_the_calls_that_the_cluster_has_not_answered(tmp_path, open_n
         await node.wait_ready(timeout=LIMIT)
         grant = await node.acquire("held", timeout=LIMIT)
         with paused(*(member for member in cluster if member.alive)):
-            calls = {
-                asyncio.ensure_future(call(node, grant)): name for name, call in CALLS.items()
-            }
+            calls = {asyncio.ensure_future(call(node, grant)): name for name, call in CALLS.items()}
             # Let the requests be sent. The close itself waits for a while too.
             await asyncio.wait(calls, timeout=0.2)
             with contextlib.suppress(TimeoutError):
