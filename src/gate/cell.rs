@@ -251,6 +251,8 @@ pub struct GateCell<P: Platform = NativePlatform> {
     pub list_node: P::U64,
     /// 1 while the `persistence` of the gate's group is `fsync`.
     pub requires_sync: P::U32,
+    /// 1 if a permit has ended without a verdict. A replica group resets it.
+    pub has_dropped: P::U32,
 }
 
 /// One of a thread's two sets of permit counters. The sets are called *phases*; see
@@ -312,6 +314,7 @@ impl<P: Platform> GateCell<P> {
             storage_failures: P::U64::new(0),
             list_node: P::U64::new(0),
             requires_sync: P::U32::new(0),
+            has_dropped: P::U32::new(0),
         }
     }
 }

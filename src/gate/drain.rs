@@ -90,20 +90,16 @@ impl GateRef {
         idle
     }
 
-    /// Returns the phase in which no new permit is counted.
-    pub(crate) fn old_phase(self) -> u32 {
-        self.fields().phase.load(Relaxed) ^ PHASE
-    }
-
-    /// Returns [`GateRef::old_phase`], and the number of its permits.
+    /// Returns the *old phase*, in which no new permit is counted, and the number of its permits.
     pub(crate) fn old_permits(self) -> (u32, u64) {
-        let phase = self.old_phase();
+        let phase = self.fields().phase.load(Relaxed) ^ PHASE;
         (phase, stats::in_flight_of(self, phase))
     }
 
-    /// Makes the current permits the old ones. It must not overlap with [`GateRef::grace`].
-    pub(crate) fn flip_phase(self) {
-        self.fields().phase.fetch_xor(PHASE, Relaxed);
+    /// Makes new permits avoid `phase`. That can delay a concurrent [`GateRef::grace`], but cannot
+    /// make it miss a permit, because it waits for both phases.
+    pub(crate) fn set_old_phase(self, phase: u32) {
+        self.fields().phase.store(phase ^ PHASE, Relaxed);
     }
 
     /// Waits for all currently outstanding permits, without blocking new writes. Times out when

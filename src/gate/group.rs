@@ -137,6 +137,11 @@ impl GateRef {
         self.fields().awaits_write.swap(1, AcqRel) == 0
     }
 
+    /// Returns whether a permit has ended without a verdict since the last call.
+    pub(crate) fn take_dropped(self) -> bool {
+        self.fields().has_dropped.swap(0, Relaxed) != 0
+    }
+
     /// Returns the highest offset that was observed without waiting since the last call.
     pub(crate) fn take_observed(self) -> Option<u64> {
         Some(self.fields().observed.swap(0, AcqRel)).filter(|offset| *offset != 0)
@@ -218,7 +223,8 @@ impl GroupGate {
 }
 
 /// Permission for one write to a replica group. Any thread may end it. Dropping the permit releases
-/// it, and its write must then not be acknowledged.
+/// it, and its write must then not be acknowledged. The group takes that for a request that has
+/// given up, so end a rejected request with [`LogAccess::Observed`] instead.
 ///
 /// There is no way to get a verdict without the write's offset:
 ///

@@ -274,8 +274,14 @@ pub(super) fn finish(permit: &mut RawPermit) -> Verdict {
 
 /// Releases the permit of an abandoned write, without a verdict.
 pub(super) fn leave(permit: &mut RawPermit) {
-    if let Some(slot) = permit.cell().and_then(|cell| permit_slot(cell, permit)) {
+    if let Some(cell) = permit.cell()
+        && let Some(slot) = permit_slot(cell, permit)
+    {
         slot.leave();
+        // Only the first drop after each poll stores, so the writers keep sharing the cache line.
+        if cell.fields().has_dropped.load(Relaxed) == 0 {
+            cell.fields().has_dropped.store(1, Relaxed);
+        }
     }
     permit.mark_released();
 }

@@ -152,17 +152,21 @@ impl TableView<'_> {
             problems.extend(slow_ledger_problem(self.table, group, progress));
             if let Some(slow) = progress.slow_writes(group) {
                 let node = &primary.node;
-                let message = match slow {
-                    SlowWrites::Ordinary(time) => {
-                        format!("an ordinary write on {node} takes about {}", format_duration(time))
+                problems.push(match slow {
+                    SlowWrites::Ordinary(time) => ProblemCode::PrimarySlow.with(format!(
+                        "an ordinary write on {node} takes about {}",
+                        format_duration(time)
+                    )),
+                    SlowWrites::Unfinished => {
+                        let problem = ProblemCode::PrimarySlow.with(format!(
+                            "a request on {node} has not finished within {}, but no other \
+                             requests are failing",
+                            format_duration(group.settings.failure_timeout)
+                        ));
+                        let effect = format!("replaces {node} if that request has hung");
+                        problem.suggest(format!("tenure group failover {name}"), effect)
                     }
-                    SlowWrites::Unfinished => format!(
-                        "a request on {node} has not finished within {}; the primary is replaced \
-                         only if a second one does not finish either",
-                        format_duration(group.settings.failure_timeout)
-                    ),
-                };
-                problems.push(ProblemCode::PrimarySlow.with(message));
+                });
             }
         } else {
             problems.push(why_no_primary(self.table, group, progress, page.clock));

@@ -251,7 +251,7 @@ pub(super) fn failsafe_unarmed(status: &StatusView) -> Vec<Finding> {
 pub(super) fn primary_slow(status: &StatusView) -> Vec<Finding> {
     let finding = |group: &GroupStatus| {
         let title = format!("The primary of group {} is slow", escaped(&group.name));
-        let effect = "That is no fault, so it is not replaced. Check its disk and its load.";
+        let effect = "It is not replaced for that. Check its disk and its load.";
         group_finding(status, group, title, effect)
     };
     let slow = status.known_groups().filter(|group| has_problem(group, ProblemCode::PrimarySlow));

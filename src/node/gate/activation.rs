@@ -169,10 +169,10 @@ impl Gate {
         self.state.grace.write_times(self.state.cell, now, excused)
     }
 
-    /// See [`super::grace::GracePeriods::has_two_unfinished_permits`].
-    pub(crate) fn has_two_unfinished_permits(&self) -> bool {
+    /// See [`super::grace::GracePeriods::second_oldest`].
+    pub(crate) fn second_oldest_permit(&self) -> Duration {
         let now = Duration::from_nanos(self.context.clock.monotonic_ns());
-        self.state.grace.has_two_unfinished_permits(self.state.cell, now)
+        self.state.grace.second_oldest(self.state.cell, now)
     }
 
     /// Runs a callback of the host now or, with `delivery = fd`, in the host's next `dispatch`.

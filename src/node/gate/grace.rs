@@ -9,13 +9,11 @@ use std::time::Duration;
 use crate::base::interrupt::is_interrupted;
 use crate::base::sync::{Condvar, lock};
 use crate::base::{Error, Result, Status};
-use crate::gate::{GateRef, PermitCounts, WriteMeter, WriteTimes};
+use crate::gate::{GateRef, PHASE, PermitCounts, WriteMeter, WriteTimes};
 use crate::node::wake::Deadline;
 
 /// Interval at which a queued caller checks for timeout or interruption.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a permit must have been in flight to count as unfinished.
-const UNFINISHED_AGE: Duration = Duration::from_secs(1);
 
 /// Runs a gate's grace periods one at a time. Callers share grace periods: a caller returns as soon
 /// as any grace period that started after its call has completed.
@@ -35,54 +33,50 @@ struct GraceCounters {
     last_completed: u64,
     /// Stands still while some permit does not end, whatever other permits do.
     turnovers: u64,
-    /// The phase of the old permits after the last scan.
-    scanned_phase: Option<u32>,
-    unfinished: UnfinishedPermits,
+    old: Option<OldPhase>,
 }
 
-/// A lower bound on the permits that have been in flight for [`UNFINISHED_AGE`].
+/// The phase that gets no new permits, as of the last scan.
 ///
-/// Permits are only counted, so their age shows only in the old phase, which gets no new ones. If a
-/// permit blocks the next turnover, a *probe* makes the other phase the old one for that time.
-#[derive(Default)]
-struct UnfinishedPermits {
-    /// Their number in each phase.
-    scanned: u64,
-    other: u64,
-    /// When the phase was last flipped, at the latest.
-    flipped_at: Duration,
-    is_probing: bool,
-    /// True once a blocking grace period has prevented a probe. Then the other phase counts as
-    /// having one such permit if no scan has found it empty for that time.
-    is_disturbed: bool,
-    /// When a scan last found the other phase empty.
-    empty_at: Duration,
+/// Permits are only counted, so their age shows only in the old phase. If a single permit blocks
+/// the next turnover, a *probe* makes the other phase the old one, until that has no permits left.
+#[derive(Clone, Copy)]
+struct OldPhase {
+    phase: u32,
+    since: Duration,
+    /// The permits that a scan has found since then.
+    permits: u64,
+    is_probe: bool,
 }
 
-impl UnfinishedPermits {
-    /// Updates the bound from the permits of the old phase and of the current one.
-    fn update(&mut self, cell: GateRef, old: u64, current: u64, now: Duration) {
-        let is_aged = now >= self.flipped_at + UNFINISHED_AGE;
-        let in_other_phase = if self.is_probing { old } else { current };
-        if in_other_phase == 0 {
-            self.empty_at = now;
-        }
-        let (of_old, of_current) = if self.is_probing {
-            (&mut self.other, &mut self.scanned)
-        } else {
-            (&mut self.scanned, &mut self.other)
-        };
-        *of_old = if is_aged { old } else { old.min(*of_old) };
-        *of_current = current.min(*of_current);
-        if is_aged && self.is_probing {
-            self.flip(cell, now);
-        }
+impl OldPhase {
+    fn new(phase: u32, now: Duration) -> OldPhase {
+        OldPhase { phase, since: now, permits: 0, is_probe: false }
     }
+}
 
-    fn flip(&mut self, cell: GateRef, now: Duration) {
-        cell.flip_phase();
-        self.flipped_at = now;
-        self.is_probing = !self.is_probing;
+impl GraceCounters {
+    /// Records that the old phase has `permits`, and the current one `current`.
+    fn record(&mut self, cell: GateRef, (phase, permits): (u32, u64), current: u64, now: Duration) {
+        // A blocking grace period flips the phase itself, once the old permits have ended.
+        if let Some(old) = self.old.as_mut().filter(|old| old.phase == phase && permits > 0) {
+            old.permits = permits;
+            if old.is_probe && current == 0 {
+                old.is_probe = false;
+                self.turnovers += 1;
+            }
+            return;
+        }
+        let was_probe = self.old.is_some_and(|old| old.is_probe);
+        if !was_probe {
+            self.turnovers += 1;
+        }
+        if permits == 0 && (was_probe || !self.running) {
+            cell.set_old_phase(phase ^ PHASE);
+            self.old = Some(OldPhase::new(phase ^ PHASE, now));
+        } else {
+            self.old = Some(OldPhase::new(phase, now));
+        }
     }
 }
 
@@ -105,45 +99,26 @@ impl GracePeriods {
                     old_permits = old_permits.saturating_sub(1);
                 }
             }
-            let was_probing = counters.unfinished.is_probing;
-            let current_permits = in_flight.saturating_sub(old_permits);
-            counters.unfinished.update(cell, old_permits, current_permits, now);
-            if !was_probing {
-                // A blocking grace period flips the phase itself, once the old permits have ended.
-                if old_permits == 0 || counters.scanned_phase != Some(old_phase) {
-                    counters.turnovers += 1;
-                    counters.unfinished = UnfinishedPermits {
-                        flipped_at: now,
-                        empty_at: now,
-                        ..UnfinishedPermits::default()
-                    };
-                }
-                if old_permits == 0 && !counters.running {
-                    cell.flip_phase();
-                }
-                counters.scanned_phase = Some(cell.old_phase());
-            }
+            let current = in_flight.saturating_sub(old_permits);
+            counters.record(cell, (old_phase, old_permits), current, now);
             PermitCounts { periods: counters.turnovers, admitted: cell.admitted(), in_flight }
         })
     }
 
-    /// Returns whether two permits have each been in flight for a second. Call it repeatedly, after
-    /// [`GracePeriods::write_times`], and only while the gate seems stuck: its probes make the
-    /// oldest write look older.
-    pub(super) fn has_two_unfinished_permits(&self, cell: GateRef, now: Duration) -> bool {
+    /// Returns how long the second oldest permit has been in flight, at least. Call it repeatedly,
+    /// after [`GracePeriods::write_times`], and only while the gate seems stuck: its probes can
+    /// make the oldest write look older.
+    pub(super) fn second_oldest(&self, cell: GateRef, now: Duration) -> Duration {
         let mut counters = lock(&self.counters);
-        let is_grace_running = counters.running;
-        let unfinished = &mut counters.unfinished;
-        unfinished.is_disturbed |= is_grace_running;
-        if unfinished.is_disturbed {
-            let other = u64::from(now >= unfinished.empty_at + UNFINISHED_AGE);
-            return unfinished.scanned + other >= 2;
+        let Some(old) = &mut counters.old else { return Duration::ZERO };
+        if old.permits >= 2 || old.permits == 1 && old.is_probe {
+            return now - old.since;
         }
-        let is_due = !unfinished.is_probing && now >= unfinished.flipped_at + UNFINISHED_AGE;
-        if is_due && unfinished.scanned == 1 && cell.in_flight() > 1 {
-            unfinished.flip(cell, now);
+        if old.permits == 1 && cell.in_flight() > 1 {
+            *old = OldPhase { is_probe: true, ..OldPhase::new(old.phase ^ PHASE, now) };
+            cell.set_old_phase(old.phase);
         }
-        unfinished.scanned + unfinished.other >= 2
+        Duration::ZERO
     }
 
     /// Waits up to `timeout` for all currently outstanding permits to finish.
@@ -160,11 +135,6 @@ impl GracePeriods {
             }
             if !counters.running {
                 counters.running = true;
-                if counters.unfinished.is_probing {
-                    let probed_at = counters.unfinished.flipped_at;
-                    counters.unfinished.flip(cell, probed_at + UNFINISHED_AGE);
-                    counters.unfinished.is_disturbed = true;
-                }
                 counters.last_started += 1;
                 break counters.last_started;
             }
@@ -182,6 +152,7 @@ impl GracePeriods {
         if result.is_ok() {
             counters.last_completed = sequence;
             counters.turnovers += 1;
+            counters.old = None;
         }
         drop(counters);
         self.finished.notify_all();

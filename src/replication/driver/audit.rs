@@ -18,7 +18,7 @@ struct LastStep {
     activity: WriteActivity,
     confirmed: BTreeMap<ReplicaId, LogPosition>,
     confirmation_times: BTreeMap<ReplicaId, Duration>,
-    has_two_unfinished_permits: bool,
+    second_oldest_permit: Duration,
 }
 
 impl LastStep {
@@ -36,7 +36,7 @@ impl LastStep {
             activity: writes.activity(name),
             confirmed,
             confirmation_times: writes.confirmation_times(name),
-            has_two_unfinished_permits: writes.has_two_unfinished_permits(name),
+            second_oldest_permit: writes.second_oldest_permit(name),
         }
     }
 }
@@ -54,8 +54,8 @@ impl WritePath for LastStep {
         self.activity
     }
 
-    fn has_two_unfinished_permits(&self, _: &str) -> bool {
-        self.has_two_unfinished_permits
+    fn second_oldest_permit(&self, _: &str) -> Duration {
+        self.second_oldest_permit
     }
 }
 

@@ -45,6 +45,8 @@ pub struct WriteActivity {
     pub is_write_waiting: bool,
     /// Number of writes that have failed in storage.
     pub storage_failures: u64,
+    /// Increases whenever permits have ended without a verdict.
+    pub dropped: u64,
     /// How long the oldest permit has been in flight, at least, unless it waits for replicas.
     pub oldest_permit: Duration,
     /// How long an ordinary write takes, apart from its wait for replicas.
@@ -64,9 +66,9 @@ pub trait WritePath {
     /// Returns what the writers of a group have done so far.
     fn activity(&self, group: &str) -> WriteActivity;
 
-    /// Returns whether two permits of a group have each been in flight for a second, apart from any
-    /// wait for replicas. It may take repeated calls to find that out.
-    fn has_two_unfinished_permits(&self, group: &str) -> bool;
+    /// Like [`WriteActivity::oldest_permit`], for the second oldest permit of a group. It may take
+    /// repeated calls to find that permit.
+    fn second_oldest_permit(&self, group: &str) -> Duration;
 }
 
 /// The origin of a write, which determines what it waits for in `async` mode.
@@ -113,6 +115,7 @@ pub struct AckTracker<W> {
     arrivals: u64,
     finished: u64,
     stored: u64,
+    dropped: u64,
     /// The furthest position that a request has observed.
     observed: Option<LogPosition>,
     awaited: Option<LogPosition>,
@@ -128,6 +131,7 @@ impl<W> Default for AckTracker<W> {
             arrivals: 0,
             finished: 0,
             stored: 0,
+            dropped: 0,
             observed: None,
             awaited: None,
         }
@@ -156,6 +160,11 @@ impl<W> AckTracker<W> {
         }
     }
 
+    /// Records permits that have ended without a verdict.
+    pub fn record_drops(&mut self) {
+        self.dropped += 1;
+    }
+
     /// Iterates over the requests that are waiting.
     pub fn waiting(&self) -> impl Iterator<Item = &W> {
         self.waiting.values().map(|request| &request.handle)
@@ -166,6 +175,7 @@ impl<W> AckTracker<W> {
         WriteActivity {
             finished: self.finished,
             stored: self.stored,
+            dropped: self.dropped,
             awaited: self.awaited,
             is_waiting: !self.waiting.is_empty(),
             is_write_waiting: self.waiting.values().any(|request| request.has_written),

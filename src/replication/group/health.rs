@@ -5,6 +5,10 @@
 //! has lasted for the group's `failure_timeout`, or the host's own verdict. The primary records the
 //! fault in the ledger, which raises an alert, and the `switchover` module then gives up the role
 //! if it can.
+//!
+//! A permit that does not end may be a long request, such as an index build at night. It is a hang
+//! only if other requests are *failing* beside it: they keep waiting or giving up, and no write is
+//! stored.
 
 use std::fmt;
 use std::time::Duration;
@@ -77,9 +81,9 @@ impl fmt::Display for PrimaryFault {
     }
 }
 
-/// Writes that have failed in storage, with no successful write among them.
+/// A series of failed requests, with no successful write among them.
 #[derive(Clone, Copy, Debug)]
-struct StorageFailures {
+struct Failures {
     first_at: LocalTime,
     last_at: LocalTime,
 }
@@ -89,12 +93,18 @@ pub(crate) struct PrimaryHealth {
     epoch: Token,
     pub(crate) pacer: CallPacer<()>,
     pub(crate) fault: Option<PrimaryFault>,
-    /// True while a single permit has outlasted `failure_timeout`, which is no fault.
+    /// True while a permit has outlasted `failure_timeout`, but no other requests are failing.
     pub(crate) has_lone_permit: bool,
     unhealthy_since: Option<LocalTime>,
     /// The gate's count of storage failures at the last poll.
     failure_count: u64,
-    failures: Option<StorageFailures>,
+    failures: Option<Failures>,
+    /// The gate's count of dropped permits at the last poll.
+    drop_count: u64,
+    /// The age of the second oldest permit at the last poll.
+    waited: Duration,
+    /// The requests that have failed beside a stuck permit.
+    blocked: Option<Failures>,
     polled_at: LocalTime,
     /// How long switchovers have kept the gate closed since storage last completed a write.
     paused_for: Duration,
@@ -110,6 +120,9 @@ impl PrimaryHealth {
             unhealthy_since: None,
             failure_count: lag.activity.storage_failures,
             failures: None,
+            drop_count: lag.activity.dropped,
+            waited: Duration::ZERO,
+            blocked: None,
             polled_at: now,
             paused_for: Duration::ZERO,
         }
@@ -127,6 +140,7 @@ impl PrimaryHealth {
         context: &mut PollContext<'_>,
     ) {
         self.observe(lag, was_paused, context);
+        self.observe_blocked(group, lag, context);
         let fault = self.diagnose(group, lag, reading_since, context);
         let has_lone_permit =
             fault.is_none() && self.is_stuck_for(group.settings.failure_timeout, lag, context.now);
@@ -162,7 +176,27 @@ impl PrimaryHealth {
         if self.failure_count != lag.activity.storage_failures {
             self.failure_count = lag.activity.storage_failures;
             let first_at = self.failures.map_or(now, |failures| failures.first_at);
-            self.failures = Some(StorageFailures { first_at, last_at: now });
+            self.failures = Some(Failures { first_at, last_at: now });
+        }
+    }
+
+    /// Tracks the requests that fail beside a stuck permit. A request has failed if it has waited
+    /// for half of `failure_timeout`, or has given up. Its wait is then part of the series.
+    fn observe_blocked(&mut self, group: &GroupRow, lag: &LagMeter, context: &PollContext<'_>) {
+        let (now, half) = (context.now, group.settings.failure_timeout / 2);
+        let drop_count = std::mem::replace(&mut self.drop_count, lag.activity.dropped);
+        if !self.is_stuck_for(half / 2, lag, now) {
+            self.waited = Duration::ZERO;
+            self.blocked = None;
+            return;
+        }
+        let waiting = context.writes.second_oldest_permit(&group.name);
+        let waited = std::mem::replace(&mut self.waited, waiting);
+        if waiting >= half || drop_count != self.drop_count {
+            let started_at = LocalTime(now.0.saturating_sub(waiting.max(waited)));
+            let series = self.blocked.filter(|series| started_at - series.last_at <= half);
+            let first_at = series.map_or(started_at, |series| series.first_at.min(started_at));
+            self.blocked = Some(Failures { first_at, last_at: now });
         }
     }
 
@@ -199,9 +233,10 @@ impl PrimaryHealth {
         {
             return Some(PrimaryFault::StorageFailing);
         }
-        // One request may simply be long, as at night. Only a second one shows that clients suffer.
-        let seems_hung = self.is_stuck_for(timeout / 2, lag, context.now)
-            && context.writes.has_two_unfinished_permits(&group.name);
+        let seems_hung = self.blocked.is_some_and(|series| {
+            series.last_at - series.first_at >= timeout / 2
+                && context.now - series.last_at <= timeout / 2
+        });
         let is_unreachable = is_unreachable(group, lag, context);
         // If all storage stalls, the replicas may merely have stalled first.
         if seems_hung && (is_unreachable || self.is_stuck_for(timeout, lag, context.now)) {

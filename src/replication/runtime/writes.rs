@@ -98,6 +98,9 @@ impl GroupWrites {
         if cell.take_written() {
             tracker.record_writes();
         }
+        if cell.take_dropped() {
+            tracker.record_drops();
+        }
         if let Some(offset) = cell.take_observed() {
             tracker.record_observation(offset);
         }
@@ -275,8 +278,8 @@ impl WritePath for PendingWrites {
         self.of_group(group).map(|writes| writes.activity()).unwrap_or_default()
     }
 
-    fn has_two_unfinished_permits(&self, group: &str) -> bool {
-        self.of_group(group).is_some_and(|writes| writes.gate.has_two_unfinished_permits())
+    fn second_oldest_permit(&self, group: &str) -> Duration {
+        self.of_group(group).map(|writes| writes.gate.second_oldest_permit()).unwrap_or_default()
     }
 }
 
@@ -413,12 +416,12 @@ impl Shards {
             let is_copying = migration.is_abortable() && !migration.ranges().is_empty();
             is_copying && [migration.group(), migration.target()].contains(&row.id)
         };
-        let permit = GroupGate(gate.cell()).enter().map_err(RouteDenial::Gate)?;
+        let gate = GroupGate(gate.cell());
+        // A permit that is taken and dropped would count as a request that has given up.
         if table.migrations.values().any(is_involved) {
-            Err(RouteDenial::Migrating)
-        } else {
-            Ok(permit)
+            return Err(gate.check().map_or_else(RouteDenial::Gate, |_| RouteDenial::Migrating));
         }
+        gate.enter().map_err(RouteDenial::Gate)
     }
 
     /// Requests a permit to write a batch of copied data. Call this on the target of migration

@@ -188,9 +188,9 @@ impl WritePath for GateView<'_> {
         }
     }
 
-    fn has_two_unfinished_permits(&self, group: &str) -> bool {
+    fn second_oldest_permit(&self, group: &str) -> Duration {
         let second = self.gates.get(group).and_then(|gate| gate.in_flight.values().nth(1));
-        second.is_some_and(|(_, at_us)| self.now_us - at_us >= 1_000_000)
+        Duration::from_micros(second.map_or(0, |(_, at_us)| self.now_us - at_us))
     }
 }
 

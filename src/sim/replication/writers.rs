@@ -205,6 +205,9 @@ impl Cluster {
     pub fn complete_writes(&mut self, pid: Pid, group: &str, writes: Vec<(PendingWrite, bool)>) {
         for ((id, effect), is_replicated) in writes {
             let epoch = self.gate(pid, group).in_flight.remove(&id).map(|(epoch, _)| epoch);
+            if !is_replicated {
+                self.gate(pid, group).acks.record_drops();
+            }
             if !is_replicated || self.process(pid).unwrap().open_epoch(group, self.now_us) != epoch
             {
                 continue;

@@ -5,6 +5,7 @@ mod advice;
 mod closing;
 mod exits;
 mod fleet;
+mod hangs;
 mod in_sync;
 mod maintenance;
 mod outages;

@@ -241,35 +241,6 @@ fn primary_whose_writes_all_take_seconds_has_a_warning_and_stays() {
     });
 }
 
-#[test]
-fn lone_write_is_a_warning_and_a_second_unfinished_one_a_fault() {
-    run(SYNC, async |deployment| {
-        // Quick requests overlap throughout, so that some permit is always in flight beside it.
-        let process = deployment.machine("a").process().unwrap();
-        let hold = |time: Duration| {
-            process.spawn(move |process| {
-                let _permit = process.server.get().unwrap().replica.gate().enter();
-                thread::sleep(time);
-            });
-        };
-        let read_for = async |time: Duration| {
-            for _ in 0..time.as_millis() / 100 {
-                hold(SECOND / 4);
-                sleep(SECOND / 10).await;
-            }
-        };
-        *lock(&process.server.get().unwrap().database.has_clients) = false;
-        hold(60 * SECOND);
-        read_for(15 * SECOND).await;
-        assert_eq!(deployment.primaries(), ["a"]);
-        let problems = deployment.problems().await;
-        assert!(problems.contains("a request on a has not finished within 10"), "{problems}");
-        hold(60 * SECOND);
-        read_for(7 * SECOND).await;
-        assert_eq!(deployment.primaries(), ["b"]);
-    });
-}
-
 // A shard's primary runs one for each read index.
 #[test]
 fn grace_periods_hide_no_unfinished_permit() {
@@ -280,7 +251,7 @@ fn grace_periods_hide_no_unfinished_permit() {
             let finds_two = || {
                 (0..12).any(|_| {
                     gate.write_times(std::iter::empty());
-                    let has_two = gate.has_two_unfinished_permits();
+                    let has_two = gate.second_oldest_permit() >= SECOND;
                     drop(gate.grace(SECOND / 100));
                     thread::sleep(SECOND / 4);
                     has_two
