@@ -166,7 +166,7 @@ int main(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
            tenure_shards_migrate(s, text("0"), g1, NULL, (uint64_t*)((char*)&o.id + 1), err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_wait(s, 99, 0, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_shards_wait(s, 99, 0, err));
   OK(tenure_shards_wait(s, 0, 0, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_ranges(s, NULL, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, LOCATE(s, 16));

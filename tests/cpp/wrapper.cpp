@@ -418,7 +418,7 @@ static void log() {
   CHECK(must(gate.wait()) != 0);
   WAIT_UNTIL(must(gate.status()).leader);
   CHECK(must(gate.status()).leader->value == "10.0.0.1:6379");
-  CHECK(gate.resign_to("nobody", 10s).error().status() == tenure::Status::Unavailable);
+  CHECK(gate.resign_to("nobody", 10s).error().status() == tenure::Status::NotFound);
   CHECK(gate.check());
   must(gate.resign(10s));
   must(node.close(10s));

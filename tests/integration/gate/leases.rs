@@ -265,7 +265,7 @@ fn lease_is_handed_over_to_the_named_successor() {
     let error = gate.resign_to("c", *LIMIT).unwrap_err();
     assert_eq!(
         (error.status(), gate.status().phase),
-        (Status::Unavailable, GatePhase::Open),
+        (Status::NotFound, GatePhase::Open),
         "nothing was drained"
     );
     let (tx, rx) = mpsc::channel();

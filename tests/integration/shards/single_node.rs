@@ -87,7 +87,7 @@ fn rejected_commands_report_the_reason() {
     let unknown = shards.migrate(&parse_ranges("0-16").unwrap(), "g1", None).unwrap_err();
     assert!(unknown.message().contains("group"));
     assert!(node.servers().evacuate("x").unwrap_err().message().contains("x is not registered"));
-    assert_eq!(shards.wait(99, *LIMIT).unwrap_err().status(), Status::InvalidArgument);
+    assert_eq!(shards.wait(99, *LIMIT).unwrap_err().status(), Status::NotFound);
     let other = node.shards(Some(host.clone()), &ReplicationOptions::default());
     assert_eq!(other.unwrap_err().status(), Status::Misuse, "a node has one host");
     let reader = node.shards(None, &ReplicationOptions::default()).unwrap();

@@ -373,7 +373,7 @@ def test_group_is_administered_from_the_command_line(group):
     assert [replica["node"] for replica in shown["replicas"]] == ["a"]
 
     assert group.run("group", "alter", "orders").returncode == 64
-    assert group.run("group", "accept-loss", "orders", "b").returncode == 64
+    assert group.run("group", "accept-loss", "orders", "b").returncode == 1
     for typo in (["status", "ordres"], ["drop", "ordres"]):
         assert 'did you mean "orders"?' in group.run("group", *typo).stderr
     assert "has a primary" in group.run("group", "accept-loss", "orders").stderr

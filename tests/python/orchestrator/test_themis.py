@@ -232,7 +232,7 @@ def test_node_has_one_orchestrator_at_a_time():
     """
     with tenure.Node() as node:
         attempts, unblock, orch = [], threading.Event(), node.orchestrator()
-        with pytest.raises(tenure.MisuseError):
+        with pytest.raises(tenure.ExistsError):
             node.orchestrator()
         orch.task("t")(
             lambda task: (

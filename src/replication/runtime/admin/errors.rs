@@ -361,9 +361,10 @@ pub(crate) fn rejection_error(
             error(Status::Busy, "the group is being dropped; wait until it has gone".to_owned())
         }
         ReplicationRejection::NotPermitted => not_permitted_error(command, table),
-        ReplicationRejection::WrongHost => invalid(&format!(
-            "replica: {node} was started for another group, or its host cannot store shards"
-        )),
+        ReplicationRejection::WrongHost => Error::not_found(
+            "replica",
+            format_args!("{node} was started for another group, or its host cannot store shards"),
+        ),
         ReplicationRejection::TooManyRanges { max } => error(
             Status::Limit,
             format!(
