@@ -1204,4 +1204,7 @@ void tenure_task_free(struct tenure_task task);
   {sizeof(tenure_task_info), 0, 0, 0, 0, 0, 0, \
    {NULL, 0}, {NULL, 0}, {NULL, 0}, {NULL, 0}, {NULL, 0}, {NULL, 0}}
 
+/** In place of a schedule ID: all schedules. No ID contains a space. */
+#define TENURE_ALL_SCHEDULES "all schedules"
+
 #endif /* TENURE_ORCHESTRATOR_H */

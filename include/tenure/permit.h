@@ -286,7 +286,8 @@ void tenure_permit_finish_async(tenure_permit *permit,
                                 void *user);
 
 /**
- * Ends a permit without a verdict. Its writes must not be acknowledged.
+ * Ends a permit without a verdict. Its writes must not be acknowledged. A group takes this for a
+ * request that has given up, so end a rejected request with tenure_permit_finish_observed().
  *
  * @param permit The permit.
  * @note Non-blocking.

@@ -18,9 +18,8 @@ names=$(
 {
   echo '#include <stdio.h>'
   echo 'int main(void) {'
-  for name in $(grep -v '^TENURE_VERSION_' <<<"$names" | LC_ALL=C sort); do
-    echo "printf(\"$name %.0Lf\\n\", (long double)$name);"
-  done
+  grep -v '^TENURE_VERSION_' <<<"$names" | LC_ALL=C sort |
+    sed 's/.*/printf("& %.0Lf\\n", (long double)&);/'
   echo '}'
 } >>print.c
 cc -I"$include" print.c -o print

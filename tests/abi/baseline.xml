@@ -152,7 +152,6 @@
     <elf-symbol name='abi_tenure_version_number' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_version_string' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_borrow' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_budget' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_bytes' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_contenders' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_epoch_record' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -192,7 +191,6 @@
     <elf-symbol name='abi_type_tenure_task_dependency' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_task_info' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_task_spec' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_throttle_window' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_time_window' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_upstream' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
   </elf-variable-symbols>
@@ -213,14 +211,6 @@
       </data-member>
       <data-member access='public' layout-offset-in-bits='64'>
         <var-decl name='opaque' type-id='c5c8f07d' visibility='default'/>
-      </data-member>
-    </class-decl>
-    <class-decl name='tenure_budget' size-in-bits='192' is-struct='yes' visibility='default' id='9ced7f72'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='name' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='units' type-id='8f92235e' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_bytes' size-in-bits='128' is-struct='yes' visibility='default' id='0b2315ea'>
@@ -670,7 +660,7 @@
         <var-decl name='id' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_orchestrator_opts' size-in-bits='320' is-struct='yes' visibility='default' id='5167b0c6'>
+    <class-decl name='tenure_orchestrator_opts' size-in-bits='256' is-struct='yes' visibility='default' id='5167b0c6'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
       </data-member>
@@ -684,18 +674,15 @@
         <var-decl name='label_count' type-id='b59d7dce' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='wall_offset_ms' type-id='9da381c4' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='256'>
         <var-decl name='capacity' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='288'>
+      <data-member access='public' layout-offset-in-bits='224'>
         <var-decl name='no_drive' type-id='c894953d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='296'>
+      <data-member access='public' layout-offset-in-bits='232'>
         <var-decl name='lock_only' type-id='c894953d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='304'>
+      <data-member access='public' layout-offset-in-bits='240'>
         <var-decl name='reserved' type-id='0f4b9e74' visibility='default'/>
       </data-member>
     </class-decl>
@@ -817,7 +804,7 @@
         <var-decl name='tick_ms' type-id='9da381c4' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_schedule' size-in-bits='2432' is-struct='yes' visibility='default' id='30bb629e'>
+    <class-decl name='tenure_schedule' size-in-bits='2176' is-struct='yes' visibility='default' id='30bb629e'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
       </data-member>
@@ -861,103 +848,88 @@
         <var-decl name='blackout_count' type-id='b59d7dce' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='1088'>
-        <var-decl name='budgets' type-id='2b04d4f9' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1152'>
-        <var-decl name='budget_count' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1216'>
         <var-decl name='required_labels' type-id='9241b8a2' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1280'>
+      <data-member access='public' layout-offset-in-bits='1152'>
         <var-decl name='required_label_count' type-id='b59d7dce' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1344'>
+      <data-member access='public' layout-offset-in-bits='1216'>
         <var-decl name='attributes' type-id='9241b8a2' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1408'>
+      <data-member access='public' layout-offset-in-bits='1280'>
         <var-decl name='attribute_count' type-id='b59d7dce' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1472'>
-        <var-decl name='throttle_windows' type-id='deff6519' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1536'>
-        <var-decl name='throttle_window_count' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1600'>
-        <var-decl name='bytes_per_s' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1664'>
+      <data-member access='public' layout-offset-in-bits='1344'>
         <var-decl name='start_deadline_ms' type-id='9c313c2d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1728'>
+      <data-member access='public' layout-offset-in-bits='1408'>
         <var-decl name='jitter_ms' type-id='9c313c2d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1792'>
+      <data-member access='public' layout-offset-in-bits='1472'>
         <var-decl name='max_runtime_ms' type-id='9c313c2d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1856'>
-        <var-decl name='intensity' type-id='8f92235e' visibility='default'/>
+      <data-member access='public' layout-offset-in-bits='1536'>
+        <var-decl name='lock_ttl_ms' type-id='9c313c2d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1888'>
+      <data-member access='public' layout-offset-in-bits='1600'>
         <var-decl name='max_parallel' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1920'>
+      <data-member access='public' layout-offset-in-bits='1632'>
         <var-decl name='max_parallel_percent' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1952'>
+      <data-member access='public' layout-offset-in-bits='1664'>
         <var-decl name='halt_after_failures' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1984'>
+      <data-member access='public' layout-offset-in-bits='1696'>
         <var-decl name='max_parallel_tasks' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2016'>
+      <data-member access='public' layout-offset-in-bits='1728'>
         <var-decl name='gap' type-id='3ff5601b' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2048'>
+      <data-member access='public' layout-offset-in-bits='1760'>
         <var-decl name='fold' type-id='3ff5601b' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2080'>
+      <data-member access='public' layout-offset-in-bits='1792'>
         <var-decl name='on_window_close' type-id='3ff5601b' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2112'>
+      <data-member access='public' layout-offset-in-bits='1824'>
         <var-decl name='placement' type-id='3ff5601b' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2144'>
+      <data-member access='public' layout-offset-in-bits='1856'>
         <var-decl name='misfire' type-id='3ff5601b' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2176'>
+      <data-member access='public' layout-offset-in-bits='1888'>
         <var-decl name='misfire_limit' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2208'>
+      <data-member access='public' layout-offset-in-bits='1920'>
         <var-decl name='overlap' type-id='3ff5601b' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2240'>
+      <data-member access='public' layout-offset-in-bits='1952'>
         <var-decl name='overlap_limit' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2272'>
+      <data-member access='public' layout-offset-in-bits='1984'>
         <var-decl name='lease_ms' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2304'>
+      <data-member access='public' layout-offset-in-bits='2016'>
         <var-decl name='grace_ms' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2336'>
+      <data-member access='public' layout-offset-in-bits='2048'>
         <var-decl name='lost_retries' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2368'>
+      <data-member access='public' layout-offset-in-bits='2080'>
         <var-decl name='min_version' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2400'>
+      <data-member access='public' layout-offset-in-bits='2112'>
         <var-decl name='priority' type-id='b96825af' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2408'>
+      <data-member access='public' layout-offset-in-bits='2120'>
         <var-decl name='halt_on_failure' type-id='c894953d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2416'>
+      <data-member access='public' layout-offset-in-bits='2128'>
         <var-decl name='disabled' type-id='c894953d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='2424'>
-        <var-decl name='reserved' type-id='0f44e2af' visibility='default'/>
+      <data-member access='public' layout-offset-in-bits='2136'>
+        <var-decl name='reserved' type-id='0f4ddd0b' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_session' size-in-bits='64' is-struct='yes' visibility='default' id='c9d5e909'>
@@ -1065,16 +1037,8 @@
       <data-member access='public' layout-offset-in-bits='896'>
         <var-decl name='idempotent' type-id='c894953d' visibility='default'/>
       </data-member>
-    </class-decl>
-    <class-decl name='tenure_throttle_window' size-in-bits='192' is-struct='yes' visibility='default' id='66e270c4'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='window' type-id='fd6488db' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='intensity' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='bytes_per_s' type-id='9c313c2d' visibility='default'/>
+      <data-member access='public' layout-offset-in-bits='904'>
+        <var-decl name='reserved' type-id='d3538ec5' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_time_window' size-in-bits='48' is-struct='yes' visibility='default' id='fd6488db'>
@@ -1115,7 +1079,6 @@
     <typedef-decl name='int64_t' type-id='0c9942d2' id='9da381c4'/>
     <typedef-decl name='size_t' type-id='f0981eeb' id='b59d7dce'/>
     <typedef-decl name='tenure_borrow' type-id='116f1312' id='98dd2219'/>
-    <typedef-decl name='tenure_budget' type-id='9ced7f72' id='8f2e5c79'/>
     <typedef-decl name='tenure_bytes' type-id='0b2315ea' id='f5c976c3'/>
     <typedef-decl name='tenure_contenders' type-id='e30730d4' id='06a87577'/>
     <typedef-decl name='tenure_done_fn' type-id='39bb2dac' id='4e539785'/>
@@ -1164,7 +1127,6 @@
     <typedef-decl name='tenure_task_fn' type-id='4acb1cf6' id='65da6f6a'/>
     <typedef-decl name='tenure_task_info' type-id='5e5085ef' id='003a0256'/>
     <typedef-decl name='tenure_task_spec' type-id='f9e38cfc' id='713584e1'/>
-    <typedef-decl name='tenure_throttle_window' type-id='66e270c4' id='3ae5ebd9'/>
     <typedef-decl name='tenure_time_window' type-id='fd6488db' id='49d29106'/>
     <typedef-decl name='tenure_upstream' type-id='e3773bb2' id='59e22285'/>
     <typedef-decl name='tenure_write_fn' type-id='1ed1e4cd' id='0ff4b12c'/>
@@ -1181,14 +1143,17 @@
     <array-type-def dimensions='1' type-id='9c313c2d' size-in-bits='448' id='c5c8f07d'>
       <subrange length='7' type-id='f0981eeb' id='16fc326e'/>
     </array-type-def>
-    <array-type-def dimensions='1' type-id='b96825af' size-in-bits='8' id='0f44e2af'>
-      <subrange length='1' type-id='f0981eeb' id='52f813b4'/>
-    </array-type-def>
     <array-type-def dimensions='1' type-id='b96825af' size-in-bits='192' id='014804d6'>
       <subrange length='24' type-id='f0981eeb' id='fdd3342b'/>
     </array-type-def>
     <array-type-def dimensions='1' type-id='b96825af' size-in-bits='16' id='0f4b9e74'>
       <subrange length='2' type-id='f0981eeb' id='52efc4ef'/>
+    </array-type-def>
+    <array-type-def dimensions='1' type-id='b96825af' size-in-bits='40' id='0f4ddd0b'>
+      <subrange length='5' type-id='f0981eeb' id='53010e10'/>
+    </array-type-def>
+    <array-type-def dimensions='1' type-id='b96825af' size-in-bits='56' id='d3538ec5'>
+      <subrange length='7' type-id='f0981eeb' id='16fc326e'/>
     </array-type-def>
     <type-decl name='unsigned char' size-in-bits='8' id='002ac4a6'/>
     <type-decl name='unsigned int' size-in-bits='32' id='f0981eed'/>
@@ -1203,8 +1168,6 @@
     <pointer-type-def type-id='9b45d938' size-in-bits='64' id='80f4b756'/>
     <pointer-type-def type-id='403dbc71' size-in-bits='64' id='e5f872ed'/>
     <pointer-type-def type-id='cacf0f16' size-in-bits='64' id='36b5e028'/>
-    <qualified-type-def type-id='9ced7f72' const='yes' id='a93b16e9'/>
-    <pointer-type-def type-id='a93b16e9' size-in-bits='64' id='2b04d4f9'/>
     <qualified-type-def type-id='f5c976c3' const='yes' id='2bd01133'/>
     <pointer-type-def type-id='2bd01133' size-in-bits='64' id='118aea5b'/>
     <qualified-type-def type-id='6771e65e' const='yes' id='71d7408e'/>
@@ -1272,20 +1235,15 @@
     <pointer-type-def type-id='850f6483' size-in-bits='64' id='203b760b'/>
     <qualified-type-def type-id='f9e38cfc' const='yes' id='c3f75ad1'/>
     <pointer-type-def type-id='c3f75ad1' size-in-bits='64' id='79643921'/>
-    <qualified-type-def type-id='66e270c4' const='yes' id='a3b8da09'/>
-    <pointer-type-def type-id='a3b8da09' size-in-bits='64' id='deff6519'/>
     <qualified-type-def type-id='fd6488db' const='yes' id='f031c196'/>
     <pointer-type-def type-id='f031c196' size-in-bits='64' id='da53faf4'/>
     <qualified-type-def type-id='e3773bb2' const='yes' id='9169f8d5'/>
     <pointer-type-def type-id='9169f8d5' size-in-bits='64' id='e8d2f96d'/>
-    <qualified-type-def type-id='9c313c2d' const='yes' id='c3b7ba7d'/>
-    <pointer-type-def type-id='c3b7ba7d' size-in-bits='64' id='713a56f5'/>
     <pointer-type-def type-id='3ff5601b' size-in-bits='64' id='4aafb922'/>
     <pointer-type-def type-id='9da381c4' size-in-bits='64' id='cb785ebf'/>
     <pointer-type-def type-id='cb785ebf' size-in-bits='64' id='e37ce48f'/>
     <pointer-type-def type-id='b59d7dce' size-in-bits='64' id='78c01427'/>
     <pointer-type-def type-id='98dd2219' size-in-bits='64' id='171fbad0'/>
-    <pointer-type-def type-id='8f2e5c79' size-in-bits='64' id='f26b6ff0'/>
     <pointer-type-def type-id='f5c976c3' size-in-bits='64' id='de1bb7e8'/>
     <pointer-type-def type-id='e30730d4' size-in-bits='64' id='092e0412'/>
     <pointer-type-def type-id='06a87577' size-in-bits='64' id='092e0413'/>
@@ -1345,7 +1303,6 @@
     <pointer-type-def type-id='5e5085ef' size-in-bits='64' id='1fac7a27'/>
     <pointer-type-def type-id='003a0256' size-in-bits='64' id='1fac7a28'/>
     <pointer-type-def type-id='713584e1' size-in-bits='64' id='d1e3835a'/>
-    <pointer-type-def type-id='3ae5ebd9' size-in-bits='64' id='6f4c7392'/>
     <pointer-type-def type-id='49d29106' size-in-bits='64' id='5c4573bb'/>
     <pointer-type-def type-id='59e22285' size-in-bits='64' id='899a41a0'/>
     <pointer-type-def type-id='8b88eccc' size-in-bits='64' id='2a9277ee'/>
@@ -1366,8 +1323,8 @@
     <pointer-type-def type-id='d45357e1' size-in-bits='64' id='6ad3fa75'/>
     <pointer-type-def type-id='9c86eb38' size-in-bits='64' id='2ba073a2'/>
     <pointer-type-def type-id='a5a96b35' size-in-bits='64' id='33ddf979'/>
-    <pointer-type-def type-id='370da948' size-in-bits='64' id='8fe402aa'/>
     <pointer-type-def type-id='226baca1' size-in-bits='64' id='d8576435'/>
+    <pointer-type-def type-id='f4cb5294' size-in-bits='64' id='e6fcec26'/>
     <pointer-type-def type-id='e526b941' size-in-bits='64' id='5c10527d'/>
     <pointer-type-def type-id='95016f59' size-in-bits='64' id='07a327ad'/>
     <pointer-type-def type-id='2432af05' size-in-bits='64' id='1c6fd4e1'/>
@@ -1580,7 +1537,7 @@
     <var-decl name='abi_tenure_granter_open' type-id='34100c35' mangled-name='abi_tenure_granter_open' visibility='default' elf-symbol-id='abi_tenure_granter_open'/>
     <var-decl name='abi_tenure_granter_term' type-id='5c10527d' mangled-name='abi_tenure_granter_term' visibility='default' elf-symbol-id='abi_tenure_granter_term'/>
     <var-decl name='abi_tenure_granter_promote' type-id='33ddf979' mangled-name='abi_tenure_granter_promote' visibility='default' elf-symbol-id='abi_tenure_granter_promote'/>
-    <var-decl name='abi_tenure_granter_heartbeat' type-id='8fe402aa' mangled-name='abi_tenure_granter_heartbeat' visibility='default' elf-symbol-id='abi_tenure_granter_heartbeat'/>
+    <var-decl name='abi_tenure_granter_heartbeat' type-id='e6fcec26' mangled-name='abi_tenure_granter_heartbeat' visibility='default' elf-symbol-id='abi_tenure_granter_heartbeat'/>
     <var-decl name='abi_tenure_granter_acknowledge' type-id='d8576435' mangled-name='abi_tenure_granter_acknowledge' visibility='default' elf-symbol-id='abi_tenure_granter_acknowledge'/>
     <var-decl name='abi_tenure_granter_resign' type-id='2ba073a2' mangled-name='abi_tenure_granter_resign' visibility='default' elf-symbol-id='abi_tenure_granter_resign'/>
     <var-decl name='abi_tenure_granter_free' type-id='2e10c40d' mangled-name='abi_tenure_granter_free' visibility='default' elf-symbol-id='abi_tenure_granter_free'/>
@@ -1659,8 +1616,6 @@
     <var-decl name='abi_type_tenure_task_dependency' type-id='b88b51c4' mangled-name='abi_type_tenure_task_dependency' visibility='default' elf-symbol-id='abi_type_tenure_task_dependency'/>
     <var-decl name='abi_type_tenure_task_spec' type-id='d1e3835a' mangled-name='abi_type_tenure_task_spec' visibility='default' elf-symbol-id='abi_type_tenure_task_spec'/>
     <var-decl name='abi_type_tenure_time_window' type-id='5c4573bb' mangled-name='abi_type_tenure_time_window' visibility='default' elf-symbol-id='abi_type_tenure_time_window'/>
-    <var-decl name='abi_type_tenure_budget' type-id='f26b6ff0' mangled-name='abi_type_tenure_budget' visibility='default' elf-symbol-id='abi_type_tenure_budget'/>
-    <var-decl name='abi_type_tenure_throttle_window' type-id='6f4c7392' mangled-name='abi_type_tenure_throttle_window' visibility='default' elf-symbol-id='abi_type_tenure_throttle_window'/>
     <var-decl name='abi_type_tenure_schedule' type-id='213bfa44' mangled-name='abi_type_tenure_schedule' visibility='default' elf-symbol-id='abi_type_tenure_schedule'/>
     <var-decl name='abi_type_tenure_run_opts' type-id='7178de4b' mangled-name='abi_type_tenure_run_opts' visibility='default' elf-symbol-id='abi_type_tenure_run_opts'/>
     <var-decl name='abi_type_tenure_task' type-id='b16909cc' mangled-name='abi_type_tenure_task' visibility='default' elf-symbol-id='abi_type_tenure_task'/>
@@ -1799,19 +1754,19 @@
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='370da948'>
-      <parameter type-id='16dce39c'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='713a56f5'/>
-      <parameter type-id='47d18c86'/>
-      <parameter type-id='45eeb267'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='226baca1'>
       <parameter type-id='16dce39c'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='f4cb5294'>
+      <parameter type-id='16dce39c'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='47d18c86'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
