@@ -32,10 +32,10 @@ impl Ledger {
             return false;
         }
         match &request.op {
-            Op::OpenSession { .. } => self.usage(&name).sessions < SESSIONS_PER_NODE_MAX,
+            Op::OpenSession { .. } => self.usage(name).sessions < SESSIONS_PER_NODE_MAX,
             Op::Acquire { key, .. } => {
                 let group = group_of(key).and_then(|group| table.group(group));
-                group.is_some_and(|group| group.replica(&name).is_some())
+                group.is_some_and(|group| group.replica(name).is_some())
             }
             Op::Component(op) => is_registration(op),
             Op::Client(client) => is_registration(&client.op),
