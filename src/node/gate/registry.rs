@@ -3,8 +3,7 @@
 //! A gate stays registered until `Gate::close` shuts it down, whether or not the gate is admitting
 //! writes.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
-use std::ops::Bound;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Instant;
 
@@ -16,8 +15,8 @@ use crate::gate::DenialReason;
 
 /// All gates of a node. They share the node's default session.
 pub(crate) struct GateRegistry {
-    /// Registered gates by name.
-    open: RwLock<BTreeMap<String, Arc<GateState>>>,
+    /// Registered gates in name order. A change copies the list if a pass over it is in progress.
+    open: RwLock<Arc<Vec<Arc<GateState>>>>,
     pub(super) leases: Arc<GateLeaseIndex>,
     pub(super) epoch_writer: Arc<EpochWriter>,
     /// Gates that must wait for in-flight writes before releasing their leases. Includes gates that
@@ -48,7 +47,7 @@ impl GateRegistry {
     /// [`Status::Exists`] if a gate with this name is already registered.
     pub(super) fn add(&self, gate: &Arc<GateState>) -> Result<()> {
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
-        if open.contains_key(gate.name()) {
+        let Err(index) = search(&open, gate.name()) else {
             return Err(Error::new(
                 Status::Exists,
                 format!(
@@ -57,25 +56,21 @@ impl GateRegistry {
                     gate.name()
                 ),
             ));
-        }
-        open.insert(gate.name().to_owned(), gate.clone());
+        };
+        Arc::make_mut(&mut open).insert(index, gate.clone());
         Ok(())
     }
 
-    /// Iterates over the registered gates in name order. The registry is unlocked between items, so
-    /// gates can be added and removed during the iteration.
-    pub(in crate::node) fn iter(&self) -> impl Iterator<Item = Arc<GateState>> + '_ {
-        let next = |after: Bound<&str>| {
-            let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
-            open.range::<str, _>((after, Bound::Unbounded)).next().map(|(_, gate)| gate.clone())
-        };
-        std::iter::successors(next(Bound::Unbounded), move |gate| {
-            next(Bound::Excluded(gate.name()))
-        })
+    /// Iterates over the gates that are registered now, in name order. The registry is not locked
+    /// meanwhile, so gates can be added and removed during the iteration.
+    pub(in crate::node) fn iter(&self) -> impl Iterator<Item = Arc<GateState>> + use<> {
+        let gates = self.open.read().unwrap_or_else(PoisonError::into_inner).clone();
+        (0..gates.len()).map(move |index| gates[index].clone())
     }
 
     pub(in crate::node) fn by_name(&self, name: &str) -> Option<Arc<GateState>> {
-        self.open.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+        let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
+        Some(open[search(&open, name).ok()?].clone())
     }
 
     /// Shuts down a gate. Its lease is released after its last write finishes.
@@ -86,8 +81,10 @@ impl GateRegistry {
         self.release_when_idle(gate);
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
         // If the gate was already shut down, the name may already belong to a newer gate.
-        if open.get(gate.name()).is_some_and(|registered| Arc::ptr_eq(registered, gate)) {
-            open.remove(gate.name());
+        if let Ok(index) = search(&open, gate.name())
+            && Arc::ptr_eq(&open[index], gate)
+        {
+            Arc::make_mut(&mut open).remove(index);
         }
     }
 
@@ -195,6 +192,10 @@ impl GateRegistry {
             gate.handle_lease_loss(token);
         }
     }
+}
+
+fn search(gates: &[Arc<GateState>], name: &str) -> std::result::Result<usize, usize> {
+    gates.binary_search_by(|gate| gate.name().cmp(name))
 }
 
 /// Maps lease tokens to the gates that hold them.

@@ -299,12 +299,12 @@ impl GateState {
 
     /// Invalidates the lease if the host has missed its watchdog ping.
     fn check_watchdog(&self) {
+        if self.watchdog_timeout_ns == 0 {
+            return;
+        }
         let since_ping_ns =
             self.context.clock.boottime_ns().saturating_sub(self.last_ping_ns.load(SeqCst));
-        if self.watchdog_timeout_ns != 0
-            && since_ping_ns > self.watchdog_timeout_ns
-            && !self.watchdog_expired.swap(true, SeqCst)
-        {
+        if since_ping_ns > self.watchdog_timeout_ns && !self.watchdog_expired.swap(true, SeqCst) {
             log!(
                 warn,
                 self,
