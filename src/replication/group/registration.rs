@@ -89,12 +89,12 @@ impl LocalHost {
             && table.nodes.get(context.name).is_some_and(|row| !row.drops.is_empty());
         if std::mem::replace(&mut self.was_member, is_member) && !is_member {
             self.spec.has_data = !is_dropping;
+            self.spec.position = None;
             self.probe_pacer.retry_at = context.now;
         }
         self.is_probed |= is_member || is_dropping;
         if is_member {
             self.spec.has_data = false;
-            self.spec.position = None;
         } else if !is_dropping && self.closing.is_none() && context.can_call(&self.probe_pacer) {
             context.lane = CallLane::Probe(self.spec.group.clone());
             let call = HostCall::Position { group: self.spec.group.clone() };
@@ -207,6 +207,12 @@ impl NodeRegistration {
         }
     }
 
+    /// Returns the hosts to register. The ledger would reject the whole node for an unsuitable one.
+    fn running(&self) -> impl Iterator<Item = &HostSpec> {
+        let hosts = self.hosts.iter();
+        hosts.filter(|h| h.is_probed && !h.has_stopped && !h.is_unsuitable).map(|host| &host.spec)
+    }
+
     /// Returns whether a callback has begun or ceased to fail since the last step.
     pub(crate) fn has_new_errors(&self, context: &PollContext<'_>) -> bool {
         self.errors != self.current_errors(context)
@@ -226,19 +232,12 @@ impl NodeRegistration {
             host.check_mode(context);
         }
         context.lane = CallLane::Node;
-        // The ledger would reject the whole node for one unsuitable host.
-        let running = || {
-            self.hosts
-                .iter()
-                .filter(|host| host.is_probed && !host.has_stopped && !host.is_unsuitable)
-                .map(|host| &host.spec)
-        };
         let row = context.table.nodes.get(context.name);
         let circumstances = JoinCircumstances {
             rev: row.map(|row| row.rev),
             exited: self.exited,
             session: self.session,
-            hosts: running().count(),
+            hosts: self.running().count(),
         };
         if self.pacer.call.is_none()
             && std::mem::replace(&mut self.circumstances, circumstances) != circumstances
@@ -250,7 +249,7 @@ impl NodeRegistration {
         }
         let leaving = self.hosts.iter().filter(|host| host.has_stopped && !host.has_left);
         let leaving: Vec<ReplicaId> = leaving.map(|host| host.spec.id).collect();
-        if running().next().is_none() {
+        if self.running().next().is_none() {
             if is_registered {
                 let op = ReplicationOp::Leave(self.spec.process.id);
                 context.submit(&mut self.pacer, leaving, op);
@@ -262,15 +261,20 @@ impl NodeRegistration {
             && leaving.is_empty()
             && let Some(row) = row
             && row.spec.process == self.spec.process
-            && row.spec.open_hosts().eq(running())
+            && row.spec.open_hosts().eq(self.running())
         {
             if row.spec.errors == errors || !context.is_due(self.next_errors) {
                 return;
             }
             self.next_errors = context.now + ERRORS_INTERVAL;
         }
-        let spec =
-            Box::new(NodeSpec { hosts: running().cloned().collect(), errors, ..self.spec.clone() });
+        // A member's position is obsolete. That alone is no reason to register again, because every
+        // server that shares a group with this one would have to read the row.
+        for host in self.hosts.iter_mut().filter(|host| host.was_member) {
+            host.spec.position = None;
+        }
+        let hosts = self.running().cloned().collect();
+        let spec = Box::new(NodeSpec { hosts, errors, ..self.spec.clone() });
         context.submit(&mut self.pacer, leaving, ReplicationOp::Join { spec, exited: self.exited });
     }
 }

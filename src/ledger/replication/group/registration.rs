@@ -227,6 +227,7 @@ impl TableChange<'_> {
             // old data. Assume that the host has data until it reports otherwise.
             let host = &mut node.spec.hosts[index];
             host.has_data |= host.group.is_some() || is_empty && node.drops.is_empty();
+            host.position = None;
             if host.stage == HostStage::Closed && node.spec.hosts.len() > 1 {
                 self.replication.table.remove_host(name, index);
             }

@@ -127,7 +127,7 @@ pub struct HostSpec {
     /// automatically.
     #[n(7)]
     pub has_data: bool,
-    /// What a replica host has while it does not belong to its group.
+    /// What a replica host has while it does not belong to its group. It is obsolete while it does.
     #[cbor(n(8), decode_with = "tagged::optional")]
     pub position: Option<ReplicaPosition>,
     /// What the host keeps in a crash, if it has declared that.

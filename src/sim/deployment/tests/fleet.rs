@@ -13,7 +13,9 @@ use super::{Deployment, SECOND, run};
 use crate::base::sync::lock;
 use crate::base::{Result, thread};
 use crate::gate::Verdict;
-use crate::ledger::replication::{GroupSpec, LogPosition, ReplicaPosition, ReplicationMode};
+use crate::ledger::replication::{
+    GroupSpec, LogPosition, ReplicaPosition, ReplicationMode, ReplicationTable,
+};
 use crate::node::Node;
 use crate::replication::{ReplicaHost, ReplicaOptions, Upstream};
 use crate::store::crash_disk::CrashDisk;
@@ -107,6 +109,16 @@ async fn time_to_write(groups: &[Arc<Group>]) -> Option<Duration> {
 }
 
 impl Deployment {
+    fn start_server(self: &Arc<Self>, name: String, groups: &[Arc<Group>]) -> Arc<Machine> {
+        let machine = Arc::new(Machine::new(name.leak(), &mut self.child_rng()));
+        let (deployment, groups, own) = (self.clone(), groups.to_vec(), machine.clone());
+        machine.new_process(self).spawn(move |process| {
+            let node = own.open_node(&deployment, process, true);
+            serve(process, process.node.get_or_init(|| node), &groups);
+        });
+        machine
+    }
+
     /// Returns the Raft operations and the network bytes of the next `SAMPLE`, per second.
     async fn traffic(&self) -> (u64, u64) {
         let leader = self.leader().unwrap();
@@ -121,6 +133,32 @@ impl Deployment {
     }
 }
 
+/// Otherwise, each creation would cost every server that shares any group with these.
+#[test]
+fn new_group_does_not_make_its_servers_register_again() {
+    run(0, async move |deployment| {
+        *lock(&deployment.quiet_until) = Instant::now() + 3_600 * SECOND;
+        let groups = [Arc::new(Group::new(0))];
+        let spec = groups[0].spec.clone();
+        let names = spec.replicas.clone();
+        let machines =
+            Vec::from_iter(names.iter().map(|n| deployment.start_server(n.clone(), &groups)));
+        let registrations = || {
+            let specs = |table: &ReplicationTable| {
+                Vec::from_iter(names.iter().map(|name| table.nodes[name].spec.clone()))
+            };
+            deployment.read_ledger(|ledger| ledger.with_table(specs)).unwrap()
+        };
+        sleep(2 * SECOND).await;
+        let before = registrations();
+
+        deployment.operate(move |node| node.groups().create(spec).map(drop));
+        assert!(time_to_write(&groups).await.is_some());
+        assert_eq!(registrations(), before);
+        machines.iter().for_each(|machine| machine.kill(deployment, CrashDisk::kill_process));
+    });
+}
+
 #[test]
 #[ignore = "slow"]
 fn fleet_survives_the_loss_of_a_zone() {
@@ -128,17 +166,9 @@ fn fleet_survives_the_loss_of_a_zone() {
     run(0, async move |deployment| {
         *lock(&deployment.quiet_until) = Instant::now() + 3_600 * SECOND;
         let groups: Vec<_> = (0..size).map(|number| Arc::new(Group::new(number))).collect();
-        let mut machines = Vec::new();
-        for index in 0..ZONES * NODES_PER_ZONE {
-            let name = node_name(index / NODES_PER_ZONE, index % NODES_PER_ZONE);
-            let machine = Arc::new(Machine::new(name.leak(), &mut deployment.child_rng()));
-            machines.push(machine.clone());
-            let (deployment, groups) = (deployment.clone(), groups.clone());
-            machine.new_process(&deployment).spawn(move |process| {
-                let node = machine.open_node(&deployment, process, true);
-                serve(process, process.node.get_or_init(|| node), &groups);
-            });
-        }
+        let names = (0..ZONES * NODES_PER_ZONE)
+            .map(|index| node_name(index / NODES_PER_ZONE, index % NODES_PER_ZONE));
+        let machines = Vec::from_iter(names.map(|name| deployment.start_server(name, &groups)));
         sleep(2 * SECOND).await;
         for batch in groups.chunks(100).map(<[_]>::to_vec) {
             deployment.operate(move |node| {
